@@ -10,7 +10,7 @@ use edge_api::builtin::LEASES;
 use edge_api::gateway::Gateway;
 use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, TUNNEL, TUNNEL_ELECTED_CONDITION};
 use k8s_client::{Client, Connection, ListOptions, Trust};
-use raven_plan::diagnosis::{Endpoints, elected_agent};
+use raven_plan::diagnosis::{EndpointReports, elected_agent};
 use raven_plan::lease::report_name;
 use raven_plan::report::{NAMESPACE, Path, Report};
 use serde_json::json;
@@ -92,7 +92,7 @@ async fn cluster_reports(args: &DiagnoseArgs, now: i64) -> anyhow::Result<Vec<Re
     let gateways: Vec<Gateway> = listed
         .filter_map(|it| raven_plan::read_gateway(it).ok())
         .collect();
-    let mut endpoints = Endpoints {
+    let mut endpoints = EndpointReports {
         reports: BTreeMap::new(),
         now,
     };

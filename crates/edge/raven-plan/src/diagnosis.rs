@@ -18,7 +18,7 @@ pub fn elected_agent(gateway: &Gateway) -> Option<&str> {
 
 /// The reports of the elected endpoints.
 #[derive(Debug, Clone)]
-pub struct Endpoints {
+pub struct EndpointReports {
     /// The reports by Gateway; `None` if the agent has not reported. A peer without an agent has no entry.
     pub reports: BTreeMap<String, Option<Report>>,
     /// The time, in seconds since the Unix epoch.
@@ -28,7 +28,7 @@ pub struct Endpoints {
 /// The corrected kind and the cause for a path that other nodes' reports do not confirm.
 type PathCorrection = (PathKind, String);
 
-impl Endpoints {
+impl EndpointReports {
     /// Corrects the report of a node whose Gateway has this `elected` endpoint.
     #[must_use]
     pub fn check(&self, mut report: Report, elected: Option<&str>) -> Report {
@@ -118,13 +118,13 @@ impl Endpoints {
 
     fn check_relay(&self, relay: &str, gateway: &str, node: Option<&str>) -> Result<(), PathCorrection> {
         let mut paths = self.fresh_report(relay)?.paths.iter();
-        let leg = paths.find(|it| it.gateway == gateway && it.node.as_deref() == node);
+        let relay_path = paths.find(|it| it.gateway == gateway && it.node.as_deref() == node);
         // A packet is relayed at most once.
-        if leg.is_some_and(|leg| leg.kind.is_up() && leg.relay.is_none()) {
+        if relay_path.is_some_and(|relay_path| relay_path.kind.is_up() && relay_path.relay.is_none()) {
             return Ok(());
         }
-        let cause = leg
-            .and_then(|leg| leg.cause.as_ref())
+        let cause = relay_path
+            .and_then(|relay_path| relay_path.cause.as_ref())
             .map(|cause| format!(": {cause}"));
         let cause = cause.unwrap_or_default();
         Err((

@@ -41,13 +41,13 @@ impl Report {
         }
         let mut report: Self = annotation(get(&report_name(node)), ANNOTATION)?;
         let counters: Option<Counters> = annotation(get(node), COUNTERS_ANNOTATION);
-        let Some((time, open)) = counters.filter(|(time, _)| *time > report.time) else {
+        let Some((time, open_paths)) = counters.filter(|(time, _)| *time > report.time) else {
             return Some(report);
         };
         report.time = time;
-        let relay_handshake = report.relay.as_ref().and_then(|relay| open.get(relay)?.0);
+        let relay_handshake = report.relay.as_ref().and_then(|relay| open_paths.get(relay)?.0);
         for path in report.paths.iter_mut().filter(|path| path.kind.is_up()) {
-            let counters = open.get(&path.gateway);
+            let counters = open_paths.get(&path.gateway);
             path.idle = is_direct(path) && counters.is_none();
             match counters {
                 Some(counters) => (path.handshake, path.sent_bytes, path.received_bytes) = *counters,
@@ -66,14 +66,14 @@ impl Report {
 
     /// Returns the value of [`COUNTERS_ANNOTATION`].
     pub fn counters(&self) -> String {
-        let open = self.paths.iter().filter(|path| is_direct(path) && !path.idle);
-        let open = open.map(|path| {
+        let open_paths = self.paths.iter().filter(|path| is_direct(path) && !path.idle);
+        let open_paths = open_paths.map(|path| {
             (
                 path.gateway.clone(),
                 (path.handshake, path.sent_bytes, path.received_bytes),
             )
         });
-        let counters: Counters = (self.time, open.collect());
+        let counters: Counters = (self.time, open_paths.collect());
         json!(counters).to_string()
     }
 
@@ -85,18 +85,18 @@ impl Report {
         let Some(status) = &gateway.status else { return };
         let mut must_renew = status.active_endpoints.iter().any(|it| it.node_name == self.node)
             || status.conditions.iter().any(|it| it.reason == AGENT_DOWN_REASON);
-        for layer in [TUNNEL, PROXY] {
-            let nodes = gateway.candidates(layer).map(|it| &it.node_name);
+        for endpoint_type in [TUNNEL, PROXY] {
+            let nodes = gateway.candidates(endpoint_type).map(|it| &it.node_name);
             let (this_node, others): (Vec<_>, Vec<_>) = nodes.partition(|it| **it == self.node);
             if this_node.is_empty() || others.is_empty() {
                 continue;
             }
             self.is_contested = true;
             // `AgentDown` is not reported while another replica runs, or if a candidate without a Lease takes over.
-            must_renew |= gateway.active(layer).count() > 1
+            must_renew |= gateway.active(endpoint_type).count() > 1
                 || (others.len() > 1 && others.iter().any(|it| !status.agents.contains_key(*it)));
         }
-        self.is_waiting = self.is_contested && !must_renew;
+        self.is_passive_standby = self.is_contested && !must_renew;
     }
 
     fn is_endpoint(&self) -> bool {
@@ -112,8 +112,8 @@ impl Report {
     ///
     /// A Lease that an election depends on is renewed before half of its duration has passed. So when a whole region
     /// loses the API server, its standbys are late before its endpoint is down, and the endpoint stays elected.
-    pub fn lease(&self) -> (Duration, Duration) {
-        let renewal = if self.is_contested && !self.is_waiting {
+    pub fn lease_timing(&self) -> (Duration, Duration) {
+        let renewal = if self.is_contested && !self.is_passive_standby {
             10
         } else if self.is_endpoint() {
             55

@@ -14,6 +14,6 @@ mod subnets;
 
 pub use key::PublicKey;
 pub use nat::NatType;
-pub use plan::{Candidate, Host, Peer, Plan, Remote, Role, Settings, Tunnel, plan};
+pub use plan::{CandidateEndpoint, Host, Peer, Plan, RemoteRegion, Role, Settings, Tunnel, plan};
 pub use region::{Problem, read_gateway};
 pub use subnets::SubnetMap;

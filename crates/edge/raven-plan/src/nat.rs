@@ -19,7 +19,7 @@ pub enum NatType {
 }
 
 /// The values of `natType` that Raven writes.
-const NAMES: [(NatType, &str); 6] = [
+const NAT_TYPE_NAMES: [(NatType, &str); 6] = [
     (NatType::Undefined, "Undefined"),
     (NatType::None, "Not behind a NAT"),
     (NatType::FullCone, "Full cone NAT"),
@@ -31,7 +31,7 @@ const NAMES: [(NatType, &str); 6] = [
 impl NatType {
     /// Parses `natType`, ignoring case. Anything unknown is [`NatType::Undefined`].
     pub fn parse(text: &str) -> Self {
-        let entry = NAMES
+        let entry = NAT_TYPE_NAMES
             .iter()
             .find(|(_, name)| name.eq_ignore_ascii_case(text.trim()));
         entry.map_or(Self::Undefined, |(nat, _)| *nat)
@@ -39,11 +39,11 @@ impl NatType {
 
     /// Returns the `natType` value.
     pub fn name(self) -> &'static str {
-        NAMES[self as usize].1
+        NAT_TYPE_NAMES[self as usize].1
     }
 
     /// Whether nodes behind these two NATs can reach each other by sending at the same time.
-    pub fn can_punch(self, other: Self) -> bool {
+    pub fn can_punch_hole(self, other: Self) -> bool {
         !matches!(
             (self, other),
             (Self::Undefined, _)

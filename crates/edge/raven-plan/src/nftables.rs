@@ -21,8 +21,8 @@ const FIRST_NAT_PRIORITY: i32 = -199;
 pub(crate) fn table(local: &[Ipv4Net], remote: &[Ipv4Net], source: Option<Ipv4Addr>) -> String {
     let keep_source = format!("meta mark & {MASQUERADE_MARK} == 0 snat to ip saddr");
     let mut rules = Vec::new();
-    if let Some(remote) = set(remote) {
-        if let Some(local) = set(local) {
+    if let Some(remote) = anonymous_set(remote) {
+        if let Some(local) = anonymous_set(local) {
             rules.push(format!("ip saddr {local} ip daddr {remote} {keep_source}"));
             rules.push(format!("ip saddr {remote} ip daddr {local} {keep_source}"));
         }
@@ -44,7 +44,7 @@ chain clamp_mss {{
 }
 
 /// Renders an anonymous set, or returns `None` for no subnets, because a set cannot be empty.
-fn set(subnets: &[Ipv4Net]) -> Option<String> {
+fn anonymous_set(subnets: &[Ipv4Net]) -> Option<String> {
     let elements: Vec<String> = subnets.iter().map(Ipv4Net::to_string).collect();
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
 }
@@ -55,8 +55,12 @@ mod tests {
 
     #[test]
     fn sets_are_anonymous_and_non_empty() {
-        let (some, source) = (["10.0.0.0/24".parse().unwrap()], Some(Ipv4Addr::LOCALHOST));
-        for (local, remote, rules) in [(&some[..], &some[..], 3), (&[], &some, 1), (&some, &[], 0)] {
+        let (subnets, source) = (["10.0.0.0/24".parse().unwrap()], Some(Ipv4Addr::LOCALHOST));
+        for (local, remote, rules) in [
+            (&subnets[..], &subnets[..], 3),
+            (&[], &subnets, 1),
+            (&subnets, &[], 0),
+        ] {
             let table = table(local, remote, source);
             assert_eq!(table.matches("snat").count(), rules, "{table}");
             assert!(

@@ -63,11 +63,11 @@ pub struct Plan {
     pub gateway: Option<String>,
     pub role: Role,
     /// Set on a node that is or may become the endpoint.
-    pub candidate: Option<Candidate>,
+    pub candidate: Option<CandidateEndpoint>,
     /// The WireGuard peers; none unless the node is the endpoint.
     pub tunnel: Tunnel,
     /// The other regions, oldest first; none unless the node is the endpoint.
-    pub remotes: Vec<Remote>,
+    pub remotes: Vec<RemoteRegion>,
     /// The desired kernel state.
     pub network: Network,
     /// The invalid or conflicting Gateway fields that were ignored.
@@ -76,12 +76,12 @@ pub struct Plan {
 
 /// The inputs with which a candidate endpoint publishes its key and address before it is elected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidate {
+pub struct CandidateEndpoint {
     pub under_nat: bool,
     /// Whether the Gateway has no public address for the candidate, and no load balancer will give it one.
     pub lacks_public_ip: bool,
     /// The endpoints of public regions, whose agents answer STUN requests.
-    pub reflectors: Vec<SocketAddrV4>,
+    pub public_stun_servers: Vec<SocketAddrV4>,
     /// The tunnel MTU that the node's link and its path to the relay allow. It caps all routes to the region.
     pub mtu: u32,
 }
@@ -115,7 +115,7 @@ pub struct Peer {
 
 /// A description of the path to another region, for reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remote {
+pub struct RemoteRegion {
     pub gateway: String,
     /// The region's elected node.
     pub node: Option<String>,
@@ -135,12 +135,12 @@ pub struct Remote {
 pub fn plan(gateways: &[&Gateway], host: &Host, settings: &Settings) -> Plan {
     let node = settings.node.as_str();
     // While a node moves, two Gateways list it.
-    let containing_node = gateways
+    let gateways_with_node = gateways
         .iter()
         .filter(|it| it.nodes().iter().any(|it| it.node_name == node));
-    let own = containing_node.min_by_key(|it| it.name());
+    let own_gateway = gateways_with_node.min_by_key(|it| it.name());
     let mut plan = Plan {
-        gateway: own.map(|own| own.name().to_owned()),
+        gateway: own_gateway.map(|own_gateway| own_gateway.name().to_owned()),
         role: Role::Idle(format!(
             "no Gateway lists node {node:?}; check its label {GATEWAY_LABEL}"
         )),
@@ -150,17 +150,17 @@ pub fn plan(gateways: &[&Gateway], host: &Host, settings: &Settings) -> Plan {
         network: Network::default(),
         problems: BTreeSet::new(),
     };
-    let Some(own) = own else {
+    let Some(own_gateway) = own_gateway else {
         return plan;
     };
     let regions = parse_regions(
         gateways,
-        own.name(),
+        own_gateway.name(),
         host,
         settings.forward_node_ip,
         &mut plan.problems,
     );
-    let Some(local) = regions.iter().find(|region| region.name == own.name()) else {
+    let Some(local) = regions.iter().find(|region| region.name == own_gateway.name()) else {
         return plan;
     };
     let Some(elected) = &local.endpoint else {
@@ -172,9 +172,14 @@ pub fn plan(gateways: &[&Gateway], host: &Host, settings: &Settings) -> Plan {
         .tunnel_mtu
         .unwrap_or(mtu)
         .clamp(*MTU_RANGE.start(), *MTU_RANGE.end());
-    let central = choose_relay(&regions);
-    let to_relay = central.and_then(|it| host.path_mtus.get(&it.key?));
-    plan.candidate = candidate(own, &regions, node, to_relay.map_or(mtu, |it| mtu.min(*it)));
+    let relay_endpoint = choose_relay(&regions);
+    let relay_path_mtu = relay_endpoint.and_then(|it| host.path_mtus.get(&it.key?));
+    plan.candidate = candidate(
+        own_gateway,
+        &regions,
+        node,
+        relay_path_mtu.map_or(mtu, |it| mtu.min(*it)),
+    );
     plan.network.tunnel_mtu = plan.candidate.as_ref().map(|_| mtu);
     let planner = Planner {
         host,
@@ -185,7 +190,7 @@ pub fn plan(gateways: &[&Gateway], host: &Host, settings: &Settings) -> Plan {
             .iter()
             .filter(|it| it.has_tunnel && it.name != local.name)
             .collect(),
-        central,
+        relay_endpoint,
         mtu: elected.mtu.filter(|_| elected.node != node).unwrap_or(mtu),
     };
     if elected.node == node {
@@ -203,19 +208,24 @@ fn no_endpoint_reason(region: &Region<'_>) -> String {
     format!("Gateway {name:?} has no active tunnel endpoint; see its condition TunnelElected")
 }
 
-fn candidate(own: &Gateway, regions: &[Region<'_>], node: &str, mtu: u32) -> Option<Candidate> {
-    let listed = own.spec.iter().flat_map(|spec| &spec.endpoints);
-    let mut listed = listed.chain(own.active(TUNNEL));
+fn candidate(
+    own_gateway: &Gateway,
+    regions: &[Region<'_>],
+    node: &str,
+    mtu: u32,
+) -> Option<CandidateEndpoint> {
+    let listed = own_gateway.spec.iter().flat_map(|spec| &spec.endpoints);
+    let mut listed = listed.chain(own_gateway.active(TUNNEL));
     let endpoint = listed.find(|it| it.node_name == node && it.r#type == TUNNEL)?;
-    let expose_type = own.spec.as_ref().map(|spec| spec.expose_type.as_str());
+    let expose_type = own_gateway.spec.as_ref().map(|spec| spec.expose_type.as_str());
     let has_load_balancer = expose_type == Some(edge_api::raven::EXPOSE_LOAD_BALANCER);
-    let public = regions.iter().filter(|region| region.name != own.name());
+    let public = regions.iter().filter(|region| region.name != own_gateway.name());
     let public = public.filter_map(|region| region.endpoint.as_ref());
     let public = public.filter(|it| !it.under_nat && it.mtu.is_some());
-    Some(Candidate {
+    Some(CandidateEndpoint {
         under_nat: endpoint.under_nat,
         lacks_public_ip: endpoint.public_ip.is_empty() && !has_load_balancer,
-        reflectors: public
+        public_stun_servers: public
             .filter_map(|it| it.public.first().copied().or(it.private))
             .take(3)
             .collect(),
@@ -237,7 +247,7 @@ struct Planner<'a> {
     local: &'a Region<'a>,
     elected: &'a Endpoint<'a>,
     remotes: Vec<&'a Region<'a>>,
-    central: Option<&'a Endpoint<'a>>,
+    relay_endpoint: Option<&'a Endpoint<'a>>,
     /// The tunnel MTU of the local endpoint.
     mtu: u32,
 }
@@ -245,10 +255,10 @@ struct Planner<'a> {
 impl Planner<'_> {
     fn plan_peers(&self, plan: &mut Plan) {
         plan.tunnel.local_subnets.clone_from(&self.local.subnets);
-        let relay = self.central.filter(|it| it.key != self.elected.key);
+        let relay = self.relay_endpoint.filter(|it| it.key != self.elected.key);
         plan.tunnel.relay = relay.and_then(|it| it.key);
         for region in &self.remotes {
-            let mut remote = Remote {
+            let mut remote = RemoteRegion {
                 gateway: region.name.to_owned(),
                 node: None,
                 key: None,
@@ -287,11 +297,12 @@ impl Planner<'_> {
             let mut addresses = self.host.addresses.iter();
             let on_link = addresses.clone().any(|subnet| subnet.contains(private.ip()));
             // Without a public address, or without a relay, the private address is the only option.
-            let last_resort = remote.public.is_empty() && (!remote.under_nat || self.central.is_none());
+            let last_resort =
+                remote.public.is_empty() && (!remote.under_nat || self.relay_endpoint.is_none());
             (on_link || last_resort || remote.public.iter().any(behind_one_nat))
-                && !addresses.any(|own| own.addr() == *private.ip())
+                && !addresses.any(|address| address.addr() == *private.ip())
         });
-        let dial_blocker = if !remote.under_nat {
+        let reason_not_to_dial = if !remote.under_nat {
             None
         } else if !local.under_nat {
             Some(format!(
@@ -309,7 +320,7 @@ impl Planner<'_> {
             Some(format!(
                 "the NAT type of node {unknown:?} is unknown: no STUN server has responded to it"
             ))
-        } else if !local.nat.can_punch(remote.nat) {
+        } else if !local.nat.can_punch_hole(remote.nat) {
             let (local_nat, remote_nat) = (local.nat.name(), remote.nat.name());
             Some(format!(
                 "no hole can be punched between {local_nat} and {remote_nat}"
@@ -317,12 +328,12 @@ impl Planner<'_> {
         } else {
             None
         };
-        let public = if dial_blocker.is_none() {
+        let public = if reason_not_to_dial.is_none() {
             remote.public.clone()
         } else {
             Vec::new()
         };
-        let cause = dial_blocker.unwrap_or_else(|| {
+        let cause = reason_not_to_dial.unwrap_or_else(|| {
             let tried: Vec<String> = lan.iter().chain(&public).map(SocketAddrV4::to_string).collect();
             if tried.is_empty() {
                 return format!("node {node:?} has no address to connect to; set its publicIP");
@@ -359,7 +370,10 @@ impl Planner<'_> {
 
     /// Returns the path MTU, capped by the relay's MTU because any path may fall back to the relay.
     fn path_mtu(&self, remote: &Endpoint<'_>) -> u32 {
-        let others = [Some(remote), self.central.filter(|it| it.key != self.elected.key)];
+        let others = [
+            Some(remote),
+            self.relay_endpoint.filter(|it| it.key != self.elected.key),
+        ];
         others
             .into_iter()
             .flatten()

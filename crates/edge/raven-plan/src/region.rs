@@ -85,10 +85,10 @@ pub(crate) struct Endpoint<'a> {
 
 /// A node's claim to a subnet. If two overlap, the one that sorts first wins: the fields are in precedence order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Claim {
-    is_extra: bool,
+struct SubnetClaim {
+    is_extra_cidr: bool,
     /// Whether the subnet contains several subnets of other regions.
-    is_wide: bool,
+    spans_other_regions: bool,
     is_remote: bool,
     /// The indexes into the regions, which are sorted by age, and into that region's nodes.
     region: usize,
@@ -97,7 +97,7 @@ struct Claim {
 }
 
 /// Takes the subnets out of the regions that have an endpoint, best claim first.
-fn take_claims(regions: &mut [Region<'_>], own: &str) -> Vec<Claim> {
+fn take_claims(regions: &mut [Region<'_>], own: &str) -> Vec<SubnetClaim> {
     let mut claims = Vec::new();
     for (position, region) in regions.iter_mut().enumerate() {
         let Some(endpoint) = &region.endpoint else {
@@ -110,9 +110,9 @@ fn take_claims(regions: &mut [Region<'_>], own: &str) -> Vec<Claim> {
                     .extra
                     .iter()
                     .position(|it| node.name == endpoint.node && *it == subnet);
-                claims.push(Claim {
-                    is_extra: extra.map(|it| region.extra.swap_remove(it)).is_some(),
-                    is_wide: false,
+                claims.push(SubnetClaim {
+                    is_extra_cidr: extra.map(|it| region.extra.swap_remove(it)).is_some(),
+                    spans_other_regions: false,
                     is_remote: region.name != own,
                     region: position,
                     node: index,
@@ -127,7 +127,7 @@ fn take_claims(regions: &mut [Region<'_>], own: &str) -> Vec<Claim> {
     for claim in &mut claims {
         let after = &sorted[sorted.partition_point(|(other, _)| *other <= claim.subnet)..];
         let inside = after.iter().take_while(|(other, _)| claim.subnet.contains(other));
-        claim.is_wide = inside
+        claim.spans_other_regions = inside
             .filter(|(_, region)| *region != claim.region)
             .nth(1)
             .is_some();
@@ -152,13 +152,13 @@ pub(crate) fn parse_regions<'a>(
             .and_then(|metadata| metadata.creation_timestamp.clone());
         (created, gateway.name())
     });
-    let mut report = |gateway: &str, message: String| {
+    let mut report_problem = |gateway: &str, message: String| {
         let gateway = gateway.to_owned();
         problems.insert(Problem { gateway, message });
     };
     let mut regions: Vec<Region<'a>> = gateways
         .into_iter()
-        .map(|gateway| parse_region(gateway, &mut |message| report(gateway.name(), message)))
+        .map(|gateway| parse_region(gateway, &mut |message| report_problem(gateway.name(), message)))
         .collect();
 
     // Routing these into the tunnel would cut off the tunnel itself, or the API server beside a public gateway.
@@ -185,7 +185,7 @@ pub(crate) fn parse_regions<'a>(
         if let Some(key) = endpoint.key {
             let owner = *keys.entry(key).or_insert(name);
             if owner != name {
-                report(
+                report_problem(
                     name,
                     format!("publicKey \"{key}\" is also used by Gateway {owner:?}"),
                 );
@@ -221,12 +221,12 @@ pub(crate) fn parse_regions<'a>(
             node.subnets.push(subnet);
             continue;
         };
-        let source = if claim.is_extra {
+        let source = if claim.is_extra_cidr {
             format!("the annotation {EXTRA_CIDRS_ANNOTATION}")
         } else {
             format!("node {:?}", node.name)
         };
-        report(name, format!("subnet {subnet} of {source} {conflict}"));
+        report_problem(name, format!("subnet {subnet} of {source} {conflict}"));
         region.unrouted.push(subnet);
     }
     for region in regions.iter_mut().filter(|region| region.endpoint.is_some()) {
@@ -236,7 +236,7 @@ pub(crate) fn parse_regions<'a>(
     regions
 }
 
-fn extra_cidrs(gateway: &Gateway, report: &mut dyn FnMut(String)) -> Vec<Ipv4Net> {
+fn extra_cidrs(gateway: &Gateway, report_problem: &mut dyn FnMut(String)) -> Vec<Ipv4Net> {
     let metadata = gateway.metadata.as_ref();
     let list = metadata.and_then(|it| it.annotations.as_ref()?.get(EXTRA_CIDRS_ANNOTATION));
     let items = list.into_iter().flat_map(|list| list.split(',')).map(str::trim);
@@ -244,7 +244,7 @@ fn extra_cidrs(gateway: &Gateway, report: &mut dyn FnMut(String)) -> Vec<Ipv4Net
     parse_subnets(
         items,
         format_args!("the annotation {EXTRA_CIDRS_ANNOTATION}"),
-        report,
+        report_problem,
     )
 }
 
@@ -252,42 +252,46 @@ fn extra_cidrs(gateway: &Gateway, report: &mut dyn FnMut(String)) -> Vec<Ipv4Net
 fn parse_subnets<'a>(
     texts: impl Iterator<Item = &'a str>,
     source: std::fmt::Arguments<'_>,
-    report: &mut dyn FnMut(String),
+    report_problem: &mut dyn FnMut(String),
 ) -> Vec<Ipv4Net> {
     let mut subnets = Vec::new();
     for text in texts {
         match text.trim().parse() {
             Ok(IpNet::V4(subnet)) => subnets.push(subnet.trunc()),
             Ok(IpNet::V6(_)) => {}
-            Err(_) => report(format!("subnet {text:?} of {source} is not a CIDR")),
+            Err(_) => report_problem(format!("subnet {text:?} of {source} is not a CIDR")),
         }
     }
     subnets
 }
 
-fn parse_region<'a>(gateway: &'a Gateway, report: &mut dyn FnMut(String)) -> Region<'a> {
-    let nodes: Vec<Node<'a>> = gateway.nodes().iter().map(|it| parse_node(it, report)).collect();
+fn parse_region<'a>(gateway: &'a Gateway, report_problem: &mut dyn FnMut(String)) -> Region<'a> {
+    let nodes: Vec<Node<'a>> = gateway
+        .nodes()
+        .iter()
+        .map(|it| parse_node(it, report_problem))
+        .collect();
     let elected = gateway.active(TUNNEL).next();
     let config = gateway.spec.as_ref().and_then(|spec| spec.tunnel_config.as_ref());
     Region {
         name: gateway.name(),
         has_tunnel: elected.is_some() || config.is_some_and(|config| config.replicas > 0),
-        endpoint: elected.map(|elected| parse_endpoint(gateway, elected, &nodes, report)),
+        endpoint: elected.map(|elected| parse_endpoint(gateway, elected, &nodes, report_problem)),
         nodes,
         subnets: Vec::new(),
         unrouted: Vec::new(),
-        extra: extra_cidrs(gateway, report),
+        extra: extra_cidrs(gateway, report_problem),
     }
 }
 
-fn parse_node<'a>(info: &'a gateway::NodeInfo, report: &mut dyn FnMut(String)) -> Node<'a> {
+fn parse_node<'a>(info: &'a gateway::NodeInfo, report_problem: &mut dyn FnMut(String)) -> Node<'a> {
     let name = info.node_name.as_str();
     let texts = info.subnets.iter().map(String::as_str);
-    let subnets = parse_subnets(texts, format_args!("node {name:?}"), report);
+    let subnets = parse_subnets(texts, format_args!("node {name:?}"), report_problem);
     let ip = info.private_ip.trim().parse().ok();
     if ip.is_none() {
         let text = &info.private_ip;
-        report(format!(
+        report_problem(format!(
             "privateIP {text:?} of node {name:?} is not an IPv4 address"
         ));
     }
@@ -298,7 +302,7 @@ fn parse_endpoint<'a>(
     gateway: &Gateway,
     elected: &'a gateway::Endpoint,
     nodes: &[Node<'_>],
-    report: &mut dyn FnMut(String),
+    report_problem: &mut dyn FnMut(String),
 ) -> Endpoint<'a> {
     let node = elected.node_name.as_str();
     let agent = gateway.status.as_ref().and_then(|status| status.agents.get(node));
@@ -306,7 +310,7 @@ fn parse_endpoint<'a>(
         let value = value.filter(|value| *value != 0)?;
         let port = u16::try_from(value).ok();
         if port.is_none() {
-            report(format!("{field} {value} of endpoint {node:?} is not a port"));
+            report_problem(format!("{field} {value} of endpoint {node:?} is not a port"));
         }
         port
     };
@@ -323,7 +327,7 @@ fn parse_endpoint<'a>(
     for (text, port) in addresses.into_iter().filter(|(text, _)| !text.is_empty()) {
         match text.trim().parse() {
             Ok(ip) => public.push(SocketAddrV4::new(ip, port)),
-            Err(_) => report(format!(
+            Err(_) => report_problem(format!(
                 "publicIP {text:?} of endpoint {node:?} is not an IPv4 address"
             )),
         }
@@ -333,7 +337,7 @@ fn parse_endpoint<'a>(
         let key = PublicKey::parse(text);
         if key.is_none() {
             // Omit the value, which may be a private key.
-            report(format!(
+            report_problem(format!(
                 "publicKey of endpoint {node:?} is not 32 bytes in base64"
             ));
         }

@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NatType, Plan, Problem, PublicKey, Remote, Role};
+use crate::{NatType, Plan, Problem, PublicKey, RemoteRegion, Role};
 
 /// The namespace of the [Leases](crate::lease) that carry the reports.
 pub const NAMESPACE: &str = "raven-system";
@@ -47,7 +47,7 @@ pub struct Report {
     pub is_contested: bool,
     /// Whether the node is a standby whose Lease no election currently depends on.
     #[serde(skip)]
-    pub is_waiting: bool,
+    pub is_passive_standby: bool,
     /// The central Gateway, unless that is the node's own.
     pub relay: Option<String>,
     /// Why the node takes no part in the network.
@@ -146,16 +146,16 @@ impl Report {
             gateway: plan.gateway.clone(),
             endpoint,
             is_contested: false,
-            is_waiting: false,
-            relay: relay(plan).map(|it| it.gateway.clone()),
+            is_passive_standby: false,
+            relay: relay_region(plan).map(|it| it.gateway.clone()),
             idle,
             nat_type: None,
             public_address: None,
             paths: paths(plan, peers, now),
             errors: Vec::new(),
             // A report must fit into an annotation.
-            warnings: unexpected_addresses(plan, peers)
-                .chain(lowered_mtus(plan, peers))
+            warnings: unexpected_address_warnings(plan, peers)
+                .chain(lowered_mtu_warnings(plan, peers))
                 .take(50)
                 .collect(),
             problems: plan.problems.iter().take(50).cloned().collect(),
@@ -195,7 +195,10 @@ impl Report {
 
 /// Warns of peers seen at an unconfigured address. Agents remember each peer's last address, which hides a wrong one in
 /// the Gateway until a new region joins.
-fn unexpected_addresses(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>) -> impl Iterator<Item = String> {
+fn unexpected_address_warnings(
+    plan: &Plan,
+    peers: &BTreeMap<PublicKey, PeerState>,
+) -> impl Iterator<Item = String> {
     let configured: BTreeMap<_, _> = plan.tunnel.peers.iter().map(|peer| (peer.key, peer)).collect();
     let public = plan.remotes.iter().filter(|remote| remote.nat.is_none());
     public.filter_map(move |remote| {
@@ -212,7 +215,7 @@ fn unexpected_addresses(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>) -> 
     })
 }
 
-fn lowered_mtus(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>) -> impl Iterator<Item = String> {
+fn lowered_mtu_warnings(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>) -> impl Iterator<Item = String> {
     plan.remotes.iter().filter_map(|remote| {
         let (gateway, mtu) = (&remote.gateway, peers.get(&remote.key?)?.mtu?);
         Some(format!(
@@ -221,7 +224,7 @@ fn lowered_mtus(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>) -> impl Ite
     })
 }
 
-fn relay(plan: &Plan) -> Option<&Remote> {
+fn relay_region(plan: &Plan) -> Option<&RemoteRegion> {
     let key = plan.tunnel.relay?;
     plan.remotes.iter().find(|it| it.key == Some(key))
 }
@@ -234,14 +237,14 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
         .iter()
         .map(|peer| (Some(peer.key), peer))
         .collect();
-    let relay = relay(plan);
+    let relay = relay_region(plan);
     let dead_relay = relay.filter(|relay| !state(relay.key).alive);
     let relay = relay.filter(|_| dead_relay.is_none());
     let under_nat = plan.candidate.as_ref().is_some_and(|it| it.under_nat);
     let paths = plan.remotes.iter().map(|remote| {
         let direct = state(remote.key);
         let relay = relay.filter(|_| !direct.alive && remote.key.is_some());
-        let hop = relay.map_or(direct, |relay| state(relay.key));
+        let first_hop = relay.map_or(direct, |relay| state(relay.key));
         let is_lan = |peer: &&crate::Peer| {
             // The node address of a public region without `publicIP` is its public address.
             let has_other_address = remote.nat.is_some() || !peer.public.is_empty();
@@ -298,8 +301,8 @@ fn paths(plan: &Plan, peers: &BTreeMap<PublicKey, PeerState>, now: i64) -> Vec<P
             kind,
             idle,
             relay: relay.map(|relay| relay.gateway.clone()),
-            address: if idle { direct.address } else { hop.address },
-            handshake: hop
+            address: if idle { direct.address } else { first_hop.address },
+            handshake: first_hop
                 .handshake_age_seconds
                 .map(|age| now.saturating_sub_unsigned(age)),
             nat_type: remote

@@ -7,18 +7,22 @@ use ipnet::Ipv4Net;
 
 /// Disjoint subnets with a value each. Lookups take logarithmic time.
 #[derive(Debug, Clone)]
-pub struct SubnetMap<T>(BTreeMap<Ipv4Addr, (Ipv4Net, T)>);
+pub struct SubnetMap<T> {
+    by_network_address: BTreeMap<Ipv4Addr, (Ipv4Net, T)>,
+}
 
 impl<T> Default for SubnetMap<T> {
     fn default() -> Self {
-        Self(BTreeMap::new())
+        Self {
+            by_network_address: BTreeMap::new(),
+        }
     }
 }
 
 impl<T> SubnetMap<T> {
     /// Adds a subnet, which must overlap none of the others.
     pub fn insert(&mut self, subnet: Ipv4Net, value: T) {
-        self.0.insert(subnet.network(), (subnet, value));
+        self.by_network_address.insert(subnet.network(), (subnet, value));
     }
 
     /// The value of the subnet that contains an address.
@@ -32,7 +36,11 @@ impl<T> SubnetMap<T> {
     }
 
     pub(crate) fn all_overlapping(&self, subnet: Ipv4Net) -> impl Iterator<Item = &(Ipv4Net, T)> {
-        let below = self.0.range(..=subnet.broadcast()).rev().map(|(_, entry)| entry);
+        let below = self
+            .by_network_address
+            .range(..=subnet.broadcast())
+            .rev()
+            .map(|(_, entry)| entry);
         below.take_while(move |(other, _)| other.broadcast() >= subnet.network())
     }
 
@@ -42,7 +50,7 @@ impl<T> SubnetMap<T> {
             if other.contains(&subnet) {
                 return;
             }
-            self.0.remove(&other.network());
+            self.by_network_address.remove(&other.network());
         }
         self.insert(subnet, value);
     }

@@ -69,7 +69,7 @@ impl Certificate {
 }
 
 /// Waits for the first certificate.
-pub(crate) async fn wait_for_first(current: &CurrentIdentity) -> Identity {
+pub(crate) async fn wait_for_certificate(current: &CurrentIdentity) -> Identity {
     let mut receiver = current.subscribe();
     loop {
         if let Some(identity) = receiver.borrow_and_update().clone() {
@@ -82,7 +82,7 @@ pub(crate) async fn wait_for_first(current: &CurrentIdentity) -> Identity {
 
 /// Keeps a valid certificate in `current` and in a file. Never returns. Rotates it after four fifths of its lifetime,
 /// and when the desired names or the cluster CA change.
-pub(crate) async fn maintain(
+pub(crate) async fn keep_renewed(
     agent: &Agent,
     path: &Path,
     desired: impl Fn() -> CertificateSpec,
@@ -115,7 +115,7 @@ pub(crate) async fn maintain(
                 continue;
             }
         }
-        let issued = request(agent, &desired).await;
+        let issued = request_certificate(agent, &desired).await;
         match issued.and_then(|pem| Certificate::parse(header + &pem)) {
             Ok(issued) => {
                 tracing::info!(subject = desired.common_name, rotate_at = %issued.rotate_at, "got a certificate");
@@ -134,7 +134,7 @@ pub(crate) async fn maintain(
 }
 
 /// Requests a new certificate, and returns it with its key as PEM.
-async fn request(agent: &Agent, desired: &CertificateSpec) -> Result<String, BoxError> {
+async fn request_certificate(agent: &Agent, desired: &CertificateSpec) -> Result<String, BoxError> {
     let (signer, organization, usage) = if desired.common_name == SERVER_USER {
         ("kubernetes.io/kubelet-serving", "system:nodes", "server auth")
     } else {

@@ -36,7 +36,7 @@ pub(crate) async fn run(agent: &Arc<Agent>) {
         names: [agent.config.node_name.clone()].into(),
     };
     let connect = async {
-        certificates::wait_for_first(&dialer.certificate).await;
+        certificates::wait_for_certificate(&dialer.certificate).await;
         let mut tunnels = BTreeMap::new();
         loop {
             let servers = agent.roles.borrow().servers.clone();
@@ -44,18 +44,18 @@ pub(crate) async fn run(agent: &Arc<Agent>) {
             for server in &servers {
                 tunnels
                     .entry(*server)
-                    .or_insert_with(|| start(&dialer, *server).drop_guard());
+                    .or_insert_with(|| start_tunnel(&dialer, *server).drop_guard());
             }
             agent.wait_for_roles(|roles| roles.servers != servers).await;
         }
     };
     tokio::join!(
-        certificates::maintain(agent, &path, desired, &dialer.certificate),
+        certificates::keep_renewed(agent, &path, desired, &dialer.certificate),
         connect
     );
 }
 
-fn start(dialer: &Arc<NodeDialer>, server: SocketAddr) -> CancellationToken {
+fn start_tunnel(dialer: &Arc<NodeDialer>, server: SocketAddr) -> CancellationToken {
     let (stop, agent) = (CancellationToken::new(), &dialer.agent);
     let config = ClientConfig {
         backoff_max: Duration::from_secs(10),

@@ -105,7 +105,7 @@ pub fn run<E: PartialEq + Send + Sync + 'static>(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let agent = Arc::new(Agent {
-            root_ca: watch_one(&client, CONFIG_MAPS, "kube-root-ca.crt"),
+            root_ca: watch_by_name(&client, CONFIG_MAPS, "kube-root-ca.crt"),
             config,
             client,
             env,
@@ -127,7 +127,7 @@ fn server_name() -> String {
     format!("{INTERNAL_SERVICE}.{NAMESPACE}.svc")
 }
 
-fn watch_one(client: &Client, resource: ApiResource, name: &str) -> Cache {
+fn watch_by_name(client: &Client, resource: ApiResource, name: &str) -> Cache {
     let options = CacheOptions {
         field_selector: format!("metadata.name={name}"),
         ..CacheOptions::namespace(NAMESPACE)

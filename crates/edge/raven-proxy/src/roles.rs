@@ -14,7 +14,7 @@ pub(crate) struct Roles {
     /// The servers that the node keeps a tunnel to.
     pub(crate) servers: BTreeSet<SocketAddr>,
     /// The addresses that the node may dial for the servers: the private IPs of its region's nodes.
-    addresses: BTreeSet<IpAddr>,
+    dialable_ips: BTreeSet<IpAddr>,
     pub(crate) ports: ProxiedPorts,
 }
 
@@ -51,7 +51,7 @@ impl Roles {
             servers: others
                 .flat_map(|gateway| gateway.active(PROXY).filter_map(|it| server_address(gateway, it)))
                 .collect(),
-            addresses: region
+            dialable_ips: region
                 .filter_map(|it| it.private_ip.parse().ok())
                 .chain([node_ip])
                 .collect(),
@@ -62,7 +62,7 @@ impl Roles {
     /// Whether a server may have this node dial an address.
     pub(crate) fn may_dial(&self, address: SocketAddr) -> bool {
         let ProxiedPorts { http, https } = &self.ports;
-        self.addresses.contains(&address.ip())
+        self.dialable_ips.contains(&address.ip())
             && (http.contains(&address.port()) || https.contains(&address.port()))
     }
 }

@@ -22,8 +22,8 @@ use crate::wireguard::{Device, Engine};
 use crate::{Config, Error, GatewayCache, publish, status, stun};
 
 /// How often the kernel is compared with the plan, to repair drift.
-const RESYNC: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_secs(2);
+const RESYNC_PERIOD: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 const REPORT_PERIOD: Duration = Duration::from_millis(500);
 /// How long the first handshakes of a tunnel may take.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
@@ -35,13 +35,16 @@ type Gateways = Vec<Arc<Result<Gateway, Problem>>>;
 pub(crate) async fn run(config: Config, client: Client, cache: GatewayCache, env: Env) {
     let client = client.with_metadata_responses();
     let mut changes = cache.subscribe();
-    let (pending, reports) = (watch::Sender::new(None), watch::Sender::new(Default::default()));
+    let (pending_status, reports) = (
+        watch::Sender::new(None),
+        watch::Sender::new(publish::ReportWithOwner::default()),
+    );
     let mut tasks = JoinSet::new();
     let node = config.settings.node.clone();
     tasks.spawn(publish::write_agent_status(
         client.clone(),
         node,
-        pending.subscribe(),
+        pending_status.subscribe(),
     ));
     tasks.spawn(publish::write_reports(client, reports.subscribe()));
     tasks.spawn(status::serve(config.health_address, None));
@@ -54,15 +57,16 @@ pub(crate) async fn run(config: Config, client: Client, cache: GatewayCache, env
             while changes.try_next().is_some() {}
             (agent.gateways, is_synced, has_changed) = (Some(cache.list()), true, true);
         }
-        agent.step(has_changed).await;
+        agent.reconcile_if_needed(has_changed).await;
         let mut report = agent.report(env.now().as_second());
         if !cache.is_ready() {
             report.errors.push(API_UNREACHABLE.into());
         }
-        log_changes(&reports.borrow().0, &report, is_synced);
+        log_changes(&reports.borrow().report, &report, is_synced);
         let own = agent.own_gateway().filter(|_| is_synced);
-        pending.send_replace(own.and_then(|own| agent.pending_agent_report(own)));
-        reports.send_replace((report, own.and_then(|own| own.metadata.as_ref()?.uid.clone())));
+        pending_status.send_replace(own.and_then(|own| agent.pending_agent_report(own)));
+        let gateway_uid = own.and_then(|own| own.metadata.as_ref()?.uid.clone());
+        reports.send_replace(publish::ReportWithOwner { report, gateway_uid });
         has_changed = tokio::select! {
             _ = changes.next() => {
                 sleep(DEBOUNCE).await;
@@ -116,7 +120,7 @@ struct Tunnel {
     started: Instant,
     key: PublicKey,
     stun_servers: watch::Sender<Vec<String>>,
-    stun: watch::Receiver<stun::Outcome>,
+    stun: watch::Receiver<stun::DetectionState>,
 }
 
 struct Agent {
@@ -129,7 +133,7 @@ struct Agent {
     peer_addresses: BTreeMap<PublicKey, SocketAddrV4>,
     path_mtus: BTreeMap<PublicKey, u32>,
     leftovers_removed: bool,
-    unsaved: bool,
+    has_unsaved_changes: bool,
     next_resync: Instant,
     errors: Vec<String>,
 }
@@ -149,7 +153,7 @@ impl Agent {
             tunnel: None,
             path_mtus: BTreeMap::new(),
             leftovers_removed: false,
-            unsaved: false,
+            has_unsaved_changes: false,
             next_resync: Instant::now(),
             errors: Vec::new(),
         }
@@ -167,7 +171,7 @@ impl Agent {
         self.valid_gateways().find(|it| it.name() == name)
     }
 
-    async fn step(&mut self, has_changed: bool) {
+    async fn reconcile_if_needed(&mut self, has_changed: bool) {
         if self
             .tunnel
             .take_if(|tunnel| tunnel.device.has_stopped())
@@ -179,23 +183,28 @@ impl Agent {
         let path_mtus = BTreeMap::from_iter(peers.filter_map(|(key, peer)| Some((key, peer.mtu?))));
         let has_changed = has_changed || path_mtus != self.path_mtus;
         self.path_mtus = path_mtus;
-        let is_due = Instant::now() >= self.next_resync;
-        if self.gateways.is_some() && (has_changed || is_due) {
+        let is_resync_due = Instant::now() >= self.next_resync;
+        if self.gateways.is_some() && (has_changed || is_resync_due) {
             let errors = self
-                .reconcile(is_due)
+                .reconcile(is_resync_due)
                 .await
                 .unwrap_or_else(|error| Some(vec![error]));
             if let Some(errors) = errors {
-                self.next_resync = Instant::now() + if errors.is_empty() { RESYNC } else { RETRY };
+                self.next_resync = Instant::now()
+                    + if errors.is_empty() {
+                        RESYNC_PERIOD
+                    } else {
+                        RETRY_DELAY
+                    };
                 self.errors = errors.iter().map(|error| Chain(error).to_string()).collect();
             }
         }
-        self.save().await;
+        self.save_snapshot().await;
     }
 
     /// Plans and applies. Returns the steps that failed, or none if the plan is the same and no resync is due.
-    async fn reconcile(&mut self, is_due: bool) -> Result<Option<Vec<Error>>, Error> {
-        let mut host = kernel::host(self.config.node_ip).await?;
+    async fn reconcile(&mut self, is_resync_due: bool) -> Result<Option<Vec<Error>>, Error> {
+        let mut host = kernel::read_host(self.config.node_ip).await?;
         host.path_mtus.clone_from(&self.path_mtus);
         let gateways: Vec<&Gateway> = self.valid_gateways().collect();
         let mut plan = raven_plan::plan(&gateways, &host, &self.config.settings);
@@ -206,8 +215,8 @@ impl Agent {
             .filter_map(|it| it.as_ref().as_ref().err().cloned());
         plan.problems.extend(undecodable);
         if self.plan.as_ref() != Some(&plan) {
-            self.unsaved = true;
-        } else if !is_due {
+            self.has_unsaved_changes = true;
+        } else if !is_resync_due {
             return Ok(None);
         }
         let mut errors = Vec::new();
@@ -246,7 +255,11 @@ impl Agent {
         let servers = if is_nat_standby {
             Vec::new()
         } else if needs_hole_punching && stun_servers.is_empty() {
-            candidate.reflectors.iter().map(ToString::to_string).collect()
+            candidate
+                .public_stun_servers
+                .iter()
+                .map(ToString::to_string)
+                .collect()
         } else if needs_hole_punching || candidate.lacks_public_ip {
             stun_servers.clone()
         } else {
@@ -272,7 +285,7 @@ impl Agent {
         let (device, client) =
             Device::start(SocketAddrV4::new(config.bind_ip, config.settings.port), engine)?;
         let (stun_servers, servers) = watch::channel(Vec::new());
-        let (outcome, stun) = watch::channel(stun::Outcome::default());
+        let (outcome, stun) = watch::channel(stun::DetectionState::default());
         tokio::spawn(client.run(config.node_ip, servers, outcome));
         Ok(Tunnel {
             device,
@@ -284,7 +297,7 @@ impl Agent {
     }
 
     /// Writes the snapshot if the plan or a peer's address has changed.
-    async fn save(&mut self) {
+    async fn save_snapshot(&mut self) {
         let peers = self
             .tunnel
             .as_ref()
@@ -292,9 +305,13 @@ impl Agent {
             .unwrap_or_default();
         let live_peers = peers.iter().filter(|(_, peer)| peer.alive);
         for (key, address) in live_peers.filter_map(|(key, peer)| Some((*key, peer.address?))) {
-            self.unsaved |= self.peer_addresses.insert(key, address) != Some(address);
+            self.has_unsaved_changes |= self.peer_addresses.insert(key, address) != Some(address);
         }
-        let Some(plan) = self.plan.as_ref().filter(|_| std::mem::take(&mut self.unsaved)) else {
+        let Some(plan) = self
+            .plan
+            .as_ref()
+            .filter(|_| std::mem::take(&mut self.has_unsaved_changes))
+        else {
             return;
         };
         self.peer_addresses
@@ -331,7 +348,7 @@ impl Agent {
         }
         report.errors.extend(self.errors.iter().cloned());
         if let Some(tunnel) = &self.tunnel {
-            let stun::Outcome { detected, error } = tunnel.stun.borrow().clone();
+            let stun::DetectionState { detected, error } = tunnel.stun.borrow().clone();
             report.nat_type = detected.map(|it| it.nat.name().to_owned());
             report.public_address = detected.map(|it| it.address);
             report.errors.extend(error);

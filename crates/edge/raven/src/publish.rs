@@ -16,7 +16,14 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// The minimum time between two writes of one kind.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// This node's report, with the UID of the Gateway that owns its Leases.
+#[derive(Clone, Default)]
+pub(crate) struct ReportWithOwner {
+    pub(crate) report: Report,
+    pub(crate) gateway_uid: Option<String>,
+}
 
 /// Writes this node's entry in `status.agents` of a Gateway for as long as `pending` holds one.
 pub(crate) async fn write_agent_status(
@@ -39,18 +46,21 @@ pub(crate) async fn write_agent_status(
         let written = client
             .patch(&GATEWAYS, None, &gateway, Some("status"), Patch::Merge, &patch)
             .await;
-        sleep(log.pause_after("the Gateway's status", written)).await;
+        sleep(log.log_and_get_delay("the Gateway's status", written)).await;
     }
 }
 
 /// Keeps this node's report and heartbeat in its Leases, which the Gateway of the given UID owns. The election treats
 /// an agent whose Lease has expired as down.
-pub(crate) async fn write_reports(client: Client, mut reports: watch::Receiver<(Report, Option<String>)>) {
+pub(crate) async fn write_reports(client: Client, mut reports: watch::Receiver<ReportWithOwner>) {
     let mut log = FailureLog::default();
-    let mut leases = Leases { client, stored: None };
+    let mut leases = LeaseWriter { client, stored: None };
     loop {
-        let Ok((report, uid)) = reports
-            .wait_for(|(_, uid)| uid.is_some())
+        let Ok(ReportWithOwner {
+            report,
+            gateway_uid: uid,
+        }) = reports
+            .wait_for(|it| it.gateway_uid.is_some())
             .await
             .map(|it| it.clone())
         else {
@@ -59,27 +69,28 @@ pub(crate) async fn write_reports(client: Client, mut reports: watch::Receiver<(
         let owner = json!({
             "apiVersion": GATEWAYS.api_version(), "kind": "Gateway", "name": report.gateway, "uid": uid,
         });
-        let due = Instant::now() + report.lease().0;
+        let (renewal_interval, _) = report.lease_timing();
+        let renew_at = Instant::now() + renewal_interval;
         let written = leases.write(&report, owner).await;
         let is_written = written.is_ok();
-        sleep(log.pause_after("the node's report", written)).await;
+        sleep(log.log_and_get_delay("the node's report", written)).await;
         if is_written {
             let stable_report = report.without_counters();
-            let changed =
-                reports.wait_for(|(new, new_uid)| new.without_counters() != stable_report || *new_uid != uid);
-            let _has_changed = timeout_at(due, changed).await.is_ok();
+            let changed = reports
+                .wait_for(|new| new.report.without_counters() != stable_report || new.gateway_uid != uid);
+            let _has_changed = timeout_at(renew_at, changed).await.is_ok();
         }
     }
 }
 
 /// Writes the [two Leases](raven_plan::lease) of this node.
-struct Leases {
+struct LeaseWriter {
     client: Client,
     /// The report without counters, and its owner, as they were last stored.
     stored: Option<(Report, Value)>,
 }
 
-impl Leases {
+impl LeaseWriter {
     async fn write(&mut self, report: &Report, gateway: Value) -> Result<(), Error> {
         let renewed = format!("{:.6}", Timestamp::from_second(report.time).unwrap_or_default());
         let mut heartbeat = json!({
@@ -113,7 +124,8 @@ impl Leases {
             }
         }
         heartbeat["spec"]["holderIdentity"] = json!(report.node);
-        heartbeat["spec"]["leaseDurationSeconds"] = json!(report.lease().1.as_secs());
+        let (_, lease_duration) = report.lease_timing();
+        heartbeat["spec"]["leaseDurationSeconds"] = json!(lease_duration.as_secs());
         self.upsert(&report.node, heartbeat).await?;
         self.stored = current.filter(|_| stored.is_ok());
         Ok(())
@@ -145,7 +157,7 @@ struct FailureLog {
 }
 
 impl FailureLog {
-    fn pause_after<T>(&mut self, what: &str, written: Result<T, Error>) -> Duration {
+    fn log_and_get_delay<T>(&mut self, what: &str, written: Result<T, Error>) -> Duration {
         let was_failing = std::mem::replace(&mut self.failing, written.is_err());
         let Err(error) = written else {
             return MIN_WRITE_INTERVAL;
@@ -153,6 +165,6 @@ impl FailureLog {
         if !was_failing {
             tracing::warn!(what, error = %Chain(&error), "a write to the API server failed and will be retried");
         }
-        RETRY
+        RETRY_DELAY
     }
 }

@@ -17,7 +17,7 @@ use crate::Error;
 
 const KEY_FILE: &str = "wireguard.key";
 const SNAPSHOT_FILE: &str = "network.json";
-const VERSION: u32 = 1;
+const SNAPSHOT_VERSION: u32 = 1;
 
 /// Reads the private key, which is in the format of `wg genkey`, or generates it. A damaged file is left alone.
 pub(crate) fn private_key(directory: &Path) -> Result<StaticSecret, Error> {
@@ -35,7 +35,7 @@ pub(crate) fn private_key(directory: &Path) -> Result<StaticSecret, Error> {
             getrandom::fill(&mut key)
                 .map_err(|error| io::Error::other(error.to_string()))
                 .and_then(|()| {
-                    write(
+                    write_atomically(
                         directory,
                         KEY_FILE,
                         format!("{}\n", STANDARD.encode(key)).as_bytes(),
@@ -66,7 +66,7 @@ impl Snapshot {
             .map(|(key, address)| (key.to_string(), *address))
             .collect();
         Self {
-            version: VERSION,
+            version: SNAPSHOT_VERSION,
             gateways,
             peer_addresses,
         }
@@ -83,7 +83,7 @@ impl Snapshot {
     pub(crate) fn load(directory: &Path) -> Option<Self> {
         let path = directory.join(SNAPSHOT_FILE);
         let snapshot = serde_json::from_slice::<Self>(&std::fs::read(&path).ok()?).ok();
-        let snapshot = snapshot.filter(|snapshot| snapshot.version == VERSION);
+        let snapshot = snapshot.filter(|snapshot| snapshot.version == SNAPSHOT_VERSION);
         if snapshot.is_none() {
             tracing::warn!(path = %path.display(), "the saved network cannot be read; waiting for the API server");
         }
@@ -92,7 +92,7 @@ impl Snapshot {
 
     pub(crate) fn save(&self, directory: &Path) -> Result<(), Error> {
         let bytes = serde_json::to_vec(self).map_err(io::Error::from);
-        let written = bytes.and_then(|bytes| write(directory, SNAPSHOT_FILE, &bytes));
+        let written = bytes.and_then(|bytes| write_atomically(directory, SNAPSHOT_FILE, &bytes));
         written.map_err(Error::context(format!(
             "write {}",
             directory.join(SNAPSHOT_FILE).display()
@@ -101,7 +101,7 @@ impl Snapshot {
 }
 
 /// Atomically and durably replaces a file, with owner-only permissions.
-fn write(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+fn write_atomically(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     clock::disk::create_private_dir(directory)?;
     let temporary = directory.join(format!(".{name}.new"));
     let mut file = clock::disk::create_private(&temporary)?;

@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry;
 use raven_plan::report::Report;
 use tokio::sync::watch;
 
-type Reports = watch::Receiver<(Report, Option<String>)>;
+type Reports = watch::Receiver<crate::publish::ReportWithOwner>;
 
 /// Serves `/healthz` and `/readyz`, and with `reports` also `/metrics` and `/report`. Never returns.
 pub(crate) async fn serve(address: SocketAddr, reports: Option<Reports>) {
@@ -25,10 +25,10 @@ pub(crate) async fn serve(address: SocketAddr, reports: Option<Reports>) {
     };
     plain::serve(listener, 0, move |request| {
         let (content_type, body) = match (request.uri().path(), &reports) {
-            ("/metrics", Some(reports)) => ("text/plain; charset=utf-8", metrics(&reports.borrow().0)),
+            ("/metrics", Some(reports)) => ("text/plain; charset=utf-8", metrics(&reports.borrow().report)),
             ("/report", Some(reports)) => (
                 "application/json",
-                serde_json::json!(reports.borrow().0).to_string(),
+                serde_json::json!(reports.borrow().report).to_string(),
             ),
             (path, _) => return health::probe(path, None),
         };
@@ -57,7 +57,7 @@ fn metrics(report: &Report) -> String {
     registry.register("up", "Whether there is a path to a region", up);
     registry.register(
         "last_handshake_timestamp_seconds",
-        "The last handshake on that path",
+        "The Unix time of the last WireGuard handshake on the path to a region",
         handshake,
     );
     registry.register("sent_bytes", "Bytes sent to a region's endpoint", sent);

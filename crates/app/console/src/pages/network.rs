@@ -9,7 +9,7 @@ use edge_api::raven::TUNNEL;
 use fleet_client::Objects;
 use fleet_status::overview::pluralize;
 use machinery::meta;
-use raven_plan::diagnosis::{Endpoints, elected_agent};
+use raven_plan::diagnosis::{EndpointReports, elected_agent};
 use raven_plan::report::{Path, PathKind, Report};
 use serde_json::Value;
 
@@ -48,7 +48,7 @@ fn tunnels(gateways: &[Gateway], leases: &[Arc<Value>], now: i64) -> Tunnels {
             Report::from_leases(elected_agent(it)?, |name| leases.get(name).copied()),
         ))
     };
-    let endpoints = Endpoints {
+    let endpoints = EndpointReports {
         reports: gateways.iter().filter_map(report).collect(),
         now,
     };

@@ -1,6 +1,6 @@
 //! Tests the Leases of g2, in a fleet with the public g1 and other regions behind NAT.
 
-use raven_plan::diagnosis::Endpoints;
+use raven_plan::diagnosis::EndpointReports;
 use raven_plan::lease::COUNTERS_ANNOTATION;
 use raven_plan::report::{ANNOTATION, PathKind, PeerState, Report};
 use raven_plan::{PublicKey, read_gateway};
@@ -62,7 +62,8 @@ fn an_idle_path_is_up_only_while_the_relay_reaches_both_ends() {
         (0, 3, PathKind::Down),
     ] {
         let reports = [("g1".to_owned(), Some(report(1, 3, open_from_relay, 100)))].into();
-        let checked = Endpoints { reports, now: 100 }.check(report(2, 3, open_from_g2, 100), Some("n2-1"));
+        let checked =
+            EndpointReports { reports, now: 100 }.check(report(2, 3, open_from_g2, 100), Some("n2-1"));
         assert_eq!(checked.paths[1].kind, expected);
     }
 }
@@ -71,6 +72,8 @@ fn an_idle_path_is_up_only_while_the_relay_reaches_both_ends() {
 fn a_standby_renews_often_only_if_an_election_needs_it() {
     let endpoints =
         |nodes: &str| Vec::from_iter(nodes.chars().map(|it| json!({"nodeName": it, "type": "proxy"})));
+    // Each letter is a node, and the report is that of node a. The expected values are the renewal interval and the
+    // Lease duration, in seconds.
     // The agent of x has never run.
     for (candidates, active, reason, expected) in [
         ("a", "a", "Elected", (600, 1800)),
@@ -90,7 +93,7 @@ fn a_standby_renews_often_only_if_an_election_needs_it() {
             ..Report::default()
         };
         report.set_candidacy(&gateway.unwrap());
-        let (renewal, duration) = report.lease();
+        let (renewal, duration) = report.lease_timing();
         assert_eq!(
             (renewal.as_secs(), duration.as_secs()),
             expected,

@@ -49,13 +49,14 @@ fn with_field(mut gateway: Value, pointer: &str, value: Value) -> Value {
 }
 
 /// Adds the extra CIDR annotation, and appends the CIDR to the elected node as the controller does.
-fn with_extra(mut gateway: Value, cidr: &str) -> Value {
+fn with_extra_cidr(mut gateway: Value, cidr: &str) -> Value {
     gateway["metadata"]["annotations"] = json!({EXTRA_CIDRS_ANNOTATION: format!(" {cidr},")});
     let subnets = gateway["status"]["nodes"][0]["subnets"].as_array_mut();
     subnets.expect("subnets").push(json!(cidr));
     gateway
 }
 
+/// Plans node `nN-I` of Gateway `gN`, after `adjust` has changed its settings or its host.
 fn plan_with(gateways: &[Value], (n, i): (u8, u8), adjust: impl FnOnce(&mut Settings, &mut Host)) -> Plan {
     let gateways: Vec<Gateway> = gateways
         .iter()
@@ -104,6 +105,7 @@ fn peers(plan: &Plan) -> String {
         .join(" ")
 }
 
+/// Formats each route as `TABLE SUBNET NEXT-HOP MTU`.
 fn routes(plan: &Plan) -> Vec<String> {
     let route = |((table, subnet), route): (&(u32, Ipv4Net), &Route)| {
         let via = route.via.map_or("tunnel".to_owned(), |via| via.to_string());
@@ -403,7 +405,7 @@ fn an_oversized_or_duplicate_subnet_displaces_no_other_route() {
         ];
         let extra = extra.map(|cidr| {
             (
-                with_extra(own.clone(), &cidr),
+                with_extra_cidr(own.clone(), &cidr),
                 format!("{cidr} of the annotation"),
             )
         });
@@ -428,7 +430,7 @@ fn an_oversized_or_duplicate_subnet_displaces_no_other_route() {
 
 #[test]
 fn an_extra_cidr_may_contain_its_own_region_and_malformed_cidrs_are_reported() {
-    let mut remote = with_extra(gateway(2, None, 3), "10.2.0.0/16");
+    let mut remote = with_extra_cidr(gateway(2, None, 3), "10.2.0.0/16");
     remote["metadata"]["annotations"][EXTRA_CIDRS_ANNOTATION] = json!("10.2.0.0/16,10.9.0.0/33");
     let plan = plan(&[gateway(1, None, 1), remote], (1, 1));
     assert_eq!(routes(&plan), ["9030 10.2.0.0/16 tunnel 1420"]);

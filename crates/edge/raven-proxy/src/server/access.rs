@@ -24,22 +24,26 @@ const REVIEW_TTL: Duration = Duration::from_mins(1);
 /// The maximum number of cached reviews of each kind.
 const MAX_CACHED_REVIEWS: usize = 50_000;
 
-pub(super) struct Access {
+pub(super) struct AccessControl {
     certificates: CertificateVerifier,
     reviews: Reviews,
     env: Env,
-    users: TtlCache<UserInfo>,
-    allowed: TtlCache<()>,
+    users_by_token: TtlCache<UserInfo>,
+    allowed_requests: TtlCache<()>,
 }
 
-impl Access {
+impl AccessControl {
     pub(super) fn new(client_ca: &str, client: Client, env: Env) -> Result<Self, PkiError> {
         Ok(Self {
             certificates: CertificateVerifier::new(client_ca)?,
             reviews: Reviews::new(client),
             env,
-            users: TtlCache(Mutex::default()),
-            allowed: TtlCache(Mutex::default()),
+            users_by_token: TtlCache {
+                entries: Mutex::default(),
+            },
+            allowed_requests: TtlCache {
+                entries: Mutex::default(),
+            },
         })
     }
 
@@ -83,26 +87,26 @@ impl Access {
                 return Err(unauthorized(format!("{denial}, and there is no bearer token")));
             }
         };
-        if let Some(user) = self.users.get(&token) {
+        if let Some(user) = self.users_by_token.get(&token) {
             return Ok(user);
         }
         let user = TokenReviewer::review(&self.reviews, &token).await?;
         let user = user.ok_or_else(|| unauthorized("the bearer token is not valid"))?;
-        self.users.put(&token, user.clone());
+        self.users_by_token.put(&token, user.clone());
         Ok(user)
     }
 
     /// Requires any one of the permissions. A denial reports the last permission.
     pub(super) async fn authorize(&self, user: &UserInfo, any_of: &[Attributes]) -> Result<(), ApiError> {
         let key = format!("{user:?} {any_of:?}");
-        if self.allowed.get(&key).is_some() {
+        if self.allowed_requests.get(&key).is_some() {
             return Ok(());
         }
         let mut denial = ApiError::new(Reason::Forbidden, "no permission covers this request");
         for attributes in any_of {
             let decision = AccessReviewer::review(&self.reviews, user, attributes).await?;
             if decision.is_allowed() {
-                self.allowed.put(&key, ());
+                self.allowed_requests.put(&key, ());
                 return Ok(());
             }
             denial = attributes.forbidden(user, &decision.reason);
@@ -148,17 +152,19 @@ fn unauthorized(why: impl std::fmt::Display) -> ApiError {
 }
 
 /// A cache keyed by digest, whose entries expire after [`REVIEW_TTL`].
-struct TtlCache<T>(Mutex<BTreeMap<[u8; 32], (Instant, T)>>);
+struct TtlCache<T> {
+    entries: Mutex<BTreeMap<[u8; 32], (Instant, T)>>,
+}
 
 impl<T: Clone> TtlCache<T> {
     fn get(&self, key: &str) -> Option<T> {
-        let entries = self.0.locked();
+        let entries = self.entries.locked();
         let (since, value) = entries.get(&<[u8; 32]>::from(Sha256::digest(key)))?;
         (since.elapsed() < REVIEW_TTL).then(|| value.clone())
     }
 
     fn put(&self, key: &str, value: T) {
-        let mut entries = self.0.locked();
+        let mut entries = self.entries.locked();
         if entries.len() >= MAX_CACHED_REVIEWS {
             entries.clear();
         }

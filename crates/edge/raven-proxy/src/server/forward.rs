@@ -39,8 +39,8 @@ impl Server {
                 tracing::debug!(%error, caller = ?caller.peer.address, "a request was not proxied");
                 error_response(&error)
             });
-            let mut requests = self.requests.locked();
-            *requests.entry(response.status().as_u16()).or_default() += 1;
+            let mut request_counts = self.request_counts.locked();
+            *request_counts.entry(response.status().as_u16()).or_default() += 1;
             response
         })
     }
@@ -110,9 +110,9 @@ impl Server {
             .iter()
             .filter(|it| self.tunnels.is_connected(it))
             .collect();
-        let pick = (self.agent.env.random_u64() as usize).checked_rem(connected.len());
-        let socket: BoxIo = match pick {
-            Some(pick) => Box::new(self.tunnels.dial(connected[pick], "tcp", &address)?),
+        let random_index = (self.agent.env.random_u64() as usize).checked_rem(connected.len());
+        let socket: BoxIo = match random_index {
+            Some(random_index) => Box::new(self.tunnels.dial(connected[random_index], "tcp", &address)?),
             None if route.via.is_empty() => TcpDialer.dial("tcp", &address).await?,
             None => {
                 return Err(format!(
@@ -186,21 +186,23 @@ fn without_node_parameter(uri: &Uri) -> Result<Uri, http::uri::InvalidUri> {
 
 /// Builds the TLS connector for nodes. Like kube-apiserver by default, it does not verify their certificates, which
 /// most kubelets sign themselves.
-pub(super) fn tls_connector(user: &Identity) -> Result<TlsConnector, PkiError> {
+pub(super) fn tls_connector(client_identity: &Identity) -> Result<TlsConnector, PkiError> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyCertificate(
-            provider().signature_verification_algorithms,
-        )))
-        .with_client_cert_resolver(ServingCertificate::new(user)?);
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate {
+            algorithms: provider().signature_verification_algorithms,
+        }))
+        .with_client_cert_resolver(ServingCertificate::new(client_identity)?);
     Ok(Arc::new(config).into())
 }
 
 #[derive(Debug)]
-struct AnyCertificate(WebPkiSupportedAlgorithms);
+struct AcceptAnyCertificate {
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -218,7 +220,7 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0)
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -227,10 +229,10 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0)
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }

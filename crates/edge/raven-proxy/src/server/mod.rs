@@ -34,21 +34,21 @@ use tokio::net::TcpListener;
 use tunnel::Registry;
 
 use crate::certificates::{self, CertificateSpec, CurrentIdentity};
-use crate::{Agent, config_map_value, server_name, watch_one};
-use access::Access;
+use crate::{Agent, config_map_value, server_name, watch_by_name};
+use access::AccessControl;
 
 /// State shared by the listeners.
 struct Server {
     agent: Arc<Agent>,
     client: Client,
     nodes: Cache<route::Node>,
-    access: Access,
+    access: AccessControl,
     tunnels: Registry,
-    user_certificate: String,
-    serving: CurrentIdentity,
+    client_certificate_pem: String,
+    serving_identity: CurrentIdentity,
     backend_tls: tokio_rustls::TlsConnector,
     /// Request counts by status code.
-    requests: Mutex<BTreeMap<u16, u64>>,
+    request_counts: Mutex<BTreeMap<u16, u64>>,
     /// Closes the connections when cancelled.
     stop: CancellationToken,
 }
@@ -63,18 +63,18 @@ pub(crate) async fn run(agent: &Arc<Agent>) {
             () = run_server_role(agent) => {}
         }
         // These certificates grant access to kubelets, so a node that no longer serves does not keep them.
-        for name in [USER_FILE, SERVING_FILE] {
+        for name in [CLIENT_CERTIFICATE_FILE, SERVING_CERTIFICATE_FILE] {
             let _ignored_if_missing = std::fs::remove_file(agent.config.server_cert_dir.join(name));
         }
     }
 }
 
-const USER_FILE: &str = "tombolo-proxy-user.pem";
-const SERVING_FILE: &str = "tombolo-proxy-server.pem";
+const CLIENT_CERTIFICATE_FILE: &str = "tombolo-proxy-user.pem";
+const SERVING_CERTIFICATE_FILE: &str = "tombolo-proxy-server.pem";
 
 async fn run_server_role(agent: &Arc<Agent>) {
-    let (user, serving) = (CurrentIdentity::default(), CurrentIdentity::default());
-    let path = agent.config.server_cert_dir.join(USER_FILE);
+    let (client_identity, serving_identity) = (CurrentIdentity::default(), CurrentIdentity::default());
+    let path = agent.config.server_cert_dir.join(CLIENT_CERTIFICATE_FILE);
     let desired = || CertificateSpec {
         common_name: PROXY_USER,
         names: BTreeSet::new(),
@@ -82,36 +82,47 @@ async fn run_server_role(agent: &Arc<Agent>) {
     let restart = async {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
         loop {
-            let identity = certificates::wait_for_first(&user).await;
-            let mut rotated = user.subscribe();
+            let identity = certificates::wait_for_certificate(&client_identity).await;
+            let mut rotated = client_identity.subscribe();
             tokio::select! {
                 biased;
                 _ = rotated.changed() => {}
-                result = serve(agent, &identity, &serving) => if let Err(error) = result {
+                result = serve(agent, &identity, &serving_identity) => if let Err(error) = result {
                     tracing::error!(error = %Chain(&*error), "the layer 7 proxy cannot serve, retrying");
                     tokio::time::sleep(backoff.next_delay(agent.env.random_u64())).await;
                 },
             }
         }
     };
-    tokio::join!(certificates::maintain(agent, &path, desired, &user), restart);
+    tokio::join!(
+        certificates::keep_renewed(agent, &path, desired, &client_identity),
+        restart
+    );
 }
 
 /// Serves until the cluster's client CA changes.
-async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &CurrentIdentity) -> Result<(), BoxError> {
+async fn serve(
+    agent: &Arc<Agent>,
+    client_identity: &Identity,
+    serving_identity: &CurrentIdentity,
+) -> Result<(), BoxError> {
     let config = &agent.config;
-    let client = client_with_identity(agent, user).await?;
-    let service = watch_one(&client, SERVICES, INTERNAL_SERVICE);
-    let authentication = watch_one(&client, CONFIG_MAPS, "extension-apiserver-authentication");
-    let nodes =
-        Cache::start_with_transform(client.clone(), NODES, CacheOptions::default(), route::Node::read);
+    let client = client_with_identity(agent, client_identity).await?;
+    let service = watch_by_name(&client, SERVICES, INTERNAL_SERVICE);
+    let authentication = watch_by_name(&client, CONFIG_MAPS, "extension-apiserver-authentication");
+    let nodes = Cache::start_with_transform(
+        client.clone(),
+        NODES,
+        CacheOptions::default(),
+        route::Node::from_object,
+    );
     tokio::join!(service.ready(), authentication.ready(), nodes.ready());
     let client_ca = || config_map_value(&authentication, "client-ca-file").unwrap_or_else(|| agent.root_ca());
 
     let listen = async {
-        let mut renewed = serving.subscribe();
+        let mut renewed = serving_identity.subscribe();
         let (certificate, ca) = (
-            ServingCertificate::new(&certificates::wait_for_first(serving).await)?,
+            ServingCertificate::new(&certificates::wait_for_certificate(serving_identity).await)?,
             client_ca(),
         );
         let mut tls = server_config(certificate.clone(), &[&ca])?;
@@ -119,14 +130,14 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &CurrentIdentity) -
         Arc::make_mut(&mut tls).alpn_protocols = vec![b"http/1.1".to_vec()];
         let server = Arc::new(Server {
             agent: agent.clone(),
-            access: Access::new(&ca, client.clone(), agent.env.clone())?,
+            access: AccessControl::new(&ca, client.clone(), agent.env.clone())?,
             client,
             nodes,
             tunnels: Registry::new(agent.env.clone(), tunnel::Limits::default()),
-            backend_tls: forward::tls_connector(user)?,
-            requests: Mutex::default(),
-            user_certificate: user.certificate_pem.clone(),
-            serving: serving.clone(),
+            backend_tls: forward::tls_connector(client_identity)?,
+            request_counts: Mutex::default(),
+            client_certificate_pem: client_identity.certificate_pem.clone(),
+            serving_identity: serving_identity.clone(),
             stop: CancellationToken::new(),
         });
         let _stop = server.stop.clone().drop_guard();
@@ -141,7 +152,9 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &CurrentIdentity) -
                 tokio::select! {
                     biased;
                     _ = changes.next() => {}
-                    _ = renewed.changed() => certificate.replace(&certificates::wait_for_first(serving).await)?,
+                    _ = renewed.changed() => {
+                        certificate.replace(&certificates::wait_for_certificate(serving_identity).await)?;
+                    }
                 }
             }
             Ok::<(), BoxError>(())
@@ -155,11 +168,12 @@ async fn serve(agent: &Arc<Agent>, user: &Identity, serving: &CurrentIdentity) -
             () = listen::serve(metrics, None, &server, Server::metrics) => Ok(()),
         }
     };
-    let path = config.server_cert_dir.join(SERVING_FILE);
+    let path = config.server_cert_dir.join(SERVING_CERTIFICATE_FILE);
+    let desired = || serving_certificate_spec(agent, &service);
     tokio::select! {
         biased;
         result = listen => result,
-        () = certificates::maintain(agent, &path, || serving_names(agent, &service), serving) => Ok(()),
+        () = certificates::keep_renewed(agent, &path, desired, serving_identity) => Ok(()),
     }
 }
 
@@ -169,7 +183,7 @@ async fn bind(flag: &str, address: SocketAddr) -> Result<TcpListener, BoxError> 
 }
 
 /// A client of the same API server with another identity.
-async fn client_with_identity(agent: &Agent, user: &Identity) -> Result<Client, BoxError> {
+async fn client_with_identity(agent: &Agent, client_identity: &Identity) -> Result<Client, BoxError> {
     let kubeconfig = Kubeconfig::from_value(json!({
         "current-context": "proxy",
         "contexts": [{"name": "proxy", "context": {"cluster": "proxy", "user": "proxy"}}],
@@ -177,14 +191,14 @@ async fn client_with_identity(agent: &Agent, user: &Identity) -> Result<Client, 
             "server": agent.client.server(), "certificate-authority-data": STANDARD.encode(agent.root_ca()),
         }}],
         "users": [{"name": "proxy", "user": {
-            "client-certificate-data": STANDARD.encode(&user.certificate_pem),
-            "client-key-data": STANDARD.encode(user.key_pem.expose()),
+            "client-certificate-data": STANDARD.encode(&client_identity.certificate_pem),
+            "client-key-data": STANDARD.encode(client_identity.key_pem.expose()),
         }}],
     }))?;
     Ok(kubeconfig.resolve(&ConfigOverrides::default()).await?.client)
 }
 
-fn serving_names(agent: &Agent, service: &Cache) -> CertificateSpec {
+fn serving_certificate_spec(agent: &Agent, service: &Cache) -> CertificateSpec {
     let config = &agent.config;
     let mut names = BTreeSet::from([
         INTERNAL_SERVICE.to_owned(),
@@ -235,15 +249,15 @@ impl Server {
             self.tunnels.metrics().sessions
         );
         let mut gauges = kube_http::metrics::Gauges::default();
-        gauges.add_certificate("client", &self.user_certificate);
-        self.serving
+        gauges.add_certificate("client", &self.client_certificate_pem);
+        self.serving_identity
             .borrow()
             .iter()
             .for_each(|it| gauges.add_certificate("serving", &it.certificate_pem));
         text.insert_str(0, &gauges.to_text());
-        let requests = self.requests.locked();
+        let request_counts = self.request_counts.locked();
         text.extend(
-            requests
+            request_counts
                 .iter()
                 .map(|(code, count)| format!("raven_proxy_requests_total{{code=\"{code}\"}} {count}\n")),
         );

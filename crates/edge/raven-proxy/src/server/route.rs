@@ -27,7 +27,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn read(node: Value) -> Self {
+    pub(super) fn from_object(node: Value) -> Self {
         let status = &node["status"];
         let mut internal = items(&status["addresses"]).filter(|it| it["type"] == "InternalIP");
         let port = status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
@@ -97,7 +97,7 @@ pub(super) fn target<B>(
             .filter(|it| Some(*it) != name.as_ref() && is_node(it)),
         name,
     ) {
-        (Some(dialed), _) => Ok((Target::Node(dialed.clone()), port)),
+        (Some(sni_name), _) => Ok((Target::Node(sni_name.clone()), port)),
         (None, Some(name)) => Ok((
             name.parse().map_or(Target::Node(name), Target::Address),
             host_port,
@@ -153,12 +153,12 @@ pub(super) struct Router<'a> {
 impl Router<'_> {
     pub(super) fn route(&self, node: &Node, port: Option<u16>, caller: &Caller) -> Result<Route, ApiError> {
         let (name, port) = (&node.name, port.unwrap_or(node.kubelet_port));
-        let (listed, field) = if caller.is_tls {
+        let (allowed_ports, field) = if caller.is_tls {
             (&self.ports.https, "proxyHTTPSPort")
         } else {
             (&self.ports.http, "proxyHTTPPort")
         };
-        if !listed.contains(&port) {
+        if !allowed_ports.contains(&port) {
             let message = format!("port {port} is not in spec.proxyConfig.{field} of an exposed Gateway");
             return Err(ApiError::new(Reason::Forbidden, message));
         }
@@ -260,7 +260,7 @@ mod tests {
     }
 
     fn node(name: &str, address: &str) -> Node {
-        Node::read(
+        Node::from_object(
             json!({"metadata": {"name": name}, "status": {"addresses": [{"type": "InternalIP", "address": address}]}}),
         )
     }

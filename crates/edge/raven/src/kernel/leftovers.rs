@@ -4,7 +4,7 @@
 use std::io;
 
 use super::netlink::Netlink;
-use super::nft::{nft, run};
+use super::nft::{nft, run_program};
 use crate::Error;
 
 const LINKS: [&str; 2] = ["raven0", "raven-wg0"];
@@ -38,7 +38,8 @@ pub(crate) async fn remove() -> Result<(), Error> {
         }
     }
     for set in IPSETS {
-        let _ignored_if_missing = run("ipset", vec!["destroy".into(), set.into()], String::new()).await;
+        let _ignored_if_missing =
+            run_program("ipset", vec!["destroy".into(), set.into()], String::new()).await;
     }
     Ok(())
 }
@@ -72,7 +73,7 @@ async fn remove_nft_chain(table: &str, chain: &str, callers: &[&str]) -> io::Res
 /// Removes a chain of `iptables-legacy`, if that program is installed.
 async fn remove_legacy_chain(table: &str, chain: &str) -> io::Result<()> {
     let arguments = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-    let rules = run(
+    let rules = run_program(
         "iptables-legacy",
         arguments(&["-w", "5", "-t", table, "-S"]),
         String::new(),
@@ -89,7 +90,7 @@ async fn remove_legacy_chain(table: &str, chain: &str) -> io::Result<()> {
         script += &format!("{}\n", rule.replacen("-A ", "-D ", 1));
     }
     script += &format!("-F {chain}\n-X {chain}\nCOMMIT\n");
-    run(
+    run_program(
         "iptables-legacy-restore",
         arguments(&["-w", "5", "--noflush"]),
         script,

@@ -47,8 +47,8 @@ impl Kernel {
     }
 }
 
-pub(crate) async fn host(node_ip: Ipv4Addr) -> Result<Host, Error> {
-    Netlink::with_socket(|netlink| async move { netlink.host(node_ip).await }).await
+pub(crate) async fn read_host(node_ip: Ipv4Addr) -> Result<Host, Error> {
+    Netlink::with_socket(|netlink| async move { netlink.read_host(node_ip).await }).await
 }
 
 pub(crate) use leftovers::remove as remove_leftovers;

@@ -40,10 +40,12 @@ macro_rules! attribute {
     };
 }
 
-pub(super) struct Netlink(Handle);
+pub(super) struct Netlink {
+    handle: Handle,
+}
 
 impl Netlink {
-    /// Runs `work` on a new socket, so that a broken socket does not affect the next reconcile.
+    /// Runs `operation` on a new socket, so that a broken socket does not affect the next reconcile.
     pub(super) async fn with_socket<T, F>(operation: impl FnOnce(Self) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -52,15 +54,15 @@ impl Netlink {
             rtnetlink::new_connection().map_err(Error::context("open a netlink socket"))?;
         let failure = tokio::select! {
             biased;
-            result = operation(Self(handle)) => return result,
+            result = operation(Self { handle }) => return result,
             () = connection => io::ErrorKind::ConnectionAborted,
             () = tokio::time::sleep(SESSION_TIMEOUT) => io::ErrorKind::TimedOut,
         };
         Err(Error::context("use netlink")(failure.into()))
     }
 
-    pub(super) async fn host(&self, node_ip: Ipv4Addr) -> Result<Host, Error> {
-        let mut request = self.0.address().get();
+    pub(super) async fn read_host(&self, node_ip: Ipv4Addr) -> Result<Host, Error> {
+        let mut request = self.handle.address().get();
         request.message_mut().header.family = AddressFamily::Inet;
         let (mut addresses, mut lan) = (Vec::new(), None);
         for message in dump(request.execute(), |_| true)
@@ -82,7 +84,7 @@ impl Netlink {
         let mut mtus = [ETHERNET_MTU; 2];
         for (mtu, index) in mtus.iter_mut().zip([lan.or(uplink), uplink.or(lan)]) {
             let Some(index) = index else { continue };
-            let links = dump(self.0.link().get().match_index(index).execute(), |_| true).await;
+            let links = dump(self.handle.link().get().match_index(index).execute(), |_| true).await;
             *mtu = links
                 .map_err(netlink_error("read the node's link"))?
                 .first()
@@ -99,9 +101,10 @@ impl Netlink {
     }
 
     async fn link(&self, name: &str) -> Result<Option<LinkMessage>, Error> {
-        match dump(self.0.link().get().match_name(name.to_owned()).execute(), |_| {
-            true
-        })
+        match dump(
+            self.handle.link().get().match_name(name.to_owned()).execute(),
+            |_| true,
+        )
         .await
         {
             Ok(mut links) => Ok(links.pop()),
@@ -115,12 +118,12 @@ impl Netlink {
             return Ok(());
         };
         tracing::info!(name, "deleting a link");
-        let deleted = self.0.link().del(link.header.index).execute().await;
+        let deleted = self.handle.link().del(link.header.index).execute().await;
         deleted.map_err(netlink_error(format!("delete the link {name}")))
     }
 
     /// Brings a link up with an MTU, and returns its index.
-    async fn set_up(&self, name: &str, mtu: u32) -> Result<u32, Error> {
+    async fn set_link_up(&self, name: &str, mtu: u32) -> Result<u32, Error> {
         let action = format!("set the link {name} up with MTU {mtu}");
         let link = self.link(name).await?;
         let link = link.ok_or_else(|| Error::context(&action)(Errno::NODEV.into()))?;
@@ -129,7 +132,7 @@ impl Netlink {
                 .mtu(mtu)
                 .up()
                 .build();
-            self.0
+            self.handle
                 .link()
                 .set(change)
                 .execute()
@@ -142,7 +145,7 @@ impl Netlink {
     /// Configures the TUN device. Opening the device creates it, so this function does not.
     pub(super) async fn reconcile_tunnel(&self, mtu: Option<u32>) -> Result<(), Error> {
         match mtu {
-            Some(mtu) => self.set_up(TUNNEL_LINK, mtu).await.map(drop),
+            Some(mtu) => self.set_link_up(TUNNEL_LINK, mtu).await.map(drop),
             None => self.delete_link(TUNNEL_LINK).await,
         }
     }
@@ -161,10 +164,10 @@ impl Netlink {
                 .port(edge_api::raven::VXLAN_PORT)
                 .local(vxlan.local);
             let link = link.learning(false).address(vxlan.mac.to_vec()).build();
-            let added = self.0.link().add(link).execute().await;
+            let added = self.handle.link().add(link).execute().await;
             added.map_err(netlink_error(format!("create the link {VXLAN_LINK}")))?;
         }
-        let index = self.set_up(VXLAN_LINK, vxlan.mtu).await?;
+        let index = self.set_link_up(VXLAN_LINK, vxlan.mtu).await?;
         for family in [AddressFamily::Inet, AddressFamily::Bridge] {
             let written = self.reconcile_neighbors(index, family, &vxlan.neighbors).await;
             written.map_err(netlink_error(format!("write the neighbors of {VXLAN_LINK}")))?;
@@ -179,7 +182,7 @@ impl Netlink {
         family: AddressFamily,
         desired: &BTreeMap<Ipv4Addr, [u8; 6]>,
     ) -> Result<(), rtnetlink::Error> {
-        let neighbors = self.0.neighbours();
+        let neighbors = self.handle.neighbours();
         let request = neighbors.get().set_address_family(family).execute();
         let mut missing = desired.clone();
         for message in dump(request, |it| it.header.ifindex == index).await? {
@@ -205,7 +208,10 @@ impl Netlink {
     }
 
     async fn list_routes(&self, keep: fn(&RouteMessage) -> bool) -> Result<Vec<RouteMessage>, Error> {
-        let request = self.0.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build());
+        let request = self
+            .handle
+            .route()
+            .get(RouteMessageBuilder::<Ipv4Addr>::new().build());
         dump(request.execute(), keep)
             .await
             .map_err(netlink_error("list routes"))
@@ -241,7 +247,7 @@ impl Netlink {
             // The error for a missing link has already been reported.
             let Some(link) = link_of(&route) else { continue };
             let request = self
-                .0
+                .handle
                 .route()
                 .add(route_message(table, subnet, &route, link))
                 .replace();
@@ -264,7 +270,7 @@ impl Netlink {
     async fn delete_route(&self, mut route: RouteMessage) -> Result<(), Error> {
         // Flags such as "linkdown" are set only by the kernel.
         route.header.flags = RouteFlags::empty();
-        self.0
+        self.handle
             .route()
             .del(route)
             .execute()
@@ -276,13 +282,13 @@ impl Netlink {
         let is_in_tables = |rule: &RuleMessage| {
             attribute!(rule.attributes, RuleAttribute::Table(it) => it).is_some_and(|it| tables.contains(it))
         };
-        dump(self.0.rule().get(IpVersion::V4).execute(), is_in_tables)
+        dump(self.handle.rule().get(IpVersion::V4).execute(), is_in_tables)
             .await
             .map_err(netlink_error("list rules"))
     }
 
     async fn delete_rule(&self, rule: RuleMessage) -> Result<(), Error> {
-        self.0
+        self.handle
             .rule()
             .del(rule)
             .execute()
@@ -309,7 +315,7 @@ impl Netlink {
             }
         }
         for rule in missing {
-            let mut request = self.0.rule().add();
+            let mut request = self.handle.rule().add();
             *request.message_mut() = rule;
             request.execute().await.map_err(netlink_error("add a rule"))?;
         }

@@ -98,7 +98,7 @@ fn delete_table() -> io::Result<()> {
 
 /// Runs a script. Listings show the handles of rules.
 pub(super) async fn nft(script: String) -> io::Result<String> {
-    run(
+    run_program(
         "nft",
         vec!["--handle".into(), "--file".into(), "-".into()],
         script + "\n",
@@ -108,7 +108,11 @@ pub(super) async fn nft(script: String) -> io::Result<String> {
 
 /// Runs a program that reads all its input before it writes much. The error includes the program's exit status and the
 /// start of its standard error.
-pub(super) async fn run(program: &'static str, arguments: Vec<String>, input: String) -> io::Result<String> {
+pub(super) async fn run_program(
+    program: &'static str,
+    arguments: Vec<String>,
+    input: String,
+) -> io::Result<String> {
     let output = tokio::task::spawn_blocking(move || {
         let mut command = Command::new(program);
         command
@@ -148,7 +152,9 @@ mod tests {
                 "sh failed (signal: 9 (SIGKILL)): no error message",
             ),
         ] {
-            let error = super::run("sh", Vec::new(), script.to_owned()).await.unwrap_err();
+            let error = super::run_program("sh", Vec::new(), script.to_owned())
+                .await
+                .unwrap_err();
             assert_eq!(error.to_string(), expected);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-const COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
+const MAGIC_COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
 const REQUEST: [u8; 2] = [0x00, 0x01];
 const SUCCESS: [u8; 2] = [0x01, 0x01];
 const HEADER_BYTES: usize = 20;
@@ -17,7 +17,7 @@ pub(crate) type TransactionId = [u8; 12];
 
 /// The CHANGE-REQUEST value: the address and port from which the server should respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum ChangeRequest {
     Nothing = 0,
     Port = 2,
     AddressAndPort = 6,
@@ -25,16 +25,16 @@ pub(super) enum Change {
 
 /// Whether a datagram is a Binding message. The second byte of a WireGuard message is zero.
 pub(crate) fn is_stun(datagram: &[u8]) -> bool {
-    datagram.len() >= HEADER_BYTES && datagram[1] == 0x01 && datagram[4..8] == COOKIE
+    datagram.len() >= HEADER_BYTES && datagram[1] == 0x01 && datagram[4..8] == MAGIC_COOKIE
 }
 
-pub(super) fn request(id: TransactionId, change: Change) -> Vec<u8> {
+pub(super) fn request(id: TransactionId, change: ChangeRequest) -> Vec<u8> {
     let attribute = [0, CHANGE_REQUEST, 0, 4, 0, 0, 0, change as u8];
-    let length = if change == Change::Nothing { 0 } else { 8 };
+    let length = if change == ChangeRequest::Nothing { 0 } else { 8 };
     [
         &REQUEST[..],
         &[0, length],
-        &COOKIE,
+        &MAGIC_COOKIE,
         &id,
         &attribute[..length.into()],
     ]
@@ -43,7 +43,7 @@ pub(super) fn request(id: TransactionId, change: Change) -> Vec<u8> {
 
 /// The response to a Binding request without attributes.
 pub(crate) fn binding_response(request: &[u8], from: SocketAddrV4) -> Option<Vec<u8>> {
-    let xor_mapped = xor(from);
+    let xor_mapped = xor_with_cookie(from);
     (request.len() == HEADER_BYTES && request.starts_with(&REQUEST)).then(|| {
         let attribute = [&XOR_MAPPED_ADDRESS.to_be_bytes()[..], &[0, 8, 0, 1]].concat();
         let (port, ip) = (xor_mapped.port().to_be_bytes(), xor_mapped.ip().octets());
@@ -57,7 +57,7 @@ pub(crate) struct Response {
     /// The request's source address as the server saw it.
     pub(super) mapped: SocketAddrV4,
     /// The server's second address, if it has one.
-    pub(super) other: Option<SocketAddrV4>,
+    pub(super) other_address: Option<SocketAddrV4>,
 }
 
 impl Response {
@@ -66,14 +66,14 @@ impl Response {
         if !header.starts_with(&SUCCESS) {
             return None;
         }
-        let (mut mapped, mut other) = (None, None);
+        let (mut mapped, mut other_address) = (None, None);
         while let Some((&[a, b, c, d], tail)) = rest.split_first_chunk() {
             let length = usize::from(u16::from_be_bytes([c, d]));
             let address = parse_address(tail.get(..length)?);
             match u16::from_be_bytes([a, b]) {
-                XOR_MAPPED_ADDRESS => mapped = address.map(xor),
+                XOR_MAPPED_ADDRESS => mapped = address.map(xor_with_cookie),
                 MAPPED_ADDRESS => mapped = mapped.or(address),
-                OTHER_ADDRESS | CHANGED_ADDRESS => other = address,
+                OTHER_ADDRESS | CHANGED_ADDRESS => other_address = address,
                 _ => {}
             }
             rest = tail.get(length.next_multiple_of(4)..).unwrap_or_default();
@@ -81,7 +81,7 @@ impl Response {
         Some(Self {
             id: *header.last_chunk()?,
             mapped: mapped?,
-            other,
+            other_address,
         })
     }
 }
@@ -96,11 +96,11 @@ fn parse_address(value: &[u8]) -> Option<SocketAddrV4> {
     ))
 }
 
-fn xor(address: SocketAddrV4) -> SocketAddrV4 {
-    let ip = address.ip().to_bits() ^ u32::from_be_bytes(COOKIE);
+fn xor_with_cookie(address: SocketAddrV4) -> SocketAddrV4 {
+    let ip = address.ip().to_bits() ^ u32::from_be_bytes(MAGIC_COOKIE);
     SocketAddrV4::new(
         ip.into(),
-        address.port() ^ u16::from_be_bytes([COOKIE[0], COOKIE[1]]),
+        address.port() ^ u16::from_be_bytes([MAGIC_COOKIE[0], MAGIC_COOKIE[1]]),
     )
 }
 
@@ -132,14 +132,17 @@ mod tests {
     #[test]
     fn responds_only_to_requests_without_attributes() {
         let from = "198.51.100.7:4500".parse().unwrap();
-        let response = binding_response(&request([7; 12], Change::Nothing), from).unwrap();
+        let response = binding_response(&request([7; 12], ChangeRequest::Nothing), from).unwrap();
         let expected = Response {
             id: [7; 12],
             mapped: from,
-            other: None,
+            other_address: None,
         };
         assert_eq!(Response::parse(&response), Some(expected));
-        assert_eq!(binding_response(&request([7; 12], Change::Port), from), None);
+        assert_eq!(
+            binding_response(&request([7; 12], ChangeRequest::Port), from),
+            None
+        );
         assert_eq!(binding_response(&response, from), None);
     }
 }

@@ -10,16 +10,16 @@ use raven_plan::NatType;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use self::message::Change;
+use self::message::ChangeRequest;
 pub(crate) use self::message::{Response, binding_response, is_stun};
 
-const TRIES: usize = 3;
-const TRY_TIMEOUT: Duration = Duration::from_millis(600);
+const MAX_ATTEMPTS: usize = 3;
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
 const DNS_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The refresh interval, below the 30 s after which NATs may forget a mapping.
-const REFRESH: Duration = Duration::from_secs(25);
-const REDETECT: Duration = Duration::from_secs(600);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(25);
+const REDETECT_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DetectedNat {
@@ -29,7 +29,7 @@ pub(crate) struct DetectedNat {
 
 /// The current state of NAT detection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Outcome {
+pub(crate) struct DetectionState {
     /// The last result. It is kept while no server responds.
     pub(crate) detected: Option<DetectedNat>,
     pub(crate) error: Option<String>,
@@ -42,19 +42,27 @@ pub(crate) struct Client {
 
 /// One Binding transaction: the response and where it came from.
 trait Binding {
-    async fn binding(&mut self, server: SocketAddrV4, change: Change) -> Option<(SocketAddrV4, Response)>;
+    async fn binding(
+        &mut self,
+        server: SocketAddrV4,
+        change: ChangeRequest,
+    ) -> Option<(SocketAddrV4, Response)>;
 }
 
 impl Binding for Client {
-    async fn binding(&mut self, server: SocketAddrV4, change: Change) -> Option<(SocketAddrV4, Response)> {
+    async fn binding(
+        &mut self,
+        server: SocketAddrV4,
+        change: ChangeRequest,
+    ) -> Option<(SocketAddrV4, Response)> {
         let mut id = [0; 12];
         getrandom::fill(&mut id).ok()?;
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             self.socket
                 .upgrade()?
                 .send_to(&message::request(id, change), server)
                 .ok()?;
-            let response = timeout(TRY_TIMEOUT, async {
+            let response = timeout(ATTEMPT_TIMEOUT, async {
                 loop {
                     let (from, response) = self.responses.recv().await?;
                     if response.id == id {
@@ -80,12 +88,12 @@ impl Client {
         mut self,
         node_ip: Ipv4Addr,
         mut servers: watch::Receiver<Vec<String>>,
-        outcome: watch::Sender<Outcome>,
+        state: watch::Sender<DetectionState>,
     ) {
         loop {
             let names = servers.borrow_and_update().clone();
             tokio::select! {
-                () = self.detect_and_refresh(&names, node_ip, &outcome) => {}
+                () = self.detect_and_refresh(&names, node_ip, &state) => {}
                 changed = servers.changed() => if changed.is_err() { return },
             }
         }
@@ -96,25 +104,25 @@ impl Client {
         &mut self,
         names: &[String],
         node_ip: Ipv4Addr,
-        outcome: &watch::Sender<Outcome>,
+        state: &watch::Sender<DetectionState>,
     ) {
         if names.is_empty() {
-            outcome.send_replace(Outcome::default());
+            state.send_replace(DetectionState::default());
             return std::future::pending().await;
         }
         let Some((server, detected)) = detect(self, &resolve(names).await, node_ip).await else {
             let error = format!("no STUN server responds: {}", names.join(", "));
-            outcome.send_modify(|outcome| outcome.error = Some(error));
-            return tokio::time::sleep(RETRY).await;
+            state.send_modify(|state| state.error = Some(error));
+            return tokio::time::sleep(RETRY_DELAY).await;
         };
-        outcome.send_replace(Outcome {
+        state.send_replace(DetectionState {
             detected: Some(detected),
             error: None,
         });
-        let until = Instant::now() + REDETECT;
+        let until = Instant::now() + REDETECT_INTERVAL;
         while Instant::now() < until {
-            tokio::time::sleep(REFRESH).await;
-            let response = self.binding(server, Change::Nothing).await;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+            let response = self.binding(server, ChangeRequest::Nothing).await;
             if response.is_none_or(|(_, response)| response.mapped != detected.address) {
                 return;
             }
@@ -146,7 +154,7 @@ async fn detect(
     let mut servers = servers.iter().copied();
     let (server, first) = loop {
         let server = servers.next()?;
-        if let Some((_, response)) = client.binding(server, Change::Nothing).await {
+        if let Some((_, response)) = client.binding(server, ChangeRequest::Nothing).await {
             break (server, response);
         }
     };
@@ -165,12 +173,12 @@ async fn detect(
     // Test filtering before the mapping test, which opens the filter for the other address. A repeated detection may
     // therefore mistake a restricted cone for a full one; hole punching works the same for both.
     let mut cone = NatType::PortRestrictedCone;
-    if first.other.is_some() {
-        let response = client.binding(server, Change::AddressAndPort).await;
+    if first.other_address.is_some() {
+        let response = client.binding(server, ChangeRequest::AddressAndPort).await;
         if response.is_some_and(|(from, _)| from.ip() != server.ip()) {
             cone = NatType::FullCone;
         } else if client
-            .binding(server, Change::Port)
+            .binding(server, ChangeRequest::Port)
             .await
             .is_some_and(|(from, _)| from != server)
         {
@@ -179,10 +187,10 @@ async fn detect(
     }
     // Avoid the other port, which must stay closed for the next detection.
     let other = first
-        .other
+        .other_address
         .map(|other| SocketAddrV4::new(*other.ip(), server.port()));
     for second in other.into_iter().chain(servers).filter(|it| *it != server) {
-        if let Some((_, response)) = client.binding(second, Change::Nothing).await {
+        if let Some((_, response)) = client.binding(second, ChangeRequest::Nothing).await {
             return result(if response.mapped == first.mapped {
                 cone
             } else {
@@ -204,22 +212,26 @@ mod tests {
         contacted: Vec<SocketAddrV4>,
     }
 
-    fn server(last: u8, port: u16) -> SocketAddrV4 {
-        SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, last), port)
+    fn server(last_octet: u8, port: u16) -> SocketAddrV4 {
+        SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, last_octet), port)
     }
 
     const NODE: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 2);
 
     impl Binding for SimulatedNat {
-        async fn binding(&mut self, to: SocketAddrV4, change: Change) -> Option<(SocketAddrV4, Response)> {
-            let last = to.ip().octets()[3];
+        async fn binding(
+            &mut self,
+            to: SocketAddrV4,
+            change: ChangeRequest,
+        ) -> Option<(SocketAddrV4, Response)> {
+            let last_octet = to.ip().octets()[3];
             self.contacted.push(to);
             let from = match change {
-                Change::Nothing => to,
-                Change::Port => server(last, 3479),
-                Change::AddressAndPort => server(3 - last, 3479),
+                ChangeRequest::Nothing => to,
+                ChangeRequest::Port => server(last_octet, 3479),
+                ChangeRequest::AddressAndPort => server(3 - last_octet, 3479),
             };
-            let (passes, mapped) = match self.nat {
+            let (passes_filter, mapped) = match self.nat {
                 NatType::None | NatType::Undefined => (true, SocketAddrV4::new(NODE, 4500)),
                 NatType::FullCone => (true, server(9, 4500)),
                 NatType::RestrictedCone => (
@@ -227,15 +239,15 @@ mod tests {
                     server(9, 4500),
                 ),
                 NatType::PortRestrictedCone => (self.contacted.contains(&from), server(9, 4500)),
-                NatType::Symmetric => (from == to, server(9, last.into())),
+                NatType::Symmetric => (from == to, server(9, last_octet.into())),
             };
-            let other = self.one_server.then(|| server(2, 3479));
-            (passes && last <= 2).then_some((
+            let other_address = self.one_server.then(|| server(2, 3479));
+            (passes_filter && last_octet <= 2).then_some((
                 from,
                 Response {
                     id: [0; 12],
                     mapped,
-                    other,
+                    other_address,
                 },
             ))
         }
@@ -260,7 +272,10 @@ mod tests {
                 one_server,
                 contacted: Vec::new(),
             };
-            let addresses: Vec<_> = servers.iter().map(|last| server(*last, 3478)).collect();
+            let addresses: Vec<_> = servers
+                .iter()
+                .map(|last_octet| server(*last_octet, 3478))
+                .collect();
             let detected = detect(&mut model, &addresses, NODE).await.map(|(_, it)| it.nat);
             assert_eq!(detected, expected, "{nat:?} {one_server} {servers:?}");
         }

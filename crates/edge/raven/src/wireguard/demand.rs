@@ -8,32 +8,32 @@ use std::time::{Duration, Instant};
 /// How long a path stays open after its last packet. A new peer or address is tried for as long.
 const IDLE_AFTER: Duration = Duration::from_secs(120);
 
-pub(super) struct Demand {
+pub(super) struct PathActivity {
     /// Whether the path was needed since the last tick.
     is_used: bool,
     created: Instant,
     last_used: Option<Instant>,
-    state: State,
+    state: PathState,
 }
 
 #[derive(Clone, Copy)]
-enum State {
+enum PathState {
     /// The peer is dialed and kept alive.
     Open,
-    /// The peer is not dialed, but its handshakes are accepted. `worked` records whether it was alive when the path
+    /// The peer is not dialed, but its handshakes are accepted. `was_alive` records whether it was alive when the path
     /// closed.
-    Closed { worked: bool },
+    Closed { was_alive: bool },
     /// A path that worked is being dialed again. It counts as failed after this deadline.
     Reopening(Instant),
 }
 
-impl Demand {
+impl PathActivity {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             is_used: false,
             created: now,
             last_used: None,
-            state: State::Open,
+            state: PathState::Open,
         }
     }
 
@@ -55,26 +55,31 @@ impl Demand {
 
     /// Closes the path, or keeps it closed. `last_seen` is set while the peer is alive.
     pub(super) fn close(&mut self, last_seen: Option<Instant>) {
-        self.state = State::Closed {
-            worked: last_seen.is_some() || self.is_idle(),
+        self.state = PathState::Closed {
+            was_alive: last_seen.is_some() || self.is_idle(),
         };
     }
 
     /// Opens the path, or keeps it open.
     pub(super) fn open(&mut self, last_seen: Option<Instant>, timeout: Duration, now: Instant) {
         self.state = match self.state {
-            State::Closed { worked: true } => State::Reopening(now + timeout),
-            State::Reopening(deadline) if last_seen.is_none() && now < deadline => self.state,
-            State::Open | State::Closed { worked: false } | State::Reopening(_) => State::Open,
+            PathState::Closed { was_alive: true } => PathState::Reopening(now + timeout),
+            PathState::Reopening(deadline) if last_seen.is_none() && now < deadline => self.state,
+            PathState::Open | PathState::Closed { was_alive: false } | PathState::Reopening(_) => {
+                PathState::Open
+            }
         };
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        matches!(self.state, State::Closed { .. })
+        matches!(self.state, PathState::Closed { .. })
     }
 
     /// Returns whether the path is inactive only for lack of traffic, not because of a failure.
     pub(super) fn is_idle(&self) -> bool {
-        matches!(self.state, State::Closed { worked: true } | State::Reopening(_))
+        matches!(
+            self.state,
+            PathState::Closed { was_alive: true } | PathState::Reopening(_)
+        )
     }
 }

@@ -29,13 +29,13 @@ const REKEY_AFTER: [Duration; 2] = [Duration::from_secs(120), Duration::from_sec
 /// The sink for an engine's datagrams and packets.
 pub(super) trait Output {
     /// A message for the network.
-    fn datagram(&mut self, to: SocketAddrV4, datagram: &[u8]);
+    fn send_datagram(&mut self, to: SocketAddrV4, datagram: &[u8]);
     /// A decrypted IP packet for this region.
-    fn packet(&mut self, packet: &[u8]);
+    fn deliver_packet(&mut self, packet: &[u8]);
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Owner {
+enum SubnetOwner {
     Local,
     /// An index into `Engine::peers`.
     Peer(usize),
@@ -46,7 +46,7 @@ pub(crate) struct Engine {
     public: x25519::PublicKey,
     preshared_key: Option<PresharedKey>,
     keepalive: Keepalive,
-    limiter: Arc<RateLimiter>,
+    handshake_limiter: Arc<RateLimiter>,
     indices: IndexTable,
     /// The peers' addresses before a restart. A peer behind NAT cannot be found otherwise.
     last_addresses: BTreeMap<PublicKey, SocketAddrV4>,
@@ -54,7 +54,7 @@ pub(crate) struct Engine {
     peers: Vec<Peer>,
     /// The peer of each session index that we have handed out.
     sessions: BTreeMap<u32, usize>,
-    owners: SubnetMap<Owner>,
+    subnet_owners: SubnetMap<SubnetOwner>,
     relay: Option<usize>,
     /// The position after the last peer that counted towards [`DIALS_PER_TICK`].
     next_dial: usize,
@@ -75,12 +75,12 @@ impl Engine {
             public,
             preshared_key,
             keepalive,
-            limiter: Arc::new(RateLimiter::new(&public, HANDSHAKE_RATE)),
+            handshake_limiter: Arc::new(RateLimiter::new(&public, HANDSHAKE_RATE)),
             indices: IndexTable::from_os_rng(),
             last_addresses,
             peers: Vec::new(),
             sessions: BTreeMap::new(),
-            owners: SubnetMap::default(),
+            subnet_owners: SubnetMap::default(),
             relay: None,
             next_dial: 0,
             scratch: BytesMut::new(),
@@ -90,14 +90,14 @@ impl Engine {
     pub(super) fn configure(&mut self, mut tunnel: Tunnel, now: Instant) {
         let old_keys: Vec<PublicKey> = self.peers.iter().map(|peer| peer.config.key).collect();
         let mut old: BTreeMap<_, _> = old_keys.iter().zip(std::mem::take(&mut self.peers)).collect();
-        self.owners = SubnetMap::default();
+        self.subnet_owners = SubnetMap::default();
         for subnet in tunnel.local_subnets {
-            self.owners.insert(subnet, Owner::Local);
+            self.subnet_owners.insert(subnet, SubnetOwner::Local);
         }
         tunnel.peers.sort_by_key(|peer| peer.key);
         for (position, config) in tunnel.peers.into_iter().enumerate() {
             for subnet in &config.subnets {
-                self.owners.insert(*subnet, Owner::Peer(position));
+                self.subnet_owners.insert(*subnet, SubnetOwner::Peer(position));
             }
             let peer = match old.remove(&config.key) {
                 Some(mut peer) => {
@@ -109,9 +109,9 @@ impl Engine {
             self.peers.push(peer);
         }
         let sessions = std::mem::take(&mut self.sessions).into_iter();
-        let sessions = sessions.filter_map(|(index, old)| Some((index, self.position(old_keys[old])?)));
+        let sessions = sessions.filter_map(|(index, old)| Some((index, self.peer_position(old_keys[old])?)));
         self.sessions = sessions.collect();
-        self.relay = tunnel.relay.and_then(|key| self.position(key));
+        self.relay = tunnel.relay.and_then(|key| self.peer_position(key));
     }
 
     fn new_peer(&mut self, config: raven_plan::Peer, now: Instant) -> Peer {
@@ -121,14 +121,14 @@ impl Engine {
             self.preshared_key.map(|key| key.0),
             None,
             self.indices.clone(),
-            self.limiter.clone(),
+            self.handshake_limiter.clone(),
         );
         let rekey_after = REKEY_AFTER[usize::from(self.public.as_bytes() > &config.key.0)];
         let address = self.last_addresses.remove(&config.key);
         Peer::new(config, tunn, address, rekey_after, now)
     }
 
-    fn position(&self, key: PublicKey) -> Option<usize> {
+    fn peer_position(&self, key: PublicKey) -> Option<usize> {
         self.peers.binary_search_by_key(&key, |peer| peer.config.key).ok()
     }
 
@@ -140,7 +140,7 @@ impl Engine {
     }
 
     pub(super) fn tick(&mut self, now: Instant, out: &mut impl Output) {
-        self.limiter.try_reset_count();
+        self.handshake_limiter.try_reset_count();
         self.sessions.retain(|index, _| self.indices.in_use(*index));
         let relay = self.relay.map(|position| &self.peers[position]);
         let relay = relay.filter(|it| it.is_alive()).map(|it| it.config.key);
@@ -148,12 +148,13 @@ impl Engine {
         for position in (0..count).map(|offset| (first + offset) % count) {
             let peer = &mut self.peers[position];
             peer.open_or_close_path(relay, self.keepalive, now);
-            let can_wait = !peer.is_alive() && !peer.demand.has_traffic(now) && self.relay != Some(position);
-            if can_wait && dials >= DIALS_PER_TICK {
+            let is_dial_deferrable =
+                !peer.is_alive() && !peer.activity.has_traffic(now) && self.relay != Some(position);
+            if is_dial_deferrable && dials >= DIALS_PER_TICK {
                 peer.defer_handshake(now);
             }
             if let Some((message, targets)) = peer.tick(self.keepalive, now) {
-                if can_wait {
+                if is_dial_deferrable {
                     (dials, self.next_dial) = (dials + 1, position + 1);
                 }
                 self.transmit(position, message, &targets, out);
@@ -166,16 +167,16 @@ impl Engine {
 
     /// Encrypts an outbound IP packet for the peer that owns its destination, or for the relay if that peer is down.
     pub(super) fn send(&mut self, packet: &[u8], out: &mut impl Output) {
-        let Some(header) = Header::parse(packet) else {
+        let Some(header) = Ipv4Header::parse(packet) else {
             return;
         };
-        if let Some(&Owner::Peer(owner)) = self.owners.get(header.destination) {
+        if let Some(&SubnetOwner::Peer(owner)) = self.subnet_owners.get(header.destination) {
             let relay = self.relay.filter(|_| !self.peers[owner].is_alive());
             self.scratch.extend_from_slice(packet);
             // WireGuard pads packets to hide their exact lengths.
             self.scratch.resize(packet.len().next_multiple_of(16), 0);
             let packet = Packet::from_bytes(self.scratch.split());
-            self.peers[owner].demand.mark_used();
+            self.peers[owner].activity.mark_used();
             self.forward(relay.unwrap_or(owner), packet, out);
         }
     }
@@ -190,7 +191,7 @@ impl Engine {
         if let Some(address) = peer.address
             && let Ok(data) = peer.tunn.encapsulate_with_session(packet)
         {
-            out.datagram(address, &data.into_bytes());
+            out.send_datagram(address, &data.into_bytes());
         }
     }
 
@@ -204,12 +205,12 @@ impl Engine {
     ) {
         self.scratch.extend_from_slice(datagram);
         let datagram = Packet::from_bytes(self.scratch.split());
-        let message = match self.limiter.verify_packet(from.into(), datagram) {
+        let message = match self.handshake_limiter.verify_packet(from.into(), datagram) {
             Ok(message) => message,
-            Err(TunnResult::WriteToNetwork(cookie)) => return out.datagram(from, &Packet::from(cookie)),
+            Err(TunnResult::WriteToNetwork(cookie)) => return out.send_datagram(from, &Packet::from(cookie)),
             Err(_) => return,
         };
-        let Some(position) = self.sender(&message) else {
+        let Some(position) = self.sender_position(&message) else {
             return;
         };
         let is_initiation = matches!(message, WgKind::HandshakeInit(_));
@@ -234,14 +235,14 @@ impl Engine {
         }
     }
 
-    fn sender(&self, message: &WgKind) -> Option<usize> {
+    fn sender_position(&self, message: &WgKind) -> Option<usize> {
         let index = match message {
             WgKind::Data(data) => data.header.receiver_idx,
             WgKind::HandshakeResp(response) => response.receiver_idx,
             WgKind::CookieReply(cookie) => cookie.receiver_idx,
             WgKind::HandshakeInit(initiation) => {
                 let sender = parse_handshake_anon(&self.secret, &self.public, initiation).ok()?;
-                return self.position(PublicKey(sender.peer_static_public));
+                return self.peer_position(PublicKey(sender.peer_static_public));
             }
         };
         self.sessions.get(&index.get()).copied()
@@ -255,37 +256,40 @@ impl Engine {
         };
         self.sessions.extend(index.map(|index| (index, position)));
         let datagram = Packet::from(message);
-        to.iter().for_each(|address| out.datagram(*address, &datagram));
+        to.iter()
+            .for_each(|address| out.send_datagram(*address, &datagram));
     }
 
     /// Delivers or relays a decrypted packet. A peer may use only its own source addresses, except that the relay may
     /// use any peer's. A packet is relayed at most once, which prevents loops while gateways disagree about the relay.
     fn deliver(&mut self, sender: usize, packet: Packet, out: &mut impl Output) {
-        let Some(header) = Header::parse(&packet) else {
+        let Some(header) = Ipv4Header::parse(&packet) else {
             return;
         };
-        let Some(&Owner::Peer(source)) = self.owners.get(header.source) else {
+        let Some(&SubnetOwner::Peer(source)) = self.subnet_owners.get(header.source) else {
             return;
         };
-        match self.owners.get(header.destination) {
-            Some(Owner::Local) if source == sender || self.relay == Some(sender) => {
-                self.peers[source].demand.mark_used();
-                out.packet(&packet[..header.length]);
+        match self.subnet_owners.get(header.destination) {
+            Some(SubnetOwner::Local) if source == sender || self.relay == Some(sender) => {
+                self.peers[source].activity.mark_used();
+                out.deliver_packet(&packet[..header.length]);
             }
-            Some(&Owner::Peer(next)) if source == sender && next != sender => self.forward(next, packet, out),
-            Some(Owner::Local | Owner::Peer(_)) | None => {}
+            Some(&SubnetOwner::Peer(next)) if source == sender && next != sender => {
+                self.forward(next, packet, out)
+            }
+            Some(SubnetOwner::Local | SubnetOwner::Peer(_)) | None => {}
         }
     }
 }
 
-struct Header {
+struct Ipv4Header {
     source: Ipv4Addr,
     destination: Ipv4Addr,
     /// The packet's length without padding.
     length: usize,
 }
 
-impl Header {
+impl Ipv4Header {
     fn parse(packet: &[u8]) -> Option<Self> {
         let header = packet.first_chunk::<20>()?;
         let length = usize::from(u16::from_be_bytes([header[2], header[3]]));

@@ -68,7 +68,7 @@ impl Device {
                     socket: &socket,
                     tun: &tun,
                     stun_responses,
-                    out: Batches {
+                    out: BatchWriters {
                         udp: udp::Writer::new(&socket),
                         tun: tun::Writer::new(&tun),
                     },
@@ -109,17 +109,17 @@ impl Drop for Device {
     }
 }
 
-struct Batches<'a> {
+struct BatchWriters<'a> {
     udp: udp::Writer<'a>,
     tun: tun::Writer<'a>,
 }
 
-impl Output for Batches<'_> {
-    fn datagram(&mut self, to: SocketAddrV4, datagram: &[u8]) {
+impl Output for BatchWriters<'_> {
+    fn send_datagram(&mut self, to: SocketAddrV4, datagram: &[u8]) {
         self.udp.push(to, datagram);
     }
 
-    fn packet(&mut self, packet: &[u8]) {
+    fn deliver_packet(&mut self, packet: &[u8]) {
         self.tun.push(packet);
     }
 }
@@ -130,7 +130,7 @@ struct Worker<'a> {
     socket: &'a UdpSocket,
     tun: &'a tun_rs::SyncDevice,
     stun_responses: mpsc::Sender<(SocketAddrV4, stun::Response)>,
-    out: Batches<'a>,
+    out: BatchWriters<'a>,
 }
 
 impl Worker<'_> {
@@ -144,7 +144,7 @@ impl Worker<'_> {
             ];
             let wait = Timespec::try_from(next_tick.saturating_duration_since(Instant::now())).ok();
             rustix::io::retry_on_intr(|| poll(&mut ready, wait.as_ref()))?;
-            let [tun_turn, udp_turn] = ready.map(|poll_fd| {
+            let [tun_reads, udp_reads] = ready.map(|poll_fd| {
                 if poll_fd.revents().is_empty() {
                     0
                 } else {
@@ -156,14 +156,14 @@ impl Worker<'_> {
                 self.tick(now);
                 next_tick = now + TICK;
             }
-            for _ in 0..udp_turn {
+            for _ in 0..udp_reads {
                 let Some((from, datagrams)) = from_udp.read() else {
                     break;
                 };
                 datagrams.for_each(|datagram| self.receive(from, datagram, now));
             }
             self.out.tun.flush();
-            for _ in 0..tun_turn {
+            for _ in 0..tun_reads {
                 let Some(packets) = from_tun.read()? else {
                     break;
                 };
@@ -192,7 +192,7 @@ impl Worker<'_> {
         } else if self.shared.serves_stun.load(Ordering::Relaxed)
             && let Some(response) = stun::binding_response(datagram, from)
         {
-            self.out.datagram(from, &response);
+            self.out.send_datagram(from, &response);
         }
     }
 }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use raven_plan::network::MTU_RANGE;
 
-const BLOCK: usize = 16;
+const BLOCK_BYTES: usize = 16;
 /// The first bytes of a probe, which is padded with zeros.
 const REQUEST: [u8; 4] = *b"\0mt?";
 /// A probe from a peer whose MTU has stopped working. The receiver then rechecks its own.
-const ALERT: [u8; 4] = *b"\0mt!";
+const RECHECK_REQUEST: [u8; 4] = *b"\0mt!";
 const ECHO: [u8; 4] = *b"\0mt=";
 
 /// How often a larger MTU is tried, and the current MTU is checked when no large packets are sent.
@@ -20,20 +20,20 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
 /// How often the MTU is checked while large packets are sent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a probe's echo may lag behind the control probe's echo.
-const REORDERING: Duration = Duration::from_millis(300);
+const REORDERING_WINDOW: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of lost probes that rule a size out. The size in use gets twice as many.
-const TRIES: u8 = 3;
+const MAX_ATTEMPTS: u8 = 3;
 
 #[derive(Default)]
-pub(super) struct Prober {
+pub(super) struct MtuProber {
     /// The planned size; zero turns probing off.
-    ceiling: usize,
+    planned_size: usize,
     /// The size in use.
-    current: usize,
+    current_size: usize,
     needs_check: bool,
-    searched: Option<Instant>,
-    checked: Option<Instant>,
+    last_search: Option<Instant>,
+    last_check: Option<Instant>,
     search: Option<Search>,
 }
 
@@ -51,9 +51,9 @@ struct Search {
 impl Search {
     /// Returns the next size to probe: the current size, then the next larger one, which together confirm an unchanged
     /// path.
-    fn next_size(&self, current: usize) -> usize {
-        if (self.low..=self.high).contains(&current) {
-            current.max(self.low + 1)
+    fn next_size(&self, current_size: usize) -> usize {
+        if (self.low..=self.high).contains(&current_size) {
+            current_size.max(self.low + 1)
         } else {
             (self.low + self.high).div_ceil(2)
         }
@@ -66,32 +66,32 @@ fn probe(kind: [u8; 4], bytes: usize) -> Vec<u8> {
     probe
 }
 
-impl Prober {
+impl MtuProber {
     /// Returns the MTU in bytes, if it is less than planned.
-    pub(super) fn limit(&self) -> Option<u32> {
-        u32::try_from(self.current * BLOCK)
+    pub(super) fn lowered_mtu(&self) -> Option<u32> {
+        u32::try_from(self.current_size * BLOCK_BYTES)
             .ok()
-            .filter(|_| self.current < self.ceiling)
+            .filter(|_| self.current_size < self.planned_size)
     }
 
     /// Records a packet sent to the peer. A large one may be lost, so it schedules a check.
     pub(super) fn record_packet(&mut self, bytes: usize) {
-        self.needs_check |= bytes > self.current * BLOCK * 3 / 4;
+        self.needs_check |= bytes > self.current_size * BLOCK_BYTES * 3 / 4;
     }
 
     /// Handles a decrypted message, and returns its echo if it is a probe.
     pub(super) fn receive(&mut self, message: &[u8], now: Instant) -> Option<Vec<u8>> {
         let kind = *message.first_chunk::<4>()?;
-        if kind == REQUEST || kind == ALERT {
-            self.needs_check |= kind == ALERT;
+        if kind == REQUEST || kind == RECHECK_REQUEST {
+            self.needs_check |= kind == RECHECK_REQUEST;
             return Some(probe(ECHO, message.len()));
         }
         let search = self.search.as_mut().filter(|_| kind == ECHO)?;
-        let size = message.len() / BLOCK;
+        let size = message.len() / BLOCK_BYTES;
         if size > search.low {
-            (search.low, search.deadline, search.losses) = (size.min(self.ceiling), None, 0);
+            (search.low, search.deadline, search.losses) = (size.min(self.planned_size), None, 0);
         } else if size == 1 && search.deadline.is_some() {
-            (search.has_control_echo, search.deadline) = (true, Some(now + REORDERING));
+            (search.has_control_echo, search.deadline) = (true, Some(now + REORDERING_WINDOW));
         }
         search.timeouts = 0;
         None
@@ -99,17 +99,19 @@ impl Prober {
 
     /// Runs the timers of a live path with this planned MTU. Returns the probes to send.
     pub(super) fn tick(&mut self, mtu: Option<u32>, now: Instant) -> Option<[Vec<u8>; 2]> {
-        let ceiling = (mtu.unwrap_or(0) as usize).div_ceil(BLOCK);
-        if ceiling != self.ceiling {
-            let current = self.limit().map_or(ceiling, |_| self.current.min(ceiling));
+        let planned_size = (mtu.unwrap_or(0) as usize).div_ceil(BLOCK_BYTES);
+        if planned_size != self.planned_size {
+            let current_size = self
+                .lowered_mtu()
+                .map_or(planned_size, |_| self.current_size.min(planned_size));
             *self = Self {
-                ceiling,
-                current,
+                planned_size,
+                current_size,
                 ..Self::default()
             };
         }
         if self.search.is_none() && mtu.is_some() {
-            self.search = self.start(now);
+            self.search = self.start_search_if_due(now);
         }
         let search = self
             .search
@@ -119,37 +121,45 @@ impl Prober {
             search.losses += u8::from(search.has_control_echo);
             search.timeouts += u8::from(!search.has_control_echo);
         }
-        let size = search.next_size(self.current);
-        if search.losses >= if size == self.current { 2 * TRIES } else { TRIES } {
+        let size = search.next_size(self.current_size);
+        if search.losses
+            >= if size == self.current_size {
+                2 * MAX_ATTEMPTS
+            } else {
+                MAX_ATTEMPTS
+            }
+        {
             (search.high, search.losses) = (size - 1, 0);
         }
         if search.low >= search.high {
-            self.current = search.low;
-        } else if search.timeouts < TRIES {
+            self.current_size = search.low;
+        } else if search.timeouts < MAX_ATTEMPTS {
             (search.has_control_echo, search.deadline) = (false, Some(now + TIMEOUT));
-            let kind = if search.high < self.current {
-                ALERT
+            let kind = if search.high < self.current_size {
+                RECHECK_REQUEST
             } else {
                 REQUEST
             };
-            return Some([search.next_size(self.current), 1].map(|size| probe(kind, size * BLOCK)));
+            return Some(
+                [search.next_size(self.current_size), 1].map(|size| probe(kind, size * BLOCK_BYTES)),
+            );
         }
         (self.search, self.needs_check) = (None, false);
         None
     }
 
-    fn start(&mut self, now: Instant) -> Option<Search> {
+    fn start_search_if_due(&mut self, now: Instant) -> Option<Search> {
         let is_due = |last: Option<Instant>, interval| last.is_none_or(|last| now - last >= interval);
-        let high = if is_due(self.searched, SEARCH_INTERVAL) {
-            self.searched = Some(now);
-            self.ceiling
-        } else if self.needs_check && is_due(self.checked, CHECK_INTERVAL) {
-            self.checked = Some(now);
-            self.current
+        let high = if is_due(self.last_search, SEARCH_INTERVAL) {
+            self.last_search = Some(now);
+            self.planned_size
+        } else if self.needs_check && is_due(self.last_check, CHECK_INTERVAL) {
+            self.last_check = Some(now);
+            self.current_size
         } else {
             return None;
         };
-        let low = *MTU_RANGE.start() as usize / BLOCK;
+        let low = *MTU_RANGE.start() as usize / BLOCK_BYTES;
         Some(Search {
             low,
             high,
@@ -167,7 +177,7 @@ mod tests {
     use super::*;
 
     /// Probes for 20 s over a path that delivers a message only if `passes` accepts its length.
-    fn run(prober: &mut Prober, start: Instant, mut passes: impl FnMut(usize) -> bool) -> Option<u32> {
+    fn run(prober: &mut MtuProber, start: Instant, mut passes: impl FnMut(usize) -> bool) -> Option<u32> {
         for now in (0..100).map(|tick| start + TICK * tick) {
             for probe in prober
                 .tick(Some(1420), now)
@@ -175,17 +185,17 @@ mod tests {
                 .flatten()
                 .filter(|it| passes(it.len()))
             {
-                let echo = Prober::default().receive(&probe, now).unwrap();
+                let echo = MtuProber::default().receive(&probe, now).unwrap();
                 assert_eq!(prober.receive(&echo, now), None);
             }
         }
-        prober.limit()
+        prober.lowered_mtu()
     }
 
     #[test]
     fn the_path_mtu_is_found_kept_and_raised_again() {
         for limit in (500..1424).step_by(7) {
-            let (mut prober, now) = (Prober::default(), Instant::now());
+            let (mut prober, now) = (MtuProber::default(), Instant::now());
             for hour in 0..2 {
                 let path_mtu = run(&mut prober, now + SEARCH_INTERVAL * hour, |size| {
                     size <= limit as usize
@@ -199,14 +209,14 @@ mod tests {
     #[test]
     fn outages_packet_loss_and_unresponsive_peers_do_not_lower_the_mtu() {
         for lost in (0..=10).chain([usize::MAX]) {
-            for always_delivered_size in [0, BLOCK].into_iter().filter(|it| *it == 0 || lost <= 10) {
+            for always_delivered_size in [0, BLOCK_BYTES].into_iter().filter(|it| *it == 0 || lost <= 10) {
                 let mut count = 0;
                 let passes = |size| {
                     count += 1;
                     count > lost || size == always_delivered_size
                 };
                 assert_eq!(
-                    run(&mut Prober::default(), Instant::now(), passes),
+                    run(&mut MtuProber::default(), Instant::now(), passes),
                     None,
                     "{lost}"
                 );

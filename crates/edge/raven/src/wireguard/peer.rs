@@ -11,8 +11,8 @@ use gotatun::packet::{Packet, WgKind};
 use raven_plan::PublicKey;
 use raven_plan::report::PeerState;
 
-use super::demand::Demand;
-use super::mtu::Prober;
+use super::demand::PathActivity;
+use super::mtu::MtuProber;
 use crate::Keepalive;
 
 /// The handshake retry delays, in milliseconds; the last one repeats.
@@ -23,14 +23,14 @@ const MAPPING_LIFETIME: Duration = Duration::from_secs(20);
 pub(super) struct Peer {
     pub(super) config: raven_plan::Peer,
     pub(super) tunn: Tunn,
-    pub(super) demand: Demand,
-    pub(super) prober: Prober,
+    pub(super) activity: PathActivity,
+    pub(super) prober: MtuProber,
     /// The source address of the peer's last packet.
     pub(super) address: Option<SocketAddrV4>,
     /// When the peer last proved that it receives our packets; `None` after the timeout.
     last_seen: Option<Instant>,
     rekey_after: Duration,
-    attempts: usize,
+    handshake_attempts: usize,
     next_handshake: Instant,
     next_keepalive: Instant,
 }
@@ -46,12 +46,12 @@ impl Peer {
         Self {
             config,
             tunn,
-            demand: Demand::new(now),
-            prober: Prober::default(),
+            activity: PathActivity::new(now),
+            prober: MtuProber::default(),
             address,
             last_seen: None,
             rekey_after,
-            attempts: 0,
+            handshake_attempts: 0,
             next_handshake: now,
             next_keepalive: now,
         }
@@ -59,8 +59,8 @@ impl Peer {
 
     pub(super) fn reconfigure(&mut self, config: raven_plan::Peer, now: Instant) {
         if (config.lan, &config.public) != (self.config.lan, &self.config.public) {
-            (self.attempts, self.next_handshake) = (0, now);
-            self.demand.mark_used();
+            (self.handshake_attempts, self.next_handshake) = (0, now);
+            self.activity.mark_used();
         }
         self.config = config;
     }
@@ -89,23 +89,23 @@ impl Peer {
         keepalive: Keepalive,
         now: Instant,
     ) {
-        if self.demand.has_idled_out(now)
+        if self.activity.has_idled_out(now)
             && self.config.on_demand
             && relay.is_some_and(|it| it != self.config.key)
         {
-            self.demand.close(self.last_seen);
+            self.activity.close(self.last_seen);
             self.last_seen = self
                 .last_seen
                 .filter(|last_seen| now - *last_seen < MAPPING_LIFETIME);
-            (self.attempts, self.next_handshake) = (0, now);
+            (self.handshake_attempts, self.next_handshake) = (0, now);
         } else {
-            self.demand.open(self.last_seen, keepalive.timeout, now);
+            self.activity.open(self.last_seen, keepalive.timeout, now);
         }
     }
 
     /// Returns the MTU probes that are due.
     pub(super) fn probes(&mut self, now: Instant) -> Option<[Vec<u8>; 2]> {
-        if !self.is_alive() || self.demand.is_closed() {
+        if !self.is_alive() || self.activity.is_closed() {
             return None;
         }
         self.prober.tick(self.config.mtu, now)
@@ -137,49 +137,49 @@ impl Peer {
         let is_unresponsive = self
             .last_seen
             .is_none_or(|last_seen| now - last_seen >= keepalive.timeout * 2 / 3);
-        let targets = self.targets(is_unresponsive);
-        if targets.is_empty() || self.demand.is_closed() {
+        let destinations = self.destinations(is_unresponsive);
+        if destinations.is_empty() || self.activity.is_closed() {
             return None;
         }
         if !is_unresponsive && age.is_some_and(|age| age < self.rekey_after) {
-            self.attempts = 0;
+            self.handshake_attempts = 0;
         } else if now >= self.next_handshake {
             if !matches!(message, Some(WgKind::HandshakeInit(_))) {
                 message = self.tunn.format_handshake_initiation(true).map(WgKind::from);
             }
-            let wait = RETRY_MS[self.attempts.min(RETRY_MS.len() - 1)];
+            let wait = RETRY_MS[self.handshake_attempts.min(RETRY_MS.len() - 1)];
             self.next_handshake = now + Duration::from_millis(wait);
-            self.attempts += 1;
+            self.handshake_attempts += 1;
         }
         if message.is_none() && self.is_alive() && now >= self.next_keepalive {
             self.next_keepalive = now + keepalive.interval;
             let empty = self.tunn.encapsulate_with_session(Packet::default());
             message = empty.ok().map(WgKind::from);
         }
-        Some((message?, targets))
+        Some((message?, destinations))
     }
 
-    fn targets(&self, is_unresponsive: bool) -> Vec<SocketAddrV4> {
+    fn destinations(&self, is_unresponsive: bool) -> Vec<SocketAddrV4> {
         if !is_unresponsive {
             return Vec::from_iter(self.address);
         }
-        let mut targets = Vec::from_iter(self.config.lan);
-        if targets.is_empty() || self.attempts > 0 {
+        let mut destinations = Vec::from_iter(self.config.lan);
+        if destinations.is_empty() || self.handshake_attempts > 0 {
             for address in self.config.public.iter().chain(&self.address) {
-                if !targets.contains(address) {
-                    targets.push(*address);
+                if !destinations.contains(address) {
+                    destinations.push(*address);
                 }
             }
         }
-        targets
+        destinations
     }
 
     pub(super) fn state(&self) -> PeerState {
         let (age, sent, received, ..) = self.tunn.stats();
         PeerState {
             alive: self.is_alive(),
-            idle: self.demand.is_idle(),
-            mtu: self.prober.limit(),
+            idle: self.activity.is_idle(),
+            mtu: self.prober.lowered_mtu(),
             address: self.address,
             handshake_age_seconds: age.map(|age| age.as_secs()),
             sent_bytes: sent as u64,

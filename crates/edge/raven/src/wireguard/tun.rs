@@ -60,9 +60,9 @@ impl<'a> Reader<'a> {
 
 pub(super) struct Writer<'a> {
     device: &'a SyncDevice,
-    table: GROTable,
+    gro_table: GROTable,
     packets: Vec<Vec<u8>>,
-    used: usize,
+    buffered_packets: usize,
 }
 
 impl<'a> Writer<'a> {
@@ -71,30 +71,30 @@ impl<'a> Writer<'a> {
         let packet = || Vec::with_capacity(COALESCED_BYTES);
         Self {
             device,
-            table: GROTable::new(),
+            gro_table: GROTable::new(),
             packets: std::iter::repeat_with(packet).take(WRITE_BATCH).collect(),
-            used: 0,
+            buffered_packets: 0,
         }
     }
 
     pub(super) fn push(&mut self, packet: &[u8]) {
-        let buffer = &mut self.packets[self.used];
+        let buffer = &mut self.packets[self.buffered_packets];
         buffer.clear();
         buffer.resize(VIRTIO_NET_HDR_LEN, 0);
         buffer.extend_from_slice(packet);
-        self.used += 1;
-        if self.used == WRITE_BATCH {
+        self.buffered_packets += 1;
+        if self.buffered_packets == WRITE_BATCH {
             self.flush();
         }
     }
 
     pub(super) fn flush(&mut self) {
-        let packets = &mut self.packets[..std::mem::take(&mut self.used)];
+        let packets = &mut self.packets[..std::mem::take(&mut self.buffered_packets)];
         if !packets.is_empty() {
             // The reader reports a deleted device.
-            let _lost = self
-                .device
-                .send_multiple(&mut self.table, packets, VIRTIO_NET_HDR_LEN);
+            let _dropped_on_error =
+                self.device
+                    .send_multiple(&mut self.gro_table, packets, VIRTIO_NET_HDR_LEN);
         }
     }
 }

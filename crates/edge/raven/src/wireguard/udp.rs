@@ -70,7 +70,7 @@ pub(super) struct Writer<'a> {
     buffer: Vec<u8>,
     /// The destination and the segment size of the buffered datagrams.
     batch: Option<(SocketAddrV4, usize)>,
-    gso: bool,
+    supports_gso: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -80,18 +80,18 @@ impl<'a> Writer<'a> {
             buffer: Vec::with_capacity(MAX_PAYLOAD),
             batch: None,
             // A kernel without GSO would ignore the control message and send one large datagram.
-            gso: setsockopt(socket, nix::sys::socket::sockopt::UdpGsoSegment, &0).is_ok(),
+            supports_gso: setsockopt(socket, nix::sys::socket::sockopt::UdpGsoSegment, &0).is_ok(),
         }
     }
 
     pub(super) fn push(&mut self, to: SocketAddrV4, datagram: &[u8]) {
-        let used = self.buffer.len();
+        let buffered_bytes = self.buffer.len();
         // Only the last segment may be shorter.
         let fits = self.batch.is_some_and(|(address, size)| {
             address == to
                 && (size.min(TINY_BYTES + 1)..=size).contains(&datagram.len())
-                && used.is_multiple_of(size)
-                && used + datagram.len() <= MAX_PAYLOAD.min(size * MAX_SEGMENTS)
+                && buffered_bytes.is_multiple_of(size)
+                && buffered_bytes + datagram.len() <= MAX_PAYLOAD.min(size * MAX_SEGMENTS)
         });
         if !fits {
             self.flush();
@@ -104,9 +104,9 @@ impl<'a> Writer<'a> {
         let Some((to, size)) = self.batch.take() else {
             return;
         };
-        if !(self.gso && self.buffer.len() > size && self.send_segmented(to, size)) {
+        if !(self.supports_gso && self.buffer.len() > size && self.send_segmented(to, size)) {
             for datagram in self.buffer.chunks(size) {
-                let _lost = self.socket.send_to(datagram, to);
+                let _dropped_on_error = self.socket.send_to(datagram, to);
             }
         }
         self.buffer.clear();
