@@ -181,9 +181,9 @@ impl Cluster {
     pub(crate) async fn start(&self) -> Result<(), BoxError> {
         // The limits are small, so that events expire, segments roll over and snapshots are taken within a run.
         let options = Options {
-            window_events: 300,
+            history_events: 300,
             compressed: standalone::PER_PAIR,
-            plain_bytes: 0,
+            compression_threshold_bytes: 0,
             segment_bytes: 128 << 10,
             snapshot_bytes: 256 << 10,
             reserve_bytes: 16 << 10,

@@ -20,11 +20,11 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 pub struct Setup {
     /// The number of events that the source retains.
-    pub window_events: usize,
+    pub history_events: usize,
 }
 
 /// Longer than any correct operation takes, even on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs every case, each against a new and empty source from `factory`.
 ///
@@ -35,31 +35,32 @@ where
     F: Fn(Setup) -> R,
     R: Future<Output = Arc<dyn ObjectSource>>,
 {
-    let large_window = Setup {
-        window_events: 10_000,
+    let long_history = Setup {
+        history_events: 10_000,
     };
-    objects::writes_check_preconditions(&*factory(large_window).await).await;
-    objects::objects_carry_their_revision(&*factory(large_window).await).await;
-    objects::only_changes_advance_the_revision(&*factory(large_window).await).await;
-    objects::lists_are_ordered_filtered_and_scoped(&*factory(large_window).await).await;
-    objects::pages_read_at_the_first_pages_revision(&*factory(large_window).await).await;
-    watches::watches_deliver_every_change_once_in_order(&*factory(large_window).await).await;
-    watches::watches_resume_from_any_revision(&*factory(large_window).await).await;
-    watches::watches_wake_up(factory(large_window).await).await;
-    watches::bookmarks_advance_for_idle_resources(&*factory(large_window).await).await;
-    objects::rejects_future_revisions(&*factory(large_window).await).await;
-    watches::a_list_then_a_watch_misses_nothing(factory(large_window).await).await;
-    objects::concurrent_writers_lose_no_updates(factory(large_window).await).await;
-    let small_window = Setup { window_events: 8 };
-    watches::old_revisions_expire(&*factory(small_window).await).await;
-    watches::other_namespaces_neither_wake_nor_expire_a_watch(&*factory(small_window).await).await;
+    objects::writes_check_preconditions(&*factory(long_history).await).await;
+    objects::objects_carry_their_revision(&*factory(long_history).await).await;
+    objects::only_changes_advance_the_revision(&*factory(long_history).await).await;
+    objects::lists_are_ordered_filtered_and_scoped(&*factory(long_history).await).await;
+    objects::pages_read_at_the_first_pages_revision(&*factory(long_history).await).await;
+    watches::watches_deliver_every_change_once_in_order(&*factory(long_history).await).await;
+    watches::watches_resume_from_any_revision(&*factory(long_history).await).await;
+    watches::watches_wake_up(factory(long_history).await).await;
+    watches::bookmarks_advance_for_idle_resources(&*factory(long_history).await).await;
+    objects::rejects_future_revisions(&*factory(long_history).await).await;
+    watches::a_list_then_a_watch_misses_nothing(factory(long_history).await).await;
+    objects::concurrent_writers_lose_no_updates(factory(long_history).await).await;
+    let short_history = Setup { history_events: 8 };
+    watches::old_revisions_expire(&*factory(short_history).await).await;
+    watches::other_namespaces_neither_wake_nor_expire_a_watch(&*factory(short_history).await).await;
 }
 
-/// A draft of an object with a name, a label `n` and some content.
+/// Builds an object to write, with a name, a label `n` and some content. `splice` is the offset in its JSON at which
+/// the source inserts the resource version, and `head` is its parsed metadata.
 pub fn draft(name: &str, label: &str, content: &str) -> Draft {
-    let front = format!(r#"{{"metadata":{{"name":"{name}","resourceVersion":""#);
-    let splice = front.len();
-    let json = format!(r#"{front}","labels":{{"n":"{label}"}}}},"content":"{content}"}}"#);
+    let json_prefix = format!(r#"{{"metadata":{{"name":"{name}","resourceVersion":""#);
+    let splice = json_prefix.len();
+    let json = format!(r#"{json_prefix}","labels":{{"n":"{label}"}}}},"content":"{content}"}}"#);
     Draft {
         json: Bytes::from(json),
         splice,
@@ -130,7 +131,7 @@ fn unfiltered_request(resource: &Resource) -> ListRequest<'_> {
     }
 }
 
-fn names(page: &Page) -> Vec<String> {
+fn object_names(page: &Page) -> Vec<String> {
     let name = |object: &Arc<Object>| format!("{}/{}", object.key.namespace, object.key.name);
     page.objects.iter().map(name).collect()
 }
@@ -153,26 +154,26 @@ async fn watch(
     source.watch(&request).await
 }
 
-async fn next(watch: &mut Box<dyn Watch>) -> Vec<Arc<Event>> {
-    tokio::time::timeout(TIMEOUT, watch.next())
+async fn next_batch(watch: &mut Box<dyn Watch>) -> Vec<Arc<Event>> {
+    tokio::time::timeout(WATCH_TIMEOUT, watch.next())
         .await
         .expect("the watch returns before the timeout")
         .expect("the watch stays open")
 }
 
 /// The next `count` events.
-async fn collect(watch: &mut Box<dyn Watch>, count: usize) -> Vec<Arc<Event>> {
+async fn next_events(watch: &mut Box<dyn Watch>, count: usize) -> Vec<Arc<Event>> {
     let mut events = Vec::new();
     while events.len() < count {
-        let more = next(watch).await;
-        assert!(!more.is_empty(), "a batch holds at least one event");
-        events.extend(more);
+        let batch = next_batch(watch).await;
+        assert!(!batch.is_empty(), "a batch holds at least one event");
+        events.extend(batch);
     }
     assert_eq!(events.len(), count, "no more events than changes");
     events
 }
 
-fn describe(event: &Event) -> String {
+fn describe_event(event: &Event) -> String {
     let key = &event.object.key;
     format!(
         "{:?} {}/{} {}",
@@ -184,7 +185,7 @@ fn describe(event: &Event) -> String {
 }
 
 /// Asserts that the object's JSON is the draft's, with the revision inserted at `splice`.
-fn assert_spliced(object: &Object, draft: &Draft) {
+fn assert_matches_draft(object: &Object, draft: &Draft) {
     let digits = object.revision.to_string();
     let mut expected = draft.json.to_vec();
     expected.splice(draft.splice..draft.splice, digits.bytes());

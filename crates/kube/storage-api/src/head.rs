@@ -1,4 +1,5 @@
-//! The metadata that is available without parsing an object: as fields in a draft, and packed in a stored version.
+//! An object's head: the metadata that is available without parsing its JSON. [`Head`] has it as fields, and
+//! [`PackedHead`] in the binary encoding in which it is stored.
 
 use std::fmt;
 
@@ -33,17 +34,17 @@ impl Head {
             deleting,
         } = self;
         let mut out = Vec::with_capacity(128);
-        packed::text(&mut out, uid);
+        packed::write_string(&mut out, uid);
         for pairs in [labels, fields] {
-            packed::number(&mut out, pairs.len() as u64);
+            packed::write_varint(&mut out, pairs.len() as u64);
             for (key, value) in pairs {
-                packed::text(&mut out, key);
-                packed::text(&mut out, value);
+                packed::write_string(&mut out, key);
+                packed::write_string(&mut out, value);
             }
         }
-        packed::number(&mut out, owners.len() as u64);
+        packed::write_varint(&mut out, owners.len() as u64);
         for owner in owners {
-            packed::text(&mut out, owner);
+            packed::write_string(&mut out, owner);
         }
         out.push(u8::from(*deleting));
         out
@@ -64,26 +65,26 @@ impl PackedHead {
     ///
     /// # Errors
     /// [`Malformed`] if it is invalid or truncated.
-    pub fn measure(bytes: &[u8]) -> Result<usize, Malformed> {
+    pub fn encoded_len(bytes: &[u8]) -> Result<usize, Malformed> {
         let mut reader = Reader::new(bytes);
-        reader.text()?;
+        reader.read_string()?;
         for _labels_then_fields in 0..2 {
-            for _ in 0..reader.count()? {
-                reader.text()?;
-                reader.text()?;
+            for _ in 0..reader.read_count()? {
+                reader.read_string()?;
+                reader.read_string()?;
             }
         }
-        for _ in 0..reader.count()? {
-            reader.text()?;
+        for _ in 0..reader.read_count()? {
+            reader.read_string()?;
         }
-        reader.byte()?;
+        reader.read_byte()?;
         Ok(bytes.len() - reader.rest().len())
     }
 
-    /// Wraps bytes that [`Head::pack`] produced or [`Self::measure`] validated.
+    /// Wraps bytes that [`Head::pack`] produced or [`Self::encoded_len`] validated.
     pub fn new(bytes: Bytes) -> Self {
         debug_assert_eq!(
-            Self::measure(&bytes),
+            Self::encoded_len(&bytes),
             Ok(bytes.len()),
             "the bytes are exactly one packed head"
         );
@@ -98,24 +99,24 @@ impl PackedHead {
     }
 
     pub fn uid(&self) -> &str {
-        Reader::new(&self.bytes).text().unwrap_or_default()
+        Reader::new(&self.bytes).read_string().unwrap_or_default()
     }
 
     /// `metadata.labels`, sorted by key.
     pub fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        Pairs::new(self.after_uid())
+        StringPairs::new(self.reader_after_uid())
     }
 
     /// The kind's selectable fields, sorted by path.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> + Clone {
-        Pairs::new(Pairs::skip_all(self.after_uid()))
+        StringPairs::new(StringPairs::skip_all(self.reader_after_uid()))
     }
 
     /// The uids of `metadata.ownerReferences`.
     pub fn owners(&self) -> impl Iterator<Item = &str> {
-        let mut reader = Pairs::skip_all(Pairs::skip_all(self.after_uid()));
-        let count = reader.count().unwrap_or_default();
-        (0..count).map_while(move |_| reader.text().ok())
+        let mut reader = StringPairs::skip_all(StringPairs::skip_all(self.reader_after_uid()));
+        let count = reader.read_count().unwrap_or_default();
+        (0..count).map_while(move |_| reader.read_string().ok())
     }
 
     pub fn label(&self, key: &str) -> Option<&str> {
@@ -143,10 +144,10 @@ impl PackedHead {
         }
     }
 
-    fn after_uid(&self) -> Reader<'_> {
+    fn reader_after_uid(&self) -> Reader<'_> {
         let mut reader = Reader::new(&self.bytes);
         // This cannot fail, because the bytes were validated before construction.
-        reader.text().ok();
+        reader.read_string().ok();
         reader
     }
 }
@@ -165,14 +166,14 @@ impl fmt::Debug for PackedHead {
 
 /// A count-prefixed sequence of string pairs.
 #[derive(Clone)]
-struct Pairs<'a> {
+struct StringPairs<'a> {
     reader: Reader<'a>,
     remaining: usize,
 }
 
-impl<'a> Pairs<'a> {
+impl<'a> StringPairs<'a> {
     fn new(mut reader: Reader<'a>) -> Self {
-        let remaining = reader.count().unwrap_or_default();
+        let remaining = reader.read_count().unwrap_or_default();
         Self { reader, remaining }
     }
 
@@ -184,12 +185,12 @@ impl<'a> Pairs<'a> {
     }
 }
 
-impl<'a> Iterator for Pairs<'a> {
+impl<'a> Iterator for StringPairs<'a> {
     type Item = (&'a str, &'a str);
 
     fn next(&mut self) -> Option<Self::Item> {
         self.remaining = self.remaining.checked_sub(1)?;
-        Some((self.reader.text().ok()?, self.reader.text().ok()?))
+        Some((self.reader.read_string().ok()?, self.reader.read_string().ok()?))
     }
 }
 
@@ -234,9 +235,13 @@ mod tests {
         let mut bytes = sample().pack();
         let size = bytes.len();
         bytes.extend_from_slice(b"trailing");
-        assert_eq!(PackedHead::measure(&bytes), Ok(size));
-        for cut in 0..size {
-            assert_eq!(PackedHead::measure(&bytes[..cut]), Err(Malformed), "cut at {cut}");
+        assert_eq!(PackedHead::encoded_len(&bytes), Ok(size));
+        for truncated_len in 0..size {
+            assert_eq!(
+                PackedHead::encoded_len(&bytes[..truncated_len]),
+                Err(Malformed),
+                "cut at {truncated_len}"
+            );
         }
     }
 }

@@ -25,7 +25,7 @@ pub trait ObjectSource: Send + Sync + fmt::Debug {
     /// Objects of one resource in key order (namespace, then name).
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>>;
 
-    /// Like [`Self::list`], but the objects' JSON may be empty.
+    /// Like [`Self::list`], for callers that need only keys and metadata ([`Object::head`]). The JSON may be empty.
     fn list_heads<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
         self.list(request)
     }

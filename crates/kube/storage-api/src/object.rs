@@ -97,7 +97,7 @@ impl fmt::Display for Revision {
     }
 }
 
-/// A version to be stored: JSON without a revision, and where to splice it in.
+/// An object version to be stored: its JSON without a revision, and the offset at which to insert the revision.
 #[derive(Debug, Clone)]
 pub struct Draft {
     /// The object's JSON, which contains `"resourceVersion":""`. `splice` points between the two quotes.
@@ -130,37 +130,48 @@ impl Object {
     pub fn new(key: Key, revision: Revision, draft: &Draft) -> Self {
         let mut digits = [0; 20];
         let digits = revision.digits(&mut digits);
-        let (front, back) = draft.json.split_at(draft.splice);
-        Self::assemble(key, revision, [front, digits, back], &draft.head.pack())
+        let (before_revision, after_revision) = draft.json.split_at(draft.splice);
+        Self::from_parts(
+            key,
+            revision,
+            [before_revision, digits, after_revision],
+            &draft.head.pack(),
+        )
     }
 
     /// Returns a copy with another revision, as a delete event carries it.
     pub fn at(&self, revision: Revision) -> Self {
-        let (mut old, mut new) = ([0; 20], [0; 20]);
-        let (old, new) = (self.revision.digits(&mut old), revision.digits(&mut new));
-        let (front, back) = (&self.json[..self.splice], &self.json[self.splice + old.len()..]);
-        Self::assemble(
+        let (mut old_digits, mut new_digits) = ([0; 20], [0; 20]);
+        let (old_digits, new_digits) = (
+            self.revision.digits(&mut old_digits),
+            revision.digits(&mut new_digits),
+        );
+        let (before_revision, after_revision) = (
+            &self.json[..self.splice],
+            &self.json[self.splice + old_digits.len()..],
+        );
+        Self::from_parts(
             self.key.clone(),
             revision,
-            [front, new, back],
+            [before_revision, new_digits, after_revision],
             self.head.as_bytes(),
         )
     }
 
-    /// Builds a version in one exactly sized allocation, from a valid packed head and three JSON parts, of which the
-    /// middle one is the revision.
-    pub fn assemble(key: Key, revision: Revision, json: [&[u8]; 3], head: &[u8]) -> Self {
-        let [front, digits, back] = json;
-        let length = front.len() + digits.len() + back.len();
+    /// Builds a version in one exactly sized allocation, from valid encoded metadata (`head`) and three JSON parts, of
+    /// which the middle one is the revision.
+    pub fn from_parts(key: Key, revision: Revision, json: [&[u8]; 3], head: &[u8]) -> Self {
+        let [before_revision, digits, after_revision] = json;
+        let length = before_revision.len() + digits.len() + after_revision.len();
         let mut bytes = Vec::with_capacity(length + head.len());
-        for part in [front, digits, back, head] {
+        for part in [before_revision, digits, after_revision, head] {
             bytes.extend_from_slice(part);
         }
         let bytes = Bytes::from(bytes);
         Self {
             key,
             revision,
-            splice: front.len(),
+            splice: before_revision.len(),
             head: PackedHead::new(bytes.slice(length..)),
             json: bytes.slice(..length),
             encodings: EncodingCache::default(),

@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Malformed;
 
-pub fn number(out: &mut Vec<u8>, mut value: u64) {
+pub fn write_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -12,8 +12,8 @@ pub fn number(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-pub fn text(out: &mut Vec<u8>, text: &str) {
-    number(out, text.len() as u64);
+pub fn write_string(out: &mut Vec<u8>, text: &str) {
+    write_varint(out, text.len() as u64);
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -41,7 +41,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`Malformed`] if no bytes remain.
-    pub fn byte(&mut self) -> Result<u8, Malformed> {
+    pub fn read_byte(&mut self) -> Result<u8, Malformed> {
         let (first, rest) = self.0.split_first().ok_or(Malformed)?;
         self.0 = rest;
         Ok(*first)
@@ -51,10 +51,10 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`Malformed`] if it is truncated or has more than 64 bits.
-    pub fn number(&mut self) -> Result<u64, Malformed> {
+    pub fn read_varint(&mut self) -> Result<u64, Malformed> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
+            let byte = self.read_byte()?;
             let part = u64::from(byte & 0x7f);
             if shift == 63 && part > 1 {
                 return Err(Malformed);
@@ -70,17 +70,17 @@ impl<'a> Reader<'a> {
     /// Reads an integer as a `usize`.
     ///
     /// # Errors
-    /// As [`Reader::number`].
-    pub fn size(&mut self) -> Result<usize, Malformed> {
-        usize::try_from(self.number()?).map_err(|_| Malformed)
+    /// As [`Reader::read_varint`].
+    pub fn read_usize(&mut self) -> Result<usize, Malformed> {
+        usize::try_from(self.read_varint()?).map_err(|_| Malformed)
     }
 
     /// Reads an item count. It is bounded by the input length, so that a corrupt count cannot cause a large allocation.
     ///
     /// # Errors
     /// [`Malformed`] if the count exceeds the remaining bytes.
-    pub fn count(&mut self) -> Result<usize, Malformed> {
-        let count = self.size()?;
+    pub fn read_count(&mut self) -> Result<usize, Malformed> {
+        let count = self.read_usize()?;
         if count > self.0.len() {
             return Err(Malformed);
         }
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`Malformed`] if they are truncated.
-    pub fn take(&mut self, size: usize) -> Result<&'a [u8], Malformed> {
+    pub fn read_bytes(&mut self, size: usize) -> Result<&'a [u8], Malformed> {
         let (slice, rest) = self.0.split_at_checked(size).ok_or(Malformed)?;
         self.0 = rest;
         Ok(slice)
@@ -101,17 +101,17 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`Malformed`] if they are truncated.
-    pub fn slice(&mut self) -> Result<&'a [u8], Malformed> {
-        let size = self.size()?;
-        self.take(size)
+    pub fn read_prefixed_bytes(&mut self) -> Result<&'a [u8], Malformed> {
+        let size = self.read_usize()?;
+        self.read_bytes(size)
     }
 
     /// Reads a length-prefixed string.
     ///
     /// # Errors
     /// [`Malformed`] if it is truncated or not UTF-8.
-    pub fn text(&mut self) -> Result<&'a str, Malformed> {
-        std::str::from_utf8(self.slice()?).map_err(|_| Malformed)
+    pub fn read_string(&mut self) -> Result<&'a str, Malformed> {
+        std::str::from_utf8(self.read_prefixed_bytes()?).map_err(|_| Malformed)
     }
 }
 
@@ -123,27 +123,35 @@ mod tests {
     fn values_round_trip() {
         let mut bytes = Vec::new();
         for value in [0, 1, 127, 128, 300, u64::MAX] {
-            number(&mut bytes, value);
+            write_varint(&mut bytes, value);
         }
-        text(&mut bytes, "é");
+        write_string(&mut bytes, "é");
         let mut reader = Reader::new(&bytes);
         for value in [0, 1, 127, 128, 300, u64::MAX] {
-            assert_eq!(reader.number(), Ok(value));
+            assert_eq!(reader.read_varint(), Ok(value));
         }
-        assert_eq!(reader.text(), Ok("é"));
+        assert_eq!(reader.read_string(), Ok("é"));
         assert!(reader.is_done());
-        assert_eq!(reader.byte(), Err(Malformed));
+        assert_eq!(reader.read_byte(), Err(Malformed));
     }
 
     #[test]
     fn rejects_invalid_lengths() {
-        assert_eq!(Reader::new(&[0xff; 10]).number(), Err(Malformed), "65 bits");
+        assert_eq!(Reader::new(&[0xff; 10]).read_varint(), Err(Malformed), "65 bits");
         assert_eq!(
-            Reader::new(&[9, 1]).count(),
+            Reader::new(&[9, 1]).read_count(),
             Err(Malformed),
             "the count exceeds the remaining bytes"
         );
-        assert_eq!(Reader::new(&[2, b'a']).text(), Err(Malformed), "truncated string");
-        assert_eq!(Reader::new(&[1, 0xff]).text(), Err(Malformed), "invalid UTF-8");
+        assert_eq!(
+            Reader::new(&[2, b'a']).read_string(),
+            Err(Malformed),
+            "truncated string"
+        );
+        assert_eq!(
+            Reader::new(&[1, 0xff]).read_string(),
+            Err(Malformed),
+            "invalid UTF-8"
+        );
     }
 }

@@ -63,17 +63,17 @@ impl DiskFile for NullFile {
     }
 }
 
-fn report(label: &str, count: usize, elapsed: Duration) {
-    let each = elapsed / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+fn print_rate(label: &str, count: usize, elapsed: Duration) {
+    let per_operation = elapsed / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
     let rate = count as f64 / elapsed.as_secs_f64();
-    println!("{label:<44} {count:>8} in {elapsed:>10.2?}  {each:>10.2?} each  {rate:>12.0} /s");
+    println!("{label:<44} {count:>8} in {elapsed:>10.2?}  {per_operation:>10.2?} each  {rate:>12.0} /s");
 }
 
 fn pods() -> Resource {
     Resource::new("", "pods")
 }
 
-fn write(resource: &Resource, index: usize, expect: Expect, content: &str) -> Write {
+fn put_request(resource: &Resource, index: usize, expect: Expect, content: &str) -> Write {
     let name = format!("object-{index:06}");
     Write {
         key: Key::new(resource, "default", &name),
@@ -83,7 +83,7 @@ fn write(resource: &Resource, index: usize, expect: Expect, content: &str) -> Wr
 }
 
 /// Writes `count` objects from many tasks.
-async fn load(store: &Arc<Store>, resource: &str, count: usize, expect: Expect) -> Duration {
+async fn write_objects(store: &Arc<Store>, resource: &str, count: usize, expect: Expect) -> Duration {
     let content = "x".repeat(1_024);
     let start = Instant::now();
     let mut clients = tokio::task::JoinSet::new();
@@ -92,7 +92,7 @@ async fn load(store: &Arc<Store>, resource: &str, count: usize, expect: Expect) 
         clients.spawn(async move {
             for index in (client..count).step_by(CLIENTS) {
                 store
-                    .write(write(&resource, index, expect, &content))
+                    .write(put_request(&resource, index, expect, &content))
                     .await
                     .expect("the write succeeds");
             }
@@ -102,7 +102,7 @@ async fn load(store: &Arc<Store>, resource: &str, count: usize, expect: Expect) 
     start.elapsed()
 }
 
-async fn reads(store: &Arc<Store>) {
+async fn measure_reads(store: &Arc<Store>) {
     let resource = pods();
     let keys: Vec<Key> = (0..OBJECTS)
         .map(|index| {
@@ -118,7 +118,7 @@ async fn reads(store: &Arc<Store>) {
         let object = store.get(key).await.expect("the store is open");
         assert!(object.is_some());
     }
-    report("get", keys.len(), start.elapsed());
+    print_rate("get", keys.len(), start.elapsed());
     for limit in [500, 4_000, 0] {
         let request = ListRequest {
             resource: &resource,
@@ -139,7 +139,7 @@ async fn reads(store: &Arc<Store>) {
                 .objects
                 .len();
         }
-        report(
+        print_rate(
             &format!("list of {objects} among {OBJECTS}"),
             rounds,
             start.elapsed(),
@@ -147,7 +147,7 @@ async fn reads(store: &Arc<Store>) {
     }
 }
 
-async fn watchers(store: &Arc<Store>, count: usize) {
+async fn measure_watchers(store: &Arc<Store>, count: usize) {
     let resource = Resource::from("nodes");
     let after = store.revision();
     let mut watchers = tokio::task::JoinSet::new();
@@ -169,23 +169,23 @@ async fn watchers(store: &Arc<Store>, count: usize) {
         });
     }
     let start = Instant::now();
-    load(store, "nodes", 1_000, Expect::Absent).await;
+    write_objects(store, "nodes", 1_000, Expect::Absent).await;
     let write_time = start.elapsed();
     watchers.join_all().await;
-    report(&format!("creates with {count} watchers"), 1_000, write_time);
-    report("events delivered to watchers", 1_000 * count, start.elapsed());
+    print_rate(&format!("creates with {count} watchers"), 1_000, write_time);
+    print_rate("events delivered to watchers", 1_000 * count, start.elapsed());
 }
 
-async fn run(disk: Arc<dyn Disk>, objects: usize) -> Arc<Store> {
+async fn open_and_measure_writes(disk: Arc<dyn Disk>, objects: usize) -> Arc<Store> {
     let store = Store::open(disk, Options::default(), Mode::Thread).expect("the store opens");
     if store.revision() > Revision(1) {
         println!("opened at revision {}", store.revision());
         return store;
     }
-    let elapsed = load(&store, "pods", objects, Expect::Absent).await;
-    report("creates of 1 KiB by 32 clients", objects, elapsed);
-    let elapsed = load(&store, "pods", objects, Expect::Present).await;
-    report("updates of 1 KiB by 32 clients", objects, elapsed);
+    let elapsed = write_objects(&store, "pods", objects, Expect::Absent).await;
+    print_rate("creates of 1 KiB by 32 clients", objects, elapsed);
+    let elapsed = write_objects(&store, "pods", objects, Expect::Present).await;
+    print_rate("updates of 1 KiB by 32 clients", objects, elapsed);
     println!("{:?}", store.stats());
     store
 }
@@ -194,14 +194,14 @@ async fn run(disk: Arc<dyn Disk>, objects: usize) -> Arc<Store> {
 async fn main() {
     match std::env::args_os().nth(1) {
         None => {
-            let store = run(Arc::new(NullDisk::default()), OBJECTS).await;
-            reads(&store).await;
-            watchers(&store, 1_000).await;
+            let store = open_and_measure_writes(Arc::new(NullDisk::default()), OBJECTS).await;
+            measure_reads(&store).await;
+            measure_watchers(&store, 1_000).await;
         }
         Some(directory) => {
             let directory = PathBuf::from(directory);
             let disk = Arc::new(SystemDisk::open(&directory).expect("the directory is not locked"));
-            let store = run(disk, 20_000).await;
+            let store = open_and_measure_writes(disk, 20_000).await;
             store.close().await;
             drop(store);
             let start = Instant::now();

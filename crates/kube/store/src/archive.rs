@@ -22,15 +22,15 @@ const MAGIC: &[u8; 15] = b"tombolo backup\0";
 /// The version that this program writes, and the newest that it reads.
 const VERSION: u8 = 1;
 /// Bounds the allocation that a corrupt length can cause. Writers stay below it.
-const MAX_PAYLOAD: usize = 4 << 20;
+const MAX_PAYLOAD_BYTES: usize = 4 << 20;
 
-const FOLDER: u8 = 1;
-const CREATE: u8 = 2;
-const DATA: u8 = 3;
-const RENAME: u8 = 4;
-const END: u8 = 5;
+const RECORD_FOLDER: u8 = 1;
+const RECORD_CREATE: u8 = 2;
+const RECORD_DATA: u8 = 3;
+const RECORD_RENAME: u8 = 4;
+const RECORD_TRAILER: u8 = 5;
 /// The revision, the object count and the checksum.
-const END_LENGTH: u32 = 8 + 8 + 32;
+const TRAILER_BYTES: u32 = 8 + 8 + 32;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
@@ -51,7 +51,7 @@ pub enum ArchiveError {
 }
 
 /// Writes an archive.
-pub struct Archive(Arc<Mutex<Output>>);
+pub struct Archive(Arc<Mutex<HashingWriter>>);
 
 impl fmt::Debug for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -59,20 +59,20 @@ impl fmt::Debug for Archive {
     }
 }
 
-struct Output {
+struct HashingWriter {
     out: Box<dyn Write + Send>,
     hash: Sha256,
     bytes: u64,
 }
 
-impl Output {
+impl HashingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.hash.update(bytes);
         self.bytes += bytes.len() as u64;
         self.out.write_all(bytes)
     }
 
-    fn record(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
+    fn write_record(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let length = u32::try_from(payload.len()).expect("callers split large payloads into chunks");
         self.write(&[kind])?;
         self.write(&length.to_le_bytes())?;
@@ -86,7 +86,7 @@ impl Archive {
     /// # Errors
     /// I/O errors from `out`.
     pub fn new(out: impl Write + Send + 'static) -> io::Result<Self> {
-        let mut output = Output {
+        let mut output = HashingWriter {
             out: Box::new(out),
             hash: Sha256::new(),
             bytes: 0,
@@ -101,8 +101,8 @@ impl Archive {
     /// # Errors
     /// I/O errors from the output.
     pub fn folder(&self, name: &str) -> io::Result<impl Disk + use<>> {
-        let folder = Folder(self.0.clone());
-        folder.record(FOLDER, name.as_bytes())?;
+        let folder = ArchiveFolder(self.0.clone());
+        folder.write_record(RECORD_FOLDER, name.as_bytes())?;
         Ok(folder)
     }
 
@@ -112,8 +112,8 @@ impl Archive {
     /// I/O errors from the output.
     pub fn finish(self, info: BackupInfo) -> io::Result<u64> {
         let mut output = self.0.locked();
-        output.write(&[END])?;
-        output.write(&END_LENGTH.to_le_bytes())?;
+        output.write(&[RECORD_TRAILER])?;
+        output.write(&TRAILER_BYTES.to_le_bytes())?;
         output.write(&info.revision.0.to_le_bytes())?;
         output.write(&info.objects.to_le_bytes())?;
         let checksum = output.hash.clone().finalize();
@@ -124,36 +124,36 @@ impl Archive {
 }
 
 /// A write-only disk that records its operations.
-struct Folder(Arc<Mutex<Output>>);
+struct ArchiveFolder(Arc<Mutex<HashingWriter>>);
 
-impl fmt::Debug for Folder {
+impl fmt::Debug for ArchiveFolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Folder").finish_non_exhaustive()
     }
 }
 
-fn unsupported() -> io::Error {
+fn write_only_error() -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, "an archive is write-only")
 }
 
-impl Folder {
-    fn record(&self, kind: u8, payload: &[u8]) -> io::Result<()> {
+impl ArchiveFolder {
+    fn write_record(&self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let mut output = self.0.locked();
-        output.record(kind, payload)
+        output.write_record(kind, payload)
     }
 }
 
-impl Disk for Folder {
+impl Disk for ArchiveFolder {
     fn list(&self) -> io::Result<Vec<String>> {
-        Err(unsupported())
+        Err(write_only_error())
     }
 
     fn read(&self, _name: &str) -> io::Result<Vec<u8>> {
-        Err(unsupported())
+        Err(write_only_error())
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.record(CREATE, name.as_bytes())?;
+        self.write_record(RECORD_CREATE, name.as_bytes())?;
         Ok(Box::new(AppendOnlyFile {
             folder: Self(self.0.clone()),
             length: 0,
@@ -161,15 +161,15 @@ impl Disk for Folder {
     }
 
     fn open(&self, _name: &str) -> io::Result<Box<dyn DiskFile>> {
-        Err(unsupported())
+        Err(write_only_error())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.record(RENAME, format!("{from}/{to}").as_bytes())
+        self.write_record(RECORD_RENAME, format!("{from}/{to}").as_bytes())
     }
 
     fn remove(&self, _name: &str) -> io::Result<()> {
-        Err(unsupported())
+        Err(write_only_error())
     }
 
     fn sync_directory(&self) -> io::Result<()> {
@@ -180,17 +180,17 @@ impl Disk for Folder {
 /// The most recently created file.
 #[derive(Debug)]
 struct AppendOnlyFile {
-    folder: Folder,
+    folder: ArchiveFolder,
     length: u64,
 }
 
 impl DiskFile for AppendOnlyFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if offset != self.length {
-            return Err(unsupported());
+            return Err(write_only_error());
         }
-        for part in bytes.chunks(MAX_PAYLOAD / 4) {
-            self.folder.record(DATA, part)?;
+        for part in bytes.chunks(MAX_PAYLOAD_BYTES / 4) {
+            self.folder.write_record(RECORD_DATA, part)?;
         }
         self.length += bytes.len() as u64;
         Ok(())
@@ -201,7 +201,7 @@ impl DiskFile for AppendOnlyFile {
     }
 
     fn truncate(&mut self, _size: u64) -> io::Result<()> {
-        Err(unsupported())
+        Err(write_only_error())
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -209,6 +209,7 @@ impl DiskFile for AppendOnlyFile {
     }
 }
 
+/// The summary of an unpacked archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Contents {
     pub info: BackupInfo,
@@ -222,42 +223,42 @@ pub type OpenFolder<'a> = &'a mut dyn FnMut(&str) -> io::Result<Option<Arc<dyn D
 /// Reads an archive and writes each folder to the disk that `open` returns; `None` skips a folder. The disks are valid
 /// only once this succeeds, because the checksum comes last.
 pub fn unpack(from: &mut dyn Read, open: OpenFolder<'_>) -> Result<Contents, ArchiveError> {
-    let mut input = Input {
+    let mut input = HashingReader {
         from,
         hash: Sha256::new(),
         bytes: 0,
     };
     let mut header = [0; 16];
-    input.fill(&mut header)?;
+    input.read_exact(&mut header)?;
     if header[..15] != MAGIC[..] {
         return Err(ArchiveError::BadMagic);
     }
     if header[15] != VERSION {
         return Err(ArchiveError::Version(header[15]));
     }
-    let mut target = Target::default();
+    let mut target = UnpackTarget::default();
     loop {
-        let mut head = [0; 5];
-        input.fill(&mut head)?;
-        let [kind, length @ ..] = head;
+        let mut record_prefix = [0; 5];
+        input.read_exact(&mut record_prefix)?;
+        let [kind, length @ ..] = record_prefix;
         let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
-        if length > MAX_PAYLOAD {
+        if length > MAX_PAYLOAD_BYTES {
             return Err(corruption_error(&input, "a record has an invalid length"));
         }
-        if kind == END {
+        if kind == RECORD_TRAILER {
             return input.read_trailer(length, target);
         }
         let mut payload = vec![0; length];
-        input.fill(&mut payload)?;
+        input.read_exact(&mut payload)?;
         match kind {
-            DATA => target.write_data(&payload).map_err(ArchiveError::Unpack)?,
-            FOLDER | CREATE | RENAME => {
+            RECORD_DATA => target.write_data(&payload).map_err(ArchiveError::Unpack)?,
+            RECORD_FOLDER | RECORD_CREATE | RECORD_RENAME => {
                 let Ok(text) = std::str::from_utf8(&payload) else {
                     return Err(corruption_error(&input, "a file name is not valid UTF-8"));
                 };
                 match kind {
-                    FOLDER => target.folder(text, open)?,
-                    CREATE => target.create(text).map_err(ArchiveError::Unpack)?,
+                    RECORD_FOLDER => target.start_folder(text, open)?,
+                    RECORD_CREATE => target.create(text).map_err(ArchiveError::Unpack)?,
                     _ => {
                         let names = text.split_once('/');
                         let (from, to) =
@@ -271,18 +272,18 @@ pub fn unpack(from: &mut dyn Read, open: OpenFolder<'_>) -> Result<Contents, Arc
     }
 }
 
-fn corruption_error(input: &Input<'_>, why: &str) -> ArchiveError {
+fn corruption_error(input: &HashingReader<'_>, why: &str) -> ArchiveError {
     ArchiveError::Corrupt(format!("{why} (before byte {})", input.bytes))
 }
 
-struct Input<'a> {
+struct HashingReader<'a> {
     from: &'a mut dyn Read,
     hash: Sha256,
     bytes: u64,
 }
 
-impl Input<'_> {
-    fn fill(&mut self, buffer: &mut [u8]) -> Result<(), ArchiveError> {
+impl HashingReader<'_> {
+    fn read_exact(&mut self, buffer: &mut [u8]) -> Result<(), ArchiveError> {
         match self.from.read_exact(buffer) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -295,21 +296,21 @@ impl Input<'_> {
         Ok(())
     }
 
-    fn read_trailer(mut self, length: usize, target: Target) -> Result<Contents, ArchiveError> {
-        if length != END_LENGTH as usize {
+    fn read_trailer(mut self, length: usize, target: UnpackTarget) -> Result<Contents, ArchiveError> {
+        if length != TRAILER_BYTES as usize {
             return Err(corruption_error(&self, "the trailer has an invalid length"));
         }
         let (mut revision, mut objects) = ([0; 8], [0; 8]);
-        self.fill(&mut revision)?;
-        self.fill(&mut objects)?;
+        self.read_exact(&mut revision)?;
+        self.read_exact(&mut objects)?;
         let checksum = self.hash.clone().finalize();
-        let mut recorded = [0; 32];
-        self.fill(&mut recorded)?;
-        if checksum[..] != recorded {
+        let mut stored_checksum = [0; 32];
+        self.read_exact(&mut stored_checksum)?;
+        if checksum[..] != stored_checksum {
             return Err(ArchiveError::Corrupt("the checksum is wrong".to_owned()));
         }
-        let mut more = [0; 1];
-        if self.from.read(&mut more)? > 0 {
+        let mut extra_byte = [0; 1];
+        if self.from.read(&mut extra_byte)? > 0 {
             return Err(ArchiveError::Corrupt("data follows the trailer".to_owned()));
         }
         target.close().map_err(ArchiveError::Unpack)?;
@@ -325,13 +326,13 @@ impl Input<'_> {
 
 /// The destination of unpacked records.
 #[derive(Default)]
-struct Target {
+struct UnpackTarget {
     folder: Option<Arc<dyn Disk>>,
     file: Option<(Box<dyn DiskFile>, u64)>,
 }
 
-impl Target {
-    fn folder(&mut self, name: &str, open: OpenFolder<'_>) -> Result<(), ArchiveError> {
+impl UnpackTarget {
+    fn start_folder(&mut self, name: &str, open: OpenFolder<'_>) -> Result<(), ArchiveError> {
         std::mem::take(self).close().map_err(ArchiveError::Unpack)?;
         self.folder = open(name)?;
         Ok(())

@@ -1,4 +1,7 @@
 //! Encodes and decodes records: one change or one object each. Knows nothing of frames, checksums or files.
+//!
+//! An object's content is its encoded metadata (`head`), the offset of the resource version in its JSON (`splice`), and
+//! the JSON.
 
 use storage_api::packed::{self, Malformed, Reader};
 use storage_api::{Key, Object, PackedHead, Resource, Revision};
@@ -31,18 +34,18 @@ impl From<Malformed> for DecodeError {
     }
 }
 
-pub(crate) fn put(out: &mut Vec<u8>, object: &Object, encryption: &Encryption) {
-    let Some(secret) = encryption.key(&object.key.resource) else {
+pub(crate) fn encode_put(out: &mut Vec<u8>, object: &Object, encryption: &Encryption) {
+    let Some(encryption_key) = encryption.key(&object.key.resource) else {
         encode_prefix(out, PUT, &object.key, object.revision);
         return encode_content(out, object);
     };
     let start = out.len();
     encode_prefix(out, ENCRYPTED, &object.key, object.revision);
-    packed::text(out, secret.name());
-    let mut content = Vec::with_capacity(put_size(object) as usize);
+    packed::write_string(out, encryption_key.name());
+    let mut content = Vec::with_capacity(put_record_size(object) as usize);
     encode_content(&mut content, object);
-    secret.encrypt(object.revision, &out[start..], &mut content);
-    packed::number(out, content.len() as u64);
+    encryption_key.encrypt(object.revision, &out[start..], &mut content);
+    packed::write_varint(out, content.len() as u64);
     out.extend_from_slice(&content);
 }
 
@@ -57,17 +60,17 @@ fn encode_content(out: &mut Vec<u8>, object: &Object) {
         encodings: _,
     } = object;
     out.extend_from_slice(head.as_bytes());
-    packed::number(out, *splice as u64);
-    packed::number(out, json.len() as u64);
+    packed::write_varint(out, *splice as u64);
+    packed::write_varint(out, json.len() as u64);
     out.extend_from_slice(json);
 }
 
-/// Returns a close upper bound of the bytes that [`put`] appends, excluding [`Encryption::overhead`].
-pub(crate) fn put_size(object: &Object) -> u64 {
+/// Returns a close upper bound of the bytes that [`encode_put`] appends, excluding [`Encryption::overhead`].
+pub(crate) fn put_record_size(object: &Object) -> u64 {
     /// The length prefix of a string.
-    const LENGTH: usize = 2;
+    const LENGTH_PREFIX_BYTES: usize = 2;
     /// Revision, splice, the JSON's length and the record's kind.
-    const NUMBERS: usize = 32;
+    const FIXED_FIELD_BYTES: usize = 32;
     let Object {
         key,
         revision: _,
@@ -76,48 +79,51 @@ pub(crate) fn put_size(object: &Object) -> u64 {
         head,
         encodings: _,
     } = object;
-    let text = |text: &str| text.len() + LENGTH;
-    let key = text(key.resource.as_str()) + text(&key.namespace) + text(&key.name);
-    (json.len() + head.as_bytes().len() + key + NUMBERS) as u64
+    let encoded_len = |text: &str| text.len() + LENGTH_PREFIX_BYTES;
+    let key_bytes = encoded_len(key.resource.as_str()) + encoded_len(&key.namespace) + encoded_len(&key.name);
+    (json.len() + head.as_bytes().len() + key_bytes + FIXED_FIELD_BYTES) as u64
 }
 
-pub(crate) fn delete(out: &mut Vec<u8>, key: &Key, revision: Revision) {
+pub(crate) fn encode_delete(out: &mut Vec<u8>, key: &Key, revision: Revision) {
     encode_prefix(out, DELETE, key, revision);
 }
 
 fn encode_prefix(out: &mut Vec<u8>, kind: u8, key: &Key, revision: Revision) {
     out.push(kind);
-    packed::number(out, revision.0);
-    packed::text(out, key.resource.as_str());
-    packed::text(out, &key.namespace);
-    packed::text(out, &key.name);
+    packed::write_varint(out, revision.0);
+    packed::write_string(out, key.resource.as_str());
+    packed::write_string(out, &key.namespace);
+    packed::write_string(out, &key.name);
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     encryption: Encryption,
     /// The number of decoded records that were written with a provider other than their resource's first.
-    pub(crate) stale: u64,
+    pub(crate) records_to_reencrypt: u64,
 }
 
 impl Decoder {
     pub(crate) fn new(encryption: Encryption) -> Self {
-        Self { encryption, stale: 0 }
+        Self {
+            encryption,
+            records_to_reencrypt: 0,
+        }
     }
 
-    pub(crate) fn record(&mut self, reader: &mut Reader<'_>) -> Result<Record, DecodeError> {
+    pub(crate) fn decode_record(&mut self, reader: &mut Reader<'_>) -> Result<Record, DecodeError> {
         let record = reader.rest();
-        let kind = reader.byte()?;
-        let revision = Revision(reader.number()?);
+        let kind = reader.read_byte()?;
+        let revision = Revision(reader.read_varint()?);
         let key = Key {
-            resource: Resource::from(reader.text()?),
-            namespace: reader.text()?.into(),
-            name: reader.text()?.into(),
+            resource: Resource::from(reader.read_string()?),
+            namespace: reader.read_string()?.into(),
+            name: reader.read_string()?.into(),
         };
         let name = match kind {
             DELETE => return Ok(Record::Delete(key, revision)),
             PUT => None,
-            ENCRYPTED => Some(reader.text()?),
+            ENCRYPTED => Some(reader.read_string()?),
             _ => return Err(DecodeError::Malformed),
         };
         let providers = self.encryption.providers(&key.resource);
@@ -130,34 +136,42 @@ impl Decoder {
                 None => KeyError::Unencrypted(key),
             }));
         };
-        self.stale += u64::from(position > 0);
-        let Some(secret) = providers[position].key() else {
+        self.records_to_reencrypt += u64::from(position > 0);
+        let Some(encryption_key) = providers[position].key() else {
             return Ok(Record::Put(decode_object(reader, key, revision)?));
         };
-        let context = &record[..record.len() - reader.rest().len()];
-        match secret.decrypt(revision, context, reader.slice()?) {
+        let associated_data = &record[..record.len() - reader.rest().len()];
+        match encryption_key.decrypt(revision, associated_data, reader.read_prefixed_bytes()?) {
             Some(content) => Ok(Record::Put(decode_object(
                 &mut Reader::new(&content),
                 key,
                 revision,
             )?)),
-            None => Err(DecodeError::Key(KeyError::Wrong(key, secret.name().to_owned()))),
+            None => Err(DecodeError::Key(KeyError::DecryptionFailed(
+                key,
+                encryption_key.name().to_owned(),
+            ))),
         }
     }
 }
 
 fn decode_object(reader: &mut Reader<'_>, key: Key, revision: Revision) -> Result<Object, Malformed> {
-    let head = reader.take(PackedHead::measure(reader.rest())?)?;
-    let splice = reader.size()?;
-    let json = reader.slice()?;
+    let head = reader.read_bytes(PackedHead::encoded_len(reader.rest())?)?;
+    let splice = reader.read_usize()?;
+    let json = reader.read_prefixed_bytes()?;
     let mut digits = [0; 20];
     let digits = revision.digits(&mut digits);
-    let (front, rest) = json.split_at_checked(splice).ok_or(Malformed)?;
-    let back = rest.strip_prefix(digits).ok_or(Malformed)?;
-    if back.first() != Some(&b'"') {
+    let (before_revision, rest) = json.split_at_checked(splice).ok_or(Malformed)?;
+    let after_revision = rest.strip_prefix(digits).ok_or(Malformed)?;
+    if after_revision.first() != Some(&b'"') {
         return Err(Malformed);
     }
-    Ok(Object::assemble(key, revision, [front, digits, back], head))
+    Ok(Object::from_parts(
+        key,
+        revision,
+        [before_revision, digits, after_revision],
+        head,
+    ))
 }
 
 #[cfg(test)]
@@ -168,12 +182,12 @@ mod tests {
     use super::*;
     use crate::encryption::{Provider, Resources, Rule};
 
-    fn put(out: &mut Vec<u8>, object: &Object) {
-        super::put(out, object, &Encryption::default());
+    fn encode_put(out: &mut Vec<u8>, object: &Object) {
+        super::encode_put(out, object, &Encryption::default());
     }
 
-    fn record(reader: &mut Reader<'_>) -> Result<Record, DecodeError> {
-        Decoder::default().record(reader)
+    fn decode_record(reader: &mut Reader<'_>) -> Result<Record, DecodeError> {
+        Decoder::default().decode_record(reader)
     }
 
     fn sample() -> Object {
@@ -196,8 +210,8 @@ mod tests {
     fn put_size_is_a_close_upper_bound() {
         let object = sample();
         let mut out = Vec::new();
-        put(&mut out, &object);
-        let (size, estimate) = (out.len() as u64, put_size(&object));
+        encode_put(&mut out, &object);
+        let (size, estimate) = (out.len() as u64, put_record_size(&object));
         assert!((size..size + 100).contains(&estimate), "{estimate} for {size}");
     }
 
@@ -205,10 +219,10 @@ mod tests {
     fn records_round_trip() {
         let object = sample();
         let mut bytes = Vec::new();
-        put(&mut bytes, &object);
-        delete(&mut bytes, &object.key, Revision(u64::MAX));
+        encode_put(&mut bytes, &object);
+        encode_delete(&mut bytes, &object.key, Revision(u64::MAX));
         let mut reader = Reader::new(&bytes);
-        match record(&mut reader).unwrap() {
+        match decode_record(&mut reader).unwrap() {
             Record::Put(read) => {
                 assert_eq!(read.key, object.key);
                 assert_eq!(read.revision, object.revision);
@@ -218,7 +232,7 @@ mod tests {
             }
             Record::Delete(..) => panic!("expected a put record"),
         }
-        match record(&mut reader).unwrap() {
+        match decode_record(&mut reader).unwrap() {
             Record::Delete(key, revision) => {
                 assert_eq!((key, revision), (object.key, Revision(u64::MAX)));
             }
@@ -234,29 +248,32 @@ mod tests {
             providers: [Provider::Key(NamedKey::new("one", &[7; 32]))].into(),
         }]);
         let (object, mut bytes) = (sample(), Vec::new());
-        super::put(&mut bytes, &object, &encryption);
-        assert!(bytes.len() as u64 <= put_size(&object) + encryption.overhead());
+        super::encode_put(&mut bytes, &object, &encryption);
+        assert!(bytes.len() as u64 <= put_record_size(&object) + encryption.overhead());
         // Pins the stored format.
         assert_eq!(crc32fast::hash(&bytes), 1_101_735_708);
         let mut decoder = Decoder::new(encryption);
-        let read = decoder.record(&mut Reader::new(&bytes));
+        let read = decoder.decode_record(&mut Reader::new(&bytes));
         assert!(matches!(read, Ok(Record::Put(read)) if read.json == object.json));
         for index in 0..bytes.len() {
             let mut forged = bytes.clone();
             forged[index] ^= 2;
-            assert!(decoder.record(&mut Reader::new(&forged)).is_err(), "byte {index}");
+            assert!(
+                decoder.decode_record(&mut Reader::new(&forged)).is_err(),
+                "byte {index}"
+            );
         }
     }
 
     #[test]
     fn a_truncated_record_is_malformed() {
         let mut bytes = Vec::new();
-        put(&mut bytes, &sample());
-        for cut in 0..bytes.len() {
+        encode_put(&mut bytes, &sample());
+        for truncated_len in 0..bytes.len() {
             assert_eq!(
-                record(&mut Reader::new(&bytes[..cut])).map(|_| ()),
+                decode_record(&mut Reader::new(&bytes[..truncated_len])).map(|_| ()),
                 Err(DecodeError::Malformed),
-                "cut at {cut}"
+                "cut at {truncated_len}"
             );
         }
     }
@@ -266,7 +283,7 @@ mod tests {
         let mut object = sample();
         object.revision = Revision(1_235);
         let mut bytes = Vec::new();
-        put(&mut bytes, &object);
-        assert!(record(&mut Reader::new(&bytes)).is_err());
+        encode_put(&mut bytes, &object);
+        assert!(decode_record(&mut Reader::new(&bytes)).is_err());
     }
 }

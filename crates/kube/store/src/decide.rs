@@ -5,13 +5,13 @@ use std::sync::Arc;
 use storage_api::{Change, EncodingCache, Error, Event, EventKind, Expect, Key, Object, Revision, Write};
 
 /// Returns the event that a write produces at `revision`, given the object's current version.
-pub(crate) fn decide(
+pub(crate) fn event_for_write(
     write: Write,
     previous: Option<Arc<Object>>,
     revision: Revision,
 ) -> Result<Event, Error> {
     let Write { key, expect, change } = write;
-    check(&key, expect, previous.as_deref())?;
+    check_precondition(&key, expect, previous.as_deref())?;
     let (kind, object) = match (change, &previous) {
         (Change::Put(draft), _) => {
             let object = Object::new(key, revision, &draft);
@@ -32,7 +32,7 @@ pub(crate) fn decide(
     })
 }
 
-fn check(key: &Key, expect: Expect, previous: Option<&Object>) -> Result<(), Error> {
+fn check_precondition(key: &Key, expect: Expect, previous: Option<&Object>) -> Result<(), Error> {
     match (expect, previous) {
         (Expect::Any, _) | (Expect::Absent, None) | (Expect::Present, Some(_)) => Ok(()),
         (Expect::Absent, Some(_)) => Err(Error::AlreadyExists(key.clone())),
@@ -59,6 +59,7 @@ mod tests {
     fn put() -> Change {
         Change::Put(Draft {
             json: Bytes::from_static(br#"{"resourceVersion":""}"#),
+            // The offset at which the resource version is inserted.
             splice: 20,
             head: Head::default(),
         })
@@ -70,19 +71,19 @@ mod tests {
             expect: Expect::Any,
             change: put(),
         };
-        decide(write, None, Revision(revision))
+        event_for_write(write, None, Revision(revision))
             .ok()
             .map(|event| event.object)
     }
 
     /// Formats the outcome of a write at revision 10.
-    fn check(expect: Expect, change: Change, previous: Option<Arc<Object>>) -> String {
+    fn outcome(expect: Expect, change: Change, previous: Option<Arc<Object>>) -> String {
         let write = Write {
             key: key(),
             expect,
             change,
         };
-        match decide(write, previous, Revision(10)) {
+        match event_for_write(write, previous, Revision(10)) {
             Ok(event) => {
                 let json = std::str::from_utf8(&event.object.json).unwrap().to_owned();
                 format!("{:?} {json}", event.kind)
@@ -96,44 +97,44 @@ mod tests {
         let added = r#"Added {"resourceVersion":"10"}"#;
         let modified = r#"Modified {"resourceVersion":"10"}"#;
         let deleted = r#"Deleted {"resourceVersion":"10"}"#;
-        let missing = r#"pods "default/web" not found"#;
+        let not_found = r#"pods "default/web" not found"#;
         let already_exists = r#"pods "default/web" already exists"#;
         let conflict = r#"pods "default/web" was changed: it is at revision 9"#;
-        let nine = Expect::Revision(Revision(9));
-        let eight = Expect::Revision(Revision(8));
-        for (expect, absent, present) in [
+        let current_revision = Expect::Revision(Revision(9));
+        let stale_revision = Expect::Revision(Revision(8));
+        for (expect, if_absent, if_present) in [
             (Expect::Any, added, modified),
             (Expect::Absent, added, already_exists),
-            (Expect::Present, missing, modified),
-            (nine, missing, modified),
-            (eight, missing, conflict),
+            (Expect::Present, not_found, modified),
+            (current_revision, not_found, modified),
+            (stale_revision, not_found, conflict),
         ] {
             assert_eq!(
-                check(expect, put(), None),
-                absent,
+                outcome(expect, put(), None),
+                if_absent,
                 "put {expect:?} on a missing object"
             );
             assert_eq!(
-                check(expect, put(), object_at(9)),
-                present,
+                outcome(expect, put(), object_at(9)),
+                if_present,
                 "put {expect:?} on an existing object"
             );
         }
-        for (expect, absent, present) in [
-            (Expect::Any, missing, deleted),
-            (Expect::Absent, missing, already_exists),
-            (Expect::Present, missing, deleted),
-            (nine, missing, deleted),
-            (eight, missing, conflict),
+        for (expect, if_absent, if_present) in [
+            (Expect::Any, not_found, deleted),
+            (Expect::Absent, not_found, already_exists),
+            (Expect::Present, not_found, deleted),
+            (current_revision, not_found, deleted),
+            (stale_revision, not_found, conflict),
         ] {
             assert_eq!(
-                check(expect, Change::Delete, None),
-                absent,
+                outcome(expect, Change::Delete, None),
+                if_absent,
                 "delete {expect:?} on a missing object"
             );
             assert_eq!(
-                check(expect, Change::Delete, object_at(9)),
-                present,
+                outcome(expect, Change::Delete, object_at(9)),
+                if_present,
                 "delete {expect:?} on an existing object"
             );
         }

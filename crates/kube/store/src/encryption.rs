@@ -12,7 +12,7 @@ use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use storage_api::{Resource, Revision};
 
-const TAG: usize = 16;
+const AUTH_TAG_BYTES: usize = 16;
 
 /// The encryption of each resource; by default none. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -68,9 +68,11 @@ impl Encryption {
     /// Returns the maximum number of bytes that encryption adds to a record.
     pub(crate) fn overhead(&self) -> u64 {
         /// The length prefixes of the name and the ciphertext.
-        const LENGTHS: usize = 8;
+        const LENGTH_PREFIX_BYTES: usize = 8;
         let keys = self.0.iter().filter_map(|rule| rule.providers.first()?.key());
-        keys.map(|key| key.name.len() + TAG + LENGTHS).max().unwrap_or(0) as u64
+        keys.map(|key| key.name.len() + AUTH_TAG_BYTES + LENGTH_PREFIX_BYTES)
+            .max()
+            .unwrap_or(0) as u64
     }
 }
 
@@ -108,22 +110,22 @@ impl NamedKey {
         &self.name
     }
 
-    /// Encrypts `text` in place, with `context` as associated data.
-    pub fn encrypt(&self, revision: Revision, context: &[u8], text: &mut Vec<u8>) {
+    /// Encrypts `data` in place, and authenticates `associated_data` with it.
+    pub fn encrypt(&self, revision: Revision, associated_data: &[u8], data: &mut Vec<u8>) {
         self.key
-            .seal_in_place_append_tag(nonce(revision), Aad::from(context), text)
+            .seal_in_place_append_tag(nonce(revision), Aad::from(associated_data), data)
             .expect("objects are far below the cipher's size limit");
     }
 
-    /// Returns `None` unless this key encrypted exactly these bytes in this context.
-    pub fn decrypt(&self, revision: Revision, context: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
-        let mut text = encrypted.to_vec();
+    /// Returns `None` unless this key encrypted exactly these bytes with this associated data.
+    pub fn decrypt(&self, revision: Revision, associated_data: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
+        let mut data = encrypted.to_vec();
         let plain = self
             .key
-            .open_in_place(nonce(revision), Aad::from(context), &mut text);
+            .open_in_place(nonce(revision), Aad::from(associated_data), &mut data);
         let length = plain.ok()?.len();
-        text.truncate(length);
-        Some(text)
+        data.truncate(length);
+        Some(data)
     }
 }
 

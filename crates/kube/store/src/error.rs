@@ -15,16 +15,20 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    /// A new incarnation was requested, but there is no store.
+    /// A restore was requested, but there is no store.
     #[error(
         "the directory has no object store to restore: if it should contain a backup, that backup is \
          incomplete; create it again"
     )]
     Missing,
     #[error(
-        "\"{file}\" has format {found}, but this version reads format {known}: use the newer version that wrote it"
+        "\"{file}\" has format {found}, but this version reads format {supported}: use the newer version that wrote it"
     )]
-    Format { file: String, found: u32, known: u32 },
+    Format {
+        file: String,
+        found: u32,
+        supported: u32,
+    },
     /// The files are intact, but the encryption keys do not match them.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -49,7 +53,7 @@ pub enum KeyError {
         "{0} cannot be decrypted with the key {1:?}: the key's secret has changed since the object was written, or \
          the file was tampered with"
     )]
-    Wrong(Key, String),
+    DecryptionFailed(Key, String),
     #[error(
         "{0} is not encrypted yet: start once with the provider `identity` after the keys in the encryption \
          configuration"

@@ -1,28 +1,29 @@
 //! File headers and checksummed frames.
 //!
-//! A file is a header followed by frames. A frame is `mark, length, checksum, payload`. Its checksum is salted with the
-//! header's, so that a frame from another file or inside an object is never accepted. Frames are public because the
+//! A file is a header followed by frames. A frame is `magic, length, checksum, payload`. Its checksum is salted with
+//! the header's, so that a frame from another file or inside an object is never accepted. Frames are public because the
 //! edge proxy's mirror uses them for its own log.
 
 /// The format that this program writes, and the newest that it reads.
 pub(crate) const VERSION: u32 = 1;
 
 /// Invalid UTF-8, so it never occurs in JSON, and in ciphertext only by chance.
-const MARK: [u8; 4] = [0xf8, b'f', b'r', 0xff];
+const FRAME_MAGIC: [u8; 4] = [0xf8, b'f', b'r', 0xff];
 
+/// The size of a frame's magic, length and checksum.
 pub const FRAME: usize = 12;
 
-pub(crate) const HEADER: usize = 64;
+pub(crate) const HEADER_BYTES: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FileKind {
     /// Changes in order.
     Segment,
     /// All objects at one revision.
     Snapshot,
 }
 
-impl Kind {
+impl FileKind {
     fn magic(self) -> &'static [u8; 8] {
         match self {
             Self::Segment => b"tombolo\xf8",
@@ -32,54 +33,54 @@ impl Kind {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Header {
-    pub(crate) kind: Kind,
-    /// The store's incarnation, which changes on restore.
+pub(crate) struct FileHeader {
+    pub(crate) kind: FileKind,
+    /// The store's random ID, which changes on restore.
     pub(crate) incarnation: u128,
     /// The segment number; for a snapshot, that of the first segment after it.
     pub(crate) segment: u64,
     /// The store's revision when the file was created.
     pub(crate) revision: u64,
     /// The number of objects in a snapshot.
-    pub(crate) count: u64,
+    pub(crate) object_count: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BadHeader {
+pub(crate) enum HeaderError {
     /// Corrupt, or of another file kind.
     Corrupt,
     /// An unknown format version.
     Version(u32),
 }
 
-impl Header {
+impl FileHeader {
     /// Returns the bytes and the salt for the file's frames.
-    pub(crate) fn encode(&self) -> ([u8; HEADER], u32) {
-        let mut bytes = [0; HEADER];
+    pub(crate) fn encode(&self) -> ([u8; HEADER_BYTES], u32) {
+        let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(self.kind.magic());
         bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
         bytes[12..28].copy_from_slice(&self.incarnation.to_le_bytes());
         bytes[28..36].copy_from_slice(&self.segment.to_le_bytes());
         bytes[36..44].copy_from_slice(&self.revision.to_le_bytes());
-        bytes[44..52].copy_from_slice(&self.count.to_le_bytes());
-        let checksum = crc32fast::hash(&bytes[..HEADER - 4]);
-        bytes[HEADER - 4..].copy_from_slice(&checksum.to_le_bytes());
+        bytes[44..52].copy_from_slice(&self.object_count.to_le_bytes());
+        let checksum = crc32fast::hash(&bytes[..HEADER_BYTES - 4]);
+        bytes[HEADER_BYTES - 4..].copy_from_slice(&checksum.to_le_bytes());
         (bytes, checksum)
     }
 
     /// Returns a file's header and the salt of its frames.
-    pub(crate) fn decode(kind: Kind, file: &[u8]) -> Result<(Self, u32), BadHeader> {
-        let bytes = file.get(..HEADER).ok_or(BadHeader::Corrupt)?;
+    pub(crate) fn decode(kind: FileKind, file: &[u8]) -> Result<(Self, u32), HeaderError> {
+        let bytes = file.get(..HEADER_BYTES).ok_or(HeaderError::Corrupt)?;
         if &bytes[..8] != kind.magic() {
-            return Err(BadHeader::Corrupt);
+            return Err(HeaderError::Corrupt);
         }
-        let checksum = u32_at(bytes, HEADER - 4);
-        if checksum != crc32fast::hash(&bytes[..HEADER - 4]) {
-            return Err(BadHeader::Corrupt);
+        let checksum = u32_at(bytes, HEADER_BYTES - 4);
+        if checksum != crc32fast::hash(&bytes[..HEADER_BYTES - 4]) {
+            return Err(HeaderError::Corrupt);
         }
         let version = u32_at(bytes, 8);
         if version != VERSION {
-            return Err(BadHeader::Version(version));
+            return Err(HeaderError::Version(version));
         }
         let mut incarnation = [0; 16];
         incarnation.copy_from_slice(&bytes[12..28]);
@@ -88,7 +89,7 @@ impl Header {
             incarnation: u128::from_le_bytes(incarnation),
             segment: u64_at(bytes, 28),
             revision: u64_at(bytes, 36),
-            count: u64_at(bytes, 44),
+            object_count: u64_at(bytes, 44),
         };
         Ok((header, checksum))
     }
@@ -122,23 +123,23 @@ pub(crate) fn begin(buffer: &mut Vec<u8>) {
 
 /// Fills in the first [`FRAME`] bytes of a frame whose payload is the rest of the buffer.
 pub fn end(buffer: &mut [u8], salt: u32) {
-    let (front, payload) = buffer.split_at_mut(FRAME);
+    let (prefix, payload) = buffer.split_at_mut(FRAME);
     let length = u32::try_from(payload.len()).expect("batches and chunks are far below 4 GiB");
-    front[..4].copy_from_slice(&MARK);
-    front[4..8].copy_from_slice(&length.to_le_bytes());
-    front[8..].copy_from_slice(&checksum(salt, length, payload).to_le_bytes());
+    prefix[..4].copy_from_slice(&FRAME_MAGIC);
+    prefix[4..8].copy_from_slice(&length.to_le_bytes());
+    prefix[8..].copy_from_slice(&checksum(salt, length, payload).to_le_bytes());
 }
 
 /// Returns the declared payload length if the bytes start with a frame prefix.
-pub(crate) fn length(bytes: &[u8]) -> Option<u32> {
-    let front = bytes.get(..FRAME)?;
-    (front[..4] == MARK).then(|| u32_at(front, 4))
+pub(crate) fn payload_length(bytes: &[u8]) -> Option<u32> {
+    let prefix = bytes.get(..FRAME)?;
+    (prefix[..4] == FRAME_MAGIC).then(|| u32_at(prefix, 4))
 }
 
 /// Returns the payload of the frame at `offset`, or `None` if it is incomplete or corrupt.
 pub fn read(file: &[u8], offset: usize, salt: u32) -> Option<&[u8]> {
     let bytes = file.get(offset..)?;
-    let length = length(bytes)?;
+    let length = payload_length(bytes)?;
     let payload = bytes[FRAME..].get(..usize::try_from(length).ok()?)?;
     (checksum(salt, length, payload) == u32_at(bytes, 8)).then_some(payload)
 }
@@ -146,7 +147,7 @@ pub fn read(file: &[u8], offset: usize, salt: u32) -> Option<&[u8]> {
 /// Returns the position of the first valid frame at or after `offset`.
 pub fn find(file: &[u8], offset: usize, salt: u32) -> Option<usize> {
     let rest = file.get(offset..)?;
-    memchr::memmem::find_iter(rest, &MARK)
+    memchr::memmem::find_iter(rest, &FRAME_MAGIC)
         .map(|at| offset + at)
         .find(|at| read(file, *at, salt).is_some())
 }
@@ -155,25 +156,34 @@ pub fn find(file: &[u8], offset: usize, salt: u32) -> Option<usize> {
 mod tests {
     use super::*;
 
-    fn header() -> Header {
-        Header {
-            kind: Kind::Segment,
+    fn header() -> FileHeader {
+        FileHeader {
+            kind: FileKind::Segment,
             incarnation: 7,
             segment: 3,
             revision: 99,
-            count: 0,
+            object_count: 0,
         }
     }
 
     #[test]
     fn headers_round_trip_and_detect_corruption() {
         let (bytes, salt) = header().encode();
-        assert_eq!(Header::decode(Kind::Segment, &bytes), Ok((header(), salt)));
-        assert_eq!(Header::decode(Kind::Snapshot, &bytes), Err(BadHeader::Corrupt));
-        for index in 0..HEADER {
+        assert_eq!(
+            FileHeader::decode(FileKind::Segment, &bytes),
+            Ok((header(), salt))
+        );
+        assert_eq!(
+            FileHeader::decode(FileKind::Snapshot, &bytes),
+            Err(HeaderError::Corrupt)
+        );
+        for index in 0..HEADER_BYTES {
             let mut corrupt = bytes;
             corrupt[index] ^= 1;
-            assert_eq!(Header::decode(Kind::Segment, &corrupt), Err(BadHeader::Corrupt));
+            assert_eq!(
+                FileHeader::decode(FileKind::Segment, &corrupt),
+                Err(HeaderError::Corrupt)
+            );
         }
     }
 
@@ -181,9 +191,12 @@ mod tests {
     fn reports_a_newer_format() {
         let (mut bytes, _) = header().encode();
         bytes[8] = 2;
-        let checksum = crc32fast::hash(&bytes[..HEADER - 4]);
-        bytes[HEADER - 4..].copy_from_slice(&checksum.to_le_bytes());
-        assert_eq!(Header::decode(Kind::Segment, &bytes), Err(BadHeader::Version(2)));
+        let checksum = crc32fast::hash(&bytes[..HEADER_BYTES - 4]);
+        bytes[HEADER_BYTES - 4..].copy_from_slice(&checksum.to_le_bytes());
+        assert_eq!(
+            FileHeader::decode(FileKind::Segment, &bytes),
+            Err(HeaderError::Version(2))
+        );
     }
 
     #[test]
@@ -198,8 +211,8 @@ mod tests {
             None,
             "a frame with another file's salt is rejected"
         );
-        for cut in 0..frame.len() {
-            assert_eq!(read(&frame[..cut], 0, 5), None);
+        for truncated_len in 0..frame.len() {
+            assert_eq!(read(&frame[..truncated_len], 0, 5), None);
         }
         let mut file = b"garbage \xf8fr\xff more".to_vec();
         let at = file.len();

@@ -5,19 +5,19 @@ use std::io::{BufReader, Read};
 use clock::disk::Disk;
 
 use crate::error::OpenError;
-use crate::frame::{self, FRAME, HEADER};
+use crate::frame::{self, FRAME as PREFIX_BYTES, HEADER_BYTES};
 use crate::recover::disk_error;
 
-const BLOCK: usize = 64 << 10;
+const BLOCK_BYTES: usize = 64 << 10;
 
 pub(crate) struct FrameReader<'a> {
     name: String,
     source: BufReader<Box<dyn Read + 'a>>,
     /// The last valid frame; initially the header, which may be truncated.
-    pub(crate) last: Vec<u8>,
-    /// The offset at which `last` ends.
-    pub(crate) end: usize,
-    /// The bytes read after `last`.
+    pub(crate) last_frame: Vec<u8>,
+    /// The offset at which `last_frame` ends.
+    pub(crate) end_offset: usize,
+    /// The bytes read after `last_frame`.
     pending: Vec<u8>,
 }
 
@@ -30,53 +30,53 @@ impl<'a> FrameReader<'a> {
     pub(crate) fn new(name: &str, source: Box<dyn Read + 'a>) -> Result<Self, OpenError> {
         let mut reader = Self {
             name: name.to_owned(),
-            source: BufReader::with_capacity(BLOCK, source),
-            last: Vec::new(),
-            end: 0,
+            source: BufReader::with_capacity(BLOCK_BYTES, source),
+            last_frame: Vec::new(),
+            end_offset: 0,
             pending: Vec::new(),
         };
-        reader.read(HEADER as u64)?;
+        reader.read_into_pending(HEADER_BYTES as u64)?;
         reader.advance();
         Ok(reader)
     }
 
-    /// Returns the next frame's payload, or `None` if there is no valid one. After that only [`FrameReader::rest`] may
-    /// be called.
-    pub(crate) fn frame(&mut self, salt: u32) -> Result<Option<&[u8]>, OpenError> {
-        self.read(FRAME as u64)?;
-        self.read(frame::length(&self.pending).unwrap_or(0).into())?;
+    /// Returns the next frame's payload, or `None` if there is no valid one. After that only
+    /// [`FrameReader::read_trailing_bytes`] may be called.
+    pub(crate) fn next_frame(&mut self, salt: u32) -> Result<Option<&[u8]>, OpenError> {
+        self.read_into_pending(PREFIX_BYTES as u64)?;
+        self.read_into_pending(frame::payload_length(&self.pending).unwrap_or(0).into())?;
         if frame::read(&self.pending, 0, salt).is_none() {
             return Ok(None);
         }
         self.advance();
-        Ok(Some(&self.last[FRAME..]))
+        Ok(Some(&self.last_frame[PREFIX_BYTES..]))
     }
 
     /// Returns the data after the last frame as a count of skipped zeros and the remaining bytes. No bytes remain if
     /// only preallocated space follows.
-    pub(crate) fn rest(&mut self) -> Result<(usize, &[u8]), OpenError> {
-        let (mut zeros, blank) = (0, vec![0; BLOCK]);
-        while blank.starts_with(&self.pending) {
+    pub(crate) fn read_trailing_bytes(&mut self) -> Result<(usize, &[u8]), OpenError> {
+        let (mut zeros, zero_block) = (0, vec![0; BLOCK_BYTES]);
+        while zero_block.starts_with(&self.pending) {
             zeros += self.pending.len();
             self.pending.clear();
-            self.read(BLOCK as u64)?;
+            self.read_into_pending(BLOCK_BYTES as u64)?;
             if self.pending.is_empty() {
                 break;
             }
         }
-        self.read(u64::MAX)?;
+        self.read_into_pending(u64::MAX)?;
         Ok((zeros, &self.pending))
     }
 
     /// Reads up to `count` bytes. A corrupt length allocates no more than the file's size.
-    fn read(&mut self, count: u64) -> Result<(), OpenError> {
+    fn read_into_pending(&mut self, count: u64) -> Result<(), OpenError> {
         let read = self.source.by_ref().take(count).read_to_end(&mut self.pending);
         read.map(drop).map_err(disk_error("read", &self.name))
     }
 
     fn advance(&mut self) {
-        std::mem::swap(&mut self.last, &mut self.pending);
+        std::mem::swap(&mut self.last_frame, &mut self.pending);
         self.pending.clear();
-        self.end += self.last.len();
+        self.end_offset += self.last_frame.len();
     }
 }

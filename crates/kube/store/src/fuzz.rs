@@ -2,25 +2,30 @@
 
 use crate::archive;
 use crate::codec::Decoder;
-use crate::frame::{Header, Kind};
+use crate::frame::{FileHeader, FileKind};
 use crate::frame_reader::FrameReader;
 use crate::recover::{self, Replay};
-use crate::state::Limits;
+use crate::state::MemoryLimits;
 
-const LIMITS: Limits = Limits::new(1_000, 1 << 20);
+const MEMORY_LIMITS: MemoryLimits = MemoryLimits::new(1_000, 1 << 20);
 
-fn input(bytes: &[u8]) -> FrameReader<'_> {
+fn frame_reader_for(bytes: &[u8]) -> FrameReader<'_> {
     FrameReader::new("fuzz", Box::new(bytes)).expect("reading from memory cannot fail")
 }
 
 /// Replays the bytes as a segment, at the log position that their header declares.
 pub fn fuzz_segment(bytes: &[u8]) {
-    let Ok((header, _)) = Header::decode(Kind::Segment, bytes) else {
+    let Ok((header, _)) = FileHeader::decode(FileKind::Segment, bytes) else {
         return;
     };
     for is_last in [true, false] {
-        Replay::starting_at(&header, LIMITS)
-            .replay(header.segment, input(bytes), is_last, &mut Decoder::default())
+        Replay::starting_at(&header, MEMORY_LIMITS)
+            .replay_segment(
+                header.segment,
+                frame_reader_for(bytes),
+                is_last,
+                &mut Decoder::default(),
+            )
             .ok();
     }
 }
@@ -34,8 +39,8 @@ pub fn fuzz_snapshot(bytes: &[u8]) {
     recover::load_snapshot(
         "fuzz",
         u64::from_le_bytes(revision),
-        &mut input(bytes),
-        LIMITS,
+        &mut frame_reader_for(bytes),
+        MEMORY_LIMITS,
         &mut Decoder::default(),
     )
     .ok();

@@ -6,18 +6,18 @@ use crate::encryption::Encryption;
 
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The source of time and randomness for new incarnations.
+    /// The source of time and randomness for the ID and first revision of a new or restored store.
     pub env: Env,
     /// The maximum JSON size of an object. Default 3 MiB.
-    pub object_limit: usize,
+    pub max_object_bytes: usize,
     /// The maximum number of events kept for watches and pagination. Default 100,000, at least 1.
-    pub window_events: usize,
-    /// The maximum bytes of events kept. Default 64 MiB.
-    pub window_bytes: usize,
-    /// The resources whose objects are compressed in memory once they have left the window. Default none.
+    pub history_events: usize,
+    /// The maximum total size of those events, the watch history. Default 64 MiB.
+    pub history_bytes: usize,
+    /// The resources whose objects are compressed in memory once they have left the watch history. Default none.
     pub compressed: &'static [&'static str],
     /// Nothing is compressed while all objects together are smaller than this. Default 128 MiB.
-    pub plain_bytes: u64,
+    pub compression_threshold_bytes: u64,
     /// A log segment is closed once it has this many bytes. Default 64 MiB.
     pub segment_bytes: u64,
     /// A snapshot is taken when the log since the last one exceeds both this and the objects' size. On open, one is
@@ -28,10 +28,10 @@ pub struct Options {
     /// that compaction can free space. Default 512 KiB.
     pub reserve_bytes: u64,
     /// The capacity of the write queue. Default 4,096, at least 1.
-    pub queue: usize,
-    /// Starts a new incarnation, as needed after a restore: the revision jumps by at least 2^32 and at least to the
-    /// Unix time in microseconds, and all earlier revisions expire. Requires a store or a complete backup. Default
-    /// false.
+    pub write_queue_capacity: usize,
+    /// Starts a new incarnation, as needed after a restore: the store gets a new ID, the revision jumps by at least
+    /// 2^32 and at least to the Unix time in microseconds, and all earlier revisions expire. Requires a store or a
+    /// complete backup. Default false.
     pub new_incarnation: bool,
     /// Applies to the log, snapshots and backups. Default none.
     pub encryption: Encryption,
@@ -41,15 +41,15 @@ impl Options {
     pub fn new(env: Env) -> Self {
         Self {
             env,
-            object_limit: 3 << 20,
-            window_events: 100_000,
-            window_bytes: 64 << 20,
+            max_object_bytes: 3 << 20,
+            history_events: 100_000,
+            history_bytes: 64 << 20,
             compressed: &[],
-            plain_bytes: 128 << 20,
+            compression_threshold_bytes: 128 << 20,
             segment_bytes: 64 << 20,
             snapshot_bytes: 64 << 20,
             reserve_bytes: 512 << 10,
-            queue: 4_096,
+            write_queue_capacity: 4_096,
             new_incarnation: false,
             encryption: Encryption::default(),
         }
@@ -62,6 +62,7 @@ impl Default for Options {
     }
 }
 
+/// Where writes are committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     /// On a dedicated thread; queued writes share a sync.

@@ -12,14 +12,14 @@ use storage_api::{EncodingCache, Event, EventKind, Key, Object, Revision};
 
 use crate::codec::{DecodeError, Decoder, Record};
 use crate::error::OpenError;
-use crate::frame::{self, BadHeader, Header, Kind};
+use crate::frame::{self, FileHeader, FileKind, HeaderError};
 use crate::frame_reader::FrameReader;
-use crate::resident::ResidentObject;
-use crate::state::{Dropped, Limits, State};
+use crate::resident::InMemoryObject;
+use crate::state::{EvictedData, MemoryLimits, State};
 use crate::{segment, snapshot};
 
 /// The first byte of a segment's frames.
-pub(crate) const BATCH: u8 = 1;
+pub(crate) const BATCH_TAG: u8 = 1;
 
 /// The revision of a new store. Not 0, because that means "any" to Kubernetes clients.
 const FIRST_REVISION: Revision = Revision(1);
@@ -27,40 +27,40 @@ const FIRST_REVISION: Revision = Revision(1);
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) state: State,
-    /// `None` for a new store.
+    /// The store's random ID, which changes on restore. `None` for a new store.
     pub(crate) incarnation: Option<u128>,
     /// The segment to append to.
-    pub(crate) tail: Option<Tail>,
+    pub(crate) last_segment: Option<LastSegment>,
     pub(crate) next_segment: u64,
     /// Earlier segments whose preallocated space a crash left in place, with the offset at which their frames end.
-    pub(crate) untrimmed: Vec<(u64, u64)>,
+    pub(crate) segments_to_truncate: Vec<(u64, u64)>,
     /// The size of the log after the snapshot.
     pub(crate) log_bytes: u64,
     /// The snapshot that recovery started from.
-    pub(crate) base: Option<Header>,
-    pub(crate) snapshot_size: u64,
+    pub(crate) base_snapshot: Option<FileHeader>,
+    pub(crate) last_snapshot_bytes: u64,
 }
 
 /// The end of the log.
 #[derive(Debug)]
-pub(crate) struct Tail {
+pub(crate) struct LastSegment {
     pub(crate) number: u64,
     pub(crate) salt: u32,
     pub(crate) end: u64,
     /// The offset and bytes of the last frame, or of the header.
-    pub(crate) last: (u64, Vec<u8>),
+    pub(crate) last_frame: (u64, Vec<u8>),
 }
 
 /// The store's files by kind, each sorted by number.
 #[derive(Debug, Default)]
-pub(crate) struct Files {
+pub(crate) struct StoreFiles {
     pub(crate) segments: Vec<u64>,
     pub(crate) snapshots: Vec<u64>,
 }
 
 /// Lists the store's files and ignores others.
-pub(crate) fn list_files(disk: &dyn Disk) -> io::Result<Files> {
-    let mut files = Files::default();
+pub(crate) fn list_files(disk: &dyn Disk) -> io::Result<StoreFiles> {
+    let mut files = StoreFiles::default();
     for name in disk.list()? {
         let Some((stem, kind)) = name.split_once('.') else {
             continue;
@@ -98,13 +98,13 @@ pub(crate) fn corruption_error(file: &str, offset: usize, reason: String) -> Ope
     }
 }
 
-fn bad_header(file: &str, error: BadHeader) -> OpenError {
+fn header_error(file: &str, error: HeaderError) -> OpenError {
     match error {
-        BadHeader::Corrupt => corruption_error(file, 0, "the header is invalid".to_owned()),
-        BadHeader::Version(found) => OpenError::Format {
+        HeaderError::Corrupt => corruption_error(file, 0, "the header is invalid".to_owned()),
+        HeaderError::Version(found) => OpenError::Format {
             file: file.to_owned(),
             found,
-            known: frame::VERSION,
+            supported: frame::VERSION,
         },
     }
 }
@@ -112,42 +112,42 @@ fn bad_header(file: &str, error: BadHeader) -> OpenError {
 /// Reads the state without modifying any file.
 pub(crate) fn recover(
     disk: &dyn Disk,
-    limits: Limits,
+    limits: MemoryLimits,
     decoder: &mut Decoder,
 ) -> Result<Recovered, OpenError> {
     disk.sync_directory().map_err(disk_error("sync", ""))?;
     let files = list_files(disk).map_err(disk_error("list", ""))?;
-    let base = newest_snapshot(disk, &files, limits, decoder)?;
-    let snapshot_size = base.bytes;
-    let mut replay = Replay::new(base, limits);
+    let base_snapshot = newest_snapshot(disk, &files, limits, decoder)?;
+    let last_snapshot_bytes = base_snapshot.bytes;
+    let mut replay = Replay::new(base_snapshot, limits);
     let mut segments: Vec<u64> = files
         .segments
         .into_iter()
-        .filter(|number| *number >= replay.next)
+        .filter(|number| *number >= replay.expected_segment)
         .collect();
     if let Some(last) = segments.last()
-        && is_unfinished(FrameReader::open(disk, &segment::file_name(*last))?)?
+        && is_unfinished_segment(FrameReader::open(disk, &segment::file_name(*last))?)?
     {
         segments.pop();
     }
     let count = segments.len();
     for (index, number) in segments.into_iter().enumerate() {
         let file = FrameReader::open(disk, &segment::file_name(number))?;
-        replay.replay(number, file, index + 1 == count, decoder)?;
+        replay.replay_segment(number, file, index + 1 == count, decoder)?;
     }
     let Replay {
         state,
         incarnation,
-        next,
-        tail,
-        mut untrimmed,
+        expected_segment,
+        last_segment,
+        mut segments_to_truncate,
         log_bytes,
-        base,
+        base_snapshot,
         corruption,
-        last_end: _,
+        last_segment_end: _,
     } = replay;
     if let Some((revision, corruption)) = corruption {
-        if tail.is_none() || state.revision().0 < revision {
+        if last_segment.is_none() || state.revision().0 < revision {
             return Err(corruption);
         }
         tracing::warn!(
@@ -155,38 +155,45 @@ pub(crate) fn recover(
             "a snapshot of the object store is corrupt; recovered everything from an older snapshot and the log"
         );
     }
-    untrimmed.retain(|(number, _)| tail.as_ref().is_some_and(|tail| tail.number != *number));
+    segments_to_truncate.retain(|(number, _)| {
+        last_segment
+            .as_ref()
+            .is_some_and(|last_segment| last_segment.number != *number)
+    });
     Ok(Recovered {
-        base,
-        untrimmed,
+        base_snapshot,
+        segments_to_truncate,
         state,
         incarnation,
-        tail,
-        next_segment: next,
+        last_segment,
+        next_segment: expected_segment,
         log_bytes,
-        snapshot_size,
+        last_snapshot_bytes,
     })
 }
 
 /// Returns whether a crash interrupted a segment's creation, leaving no valid header and no frames.
-fn is_unfinished(mut file: FrameReader<'_>) -> Result<bool, OpenError> {
-    Ok(Header::decode(Kind::Segment, &file.last) == Err(BadHeader::Corrupt) && file.rest()?.1.is_empty())
+fn is_unfinished_segment(mut file: FrameReader<'_>) -> Result<bool, OpenError> {
+    Ok(
+        FileHeader::decode(FileKind::Segment, &file.last_frame) == Err(HeaderError::Corrupt)
+            && file.read_trailing_bytes()?.1.is_empty(),
+    )
 }
 
 /// The newest valid snapshot, and the error of the newest one if that is corrupt.
 struct BaseSnapshot {
-    loaded: Option<(Header, State)>,
+    loaded: Option<(FileHeader, State)>,
     bytes: u64,
     corruption: Option<(u64, OpenError)>,
 }
 
 fn newest_snapshot(
     disk: &dyn Disk,
-    files: &Files,
-    limits: Limits,
+    files: &StoreFiles,
+    limits: MemoryLimits,
     decoder: &mut Decoder,
 ) -> Result<BaseSnapshot, OpenError> {
-    let mut base = BaseSnapshot {
+    let mut base_snapshot = BaseSnapshot {
         loaded: None,
         bytes: 0,
         corruption: None,
@@ -196,30 +203,30 @@ fn newest_snapshot(
         let mut file = FrameReader::open(disk, &name)?;
         match load_snapshot(&name, *revision, &mut file, limits, decoder) {
             Ok(loaded) => {
-                base.loaded = Some(loaded);
-                base.bytes = file.end as u64;
+                base_snapshot.loaded = Some(loaded);
+                base_snapshot.bytes = file.end_offset as u64;
                 break;
             }
             Err(error @ (OpenError::Format { .. } | OpenError::Key(_) | OpenError::Disk { .. })) => {
                 return Err(error);
             }
             Err(error @ (OpenError::Corrupt { .. } | OpenError::Missing)) => {
-                base.corruption.get_or_insert((*revision, error));
+                base_snapshot.corruption.get_or_insert((*revision, error));
             }
         }
     }
-    Ok(base)
+    Ok(base_snapshot)
 }
 
 pub(crate) fn load_snapshot(
     name: &str,
     revision: u64,
     file: &mut FrameReader<'_>,
-    limits: Limits,
+    limits: MemoryLimits,
     decoder: &mut Decoder,
-) -> Result<(Header, State), OpenError> {
-    let (header, salt) =
-        Header::decode(Kind::Snapshot, &file.last).map_err(|error| bad_header(name, error))?;
+) -> Result<(FileHeader, State), OpenError> {
+    let (header, salt) = FileHeader::decode(FileKind::Snapshot, &file.last_frame)
+        .map_err(|error| header_error(name, error))?;
     if header.revision != revision {
         let reason = format!(
             "the header has revision {}, which does not match the file name",
@@ -233,7 +240,7 @@ pub(crate) fn load_snapshot(
         if object.revision.0 > revision || state.get(&object.key).is_some() {
             invalid_key.get_or_insert_with(|| object.key.to_string());
         } else {
-            state.load(Arc::new(object));
+            state.insert_from_snapshot(Arc::new(object));
         }
     })?;
     match invalid_key {
@@ -246,56 +253,57 @@ pub(crate) fn load_snapshot(
     }
 }
 
+/// The progress of replaying the log on top of a snapshot.
 pub(crate) struct Replay {
     state: State,
     incarnation: Option<u128>,
-    next: u64,
-    tail: Option<Tail>,
-    untrimmed: Vec<(u64, u64)>,
+    expected_segment: u64,
+    last_segment: Option<LastSegment>,
+    segments_to_truncate: Vec<(u64, u64)>,
     log_bytes: u64,
-    base: Option<Header>,
+    base_snapshot: Option<FileHeader>,
     /// The revision and error of a corrupt newest snapshot. Reported instead of the errors that it causes.
     corruption: Option<(u64, OpenError)>,
     /// The last segment's name and the offset at which its frames end.
-    last_end: Option<(String, usize)>,
+    last_segment_end: Option<(String, usize)>,
 }
 
 impl Replay {
-    fn new(base: BaseSnapshot, limits: Limits) -> Self {
+    fn new(base_snapshot: BaseSnapshot, limits: MemoryLimits) -> Self {
         let BaseSnapshot {
             loaded,
             bytes: _,
             corruption,
-        } = base;
-        let (base, state) = match loaded {
+        } = base_snapshot;
+        let (base_snapshot, state) = match loaded {
             Some((header, state)) => (Some(header), state),
             None => (None, State::new(FIRST_REVISION, limits)),
         };
         Self {
             state,
-            incarnation: base.map(|header| header.incarnation),
-            next: base.map_or(1, |header| header.segment),
-            base,
-            tail: None,
-            untrimmed: Vec::new(),
+            incarnation: base_snapshot.map(|header| header.incarnation),
+            expected_segment: base_snapshot.map_or(1, |header| header.segment),
+            base_snapshot,
+            last_segment: None,
+            segments_to_truncate: Vec::new(),
             log_bytes: 0,
             corruption,
-            last_end: None,
+            last_segment_end: None,
         }
     }
 
     /// Starts a replay without objects at a segment.
-    pub(crate) fn starting_at(header: &Header, limits: Limits) -> Self {
+    pub(crate) fn starting_at(header: &FileHeader, limits: MemoryLimits) -> Self {
         let state = State::new(Revision(header.revision), limits);
-        let base = BaseSnapshot {
+        let base_snapshot = BaseSnapshot {
             loaded: Some((*header, state)),
             bytes: 0,
             corruption: None,
         };
-        Self::new(base, limits)
+        Self::new(base_snapshot, limits)
     }
 
-    pub(crate) fn replay(
+    pub(crate) fn replay_segment(
         &mut self,
         number: u64,
         mut file: FrameReader<'_>,
@@ -303,48 +311,51 @@ impl Replay {
         decoder: &mut Decoder,
     ) -> Result<(), OpenError> {
         let name = segment::file_name(number);
-        let (header, salt) =
-            Header::decode(Kind::Segment, &file.last).map_err(|error| bad_header(&name, error))?;
+        let (header, salt) = FileHeader::decode(FileKind::Segment, &file.last_frame)
+            .map_err(|error| header_error(&name, error))?;
         self.check_header(&name, number, &header)?;
-        let mut offset = file.end;
-        while let Some(payload) = file.frame(salt)? {
+        let mut offset = file.end_offset;
+        while let Some(payload) = file.next_frame(salt)? {
             self.apply_batch(payload, decoder, |reason| {
                 corruption_error(&name, offset, reason.to_owned())
             })?;
-            offset = file.end;
+            offset = file.end_offset;
         }
-        let (zeros, rest) = file.rest()?;
+        let (zeros, rest) = file.read_trailing_bytes()?;
         if is_last && let Some(next_frame) = frame::find(rest, 0, salt) {
             let next_frame = offset + zeros + next_frame;
             let reason = format!("a checksum is wrong, but the log continues at byte {next_frame}");
             return Err(corruption_error(&name, offset, reason));
         }
         if zeros + rest.len() > 0 {
-            self.untrimmed.push((number, offset as u64));
+            self.segments_to_truncate.push((number, offset as u64));
         }
         self.log_bytes += offset as u64;
-        self.next = number.saturating_add(1);
-        self.last_end = Some((name, offset));
-        self.tail = Some(Tail {
+        self.expected_segment = number.saturating_add(1);
+        self.last_segment_end = Some((name, offset));
+        self.last_segment = Some(LastSegment {
             number,
             salt,
             end: offset as u64,
-            last: ((offset - file.last.len()) as u64, file.last),
+            last_frame: ((offset - file.last_frame.len()) as u64, file.last_frame),
         });
         Ok(())
     }
 
-    fn check_header(&mut self, name: &str, number: u64, header: &Header) -> Result<(), OpenError> {
+    fn check_header(&mut self, name: &str, number: u64, header: &FileHeader) -> Result<(), OpenError> {
         let expected = *self.incarnation.get_or_insert(header.incarnation);
         let current = self.state.revision().0;
-        let (file, offset) = self.last_end.clone().unwrap_or_else(|| (name.to_owned(), 0));
+        let (file, offset) = self
+            .last_segment_end
+            .clone()
+            .unwrap_or_else(|| (name.to_owned(), 0));
         let reason = if header.segment != number || header.incarnation != expected {
             return Err(corruption_error(
                 name,
                 0,
                 "the segment belongs to another log".to_owned(),
             ));
-        } else if number != self.next {
+        } else if number != self.expected_segment {
             format!("the log continues in \"{name}\", but the segments in between are missing")
         } else if header.revision != current {
             format!(
@@ -367,14 +378,16 @@ impl Replay {
         corruption: impl Fn(&str) -> OpenError,
     ) -> Result<(), OpenError> {
         let mut reader = Reader::new(payload);
-        if reader.byte() != Ok(BATCH) {
+        if reader.read_byte() != Ok(BATCH_TAG) {
             return Err(corruption("a batch has an unknown type"));
         }
-        let mut dropped = Dropped::default();
+        let mut evicted_data = EvictedData::default();
         while !reader.is_done() {
-            let event = match decoder.record(&mut reader) {
-                Ok(Record::Put(object)) => self.put(object),
-                Ok(Record::Delete(key, revision)) => self.delete(&key, revision).map_err(&corruption)?,
+            let event = match decoder.decode_record(&mut reader) {
+                Ok(Record::Put(object)) => self.put_event(object),
+                Ok(Record::Delete(key, revision)) => {
+                    self.delete_event(&key, revision).map_err(&corruption)?
+                }
                 Err(DecodeError::Key(error)) => return Err(error.into()),
                 Err(DecodeError::Malformed) => {
                     return Err(corruption(
@@ -385,16 +398,16 @@ impl Replay {
             if Some(event.revision().0) != self.state.revision().0.checked_add(1) {
                 return Err(corruption("revisions are not consecutive"));
             }
-            self.state.apply(Arc::new(event), &mut dropped);
+            self.state.apply(Arc::new(event), &mut evicted_data);
         }
-        dropped
+        evicted_data
             .compress()
-            .for_each(|resident| self.state.replace(resident));
+            .for_each(|in_memory| self.state.replace_in_memory_form(in_memory));
         Ok(())
     }
 
-    fn put(&self, object: Object) -> Event {
-        let previous = self.state.get(&object.key).map(ResidentObject::load);
+    fn put_event(&self, object: Object) -> Event {
+        let previous = self.state.get(&object.key).map(InMemoryObject::to_object);
         Event {
             kind: match previous {
                 Some(_) => EventKind::Modified,
@@ -406,12 +419,12 @@ impl Replay {
         }
     }
 
-    fn delete(&self, key: &Key, revision: Revision) -> Result<Event, &'static str> {
+    fn delete_event(&self, key: &Key, revision: Revision) -> Result<Event, &'static str> {
         let previous = self
             .state
             .get(key)
             .ok_or("a record deletes an object that does not exist")?
-            .load();
+            .to_object();
         Ok(Event {
             kind: EventKind::Deleted,
             object: Arc::new(previous.at(revision)),

@@ -3,22 +3,22 @@
 //! Deletes and compaction free space but also need some. The current segment therefore keeps a reserve that ordinary
 //! writes may not use:
 //!
-//! - the size of a snapshot, up to [`SNAPSHOT_FACTOR`] times [`crate::Options::reserve_bytes`];
+//! - the size of a snapshot, up to [`SNAPSHOT_RESERVE_FACTOR`] times [`crate::Options::reserve_bytes`];
 //! - [`crate::Options::reserve_bytes`]: small updates (heartbeats, status) may use half, updates that advance a
 //!   deletion three quarters, and deletes all of it.
 
 use storage_api::Object;
 
 /// Caps the snapshot reserve at 16 MiB by default.
-const SNAPSHOT_FACTOR: u64 = 32;
+const SNAPSHOT_RESERVE_FACTOR: u64 = 32;
 
 /// A generous allowance for snapshot and segment headers and frames.
-const OVERHEAD: u64 = 512;
+const OVERHEAD_BYTES: u64 = 512;
 
 const SMALL_UPDATE_BYTES: usize = 16 << 10;
 
 /// A log of this size may be compacted when the store opens.
-const LONG_LOG_BYTES: u64 = 4 << 20;
+const COMPACT_ON_OPEN_BYTES: u64 = 4 << 20;
 
 /// How much of the reserve a write may use. A batch has the greatest class of its writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,43 +49,48 @@ impl WriteClass {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Reserve {
     /// For deletes and small updates.
-    writes: u64,
-    snapshot: u64,
+    write_bytes: u64,
+    snapshot_bytes: u64,
 }
 
 impl Reserve {
-    /// `stored` is the size of the objects in a snapshot.
-    pub(crate) fn new(reserve_bytes: u64, stored: u64) -> Self {
-        let snapshot = stored + stored / 16 + OVERHEAD;
+    /// `stored_bytes` is the size of the objects in a snapshot.
+    pub(crate) fn new(reserve_bytes: u64, stored_bytes: u64) -> Self {
+        let snapshot_bytes = stored_bytes + stored_bytes / 16 + OVERHEAD_BYTES;
         Self {
-            writes: reserve_bytes,
-            snapshot: snapshot.min(reserve_bytes.saturating_mul(SNAPSHOT_FACTOR)),
+            write_bytes: reserve_bytes,
+            snapshot_bytes: snapshot_bytes.min(reserve_bytes.saturating_mul(SNAPSHOT_RESERVE_FACTOR)),
         }
     }
 
     pub(crate) fn total(self) -> u64 {
-        self.writes + self.snapshot
+        self.write_bytes + self.snapshot_bytes
     }
 
     /// Returns the bytes that must stay reserved after a batch of this class.
     pub(crate) fn minimum_after(self, class: WriteClass) -> u64 {
         match class {
-            WriteClass::Delete => self.snapshot,
-            WriteClass::Finalizing => self.snapshot + self.writes / 4,
-            WriteClass::SmallUpdate => self.snapshot + self.writes / 2,
+            WriteClass::Delete => self.snapshot_bytes,
+            WriteClass::Finalizing => self.snapshot_bytes + self.write_bytes / 4,
+            WriteClass::SmallUpdate => self.snapshot_bytes + self.write_bytes / 2,
             WriteClass::Ordinary => self.total(),
         }
     }
 }
 
-/// Returns whether a snapshot of `stored` bytes frees enough by replacing `replaced` bytes of log and snapshot.
-pub(crate) fn is_worth_compacting(reserve_bytes: u64, stored: u64, replaced: u64) -> bool {
-    replaced.saturating_sub(stored) > (stored / 4).max(reserve_bytes / 8)
+/// Returns whether a snapshot of `stored_bytes` bytes frees enough by replacing `replaced_bytes` bytes of log and
+/// snapshot.
+pub(crate) fn is_worth_compacting(reserve_bytes: u64, stored_bytes: u64, replaced_bytes: u64) -> bool {
+    replaced_bytes.saturating_sub(stored_bytes) > (stored_bytes / 4).max(reserve_bytes / 8)
 }
 
 /// Returns whether the log is so much larger than the live objects that opening should compact it.
-pub(crate) fn is_log_long(snapshot_bytes: u64, stored: u64, log_bytes: u64) -> bool {
-    log_bytes >= snapshot_bytes.min(LONG_LOG_BYTES) && log_bytes / 4 >= stored
+pub(crate) fn should_compact_on_open(
+    snapshot_threshold_bytes: u64,
+    stored_bytes: u64,
+    log_bytes: u64,
+) -> bool {
+    log_bytes >= snapshot_threshold_bytes.min(COMPACT_ON_OPEN_BYTES) && log_bytes / 4 >= stored_bytes
 }
 
 #[cfg(test)]
@@ -98,11 +103,11 @@ mod tests {
 
     #[test]
     fn the_reserve_always_fits_a_snapshot() {
-        for stored in [0, 1, 1_000, 100_000, MIB, 15 * MIB] {
-            let reserve = Reserve::new(MIB / 2, stored);
+        for stored_bytes in [0, 1, 1_000, 100_000, MIB, 15 * MIB] {
+            let reserve = Reserve::new(MIB / 2, stored_bytes);
             assert!(
-                reserve.minimum_after(WriteClass::Delete) >= stored + OVERHEAD,
-                "{stored}"
+                reserve.minimum_after(WriteClass::Delete) >= stored_bytes + OVERHEAD_BYTES,
+                "{stored_bytes}"
             );
             assert!(
                 reserve.minimum_after(WriteClass::Delete) < reserve.minimum_after(WriteClass::Finalizing)
@@ -167,7 +172,7 @@ mod tests {
 
     #[test]
     fn compacts_only_if_that_frees_enough() {
-        for (stored, replaced, expected) in [
+        for (stored_bytes, replaced_bytes, expected) in [
             (0, 0, false),
             (0, 10 * MIB, true),
             (0, 1_000, false),
@@ -176,14 +181,17 @@ mod tests {
             (4 * MIB, 6 * MIB, true),
             (4 * MIB, 2 * MIB, false),
         ] {
-            let actual = is_worth_compacting(MIB / 2, stored, replaced);
-            assert_eq!(actual, expected, "replacing {replaced} bytes with {stored}");
+            let actual = is_worth_compacting(MIB / 2, stored_bytes, replaced_bytes);
+            assert_eq!(
+                actual, expected,
+                "replacing {replaced_bytes} bytes with {stored_bytes}"
+            );
         }
     }
 
     #[test]
     fn log_length_is_relative_to_live_data() {
-        for (stored, log, expected) in [
+        for (stored_bytes, log, expected) in [
             (0, 0, false),
             (0, 3 * MIB, false),
             (0, 4 * MIB, true),
@@ -191,13 +199,13 @@ mod tests {
             (2 * MIB, 7 * MIB, false),
         ] {
             assert_eq!(
-                is_log_long(64 * MIB, stored, log),
+                should_compact_on_open(64 * MIB, stored_bytes, log),
                 expected,
-                "{log} log bytes, {stored} stored bytes"
+                "{log} log bytes, {stored_bytes} stored bytes"
             );
         }
         assert!(
-            is_log_long(4_000, 0, 4_000),
+            should_compact_on_open(4_000, 0, 4_000),
             "a lower snapshot threshold also applies on open"
         );
     }

@@ -7,7 +7,7 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, 
 use storage_api::Object;
 
 /// The minimum size that is worth compressing.
-const MIN_BYTES: usize = 2 << 10;
+const MIN_COMPRESSIBLE_BYTES: usize = 2 << 10;
 /// The fastest level with dynamic Huffman codes, which base64 needs.
 const LEVEL: Compression = Compression::new(2);
 
@@ -17,7 +17,7 @@ thread_local! {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum ResidentObject {
+pub(crate) enum InMemoryObject {
     Plain(Arc<Object>),
     Compressed(Arc<Compressed>),
 }
@@ -25,18 +25,19 @@ pub(crate) enum ResidentObject {
 #[derive(Debug)]
 pub(crate) struct Compressed {
     /// The object without its JSON.
-    head: Arc<Object>,
+    without_json: Arc<Object>,
     deflated: Box<[u8]>,
-    length: usize,
-    splice: usize,
+    json_len: usize,
+    /// The offset of the resource version in the JSON.
+    revision_offset: usize,
 }
 
-impl ResidentObject {
+impl InMemoryObject {
     /// Compresses an object, unless that saves less than a quarter.
     pub(crate) fn compress(object: &Arc<Object>) -> Self {
-        let length = object.json.len();
-        let mut deflated = Vec::with_capacity(length / 4 * 3);
-        let is_smaller = length >= MIN_BYTES
+        let json_len = object.json.len();
+        let mut deflated = Vec::with_capacity(json_len / 4 * 3);
+        let is_smaller = json_len >= MIN_COMPRESSIBLE_BYTES
             && COMPRESSOR.with_borrow_mut(|compressor| {
                 compressor.reset();
                 matches!(
@@ -47,52 +48,52 @@ impl ResidentObject {
         if !is_smaller {
             return Self::Plain(Arc::clone(object));
         }
-        let head = Object::assemble(
+        let without_json = Object::from_parts(
             object.key.clone(),
             object.revision,
             [&[], &[], &[]],
             object.head.as_bytes(),
         );
         Self::Compressed(Arc::new(Compressed {
-            head: Arc::new(head),
+            without_json: Arc::new(without_json),
             // Copied, because an allocator may not shrink in place.
             deflated: deflated.as_slice().into(),
-            length,
-            splice: object.splice,
+            json_len,
+            revision_offset: object.splice,
         }))
     }
 
-    /// Returns the object, whose JSON may be empty.
-    pub(crate) fn head(&self) -> &Arc<Object> {
+    /// Returns the object's key, revision and metadata without decompressing it, so its JSON may be empty.
+    pub(crate) fn metadata_view(&self) -> &Arc<Object> {
         match self {
             Self::Plain(object) => object,
-            Self::Compressed(compressed) => &compressed.head,
+            Self::Compressed(compressed) => &compressed.without_json,
         }
     }
 
-    pub(crate) fn load(&self) -> Arc<Object> {
+    pub(crate) fn to_object(&self) -> Arc<Object> {
         let Compressed {
-            head,
+            without_json,
             deflated,
-            length,
-            splice,
+            json_len,
+            revision_offset,
         } = match self {
             Self::Plain(object) => return Arc::clone(object),
             Self::Compressed(compressed) => &**compressed,
         };
-        let mut json = Vec::with_capacity(*length);
+        let mut json = Vec::with_capacity(*json_len);
         let inflated = Decompress::new(false).decompress_vec(deflated, &mut json, FlushDecompress::Finish);
         assert!(
-            inflated.is_ok() && json.len() == *length,
+            inflated.is_ok() && json.len() == *json_len,
             "cannot decompress {}, which this process compressed",
-            head.key
+            without_json.key
         );
-        let (front, back) = json.split_at(*splice);
-        Arc::new(Object::assemble(
-            head.key.clone(),
-            head.revision,
-            [front, &[], back],
-            head.head.as_bytes(),
+        let (before_revision, from_revision) = json.split_at(*revision_offset);
+        Arc::new(Object::from_parts(
+            without_json.key.clone(),
+            without_json.revision,
+            [before_revision, &[], from_revision],
+            without_json.head.as_bytes(),
         ))
     }
 }

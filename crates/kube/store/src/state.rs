@@ -1,5 +1,5 @@
 //! The state that readers see: the newest version of each object, and the older versions and events within the watch
-//! window.
+//! history.
 //!
 //! It knows nothing of files. One writer applies durable events in revision order.
 
@@ -11,110 +11,110 @@ use smol_str::SmolStr;
 use storage_api::{Error, Event, EventKind, Key, ListRequest, Object, Resource, Revision};
 
 use crate::codec;
-use crate::history::{History, event_bytes, index_of};
-use crate::resident::ResidentObject;
+use crate::history::{History, event_bytes, event_index};
+use crate::resident::InMemoryObject;
 
 #[derive(Debug)]
 pub(crate) struct State {
-    tables: BTreeMap<Resource, Table>,
+    resources: BTreeMap<Resource, ResourceState>,
     /// The events of all resources, oldest first.
-    window: VecDeque<Arc<Event>>,
-    window_bytes: usize,
-    /// The last key that was written while its resource's events filled most of the window (a flood).
-    flood: Option<Key>,
-    limits: Limits,
+    retained_events: VecDeque<Arc<Event>>,
+    retained_bytes: usize,
+    /// The last key that was written while its resource's events filled most of the watch history.
+    dominant_key: Option<Key>,
+    limits: MemoryLimits,
     revision: Revision,
     /// No history exists up to this revision.
-    base: Revision,
-    /// The newest evicted revision; initially `base`.
-    oldest: Revision,
-    objects: usize,
+    history_start: Revision,
+    /// The newest evicted revision; initially `history_start`.
+    oldest_readable: Revision,
+    object_count: usize,
     live_bytes: u64,
-    snapshot_estimate: u64,
-    closed: Option<String>,
+    estimated_snapshot_bytes: u64,
+    close_reason: Option<String>,
 }
 
-/// The size limits of the watch window, and the settings for compressing objects outside it.
+/// The size limits of the watch history, and the settings for compressing objects outside it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
+pub(crate) struct MemoryLimits {
     /// At least one event is always kept.
-    pub(crate) events: usize,
-    pub(crate) bytes: usize,
+    pub(crate) history_events: usize,
+    pub(crate) history_bytes: usize,
     /// See [`Options`](crate::Options).
-    pub(crate) compressed: &'static [&'static str],
-    pub(crate) plain_bytes: u64,
+    pub(crate) compressed_resources: &'static [&'static str],
+    pub(crate) compression_threshold_bytes: u64,
 }
 
-impl Limits {
-    pub(crate) const fn new(events: usize, bytes: usize) -> Self {
+impl MemoryLimits {
+    pub(crate) const fn new(history_events: usize, history_bytes: usize) -> Self {
         Self {
-            events,
-            bytes,
-            compressed: &[],
-            plain_bytes: 0,
+            history_events,
+            history_bytes,
+            compressed_resources: &[],
+            compression_threshold_bytes: 0,
         }
     }
 }
 
 /// The objects and history of one resource.
 #[derive(Debug)]
-pub(crate) struct Table {
-    namespaces: BTreeMap<SmolStr, BTreeMap<SmolStr, Entry>>,
+pub(crate) struct ResourceState {
+    namespaces: BTreeMap<SmolStr, BTreeMap<SmolStr, ObjectVersions>>,
     history: History,
 }
 
-/// A key's newest version, and its older ones within the window.
+/// A key's newest version, and its older ones within the watch history.
 #[derive(Debug)]
-pub(crate) struct Entry {
-    newest: Slot,
-    older: VecDeque<Slot>,
+pub(crate) struct ObjectVersions {
+    newest: Version,
+    older: VecDeque<Version>,
 }
 
 #[derive(Debug)]
-struct Slot {
+struct Version {
     revision: Revision,
     /// `None` for a delete.
-    object: Option<ResidentObject>,
+    object: Option<InMemoryObject>,
 }
 
-impl Entry {
-    fn version_at(&self, at: Revision) -> Option<&ResidentObject> {
+impl ObjectVersions {
+    fn version_at(&self, at: Revision) -> Option<&InMemoryObject> {
         if self.newest.revision <= at {
             return self.newest.object.as_ref();
         }
-        let newer = self.older.partition_point(|slot| slot.revision <= at);
+        let newer = self.older.partition_point(|version| version.revision <= at);
         self.older.get(newer.checked_sub(1)?)?.object.as_ref()
     }
 }
 
-impl Table {
-    fn new(evicted: Revision) -> Self {
+impl ResourceState {
+    fn new(evicted_through: Revision) -> Self {
         Self {
             namespaces: BTreeMap::new(),
-            history: History::new(evicted),
+            history: History::new(evicted_through),
         }
     }
 
-    fn entry(&self, key: &Key) -> Option<&Entry> {
+    fn entry(&self, key: &Key) -> Option<&ObjectVersions> {
         self.namespaces
             .get(key.namespace.as_str())?
             .get(key.name.as_str())
     }
 
-    /// Makes `slot` the newest version of its key.
-    fn put(&mut self, key: &Key, slot: Slot) {
+    /// Makes `version` the newest version of its key.
+    fn put(&mut self, key: &Key, version: Version) {
         let names = match self.namespaces.get_mut(key.namespace.as_str()) {
             Some(names) => names,
             None => self.namespaces.entry(key.namespace.clone()).or_default(),
         };
         match names.get_mut(key.name.as_str()) {
             Some(entry) => {
-                let before = std::mem::replace(&mut entry.newest, slot);
+                let before = std::mem::replace(&mut entry.newest, version);
                 entry.older.push_back(before);
             }
             None => {
-                let entry = Entry {
-                    newest: slot,
+                let entry = ObjectVersions {
+                    newest: version,
                     older: VecDeque::new(),
                 };
                 names.insert(key.name.clone(), entry);
@@ -122,17 +122,21 @@ impl Table {
         }
     }
 
-    /// Removes a key's versions that are visible only before `revision`, and adds them to `dropped`.
-    fn prune(&mut self, key: &Key, revision: Revision, dropped: &mut Vec<ResidentObject>) {
+    /// Removes a key's versions that are visible only before `revision`, and adds them to `evicted_data`.
+    fn prune(&mut self, key: &Key, revision: Revision, evicted_data: &mut Vec<InMemoryObject>) {
         let Some(names) = self.namespaces.get_mut(key.namespace.as_str()) else {
             return;
         };
         let Some(entry) = names.get_mut(key.name.as_str()) else {
             return;
         };
-        while entry.older.front().is_some_and(|slot| slot.revision < revision) {
-            let slot = entry.older.pop_front();
-            dropped.extend(slot.and_then(|slot| slot.object));
+        while entry
+            .older
+            .front()
+            .is_some_and(|version| version.revision < revision)
+        {
+            let version = entry.older.pop_front();
+            evicted_data.extend(version.and_then(|version| version.object));
         }
         if entry.older.is_empty() {
             entry.older.shrink_to_fit();
@@ -150,7 +154,7 @@ impl Table {
         &self,
         namespace: Option<&str>,
         after: Option<(&str, &str)>,
-        mut visit: impl FnMut(&SmolStr, &SmolStr, &Entry) -> ControlFlow<()>,
+        mut visit: impl FnMut(&SmolStr, &SmolStr, &ObjectVersions) -> ControlFlow<()>,
     ) {
         let first = match (namespace, after) {
             (Some(namespace), _) => Bound::Included(namespace),
@@ -176,20 +180,20 @@ impl Table {
 }
 
 impl State {
-    pub(crate) fn new(revision: Revision, limits: Limits) -> Self {
+    pub(crate) fn new(revision: Revision, limits: MemoryLimits) -> Self {
         Self {
-            tables: BTreeMap::new(),
-            window: VecDeque::new(),
-            window_bytes: 0,
-            flood: None,
+            resources: BTreeMap::new(),
+            retained_events: VecDeque::new(),
+            retained_bytes: 0,
+            dominant_key: None,
             limits,
             revision,
-            base: revision,
-            oldest: revision,
-            objects: 0,
+            history_start: revision,
+            oldest_readable: revision,
+            object_count: 0,
             live_bytes: 0,
-            snapshot_estimate: 0,
-            closed: None,
+            estimated_snapshot_bytes: 0,
+            close_reason: None,
         }
     }
 
@@ -198,54 +202,63 @@ impl State {
     }
 
     /// Returns the oldest revision at which every resource can be read.
-    pub(crate) fn oldest(&self) -> Revision {
-        self.oldest
+    pub(crate) fn oldest_revision(&self) -> Revision {
+        self.oldest_readable
     }
 
-    /// Returns the number of objects and their bytes.
-    pub(crate) fn size(&self) -> (usize, u64) {
-        (self.objects, self.live_bytes)
+    pub(crate) fn object_count(&self) -> usize {
+        self.object_count
+    }
+
+    /// Returns the total size of the objects' JSON.
+    pub(crate) fn object_bytes(&self) -> u64 {
+        self.live_bytes
     }
 
     /// Returns an estimate of a snapshot's size that errs on the high side.
-    pub(crate) fn snapshot_estimate(&self) -> u64 {
-        self.snapshot_estimate
+    pub(crate) fn estimated_snapshot_bytes(&self) -> u64 {
+        self.estimated_snapshot_bytes
     }
 
-    /// Returns the number of events in the window and their bytes.
-    pub(crate) fn window(&self) -> (usize, usize) {
-        (self.window.len(), self.window_bytes)
+    /// Returns the number of events in the watch history and their bytes.
+    pub(crate) fn history_size(&self) -> (usize, usize) {
+        (self.retained_events.len(), self.retained_bytes)
     }
 
     /// Returns the reason if the store is closed.
-    pub(crate) fn closed(&self) -> Option<&str> {
-        self.closed.as_deref()
+    pub(crate) fn close_reason(&self) -> Option<&str> {
+        self.close_reason.as_deref()
     }
 
     /// Rejects reads from now on. The first reason is kept.
     pub(crate) fn close(&mut self, reason: &str) {
-        self.closed.get_or_insert_with(|| reason.to_owned());
-        for table in self.tables.values() {
-            table.history.wake_all();
+        self.close_reason.get_or_insert_with(|| reason.to_owned());
+        for resource_state in self.resources.values() {
+            resource_state.history.wake_all();
         }
     }
 
     pub(crate) fn check_open(&self) -> Result<(), Error> {
-        match &self.closed {
+        match &self.close_reason {
             Some(reason) => Err(Error::Closed(reason.clone())),
             None => Ok(()),
         }
     }
 
-    pub(crate) fn get(&self, key: &Key) -> Option<&ResidentObject> {
-        self.tables.get(&key.resource)?.entry(key)?.newest.object.as_ref()
+    pub(crate) fn get(&self, key: &Key) -> Option<&InMemoryObject> {
+        self.resources
+            .get(&key.resource)?
+            .entry(key)?
+            .newest
+            .object
+            .as_ref()
     }
 
     /// Returns all objects in key order.
-    pub(crate) fn all(&self) -> Vec<ResidentObject> {
-        let mut all = Vec::with_capacity(self.objects);
-        for table in self.tables.values() {
-            table.visit(None, None, |_, _, entry| {
+    pub(crate) fn all_objects(&self) -> Vec<InMemoryObject> {
+        let mut all = Vec::with_capacity(self.object_count);
+        for resource_state in self.resources.values() {
+            resource_state.visit(None, None, |_, _, entry| {
                 all.extend(entry.newest.object.clone());
                 ControlFlow::Continue(())
             });
@@ -254,37 +267,39 @@ impl State {
     }
 
     /// Adds an object from a snapshot, without an event.
-    pub(crate) fn load(&mut self, object: Arc<Object>) {
+    pub(crate) fn insert_from_snapshot(&mut self, object: Arc<Object>) {
         self.update_totals(None, Some(&object));
-        let slot = Slot {
+        let version = Version {
             revision: object.revision,
             object: Some(if self.should_compress(&object.key) {
-                ResidentObject::compress(&object)
+                InMemoryObject::compress(&object)
             } else {
-                ResidentObject::Plain(object.clone())
+                InMemoryObject::Plain(object.clone())
             }),
         };
-        let base = self.base;
-        let table = self.tables.entry(object.key.resource.clone());
-        table.or_insert_with(|| Table::new(base)).put(&object.key, slot);
+        let history_start = self.history_start;
+        let resource_state = self.resources.entry(object.key.resource.clone());
+        resource_state
+            .or_insert_with(|| ResourceState::new(history_start))
+            .put(&object.key, version);
     }
 
     fn update_totals(&mut self, old: Option<&Object>, new: Option<&Object>) {
         if let Some(old) = old {
-            self.objects -= 1;
+            self.object_count -= 1;
             self.live_bytes -= old.json.len() as u64;
-            self.snapshot_estimate -= codec::put_size(old);
+            self.estimated_snapshot_bytes -= codec::put_record_size(old);
         }
         if let Some(new) = new {
-            self.objects += 1;
+            self.object_count += 1;
             self.live_bytes += new.json.len() as u64;
-            self.snapshot_estimate += codec::put_size(new);
+            self.estimated_snapshot_bytes += codec::put_record_size(new);
         }
     }
 
-    /// Applies the next event without waking watchers. Evicted data goes to `dropped`, so that the caller frees it
+    /// Applies the next event without waking watchers. Evicted data goes to `evicted_data`, so that the caller frees it
     /// outside the lock.
-    pub(crate) fn apply(&mut self, event: Arc<Event>, dropped: &mut Dropped) {
+    pub(crate) fn apply(&mut self, event: Arc<Event>, evicted_data: &mut EvictedData) {
         let (key, revision) = (&event.object.key, event.revision());
         debug_assert!(revision > self.revision, "revisions must increase");
         let object = match event.kind {
@@ -292,99 +307,113 @@ impl State {
             EventKind::Deleted => None,
         };
         self.update_totals(event.previous.as_deref(), object.as_deref());
-        let slot = Slot {
+        let version = Version {
             revision,
-            object: object.map(ResidentObject::Plain),
+            object: object.map(InMemoryObject::Plain),
         };
-        let table = match self.tables.get_mut(&key.resource) {
-            Some(table) => table,
+        let resource_state = match self.resources.get_mut(&key.resource) {
+            Some(resource_state) => resource_state,
             None => {
-                let table = Table::new(self.base);
-                self.tables.entry(key.resource.clone()).or_insert(table)
+                let resource_state = ResourceState::new(self.history_start);
+                self.resources
+                    .entry(key.resource.clone())
+                    .or_insert(resource_state)
             }
         };
-        table.put(key, slot);
-        table.history.push(&event);
+        resource_state.put(key, version);
+        resource_state.history.push(&event);
         self.revision = revision;
-        self.window_bytes += event_bytes(&event);
-        if self.window_bytes > self.limits.bytes / 2 && self.oldest_of_flood(key).is_some() {
-            self.flood = Some(key.clone());
+        self.retained_bytes += event_bytes(&event);
+        if self.retained_bytes > self.limits.history_bytes / 2 && self.oldest_dominant_event(key).is_some() {
+            self.dominant_key = Some(key.clone());
         }
-        self.window.push_back(event);
-        while self.window.len() > self.limits.events.max(1)
-            || (self.window_bytes > self.limits.bytes && self.window.len() > 1)
+        self.retained_events.push_back(event);
+        while self.retained_events.len() > self.limits.history_events.max(1)
+            || (self.retained_bytes > self.limits.history_bytes && self.retained_events.len() > 1)
         {
-            let first = self.flood.as_ref().and_then(|key| self.oldest_of_flood(key));
-            self.evict(first.map_or(0, |first| index_of(first, &self.window)), dropped);
+            let first = self
+                .dominant_key
+                .as_ref()
+                .and_then(|key| self.oldest_dominant_event(key));
+            self.evict(
+                first.map_or(0, |first| event_index(first, &self.retained_events)),
+                evicted_data,
+            );
         }
     }
 
     /// Returns the oldest event of a key's resource, in its namespace or overall, if those events fill most of the
-    /// window. They are evicted first, even by writes to other resources, so that a flood of writes cannot expire
-    /// other lists and watches.
-    fn oldest_of_flood(&self, key: &Key) -> Option<Revision> {
+    /// watch history. They are evicted first, even by writes to other resources, so that a flood of writes cannot
+    /// expire other lists and watches.
+    fn oldest_dominant_event(&self, key: &Key) -> Option<Revision> {
         let history = self.history(&key.resource)?;
-        let oldest_over = |namespace, eighths| {
+        let oldest_if_larger_than = |namespace, eighths| {
             history
                 .queue(namespace)?
-                .oldest_if_over(self.limits.bytes / 8 * eighths)
+                .oldest_revision_if_larger_than(self.limits.history_bytes / 8 * eighths)
         };
-        oldest_over(Some(key.namespace.as_str()), 6).or_else(|| oldest_over(None, 7))
+        oldest_if_larger_than(Some(key.namespace.as_str()), 6).or_else(|| oldest_if_larger_than(None, 7))
     }
 
     /// Evicts an event, which must be the oldest of its resource in its namespace.
-    fn evict(&mut self, index: usize, dropped: &mut Dropped) {
-        let Some(event) = self.window.remove(index) else {
+    fn evict(&mut self, index: usize, evicted_data: &mut EvictedData) {
+        let Some(event) = self.retained_events.remove(index) else {
             return;
         };
         let revision = event.revision();
-        self.window_bytes -= event_bytes(&event);
-        self.oldest = self.oldest.max(revision);
-        if let Some(table) = self.tables.get_mut(&event.object.key.resource) {
-            table.history.evict(&event);
-            table.prune(&event.object.key, revision, &mut dropped.objects);
+        self.retained_bytes -= event_bytes(&event);
+        self.oldest_readable = self.oldest_readable.max(revision);
+        if let Some(resource_state) = self.resources.get_mut(&event.object.key.resource) {
+            resource_state.history.evict(&event);
+            resource_state.prune(&event.object.key, revision, &mut evicted_data.objects);
         }
         let key = &event.object.key;
         if self.should_compress(key)
             && self
                 .get(key)
-                .is_some_and(|newest| newest.head().revision == revision)
+                .is_some_and(|newest| newest.metadata_view().revision == revision)
         {
-            dropped.to_compress.push(Arc::clone(&event.object));
+            evicted_data.to_compress.push(Arc::clone(&event.object));
         }
-        dropped.events.push(event);
+        evicted_data.events.push(event);
     }
 
     fn should_compress(&self, key: &Key) -> bool {
-        self.live_bytes > self.limits.plain_bytes && self.limits.compressed.contains(&key.resource.as_str())
+        self.live_bytes > self.limits.compression_threshold_bytes
+            && self.limits.compressed_resources.contains(&key.resource.as_str())
     }
 
     /// Replaces the in-memory form of an object's version, if it is still the newest.
-    pub(crate) fn replace(&mut self, resident: ResidentObject) {
-        let Object { key, revision, .. } = &**resident.head();
-        let table = self.tables.get_mut(&key.resource);
-        let entry = table.and_then(|table| table.namespaces.get_mut(&key.namespace)?.get_mut(&key.name));
+    pub(crate) fn replace_in_memory_form(&mut self, in_memory: InMemoryObject) {
+        let Object { key, revision, .. } = &**in_memory.metadata_view();
+        let resource_state = self.resources.get_mut(&key.resource);
+        let entry = resource_state.and_then(|resource_state| {
+            resource_state
+                .namespaces
+                .get_mut(&key.namespace)?
+                .get_mut(&key.name)
+        });
         if let Some(entry) = entry.filter(|entry| entry.newest.revision == *revision) {
-            entry.newest.object = Some(resident);
+            entry.newest.object = Some(in_memory);
         }
     }
 
     /// Jumps to a later revision and drops all history.
     pub(crate) fn reset_to(&mut self, revision: Revision) {
-        let mut dropped = Dropped::default();
-        while !self.window.is_empty() {
-            self.evict(0, &mut dropped);
+        let mut evicted_data = EvictedData::default();
+        while !self.retained_events.is_empty() {
+            self.evict(0, &mut evicted_data);
         }
         self.revision = revision;
-        self.base = revision;
-        self.oldest = revision;
-        for table in self.tables.values_mut() {
-            table.history.reset_to(revision);
+        self.history_start = revision;
+        self.oldest_readable = revision;
+        for resource_state in self.resources.values_mut() {
+            resource_state.history.reset_to(revision);
         }
     }
 
     /// Checks that a resource can be read at a revision, in one namespace or in all.
-    pub(crate) fn check(
+    pub(crate) fn check_revision(
         &self,
         resource: &Resource,
         namespace: Option<&str>,
@@ -396,30 +425,32 @@ impl State {
                 newest: self.revision,
             });
         }
-        let table = self.tables.get(resource);
-        let oldest = table.map_or(self.base, |table| table.history.evicted(namespace));
+        let resource_state = self.resources.get(resource);
+        let oldest = resource_state.map_or(self.history_start, |resource_state| {
+            resource_state.history.oldest_revision(namespace)
+        });
         if requested < oldest {
             return Err(Error::Expired { requested, oldest });
         }
         Ok(())
     }
 
-    /// Appends the objects visible at `at` among the next `visits` entries after `after`, unfiltered. Returns the last
-    /// visited key if there may be more.
+    /// Appends the objects visible at `at` among the next `max_entries` entries after `after`, unfiltered. Returns the
+    /// last visited key if there may be more.
     pub(crate) fn scan(
         &self,
         request: &ListRequest<'_>,
         at: Revision,
         after: Option<(&str, &str)>,
-        mut visits: usize,
-        objects: &mut Vec<ResidentObject>,
+        mut max_entries: usize,
+        objects: &mut Vec<InMemoryObject>,
     ) -> Option<(SmolStr, SmolStr)> {
         let mut last = None;
-        let table = self.tables.get(request.resource)?;
-        table.visit(request.namespace, after, |namespace, name, entry| {
+        let resource_state = self.resources.get(request.resource)?;
+        resource_state.visit(request.namespace, after, |namespace, name, entry| {
             objects.extend(entry.version_at(at).cloned());
-            visits -= 1;
-            if visits > 0 {
+            max_entries -= 1;
+            if max_entries > 0 {
                 return ControlFlow::Continue(());
             }
             last = Some((namespace.clone(), name.clone()));
@@ -430,29 +461,33 @@ impl State {
 
     /// Returns `None` if the resource never had objects or watchers.
     pub(crate) fn history(&self, resource: &Resource) -> Option<&History> {
-        self.tables.get(resource).map(|table| &table.history)
+        self.resources
+            .get(resource)
+            .map(|resource_state| &resource_state.history)
     }
 
     pub(crate) fn history_mut(&mut self, resource: &Resource) -> &mut History {
-        let table = self.tables.entry(resource.clone());
-        &mut table.or_insert_with(|| Table::new(self.base)).history
+        let resource_state = self.resources.entry(resource.clone());
+        &mut resource_state
+            .or_insert_with(|| ResourceState::new(self.history_start))
+            .history
     }
 }
 
-/// Data evicted from the window.
+/// Data evicted from the watch history.
 #[derive(Debug, Default)]
-pub(crate) struct Dropped {
+pub(crate) struct EvictedData {
     events: Vec<Arc<Event>>,
-    objects: Vec<ResidentObject>,
-    /// Newest versions that have left the window.
+    objects: Vec<InMemoryObject>,
+    /// Newest versions that have left the watch history.
     to_compress: Vec<Arc<Object>>,
 }
 
-impl Dropped {
-    /// Frees the data, and returns the objects for [`State::replace`].
-    pub(crate) fn compress(self) -> impl Iterator<Item = ResidentObject> {
+impl EvictedData {
+    /// Frees the data, and returns the objects for [`State::replace_in_memory_form`].
+    pub(crate) fn compress(self) -> impl Iterator<Item = InMemoryObject> {
         self.to_compress
             .into_iter()
-            .map(|object| ResidentObject::compress(&object))
+            .map(|object| InMemoryObject::compress(&object))
     }
 }

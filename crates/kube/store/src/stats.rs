@@ -14,9 +14,9 @@ pub struct Stats {
     /// Writes that were made durable.
     pub writes: u64,
     /// Writes whose precondition failed.
-    pub refused: u64,
+    pub failed_preconditions: u64,
     /// Writes rejected on a full disk.
-    pub full: u64,
+    pub writes_rejected_disk_full: u64,
     /// Whether a full disk limits the store to deletes and small updates.
     pub read_only: bool,
     /// Batches of writes, each with one sync.
@@ -24,15 +24,15 @@ pub struct Stats {
     pub log_bytes: u64,
     pub snapshots: u64,
     /// Snapshots abandoned on a full disk.
-    pub snapshots_full: u64,
+    pub snapshots_failed_disk_full: u64,
     pub objects: u64,
     pub object_bytes: u64,
-    /// Events kept for watches and pagination.
+    /// Events in the watch history, which also serves paginated lists.
     pub events: u64,
     pub event_bytes: u64,
     pub revision: Revision,
     /// The oldest revision that every resource can be watched and listed from.
-    pub oldest: Revision,
+    pub oldest_revision: Revision,
 }
 
 impl Stats {
@@ -41,32 +41,41 @@ impl Stats {
         // Destructured so that a new field cannot be forgotten.
         let Self {
             writes,
-            refused,
-            full,
+            failed_preconditions,
+            writes_rejected_disk_full,
             read_only,
             batches,
             log_bytes,
             snapshots,
-            snapshots_full,
+            snapshots_failed_disk_full,
             objects,
             object_bytes,
             events,
             event_bytes,
             revision,
-            oldest,
+            oldest_revision,
         } = *self;
+        // In the metric names, `without_room` means a full disk and `window` means the watch history.
         let mut registry = Registry::with_prefix("tombolo_store");
         for (name, help, total) in [
             ("writes", "Writes that were made durable", writes),
-            ("writes_refused", "Writes whose precondition failed", refused),
-            ("writes_without_room", "Writes refused on a full disk", full),
+            (
+                "writes_refused",
+                "Writes whose precondition failed",
+                failed_preconditions,
+            ),
+            (
+                "writes_without_room",
+                "Writes rejected because the disk was full",
+                writes_rejected_disk_full,
+            ),
             ("batches", "Batches of writes, each with one sync", batches),
             ("log_bytes", "Bytes appended to the log", log_bytes),
             ("snapshots", "Snapshots written", snapshots),
             (
                 "snapshots_without_room",
-                "Snapshots abandoned on a full disk",
-                snapshots_full,
+                "Snapshots abandoned because the disk was full",
+                snapshots_failed_disk_full,
             ),
         ] {
             registry.register(name, help, ConstCounter::new(total));
@@ -83,13 +92,17 @@ impl Stats {
                 "Bytes of JSON of the objects stored",
                 object_bytes,
             ),
-            ("window_events", "Events kept for watches and pages", events),
-            ("window_bytes", "Bytes of the events kept", event_bytes),
+            (
+                "window_events",
+                "Events in the watch history, which also serves paginated lists",
+                events,
+            ),
+            ("window_bytes", "Size of the watch history in bytes", event_bytes),
             ("revision", "The newest revision", revision.0),
             (
                 "oldest_revision",
                 "The oldest revision that a watch can start from",
-                oldest.0,
+                oldest_revision.0,
             ),
         ] {
             registry.register(name, help, ConstGauge::new(value));
@@ -104,13 +117,13 @@ impl Stats {
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) writes: Counter,
-    pub(crate) refused: Counter,
-    pub(crate) full: Counter,
+    pub(crate) failed_preconditions: Counter,
+    pub(crate) writes_rejected_disk_full: Counter,
     pub(crate) read_only: Flag,
     pub(crate) batches: Counter,
     pub(crate) log_bytes: Counter,
     pub(crate) snapshots: Counter,
-    pub(crate) snapshots_full: Counter,
+    pub(crate) snapshots_failed_disk_full: Counter,
 }
 
 #[derive(Debug, Default)]

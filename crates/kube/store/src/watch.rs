@@ -1,4 +1,4 @@
-//! Watches, as cursors into the event window.
+//! Watches, as cursors into the watch history.
 
 use std::sync::Arc;
 
@@ -9,35 +9,35 @@ use tokio::sync::Notify;
 
 use crate::history::EventQueue;
 use crate::state::State;
-use crate::writer::Shared;
+use crate::writer::SharedState;
 
 /// The bytes of events taken at a time. This bounds the memory that a stalled watcher pins.
-const BATCH_BYTES: usize = 48 << 10;
+const MAX_BATCH_BYTES: usize = 48 << 10;
 
-/// A watch that has delivered all events up to `seen`.
+/// A watch that has delivered all events up to `delivered_through`.
 #[derive(Debug)]
-pub(crate) struct Cursor {
-    shared: Arc<Shared>,
+pub(crate) struct WatchCursor {
+    shared: Arc<SharedState>,
     resource: Resource,
     namespace: Option<SmolStr>,
-    seen: Revision,
-    changed: Arc<Notify>,
+    delivered_through: Revision,
+    notifier: Arc<Notify>,
 }
 
-impl Cursor {
+impl WatchCursor {
     /// # Errors
     /// The store is closed, or the revision is expired or in the future.
-    pub(crate) fn open(shared: &Arc<Shared>, request: &WatchRequest<'_>) -> Result<Self, Error> {
+    pub(crate) fn open(shared: &Arc<SharedState>, request: &WatchRequest<'_>) -> Result<Self, Error> {
         let namespace = request.namespace.map(SmolStr::new);
         let mut state = shared.write();
         state.check_open()?;
-        state.check(request.resource, request.namespace, request.after)?;
+        state.check_revision(request.resource, request.namespace, request.after)?;
         Ok(Self {
-            changed: state.history_mut(request.resource).watch(namespace.as_ref()),
+            notifier: state.history_mut(request.resource).watch(namespace.as_ref()),
             shared: Arc::clone(shared),
             resource: request.resource.clone(),
             namespace,
-            seen: request.after,
+            delivered_through: request.after,
         })
     }
 
@@ -48,32 +48,34 @@ impl Cursor {
     }
 
     /// Takes the available events, if any.
-    fn take(&mut self) -> Result<Vec<Arc<Event>>, Error> {
+    fn take_events(&mut self) -> Result<Vec<Arc<Event>>, Error> {
         let state = self.shared.read();
-        let events = self.queue(&state).after(self.seen, BATCH_BYTES)?;
+        let events = self
+            .queue(&state)
+            .events_after(self.delivered_through, MAX_BATCH_BYTES)?;
         match events.last() {
-            Some(last) => self.seen = last.revision(),
+            Some(last) => self.delivered_through = last.revision(),
             None => state.check_open()?,
         }
         Ok(events)
     }
 }
 
-impl Drop for Cursor {
+impl Drop for WatchCursor {
     fn drop(&mut self) {
         let mut state = self.shared.write();
         state.history_mut(&self.resource).unwatch(self.namespace.as_ref());
     }
 }
 
-impl Watch for Cursor {
+impl Watch for WatchCursor {
     fn next(&mut self) -> BoxFuture<'_, Result<Vec<Arc<Event>>, Error>> {
         Box::pin(async move {
-            let changed = self.changed.clone();
+            let notifier = self.notifier.clone();
             loop {
                 // Register before checking, so that no wake-up is lost.
-                let notified = changed.notified();
-                let events = self.take()?;
+                let notified = notifier.notified();
+                let events = self.take_events()?;
                 if !events.is_empty() {
                     return Ok(events);
                 }
@@ -82,12 +84,13 @@ impl Watch for Cursor {
         })
     }
 
+    /// Returns the revision for a bookmark: all events up to it were delivered.
     fn seen(&self) -> Revision {
         let state = self.shared.read();
-        if self.queue(&state).is_unchanged_since(self.seen) {
+        if self.queue(&state).is_unchanged_since(self.delivered_through) {
             state.revision()
         } else {
-            self.seen
+            self.delivered_through
         }
     }
 }

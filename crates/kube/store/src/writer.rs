@@ -11,27 +11,27 @@ use storage_api::{Change, Error, Event, EventKind, Key, Object, Revision, Write}
 use tokio::sync::Notify;
 
 use crate::codec;
-use crate::decide::decide;
-use crate::disk_full::DiskFull;
+use crate::decide::event_for_write;
+use crate::disk_full::DiskFullState;
 use crate::encryption::Encryption;
-use crate::frame::{self, Header, Kind};
+use crate::frame::{self, FileHeader, FileKind};
 use crate::options::Mode;
-use crate::recover::{self, BATCH, Files};
+use crate::recover::{self, BATCH_TAG, StoreFiles};
 use crate::reserve::WriteClass;
-use crate::resident::ResidentObject;
-use crate::segment::{self, Failure, Segment, classify_failure, fatal};
+use crate::resident::InMemoryObject;
+use crate::segment::{self, Segment, WriteFailure, classify_failure, fatal_failure};
 use crate::snapshot;
-use crate::state::{Dropped, State};
+use crate::state::{EvictedData, State};
 use crate::stats::Counters;
 
 /// The state that the writer shares with readers.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     state: RwLock<State>,
     pub(crate) counters: Counters,
 }
 
-impl Shared {
+impl SharedState {
     pub(crate) fn new(state: State) -> Self {
         Self {
             state: RwLock::new(state),
@@ -53,40 +53,40 @@ pub(crate) type WriteResult = Result<Arc<Object>, Error>;
 
 /// The result of each write in a batch, and the watchers to wake.
 #[derive(Debug, Default)]
-pub(crate) struct Committed {
+pub(crate) struct BatchOutcome {
     pub(crate) results: Vec<WriteResult>,
-    signals: Vec<Arc<Notify>>,
+    notifiers: Vec<Arc<Notify>>,
 }
 
-impl Committed {
+impl BatchOutcome {
     pub(crate) fn rejected(count: usize, error: &Error) -> Self {
         Self {
             results: vec![Err(error.clone()); count],
-            signals: Vec::new(),
+            notifiers: Vec::new(),
         }
     }
 
     pub(crate) fn append(&mut self, other: Self) {
         self.results.extend(other.results);
-        self.signals.extend(other.signals);
+        self.notifiers.extend(other.notifiers);
     }
 
     /// Replaces the result at `index` with that of a single-write batch.
     pub(crate) fn replace(&mut self, index: usize, mut other: Self) {
         self.results[index] = other.results.pop().expect("each write has a result");
-        self.signals.append(&mut other.signals);
+        self.notifiers.append(&mut other.notifiers);
     }
 
-    pub(crate) fn wake(&self) {
-        for signal in &self.signals {
-            signal.notify_waiters();
+    pub(crate) fn wake_watchers(&self) {
+        for notifier in &self.notifiers {
+            notifier.notify_waiters();
         }
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct SnapshotJob {
-    thread: JoinHandle<Result<u64, Failure>>,
+    thread: JoinHandle<Result<u64, WriteFailure>>,
     /// The size of the log that it replaces.
     log_bytes: u64,
 }
@@ -94,30 +94,30 @@ pub(crate) struct SnapshotJob {
 /// Owns the log.
 #[derive(Debug)]
 pub(crate) struct Writer {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedState>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) mode: Mode,
-    pub(crate) segment_bytes: u64,
-    pub(crate) snapshot_bytes: u64,
+    pub(crate) max_segment_bytes: u64,
+    pub(crate) snapshot_threshold_bytes: u64,
     pub(crate) incarnation: u128,
     pub(crate) segment: Segment,
     /// The size of the log that no snapshot covers.
     pub(crate) log_bytes: u64,
-    pub(crate) snapshot_size: u64,
+    pub(crate) last_snapshot_bytes: u64,
     pub(crate) reserve_bytes: u64,
     pub(crate) encryption: Encryption,
-    pub(crate) disk_full: DiskFull,
+    pub(crate) disk_full: DiskFullState,
     pub(crate) buffer: Vec<u8>,
     pub(crate) snapshot_job: Option<SnapshotJob>,
-    pub(crate) failed: Option<String>,
+    pub(crate) fatal_error: Option<String>,
 }
 
 impl Writer {
     /// Commits a batch. On return, the accepted writes are durable and visible.
-    pub(crate) fn commit(&mut self, writes: Vec<Write>) -> Committed {
+    pub(crate) fn commit(&mut self, writes: Vec<Write>) -> BatchOutcome {
         let count = writes.len();
-        if let Some(reason) = &self.failed {
-            return Committed::rejected(count, &Error::Closed(reason.clone()));
+        if let Some(reason) = &self.fatal_error {
+            return BatchOutcome::rejected(count, &Error::Closed(reason.clone()));
         }
         if count > 1 && self.disk_full.is_read_only() {
             return self.commit_individually(writes);
@@ -127,59 +127,65 @@ impl Writer {
         } else {
             Vec::new()
         };
-        let Staged {
+        let StagedBatch {
             results,
             events,
             class,
         } = self.stage(writes);
-        let refused = (results.len() - events.len()) as u64;
+        let failed_preconditions = (results.len() - events.len()) as u64;
         if events.is_empty() {
-            self.shared.counters.refused.add(refused);
-            return Committed {
+            self.shared
+                .counters
+                .failed_preconditions
+                .add(failed_preconditions);
+            return BatchOutcome {
                 results,
-                signals: Vec::new(),
+                notifiers: Vec::new(),
             };
         }
         // If persisting fails, the precondition errors are discarded too: they may depend on other writes in the batch.
         match self.persist(class) {
             Ok(()) => {
                 let counters = &self.shared.counters;
-                counters.refused.add(refused);
+                counters.failed_preconditions.add(failed_preconditions);
                 counters.writes.add(events.len() as u64);
                 counters.batches.add(1);
                 counters.log_bytes.add(self.buffer.len() as u64);
-                let signals = self.publish(events);
-                Committed { results, signals }
+                let notifiers = self.publish(events);
+                BatchOutcome { results, notifiers }
             }
-            Err(Failure::Full | Failure::NoDescriptor) => {
-                self.shared.counters.full.add(events.len() as u64);
+            Err(WriteFailure::DiskFull | WriteFailure::TooManyOpenFiles) => {
+                self.shared
+                    .counters
+                    .writes_rejected_disk_full
+                    .add(events.len() as u64);
                 self.commit_deletes(count, deletes)
             }
-            Err(Failure::Fatal(reason)) => {
-                self.fail(&reason);
-                Committed::rejected(count, &Error::Closed(reason))
+            Err(WriteFailure::Fatal(reason)) => {
+                self.close_after_failure(&reason);
+                BatchOutcome::rejected(count, &Error::Closed(reason))
             }
         }
     }
 
-    fn fail(&mut self, reason: &str) {
+    fn close_after_failure(&mut self, reason: &str) {
         tracing::error!(
             error = reason,
             "the object store's disk failed; closing the store"
         );
-        self.failed = Some(reason.to_owned());
+        self.fatal_error = Some(reason.to_owned());
         self.shared.write().close(reason);
     }
 
     /// Decides each write and encodes the frame into the buffer. Only accepted writes have an event.
-    fn stage(&mut self, writes: Vec<Write>) -> Staged {
-        let (mut revision, stored) = {
+    fn stage(&mut self, writes: Vec<Write>) -> StagedBatch {
+        let (mut revision, current_versions) = {
             let state = self.shared.read();
-            let stored: Vec<_> = writes
+            let current_versions: Vec<_> = writes
                 .iter()
-                .map(|write| state.get(&write.key).map(ResidentObject::load))
+                .map(|write| state.get(&write.key).map(InMemoryObject::to_object))
                 .collect();
-            (state.revision(), stored)
+            (state.revision(), current_versions)
         };
         let is_batch = writes.len() > 1;
         let mut staged: BTreeMap<Key, Option<Arc<Object>>> = BTreeMap::new();
@@ -187,24 +193,24 @@ impl Writer {
         let mut events = Vec::with_capacity(writes.len());
         let mut class = WriteClass::Delete;
         frame::begin(&mut self.buffer);
-        self.buffer.push(BATCH);
-        for (write, stored) in writes.into_iter().zip(stored) {
+        self.buffer.push(BATCH_TAG);
+        for (write, current_version) in writes.into_iter().zip(current_versions) {
             let previous = match staged.get(&write.key) {
                 Some(staged) => staged.clone(),
-                None => stored,
+                None => current_version,
             };
-            match decide(write, previous, Revision(revision.0 + 1)) {
+            match event_for_write(write, previous, Revision(revision.0 + 1)) {
                 Ok(event) => {
                     revision.0 += 1;
                     let object = event.object.clone();
                     let newest = match event.kind {
                         EventKind::Added | EventKind::Modified => {
-                            codec::put(&mut self.buffer, &object, &self.encryption);
+                            codec::encode_put(&mut self.buffer, &object, &self.encryption);
                             class = class.max(WriteClass::for_put(&object, event.previous.as_deref()));
                             Some(object.clone())
                         }
                         EventKind::Deleted => {
-                            codec::delete(&mut self.buffer, &object.key, revision);
+                            codec::encode_delete(&mut self.buffer, &object.key, revision);
                             None
                         }
                     };
@@ -217,7 +223,7 @@ impl Writer {
                 Err(error) => results.push(Err(error)),
             }
         }
-        Staged {
+        StagedBatch {
             results,
             events,
             class,
@@ -225,7 +231,7 @@ impl Writer {
     }
 
     /// Makes the buffered frame durable.
-    fn persist(&mut self, class: WriteClass) -> Result<(), Failure> {
+    fn persist(&mut self, class: WriteClass) -> Result<(), WriteFailure> {
         if self
             .snapshot_job
             .as_ref()
@@ -234,90 +240,98 @@ impl Writer {
             self.join_snapshot()?;
         }
         if !self.disk_full.is_read_only() && self.segment.is_full_for(self.buffer.len() as u64) {
-            match self.rotate(false) {
+            match self.rotate_segment(false) {
                 // Without space for a new segment, continue in this one.
-                Ok(()) | Err(Failure::Full) => {}
-                Err(Failure::NoDescriptor) => {
+                Ok(()) | Err(WriteFailure::DiskFull) => {}
+                Err(WriteFailure::TooManyOpenFiles) => {
                     tracing::warn!(
                         "too many open files: the object store's log continues in its current segment"
                     );
                     // Do not retry on every write: each attempt releases and reacquires the reserve.
-                    self.segment.raise_limit(self.segment_bytes / 8);
+                    self.segment.raise_limit(self.max_segment_bytes / 8);
                 }
-                Err(error @ Failure::Fatal(_)) => return Err(error),
+                Err(error @ WriteFailure::Fatal(_)) => return Err(error),
             }
         }
         self.persist_or_reclaim(class)
     }
 
     /// Appends the buffered frame; see [`Segment::append`].
-    pub(crate) fn append(&mut self, preferred: u64, minimum: u64) -> Result<(), Failure> {
+    pub(crate) fn append(
+        &mut self,
+        preferred_reserve: u64,
+        minimum_reserve: u64,
+    ) -> Result<(), WriteFailure> {
         frame::end(&mut self.buffer, self.segment.salt());
-        self.segment.append(&self.buffer, preferred, minimum)?;
+        self.segment
+            .append(&self.buffer, preferred_reserve, minimum_reserve)?;
         self.log_bytes += self.buffer.len() as u64;
         Ok(())
     }
 
     fn publish(&self, events: Vec<Arc<Event>>) -> Vec<Arc<Notify>> {
-        let mut dropped = Dropped::default();
-        let mut signals: Vec<Arc<Notify>> = Vec::new();
+        let mut evicted_data = EvictedData::default();
+        let mut notifiers: Vec<Arc<Notify>> = Vec::new();
         let mut state = self.shared.write();
         for event in events {
             let key = &event.object.key;
             let history = state.history(&key.resource);
-            for signal in history.iter().flat_map(|history| history.signals(&key.namespace)) {
-                if !signals.iter().any(|existing| Arc::ptr_eq(existing, signal)) {
-                    signals.push(Arc::clone(signal));
+            for notifier in history
+                .iter()
+                .flat_map(|history| history.notifiers(&key.namespace))
+            {
+                if !notifiers.iter().any(|existing| Arc::ptr_eq(existing, notifier)) {
+                    notifiers.push(Arc::clone(notifier));
                 }
             }
-            state.apply(event, &mut dropped);
+            state.apply(event, &mut evicted_data);
         }
         drop(state);
-        for resident in dropped.compress() {
-            self.shared.write().replace(resident);
+        for in_memory in evicted_data.compress() {
+            self.shared.write().replace_in_memory_form(in_memory);
         }
-        signals
+        notifiers
     }
 
     /// Starts a new segment, and a snapshot if requested or if the log is long.
-    pub(crate) fn rotate(&mut self, take_snapshot: bool) -> Result<(), Failure> {
+    pub(crate) fn rotate_segment(&mut self, take_snapshot: bool) -> Result<(), WriteFailure> {
         let (revision, live_bytes) = {
             let state = self.shared.read();
-            (state.revision(), state.size().1)
+            (state.revision(), state.object_bytes())
         };
-        let header = Header {
-            kind: Kind::Segment,
+        let header = FileHeader {
+            kind: FileKind::Segment,
             incarnation: self.incarnation,
             segment: self.segment.number() + 1,
             revision: revision.0,
-            count: 0,
+            object_count: 0,
         };
-        let reserve = self.reserve(0).total();
+        let reserve = self.required_reserve(0).total();
         // Release the reserve first, so that the new segment can take it.
-        self.segment.release()?;
-        match Segment::create(self.disk.as_ref(), &header, self.segment_bytes, reserve) {
+        self.segment.release_reserve()?;
+        match Segment::create(self.disk.as_ref(), &header, self.max_segment_bytes, reserve) {
             Ok(next) => self.segment = next,
             Err(error) => {
                 self.segment.reserve_up_to(reserve)?;
                 return Err(error);
             }
         }
-        let take_snapshot = take_snapshot || self.log_bytes >= self.snapshot_bytes.max(live_bytes);
+        let take_snapshot = take_snapshot || self.log_bytes >= self.snapshot_threshold_bytes.max(live_bytes);
         if self.snapshot_job.is_none() && take_snapshot {
-            self.snapshot(revision)?;
+            self.start_snapshot(revision)?;
         }
         Ok(())
     }
 
     /// Takes a snapshot that replaces all segments but the newest, which must be empty.
-    fn snapshot(&mut self, revision: Revision) -> Result<(), Failure> {
-        let objects = self.shared.read().all();
-        let header = Header {
-            kind: Kind::Snapshot,
+    fn start_snapshot(&mut self, revision: Revision) -> Result<(), WriteFailure> {
+        let objects = self.shared.read().all_objects();
+        let header = FileHeader {
+            kind: FileKind::Snapshot,
             incarnation: self.incarnation,
             segment: self.segment.number(),
             revision: revision.0,
-            count: objects.len() as u64,
+            object_count: objects.len() as u64,
         };
         let log_bytes = std::mem::take(&mut self.log_bytes);
         let (disk, encryption) = (self.disk.clone(), self.encryption.clone());
@@ -328,7 +342,7 @@ impl Writer {
                 let thread = std::thread::Builder::new()
                     .name("store-snapshot".to_owned())
                     .spawn(job)
-                    .map_err(|error| Failure::Fatal(format!("cannot start a thread: {error}")))?;
+                    .map_err(|error| WriteFailure::Fatal(format!("cannot start a thread: {error}")))?;
                 self.snapshot_job = Some(SnapshotJob { thread, log_bytes });
                 Ok(())
             }
@@ -340,52 +354,56 @@ impl Writer {
     }
 
     /// Waits for a running snapshot, if any.
-    pub(crate) fn join_snapshot(&mut self) -> Result<(), Failure> {
+    pub(crate) fn join_snapshot(&mut self) -> Result<(), WriteFailure> {
         let Some(SnapshotJob { thread, log_bytes }) = self.snapshot_job.take() else {
             return Ok(());
         };
         let result = thread
             .join()
-            .unwrap_or_else(|_| Err(Failure::Fatal("the snapshot thread panicked".to_owned())));
+            .unwrap_or_else(|_| Err(WriteFailure::Fatal("the snapshot thread panicked".to_owned())));
         self.record_snapshot(result, log_bytes)
     }
 
-    fn record_snapshot(&mut self, result: Result<u64, Failure>, log_bytes: u64) -> Result<(), Failure> {
+    fn record_snapshot(
+        &mut self,
+        result: Result<u64, WriteFailure>,
+        log_bytes: u64,
+    ) -> Result<(), WriteFailure> {
         match result {
             Ok(bytes) => {
                 tracing::debug!(bytes, "wrote a snapshot of the object store");
                 self.shared.counters.snapshots.add(1);
-                self.snapshot_size = bytes;
+                self.last_snapshot_bytes = bytes;
                 Ok(())
             }
-            Err(Failure::Full) => {
+            Err(WriteFailure::DiskFull) => {
                 tracing::warn!("no disk space for a snapshot of the object store; its log keeps growing");
-                self.shared.counters.snapshots_full.add(1);
+                self.shared.counters.snapshots_failed_disk_full.add(1);
                 self.log_bytes += log_bytes;
                 Ok(())
             }
-            Err(Failure::NoDescriptor) => {
+            Err(WriteFailure::TooManyOpenFiles) => {
                 tracing::warn!(
                     "too many open files for a snapshot of the object store; its log keeps growing"
                 );
                 self.log_bytes += log_bytes;
                 Ok(())
             }
-            Err(error @ Failure::Fatal(_)) => Err(error),
+            Err(error @ WriteFailure::Fatal(_)) => Err(error),
         }
     }
 
     /// Waits for a running snapshot and closes the store.
     pub(crate) fn finish(mut self, reason: &str) {
-        if let Err(Failure::Fatal(reason)) = self.join_snapshot() {
-            self.fail(&reason);
+        if let Err(WriteFailure::Fatal(reason)) = self.join_snapshot() {
+            self.close_after_failure(&reason);
         }
         self.shared.write().close(reason);
     }
 }
 
 /// A decided batch whose frame is in the buffer.
-struct Staged {
+struct StagedBatch {
     results: Vec<WriteResult>,
     /// One for each accepted write.
     events: Vec<Arc<Event>>,
@@ -411,31 +429,35 @@ fn indexed_deletes(writes: &[Write]) -> Vec<(usize, Write)> {
 /// Writes a snapshot, then deletes the files that it replaces.
 pub(crate) fn write_snapshot(
     disk: &dyn Disk,
-    header: &Header,
-    objects: &[ResidentObject],
+    header: &FileHeader,
+    objects: &[InMemoryObject],
     encryption: &Encryption,
-) -> Result<u64, Failure> {
+) -> Result<u64, WriteFailure> {
     // List first: that needs a file descriptor, and a snapshot that replaces nothing only wastes space.
     let files = recover::list_files(disk)
         .map_err(|error| classify_failure("list", "the files that a snapshot replaces", &error))?;
     let bytes = snapshot::write(disk, header, objects, encryption)?;
-    remove_old(disk, files, header)
-        .map_err(|error| fatal("remove", "the files that a snapshot replaces", &error))?;
+    remove_replaced_files(disk, files, header)
+        .map_err(|error| fatal_failure("remove", "the files that a snapshot replaces", &error))?;
     Ok(bytes)
 }
 
 /// Removes crash leftovers: a partial snapshot, files that the newest snapshot replaces, and preallocated space in
 /// closed segments.
-pub(crate) fn clean_up(disk: &dyn Disk, base: Option<&Header>, untrimmed: &[(u64, u64)]) -> io::Result<()> {
-    match disk.remove(snapshot::TEMPORARY) {
+pub(crate) fn clean_up(
+    disk: &dyn Disk,
+    base: Option<&FileHeader>,
+    segments_to_truncate: &[(u64, u64)],
+) -> io::Result<()> {
+    match disk.remove(snapshot::TEMPORARY_FILE) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
     base.map_or(Ok(()), |header| {
-        remove_old(disk, recover::list_files(disk)?, header)
+        remove_replaced_files(disk, recover::list_files(disk)?, header)
     })?;
-    for (number, end) in untrimmed {
+    for (number, end) in segments_to_truncate {
         disk.open(&segment::file_name(*number))?.truncate(*end)?;
     }
     // Deleted files may hold data that has since been encrypted, and must not reappear.
@@ -443,7 +465,7 @@ pub(crate) fn clean_up(disk: &dyn Disk, base: Option<&Header>, untrimmed: &[(u64
 }
 
 /// Removes segments and snapshots that a durable snapshot replaces.
-fn remove_old(disk: &dyn Disk, files: Files, header: &Header) -> io::Result<()> {
+fn remove_replaced_files(disk: &dyn Disk, files: StoreFiles, header: &FileHeader) -> io::Result<()> {
     for number in files.segments {
         if number < header.segment {
             disk.remove(&segment::file_name(number))?;

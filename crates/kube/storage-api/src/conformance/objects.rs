@@ -1,4 +1,6 @@
 //! Writes, revisions, lists and pages.
+//!
+//! The helpers store an object's content in its label `n` too, and `object.head` is its parsed metadata.
 
 use super::*;
 
@@ -13,8 +15,8 @@ pub(super) async fn writes_check_preconditions(source: &dyn ObjectSource) {
     assert!(is_not_found(delete(source, &key, Expect::Any).await));
     assert!(get(source, &key).await.is_none());
     let first = create(source, &key, "1").await;
-    let again = put(source, &key, Expect::Absent, "2").await;
-    assert!(matches!(again, Err(Error::AlreadyExists(actual)) if actual == key));
+    let second_create = put(source, &key, Expect::Absent, "2").await;
+    assert!(matches!(second_create, Err(Error::AlreadyExists(actual)) if actual == key));
     let second = put(source, &key, Expect::Revision(first.revision), "2")
         .await
         .expect("the revision precondition holds");
@@ -42,10 +44,10 @@ pub(super) async fn objects_carry_their_revision(source: &dyn ObjectSource) {
     for index in 0..120 {
         let key = pod("a", &format!("x{index}"));
         let object = create(source, &key, "c").await;
-        assert_spliced(&object, &draft(&key.name, "c", "c"));
+        assert_matches_draft(&object, &draft(&key.name, "c", "c"));
         assert_eq!(object.key, key);
         let read = get(source, &key).await.expect("the object exists");
-        assert_spliced(&read, &draft(&key.name, "c", "c"));
+        assert_matches_draft(&read, &draft(&key.name, "c", "c"));
         let deleted = delete(source, &key, Expect::Present)
             .await
             .expect("the object exists");
@@ -53,7 +55,7 @@ pub(super) async fn objects_carry_their_revision(source: &dyn ObjectSource) {
             deleted.revision > object.revision,
             "a delete has its own revision"
         );
-        assert_spliced(&deleted, &draft(&key.name, "c", "c"));
+        assert_matches_draft(&deleted, &draft(&key.name, "c", "c"));
     }
 }
 
@@ -85,7 +87,10 @@ pub(super) async fn only_changes_advance_the_revision(source: &dyn ObjectSource)
 
 pub(super) async fn lists_are_ordered_filtered_and_scoped(source: &dyn ObjectSource) {
     let resource = pods();
-    assert_eq!(names(&list(source, unfiltered_request(&resource)).await), [""; 0]);
+    assert_eq!(
+        object_names(&list(source, unfiltered_request(&resource)).await),
+        [""; 0]
+    );
     for (namespace, name, content) in [
         ("b", "y", "1"),
         ("a", "z", "2"),
@@ -97,18 +102,18 @@ pub(super) async fn lists_are_ordered_filtered_and_scoped(source: &dyn ObjectSou
     }
     create(source, &Key::new(&Resource::new("", "nodes"), "", "n"), "1").await;
     let all = list(source, unfiltered_request(&resource)).await;
-    assert_eq!(names(&all), ["/v", "a/z", "a-b/w", "b/x", "b/y"]);
+    assert_eq!(object_names(&all), ["/v", "a/z", "a-b/w", "b/x", "b/y"]);
     assert!(!all.more);
     let scoped = ListRequest {
         namespace: Some("b"),
         ..unfiltered_request(&resource)
     };
-    assert_eq!(names(&list(source, scoped).await), ["b/x", "b/y"]);
+    assert_eq!(object_names(&list(source, scoped).await), ["b/x", "b/y"]);
     let empty_namespace = ListRequest {
         namespace: Some("c"),
         ..unfiltered_request(&resource)
     };
-    assert_eq!(names(&list(source, empty_namespace).await), [""; 0]);
+    assert_eq!(object_names(&list(source, empty_namespace).await), [""; 0]);
     let filter = |object: &Object| object.head.label("n") == Some("2");
     let limited = ListRequest {
         filter: &filter,
@@ -117,7 +122,7 @@ pub(super) async fn lists_are_ordered_filtered_and_scoped(source: &dyn ObjectSou
     };
     let first = list(source, limited).await;
     assert_eq!(
-        names(&first),
+        object_names(&first),
         ["/v", "a/z"],
         "filtered objects do not count towards the limit"
     );
@@ -129,7 +134,7 @@ pub(super) async fn lists_are_ordered_filtered_and_scoped(source: &dyn ObjectSou
         ..unfiltered_request(&resource)
     };
     let rest = list(source, rest).await;
-    assert_eq!(names(&rest), ["b/x"]);
+    assert_eq!(object_names(&rest), ["b/x"]);
     assert!(!rest.more, "no matching objects remain");
 }
 
@@ -143,7 +148,7 @@ pub(super) async fn pages_read_at_the_first_pages_revision(source: &dyn ObjectSo
         ..unfiltered_request(&resource)
     };
     let first = list(source, first).await;
-    assert_eq!(names(&first), ["a/x0", "a/x1", "a/x2"]);
+    assert_eq!(object_names(&first), ["a/x0", "a/x1", "a/x2"]);
     assert!(first.more);
     assert!(first.remaining.is_none_or(|remaining| remaining == 7));
     // Later updates, deletes, recreations and creates must not be visible at that revision.
@@ -157,7 +162,7 @@ pub(super) async fn pages_read_at_the_first_pages_revision(source: &dyn ObjectSo
     create(source, &pod("a", "x6"), "new").await;
     create(source, &pod("a", "x55"), "new").await;
     update(source, &pod("a", "x4"), "newer").await;
-    let mut listed = names(&first);
+    let mut listed = object_names(&first);
     let mut after = ("a".to_owned(), "x2".to_owned());
     loop {
         let request = ListRequest {
@@ -172,7 +177,7 @@ pub(super) async fn pages_read_at_the_first_pages_revision(source: &dyn ObjectSo
             assert!(object.revision <= first.revision);
             assert_eq!(object.head.label("n"), Some("old"));
         }
-        listed.extend(names(&page));
+        listed.extend(object_names(&page));
         if !page.more {
             break;
         }
@@ -185,7 +190,7 @@ pub(super) async fn pages_read_at_the_first_pages_revision(source: &dyn ObjectSo
     }
     let expected: Vec<_> = (0..10).map(|index| format!("a/x{index}")).collect();
     assert_eq!(listed, expected);
-    let current_names = names(&list(source, unfiltered_request(&resource)).await);
+    let current_names = object_names(&list(source, unfiltered_request(&resource)).await);
     assert_eq!(current_names.len(), 10);
     assert!(current_names.contains(&"a/x55".to_owned()) && !current_names.contains(&"a/x5".to_owned()));
 }
@@ -220,8 +225,8 @@ pub(super) async fn concurrent_writers_lose_no_updates(source: Arc<dyn ObjectSou
     for _ in 0..8 {
         let (source, key) = (source.clone(), key.clone());
         writers.push(tokio::spawn(async move {
-            let mut done = 0;
-            while done < 10 {
+            let mut increments = 0;
+            while increments < 10 {
                 let object = get(&*source, &key).await.expect("the object exists");
                 let count: u64 = object
                     .head
@@ -230,7 +235,7 @@ pub(super) async fn concurrent_writers_lose_no_updates(source: Arc<dyn ObjectSou
                     .expect("the label is a number");
                 let expect = Expect::Revision(object.revision);
                 match put(&*source, &key, expect, &(count + 1).to_string()).await {
-                    Ok(_) => done += 1,
+                    Ok(_) => increments += 1,
                     Err(Error::Conflict { .. }) => tokio::task::yield_now().await,
                     Err(error) => panic!("{error}"),
                 }

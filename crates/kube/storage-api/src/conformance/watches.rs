@@ -1,4 +1,6 @@
 //! Tests that watches are complete, ordered and resumable, or else expire.
+//!
+//! `Watch::seen` is the revision up to which a watch has delivered all events, which bookmarks report.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,8 +22,8 @@ pub(super) async fn watches_deliver_every_change_once_in_order(source: &dyn Obje
     create(source, &Key::new(&Resource::new("", "nodes"), "", "n"), "1").await;
     let third = update(source, &a, "2").await;
     let fourth = delete(source, &b, Expect::Any).await.expect("the object exists");
-    let events = collect(&mut all, 4).await;
-    let described: Vec<_> = events.iter().map(|event| describe(event)).collect();
+    let events = next_events(&mut all, 4).await;
+    let described: Vec<_> = events.iter().map(|event| describe_event(event)).collect();
     let expected = [
         format!("Added a/x {}", first.revision),
         format!("Added b/x {}", second.revision),
@@ -38,11 +40,11 @@ pub(super) async fn watches_deliver_every_change_once_in_order(source: &dyn Obje
         events[3].previous.as_ref().map(|object| object.revision),
         Some(second.revision)
     );
-    assert_spliced(&events[3].object, &draft("x", "1", "1"));
-    let described: Vec<_> = collect(&mut scoped, 2)
+    assert_matches_draft(&events[3].object, &draft("x", "1", "1"));
+    let described: Vec<_> = next_events(&mut scoped, 2)
         .await
         .iter()
-        .map(|event| describe(event))
+        .map(|event| describe_event(event))
         .collect();
     assert_eq!(described, [&*expected[1], &*expected[3]]);
     assert_eq!(all.seen(), source.revision());
@@ -58,34 +60,38 @@ pub(super) async fn watches_resume_from_any_revision(source: &dyn ObjectSource) 
         let object = update(source, &key, "2").await;
         expected.push((object.revision, EventKind::Modified));
     }
-    for resume in 0..expected.len() {
-        let after = resume.checked_sub(1).map_or(start, |index| expected[index].0);
+    for skipped_events in 0..expected.len() {
+        let after = skipped_events
+            .checked_sub(1)
+            .map_or(start, |index| expected[index].0);
         let mut watch = watch(source, None, after)
             .await
             .expect("the revision has not expired");
-        let events = collect(&mut watch, expected.len() - resume).await;
+        let events = next_events(&mut watch, expected.len() - skipped_events).await;
         let received: Vec<_> = events
             .iter()
             .map(|event| (event.revision(), event.kind))
             .collect();
-        assert_eq!(received, expected[resume..]);
+        assert_eq!(received, expected[skipped_events..]);
     }
 }
 
 pub(super) async fn watches_wake_up(source: Arc<dyn ObjectSource>) {
     let start = source.revision();
-    let mut waiting = Vec::new();
+    let mut watchers = Vec::new();
     for _ in 0..20 {
         let mut watch = watch(&*source, None, start)
             .await
             .expect("a watch can start at the current revision");
-        waiting.push(tokio::spawn(async move { collect(&mut watch, 30).await.len() }));
+        watchers.push(tokio::spawn(
+            async move { next_events(&mut watch, 30).await.len() },
+        ));
     }
     for index in 0..30 {
         create(&*source, &pod("a", &format!("x{index}")), "1").await;
         tokio::task::yield_now().await;
     }
-    for watch in waiting {
+    for watch in watchers {
         assert_eq!(watch.await.expect("the watcher task does not panic"), 30);
     }
 }
@@ -108,7 +114,7 @@ pub(super) async fn bookmarks_advance_for_idle_resources(source: &dyn ObjectSour
         idle.seen() < object.revision,
         "the event has not been delivered yet"
     );
-    collect(&mut idle, 1).await;
+    next_events(&mut idle, 1).await;
     assert_eq!(idle.seen(), object.revision);
 }
 
@@ -133,24 +139,27 @@ pub(super) async fn a_list_then_a_watch_misses_nothing(source: Arc<dyn ObjectSou
     for _ in 0..20 {
         tokio::task::yield_now().await;
         let page = list(&*source, unfiltered_request(&pods())).await;
-        let mut state: BTreeMap<Key, Revision> = BTreeMap::new();
+        let mut client_cache: BTreeMap<Key, Revision> = BTreeMap::new();
         for object in &page.objects {
             assert!(object.revision <= page.revision);
-            state.insert(object.key.clone(), object.revision);
+            client_cache.insert(object.key.clone(), object.revision);
         }
         let mut watch = watch(&*source, None, page.revision)
             .await
             .expect("a watch can start at the list's revision");
-        let target = source.revision();
-        while watch.seen() < target {
-            for event in next(&mut watch).await {
+        let target_revision = source.revision();
+        while watch.seen() < target_revision {
+            for event in next_batch(&mut watch).await {
                 assert!(event.revision() > page.revision);
                 let key = event.object.key.clone();
-                let before = match event.kind {
-                    EventKind::Added | EventKind::Modified => state.insert(key, event.revision()),
-                    EventKind::Deleted => state.remove(&key),
+                let previous_revision = match event.kind {
+                    EventKind::Added | EventKind::Modified => client_cache.insert(key, event.revision()),
+                    EventKind::Deleted => client_cache.remove(&key),
                 };
-                assert_eq!(before, event.previous.as_ref().map(|object| object.revision));
+                assert_eq!(
+                    previous_revision,
+                    event.previous.as_ref().map(|object| object.revision)
+                );
             }
         }
     }
@@ -189,12 +198,12 @@ pub(super) async fn old_revisions_expire(source: &dyn ObjectSource) {
         .await
         .expect_err("a list at an expired revision fails");
     assert!(is_expired(&error), "{error}");
-    // The window holds eight events, so a watch can start at the ninth newest revision.
+    // The source retains eight events, so a watch can start at the ninth newest revision.
     let after = revisions[revisions.len() - 9];
     let mut recent = watch(source, None, after)
         .await
-        .expect("the revision is still in the window");
-    assert_eq!(collect(&mut recent, 8).await.len(), 8);
+        .expect("the revision is still in the watch history");
+    assert_eq!(next_events(&mut recent, 8).await.len(), 8);
     let request = ListRequest {
         at: Some(after),
         ..unfiltered_request(&resource)
@@ -221,9 +230,9 @@ pub(super) async fn other_namespaces_neither_wake_nor_expire_a_watch(source: &dy
         .expect("a watch can start at the current revision");
     let woken = Arc::new(WakeRecorder::default());
     let waker = Waker::from(Arc::clone(&woken));
-    let mut waiting = idle.next();
+    let mut pending_next = idle.next();
     assert!(
-        waiting
+        pending_next
             .as_mut()
             .poll(&mut Context::from_waker(&waker))
             .is_pending()
@@ -232,10 +241,10 @@ pub(super) async fn other_namespaces_neither_wake_nor_expire_a_watch(source: &dy
         create(source, &pod("busy", &format!("p{index}")), "").await;
     }
     assert!(!woken.0.load(Ordering::SeqCst));
-    drop(waiting);
+    drop(pending_next);
     assert_eq!(idle.seen(), source.revision());
     let idle_pod = create(source, &pod("idle", "p"), "").await;
     assert!(idle.seen() < idle_pod.revision);
-    assert_eq!(collect(&mut idle, 1).await[0].revision(), idle_pod.revision);
+    assert_eq!(next_events(&mut idle, 1).await[0].revision(), idle_pod.revision);
     assert!(matches!(busy.next().await, Err(Error::Expired { .. })));
 }

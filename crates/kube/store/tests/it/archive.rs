@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
-use crate::common::{content, open, put, small_options};
+use crate::common::{list_objects, open, put, small_options};
 use clock::disk::{Disk, SimDisk};
 use storage_api::{ObjectSource, Revision};
 use store::archive::{Archive, ArchiveError, Contents, unpack};
@@ -11,9 +11,9 @@ use store::encryption::Encryption;
 use store::{BackupInfo, Mode, Options, Store};
 
 #[derive(Clone, Default)]
-struct Sink(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Sink {
+impl Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().extend(bytes);
         Ok(bytes.len())
@@ -24,23 +24,23 @@ impl Write for Sink {
     }
 }
 
-const INFO: BackupInfo = BackupInfo {
+const BACKUP_INFO: BackupInfo = BackupInfo {
     revision: Revision(77),
     objects: 3,
 };
 
-fn archive(fill: impl FnOnce(&Archive) -> BackupInfo) -> Vec<u8> {
-    let sink = Sink::default();
-    let archive = Archive::new(sink.clone()).unwrap();
-    let info = fill(&archive);
+fn build_archive(write_contents: impl FnOnce(&Archive) -> BackupInfo) -> Vec<u8> {
+    let buffer = SharedBuffer::default();
+    let archive = Archive::new(buffer.clone()).unwrap();
+    let info = write_contents(&archive);
     let length = archive.finish(info).unwrap();
-    let bytes = sink.0.lock().unwrap().clone();
+    let bytes = buffer.0.lock().unwrap().clone();
     assert_eq!(length, bytes.len() as u64);
     bytes
 }
 
 fn sample() -> Vec<u8> {
-    archive(|archive| {
+    build_archive(|archive| {
         let keys = archive.folder("keys").unwrap();
         let mut file = keys.create("a.key").unwrap();
         file.write_at(0, b"secret").unwrap();
@@ -49,12 +49,12 @@ fn sample() -> Vec<u8> {
         let other = archive.folder("other").unwrap();
         other.create("x.tmp").unwrap().write_at(0, b"x").unwrap();
         other.rename("x.tmp", "x").unwrap();
-        INFO
+        BACKUP_INFO
     })
 }
 
 /// Unpacks one folder of an archive.
-fn read(bytes: &[u8], folder: &str) -> Result<(Contents, Arc<SimDisk>), ArchiveError> {
+fn unpack_folder(bytes: &[u8], folder: &str) -> Result<(Contents, Arc<SimDisk>), ArchiveError> {
     let disk = Arc::new(SimDisk::new(1));
     let contents = unpack(&mut &*bytes, &mut |name| {
         Ok((name == folder).then(|| disk.clone() as Arc<dyn Disk>))
@@ -65,16 +65,16 @@ fn read(bytes: &[u8], folder: &str) -> Result<(Contents, Arc<SimDisk>), ArchiveE
 #[test]
 fn round_trips_durably() {
     let bytes = sample();
-    let (contents, keys) = read(&bytes, "keys").unwrap();
+    let (contents, keys) = unpack_folder(&bytes, "keys").unwrap();
     let expected = Contents {
-        info: INFO,
+        info: BACKUP_INFO,
         bytes: bytes.len() as u64,
     };
     assert_eq!(contents, expected);
     let keys = keys.after_crash(1);
     assert_eq!(keys.list().unwrap(), ["a.key", "empty"]);
     assert_eq!(keys.read("a.key").unwrap(), b"secret text");
-    let (_, other) = read(&bytes, "other").unwrap();
+    let (_, other) = unpack_folder(&bytes, "other").unwrap();
     assert_eq!(other.list().unwrap(), ["x"]);
 }
 
@@ -82,7 +82,7 @@ fn round_trips_durably() {
 fn a_full_disk_is_not_reported_as_corruption() {
     let bytes = sample();
     for folder in ["keys", "other"] {
-        let (_, complete) = read(&bytes, folder).unwrap();
+        let (_, complete) = unpack_folder(&bytes, folder).unwrap();
         for step in 1..=complete.steps() {
             type Fault = fn(&SimDisk, u64);
             for fault in [
@@ -117,28 +117,28 @@ fn the_format_is_stable() {
 fn rejects_truncated_and_modified_archives() {
     let bytes = sample();
     for length in 0..bytes.len() {
-        let error = read(&bytes[..length], "keys").unwrap_err();
+        let error = unpack_folder(&bytes[..length], "keys").unwrap_err();
         assert!(matches!(error, ArchiveError::Truncated(_)), "{length}: {error}");
     }
     for index in 0..bytes.len() {
         for bit in [1, 0x80] {
             let mut changed = bytes.clone();
             changed[index] ^= bit;
-            assert!(read(&changed, "none").is_err(), "byte {index}");
+            assert!(unpack_folder(&changed, "none").is_err(), "byte {index}");
         }
     }
     let mut longer = bytes.clone();
     longer.push(0);
-    let error = read(&longer, "keys").unwrap_err();
+    let error = unpack_folder(&longer, "keys").unwrap_err();
     assert_eq!(
         error.to_string(),
         "the archive is corrupt: data follows the trailer"
     );
-    let error = read(b"apiVersion: v1, of something else", "keys").unwrap_err();
+    let error = unpack_folder(b"apiVersion: v1, of something else", "keys").unwrap_err();
     assert!(matches!(error, ArchiveError::BadMagic), "{error}");
     let mut newer = bytes;
     newer[15] = 9;
-    let error = read(&newer, "keys").unwrap_err();
+    let error = unpack_folder(&newer, "keys").unwrap_err();
     assert!(matches!(error, ArchiveError::Version(9)), "{error}");
 }
 
@@ -149,12 +149,12 @@ async fn archives_a_running_or_closed_store() {
     for index in 0..300 {
         store.write(put(&format!("x{}", index % 40), "1")).await.unwrap();
     }
-    let before = content(&store).await;
-    let running = archive(|archive| store.backup(&archive.folder("store").unwrap()).unwrap());
+    let before = list_objects(&store).await;
+    let running = build_archive(|archive| store.backup(&archive.folder("store").unwrap()).unwrap());
     let revision = store.revision();
     drop(store);
     let files = disk.list().unwrap();
-    let closed = archive(|archive| {
+    let closed = build_archive(|archive| {
         Store::backup_closed(&disk, &archive.folder("store").unwrap(), &Encryption::default()).unwrap()
     });
     assert_eq!(
@@ -163,14 +163,14 @@ async fn archives_a_running_or_closed_store() {
         "the backup does not modify the source"
     );
     for bytes in [running, closed] {
-        let (contents, copy) = read(&bytes, "store").unwrap();
+        let (contents, copy) = unpack_folder(&bytes, "store").unwrap();
         assert_eq!((contents.info.revision, contents.info.objects), (revision, 40));
         let options = Options {
             new_incarnation: true,
             ..small_options()
         };
         let restored = open(&*copy, options, Mode::Inline).unwrap();
-        assert_eq!(content(&restored).await, before);
+        assert_eq!(list_objects(&restored).await, before);
     }
     let missing = Store::backup_closed(&SimDisk::new(1), &SimDisk::new(2), &Encryption::default());
     assert!(matches!(missing, Err(store::OpenError::Missing)));

@@ -1,8 +1,11 @@
 //! Backup and restore: under any fault a backup is complete or rejected.
+//!
+//! A step is one operation on the simulated disk. Restoring starts a new incarnation of the store, with a new ID and a
+//! much later revision.
 
 use std::sync::Arc;
 
-use crate::common::{Expected, content, open, put, small_options};
+use crate::common::{ObjectsByName, list_objects, open, put, small_options};
 use clock::disk::{Disk, SimDisk};
 use storage_api::{Error, ObjectSource, Resource, Revision, WatchRequest};
 use store::{Mode, OpenError, Options, Store};
@@ -26,10 +29,10 @@ async fn a_backup_is_consistent_and_opens_as_a_new_incarnation() {
     let revision = info.revision;
     assert_eq!(info.objects, 30);
     assert_eq!(revision, store.revision());
-    let before = content(&store).await;
+    let before = list_objects(&store).await;
     store.write(put("later", "1")).await.unwrap();
     let restored = open(&copy, restore_options(), Mode::Inline).unwrap();
-    assert_eq!(content(&restored).await, before);
+    assert_eq!(list_objects(&restored).await, before);
     let first = restored.revision();
     assert!(first >= Revision(revision.0 + (1 << 32)));
     assert_ne!(restored.incarnation(), store.incarnation());
@@ -47,11 +50,11 @@ async fn a_backup_is_consistent_and_opens_as_a_new_incarnation() {
     assert!(matches!(error, Error::Expired { .. }), "{error}");
     let object = restored.write(put("x1", "2")).await.unwrap();
     assert_eq!(object.revision.0, first.0 + 1);
-    let (after, incarnation) = (content(&restored).await, restored.incarnation());
+    let (after, incarnation) = (list_objects(&restored).await, restored.incarnation());
     drop(restored);
     copy.restart();
     let reopened_store = open(&copy, small_options(), Mode::Inline).unwrap();
-    assert_eq!(content(&reopened_store).await, after);
+    assert_eq!(list_objects(&reopened_store).await, after);
     assert_eq!(reopened_store.incarnation(), incarnation);
 }
 
@@ -63,21 +66,21 @@ async fn starting_a_new_incarnation_is_atomic() {
         for index in 0..60 {
             store.write(put(&format!("x{}", index % 9), "1")).await.unwrap();
         }
-        let (before, old) = (content(&store).await, store.revision());
+        let (before, old_revision) = (list_objects(&store).await, store.revision());
         drop(store);
         disk.crash_at(disk.steps() + step);
-        let done = open(&disk, restore_options(), Mode::Inline).is_ok() && !disk.is_crashed();
+        let restore_completed = open(&disk, restore_options(), Mode::Inline).is_ok() && !disk.is_crashed();
         disk.restart();
         let store = open(&disk, small_options(), Mode::Inline).unwrap();
-        assert_eq!(content(&store).await, before, "step {step}");
-        let is_new = store.revision() >= Revision(old.0 + (1 << 32));
+        assert_eq!(list_objects(&store).await, before, "step {step}");
+        let is_new_incarnation = store.revision() >= Revision(old_revision.0 + (1 << 32));
         assert!(
-            is_new || store.revision() == old,
+            is_new_incarnation || store.revision() == old_revision,
             "step {step}: {}",
             store.revision()
         );
-        if done {
-            assert!(is_new);
+        if restore_completed {
+            assert!(is_new_incarnation);
             return;
         }
     }
@@ -109,30 +112,30 @@ async fn restoring_twice_never_reuses_a_revision() {
     }
 }
 
-async fn filled_store(disk: &SimDisk) -> (Arc<Store>, Expected) {
+async fn filled_store(disk: &SimDisk) -> (Arc<Store>, ObjectsByName) {
     let store = open(disk, small_options(), Mode::Inline).unwrap();
     for index in 0..30 {
         store.write(put(&format!("x{}", index % 9), "1")).await.unwrap();
     }
-    let before = content(&store).await;
+    let before = list_objects(&store).await;
     (store, before)
 }
 
 /// Returns a backup's content, or `None` if it is rejected as missing.
-async fn restored(copy: &SimDisk, context: &str) -> Option<Expected> {
+async fn restored_objects(copy: &SimDisk, context: &str) -> Option<ObjectsByName> {
     match open(copy, restore_options(), Mode::Inline) {
-        Ok(store) => Some(content(&store).await),
+        Ok(store) => Some(list_objects(&store).await),
         Err(OpenError::Missing) => None,
         Err(error) => panic!("{context}: {error}"),
     }
 }
 
 /// Checks that a failed backup left the source store running and its files unchanged.
-async fn check_intact(store: &Store, disk: &SimDisk, before: &Expected, context: &str) {
+async fn check_intact(store: &Store, disk: &SimDisk, before: &ObjectsByName, context: &str) {
     assert_eq!(store.closed(), None, "{context}");
-    assert_eq!(content(store).await, *before, "{context}");
+    assert_eq!(list_objects(store).await, *before, "{context}");
     let reopened = open(&disk.after_crash(1), small_options(), Mode::Inline).unwrap();
-    assert_eq!(content(&reopened).await, *before, "{context}");
+    assert_eq!(list_objects(&reopened).await, *before, "{context}");
 }
 
 #[tokio::test]
@@ -166,7 +169,7 @@ async fn a_backup_is_atomic_under_crashes() {
             );
             check_intact(&store, &disk, &before, &context).await;
             copy.restart();
-            match restored(&copy, &context).await {
+            match restored_objects(&copy, &context).await {
                 Some(objects) => {
                     assert_eq!(objects, before, "{context}");
                     complete += 1;
@@ -175,7 +178,7 @@ async fn a_backup_is_atomic_under_crashes() {
             }
         }
         store.write(put(&format!("x{step}"), "later")).await.unwrap();
-        before = content(&store).await;
+        before = list_objects(&store).await;
     }
 }
 
@@ -210,7 +213,11 @@ async fn a_failed_backup_can_be_retried_in_place() {
                 "{context}"
             );
             copy.restart();
-            assert_eq!(restored(&copy, &context).await, Some(before.clone()), "{context}");
+            assert_eq!(
+                restored_objects(&copy, &context).await,
+                Some(before.clone()),
+                "{context}"
+            );
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Batched writes under crashes and failing syncs at every step, with free space and on a full disk.
+//!
+//! A step is one operation on the simulated disk.
 
-use crate::common::hooks::{Gate, HookedDisk};
-use crate::common::{Op, Outcome, check, open, run_batches};
+use crate::common::hooks::{HookedDisk, SyncGate};
+use crate::common::{Op, WriteTracker, check_recovered, open, run_batches};
 use clock::disk::SimDisk;
 use storage_api::Error;
 use store::{Mode, Options, Stats};
@@ -22,17 +24,17 @@ impl Case {
     /// Returns the number of disk steps and the store's statistics.
     async fn run_without_faults(&self) -> (u64, Stats) {
         let disk = SimDisk::new(0);
-        let mut outcome = Outcome::default();
-        let stats = self.write(&disk, &mut outcome).await.unwrap();
-        assert!(outcome.pending.is_empty(), "{:?}", outcome.error);
+        let mut tracker = WriteTracker::default();
+        let stats = self.write(&disk, &mut tracker).await.unwrap();
+        assert!(tracker.pending.is_empty(), "{:?}", tracker.error);
         (disk.steps(), stats)
     }
 
-    async fn write(&self, disk: &SimDisk, outcome: &mut Outcome) -> Option<Stats> {
+    async fn write(&self, disk: &SimDisk, tracker: &mut WriteTracker) -> Option<Stats> {
         disk.set_capacity(self.capacity);
-        let hooked = HookedDisk::new(disk, Gate::default());
+        let hooked = HookedDisk::new(disk, SyncGate::default());
         let store = open(&hooked, self.options.clone(), Mode::Thread).ok()?;
-        run_batches(&store, &hooked.hook, &self.batches, outcome).await;
+        run_batches(&store, &hooked.hook, &self.batches, tracker).await;
         // A running snapshot is counted only once it finishes.
         store.close().await;
         Some(store.stats())
@@ -46,10 +48,10 @@ impl Case {
             Fault::Crash => disk.crash_at(step),
             Fault::FailedSync => disk.fail_sync_at(step),
         }
-        let mut outcome = Outcome::default();
-        self.write(&disk, &mut outcome).await;
-        if !outcome.pending.is_empty() {
-            assert!(matches!(outcome.error, Some(Error::Closed(_))), "{context}");
+        let mut tracker = WriteTracker::default();
+        self.write(&disk, &mut tracker).await;
+        if !tracker.pending.is_empty() {
+            assert!(matches!(tracker.error, Some(Error::Closed(_))), "{context}");
         }
         match fault {
             Fault::Crash => disk.restart(),
@@ -58,21 +60,21 @@ impl Case {
                 disk.fail_sync_at(u64::MAX);
             }
         }
-        self.verify(&disk, &mut outcome, &context).await;
+        self.verify(&disk, &mut tracker, &context).await;
         // Data that was read once must survive a power loss.
         disk.restart();
-        self.verify(&disk, &mut outcome, &context).await;
-        let stats = self.write(&disk, &mut outcome).await;
+        self.verify(&disk, &mut tracker, &context).await;
+        let stats = self.write(&disk, &mut tracker).await;
         assert!(stats.is_some_and(|stats| stats.writes > 0), "{context}");
-        assert!(outcome.pending.is_empty(), "{context}: {:?}", outcome.error);
+        assert!(tracker.pending.is_empty(), "{context}: {:?}", tracker.error);
         disk.restart();
-        self.verify(&disk, &mut outcome, &context).await;
+        self.verify(&disk, &mut tracker, &context).await;
     }
 
-    async fn verify(&self, disk: &SimDisk, outcome: &mut Outcome, context: &str) {
+    async fn verify(&self, disk: &SimDisk, tracker: &mut WriteTracker, context: &str) {
         let store = open(disk, self.options.clone(), Mode::Inline)
             .unwrap_or_else(|error| panic!("{context}: {error}"));
-        check(&store, outcome, context).await;
+        check_recovered(&store, tracker, context).await;
     }
 
     async fn inject_fault_at_every_step(&self, steps: u64, seeds: u64) {
@@ -152,16 +154,16 @@ async fn a_fault_during_a_background_snapshot_loses_nothing_acknowledged() {
 /// A batch that does not fit commits its deletes separately, and later writes are committed one by one.
 #[tokio::test]
 async fn a_fault_at_any_step_of_batches_on_a_full_disk_loses_nothing_acknowledged() {
-    const LARGE: usize = 2_500;
+    const LARGE_OBJECT_BYTES: usize = 2_500;
     let batch = |round: usize| {
         let [a, b, c, d] = [0, 1, 2, 9].map(|offset| 1 + (round * 3 + offset) % 14);
         vec![
             Op::Put(0, 1 + round),
-            Op::Put(a, LARGE + round),
+            Op::Put(a, LARGE_OBJECT_BYTES + round),
             Op::Delete(b),
-            Op::Put(b, LARGE / 2),
+            Op::Put(b, LARGE_OBJECT_BYTES / 2),
             Op::Put(0, 100 + round),
-            Op::Put(c, LARGE),
+            Op::Put(c, LARGE_OBJECT_BYTES),
             Op::Delete(d),
         ]
     };
@@ -176,10 +178,13 @@ async fn a_fault_at_any_step_of_batches_on_a_full_disk_loses_nothing_acknowledge
         batches: (0..14).map(batch).collect(),
     };
     let (steps, stats) = case.run_without_faults().await;
-    assert!(stats.full > 20 && stats.snapshots >= 2, "{stats:?}");
-    let batched = 2 * case.batches.len() as u64;
     assert!(
-        stats.batches > batched + 10,
+        stats.writes_rejected_disk_full > 20 && stats.snapshots >= 2,
+        "{stats:?}"
+    );
+    let batches_without_splitting = 2 * case.batches.len() as u64;
+    assert!(
+        stats.batches > batches_without_splitting + 10,
         "{stats:?}: many writes should be committed individually"
     );
     assert_eq!(case.run_without_faults().await, (steps, stats));

@@ -4,7 +4,7 @@ use clock::disk::SimDisk;
 use storage_api::{ListRequest, ObjectSource, Resource, WatchRequest};
 use store::{Mode, Options, Store};
 
-use crate::common::{Expected, content, key, open, put};
+use crate::common::{ObjectsByName, key, list_objects, open, put};
 
 /// Returns the number of objects that are held without their JSON.
 async fn count_compressed(store: &Store) -> usize {
@@ -16,21 +16,24 @@ async fn count_compressed(store: &Store) -> usize {
         after: None,
         limit: 0,
     };
-    let heads = store.list_heads(&request).await.unwrap().objects;
-    heads.iter().filter(|object| object.json.is_empty()).count()
+    let metadata_only = store.list_heads(&request).await.unwrap().objects;
+    metadata_only
+        .iter()
+        .filter(|object| object.json.is_empty())
+        .count()
 }
 
 #[tokio::test]
 async fn compression_is_transparent_to_readers() {
     let options = || Options {
-        window_events: 2,
+        history_events: 2,
         compressed: &["pods"],
-        plain_bytes: 0,
+        compression_threshold_bytes: 0,
         segment_bytes: 20_000,
         snapshot_bytes: 40_000,
         ..Options::default()
     };
-    let (disk, mut expected) = (SimDisk::new(1), Expected::new());
+    let (disk, mut expected) = (SimDisk::new(1), ObjectsByName::new());
     let store = open(&disk, options(), Mode::Inline).unwrap();
     for round in 0..35 {
         let (name, size) = (
@@ -56,17 +59,18 @@ async fn compression_is_transparent_to_readers() {
             previous.map(|object| (object.revision, object.json.to_vec())),
             before
         );
-        assert_eq!(content(&store).await, expected);
+        assert_eq!(list_objects(&store).await, expected);
     }
     assert_eq!(
         count_compressed(&store).await,
         4,
-        "the small object and the two in the watch window stay uncompressed"
+        "the small object and the two in the watch history stay uncompressed"
     );
     let object = store.get(&key("pod-1")).await.unwrap().unwrap();
+    // `splice` is the offset of the resource version in the JSON.
     assert!(object.json[object.splice..].starts_with(format!("{}\"", object.revision).as_bytes()));
     drop(store);
     let store = open(&disk, options(), Mode::Inline).unwrap();
     assert!(count_compressed(&store).await >= 4);
-    assert_eq!(content(&store).await, expected);
+    assert_eq!(list_objects(&store).await, expected);
 }

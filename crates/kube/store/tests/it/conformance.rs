@@ -10,7 +10,7 @@ use store::{Mode, Options, Store};
 fn open(mode: Mode) -> impl Fn(Setup) -> std::future::Ready<Arc<dyn ObjectSource>> {
     move |setup| {
         let options = Options {
-            window_events: setup.window_events,
+            history_events: setup.history_events,
             ..Options::default()
         };
         let store = Store::open(Arc::new(SimDisk::new(1)), options, mode).unwrap();

@@ -1,26 +1,26 @@
 //! Corrupt files: the store opens with all its data, or reports the corruption.
 
-use crate::common::{Expected, Outcome, content, open, run, small_options, workload};
+use crate::common::{ObjectsByName, WriteTracker, list_objects, open, run_ops, small_options, workload};
 use clock::disk::Disk;
 use clock::disk::SimDisk;
 use store::{Mode, OpenError, Options};
 
 /// Returns a store's files after a workload.
-async fn files(options: &Options) -> (Vec<(String, Vec<u8>)>, Expected) {
+async fn files_after_workload(options: &Options) -> (Vec<(String, Vec<u8>)>, ObjectsByName) {
     let disk = SimDisk::new(0);
     let store = open(&disk, options.clone(), Mode::Inline).unwrap();
-    let mut outcome = Outcome::default();
-    run(&store, &workload(), &mut outcome).await;
+    let mut tracker = WriteTracker::default();
+    run_ops(&store, &workload(), &mut tracker).await;
     drop(store);
     let names = disk.list().unwrap();
     let read = |name: String| {
         let bytes = disk.read(&name).unwrap();
         (name, bytes)
     };
-    (names.into_iter().map(read).collect(), outcome.expected)
+    (names.into_iter().map(read).collect(), tracker.expected)
 }
 
-fn insert_durable(files: &[(String, Vec<u8>)]) -> SimDisk {
+fn disk_with_files(files: &[(String, Vec<u8>)]) -> SimDisk {
     let disk = SimDisk::new(0);
     for (name, bytes) in files {
         disk.insert_durable(name, bytes);
@@ -33,16 +33,16 @@ async fn open_with_flipped_byte(
     files: &[(String, Vec<u8>)],
     file: usize,
     byte: usize,
-) -> Result<Expected, OpenError> {
+) -> Result<ObjectsByName, OpenError> {
     let mut files = files.to_vec();
     files[file].1[byte] ^= 0x10;
-    let store = open(&insert_durable(&files), small_options(), Mode::Inline)?;
-    Ok(content(&store).await)
+    let store = open(&disk_with_files(&files), small_options(), Mode::Inline)?;
+    Ok(list_objects(&store).await)
 }
 
 #[tokio::test]
 async fn detects_any_changed_byte() {
-    let (files, expected) = files(&small_options()).await;
+    let (files, expected) = files_after_workload(&small_options()).await;
     let last = files
         .iter()
         .rposition(|(name, _)| name.ends_with(".log"))
@@ -76,20 +76,20 @@ async fn detects_a_missing_file() {
         snapshot_bytes: u64::MAX,
         ..small_options()
     };
-    let (files, _) = files(&options).await;
+    let (files, _) = files_after_workload(&options).await;
     assert!(files.len() > 4);
     // Only the next segment reveals a missing one, so the loss of the newest is undetectable.
     for missing in 0..files.len() - 1 {
         let mut files = files.clone();
         let (name, _) = files.remove(missing);
-        let error = open(&insert_durable(&files), small_options(), Mode::Inline).expect_err(&name);
+        let error = open(&disk_with_files(&files), small_options(), Mode::Inline).expect_err(&name);
         assert!(matches!(error, OpenError::Corrupt { .. }), "{error}");
     }
 }
 
 #[tokio::test]
 async fn the_error_names_file_and_offset() {
-    let (files, _) = files(&small_options()).await;
+    let (files, _) = files_after_workload(&small_options()).await;
     let snapshot = files
         .iter()
         .position(|(name, _)| name.ends_with(".snapshot"))
@@ -104,20 +104,20 @@ async fn the_error_names_file_and_offset() {
 
 #[tokio::test]
 async fn unrelated_files_are_ignored() {
-    let (mut files, expected) = files(&small_options()).await;
+    let (mut files, expected) = files_after_workload(&small_options()).await;
     for name in ["notes.txt", "1.log", "00000000000000zz.log", "snapshot"] {
         files.push((name.to_owned(), b"foreign".to_vec()));
     }
-    let disk = insert_durable(&files);
+    let disk = disk_with_files(&files);
     let store = open(&disk, small_options(), Mode::Inline).unwrap();
-    assert_eq!(content(&store).await, expected);
+    assert_eq!(list_objects(&store).await, expected);
     assert_eq!(disk.read("notes.txt").unwrap(), b"foreign");
     assert_eq!(disk.read("1.log").unwrap(), b"foreign");
 }
 
 #[tokio::test]
 async fn reports_a_newer_format() {
-    let (mut files, _) = files(&small_options()).await;
+    let (mut files, _) = files_after_workload(&small_options()).await;
     let snapshot = files
         .iter()
         .position(|(name, _)| name.ends_with(".snapshot"))
@@ -126,13 +126,13 @@ async fn reports_a_newer_format() {
     bytes[8] = 9;
     let checksum = crc32fast::hash(&bytes[..60]);
     bytes[60..64].copy_from_slice(&checksum.to_le_bytes());
-    let error = open(&insert_durable(&files), small_options(), Mode::Inline).unwrap_err();
+    let error = open(&disk_with_files(&files), small_options(), Mode::Inline).unwrap_err();
     assert!(
         matches!(
             error,
             OpenError::Format {
                 found: 9,
-                known: 1,
+                supported: 1,
                 ..
             }
         ),

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::common::hooks::{DiskOp, Hook, HookedDisk};
-use crate::common::{Outcome, check, open, run, small_options, workload};
+use crate::common::{WriteTracker, check_recovered, open, run_ops, small_options, workload};
 use clock::disk::SimDisk;
 use storage_api::Error;
 use store::{Mode, Options};
@@ -42,10 +42,10 @@ async fn exhaust_descriptors_at_each_step(options: Options, mode: Mode, capacity
         let DescriptorLimit { allowed, requested } = &*hooked.hook;
         requested.store(0, Ordering::SeqCst);
         allowed.store(step, Ordering::SeqCst);
-        let mut outcome = Outcome::default();
+        let mut tracker = WriteTracker::default();
         for op in [workload(), workload()].concat() {
-            run(&store, &[op], &mut outcome).await;
-            if let Some(error) = outcome.error.take() {
+            run_ops(&store, &[op], &mut tracker).await;
+            if let Some(error) = tracker.error.take() {
                 assert!(
                     capacity.is_some() && matches!(error, Error::Full),
                     "{context}: {error}"
@@ -60,22 +60,22 @@ async fn exhaust_descriptors_at_each_step(options: Options, mode: Mode, capacity
             return;
         }
         let crashed = open(&disk.after_crash(step), options.clone(), Mode::Inline).unwrap();
-        check(&crashed, &mut outcome, &context).await;
+        check_recovered(&crashed, &mut tracker, &context).await;
 
         allowed.store(u64::MAX, Ordering::SeqCst);
         let snapshots = store.stats().snapshots;
         while store.stats().snapshots == snapshots {
-            run(&store, &workload(), &mut outcome).await;
-            assert!(outcome.error.is_none(), "{context}: {:?}", outcome.error);
+            run_ops(&store, &workload(), &mut tracker).await;
+            assert!(tracker.error.is_none(), "{context}: {:?}", tracker.error);
             assert!(
-                outcome.revision.0 < 100_000,
+                tracker.revision.0 < 100_000,
                 "{context}: snapshots did not resume"
             );
         }
         drop(store);
         disk.restart();
         let store = open(&disk, options.clone(), Mode::Inline).unwrap();
-        check(&store, &mut outcome, &context).await;
+        check_recovered(&store, &mut tracker, &context).await;
     }
 }
 

@@ -2,17 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::common::{content, open, put, small_options};
+use crate::common::{list_objects, open, put, small_options};
 use clock::disk::SimDisk;
 use storage_api::{ObjectSource, Revision};
 use store::{Mode, fuzz};
 
-fn folder(path: &str) -> PathBuf {
+fn crate_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-fn files(path: &str) -> Vec<(String, Vec<u8>)> {
-    let mut files: Vec<_> = std::fs::read_dir(folder(path))
+fn read_files(path: &str) -> Vec<(String, Vec<u8>)> {
+    let mut files: Vec<_> = std::fs::read_dir(crate_path(path))
         .unwrap()
         .map(|entry| entry.unwrap())
         .map(|entry| {
@@ -30,11 +30,11 @@ fn files(path: &str) -> Vec<(String, Vec<u8>)> {
 #[tokio::test]
 async fn format_1_opens() {
     let disk = SimDisk::new(1);
-    for (name, bytes) in files("tests/data/v1") {
+    for (name, bytes) in read_files("tests/data/v1") {
         disk.insert_durable(&name, &bytes);
     }
     let store = open(&disk, small_options(), Mode::Inline).unwrap();
-    let objects = content(&store).await;
+    let objects = list_objects(&store).await;
     let names: Vec<_> = objects.keys().map(String::as_str).collect();
     assert_eq!(names, ["x0", "x1", "x2", "x4", "x5", "x6", "x7", "x8", "x9"]);
     assert_eq!(store.revision(), Revision(42));
@@ -132,29 +132,29 @@ fn fix_checksums(bytes: &mut [u8]) {
     }
 }
 
-fn replay(corpus: &str, body: fn(&[u8])) {
-    for (_, bytes) in files(corpus) {
-        body(&bytes);
+fn fuzz_with_corpus(corpus: &str, fuzz_target: fn(&[u8])) {
+    for (_, bytes) in read_files(corpus) {
+        fuzz_target(&bytes);
         for round in 0..2_000 {
             let mut mutated = mutate(&bytes, round);
-            body(&mutated);
+            fuzz_target(&mutated);
             fix_checksums(&mut mutated);
-            body(&mutated);
+            fuzz_target(&mutated);
         }
     }
 }
 
 #[test]
 fn fuzzed_segments_do_not_panic() {
-    replay("fuzz/corpus/segment", fuzz::fuzz_segment);
+    fuzz_with_corpus("fuzz/corpus/segment", fuzz::fuzz_segment);
 }
 
 #[test]
 fn fuzzed_snapshots_do_not_panic() {
-    replay("fuzz/corpus/snapshot", fuzz::fuzz_snapshot);
+    fuzz_with_corpus("fuzz/corpus/snapshot", fuzz::fuzz_snapshot);
 }
 
 #[test]
 fn fuzzed_archives_do_not_panic() {
-    replay("fuzz/corpus/archive", fuzz::fuzz_archive);
+    fuzz_with_corpus("fuzz/corpus/archive", fuzz::fuzz_archive);
 }

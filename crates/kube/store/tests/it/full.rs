@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::common::{Op, Outcome, check, content, delete, name, open, put, run};
+use crate::common::{
+    Op, WriteTracker, check_recovered, delete, list_objects, object_name, open, put, run_ops,
+};
 use clock::disk::SimDisk;
 use storage_api::{Error, ObjectSource};
 use store::{Mode, OpenError, Options, Store};
 
-/// Fits a little over ten [`LARGE`] objects.
-const CAPACITY: u64 = 60_000;
-const LARGE: usize = 2_500;
+/// Fits a little over ten [`LARGE_OBJECT_BYTES`] objects.
+const DISK_CAPACITY: u64 = 60_000;
+const LARGE_OBJECT_BYTES: usize = 2_500;
 
 /// Limits so high that the log's length never triggers a snapshot.
 fn options() -> Options {
@@ -28,10 +30,10 @@ fn reopen(disk: &SimDisk, store: Arc<Store>) -> Arc<Store> {
 }
 
 /// Creates objects until the disk is full, and returns their number.
-async fn fill(store: &Store, outcome: &mut Outcome) -> usize {
+async fn fill_disk(store: &Store, tracker: &mut WriteTracker) -> usize {
     for index in 0.. {
-        run(store, &[Op::Put(index, LARGE)], outcome).await;
-        if let Some(error) = outcome.error.take() {
+        run_ops(store, &[Op::Put(index, LARGE_OBJECT_BYTES)], tracker).await;
+        if let Some(error) = tracker.error.take() {
             assert!(matches!(error, Error::Full), "{error}");
             return index;
         }
@@ -41,48 +43,49 @@ async fn fill(store: &Store, outcome: &mut Outcome) -> usize {
 
 #[tokio::test]
 async fn deleting_objects_frees_space() {
-    for restarts in 0..8 {
-        for part in [1, 2, 4] {
-            let context = format!("restarts {restarts:03b}, 1/{part} removed");
-            let disk = SimDisk::new(restarts);
-            disk.set_capacity(Some(CAPACITY));
+    // The bits select restarts before the deletes (1), after the deletes (2) and after the puts (4).
+    for restart_mask in 0..8 {
+        for delete_stride in [1, 2, 4] {
+            let context = format!("restarts {restart_mask:03b}, 1/{delete_stride} removed");
+            let disk = SimDisk::new(restart_mask);
+            disk.set_capacity(Some(DISK_CAPACITY));
             let mut store = open(&disk, options(), Mode::Inline).unwrap();
-            let mut outcome = Outcome::default();
-            let count = fill(&store, &mut outcome).await;
+            let mut tracker = WriteTracker::default();
+            let count = fill_disk(&store, &mut tracker).await;
             assert!(count >= 10, "{count}");
             assert!(store.stats().read_only && store.closed().is_none(), "{context}");
             for round in 0..5 {
-                if restarts & 1 != 0 {
+                if restart_mask & 1 != 0 {
                     store = reopen(&disk, store);
                 }
-                let deletes: Vec<_> = (0..count).step_by(part).map(Op::Delete).collect();
-                run(&store, &deletes, &mut outcome).await;
+                let deletes: Vec<_> = (0..count).step_by(delete_stride).map(Op::Delete).collect();
+                run_ops(&store, &deletes, &mut tracker).await;
                 assert!(
-                    outcome.error.is_none(),
+                    tracker.error.is_none(),
                     "{context}, round {round}: a delete failed"
                 );
-                if restarts & 2 != 0 {
+                if restart_mask & 2 != 0 {
                     store = reopen(&disk, store);
                 }
                 let puts: Vec<_> = (0..count)
-                    .step_by(part)
-                    .map(|index| Op::Put(index, LARGE))
+                    .step_by(delete_stride)
+                    .map(|index| Op::Put(index, LARGE_OBJECT_BYTES))
                     .collect();
-                run(&store, &puts, &mut outcome).await;
+                run_ops(&store, &puts, &mut tracker).await;
                 assert!(
-                    outcome.error.is_none(),
+                    tracker.error.is_none(),
                     "{context}, round {round}: {:?}",
-                    outcome.error
+                    tracker.error
                 );
                 assert!(!store.stats().read_only, "{context}, round {round}");
-                if restarts & 4 != 0 {
+                if restart_mask & 4 != 0 {
                     store = reopen(&disk, store);
                 }
             }
-            assert!(disk.used() <= CAPACITY);
-            assert_eq!(content(&store).await, outcome.expected, "{context}");
+            assert!(disk.used() <= DISK_CAPACITY);
+            assert_eq!(list_objects(&store).await, tracker.expected, "{context}");
             store = reopen(&disk, store);
-            check(&store, &mut outcome, &context).await;
+            check_recovered(&store, &mut tracker, &context).await;
         }
     }
 }
@@ -90,11 +93,11 @@ async fn deleting_objects_frees_space() {
 #[tokio::test]
 async fn overwriting_never_fills_the_disk() {
     let disk = SimDisk::new(1);
-    disk.set_capacity(Some(CAPACITY));
+    disk.set_capacity(Some(DISK_CAPACITY));
     let store = open(&disk, options(), Mode::Inline).unwrap();
     for round in 0..300 {
         store
-            .write(put(&name(round % 5), &"x".repeat(LARGE)))
+            .write(put(&object_name(round % 5), &"x".repeat(LARGE_OBJECT_BYTES)))
             .await
             .unwrap();
     }
@@ -104,16 +107,16 @@ async fn overwriting_never_fills_the_disk() {
 #[tokio::test]
 async fn deletes_and_small_updates_succeed_on_a_full_disk() {
     let disk = SimDisk::new(1);
-    disk.set_capacity(Some(CAPACITY));
+    disk.set_capacity(Some(DISK_CAPACITY));
     let store = open(&disk, options(), Mode::Inline).unwrap();
     for index in 0..10 {
         store.write(put(&format!("small-{index}"), "x")).await.unwrap();
     }
-    let mut outcome = Outcome {
+    let mut tracker = WriteTracker {
         revision: store.revision(),
-        ..Outcome::default()
+        ..WriteTracker::default()
     };
-    fill(&store, &mut outcome).await;
+    fill_disk(&store, &mut tracker).await;
     // Another user of the disk takes the remaining space.
     disk.set_capacity(Some(disk.used()));
     while store.write(put("another", "x")).await.is_ok() {
@@ -144,14 +147,14 @@ async fn a_small_reserve_suffices_to_delete_everything() {
             ..options()
         };
         let disk = SimDisk::new(reserve_bytes);
-        disk.set_capacity(Some(CAPACITY));
+        disk.set_capacity(Some(DISK_CAPACITY));
         let store = open(&disk, options(), Mode::Inline).unwrap();
         let mut count = 0;
-        while store.write(put(&name(count), "content")).await.is_ok() {
+        while store.write(put(&object_name(count), "content")).await.is_ok() {
             count += 1;
         }
         for index in 0..count {
-            let removed = store.write(delete(&name(index))).await;
+            let removed = store.write(delete(&object_name(index))).await;
             assert!(
                 removed.is_ok() || reserve_bytes < 400,
                 "{reserve_bytes}: {index} of {count}"
@@ -164,17 +167,17 @@ async fn a_small_reserve_suffices_to_delete_everything() {
 }
 
 /// Fills the disk, deletes and writes again, twice.
-async fn fill_and_remove(store: &Store, outcome: &mut Outcome) {
+async fn fill_and_remove(store: &Store, tracker: &mut WriteTracker) {
     for _ in 0..2 {
         for index in 0..25 {
-            run(store, &[Op::Put(index, LARGE)], outcome).await;
-            match outcome.error.take() {
+            run_ops(store, &[Op::Put(index, LARGE_OBJECT_BYTES)], tracker).await;
+            match tracker.error.take() {
                 None => {}
                 Some(Error::Full) => {
                     break;
                 }
                 error => {
-                    outcome.error = error;
+                    tracker.error = error;
                     return;
                 }
             }
@@ -182,10 +185,10 @@ async fn fill_and_remove(store: &Store, outcome: &mut Outcome) {
         let ops: Vec<_> = (0..20)
             .filter(|index| index % 3 != 0)
             .map(Op::Delete)
-            .chain((0..8).map(|index| Op::Put(index, LARGE / 2)))
+            .chain((0..8).map(|index| Op::Put(index, LARGE_OBJECT_BYTES / 2)))
             .collect();
-        run(store, &ops, outcome).await;
-        if outcome.error.is_some() {
+        run_ops(store, &ops, tracker).await;
+        if tracker.error.is_some() {
             return;
         }
     }
@@ -195,36 +198,39 @@ async fn fill_and_remove(store: &Store, outcome: &mut Outcome) {
 async fn a_crash_on_a_full_disk_loses_neither_data_nor_space() {
     let steps = {
         let disk = SimDisk::new(0);
-        disk.set_capacity(Some(CAPACITY));
+        disk.set_capacity(Some(DISK_CAPACITY));
         let store = open(&disk, options(), Mode::Inline).unwrap();
-        let mut outcome = Outcome::default();
-        fill_and_remove(&store, &mut outcome).await;
-        assert!(outcome.error.is_none(), "{:?}", outcome.error);
+        let mut tracker = WriteTracker::default();
+        fill_and_remove(&store, &mut tracker).await;
+        assert!(tracker.error.is_none(), "{:?}", tracker.error);
         let stats = store.stats();
-        assert!(stats.snapshots >= 2 && stats.full >= 2, "{stats:?}");
+        assert!(
+            stats.snapshots >= 2 && stats.writes_rejected_disk_full >= 2,
+            "{stats:?}"
+        );
         disk.steps()
     };
     for step in 1..=steps {
         for seed in 0..4 {
             let context = format!("step {step}, seed {seed}");
             let disk = SimDisk::new(seed * 1_000_003 + step);
-            disk.set_capacity(Some(CAPACITY));
+            disk.set_capacity(Some(DISK_CAPACITY));
             disk.crash_at(step);
-            let mut outcome = Outcome::default();
+            let mut tracker = WriteTracker::default();
             if let Ok(store) = open(&disk, options(), Mode::Inline) {
-                fill_and_remove(&store, &mut outcome).await;
+                fill_and_remove(&store, &mut tracker).await;
             }
             // Crashes repeatedly while opening, one step later each time.
             let store = open_with_crashes(&disk, if seed % 2 == 0 { 1 } else { 60 }, &context);
-            check(&store, &mut outcome, &context).await;
+            check_recovered(&store, &mut tracker, &context).await;
             let deletes: Vec<_> = (0..25).map(Op::Delete).collect();
-            run(&store, &deletes, &mut outcome).await;
-            assert!(outcome.error.is_none(), "{context}: {:?}", outcome.error);
-            let puts: Vec<_> = (0..8).map(|index| Op::Put(index, LARGE)).collect();
-            run(&store, &puts, &mut outcome).await;
-            assert!(outcome.error.is_none(), "{context}: {:?}", outcome.error);
+            run_ops(&store, &deletes, &mut tracker).await;
+            assert!(tracker.error.is_none(), "{context}: {:?}", tracker.error);
+            let puts: Vec<_> = (0..8).map(|index| Op::Put(index, LARGE_OBJECT_BYTES)).collect();
+            run_ops(&store, &puts, &mut tracker).await;
+            assert!(tracker.error.is_none(), "{context}: {:?}", tracker.error);
             let store = reopen(&disk, store);
-            check(&store, &mut outcome, &context).await;
+            check_recovered(&store, &mut tracker, &context).await;
         }
     }
 }
@@ -255,23 +261,23 @@ async fn compacts_a_long_log_on_open() {
             store.write(put("x", &"x".repeat(2_000))).await.unwrap();
         }
         store.write(put("x", "end")).await.unwrap();
-        let before = content(&store).await;
+        let before = list_objects(&store).await;
         store.close().await;
         drop(store);
         let options = Options {
             snapshot_bytes: 2 << 20,
             ..options()
         };
-        let longer = open(&disk, options.clone(), mode).unwrap();
+        let reopened = open(&disk, options.clone(), mode).unwrap();
         for _ in 0..600 {
-            longer.write(put("y", &"x".repeat(2_000))).await.unwrap();
+            reopened.write(put("y", &"x".repeat(2_000))).await.unwrap();
         }
-        longer.write(delete("y")).await.unwrap();
-        longer.close().await;
+        reopened.write(delete("y")).await.unwrap();
+        reopened.close().await;
         let store = open(&disk, options, mode).unwrap();
         store.close().await;
         assert!(disk.used() < 100_000, "{}", disk.used());
         let store = open(&disk, self::options(), mode).unwrap();
-        assert_eq!(content(&store).await, before);
+        assert_eq!(list_objects(&store).await, before);
     }
 }

@@ -13,7 +13,7 @@ use storage_api::{
 };
 use store::{Mode, Options, Store};
 
-const WINDOW: usize = 12;
+const HISTORY_EVENTS: usize = 12;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -21,6 +21,7 @@ enum Step {
         resource: usize,
         namespace: usize,
         name: usize,
+        /// Selects the precondition; see `Harness::write`.
         expect: usize,
         delete: bool,
         length: usize,
@@ -48,10 +49,10 @@ enum Step {
 const RESOURCES: [&str; 3] = ["pods", "nodes", "apps/deployments"];
 const NAMESPACES: [&str; 3] = ["", "a", "a-b"];
 
-type State = BTreeMap<Key, Entry>;
+type State = BTreeMap<Key, ModelObject>;
 
 #[derive(Debug, Clone, PartialEq)]
-struct Entry {
+struct ModelObject {
     revision: Revision,
     content: String,
 }
@@ -114,7 +115,7 @@ impl Model {
                 EventKind::Deleted
             }
             (Some(content), exists) => {
-                let entry = Entry {
+                let entry = ModelObject {
                     revision: next,
                     content,
                 };
@@ -176,7 +177,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-struct Run {
+struct Harness {
     disk: SimDisk,
     store: Arc<Store>,
     model: Model,
@@ -184,15 +185,15 @@ struct Run {
 
 fn open(disk: &SimDisk) -> Arc<Store> {
     let options = Options {
-        window_events: WINDOW,
+        history_events: HISTORY_EVENTS,
         // Sized so that either limit may be reached first.
-        window_bytes: WINDOW * 700,
+        history_bytes: HISTORY_EVENTS * 700,
         ..small_options()
     };
     crate::common::open(disk, options, Mode::Inline).unwrap()
 }
 
-fn describe(error: &Error) -> &'static str {
+fn error_name(error: &Error) -> &'static str {
     match error {
         Error::AlreadyExists(_) => "AlreadyExists",
         Error::NotFound(_) => "NotFound",
@@ -206,23 +207,24 @@ fn describe(error: &Error) -> &'static str {
     }
 }
 
-fn entry(object: &Object) -> (Key, Entry) {
+fn to_model_object(object: &Object) -> (Key, ModelObject) {
     let json = std::str::from_utf8(&object.json).unwrap();
     let digits = object.revision.to_string();
+    // `splice` is the offset of the resource version in the JSON.
     assert!(json[object.splice..].starts_with(&format!("{digits}\"")));
     let content = json
         .split_once(r#""content":""#)
         .unwrap()
         .1
         .trim_end_matches("\"}");
-    let entry = Entry {
+    let entry = ModelObject {
         revision: object.revision,
         content: content.to_owned(),
     };
     (object.key.clone(), entry)
 }
 
-impl Run {
+impl Harness {
     async fn step(&mut self, step: &Step) {
         match step {
             Step::Write {
@@ -294,17 +296,20 @@ impl Run {
         let expected = self.model.write(key, expect, (!delete).then_some(content));
         match (actual, expected) {
             (Ok(object), Ok(revision)) => assert_eq!(object.revision, revision),
-            (Err(error), Err(expected)) => assert_eq!(describe(&error), expected),
+            (Err(error), Err(expected)) => assert_eq!(error_name(&error), expected),
             (actual, expected) => panic!("got {actual:?}, expected {expected:?}"),
         }
         let (key, now) = (key, self.model.newest().1.get(key));
         let actual = self.store.get(key).await.unwrap();
-        assert_eq!(actual.as_deref().map(|object| entry(object).1).as_ref(), now);
+        assert_eq!(
+            actual.as_deref().map(|object| to_model_object(object).1).as_ref(),
+            now
+        );
     }
 
     /// Returns the oldest revision that must be readable.
     fn oldest_retained(&self) -> Revision {
-        self.store.oldest()
+        self.store.oldest_revision()
     }
 
     async fn list(
@@ -318,7 +323,7 @@ impl Run {
         let newest = self.model.newest().0;
         let at = Revision(newest.0.saturating_sub(revisions_ago).max(1));
         let filter = |object: &Object| !odd_revisions_only || object.revision.0 % 2 == 1;
-        let mut listed: Vec<(Key, Entry)> = Vec::new();
+        let mut listed: Vec<(Key, ModelObject)> = Vec::new();
         loop {
             let after = listed
                 .last()
@@ -336,20 +341,20 @@ impl Run {
             let page = match self.store.list(&request).await {
                 Ok(page) => page,
                 Err(error) => {
-                    assert_eq!(describe(&error), "Expired");
+                    assert_eq!(error_name(&error), "Expired");
                     assert!(at < self.oldest_retained());
                     return;
                 }
             };
             assert_eq!(page.revision, at);
             assert!(limit == 0 || page.objects.len() <= limit);
-            listed.extend(page.objects.iter().map(|object| entry(object)));
+            listed.extend(page.objects.iter().map(|object| to_model_object(object)));
             if !page.more {
                 assert_eq!(page.remaining, Some(0));
                 break;
             }
         }
-        let expected: Vec<(Key, Entry)> = self
+        let expected: Vec<(Key, ModelObject)> = self
             .model
             .at(at)
             .iter()
@@ -372,7 +377,7 @@ impl Run {
         let mut watch = match self.store.watch(&request).await {
             Ok(watch) => watch,
             Err(error) => {
-                assert_eq!(describe(&error), "Expired");
+                assert_eq!(error_name(&error), "Expired");
                 assert!(after < self.oldest_retained());
                 return;
             }
@@ -393,10 +398,10 @@ impl Run {
             assert_eq!((event.revision(), event.kind), (*revision, *kind));
             assert_eq!(event.object.key, *key);
             let before = self.model.at(Revision(revision.0 - 1)).get(key);
-            let previous = event.previous.as_deref().map(|object| entry(object).1);
+            let previous = event.previous.as_deref().map(|object| to_model_object(object).1);
             assert_eq!(previous.as_ref(), before);
             if let Some(now) = self.model.at(*revision).get(key) {
-                assert_eq!(entry(&event.object).1, *now);
+                assert_eq!(to_model_object(&event.object).1, *now);
             }
         }
         if namespace.is_none() {
@@ -414,13 +419,13 @@ proptest! {
         runtime.block_on(async {
             let disk = SimDisk::new(seed);
             let store = open(&disk);
-            let mut run = Run { disk, store, model: Model::new() };
+            let mut harness = Harness { disk, store, model: Model::new() };
             for step in &steps {
-                run.step(step).await;
-                // An occasional flood, whose events are evicted before older ones.
+                harness.step(step).await;
+                // An occasional burst of writes to one key, whose events are evicted before older ones.
                 if matches!(step, Step::Write { length, .. } if length % 4 == 0) {
-                    for _ in 0..WINDOW {
-                        run.step(step).await;
+                    for _ in 0..HISTORY_EVENTS {
+                        harness.step(step).await;
                     }
                 }
             }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::hooks::{Gate, HookedDisk};
-use crate::common::{content, key, open, put, small_options};
+use crate::common::hooks::{HookedDisk, SyncGate};
+use crate::common::{key, list_objects, open, put, small_options};
 use clock::disk::{SimDisk, SystemDisk};
 use storage_api::conformance::draft;
 use storage_api::{
@@ -12,8 +12,9 @@ use storage_api::{
 };
 use store::{Mode, Options, Store};
 
-fn gated_store() -> (HookedDisk<Gate>, Arc<Store>) {
-    let disk = HookedDisk::new(&SimDisk::new(1), Gate::default());
+/// Returns a store whose log syncs block while the disk's hook is closed.
+fn gated_store() -> (HookedDisk<SyncGate>, Arc<Store>) {
+    let disk = HookedDisk::new(&SimDisk::new(1), SyncGate::default());
     let store = open(&disk, Options::default(), Mode::Thread).unwrap();
     (disk, store)
 }
@@ -36,7 +37,7 @@ async fn writers_share_a_sync_and_wait_for_it() {
     }
     assert!(writers.iter().all(|writer| !writer.is_finished()));
     assert_eq!(
-        content(&store).await.len(),
+        list_objects(&store).await.len(),
         0,
         "reads do not block, and see only durable writes"
     );
@@ -54,7 +55,7 @@ async fn writers_share_a_sync_and_wait_for_it() {
     assert_eq!(store.stats().batches, syncs);
     let copy = disk.disk.after_crash(3);
     let reopened = open(&copy, Options::default(), Mode::Inline).unwrap();
-    assert_eq!(content(&reopened).await, content(&store).await);
+    assert_eq!(list_objects(&reopened).await, list_objects(&store).await);
 }
 
 #[tokio::test]
@@ -115,7 +116,7 @@ async fn a_cancelled_write_is_still_committed() {
     writer.abort();
     disk.hook.set_closed(false);
     store.write(put("y", "1")).await.unwrap();
-    assert_eq!(content(&store).await.len(), 2);
+    assert_eq!(list_objects(&store).await.len(), 2);
 }
 
 #[tokio::test]
@@ -158,7 +159,7 @@ async fn closing_completes_pending_writes_and_ends_watches() {
     assert!(matches!(store.get(&key("x")).await, Err(Error::Closed(_))));
     store.close().await;
     let reopened = open(&disk, small_options(), Mode::Thread).unwrap();
-    assert_eq!(content(&reopened).await.len(), written);
+    assert_eq!(list_objects(&reopened).await.len(), written);
 }
 
 #[tokio::test]
@@ -185,7 +186,7 @@ async fn a_failed_sync_closes_the_store_and_fails_pending_writes() {
 #[tokio::test]
 async fn rejects_oversized_objects() {
     let options = Options {
-        object_limit: 200,
+        max_object_bytes: 200,
         ..Options::default()
     };
     let store = open(&SimDisk::new(1), options, Mode::Thread).unwrap();
@@ -197,7 +198,7 @@ async fn rejects_oversized_objects() {
 
 #[tokio::test]
 async fn takes_snapshots_in_the_background() {
-    let _lock = crate::common::DIRECTORY_LOCKS.lock().await;
+    let _lock = crate::common::REAL_DIRECTORY_MUTEX.lock().await;
     let directory = tempfile::tempdir().unwrap();
     let options = Options {
         segment_bytes: 20_000,
@@ -212,7 +213,7 @@ async fn takes_snapshots_in_the_background() {
             .await
             .unwrap();
     }
-    let before = content(&store).await;
+    let before = list_objects(&store).await;
     let incarnation = store.incarnation();
     store.close().await;
     assert!(store.stats().snapshots >= 5);
@@ -221,7 +222,7 @@ async fn takes_snapshots_in_the_background() {
     assert!(files < 12, "{files} files are left");
     let disk = Arc::new(SystemDisk::open(directory.path()).unwrap());
     let store = Store::open(disk, options, Mode::Thread).unwrap();
-    assert_eq!(content(&store).await, before);
+    assert_eq!(list_objects(&store).await, before);
     assert_eq!(store.revision(), Revision(2_001));
     assert_eq!(store.incarnation(), incarnation);
 }
@@ -310,7 +311,7 @@ async fn a_thousand_watchers_see_a_thousand_creations() {
 
 #[tokio::test]
 async fn a_flood_expires_only_its_own_history() {
-    for (flooded, read, namespace, is_retained) in [
+    for (flooded_namespaces, read_resource, namespace, is_retained) in [
         (1, "leases", None, true),
         (1, "pods", Some("low-traffic"), true),
         (1, "pods", Some("idle"), true),
@@ -320,7 +321,7 @@ async fn a_flood_expires_only_its_own_history() {
         (5, "pods", None, false),
     ] {
         let options = Options {
-            window_bytes: 100_000,
+            history_bytes: 100_000,
             ..Options::default()
         };
         let store = open(&SimDisk::new(1), options, Mode::Thread).unwrap();
@@ -334,13 +335,15 @@ async fn a_flood_expires_only_its_own_history() {
             write(resource, "low-traffic").await.unwrap();
         }
         for index in 0..100 {
-            write("pods", &format!("busy-{}", index % flooded)).await.unwrap();
+            write("pods", &format!("busy-{}", index % flooded_namespaces))
+                .await
+                .unwrap();
         }
         // Other resources keep writing a little.
         for _ in 0..2 {
             write("leases", "low-traffic").await.unwrap();
         }
-        let resource = &Resource::new("", read);
+        let resource = &Resource::new("", read_resource);
         let watch = WatchRequest {
             resource,
             namespace,
@@ -359,7 +362,7 @@ async fn a_flood_expires_only_its_own_history() {
             assert_eq!(
                 expired,
                 (!is_retained).then_some(true),
-                "reading {read} in {namespace:?} with {flooded} flooded namespaces"
+                "reading {read_resource} in {namespace:?} with {flooded_namespaces} flooded namespaces"
             );
         }
     }

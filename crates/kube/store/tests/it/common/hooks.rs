@@ -115,13 +115,13 @@ impl<A: Hook> DiskFile for HookedFile<A> {
 
 /// Blocks log syncs while closed.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct SyncGate {
     closed: Mutex<bool>,
     changed: Condvar,
     arrived: Notify,
 }
 
-impl Gate {
+impl SyncGate {
     pub(crate) fn set_closed(&self, closed: bool) {
         *self.closed.lock().unwrap() = closed;
         self.changed.notify_all();
@@ -133,7 +133,7 @@ impl Gate {
     }
 }
 
-impl Hook for Gate {
+impl Hook for SyncGate {
     fn before(&self, op: DiskOp, file: &str) -> io::Result<()> {
         if op == DiskOp::Sync && file.ends_with(".log") {
             let closed = self.closed.lock().unwrap();

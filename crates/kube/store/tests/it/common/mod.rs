@@ -13,11 +13,11 @@ use storage_api::{Change, Error, Expect, Key, ListRequest, Object, ObjectSource,
 use store::encryption::{Encryption, NamedKey, Provider, Resources, Rule};
 use store::{Mode, OpenError, Options, Store};
 
-use hooks::Gate;
+use hooks::SyncGate;
 
 /// Held by each test that spawns a process or reopens a real directory. Until `exec`, a child process shares all open
 /// files, and so keeps the lock of a directory that was just closed.
-pub(crate) static DIRECTORY_LOCKS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+pub(crate) static REAL_DIRECTORY_MUTEX: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Small files, so that a short workload rotates segments and takes snapshots.
 pub(crate) fn small_options() -> Options {
@@ -75,34 +75,36 @@ pub(crate) fn delete(name: &str) -> Write {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Op {
+    /// The object's index and the length of its content.
     Put(usize, usize),
+    /// The object's index.
     Delete(usize),
 }
 
 impl Op {
     pub(crate) fn write(&self) -> Write {
         match self {
-            Self::Put(index, length) => put(&name(*index), &"x".repeat(*length)),
-            Self::Delete(index) => delete(&name(*index)),
+            Self::Put(index, length) => put(&object_name(*index), &"x".repeat(*length)),
+            Self::Delete(index) => delete(&object_name(*index)),
         }
     }
 
     /// Applies the operation to the model at a revision. Returns `false` if it is rejected.
-    fn apply(&self, objects: &mut Expected, revision: Revision) -> bool {
+    fn apply(&self, objects: &mut ObjectsByName, revision: Revision) -> bool {
         match self {
             Self::Put(index, length) => {
-                let draft = draft(&name(*index), "l", &"x".repeat(*length));
+                let draft = draft(&object_name(*index), "l", &"x".repeat(*length));
                 let mut json = draft.json.to_vec();
                 json.splice(draft.splice..draft.splice, revision.to_string().bytes());
-                objects.insert(name(*index), (revision, json));
+                objects.insert(object_name(*index), (revision, json));
                 true
             }
-            Self::Delete(index) => objects.remove(&name(*index)).is_some(),
+            Self::Delete(index) => objects.remove(&object_name(*index)).is_some(),
         }
     }
 }
 
-pub(crate) fn name(index: usize) -> String {
+pub(crate) fn object_name(index: usize) -> String {
     format!("object-{index}")
 }
 
@@ -119,9 +121,9 @@ pub(crate) fn workload() -> Vec<Op> {
 }
 
 /// Maps names to revision and JSON.
-pub(crate) type Expected = BTreeMap<String, (Revision, Vec<u8>)>;
+pub(crate) type ObjectsByName = BTreeMap<String, (Revision, Vec<u8>)>;
 
-pub(crate) async fn content(store: &Store) -> Expected {
+pub(crate) async fn list_objects(store: &Store) -> ObjectsByName {
     let resource = Resource::new("", "pods");
     let request = ListRequest {
         resource: &resource,
@@ -141,16 +143,17 @@ pub(crate) async fn content(store: &Store) -> Expected {
     page.objects.iter().map(entry).collect()
 }
 
+/// Tracks which writes the store acknowledged, and the objects and revision that must result from them.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Outcome {
-    pub(crate) expected: Expected,
+pub(crate) struct WriteTracker {
+    pub(crate) expected: ObjectsByName,
     pub(crate) revision: Revision,
     /// The writes that were started but not acknowledged, in order.
     pub(crate) pending: Vec<Op>,
     pub(crate) error: Option<Error>,
 }
 
-impl Outcome {
+impl WriteTracker {
     fn record(&mut self, op: &Op, result: Result<Arc<Object>, Error>) {
         match result {
             Ok(object) => {
@@ -167,7 +170,7 @@ impl Outcome {
             }
             Err(Error::NotFound(_)) => {
                 let is_missing =
-                    matches!(op, Op::Delete(index) if !self.expected.contains_key(&name(*index)));
+                    matches!(op, Op::Delete(index) if !self.expected.contains_key(&object_name(*index)));
                 assert!(is_missing, "{op:?} failed with NotFound unexpectedly");
             }
             // A write rejected as `Full` must never reappear.
@@ -181,10 +184,10 @@ impl Outcome {
 }
 
 /// Writes until the first disk failure.
-pub(crate) async fn run(store: &Store, ops: &[Op], outcome: &mut Outcome) {
+pub(crate) async fn run_ops(store: &Store, ops: &[Op], tracker: &mut WriteTracker) {
     for op in ops {
-        outcome.record(op, store.write(op.write()).await);
-        if outcome.error.is_some() {
+        tracker.record(op, store.write(op.write()).await);
+        if tracker.error.is_some() {
             return;
         }
     }
@@ -192,15 +195,20 @@ pub(crate) async fn run(store: &Store, ops: &[Op], outcome: &mut Outcome) {
 
 /// Forms each batch by blocking the sync of its first write while the others queue. Stops when the disk fails; a full
 /// disk is only recorded in `error`.
-pub(crate) async fn run_batches(store: &Store, gate: &Gate, batches: &[Vec<Op>], outcome: &mut Outcome) {
+pub(crate) async fn run_batches(
+    store: &Store,
+    gate: &SyncGate,
+    batches: &[Vec<Op>],
+    tracker: &mut WriteTracker,
+) {
     for batch in batches {
         let (first, others) = batch.split_first().expect("a batch has writes");
         gate.set_closed(true);
-        let mut head = maybe_done(store.write(first.write()));
+        let mut first_write = maybe_done(store.write(first.write()));
         // The write may also be rejected before any sync.
         tokio::select! {
             biased;
-            () = &mut head => {}
+            () = &mut first_write => {}
             () = gate.wait_until_blocked() => {}
         }
         let mut rest = maybe_done(join_all(others.iter().map(|op| store.write(op.write()))));
@@ -211,25 +219,29 @@ pub(crate) async fn run_batches(store: &Store, gate: &Gate, batches: &[Vec<Op>],
             () = std::future::ready(()) => {}
         }
         gate.set_closed(false);
-        join(&mut head, &mut rest).await;
-        let (head, rest) = (
-            Pin::new(&mut head).take_output(),
+        join(&mut first_write, &mut rest).await;
+        let (first_write, rest) = (
+            Pin::new(&mut first_write).take_output(),
             Pin::new(&mut rest).take_output(),
         );
         for (op, result) in batch
             .iter()
-            .zip(head.into_iter().chain(rest.into_iter().flatten()))
+            .zip(first_write.into_iter().chain(rest.into_iter().flatten()))
         {
-            outcome.record(op, result);
+            tracker.record(op, result);
         }
-        if !outcome.pending.is_empty() {
+        if !tracker.pending.is_empty() {
             return;
         }
     }
 }
 
 /// Returns whether applying some of the pending writes, in order, turns `start` into `actual`.
-fn is_reachable(start: (&Expected, Revision), pending: &[Op], actual: (&Expected, Revision)) -> bool {
+fn is_reachable(
+    start: (&ObjectsByName, Revision),
+    pending: &[Op],
+    actual: (&ObjectsByName, Revision),
+) -> bool {
     let (objects, revision) = start;
     if revision >= actual.1 {
         return start == actual;
@@ -244,21 +256,21 @@ fn is_reachable(start: (&Expected, Revision), pending: &[Op], actual: (&Expected
 }
 
 /// Checks that a reopened store has all acknowledged writes, and each pending one completely or not at all.
-pub(crate) async fn check(store: &Store, outcome: &mut Outcome, context: &str) {
-    let (actual, revision) = (content(store).await, store.revision());
-    let acknowledged = Revision(outcome.revision.0.max(1));
+pub(crate) async fn check_recovered(store: &Store, tracker: &mut WriteTracker, context: &str) {
+    let (actual, revision) = (list_objects(store).await, store.revision());
+    let acknowledged = Revision(tracker.revision.0.max(1));
     assert!(
         is_reachable(
-            (&outcome.expected, acknowledged),
-            &outcome.pending,
+            (&tracker.expected, acknowledged),
+            &tracker.pending,
             (&actual, revision)
         ),
         "{context}: got {actual:#?} at {revision}, expected {:#?} at {acknowledged} plus a subset of {:?}",
-        outcome.expected,
-        outcome.pending
+        tracker.expected,
+        tracker.pending
     );
-    outcome.expected = actual;
-    outcome.revision = revision;
-    outcome.pending.clear();
-    outcome.error = None;
+    tracker.expected = actual;
+    tracker.revision = revision;
+    tracker.pending.clear();
+    tracker.error = None;
 }

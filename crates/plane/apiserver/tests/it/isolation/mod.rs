@@ -94,7 +94,7 @@ impl TestServer {
         };
         let disk = SimDisk::new(1);
         let options = Options {
-            window_bytes: 1 << 20,
+            history_bytes: 1 << 20,
             ..Options::new(env.clone())
         };
         let store = Store::open(Arc::new(disk.clone()), options, Mode::Inline).unwrap();
