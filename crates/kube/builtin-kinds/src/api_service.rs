@@ -59,7 +59,7 @@ fn validate(object: Field) {
             format_args!("must be positive and less than {max}"),
         );
     }
-    let (bundle, insecure) = (spec.at("caBundle"), spec.at("insecureSkipTLSVerify"));
+    let (ca_bundle, insecure) = (spec.at("caBundle"), spec.at("insecureSkipTLSVerify"));
     if let Some(service) = spec.get("service") {
         service.at("namespace").required();
         service.at("name").required();
@@ -69,11 +69,11 @@ fn validate(object: Field) {
             "port is not valid: must be between 1 and 65535, inclusive",
         );
         insecure.must(
-            !insecure.is_true() || bundle.is_empty(),
+            !insecure.is_true() || ca_bundle.is_empty(),
             "may not be true if caBundle is present",
         );
     } else {
-        bundle.must(bundle.is_empty(), "local APIServices may not have a caBundle");
+        ca_bundle.must(ca_bundle.is_empty(), "local APIServices may not have a caBundle");
         insecure.must(
             !insecure.is_true(),
             "local APIServices may not have insecureSkipTLSVerify",

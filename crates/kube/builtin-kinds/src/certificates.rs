@@ -15,7 +15,7 @@ use crate::{Field, Strategy, default_field, field_mut, items_mut, set_field};
 const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];
 /// The conditions that can never be removed or become false.
 const IRREVERSIBLE_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
-const USAGES: &[&str] = &[
+const KEY_USAGES: &[&str] = &[
     "any",
     "cert sign",
     "client auth",
@@ -68,7 +68,7 @@ fn validate(object: Field) {
         request.invalid(error);
     }
     spec.at("usages").required().unique().each(|usage| {
-        usage.one_of(USAGES);
+        usage.one_of(KEY_USAGES);
     });
     let signer = spec.at("signerName").required().then(validate_signer_name);
     signer.must(
@@ -155,13 +155,19 @@ fn prepare_status(new: &mut Value, old: &Value, now: Timestamp) {
 /// Fills in the times of conditions.
 fn set_condition_times(new: &mut Value, old: &Value, now: Timestamp) {
     let now = format!("{now:.0}");
-    let state = |condition: &Value| (condition["type"].to_string(), condition["status"].to_string());
+    let type_and_status =
+        |condition: &Value| (condition["type"].to_string(), condition["status"].to_string());
     let old_transition_times: BTreeMap<_, _> = conditions(old)
-        .filter_map(|condition| Some((state(condition), condition["lastTransitionTime"].as_str()?)))
+        .filter_map(|condition| {
+            Some((
+                type_and_status(condition),
+                condition["lastTransitionTime"].as_str()?,
+            ))
+        })
         .collect();
     for condition in items_mut(new, &["status", "conditions"]) {
         let transition = old_transition_times
-            .get(&state(condition))
+            .get(&type_and_status(condition))
             .copied()
             .unwrap_or(&now);
         default_field(condition, "lastTransitionTime", transition);
@@ -211,14 +217,14 @@ fn validate_status(request: Field) {
     }
     let certificate = request.at("status.certificate");
     if certificate.changed() {
-        certificate.optional().then(validate_chain);
+        certificate.optional().then(validate_certificate_chain);
         if !certificate.old().is_null() {
             certificate.forbidden("updates may not modify existing certificate content");
         }
     }
 }
 
-fn validate_chain(certificate: Field) {
+fn validate_certificate_chain(certificate: Field) {
     let (blocks, redacted) = (pem_blocks(certificate), json!("<certificate data>"));
     let error_field = certificate.with_value(&redacted);
     if let Some(other) = blocks.iter().find(|block| block.label != "CERTIFICATE") {

@@ -5,11 +5,11 @@ use machinery::quantity::Quantity;
 use serde_json::{Value, json};
 
 use crate::formats::{dns_label, dns_subdomain, qualified_name};
-use crate::paths::{differ, drop_at, edit};
+use crate::paths::{differ, edit, remove_fields_at};
 use crate::{Field, Strategy, default_field, field_mut, set_field};
 
 /// The deprecated predecessor of `storageClassName`.
-const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 pub(crate) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
     default: Some(|claim| {
@@ -20,10 +20,10 @@ pub(crate) static PERSISTENT_VOLUME_CLAIM: Strategy = Strategy {
         default_phase(claim);
         edit(claim, "spec", |spec| sync_data_sources(spec, &Value::Null));
     }),
-    defaults_late: Some(|_| true),
+    adds_default_on_read: Some(|_| true),
     update: Some(|claim, old| edit(claim, "spec", |spec| sync_data_sources(spec, &old["spec"]))),
     validate: Some(|claim| validate_spec(claim.at("spec"))),
-    validate_update: Some(validate_change),
+    validate_update: Some(validate_update),
     validate_status: Some(|claim| validate_status(claim.at("status"))),
     warn: Some(|claim| {
         warn_class_annotation(claim);
@@ -87,9 +87,9 @@ pub(crate) fn validate_spec(spec: Field) {
         spec.at("accessModes")
             .required_as("at least 1 access mode is required"),
     );
-    spec.at("selector").label_selector();
+    spec.at("selector").validate_label_selector();
     spec.at("resources.requests.storage")
-        .renamed("resources[storage]")
+        .reported_as("resources[storage]")
         .required()
         .positive();
     spec.at("storageClassName").optional().is(dns_subdomain);
@@ -141,32 +141,35 @@ fn validate_data_source(source: Field) {
 
 /// Validates an update. The spec is immutable, except for setting the volume and class, and for a bound claim's size
 /// and attributes class.
-fn validate_change(claim: Field) {
+fn validate_update(claim: Field) {
     let (spec, annotations) = (claim.at("spec"), claim.at("metadata.annotations"));
-    let (class, class_annotation) = (spec.at("storageClassName"), annotations.key(CLASS_ANNOTATION));
+    let (class, class_annotation) = (
+        spec.at("storageClassName"),
+        annotations.key(STORAGE_CLASS_ANNOTATION),
+    );
     let may_set_class =
         class.old().is_null() && (class_annotation.old().is_null() || class_annotation.old() == class.value);
     let moved_into_field = may_set_class && !class_annotation.is_set();
     if !moved_into_field && class_annotation.text() != class_annotation.old().as_str().unwrap_or_default() {
         class_annotation
             .or_empty()
-            .renamed(CLASS_ANNOTATION)
+            .reported_as(STORAGE_CLASS_ANNOTATION)
             .invalid("field is immutable");
     }
     let amount = |value: &Value| Quantity::from_json(value).unwrap_or_else(|_| Quantity::zero());
     let size = spec.at("resources.requests.storage");
-    let (desired, old_size) = (amount(size.value), amount(size.old()));
-    let bound = claim.at("status.phase").text() == "Bound";
+    let (new_size, old_size) = (amount(size.value), amount(size.old()));
+    let is_bound = claim.at("status.phase").text() == "Bound";
     let mutable_fields = [
         ("", "volumeName", spec.at("volumeName").old().is_null()),
         ("", "storageClassName", may_set_class),
-        ("", "volumeAttributesClassName", bound),
-        ("resources.requests", "storage", bound || desired == old_size),
+        ("", "volumeAttributesClassName", is_bound),
+        ("resources.requests", "storage", is_bound || new_size == old_size),
     ];
     let immutable_part = |spec: &Value| {
         let mut spec = spec.clone();
         for (parent, field, _) in mutable_fields.iter().filter(|(.., is_mutable)| *is_mutable) {
-            drop_at(&mut spec, parent, &[field]);
+            remove_fields_at(&mut spec, parent, &[field]);
         }
         edit(&mut spec, "resources", |resources| {
             default_field(resources, "requests", json!({}))
@@ -179,18 +182,21 @@ fn validate_change(claim: Field) {
              volumeAttributesClassName for bound claims",
         );
     }
-    if desired < old_size && desired <= amount(claim.at("status.capacity.storage").value) {
+    if new_size < old_size && new_size <= amount(claim.at("status.capacity.storage").value) {
         size.forbidden("field can not be less than status.capacity");
     }
     check_volume_mode_unchanged(claim);
-    let attributes = spec.at("volumeAttributesClassName");
-    if attributes.changed() && attributes.is_empty() && claim.has("status.currentVolumeAttributesClassName") {
-        let new_value = if attributes.is_set() {
+    let attributes_class = spec.at("volumeAttributesClassName");
+    if attributes_class.changed()
+        && attributes_class.is_empty()
+        && claim.has("status.currentVolumeAttributesClassName")
+    {
+        let new_value = if attributes_class.is_set() {
             "empty string"
         } else {
             "nil"
         };
-        attributes.forbidden(format_args!(
+        attributes_class.forbidden(format_args!(
             "update to {new_value} is forbidden when status.currentVolumeAttributesClassName is not nil"
         ));
     }
@@ -199,12 +205,12 @@ fn validate_change(claim: Field) {
 /// Checks that the `volumeMode` of a claim or volume is unchanged.
 pub(crate) fn check_volume_mode_unchanged(object: Field) {
     let mode = object.at("spec.volumeMode");
-    mode.renamed("volumeMode")
+    mode.reported_as("volumeMode")
         .must(!mode.changed(), "field is immutable");
 }
 
 fn validate_status(status: Field) {
-    const STATES: [&str; 5] = [
+    const RESIZE_STATUSES: [&str; 5] = [
         "ControllerResizeInProgress",
         "ControllerResizeInfeasible",
         "NodeResizeInProgress",
@@ -219,8 +225,8 @@ fn validate_status(status: Field) {
     for (name, state) in states.entries() {
         let name = json!(name);
         validate_resource_name(states.with_value(&name));
-        if !STATES.contains(&state.text()) {
-            states.with_value(&name).unsupported(&STATES);
+        if !RESIZE_STATUSES.contains(&state.text()) {
+            states.with_value(&name).unsupported(&RESIZE_STATUSES);
         }
     }
     let allocated = status.at("allocatedResources");
@@ -242,7 +248,9 @@ pub(crate) fn validate_capacity(amount: Field) {
 /// Validates a resource name. The only native resource of a claim is `storage`.
 fn validate_resource_name(name: Field) {
     let text = name.is(qualified_name).text();
-    if qualified_name(text).is_empty() && (!text.contains('/') || text.contains("kubernetes.io/")) {
+    if machinery::names::qualified_name_problems(text).is_empty()
+        && (!text.contains('/') || text.contains("kubernetes.io/"))
+    {
         name.one_of(&["storage"]);
     }
 }
@@ -251,7 +259,7 @@ fn validate_resource_name(name: Field) {
 pub(crate) fn warn_class_annotation(object: Field) {
     object
         .at("metadata.annotations")
-        .key(CLASS_ANNOTATION)
+        .key(STORAGE_CLASS_ANNOTATION)
         .then(|class| class.warn("deprecated since v1.8; use \"storageClassName\" attribute instead"));
 }
 
@@ -286,7 +294,7 @@ mod tests {
             let claim =
                 |size| json!({"spec": {"resources": {"requests": {"storage": size}}}, "status": status});
             assert_eq!(
-                rejections(validate_change, &claim(size), Some(&claim("3Gi"))),
+                rejections(validate_update, &claim(size), Some(&claim("3Gi"))),
                 rejected,
                 "{phase} {size}"
             );
@@ -295,10 +303,10 @@ mod tests {
 
     #[test]
     fn a_class_moves_from_its_annotation_into_its_field() {
-        let old = json!({"metadata": {"annotations": {CLASS_ANNOTATION: "fast"}}, "spec": {}});
+        let old = json!({"metadata": {"annotations": {STORAGE_CLASS_ANNOTATION: "fast"}}, "spec": {}});
         let moved = |class| {
             rejections(
-                validate_change,
+                validate_update,
                 &json!({"spec": {"storageClassName": class}}),
                 Some(&old),
             )
@@ -306,7 +314,7 @@ mod tests {
         assert_eq!(moved("fast"), "");
         assert_eq!(
             moved("slow"),
-            format!("Invalid metadata.annotations.{CLASS_ANNOTATION}, Forbidden spec")
+            format!("Invalid metadata.annotations.{STORAGE_CLASS_ANNOTATION}, Forbidden spec")
         );
     }
 }

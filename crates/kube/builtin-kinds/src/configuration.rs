@@ -12,8 +12,8 @@ use crate::formats::config_key;
 use crate::{Field, Strategy, default_field, field_mut, items_mut, set_field};
 
 /// The maximum total size of a Secret's or ConfigMap's data, in bytes.
-const DATA_LIMIT: usize = 1 << 20;
-const TLS: &str = "kubernetes.io/tls";
+const MAX_DATA_BYTES: usize = 1 << 20;
+const TLS_SECRET_TYPE: &str = "kubernetes.io/tls";
 
 pub(crate) static CONFIG_MAP: Strategy = Strategy {
     validate: Some(validate_config_map),
@@ -28,7 +28,7 @@ pub(crate) static SECRET: Strategy = Strategy {
         secret.at("type").immutable();
         enforce_immutable(secret);
     }),
-    warn: Some(warn_key_pair),
+    warn: Some(warn_invalid_tls_key_pair),
     ..Strategy::PLAIN
 };
 
@@ -55,11 +55,11 @@ fn reduce_secret_refs_to_names(account: &mut Value) {
 }
 
 fn validate_config_map(map: Field) {
-    let (texts, binaries) = (map.at("data"), map.at("binaryData"));
-    let mut size = validate_binary_entries(binaries);
-    for (key, text) in texts.entries() {
-        size += text.with_text(key, config_key).len();
-        if binaries.key(key).is_set() {
+    let (string_data, binary_data) = (map.at("data"), map.at("binaryData"));
+    let mut size = validate_binary_entries(binary_data);
+    for (key, text) in string_data.entries() {
+        size += text.check_text(key, config_key).len();
+        if binary_data.key(key).is_set() {
             text.with_value(&json!(key))
                 .invalid("duplicate of key present in binaryData");
         }
@@ -71,7 +71,7 @@ fn validate_config_map(map: Field) {
 fn validate_binary_entries(map: Field) -> usize {
     let size = |(key, entry): (&str, Field)| {
         entry
-            .with_text(key, config_key)
+            .check_text(key, config_key)
             .text()
             .trim_end_matches('=')
             .len()
@@ -82,8 +82,10 @@ fn validate_binary_entries(map: Field) -> usize {
 }
 
 fn check_data_size(data: Field, size: usize) {
-    if size > DATA_LIMIT {
-        data.report(|problems| problems.extend(vec![Cause::too_long(&data.to_string(), DATA_LIMIT as u64)]));
+    if size > MAX_DATA_BYTES {
+        data.report(|problems| {
+            problems.extend(vec![Cause::too_long(&data.to_string(), MAX_DATA_BYTES as u64)])
+        });
     }
 }
 
@@ -99,13 +101,13 @@ fn enforce_immutable(object: Field) {
 
 fn default_secret(secret: &mut Value) {
     default_field(secret, "type", "Opaque");
-    let texts = secret
+    let string_data = secret
         .as_object_mut()
         .and_then(|secret| secret.remove("stringData"));
-    if let Some(Value::Object(texts)) = texts
+    if let Some(Value::Object(string_data)) = string_data
         && let Some(data) = field_mut(secret, "data")
     {
-        for (key, text) in texts {
+        for (key, text) in string_data {
             set_field(data, &key, STANDARD.encode(text.as_str().unwrap_or_default()));
         }
     }
@@ -115,7 +117,7 @@ fn validate_secret(secret: Field) {
     let data = secret.at("data");
     check_data_size(data, validate_binary_entries(data));
     let required_keys: &[&str] = match secret.text_at("type") {
-        TLS => &["tls.crt", "tls.key"],
+        TLS_SECRET_TYPE => &["tls.crt", "tls.key"],
         "kubernetes.io/basic-auth" if !data.has("username") && !data.has("password") => {
             &["username", "password"]
         }
@@ -139,13 +141,13 @@ fn validate_secret(secret: Field) {
         .map(|key| data.key(key))
         .filter(|entry| !entry.is_set())
     {
-        entry.missing("");
+        entry.report_required("");
     }
 }
 
 fn validate_json_object(entry: Field) {
     if !entry.is_set() {
-        return entry.missing("");
+        return entry.report_required("");
     }
     let bytes = STANDARD.decode(entry.text()).unwrap_or_default();
     let is_object = machinery::raw::Fields::from_json(&bytes).is_ok() || bytes.trim_ascii() == b"null";
@@ -154,8 +156,8 @@ fn validate_json_object(entry: Field) {
         .must(is_object, "must be a JSON object");
 }
 
-fn warn_key_pair(secret: Field) {
-    if secret.text_at("type") != TLS {
+fn warn_invalid_tls_key_pair(secret: Field) {
+    if secret.text_at("type") != TLS_SECRET_TYPE {
         return;
     }
     let data = secret.at("data");
@@ -172,7 +174,7 @@ mod tests {
 
     #[test]
     fn secret_types_require_their_keys() {
-        for (kind, texts, rejected) in [
+        for (kind, string_data, rejected) in [
             ("dockercfg", json!({".dockercfg": " {}"}), ""),
             (
                 "dockercfg",
@@ -198,7 +200,7 @@ mod tests {
                 "Required metadata.annotations[kubernetes.io/service-account.name]",
             ),
         ] {
-            let mut secret = json!({"type": format!("kubernetes.io/{kind}"), "stringData": texts});
+            let mut secret = json!({"type": format!("kubernetes.io/{kind}"), "stringData": string_data});
             default_secret(&mut secret);
             assert_eq!(rejections(validate_secret, &secret, None), rejected, "{secret}");
         }
@@ -206,7 +208,7 @@ mod tests {
 
     #[test]
     fn the_size_limit_counts_decoded_binary_data() {
-        let mut map = json!({"binaryData": {"a": STANDARD.encode(vec![0; DATA_LIMIT])}});
+        let mut map = json!({"binaryData": {"a": STANDARD.encode(vec![0; MAX_DATA_BYTES])}});
         assert_eq!(rejections(validate_config_map, &map, None), "");
         map["data"] = json!({"a": "x"});
         assert_eq!(

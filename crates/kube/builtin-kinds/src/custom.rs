@@ -26,13 +26,13 @@ fn warn_finalizers(object: Field<'_>) {
         added.remove(name);
     }
     for name in added.into_iter().filter(|name| !name.contains('/')) {
-        let path = if name.contains('.') {
+        let path_hint = if name.contains('.') {
             " including a path (/)"
         } else {
             ""
         };
         finalizers.warn(format_args!(
-            "{name:?}: prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other \
+            "{name:?}: prefer a domain-qualified finalizer name{path_hint} to avoid accidental conflicts with other \
              finalizer writers"
         ));
     }

@@ -27,10 +27,10 @@ pub fn json_patch_with_defaults(
     // Apply the whole patch first, because its limits cover all operations together.
     json_patch(&with_defaults, operations)?;
     for operation in list(operations) {
-        let single = json!([operation]);
-        with_defaults = json_patch(&with_defaults, &single)?;
+        let single_operation = json!([operation]);
+        with_defaults = json_patch(&with_defaults, &single_operation)?;
         if !lacks_source(&object, operation)
-            && let Ok(patched) = json_patch(&object, &single)
+            && let Ok(patched) = json_patch(&object, &single_operation)
         {
             object = patched;
             continue;

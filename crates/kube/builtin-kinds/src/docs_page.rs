@@ -24,7 +24,7 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "defaults",
         meaning: "unset fields get default values",
-        is_implemented: |rules| rules.default.is_some(),
+        is_implemented: |strategy| strategy.default.is_some(),
         in_kubernetes: ResourceSet::Only(
             "apiservices clusterrolebindings cronjobs csidrivers customresourcedefinitions daemonsets \
              deployments endpoints endpointslices flowschemas horizontalpodautoscalers ingressclasses jobs \
@@ -40,8 +40,8 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "preparation",
         meaning: "the server sets fields, or drops those of disabled features",
-        is_implemented: |rules| {
-            rules.create.is_some() || rules.update.is_some() || rules.update_status.is_some()
+        is_implemented: |strategy| {
+            strategy.create.is_some() || strategy.update.is_some() || strategy.update_status.is_some()
         },
         in_kubernetes: ResourceSet::Only(
             "apiservices certificatesigningrequests cronjobs csidrivers customresourcedefinitions \
@@ -55,14 +55,14 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "validation",
         meaning: "invalid values are rejected",
-        is_implemented: |rules| rules.validate.is_some(),
+        is_implemented: |strategy| strategy.validate.is_some(),
         in_kubernetes: ResourceSet::AllBut("componentstatuses selfsubjectreviews serviceaccounts"),
         implemented_elsewhere: "bindings selfsubjectrulesreviews tokenreviews",
     },
     Column {
         title: "immutability",
         meaning: "updates of immutable fields are rejected",
-        is_implemented: |rules| rules.validate_update.is_some(),
+        is_implemented: |strategy| strategy.validate_update.is_some(),
         in_kubernetes: ResourceSet::Only(
             "clusterrolebindings configmaps controllerrevisions csidrivers csinodes csistoragecapacities \
              customresourcedefinitions daemonsets deployments endpointslices events ingressclasses \
@@ -76,7 +76,7 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "status",
         meaning: "an invalid status is rejected",
-        is_implemented: |rules| rules.validate_status.is_some(),
+        is_implemented: |strategy| strategy.validate_status.is_some(),
         in_kubernetes: ResourceSet::Only(
             "apiservices certificatesigningrequests customresourcedefinitions daemonsets deployments \
              flowschemas horizontalpodautoscalers ingresses jobs namespaces nodes persistentvolumeclaims \
@@ -89,7 +89,7 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "warnings",
         meaning: "deprecated or risky values return a warning",
-        is_implemented: |rules| rules.warn.is_some() || rules.warn_status.is_some(),
+        is_implemented: |strategy| strategy.warn.is_some() || strategy.warn_status.is_some(),
         in_kubernetes: ResourceSet::Only(
             "cronjobs csistoragecapacities customresourcedefinitions daemonsets deployments endpoints \
              endpointslices ingresses jobs networkpolicies nodes persistentvolumeclaims persistentvolumes \
@@ -101,7 +101,7 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "generation",
         meaning: "`metadata.generation` counts changes",
-        is_implemented: |rules| !matches!(rules.generation, Generation::None),
+        is_implemented: |strategy| !matches!(strategy.generation, Generation::None),
         in_kubernetes: ResourceSet::Only(
             "cronjobs csidrivers customresourcedefinitions daemonsets deployments deviceclasses \
              endpointslices flowschemas ingressclasses ingresses jobs mutatingwebhookconfigurations \
@@ -114,13 +114,13 @@ const COLUMNS: [Column; 8] = [
     Column {
         title: "conversion",
         meaning: "the same objects are served in two versions",
-        is_implemented: |rules| rules.convert.is_some(),
+        is_implemented: |strategy| strategy.convert.is_some(),
         in_kubernetes: ResourceSet::Only("events horizontalpodautoscalers"),
         implemented_elsewhere: "",
     },
 ];
 
-const HEAD: &str = "\
+const PAGE_HEADER: &str = "\
 # The rules of each built-in kind
 
 Generated from the records in `crates/kube/builtin-kinds` by `UPDATE_EXPECT=1 cargo test -p builtin-kinds`; do not edit.
@@ -134,7 +134,7 @@ fields checked, and a `status` subresource keeps spec and status apart.
 impl Column {
     fn cell(&self, resource: &Resource) -> &'static str {
         let is_in = |list: &str| list.split(' ').any(|plural| plural == resource.plural);
-        let exists = match self.in_kubernetes {
+        let kubernetes_has_rules = match self.in_kubernetes {
             ResourceSet::Only(list) => is_in(list),
             ResourceSet::AllBut(list) => !is_in(list),
         };
@@ -145,7 +145,7 @@ impl Column {
             resource.group
         };
         match (
-            exists,
+            kubernetes_has_rules,
             (self.is_implemented)(crate::for_resource(group, resource.plural))
                 || is_in(self.implemented_elsewhere),
         ) {
@@ -158,7 +158,7 @@ impl Column {
 
 #[test]
 fn the_kinds_reference_is_up_to_date() {
-    let mut lines = vec![HEAD.to_owned()];
+    let mut lines = vec![PAGE_HEADER.to_owned()];
     lines.extend(COLUMNS.map(|column| format!("- {}: {}", column.title, column.meaning)));
     let titles = COLUMNS.map(|column| column.title).join(" | ");
     lines.push(format!("\n| kind | version | {titles} | subresources |"));

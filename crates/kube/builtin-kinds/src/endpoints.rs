@@ -36,7 +36,7 @@ pub(crate) static ENDPOINT_SLICE: Strategy = Strategy {
             &[("ports.*.name", Text("")), ("ports.*.protocol", Text("TCP"))],
         )
     }),
-    create: Some(drop_topology),
+    create: Some(drop_deprecated_topology),
     update: Some(|new, old| {
         // Compare before dropping the topology, because a change to it increments the generation.
         if content_differs(new, old)
@@ -48,7 +48,7 @@ pub(crate) static ENDPOINT_SLICE: Strategy = Strategy {
                 old["metadata"]["generation"].as_i64().unwrap_or(0) + 1,
             );
         }
-        drop_topology(new);
+        drop_deprecated_topology(new);
     }),
     validate: Some(validate_slice),
     validate_update: Some(|slice| {
@@ -60,19 +60,19 @@ pub(crate) static ENDPOINT_SLICE: Strategy = Strategy {
 };
 
 fn validate_subset(subset: Field) {
-    if subset.count_of(&ADDRESS_LISTS) == 0 {
-        subset.missing("must specify `addresses` or `notReadyAddresses`");
+    if subset.count_set_fields(&ADDRESS_LISTS) == 0 {
+        subset.report_required("must specify `addresses` or `notReadyAddresses`");
     }
     for list in ADDRESS_LISTS {
         subset.at(list).each(|address| {
-            address.at("ip").or_empty().is(ip::routable_ip);
-            validate_host(address);
+            address.at("ip").or_empty().is(ip::routable_ip_problems);
+            validate_hostname_and_node_name(address);
         });
     }
     validate_ports(subset.at("ports"));
 }
 
-fn validate_host(endpoint: Field) {
+fn validate_hostname_and_node_name(endpoint: Field) {
     endpoint.at("hostname").is(dns_label);
     endpoint.at("nodeName").is(dns_subdomain);
 }
@@ -83,7 +83,7 @@ pub(crate) fn validate_ports(ports: Field) {
         if ports.len() > 1 {
             port.at("name").required();
         }
-        port.at("port").or_zero().port();
+        port.at("port").or_zero().validate_port();
         validate_name_and_protocols(port);
     }
 }
@@ -104,7 +104,7 @@ fn content_differs(new: &Value, old: &Value) -> bool {
 }
 
 /// Drops `deprecatedTopology`, which only `v1beta1` could write.
-fn drop_topology(slice: &mut Value) {
+fn drop_deprecated_topology(slice: &mut Value) {
     paths::remove(slice, &["endpoints.*.deprecatedTopology"]);
 }
 
@@ -115,7 +115,7 @@ fn validate_slice(slice: Field) {
         .one_of(&["FQDN", "IPv4", "IPv6"]);
     check_max_items(slice.at("ports"), 20_000)
         .each(validate_name_and_protocols)
-        .distinct_by("name");
+        .unique_by_including_empty("name");
     if let Some(endpoints) = slice.get("endpoints").filter(Field::changed) {
         check_max_items(endpoints, 1_000).each(validate_endpoint);
     }
@@ -131,7 +131,7 @@ fn check_max_items(list: Field, limit: usize) -> Field {
 }
 
 fn validate_endpoint(endpoint: Field) {
-    let kind = endpoint.root().text_at("addressType");
+    let address_type = endpoint.root().text_at("addressType");
     let addresses = endpoint
         .at("addresses")
         .required_as("must contain at least 1 address")
@@ -141,21 +141,22 @@ fn validate_endpoint(endpoint: Field) {
             address.is(format);
         });
         if is_well_formed {
-            let matches_family = parse_ip(address.is(ip::routable_ip).text()).map(ip::family) == Some(kind);
+            let matches_family = parse_ip(address.is(ip::routable_ip_problems).text()).map(ip::ip_family)
+                == Some(address_type);
             addresses
                 .with_value(address.value)
-                .must(matches_family, format_args!("must be an {kind} address"));
+                .must(matches_family, format_args!("must be an {address_type} address"));
         }
     };
-    addresses.each(|address| match kind {
+    addresses.each(|address| match address_type {
         "IPv4" => check_family(address, formats::ip),
-        "IPv6" => check_family(address, ip::strict_ip),
+        "IPv6" => check_family(address, ip::canonical_ip_problems),
         "FQDN" => {
             address.required().then(validate_fqdn);
         }
         _ => {}
     });
-    validate_host(endpoint);
+    validate_hostname_and_node_name(endpoint);
     for (path, format) in [
         ("hints.forZones", label_value as Format),
         ("hints.forNodes", dns_subdomain),
@@ -164,7 +165,7 @@ fn validate_endpoint(endpoint: Field) {
             .each(|hint| {
                 hint.at("name").or_empty().is(format);
             })
-            .distinct_by("name");
+            .unique_by_including_empty("name");
     }
 }
 

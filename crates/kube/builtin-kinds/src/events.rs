@@ -17,7 +17,7 @@ pub(crate) static EVENT: Strategy = Strategy {
 };
 
 /// The fields whose names differ between the core group and `events.k8s.io`.
-const RENAMED: &[(&str, &str)] = &[
+const RENAMED_FIELDS: &[(&str, &str)] = &[
     ("involvedObject", "regarding"),
     ("message", "note"),
     ("reportingComponent", "reportingController"),
@@ -27,9 +27,9 @@ const RENAMED: &[(&str, &str)] = &[
     ("count", "deprecatedCount"),
 ];
 /// The deprecated fields of the core group's Event.
-const DEPRECATED: [&str; 4] = ["firstTimestamp", "lastTimestamp", "count", "source"];
+const DEPRECATED_FIELDS: [&str; 4] = ["firstTimestamp", "lastTimestamp", "count", "source"];
 /// The other fields that identify an event.
-const IDENTITY: [&str; 9] = [
+const IDENTITY_FIELDS: [&str; 9] = [
     "involvedObject",
     "reason",
     "message",
@@ -46,13 +46,15 @@ fn is_core(event: Field) -> bool {
 }
 
 /// Translates a core group field name to the event's API group.
-fn field_name(event: Field, core: &'static str) -> &'static str {
-    let renamed = RENAMED.iter().find(|(name, _)| *name == core && !is_core(event));
-    renamed.map_or(core, |(_, new)| new)
+fn field_name(event: Field, core_name: &'static str) -> &'static str {
+    let renamed = RENAMED_FIELDS
+        .iter()
+        .find(|(name, _)| *name == core_name && !is_core(event));
+    renamed.map_or(core_name, |(_, new)| new)
 }
 
-fn field<'a>(event: &'a Field<'a>, core: &'static str) -> Field<'a> {
-    event.at(field_name(*event, core)).renamed(core)
+fn field_by_core_name<'a>(event: &'a Field<'a>, core_name: &'static str) -> Field<'a> {
+    event.at(field_name(*event, core_name)).reported_as(core_name)
 }
 
 fn validate(event: Field) {
@@ -66,7 +68,7 @@ fn validate(event: Field) {
         for name in ["reportingInstance", "action", "reason"] {
             check_max_length(event.at(name).required(), 128);
         }
-        check_max_length(field(&event, "message"), 1_024);
+        check_max_length(field_by_core_name(&event, "message"), 1_024);
     }
     if is_core(event) {
         return;
@@ -79,13 +81,13 @@ fn validate(event: Field) {
     if !event.is_update() {
         event.at("metadata.name").optional().is(dns_subdomain);
         event.at("eventTime").required();
-        let kind = event.text_at("type");
+        let event_type = event.text_at("type");
         without_value(event.at("type")).must(
-            matches!(kind, "Normal" | "Warning"),
-            format_args!("has invalid value: {kind:.128}"),
+            matches!(event_type, "Normal" | "Warning"),
+            format_args!("has invalid value: {event_type:.128}"),
         );
-        for old in DEPRECATED.map(|name| field(&event, name)) {
-            without_value(old).must(old.is_empty(), "needs to be unset");
+        for deprecated_field in DEPRECATED_FIELDS.map(|name| field_by_core_name(&event, name)) {
+            without_value(deprecated_field).must(deprecated_field.is_empty(), "needs to be unset");
         }
     }
 }
@@ -93,16 +95,16 @@ fn validate(event: Field) {
 /// Checks that an event is in its involved object's namespace, or in `default` for a cluster-scoped object. The rule is
 /// looser for events with `eventTime`.
 fn validate_namespace(event: Field) {
-    let (event_namespace, subject) = (
+    let (event_namespace, involved_object) = (
         event.text_at("metadata.namespace"),
-        field(&event, "involvedObject"),
+        field_by_core_name(&event, "involvedObject"),
     );
-    let involved = subject.at("namespace").or_empty();
-    let is_valid_namespace = match involved.text() {
+    let involved_namespace = involved_object.at("namespace").or_empty();
+    let is_valid_namespace = match involved_namespace.text() {
         "" => event_namespace == "default" || event_namespace == "kube-system" && event.has("eventTime"),
-        involved => event_namespace == involved || event.has("eventTime"),
+        involved_namespace => event_namespace == involved_namespace || event.has("eventTime"),
     };
-    involved.must(is_valid_namespace, "does not match event.namespace");
+    involved_namespace.must(is_valid_namespace, "does not match event.namespace");
 }
 
 /// Hides a field's value, because Event validation errors omit values.
@@ -118,19 +120,25 @@ fn check_max_length(text: Field, limit: usize) {
 }
 
 fn validate_update(event: Field) {
-    for name in IDENTITY.into_iter().chain(DEPRECATED).filter(|_| !is_core(event)) {
+    for name in IDENTITY_FIELDS
+        .into_iter()
+        .chain(DEPRECATED_FIELDS)
+        .filter(|_| !is_core(event))
+    {
         let field = event.at(field_name(event, name));
-        field.renamed(name).must(!field.changed(), "field is immutable");
+        field
+            .reported_as(name)
+            .must(!field.changed(), "field is immutable");
     }
 }
 
 fn convert(event: &mut Value, api_version: &str) {
     let Some(map) = event.as_object_mut() else { return };
-    for (core, new) in RENAMED {
+    for (core_name, new) in RENAMED_FIELDS {
         let (from, to) = if api_version == "v1" {
-            (new, core)
+            (new, core_name)
         } else {
-            (core, new)
+            (core_name, new)
         };
         if let Some(value) = map.remove(*from) {
             map.insert((*to).to_owned(), value);
@@ -177,8 +185,8 @@ mod tests {
     fn shares_the_namespace_of_its_involved_object() {
         let mut event = event_with_count(1);
         assert_eq!(rejections(validate, &event, None), "");
-        for involved in ["b", ""] {
-            event["involvedObject"]["namespace"] = json!(involved);
+        for involved_namespace in ["b", ""] {
+            event["involvedObject"]["namespace"] = json!(involved_namespace);
             assert_eq!(
                 rejections(validate, &event, None),
                 "Invalid involvedObject.namespace"

@@ -6,9 +6,13 @@ use crate::formats::{Format, dns_label, dns_subdomain, problem_unless};
 use crate::paths::{default_at, edit};
 use crate::{Field, Generation, Strategy, field_mut, set_field};
 
-const SHARED: Strategy = Strategy {
+const FLOW_CONTROL_BASE: Strategy = Strategy {
     validate_status: Some(|object| {
-        for condition in object.at("status.conditions").distinct_by("type").items() {
+        for condition in object
+            .at("status.conditions")
+            .unique_by_including_empty("type")
+            .items()
+        {
             condition.at("type").required();
         }
     }),
@@ -21,11 +25,11 @@ const SHARED: Strategy = Strategy {
 pub(crate) static FLOW_SCHEMA: Strategy = Strategy {
     default: Some(|schema| {
         if let Some(spec) = field_mut(schema, "spec") {
-            default_numbers(spec, &[("matchingPrecedence", 1_000)]);
+            default_zero_fields(spec, &[("matchingPrecedence", 1_000)]);
         }
     }),
     validate: Some(validate_flow_schema),
-    ..SHARED
+    ..FLOW_CONTROL_BASE
 };
 
 pub(crate) static PRIORITY_LEVEL: Strategy = Strategy {
@@ -38,18 +42,18 @@ pub(crate) static PRIORITY_LEVEL: Strategy = Strategy {
             );
         }
         edit(level, "spec.limited.limitResponse.queuing", |queuing| {
-            default_numbers(
+            default_zero_fields(
                 queuing,
                 &[("handSize", 8), ("queues", 64), ("queueLengthLimit", 50)],
             );
         });
     }),
     validate: Some(validate_priority_level),
-    ..SHARED
+    ..FLOW_CONTROL_BASE
 };
 
 /// Defaults numeric fields for which zero means unset.
-fn default_numbers(parent: &mut Value, defaults: &[(&str, i64)]) {
+fn default_zero_fields(parent: &mut Value, defaults: &[(&str, i64)]) {
     for &(name, default) in defaults {
         if parent[name].is_null() || parent[name] == 0 {
             set_field(parent, name, default);
@@ -58,7 +62,7 @@ fn default_numbers(parent: &mut Value, defaults: &[(&str, i64)]) {
 }
 
 /// Returns the fixed spec of a mandatory FlowSchema.
-fn mandatory_schema(name: &str) -> Option<Value> {
+fn mandatory_flow_schema_spec(name: &str) -> Option<Value> {
     let (mut spec, groups) = match name {
         "exempt" => (json!({"matchingPrecedence": 1}), &["system:masters"][..]),
         "catch-all" => (
@@ -107,11 +111,11 @@ fn validate_flow_schema(schema: Field) {
         let rules = rule.at("resourceRules").each(validate_resource_rule).len()
             + rule.at("nonResourceRules").each(validate_non_resource_rule).len();
         if rules == 0 {
-            rule.missing("at least one of resourceRules and nonResourceRules has to be non-empty");
+            rule.report_required("at least one of resourceRules and nonResourceRules has to be non-empty");
         }
     }
     spec.must(
-        mandatory_schema(name).is_none_or(|fixed| fixed == *spec.value),
+        mandatory_flow_schema_spec(name).is_none_or(|fixed| fixed == *spec.value),
         format_args!("spec of '{name}' must equal the fixed value"),
     );
 }
@@ -125,11 +129,11 @@ fn validate_subject(subject: Field) {
     for (kind, name) in KINDS.into_iter().zip(["group", "serviceAccount", "user"]) {
         let member = subject.at(name);
         if kind != subject_kind {
-            member.absent(format_args!(
+            member.forbid_if_set(format_args!(
                 "{name} is forbidden when subject kind is not '{kind}'"
             ));
         } else if !member.is_set() {
-            member.missing(&format!("{name} is required when subject kind is '{kind}'"));
+            member.report_required(&format!("{name} is required when subject kind is '{kind}'"));
         } else if kind == "ServiceAccount" {
             member.at("name").required().is(|name| {
                 if name == "*" {
@@ -149,7 +153,7 @@ fn validate_subject(subject: Field) {
 }
 
 /// Validates a list that is either `*` alone or explicit names, and returns it in the latter case.
-fn explicit_names<'a>(list: Field<'a>, noun: &str) -> Option<Field<'a>> {
+fn validate_wildcard_list<'a>(list: Field<'a>, noun: &str) -> Option<Field<'a>> {
     let has_wildcard = list.list().iter().any(|item| item == "*");
     list.must(
         !has_wildcard || list.len() == 1,
@@ -159,7 +163,7 @@ fn explicit_names<'a>(list: Field<'a>, noun: &str) -> Option<Field<'a>> {
 }
 
 fn validate_wildcard_or_names(list: Field, noun: &str, format: Format) {
-    for item in explicit_names(list, noun).iter().flat_map(Field::items) {
+    for item in validate_wildcard_list(list, noun).iter().flat_map(Field::items) {
         item.is(format);
     }
 }
@@ -176,7 +180,7 @@ fn validate_verbs(rule: Field) {
         "update",
         "watch",
     ];
-    if let Some(verbs) = explicit_names(
+    if let Some(verbs) = validate_wildcard_list(
         rule.at("verbs")
             .required_as("verbs must contain at least one value"),
         "verbs",
@@ -188,12 +192,12 @@ fn validate_verbs(rule: Field) {
 
 fn validate_resource_rule(rule: Field) {
     validate_verbs(rule);
-    explicit_names(
+    validate_wildcard_list(
         rule.at("apiGroups")
             .required_as("resource rules must supply at least one api group"),
         "api groups",
     );
-    explicit_names(
+    validate_wildcard_list(
         rule.at("resources")
             .required_as("resource rules must supply at least one resource"),
         "resources",
@@ -230,10 +234,10 @@ fn validate_non_resource_rule(rule: Field) {
 }
 
 fn validate_priority_level(level: Field) {
-    const RESERVED: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
+    const RESERVED_ANNOTATION: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
     let annotations = level.at("metadata.annotations");
-    if annotations.key(RESERVED).is_set() {
-        annotations.forbidden(format_args!("annotation '{RESERVED}' is forbidden"));
+    if annotations.key(RESERVED_ANNOTATION).is_set() {
+        annotations.forbidden(format_args!("annotation '{RESERVED_ANNOTATION}' is forbidden"));
     }
     let (name, spec) = (level.at("metadata.name").text(), level.at("spec"));
     let kind = spec.at("type").or_empty().one_of(&["Exempt", "Limited"]);
@@ -244,10 +248,11 @@ fn validate_priority_level(level: Field) {
     );
     if is_exempt {
         spec.at("limited")
-            .absent("must be nil if the type is not Limited");
+            .forbid_if_set("must be nil if the type is not Limited");
         validate_shares(spec.at("exempt"));
     } else if kind.text() == "Limited" {
-        spec.at("exempt").absent("must be nil if the type is Limited");
+        spec.at("exempt")
+            .forbid_if_set("must be nil if the type is Limited");
         spec.at("limited")
             .required_as("must not be empty when type is Limited")
             .then(validate_shares)
@@ -282,7 +287,7 @@ fn validate_limit_response(limited: Field) {
         .one_of(&["Queue", "Reject"])
         .text();
     if kind == "Reject" {
-        queuing.absent("must be nil if limited.limitResponse.type is not Limited");
+        queuing.forbid_if_set("must be nil if limited.limitResponse.type is not Limited");
     } else if kind == "Queue" {
         queuing
             .required_as("must not be empty if limited.limitResponse.type is Limited")
@@ -327,7 +332,8 @@ mod tests {
 
     #[test]
     fn a_mandatory_schema_is_immutable() {
-        let mut schema = json!({"metadata": {"name": "exempt"}, "spec": mandatory_schema("exempt")});
+        let mut schema =
+            json!({"metadata": {"name": "exempt"}, "spec": mandatory_flow_schema_spec("exempt")});
         assert_eq!(rejections(validate_flow_schema, &schema, None), "");
         schema["spec"]["matchingPrecedence"] = json!(2);
         assert_eq!(rejections(validate_flow_schema, &schema, None), "Invalid spec");

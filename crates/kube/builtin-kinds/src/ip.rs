@@ -16,17 +16,17 @@ pub(crate) fn parse_network(text: &str) -> Option<IpNet> {
 }
 
 /// Whether `inner` is a strict subset of `outer`.
-pub(crate) fn encloses(outer: IpNet, inner: IpNet) -> bool {
+pub(crate) fn strictly_contains(outer: IpNet, inner: IpNet) -> bool {
     outer != inner && outer.contains(&inner)
 }
 
 /// Returns an address's IP family: `IPv4` or `IPv6`.
-pub(crate) fn family(address: IpAddr) -> &'static str {
+pub(crate) fn ip_family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
 /// Validates an IP address in canonical form.
-pub(crate) fn strict_ip(text: &str) -> Vec<String> {
+pub(crate) fn canonical_ip_problems(text: &str) -> Vec<String> {
     match (parse_ip(text), text.parse::<IpAddr>()) {
         (None, _) => formats::ip(text),
         (Some(_), Err(_)) => vec!["must not have leading 0s".to_owned()],
@@ -38,7 +38,7 @@ pub(crate) fn strict_ip(text: &str) -> Vec<String> {
 }
 
 /// Validates a CIDR in canonical form.
-pub(crate) fn strict_cidr(text: &str) -> Vec<String> {
+pub(crate) fn canonical_cidr_problems(text: &str) -> Vec<String> {
     let Some((address, prefix)) = parse_cidr(text) else {
         return formats::cidr(text);
     };
@@ -60,12 +60,15 @@ fn has_leading_zeros(cidr: &str, prefix: u8) -> bool {
     address.is_none_or(|address| address.parse::<IpAddr>().is_err())
 }
 
-fn canonical_form_problems(text: &str, form: &str) -> Vec<String> {
-    problem_unless(text == form, &format!("must be in canonical form (\"{form}\")"))
+fn canonical_form_problems(text: &str, canonical: &str) -> Vec<String> {
+    problem_unless(
+        text == canonical,
+        &format!("must be in canonical form (\"{canonical}\")"),
+    )
 }
 
 /// Checks that an IP address is routable beyond its own host and link.
-pub(crate) fn routable_ip(text: &str) -> Vec<String> {
+pub(crate) fn routable_ip_problems(text: &str) -> Vec<String> {
     let Some(address) = parse_ip(text) else {
         return formats::ip(text);
     };
@@ -97,7 +100,7 @@ pub(crate) fn routable_ip(text: &str) -> Vec<String> {
 }
 
 /// Checks that a string is not an IP address.
-pub(crate) fn not_an_ip(text: &str) -> Vec<String> {
+pub(crate) fn not_an_ip_problems(text: &str) -> Vec<String> {
     problem_unless(parse_ip(text).is_none(), "must be a DNS name, not an IP address")
 }
 
@@ -108,7 +111,7 @@ pub(crate) fn validate_load_balancer_ingress(ingress: Field) {
         .at("hostname")
         .optional()
         .is(formats::dns_subdomain)
-        .is(not_an_ip);
+        .is(not_an_ip_problems);
 }
 
 /// Warns about non-canonical IP addresses in the status of a Service or an Ingress.
@@ -165,19 +168,19 @@ mod tests {
     #[test]
     fn reports_each_non_canonical_form() {
         let table: &[(formats::Format, &str, &str)] = &[
-            (strict_ip, "fd00::1", ""),
-            (strict_ip, "FD00:0::1", "canonical form (\"fd00::1\")"),
-            (strict_ip, "010.0.0.1", "leading 0s"),
-            (strict_ip, "::ffff:1.2.3.4", "IPv4-mapped"),
-            (strict_cidr, "0.0.0.0/0", ""),
-            (strict_cidr, "fd00::1/128", ""),
-            (strict_cidr, "10.0.0.0/08", "leading 0s"),
-            (strict_cidr, "10.0.0.1/8", "beyond the prefix"),
-            (routable_ip, "224.0.1.1", ""),
-            (routable_ip, "::ffff:127.0.0.1", "loopback"),
-            (routable_ip, "169.254.169.254", "link-local range"),
-            (routable_ip, "ff02::1", "link-local multicast"),
-            (routable_ip, "::", "unspecified"),
+            (canonical_ip_problems, "fd00::1", ""),
+            (canonical_ip_problems, "FD00:0::1", "canonical form (\"fd00::1\")"),
+            (canonical_ip_problems, "010.0.0.1", "leading 0s"),
+            (canonical_ip_problems, "::ffff:1.2.3.4", "IPv4-mapped"),
+            (canonical_cidr_problems, "0.0.0.0/0", ""),
+            (canonical_cidr_problems, "fd00::1/128", ""),
+            (canonical_cidr_problems, "10.0.0.0/08", "leading 0s"),
+            (canonical_cidr_problems, "10.0.0.1/8", "beyond the prefix"),
+            (routable_ip_problems, "224.0.1.1", ""),
+            (routable_ip_problems, "::ffff:127.0.0.1", "loopback"),
+            (routable_ip_problems, "169.254.169.254", "link-local range"),
+            (routable_ip_problems, "ff02::1", "link-local multicast"),
+            (routable_ip_problems, "::", "unspecified"),
         ];
         for (format, text, problem) in table {
             let message = format(text).concat();
@@ -190,10 +193,11 @@ mod tests {
 
     #[test]
     fn a_network_encloses_smaller_ones_of_its_family() {
-        let encloses = |outer, inner| encloses(parse_network(outer).unwrap(), parse_network(inner).unwrap());
-        assert!(encloses("10.0.0.1/8", "10.9.0.0/16"));
-        assert!(!encloses("10.0.0.0/8", "10.0.0.0/8"));
-        assert!(!encloses("10.0.0.0/8", "11.0.0.0/16"));
-        assert!(!encloses("::/0", "10.0.0.0/8"));
+        let strictly_contains =
+            |outer, inner| strictly_contains(parse_network(outer).unwrap(), parse_network(inner).unwrap());
+        assert!(strictly_contains("10.0.0.1/8", "10.9.0.0/16"));
+        assert!(!strictly_contains("10.0.0.0/8", "10.0.0.0/8"));
+        assert!(!strictly_contains("10.0.0.0/8", "11.0.0.0/16"));
+        assert!(!strictly_contains("::/0", "10.0.0.0/8"));
     }
 }

@@ -5,8 +5,8 @@ use serde_json::Value;
 use crate::{Strategy, paths};
 
 pub(crate) static LEASE: Strategy = Strategy {
-    create: Some(drop_disabled),
-    update: Some(|new, _| drop_disabled(new)),
+    create: Some(drop_disabled_fields),
+    update: Some(|new, _| drop_disabled_fields(new)),
     validate: Some(|lease| {
         let duration = lease.at("spec.leaseDurationSeconds");
         duration.must(
@@ -21,6 +21,6 @@ pub(crate) static LEASE: Strategy = Strategy {
 };
 
 /// Drops the fields of coordinated leader election, whose feature gate is off by default.
-fn drop_disabled(lease: &mut Value) {
+fn drop_disabled_fields(lease: &mut Value) {
     paths::remove(lease, &["spec.strategy", "spec.preferredHolder"]);
 }

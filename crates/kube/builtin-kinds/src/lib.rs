@@ -44,7 +44,7 @@ mod workload;
 use serde_json::Value;
 
 pub use field::{Field, Rule, formats, lookup};
-pub use pod::subresources as pod_parts;
+pub use pod::subresources as pod_subresources;
 pub use problems::Problems;
 
 pub use custom::CUSTOM;
@@ -113,8 +113,10 @@ pub struct HiddenFields {
     pub hide: fn(&mut Value),
 }
 
+/// The kind-specific rules for writing and deleting objects.
 #[derive(Debug)]
 pub struct Strategy {
+    /// Validates `metadata.name`.
     pub name: formats::Format,
     /// Applies defaults on every write.
     pub default: Option<fn(&mut Value)>,
@@ -125,7 +127,7 @@ pub struct Strategy {
     pub create: Option<fn(&mut Value)>,
     /// Returns whether Kubernetes would store this new, unprepared object without a default that it adds on read. If
     /// so, even a no-op first update gets a new resource version.
-    pub defaults_late: Option<fn(&Value) -> bool>,
+    pub adds_default_on_read: Option<fn(&Value) -> bool>,
     /// Fields that are stored but hidden from responses.
     pub hidden: Option<HiddenFields>,
     /// Prepares an update: copies the fields that clients may not change from the old object.
@@ -166,7 +168,7 @@ pub struct Strategy {
     /// Whether an update may create a missing object.
     pub create_on_update: bool,
     /// Whether a write to `status` creates a missing object if a write to the main resource would.
-    pub create_by_status: bool,
+    pub create_on_status_update: bool,
     /// Whether a delete returns the object instead of a `Status`.
     pub returns_deleted: bool,
 }
@@ -178,7 +180,7 @@ impl Strategy {
         default: None,
         empty_lists: &[],
         create: None,
-        defaults_late: None,
+        adds_default_on_read: None,
         hidden: None,
         update: None,
         update_status: None,
@@ -198,7 +200,7 @@ impl Strategy {
         convert: None,
         unconditional_update: true,
         create_on_update: false,
-        create_by_status: false,
+        create_on_status_update: false,
         returns_deleted: false,
     };
 }
@@ -235,7 +237,7 @@ pub fn for_resource(group: &str, plural: &str) -> &'static Strategy {
         (
             "authorization.k8s.io",
             "subjectaccessreviews" | "localsubjectaccessreviews" | "selfsubjectaccessreviews",
-        ) => &reviews::ACCESS,
+        ) => &reviews::ACCESS_REVIEW,
         ("apiextensions.k8s.io", "customresourcedefinitions") => &crd::CRD,
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::AUTOSCALER,
         ("certificates.k8s.io", "certificatesigningrequests") => &certificates::SIGNING_REQUEST,
@@ -252,17 +254,17 @@ pub fn for_resource(group: &str, plural: &str) -> &'static Strategy {
         ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations") => &flow_control::PRIORITY_LEVEL,
         ("node.k8s.io", "runtimeclasses") => &pod_classes::RUNTIME_CLASS,
         ("policy", "poddisruptionbudgets") => &policy::DISRUPTION_BUDGET,
-        ("resource.k8s.io", "deviceclasses") => &devices::CLASS,
+        ("resource.k8s.io", "deviceclasses") => &devices::DEVICE_CLASS,
         ("resource.k8s.io", "resourceclaims") => &devices::claim::CLAIM,
         ("resource.k8s.io", "resourceclaimtemplates") => &devices::claim::TEMPLATE,
         ("resource.k8s.io", "resourceslices") => &devices::slice::SLICE,
         ("scheduling.k8s.io", "priorityclasses") => &pod_classes::PRIORITY_CLASS,
         ("storage.k8s.io", "csidrivers") => &storage::CSI_DRIVER,
         ("storage.k8s.io", "csinodes") => &storage::CSI_NODE,
-        ("storage.k8s.io", "csistoragecapacities") => &storage::CAPACITY,
+        ("storage.k8s.io", "csistoragecapacities") => &storage::CSI_STORAGE_CAPACITY,
         ("storage.k8s.io", "storageclasses") => &storage::STORAGE_CLASS,
-        ("storage.k8s.io", "volumeattachments") => &storage::ATTACHMENT,
-        ("storage.k8s.io", "volumeattributesclasses") => &storage::ATTRIBUTES_CLASS,
+        ("storage.k8s.io", "volumeattachments") => &storage::VOLUME_ATTACHMENT,
+        ("storage.k8s.io", "volumeattributesclasses") => &storage::VOLUME_ATTRIBUTES_CLASS,
         _ => &PLAIN,
     }
 }

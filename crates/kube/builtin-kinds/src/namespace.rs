@@ -8,7 +8,7 @@ use crate::{Field, Strategy, default_field, field_mut, set_field};
 /// The label that holds a namespace's name.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 /// The finalizer of the namespace controller, which empties a terminating namespace.
-const KUBERNETES: &str = "kubernetes";
+const KUBERNETES_FINALIZER: &str = "kubernetes";
 
 pub(crate) static NAMESPACE: Strategy = Strategy {
     name: dns_label,
@@ -45,9 +45,9 @@ fn create(namespace: &mut Value) {
     };
     default_field(spec, "finalizers", json!([]));
     if let Some(list) = spec.get_mut("finalizers").and_then(Value::as_array_mut)
-        && !list.iter().any(|finalizer| finalizer == KUBERNETES)
+        && !list.iter().any(|finalizer| finalizer == KUBERNETES_FINALIZER)
     {
-        list.push(Value::from(KUBERNETES));
+        list.push(Value::from(KUBERNETES_FINALIZER));
     }
 }
 
@@ -62,7 +62,7 @@ fn validate(namespace: Field) {
         };
         let name = finalizer.text();
         error_field.is(qualified_name).must(
-            name.contains('/') || [KUBERNETES, "orphan", "foregroundDeletion"].contains(&name),
+            name.contains('/') || [KUBERNETES_FINALIZER, "orphan", "foregroundDeletion"].contains(&name),
             "name is neither a standard finalizer name nor is it fully qualified",
         );
     }
@@ -75,7 +75,7 @@ fn validate_status(namespace: Field) {
     } else {
         ("Active", "empty")
     };
-    let phase = namespace.at("status.phase").renamed("status.Phase");
+    let phase = namespace.at("status.phase").reported_as("status.Phase");
     phase.must(
         phase.text() == expected_phase,
         format_args!("may only be '{expected_phase}' if `deletionTimestamp` is {when}"),

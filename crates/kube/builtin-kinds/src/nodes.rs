@@ -46,14 +46,14 @@ fn drop_dynamic_config(node: &mut Value) {
 
 fn validate(node: Field) {
     validate_status_fields(node);
-    validate_taints(node.at("spec.taints").renamed("metadata.taints"));
+    validate_taints(node.at("spec.taints").reported_as("metadata.taints"));
     node.at("status.nodeInfo.swap.capacity")
-        .renamed("metadata.nodeSwapStatus.capacity")
+        .reported_as("metadata.nodeSwapStatus.capacity")
         .positive();
-    let networks = node.at("spec.podCIDRs");
+    let pod_cidrs = node.at("spec.podCIDRs");
     let is_ipv4 = |network: Field| Some(parse_cidr(network.is(cidr).text())?.0.is_ipv4());
-    let families: BTreeSet<_> = networks.items().map(is_ipv4).collect();
-    if networks.len() < 2 {
+    let families: BTreeSet<_> = pod_cidrs.items().map(is_ipv4).collect();
+    if pod_cidrs.len() < 2 {
         return;
     }
     let are_all_valid = !families.contains(&None);
@@ -61,12 +61,12 @@ fn validate(node: Field) {
         let cause = Cause {
             reason: "InternalError".to_owned(),
             message: "Internal error: invalid PodCIDRs".to_owned(),
-            field: networks.to_string(),
+            field: pod_cidrs.to_string(),
         };
-        networks.report(|problems| problems.extend(vec![cause]));
+        pod_cidrs.report(|problems| problems.extend(vec![cause]));
     }
-    networks.must(
-        are_all_valid && families.len() == networks.len(),
+    pod_cidrs.must(
+        are_all_valid && families.len() == pod_cidrs.len(),
         "may specify no more than one CIDR for each IP family",
     );
 }
@@ -76,7 +76,7 @@ fn validate_status_fields(node: Field) {
     validate_scheduler_annotations(node.at("metadata.annotations"));
     for list in [node.at("status.capacity"), node.at("status.allocatable")] {
         for (name, amount) in list.entries() {
-            validate_quantity(name, amount.renamed(name));
+            validate_quantity(name, amount.reported_as(name));
         }
     }
     let (addresses, mut seen) = (node.at("status.addresses"), BTreeSet::new());
@@ -96,9 +96,9 @@ fn validate_update(node: Field) {
             ));
         }
     }
-    let external = node.at("spec.externalID");
-    if external.changed() {
-        external.forbidden("may not be updated");
+    let external_id = node.at("spec.externalID");
+    if external_id.changed() {
+        external_id.forbidden("may not be updated");
     }
 }
 
@@ -119,33 +119,37 @@ fn validate_taints(taints: Field) {
 
 /// Validates two legacy scheduler annotations that hold JSON.
 fn validate_scheduler_annotations(annotations: Field) {
-    const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
-    const AVOID: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
-    let read = |key: &str, has_shape: fn(&Value) -> bool, error_field: Field| {
+    const TAINTS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/taints";
+    const AVOID_PODS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
+    let parse_annotation = |key: &str, has_expected_type: fn(&Value) -> bool, error_field: Field| {
         let text = annotations.value[key].as_str().filter(|text| !text.is_empty());
         let value = text.map_or(Some(Value::Null), |text| serde_json::from_str(text).ok());
-        let value = value.filter(|value| value.is_null() || has_shape(value));
+        let value = value.filter(|value| value.is_null() || has_expected_type(value));
         error_field
             .with_value(&json!(key))
             .must(value.is_some(), "does not hold JSON of its type");
         value.unwrap_or_default()
     };
-    validate_taints(
-        annotations
-            .at(TAINTS)
-            .with_value(&read(TAINTS, Value::is_array, annotations)),
+    validate_taints(annotations.at(TAINTS_ANNOTATION).with_value(&parse_annotation(
+        TAINTS_ANNOTATION,
+        Value::is_array,
+        annotations,
+    )));
+    let avoid_pods = parse_annotation(
+        AVOID_PODS_ANNOTATION,
+        Value::is_object,
+        annotations.at("AvoidPods"),
     );
-    let avoid_pods = read(AVOID, Value::is_object, annotations.at("AvoidPods"));
     annotations
-        .at(AVOID)
+        .at(AVOID_PODS_ANNOTATION)
         .with_value(&avoid_pods["preferAvoidPods"])
         .each(|entry| {
             entry
                 .at("podSignature.podController")
-                .renamed("PodSignature")
+                .reported_as("PodSignature")
                 .required()
                 .then(|owner| {
-                    let flag = owner.at("controller").renamed("PodController.Controller");
+                    let flag = owner.at("controller").reported_as("PodController.Controller");
                     flag.must(flag.is_true(), "must point to a controller");
                 });
         });

@@ -70,49 +70,49 @@ pub(crate) fn remove(value: &mut Value, paths: &[&str]) {
 }
 
 /// Returns whether two values differ, comparing the quantities of pods and claims numerically.
-pub(crate) fn differ(one: &Value, other: &Value) -> bool {
-    !semantically_equal(one, other, ("", ""))
+pub(crate) fn differ(left: &Value, right: &Value) -> bool {
+    !semantically_equal(left, right, ("", ""))
 }
 
 /// Compares two values. `parents` holds the last two field names of their path.
-fn semantically_equal(one: &Value, other: &Value, parents: (&str, &str)) -> bool {
-    match (one, other, parents) {
-        (Value::Object(one), Value::Object(other), (_, parent)) => {
-            one.len() == other.len()
-                && one.iter().all(|(name, one)| {
-                    other
+fn semantically_equal(left: &Value, right: &Value, parents: (&str, &str)) -> bool {
+    match (left, right, parents) {
+        (Value::Object(left), Value::Object(right), (_, parent)) => {
+            left.len() == right.len()
+                && left.iter().all(|(name, left)| {
+                    right
                         .get(name)
-                        .is_some_and(|other| semantically_equal(one, other, (parent, name)))
+                        .is_some_and(|right| semantically_equal(left, right, (parent, name)))
                 })
         }
-        (Value::Array(one), Value::Array(other), _) => {
-            one.len() == other.len()
-                && one
+        (Value::Array(left), Value::Array(right), _) => {
+            left.len() == right.len()
+                && left
                     .iter()
-                    .zip(other)
-                    .all(|(one, other)| semantically_equal(one, other, ("", "")))
+                    .zip(right)
+                    .all(|(left, right)| semantically_equal(left, right, ("", "")))
         }
         (
-            Value::String(one),
-            Value::String(other),
+            Value::String(left),
+            Value::String(right),
             ("limits" | "requests" | "overhead", _)
             | ("emptyDir", "sizeLimit")
             | ("resourceFieldRef", "divisor"),
-        ) if one != other => {
-            matches!((Quantity::parse(one), Quantity::parse(other)), (Ok(one), Ok(other)) if one == other)
+        ) if left != right => {
+            matches!((Quantity::parse(left), Quantity::parse(right)), (Ok(left), Ok(right)) if left == right)
         }
-        (one, other, _) => one == other,
+        (left, right, _) => left == right,
     }
 }
 
 /// Returns whether two values differ outside `paths`.
-pub(crate) fn differ_except(one: &Value, other: &Value, paths: &[&str]) -> bool {
+pub(crate) fn differ_except(left: &Value, right: &Value, paths: &[&str]) -> bool {
     let without_paths = |value: &Value| {
         let mut value = value.clone();
         remove(&mut value, paths);
         value
     };
-    one != other && differ(&without_paths(one), &without_paths(other))
+    left != right && differ(&without_paths(left), &without_paths(right))
 }
 
 /// Applies `defaults` to the absent fields of the objects at a path.
@@ -123,7 +123,7 @@ pub(crate) fn default_at(value: &mut Value, path: &str, defaults: &Value) {
 }
 
 /// Removes fields of the objects at a path; their names may have dots.
-pub(crate) fn drop_at(value: &mut Value, path: &str, names: &[&str]) {
+pub(crate) fn remove_fields_at(value: &mut Value, path: &str, names: &[&str]) {
     edit(value, path, |object| {
         for name in names {
             crate::set_field(object, name, Value::Null);
@@ -139,13 +139,13 @@ mod tests {
 
     #[test]
     fn only_quantities_compare_across_units() {
-        for (map, other, differs) in [
+        for (map, right, differs) in [
             ("limits", "1073741824", false),
             ("limits", "1G", true),
             ("labels", "1073741824", true),
         ] {
-            let [one, other] = ["1Gi", other].map(|amount| json!([{map: {"memory": amount}}]));
-            assert_eq!(differ(&one, &other), differs, "{other}");
+            let [left, right] = ["1Gi", right].map(|amount| json!([{map: {"memory": amount}}]));
+            assert_eq!(differ(&left, &right), differs, "{right}");
         }
     }
 }

@@ -11,14 +11,14 @@ pub(crate) static RUNTIME_CLASS: Strategy = Strategy {
         class.at("handler").or_empty().is(dns_label);
         class
             .at("overhead.podFixed")
-            .renamed("overhead")
+            .reported_as("overhead")
             .then(resources::validate_overhead);
         class.at("scheduling.nodeSelector").labels();
         let tolerations = class.at("scheduling.tolerations");
-        scheduling::validate_tolerations(tolerations.renamed("scheduling.tolerations.tolerations"));
-        let mut seen = BTreeSet::new();
+        scheduling::validate_tolerations(tolerations.reported_as("scheduling.tolerations.tolerations"));
+        let mut seen_tolerations = BTreeSet::new();
         for toleration in tolerations.items() {
-            if !seen
+            if !seen_tolerations
                 .insert(["key", "operator", "value", "effect"].map(|field| toleration.value[field].as_str()))
             {
                 toleration.duplicate();
@@ -69,7 +69,7 @@ fn system_priority(name: &str) -> Option<i64> {
 }
 
 fn validate_new_priority(class: Field) {
-    const HIGHEST: i64 = 1_000_000_000;
+    const MAX_USER_PRIORITY: i64 = 1_000_000_000;
     let (name, value) = (class.at("metadata.name").text(), class.at("value"));
     let reject_reserved = |why: String| {
         let rule = "priority class names with 'system-' prefix are reserved for system use only";
@@ -87,8 +87,8 @@ fn validate_new_priority(class: Field) {
         None if name.starts_with("system-") => {
             reject_reserved(format!("{name} is not a known system priority class"))
         }
-        None if value.int() > Some(HIGHEST) => value.forbidden(format_args!(
-            "maximum allowed value of a user defined priority is {HIGHEST}"
+        None if value.int() > Some(MAX_USER_PRIORITY) => value.forbidden(format_args!(
+            "maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}"
         )),
         Some(_) | None => {}
     }

@@ -3,7 +3,7 @@
 use crate::formats::path_segment;
 use crate::{Generation, Strategy};
 
-const COUNTS: [&str; 4] = [
+const STATUS_COUNT_FIELDS: [&str; 4] = [
     "disruptionsAllowed",
     "currentHealthy",
     "desiredHealthy",
@@ -15,18 +15,18 @@ pub(crate) static DISRUPTION_BUDGET: Strategy = Strategy {
     validate: Some(|budget| {
         let spec = budget.at("spec");
         spec.must(
-            spec.count_of(&["minAvailable", "maxUnavailable"]) < 2,
+            spec.count_set_fields(&["minAvailable", "maxUnavailable"]) < 2,
             "minAvailable and maxUnavailable cannot be both set",
         );
-        spec.at("minAvailable").count_or_percent();
-        spec.at("maxUnavailable").count_or_percent();
-        spec.at("selector").label_selector();
+        spec.at("minAvailable").validate_count_or_percent();
+        spec.at("maxUnavailable").validate_count_or_percent();
+        spec.at("selector").validate_label_selector();
         spec.at("unhealthyPodEvictionPolicy")
             .one_of(&["AlwaysAllow", "IfHealthyBudget"]);
     }),
     validate_status: Some(|budget| {
-        budget.at("status.conditions").conditions();
-        for count in COUNTS {
+        budget.at("status.conditions").validate_conditions();
+        for count in STATUS_COUNT_FIELDS {
             budget.at("status").at(count).not_negative();
         }
     }),

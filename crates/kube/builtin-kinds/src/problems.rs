@@ -15,9 +15,9 @@ pub struct Problems {
 }
 
 /// The number of errors, or of warnings, after which no more are collected.
-const LIMIT: usize = 1_000;
+const MAX_PROBLEMS: usize = 1_000;
 /// The limit for `reported_bytes`, because one large value may be reported many times.
-const BYTES_LIMIT: usize = 16 << 20;
+const MAX_REPORTED_BYTES: usize = 16 << 20;
 
 impl Problems {
     /// Reports a missing required field.
@@ -81,7 +81,7 @@ impl Problems {
 
     /// Adds a warning for the client.
     pub fn warn(&mut self, warning: String) {
-        if self.warnings.len() < LIMIT {
+        if self.warnings.len() < MAX_PROBLEMS {
             self.warnings.push(warning);
         }
     }
@@ -94,8 +94,8 @@ impl Problems {
         self.causes.len()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.count() >= LIMIT || self.reported_bytes >= BYTES_LIMIT
+    pub(crate) fn has_reached_limit(&self) -> bool {
+        self.count() >= MAX_PROBLEMS || self.reported_bytes >= MAX_REPORTED_BYTES
     }
 
     /// Returns all errors.

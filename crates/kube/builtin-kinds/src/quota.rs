@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::formats::{problem_unless, qualified_name};
-use crate::pod::resources::{container_resource, is_extended, resource_name, validate_quantity};
+use crate::pod::resources::{
+    container_resource_name_problems, is_extended_resource, resource_name_problems, validate_quantity,
+};
 use crate::{Field, Strategy, default_object, field_mut, items_mut, set_field};
 
 pub(crate) static LIMIT_RANGE: Strategy = Strategy {
@@ -20,7 +22,10 @@ pub(crate) static LIMIT_RANGE: Strategy = Strategy {
         }
     }),
     validate: Some(|range| {
-        range.at("spec.limits").distinct_by("type").each(validate_limit);
+        range
+            .at("spec.limits")
+            .unique_by_including_empty("type")
+            .each(validate_limit);
     }),
     create_on_update: true,
     ..Strategy::PLAIN
@@ -44,7 +49,7 @@ pub(crate) static RESOURCE_QUOTA: Strategy = Strategy {
 };
 
 /// The ordering constraints of a LimitRange item: the lower field, the upper field, and the field to report.
-const ORDER: [(&str, &str, &str); 6] = [
+const ORDERING_CONSTRAINTS: [(&str, &str, &str); 6] = [
     ("min", "max", "min"),
     ("min", "defaultRequest", "defaultRequest"),
     ("defaultRequest", "max", "defaultRequest"),
@@ -87,7 +92,7 @@ const SCOPES: [(&str, &[&str]); 7] = [
     ("VolumeAttributesClass", CLAIM_RESOURCES),
 ];
 
-fn is_standard(name: &str) -> bool {
+fn is_standard_quota_resource(name: &str) -> bool {
     [POD_RESOURCES, CLAIM_RESOURCES, UNSCOPED_RESOURCES]
         .iter()
         .any(|names| names.contains(&name))
@@ -120,29 +125,31 @@ fn validate_limit(limit: Field) {
         kind.contains('/') || matches!(kind, "Pod" | "Container" | "PersistentVolumeClaim"),
         "must be a standard limit type or fully qualified",
     );
-    if kind == "PersistentVolumeClaim" && limit.count_of(&["min.storage", "max.storage"]) == 0 {
+    if kind == "PersistentVolumeClaim" && limit.count_set_fields(&["min.storage", "max.storage"]) == 0 {
         limit
             .at("limits")
-            .missing("either minimum or maximum storage value is required, but neither was provided");
+            .report_required("either minimum or maximum storage value is required, but neither was provided");
     }
     let applies = |map: &str| kind != "Pod" || !map.starts_with("default");
     let format = if matches!(kind, "Pod" | "Container") {
-        container_resource
+        container_resource_name_problems
     } else {
-        resource_name
+        resource_name_problems
     };
     for map in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
         if applies(map) {
             for (name, amount) in limit.at(map).entries() {
-                amount.with_text(name, format);
+                amount.check_text(name, format);
             }
         } else {
-            limit.at(map).absent("may not be specified when `type` is 'Pod'");
+            limit
+                .at(map)
+                .forbid_if_set("may not be specified when `type` is 'Pod'");
         }
     }
-    for (low, high, reported) in ORDER {
+    for (low, high, reported_field) in ORDERING_CONSTRAINTS {
         if applies(low) && applies(high) {
-            check_order(limit, low, high, reported);
+            check_order(limit, low, high, reported_field);
         }
     }
     for (name, ratio) in limit.at("maxLimitRequestRatio").entries() {
@@ -150,14 +157,14 @@ fn validate_limit(limit: Field) {
     }
 }
 
-fn check_order(limit: Field, low: &str, high: &str, reported: &str) {
+fn check_order(limit: Field, low: &str, high: &str, reported_field: &str) {
     let is_request_to_limit = (low, high) == ("defaultRequest", "default");
     let display_name = |map| match map {
         "defaultRequest" => "default request",
         "default" if is_request_to_limit => "default limit",
         other => other,
     };
-    for (name, error_field) in limit.at(reported).entries() {
+    for (name, error_field) in limit.at(reported_field).entries() {
         let [Some(low_value), Some(high_value)] = [low, high].map(|map| limit.at(map).key(name).quantity())
         else {
             continue;
@@ -170,7 +177,7 @@ fn check_order(limit: Field, low: &str, high: &str, reported: &str) {
                 display_name(high)
             ),
         );
-        if is_request_to_limit && (is_extended(name) || name.starts_with("hugepages-")) {
+        if is_request_to_limit && (is_extended_resource(name) || name.starts_with("hugepages-")) {
             error_field.must(
                 low_value == high_value,
                 format_args!(
@@ -201,12 +208,14 @@ fn check_limit_request_ratio(limit: Field, name: &str, error_field: Field) {
 
 fn validate_quantities(map: Field) {
     for (name, amount) in map.entries() {
-        amount.with_text(name, resource_name).with_text(name, |name| {
-            problem_unless(
-                name.contains('/') || is_standard(name),
-                "must be a standard resource for quota",
-            )
-        });
+        amount
+            .check_text(name, resource_name_problems)
+            .check_text(name, |name| {
+                problem_unless(
+                    name.contains('/') || is_standard_quota_resource(name),
+                    "must be a standard resource for quota",
+                )
+            });
         validate_quantity(name, amount);
     }
 }
@@ -215,14 +224,17 @@ fn string_set(list: Field<'_>) -> BTreeSet<&str> {
     list.list().iter().filter_map(Value::as_str).collect()
 }
 
-fn is_scope(name: &str) -> bool {
+fn is_known_scope(name: &str) -> bool {
     SCOPES.iter().any(|(scope, _)| *scope == name)
 }
 
 fn validate_quota(quota: Field) {
     let (hard, scopes) = (quota.at("spec.hard"), quota.at("spec.scopes"));
     validate_quantities(hard);
-    scopes.must(string_set(scopes).into_iter().all(is_scope), "unsupported scope");
+    scopes.must(
+        string_set(scopes).into_iter().all(is_known_scope),
+        "unsupported scope",
+    );
     validate_scopes(scopes, &string_set(scopes), hard);
     let expressions = quota.at("spec.scopeSelector.matchExpressions");
     for expression in expressions.list() {
@@ -240,7 +252,7 @@ fn validate_scopes(error_field: Field, scopes: &BTreeSet<&str>, hard: Field) {
     for (scope, resources) in SCOPES.iter().filter(|(scope, _)| scopes.contains(scope)) {
         let is_applicable = hard
             .entries()
-            .all(|(name, _)| resources.contains(&name) || !is_standard(name));
+            .all(|(name, _)| resources.contains(&name) || !is_standard_quota_resource(name));
         let is_contradicted = scope
             .strip_prefix("Not")
             .is_some_and(|opposite| scopes.contains(opposite));
@@ -255,10 +267,10 @@ fn validate_scope_expression(expression: Field) {
     let (operator, values) = (expression.at("operator").or_empty(), expression.at("values"));
     expression
         .at("scopeName")
-        .must(is_scope(scope), "unsupported scope");
+        .must(is_known_scope(scope), "unsupported scope");
     // Only class scopes have values to compare.
     operator.must(
-        operator.text() == "Exists" || scope.ends_with("Class") || !is_scope(scope),
+        operator.text() == "Exists" || scope.ends_with("Class") || !is_known_scope(scope),
         format_args!("must be 'Exists' when scope is {scope}"),
     );
     match operator.text() {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::formats::{dns_subdomain, path_segment};
 use crate::{Field, Strategy, field_mut, items_mut, set_field};
 
-const GROUP: &str = "rbac.authorization.k8s.io";
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The strategy of Roles and ClusterRoles.
 pub(crate) static ROLE: Strategy = Strategy {
@@ -28,7 +28,7 @@ pub(crate) static BINDING: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-fn is_cluster_wide(field: Field) -> bool {
+fn is_cluster_scoped(field: Field) -> bool {
     field.root().text_at("kind").starts_with("Cluster")
 }
 
@@ -41,7 +41,7 @@ fn validate_role(role: Field) {
     selectors.required_as("at least one clusterRoleSelector required if aggregationRule is non-nil");
     for selector in selectors.items() {
         let is_valid = selector.passes(|selector| {
-            selector.label_selector();
+            selector.validate_label_selector();
         });
         selector.must(is_valid, "invalid label selector.");
     }
@@ -52,11 +52,11 @@ fn validate_policy_rule(rule: Field) {
         .required_as("verbs must contain at least one value");
     if let Some(urls) = rule.get("nonResourceURLs") {
         urls.must(
-            is_cluster_wide(rule),
+            is_cluster_scoped(rule),
             "namespaced rules cannot apply to non-resource URLs",
         )
         .must(
-            rule.count_of(&["apiGroups", "resources", "resourceNames"]) == 0,
+            rule.count_set_fields(&["apiGroups", "resources", "resourceNames"]) == 0,
             "rules cannot apply to both regular resources and non-resource URLs",
         );
     } else {
@@ -70,7 +70,7 @@ fn validate_policy_rule(rule: Field) {
 fn default_binding(binding: &mut Value) {
     fn default_group(reference: &mut Value) {
         if reference["apiGroup"].is_null() || reference["apiGroup"] == "" {
-            set_field(reference, "apiGroup", GROUP);
+            set_field(reference, "apiGroup", RBAC_GROUP);
         }
     }
     field_mut(binding, "roleRef").into_iter().for_each(default_group);
@@ -80,12 +80,12 @@ fn default_binding(binding: &mut Value) {
 }
 
 fn validate_binding(binding: Field) {
-    let kinds: &[&str] = if is_cluster_wide(binding) {
+    let kinds: &[&str] = if is_cluster_scoped(binding) {
         &["ClusterRole"]
     } else {
         &["Role", "ClusterRole"]
     };
-    binding.at("roleRef.apiGroup").one_of(&[GROUP]);
+    binding.at("roleRef.apiGroup").one_of(&[RBAC_GROUP]);
     binding.at("roleRef.kind").or_empty().one_of(kinds);
     binding.at("roleRef.name").required().is(path_segment);
     binding.at("subjects").each(validate_subject);
@@ -101,11 +101,11 @@ fn validate_subject(subject: Field) {
         name.is(dns_subdomain);
         subject.at("apiGroup").one_of(&[""]);
         // A RoleBinding's ServiceAccount subjects default to its own namespace.
-        if is_cluster_wide(subject) {
+        if is_cluster_scoped(subject) {
             subject.at("namespace").required();
         }
     } else if matches!(kind.text(), "User" | "Group") {
-        subject.at("apiGroup").one_of(&[GROUP]);
+        subject.at("apiGroup").one_of(&[RBAC_GROUP]);
     }
 }
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::formats::{label_value, qualified_name};
 use crate::{Field, Rule, Strategy, default_field};
 
-pub(crate) static ACCESS: Strategy = Strategy {
+pub(crate) static ACCESS_REVIEW: Strategy = Strategy {
     validate: Some(validate_access_review),
     ..Strategy::PLAIN
 };
@@ -38,13 +38,14 @@ fn validate_token_request(request: Field) {
 
 fn validate_access_review(review: Field) {
     let (kind, spec, metadata) = (review.at("kind"), review.at("spec"), review.at("metadata"));
-    let (resource, path) = (spec.at("resourceAttributes"), spec.at("nonResourceAttributes"));
-    path.must(
-        !(path.is_set() && resource.is_set()),
+    let (resource_attributes, non_resource_attributes) =
+        (spec.at("resourceAttributes"), spec.at("nonResourceAttributes"));
+    non_resource_attributes.must(
+        !(non_resource_attributes.is_set() && resource_attributes.is_set()),
         "cannot be specified in combination with resourceAttributes",
     );
-    resource.must(
-        path.is_set() || resource.is_set(),
+    resource_attributes.must(
+        non_resource_attributes.is_set() || resource_attributes.is_set(),
         "exactly one of nonResourceAttributes or resourceAttributes must be specified",
     );
     if kind.text() != "SelfSubjectAccessReview" && spec.at("user").is_empty() && spec.at("groups").is_empty()
@@ -53,11 +54,11 @@ fn validate_access_review(review: Field) {
             .or_empty()
             .invalid("at least one of user or group must be specified");
     }
-    validate_selector(resource, "fieldSelector", |requirement| {
+    validate_selector(resource_attributes, "fieldSelector", |requirement| {
         requirement.at("key").required_as("must be specified");
         validate_requirement_values(requirement);
     });
-    validate_selector(resource, "labelSelector", |requirement| {
+    validate_selector(resource_attributes, "labelSelector", |requirement| {
         validate_requirement_values(requirement);
         requirement.at("key").or_empty().is(qualified_name);
         requirement.at("values").each(|value| {
@@ -72,12 +73,15 @@ fn validate_access_review(review: Field) {
         return;
     }
     metadata.must(is_metadata_empty, "must be empty except for namespace");
-    let namespace = resource.at("namespace").or_empty();
+    let namespace = resource_attributes.at("namespace").or_empty();
     namespace.must(
-        !resource.is_set() || namespace.text() == metadata.at("namespace").text(),
+        !resource_attributes.is_set() || namespace.text() == metadata.at("namespace").text(),
         "must match metadata.namespace",
     );
-    path.must(!path.is_set(), "disallowed on this kind of request");
+    non_resource_attributes.must(
+        !non_resource_attributes.is_set(),
+        "disallowed on this kind of request",
+    );
 }
 
 fn validate_selector(attributes: Field, name: &str, requirement: Rule) {
@@ -102,7 +106,9 @@ fn validate_selector(attributes: Field, name: &str, requirement: Rule) {
 fn validate_requirement_values(requirement: Field) {
     let values = requirement.at("values");
     match (requirement.at("operator").text(), values.is_empty()) {
-        ("In" | "NotIn", true) => values.missing("must be specified when `operator` is 'In' or 'NotIn'"),
+        ("In" | "NotIn", true) => {
+            values.report_required("must be specified when `operator` is 'In' or 'NotIn'")
+        }
         ("Exists" | "DoesNotExist", false) => {
             values.forbidden("may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
         }

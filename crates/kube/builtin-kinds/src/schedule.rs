@@ -1,9 +1,9 @@
 //! CronJob schedules: five fields, or a macro such as `@daily`.
 
 /// A cron field's name, minimum, maximum, and the names of its values from the minimum upwards.
-type Field = (&'static str, u32, u32, &'static str);
+type CronField = (&'static str, u32, u32, &'static str);
 
-const FIELDS: [Field; 5] = [
+const CRON_FIELDS: [CronField; 5] = [
     ("minute", 0, 59, ""),
     ("hour", 0, 23, ""),
     ("day of month", 1, 31, ""),
@@ -15,7 +15,7 @@ const MACROS: [&str; 7] = [
 ];
 
 /// The names of all time zones.
-const ZONES: &str = include_str!("timezones.txt");
+const TIME_ZONES: &str = include_str!("timezones.txt");
 
 /// Returns the error for an invalid time zone name.
 pub(crate) fn zone_problem(zone: &str) -> Option<String> {
@@ -26,7 +26,7 @@ pub(crate) fn zone_problem(zone: &str) -> Option<String> {
         let why = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
         return Some(why.to_owned());
     }
-    let is_known = ZONES.lines().skip(1).any(|name| name == zone);
+    let is_known = TIME_ZONES.lines().skip(1).any(|name| name == zone);
     (!is_known).then(|| format!("unknown time zone {zone}"))
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn schedule_problem(schedule: &str) -> Option<String> {
         return (!is_known).then(|| format!("unrecognized descriptor: {schedule}"));
     }
     let fields: Vec<&str> = schedule.split_whitespace().collect();
-    if fields.len() != FIELDS.len() {
+    if fields.len() != CRON_FIELDS.len() {
         return Some(format!(
             "expected exactly 5 fields, found {}: [{}]",
             fields.len(),
@@ -49,12 +49,13 @@ pub(crate) fn schedule_problem(schedule: &str) -> Option<String> {
     }
     let parts = fields
         .iter()
-        .zip(&FIELDS)
+        .zip(&CRON_FIELDS)
         .flat_map(|(text, field)| text.split(',').map(move |part| (part, field)))
         .filter(|(part, _)| !part.is_empty());
     for (part, field) in parts {
-        if !is_range(part, field) {
-            return Some(format!("bad {}: {part}", field.0));
+        if !is_valid_range(part, field) {
+            let (field_name, ..) = field;
+            return Some(format!("bad {field_name}: {part}"));
         }
     }
     None
@@ -70,7 +71,7 @@ fn is_duration(text: &str) -> bool {
 }
 
 /// Returns whether `part` is `*`, a number or a range, with an optional step.
-fn is_range(part: &str, field: &Field) -> bool {
+fn is_valid_range(part: &str, field: &CronField) -> bool {
     let (range, step) = part
         .split_once('/')
         .map_or((part, None), |(range, step)| (range, Some(step)));
@@ -85,8 +86,8 @@ fn is_range(part: &str, field: &Field) -> bool {
     is_step && is_in_bounds
 }
 
-fn parse_number(text: &str, (_, min, max, words): &Field) -> Option<u32> {
-    let word = words
+fn parse_number(text: &str, (_, min, max, value_names): &CronField) -> Option<u32> {
+    let word = value_names
         .split_whitespace()
         .zip(*min..)
         .find(|(word, _)| text.eq_ignore_ascii_case(word));

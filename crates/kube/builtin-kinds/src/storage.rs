@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::formats::{annotation_key, dns_subdomain, qualified_name};
-use crate::paths::{default_at, drop_at, edit};
+use crate::paths::{default_at, edit, remove_fields_at};
 use crate::pod::volumes::{self, validate_csi_driver_name};
 use crate::pod::warnings;
 use crate::{Field, Generation, Strategy, default_object, volume};
@@ -42,7 +42,7 @@ pub(crate) static STORAGE_CLASS: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-pub(crate) static ATTRIBUTES_CLASS: Strategy = Strategy {
+pub(crate) static VOLUME_ATTRIBUTES_CLASS: Strategy = Strategy {
     validate: Some(|class| {
         class.at("driverName").required().is(annotation_key);
         validate_parameters(
@@ -84,7 +84,7 @@ fn check_map_size(map: Field) {
 fn validate_topologies(terms: Field) {
     let mut seen = BTreeSet::from([BTreeMap::new()]);
     for term in terms.items() {
-        let expressions = term.at("matchLabelExpressions").distinct_by("key");
+        let expressions = term.at("matchLabelExpressions").unique_by_including_empty("key");
         let normalized = expressions.items().map(|expression| {
             let values = expression.at("values").required().unique();
             let key = expression.at("key").or_empty().is(qualified_name);
@@ -103,7 +103,7 @@ fn validate_topologies(terms: Field) {
     }
 }
 
-pub(crate) static ATTACHMENT: Strategy = Strategy {
+pub(crate) static VOLUME_ATTACHMENT: Strategy = Strategy {
     default: Some(|attachment| {
         edit(
             attachment,
@@ -113,8 +113,8 @@ pub(crate) static ATTACHMENT: Strategy = Strategy {
     }),
 
     update_status: Some(|attachment, _, _| {
-        drop_at(attachment, "status.attachError", &["errorCode"]);
-        drop_at(attachment, "status.detachError", &["errorCode"]);
+        remove_fields_at(attachment, "status.attachError", &["errorCode"]);
+        remove_fields_at(attachment, "status.detachError", &["errorCode"]);
     }),
     validate: Some(|attachment| validate_attachment_spec(attachment.at("spec"))),
     validate_update: Some(|attachment| {
@@ -133,11 +133,12 @@ pub(crate) static ATTACHMENT: Strategy = Strategy {
 };
 
 fn validate_attachment_spec(spec: Field) {
-    const EITHER: &str = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
+    const EXACTLY_ONE_SOURCE_MESSAGE: &str =
+        "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     let source = spec.at("source");
     match (source.get("persistentVolumeName"), source.get("inlineVolumeSpec")) {
-        (None, None) => source.missing(EITHER),
-        (Some(_), Some(_)) => source.forbidden(EITHER),
+        (None, None) => source.report_required(EXACTLY_ONE_SOURCE_MESSAGE),
+        (Some(_), Some(_)) => source.forbidden(EXACTLY_ONE_SOURCE_MESSAGE),
         (Some(name), None) => {
             name.required_as("must specify non empty persistentVolumeName");
         }
@@ -155,7 +156,7 @@ pub(crate) static CSI_NODE: Strategy = Strategy {
     validate: Some(|node| {
         node.at("spec.drivers")
             .each(validate_installed_driver)
-            .distinct_by("name");
+            .unique_by_including_empty("name");
     }),
     validate_update: Some(|node| {
         let drivers = node.at("spec.drivers");
@@ -197,7 +198,7 @@ fn validate_installed_driver(driver: Field) {
 }
 
 /// The feature-gated fields of a CSIDriver's spec.
-const DRIVER_GATED: &[&str] = &["nodeAllocatableUpdatePeriodSeconds"];
+const GATED_DRIVER_FIELDS: &[&str] = &["nodeAllocatableUpdatePeriodSeconds"];
 
 pub(crate) static CSI_DRIVER: Strategy = Strategy {
     default: Some(|driver| {
@@ -207,13 +208,13 @@ pub(crate) static CSI_DRIVER: Strategy = Strategy {
         });
         default_at(driver, "spec", &defaults);
     }),
-    create: Some(|driver| drop_at(driver, "spec", DRIVER_GATED)),
-    update: Some(|driver, _| drop_at(driver, "spec", DRIVER_GATED)),
+    create: Some(|driver| remove_fields_at(driver, "spec", GATED_DRIVER_FIELDS)),
+    update: Some(|driver, _| remove_fields_at(driver, "spec", GATED_DRIVER_FIELDS)),
     validate: Some(|driver| validate_driver_spec(driver.at("spec"))),
     validate_update: Some(|driver| {
         let attach = driver.at("spec.attachRequired");
         attach
-            .renamed("spec.attachedRequired")
+            .reported_as("spec.attachedRequired")
             .must(!attach.changed(), "field is immutable");
         driver.at("spec.volumeLifecycleModes").immutable();
     }),
@@ -246,9 +247,9 @@ fn validate_driver_spec(spec: Field) {
     }
 }
 
-pub(crate) static CAPACITY: Strategy = Strategy {
+pub(crate) static CSI_STORAGE_CAPACITY: Strategy = Strategy {
     validate: Some(|capacity| {
-        capacity.at("nodeTopology").label_selector();
+        capacity.at("nodeTopology").validate_label_selector();
         capacity.at("storageClassName").or_empty().is(dns_subdomain);
         capacity.at("capacity").not_negative();
     }),
@@ -259,7 +260,7 @@ pub(crate) static CAPACITY: Strategy = Strategy {
     warn: Some(|capacity| {
         warnings::warn_node_selector_term(capacity.at("nodeTopology"));
         for (key, label) in capacity.at("nodeTopology.matchLabels").entries() {
-            warnings::warn_node_label(label.renamed(key), key);
+            warnings::warn_node_label(label.reported_as(key), key);
         }
     }),
     unconditional_update: false,

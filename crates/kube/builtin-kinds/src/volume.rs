@@ -3,27 +3,28 @@
 use serde_json::{Value, json};
 
 use crate::formats::{dns_label, dns_subdomain};
-use crate::paths::{default_at, drop_at, edit};
+use crate::paths::{default_at, edit, remove_fields_at};
 use crate::pod::{scheduling, volumes, warnings};
 use crate::{Field, Rule, Strategy, claim, set_field};
 
-const POLICY: &str = "persistentVolumeReclaimPolicy";
-const TRANSITION_TIME: &str = "lastPhaseTransitionTime";
+const RECLAIM_POLICY_FIELD: &str = "persistentVolumeReclaimPolicy";
+const TRANSITION_TIME_FIELD: &str = "lastPhaseTransitionTime";
 /// The deprecated predecessor of `mountOptions`.
-const OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
+const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
 pub(crate) static PERSISTENT_VOLUME: Strategy = Strategy {
     default: Some(|volume| {
         default_at(
             volume,
             "spec",
-            &json!({POLICY: "Retain", "volumeMode": "Filesystem"}),
+            &json!({RECLAIM_POLICY_FIELD: "Retain", "volumeMode": "Filesystem"}),
         );
         edit(volume, "spec", volumes::default_source);
         claim::default_phase(volume);
     }),
     create: Some(|volume| {
-        let status = json!({"phase": "Pending", TRANSITION_TIME: volume["metadata"]["creationTimestamp"]});
+        let status =
+            json!({"phase": "Pending", TRANSITION_TIME_FIELD: volume["metadata"]["creationTimestamp"]});
         set_field(volume, "status", status);
     }),
     update_status: Some(|volume, old, now| {
@@ -32,17 +33,17 @@ pub(crate) static PERSISTENT_VOLUME: Strategy = Strategy {
         })
     }),
     validate: Some(validate),
-    validate_update: Some(validate_change),
+    validate_update: Some(validate_update),
     warn: Some(warn),
     returns_deleted: true,
     ..Strategy::PLAIN
 };
 
 /// The volume sources. If several are set, the first is validated and the others are rejected.
-const SOURCES: [(&str, Rule); 22] = [
+const VOLUME_SOURCES: [(&str, Rule); 22] = [
     ("hostPath", volumes::validate_host_path),
     ("gcePersistentDisk", |disk| {
-        volumes::validate_gce_persistent_disk(disk.renamed("persistentDisk"))
+        volumes::validate_gce_persistent_disk(disk.reported_as("persistentDisk"))
     }),
     ("awsElasticBlockStore", volumes::validate_aws_elastic_block_store),
     ("glusterfs", |source| {
@@ -78,8 +79,8 @@ const SOURCES: [(&str, Rule); 22] = [
     ("csi", validate_csi),
 ];
 
-/// The sources that support [`OPTIONS_ANNOTATION`].
-const WITH_OPTIONS: [&str; 13] = [
+/// The sources that support [`MOUNT_OPTIONS_ANNOTATION`].
+const SOURCES_WITH_MOUNT_OPTIONS: [&str; 13] = [
     "awsElasticBlockStore",
     "azureDisk",
     "azureFile",
@@ -97,15 +98,16 @@ const WITH_OPTIONS: [&str; 13] = [
 
 /// Sets the time of the last phase transition, unless the client set it.
 fn set_transition_time(status: &mut Value, old: &Value, now: jiff::Timestamp) {
-    if !status[TRANSITION_TIME].is_null() && status[TRANSITION_TIME] != old[TRANSITION_TIME] {
+    if !status[TRANSITION_TIME_FIELD].is_null() && status[TRANSITION_TIME_FIELD] != old[TRANSITION_TIME_FIELD]
+    {
         return;
     }
     let transition_time = if status["phase"] == old["phase"] {
-        old[TRANSITION_TIME].clone()
+        old[TRANSITION_TIME_FIELD].clone()
     } else {
         format!("{now:.0}").into()
     };
-    set_field(status, TRANSITION_TIME, transition_time);
+    set_field(status, TRANSITION_TIME_FIELD, transition_time);
 }
 
 fn validate(volume: Field) {
@@ -118,14 +120,16 @@ fn validate(volume: Field) {
     capacity
         .entries()
         .for_each(|(_, amount)| claim::validate_capacity(amount.positive()));
-    let policy = spec.at(POLICY).one_of(&["Delete", "Recycle", "Retain"]);
+    let policy = spec
+        .at(RECLAIM_POLICY_FIELD)
+        .one_of(&["Delete", "Recycle", "Retain"]);
     if spec.has("nodeAffinity") {
         spec.at("nodeAffinity.required")
             .required_as("must specify required node constraints")
             .then(scheduling::validate_node_selector);
     }
     validate_source(spec);
-    if policy.text() == "Recycle" && is_root(spec.at("hostPath.path").text()) {
+    if policy.text() == "Recycle" && is_root_path(spec.at("hostPath.path").text()) {
         policy.forbidden("may not be 'recycle' for a hostPath mount of '/'");
     }
     spec.at("storageClassName").is(dns_subdomain);
@@ -137,12 +141,12 @@ fn validate(volume: Field) {
         spec.at("csi")
             .required_as("has to be specified when using volumeAttributesClassName");
     }
-    if spec.count_of(&WITH_OPTIONS) == 0 {
+    if spec.count_set_fields(&SOURCES_WITH_MOUNT_OPTIONS) == 0 {
         volume
             .at("metadata.annotations")
-            .key(OPTIONS_ANNOTATION)
-            .renamed(OPTIONS_ANNOTATION)
-            .absent("may not specify mount options for this volume type");
+            .key(MOUNT_OPTIONS_ANNOTATION)
+            .reported_as(MOUNT_OPTIONS_ANNOTATION)
+            .forbid_if_set("may not specify mount options for this volume type");
     }
 }
 
@@ -151,13 +155,13 @@ pub(crate) fn validate_inline(spec: Field) {
     const INLINE: &str = "in the context of inline volumes";
     for field in ["claimRef", "capacity", "nodeAffinity", "storageClassName"] {
         spec.at(field)
-            .absent(format_args!("may not be specified {INLINE}"));
+            .forbid_if_set(format_args!("may not be specified {INLINE}"));
     }
     spec.at("csi")
         .required_as(&format!("has to be specified {INLINE}"));
     claim::validate_access_modes(spec.at("accessModes").required());
     for (field, allowed, why) in [
-        (POLICY, "Retain", "may only be"),
+        (RECLAIM_POLICY_FIELD, "Retain", "may only be"),
         (
             "volumeMode",
             "Filesystem",
@@ -165,16 +169,17 @@ pub(crate) fn validate_inline(spec: Field) {
         ),
     ] {
         if spec.at(field).text() != allowed {
-            spec.at(field).absent(format_args!("{why} {allowed} {INLINE}"));
+            spec.at(field)
+                .forbid_if_set(format_args!("{why} {allowed} {INLINE}"));
         }
     }
     validate_source(spec);
 }
 
 fn validate_source(spec: Field) {
-    let mut present = SOURCES.iter().filter(|(name, _)| spec.has(name));
+    let mut present = VOLUME_SOURCES.iter().filter(|(name, _)| spec.has(name));
     let Some((first, rule)) = present.next() else {
-        return spec.missing("must specify a volume type");
+        return spec.report_required("must specify a volume type");
     };
     rule(spec.at(first));
     if *first == "local" {
@@ -192,7 +197,7 @@ fn validate_source(spec: Field) {
     }
 }
 
-fn is_root(path: &str) -> bool {
+fn is_root_path(path: &str) -> bool {
     path.starts_with('/') && path.split('/').all(|step| matches!(step, "" | "." | ".."))
 }
 
@@ -205,7 +210,7 @@ fn require_secret_field(source: Field, path: &str) {
 fn validate_iscsi(source: Field) {
     volumes::validate_iscsi(source);
     require_secret_field(source, "secretRef.name");
-    let portal = source.at("targetPortal").renamed("targetportal");
+    let portal = source.at("targetPortal").reported_as("targetportal");
     portal.must(
         !source.has("initiatorName") || source.root().at("metadata.name").len() + portal.len() < 64,
         "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters \
@@ -229,31 +234,34 @@ fn validate_csi(source: Field) {
     }
 }
 
-fn validate_change(volume: Field) {
+fn validate_update(volume: Field) {
     let spec = volume.at("spec");
     let mut sources = spec.value.clone();
     if spec.at("csi.controllerExpandSecretRef").old().is_null() {
-        drop_at(&mut sources, "csi", &["controllerExpandSecretRef"]);
+        remove_fields_at(&mut sources, "csi", &["controllerExpandSecretRef"]);
     }
-    if SOURCES.iter().any(|(name, _)| sources[name] != spec.old()[name]) {
+    if VOLUME_SOURCES
+        .iter()
+        .any(|(name, _)| sources[name] != spec.old()[name])
+    {
         spec.at("persistentvolumesource")
             .forbidden("spec.persistentvolumesource is immutable after creation");
     }
     claim::check_volume_mode_unchanged(volume);
     let affinity = volume.at("spec.nodeAffinity");
-    affinity.renamed("nodeAffinity").must(
+    affinity.reported_as("nodeAffinity").must(
         affinity.old().is_null() || is_equivalent_affinity(affinity.value, affinity.old()),
         "field is immutable, except for updating from beta label to GA",
     );
-    let attributes = spec.at("volumeAttributesClassName");
-    if attributes.changed() && !attributes.is_set() {
-        attributes.forbidden("update from non-nil value to nil is forbidden");
+    let attributes_class = spec.at("volumeAttributesClassName");
+    if attributes_class.changed() && !attributes_class.is_set() {
+        attributes_class.forbidden("update from non-nil value to nil is forbidden");
     }
 }
 
 /// Returns whether two node affinities are equal once beta labels are replaced by their stable names.
 fn is_equivalent_affinity(new: &Value, old: &Value) -> bool {
-    let split = |affinity: &Value| {
+    let extract_keys = |affinity: &Value| {
         let (mut rest, mut keys) = (affinity.clone(), Vec::new());
         edit(
             &mut rest,
@@ -262,10 +270,10 @@ fn is_equivalent_affinity(new: &Value, old: &Value) -> bool {
         );
         (rest, keys)
     };
-    let ((new, new_keys), (old, old_keys)) = (split(new), split(old));
+    let ((new, new_keys), (old, old_keys)) = (extract_keys(new), extract_keys(old));
     let is_same_or_stable = |(new, old): (&Value, &Value)| {
         new == old
-            || warnings::NODE_LABELS
+            || warnings::DEPRECATED_NODE_LABELS
                 .iter()
                 .any(|(beta, _, stable)| old == beta && new == stable)
     };
@@ -277,24 +285,24 @@ fn warn(volume: Field) {
     claim::warn_class_annotation(volume);
     volume
         .at("metadata.annotations")
-        .key(OPTIONS_ANNOTATION)
+        .key(MOUNT_OPTIONS_ANNOTATION)
         .then(|options| options.warn("deprecated since v1.31; use \"mountOptions\" attribute instead"));
-    if spec.at(POLICY).text() == "Recycle" {
-        spec.at(POLICY).warn(
+    if spec.at(RECLAIM_POLICY_FIELD).text() == "Recycle" {
+        spec.at(RECLAIM_POLICY_FIELD).warn(
             "The Recycle reclaim policy is deprecated. \
              Instead, the recommended approach is to use dynamic provisioning.",
         );
     }
     spec.at("nodeAffinity.required.nodeSelectorTerms")
         .each(warnings::warn_node_selector_term);
-    for (source, when) in warnings::VOLUMES {
+    for (source, deprecation) in warnings::DEPRECATED_VOLUME_SOURCES {
         if spec.has(source) && !matches!(source, "flocker" | "quobyte") {
             spec.at(if source == "storageos" {
                 "storageOS"
             } else {
                 source
             })
-            .warn(format_args!("deprecated in {when}"));
+            .warn(format_args!("deprecated in {deprecation}"));
         }
     }
 }
@@ -310,24 +318,24 @@ mod tests {
             let terms = json!([{"matchExpressions": [{"key": key, "operator": "Exists"}]}]);
             json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}})
         });
-        assert_eq!(rejections(validate_change, &stable, Some(&beta)), "");
+        assert_eq!(rejections(validate_update, &stable, Some(&beta)), "");
         assert_eq!(
-            rejections(validate_change, &beta, Some(&stable)),
+            rejections(validate_update, &beta, Some(&stable)),
             "Invalid nodeAffinity"
         );
     }
 
     #[test]
     fn the_transition_time_defaults_to_the_phase_change() {
-        let old = json!({"phase": "Pending", TRANSITION_TIME: "old"});
+        let old = json!({"phase": "Pending", TRANSITION_TIME_FIELD: "old"});
         for (phase, sent, expected) in [
             ("Pending", None, "old"),
             ("Bound", Some("old"), "1970-01-01T00:00:00Z"),
             ("Bound", Some("explicit"), "explicit"),
         ] {
-            let mut status = json!({"phase": phase, TRANSITION_TIME: sent});
+            let mut status = json!({"phase": phase, TRANSITION_TIME_FIELD: sent});
             set_transition_time(&mut status, &old, jiff::Timestamp::UNIX_EPOCH);
-            assert_eq!(status[TRANSITION_TIME], expected);
+            assert_eq!(status[TRANSITION_TIME_FIELD], expected);
         }
     }
 }

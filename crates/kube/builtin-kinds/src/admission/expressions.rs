@@ -8,7 +8,7 @@ use machinery::schema::{Additional, Kind, Link, Schema};
 use crate::Field;
 use crate::formats::qualified_name;
 
-static REQUEST: LazyLock<Schema> = LazyLock::new(|| {
+static REQUEST_SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let user = object_schema([
         ("username uid", schema_of_type("string")),
         ("groups", schema_of_type("list(string)")),
@@ -33,7 +33,7 @@ static REQUEST: LazyLock<Schema> = LazyLock::new(|| {
     ])
 });
 
-static NAMESPACE: LazyLock<Schema> = LazyLock::new(|| {
+static NAMESPACE_SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let metadata = object_schema([
         (
             "name generateName namespace UID resourceVersion",
@@ -98,21 +98,21 @@ fn schema_of_type(name: &str) -> Schema {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum ExpressionKind {
     Condition,
     Variable,
     Message,
     Annotation,
 }
 
-/// The variables that only some expressions have.
+/// The CEL variables that only some expressions can use: `params` and `variables`.
 #[derive(Debug, Default)]
-pub(super) struct Scope {
+pub(super) struct CelScope {
     has_params: bool,
     variables: Option<Schema>,
 }
 
-impl Scope {
+impl CelScope {
     /// Returns the scope of a policy's spec, before its variables are defined.
     pub(super) fn for_policy(spec: Field<'_>) -> Self {
         Self {
@@ -125,16 +125,20 @@ impl Scope {
     pub(super) fn validate_match_conditions(&self, parent: Field<'_>) {
         let conditions = parent.at("matchConditions").max_items(64);
         conditions.each(|condition| {
-            self.check(condition.at("expression"), Purpose::Condition, "");
+            self.validate_expression(condition.at("expression"), ExpressionKind::Condition, "");
             condition.at("name").required().is(qualified_name);
         });
         conditions.unique_by("name");
     }
 
     /// Validates a variable's expression, and declares the variable for later expressions.
-    pub(super) fn define(&mut self, name: &str, expression: Field<'_>) {
+    pub(super) fn declare_variable(&mut self, name: &str, expression: Field<'_>) {
         self.variables.get_or_insert_with(|| object_schema([]));
-        let result_type = self.check(expression, Purpose::Variable, "expression is not specified");
+        let result_type = self.validate_expression(
+            expression,
+            ExpressionKind::Variable,
+            "expression is not specified",
+        );
         if let Some(variables) = self
             .variables
             .as_mut()
@@ -147,44 +151,51 @@ impl Scope {
     }
 
     /// Validates an expression and returns its type name, which is empty if it has no type.
-    pub(super) fn check(&self, expression: Field<'_>, purpose: Purpose, if_missing: &str) -> String {
+    pub(super) fn validate_expression(
+        &self,
+        expression: Field<'_>,
+        expression_kind: ExpressionKind,
+        missing_message: &str,
+    ) -> String {
         if expression.text().trim().is_empty() {
-            expression.missing(if_missing);
+            expression.report_required(missing_message);
             return String::new();
         }
-        self.type_of(expression.text(), purpose)
+        self.type_of(expression.text(), expression_kind)
             .unwrap_or_else(|problem| {
                 expression.invalid(problem);
                 String::new()
             })
     }
 
-    fn type_of(&self, expression: &str, purpose: Purpose) -> Result<String, String> {
-        let mut names = vec![
+    fn type_of(&self, expression: &str, expression_kind: ExpressionKind) -> Result<String, String> {
+        let mut declarations = vec![
             ("object", Declared::Dyn),
             ("oldObject", Declared::Dyn),
-            ("request", Declared::Shaped(&REQUEST)),
-            ("namespaceObject", Declared::Shaped(&NAMESPACE)),
+            ("request", Declared::Shaped(&REQUEST_SCHEMA)),
+            ("namespaceObject", Declared::Shaped(&NAMESPACE_SCHEMA)),
         ];
-        names.extend(self.has_params.then_some(("params", Declared::Dyn)));
-        names.extend(
+        declarations.extend(self.has_params.then_some(("params", Declared::Dyn)));
+        declarations.extend(
             self.variables
                 .as_ref()
                 .map(|variables| ("variables", Declared::Shaped(variables))),
         );
-        names.extend((purpose != Purpose::Message).then_some(("authorizer", Declared::Authorizer)));
+        declarations.extend(
+            (expression_kind != ExpressionKind::Message).then_some(("authorizer", Declared::Authorizer)),
+        );
         let program = Program::parse(expression).map_err(|error| error.to_string());
         let result_type = program
-            .and_then(|program| program.result_type_in(&names))
+            .and_then(|program| program.result_type_in(&declarations))
             .map_err(|problem| format!("compilation failed: {problem}"))?;
-        let expected = match (purpose, result_type.as_str()) {
-            (Purpose::Variable, _)
-            | (Purpose::Condition, "bool")
-            | (Purpose::Message, "string")
-            | (Purpose::Annotation, "string" | "null") => return Ok(result_type),
-            (Purpose::Condition, _) => "bool",
-            (Purpose::Message, _) => "string",
-            (Purpose::Annotation, _) => "one of [string null_type]",
+        let expected = match (expression_kind, result_type.as_str()) {
+            (ExpressionKind::Variable, _)
+            | (ExpressionKind::Condition, "bool")
+            | (ExpressionKind::Message, "string")
+            | (ExpressionKind::Annotation, "string" | "null") => return Ok(result_type),
+            (ExpressionKind::Condition, _) => "bool",
+            (ExpressionKind::Message, _) => "string",
+            (ExpressionKind::Annotation, _) => "one of [string null_type]",
         };
         Err(format!("must evaluate to {expected} but got {result_type}"))
     }

@@ -16,7 +16,7 @@ use crate::{Field, Strategy, default_field, default_object, items_mut};
 pub(crate) use webhooks::validate_client_config;
 
 /// The lists of rules that webhooks and `MatchResources` have.
-const RULES: [&str; 3] = ["rules", "resourceRules", "excludeResourceRules"];
+const RULE_LIST_FIELDS: [&str; 3] = ["rules", "resourceRules", "excludeResourceRules"];
 
 /// Returns the strategy of a resource in this group.
 pub(crate) fn for_resource(plural: &str) -> &'static Strategy {
@@ -30,12 +30,12 @@ pub(crate) fn for_resource(plural: &str) -> &'static Strategy {
 }
 
 /// Defaults the fields that webhooks and `MatchResources` share.
-fn default_matching(matching: &mut Value) {
+fn default_match_fields(matching: &mut Value) {
     default_object(
         matching,
         json!({"matchPolicy": "Equivalent", "namespaceSelector": {}, "objectSelector": {}}),
     );
-    for list in RULES {
+    for list in RULE_LIST_FIELDS {
         items_mut(matching, &[list]).for_each(|rule| default_field(rule, "scope", "*"));
     }
 }
@@ -49,8 +49,8 @@ fn validate_failure_policy(parent: Field<'_>) {
 }
 
 fn validate_selectors(parent: Field<'_>) {
-    parent.at("namespaceSelector").label_selector();
-    parent.at("objectSelector").label_selector();
+    parent.at("namespaceSelector").validate_label_selector();
+    parent.at("objectSelector").validate_label_selector();
 }
 
 /// Validates a `RuleWithOperations` or `NamedRuleWithOperations`.
@@ -60,11 +60,11 @@ fn validate_rule(rule: Field<'_>) {
             name.is(path_segment);
         })
         .unique();
-    validate_patterns(rule.at("operations"), "*", "operations").each(|operation| {
+    validate_wildcard_list(rule.at("operations"), "*", "operations").each(|operation| {
         operation.one_of(&["*", "CONNECT", "CREATE", "DELETE", "UPDATE"]);
     });
-    validate_patterns(rule.at("apiGroups"), "*", "API groups");
-    validate_patterns(rule.at("apiVersions"), "*", "API versions").each(|version| {
+    validate_wildcard_list(rule.at("apiGroups"), "*", "API groups");
+    validate_wildcard_list(rule.at("apiVersions"), "*", "API versions").each(|version| {
         version.required();
     });
     validate_resources(rule.at("resources"));
@@ -72,7 +72,7 @@ fn validate_rule(rule: Field<'_>) {
 }
 
 /// Checks that a list is not empty, and that a wildcard is its only item if present.
-fn validate_patterns<'a>(list: Field<'a>, wildcard: &str, noun: &str) -> Field<'a> {
+fn validate_wildcard_list<'a>(list: Field<'a>, wildcard: &str, noun: &str) -> Field<'a> {
     let is_alone = list.len() == 1 || list.items().all(|item| item.text() != wildcard);
     list.required().must(
         is_alone,
@@ -99,7 +99,7 @@ fn validate_resources(list: Field<'_>) {
         .items()
         .map(|item| item.text())
         .filter(|name| !name.is_empty() && !name.contains('/'));
-    validate_patterns(list, "*/*", "resources").must(
+    validate_wildcard_list(list, "*/*", "resources").must(
         !earlier_names.contains("*") || top_level_resources.last() == Some("*"),
         "if '*' is present, must not specify other resources without subresources",
     );

@@ -1,18 +1,19 @@
 //! ValidatingAdmissionPolicies and their bindings.
 
 use machinery::jsonpath;
+use machinery::names::c_identifier_problems;
 use serde_json::json;
 
-use super::expressions::{Purpose, Scope};
+use super::expressions::{CelScope, ExpressionKind};
 use super::{
-    default_matching, validate_failure_policy, validate_match_policy, validate_rule, validate_selectors,
+    default_match_fields, validate_failure_policy, validate_match_policy, validate_rule, validate_selectors,
 };
-use crate::formats::{Format, c_identifier, dns_subdomain, dns1035_label, path_segment, qualified_name};
+use crate::formats::{Format, dns_subdomain, dns1035_label, path_segment, qualified_name};
 use crate::{Field, Generation, Strategy, at_mut, default_field, field_mut, set_field};
 
 /// CEL's reserved words.
-const RESERVED: &str = "as break const continue else false for function if import in let loop namespace null package \
-                        return true var void while";
+const CEL_RESERVED_WORDS: &str = "as break const continue else false for function if import in let loop \
+                        namespace null package return true var void while";
 
 pub(crate) static POLICY: Strategy = Strategy {
     default: Some(|policy| {
@@ -20,13 +21,13 @@ pub(crate) static POLICY: Strategy = Strategy {
             default_field(spec, "failurePolicy", "Fail");
             spec.get_mut("matchConstraints")
                 .into_iter()
-                .for_each(default_matching);
+                .for_each(default_match_fields);
         }
     }),
     create: Some(|policy| set_field(policy, "status", json!({}))),
     validate: Some(|policy| validate_policy_spec(policy.at("spec"))),
     validate_status: Some(|policy| validate_status(policy.at("status"))),
-    create_by_status: true,
+    create_on_status_update: true,
     status_preserves: crate::Preserved::DEFAULT,
     status_resets: &["spec", "metadata"],
     generation: Generation::Spec,
@@ -38,7 +39,7 @@ pub(crate) static BINDING: Strategy = Strategy {
     default: Some(|binding| {
         at_mut(binding, &["spec", "matchResources"])
             .into_iter()
-            .for_each(default_matching)
+            .for_each(default_match_fields)
     }),
     validate: Some(|binding| {
         binding.at("spec.policyName").required().is(dns_subdomain);
@@ -58,22 +59,23 @@ fn validate_policy_spec(spec: Field<'_>) {
         validate_match_resources(constraints);
         constraints.at("resourceRules").required();
     });
-    let mut scope = Scope::for_policy(spec);
+    let mut scope = CelScope::for_policy(spec);
     scope.validate_match_conditions(spec);
     spec.at("variables").each(|variable| {
         let name = variable.at("name");
         if name.text().trim().is_empty() {
-            name.missing("name is not specified");
-        } else if !c_identifier(name.text()).is_empty() || RESERVED.split(' ').any(|word| word == name.text())
+            name.report_required("name is not specified");
+        } else if !c_identifier_problems(name.text()).is_empty()
+            || CEL_RESERVED_WORDS.split(' ').any(|word| word == name.text())
         {
             name.invalid("must be a valid CEL identifier");
         }
-        scope.define(name.text(), variable.at("expression"));
+        scope.declare_variable(name.text(), variable.at("expression"));
     });
     let (validations, annotations) = (spec.at("validations"), spec.at("auditAnnotations"));
     if validations.is_empty() && annotations.is_empty() {
         for list in [validations, annotations] {
-            list.missing("validations or auditAnnotations must contain at least one item");
+            list.report_required("validations or auditAnnotations must contain at least one item");
         }
     }
     validations.each(|validation| validate_validation_rule(validation, &scope));
@@ -122,19 +124,19 @@ fn validate_param_kind(kind: Field<'_>) {
     });
 }
 
-fn validate_validation_rule(validation: Field<'_>, scope: &Scope) {
+fn validate_validation_rule(validation: Field<'_>, scope: &CelScope) {
     let is_specified = |text: &Field<'_>| {
         let is_blank = text.text().trim().is_empty();
         text.must(text.is_empty() || !is_blank, "must be non-empty if specified");
         !is_blank
     };
-    scope.check(
+    scope.validate_expression(
         validation.at("expression"),
-        Purpose::Condition,
+        ExpressionKind::Condition,
         "expression is not specified",
     );
     if let Some(expression) = validation.get("messageExpression").filter(is_specified) {
-        scope.check(expression, Purpose::Message, "");
+        scope.validate_expression(expression, ExpressionKind::Message, "");
     }
     if let Some(message) = validation.get("message").filter(is_specified) {
         message.must(
@@ -147,20 +149,24 @@ fn validate_validation_rule(validation: Field<'_>, scope: &Scope) {
         .one_of(&["Forbidden", "Invalid", "RequestEntityTooLarge"]);
 }
 
-fn validate_audit_annotation(annotation: Field<'_>, scope: &Scope) {
+fn validate_audit_annotation(annotation: Field<'_>, scope: &CelScope) {
     const MAX_LENGTH: usize = 5 * 1_024;
     let key = annotation.at("key").or_empty();
     match annotation.root().at("metadata.name").text() {
         "" => key.invalid("requires metadata.name be non-empty"),
         policy => {
-            key.with_text(&format!("{policy}/{}", key.text()), qualified_name);
+            key.check_text(&format!("{policy}/{}", key.text()), qualified_name);
         }
     }
     let value = annotation.at("valueExpression");
     if value.text().trim().len() > MAX_LENGTH {
-        value.missing(&format!("must not exceed {MAX_LENGTH} bytes in length"));
+        value.report_required(&format!("must not exceed {MAX_LENGTH} bytes in length"));
     } else {
-        scope.check(value, Purpose::Annotation, "valueExpression is not specified");
+        scope.validate_expression(
+            value,
+            ExpressionKind::Annotation,
+            "valueExpression is not specified",
+        );
     }
 }
 
@@ -169,7 +175,7 @@ fn validate_status(status: Field<'_>) {
         warning.at("warning").required();
         let reference = warning.at("fieldRef");
         match reference.text().trim() {
-            "" => reference.missing(""),
+            "" => reference.report_required(""),
             path => {
                 if let Err(error) = jsonpath::check_action(path) {
                     reference.invalid(format_args!("invalid JSONPath: {error}"));
@@ -177,19 +183,19 @@ fn validate_status(status: Field<'_>) {
             }
         }
     });
-    status.at("conditions").conditions();
+    status.at("conditions").validate_conditions();
 }
 
 fn validate_param_ref(reference: Field<'_>) {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
     let name = reference.at("name").optional().is(path_segment);
-    let selector = reference.at("selector").label_selector();
+    let selector = reference.at("selector").validate_label_selector();
     match (name.is_set(), selector.is_set()) {
         (true, true) => {
             name.forbidden(EXCLUSIVE);
             selector.forbidden(EXCLUSIVE);
         }
-        (false, false) => reference.missing("one of name or selector must be specified"),
+        (false, false) => reference.report_required("one of name or selector must be specified"),
         _ => {}
     }
     reference

@@ -16,7 +16,7 @@ fn type_checks_expressions() {
         "validations": [{"expression": "true", "messageExpression": "''"}],
         "auditAnnotations": [{"key": "k", "valueExpression": "null"}],
     }});
-    let reason = "authorizer.requestResource.check('get').reason()";
+    let authorizer_expression = "authorizer.requestResource.check('get').reason()";
     for (list, field, expression, is_valid) in [
         ("validations", "expression", "object.a.b in variables.names", true),
         ("validations", "expression", "variables.names[0] > 1", false),
@@ -30,9 +30,9 @@ fn type_checks_expressions() {
             "authorizer.check('get').allowed()",
             false,
         ),
-        ("validations", "messageExpression", reason, false),
+        ("validations", "messageExpression", authorizer_expression, false),
         ("validations", "messageExpression", "'got ' + object.a", true),
-        ("auditAnnotations", "valueExpression", reason, true),
+        ("auditAnnotations", "valueExpression", authorizer_expression, true),
         ("auditAnnotations", "valueExpression", "1", false),
         ("variables", "expression", "variables.names", false),
         ("matchConditions", "expression", "variables.first == 1", false),

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::expressions::Scope;
+use super::expressions::CelScope;
 use super::{
-    default_matching, validate_failure_policy, validate_match_policy, validate_rule, validate_selectors,
+    default_match_fields, validate_failure_policy, validate_match_policy, validate_rule, validate_selectors,
 };
 use crate::formats::{dns_subdomain, dns1035_label};
 use crate::{Field, Generation, Strategy, at_mut, default_field, default_object, items_mut};
 
 pub(crate) static VALIDATING: Strategy = Strategy {
     default: Some(|object| items_mut(object, &["webhooks"]).for_each(default_webhook)),
-    ..CONFIGURATION
+    ..WEBHOOK_CONFIGURATION_BASE
 };
 
 pub(crate) static MUTATING: Strategy = Strategy {
@@ -23,10 +23,10 @@ pub(crate) static MUTATING: Strategy = Strategy {
             default_field(webhook, "reinvocationPolicy", "Never");
         }
     }),
-    ..CONFIGURATION
+    ..WEBHOOK_CONFIGURATION_BASE
 };
 
-const CONFIGURATION: Strategy = Strategy {
+const WEBHOOK_CONFIGURATION_BASE: Strategy = Strategy {
     validate: Some(|object| {
         object.at("webhooks").each(validate_webhook).unique_by("name");
     }),
@@ -36,7 +36,7 @@ const CONFIGURATION: Strategy = Strategy {
 };
 
 fn default_webhook(webhook: &mut Value) {
-    default_matching(webhook);
+    default_match_fields(webhook);
     default_object(webhook, json!({"failurePolicy": "Fail", "timeoutSeconds": 10}));
     if let Some(service) = at_mut(webhook, &["clientConfig", "service"]) {
         default_field(service, "port", 443);
@@ -54,9 +54,9 @@ fn validate_webhook(webhook: Field<'_>) {
     webhook.at("rules").each(validate_rule);
     validate_failure_policy(webhook);
     validate_match_policy(webhook);
-    let effects = webhook.at("sideEffects").one_of(&["None", "NoneOnDryRun"]);
-    if !effects.is_set() {
-        effects.missing("must specify one of None, NoneOnDryRun");
+    let side_effects = webhook.at("sideEffects").one_of(&["None", "NoneOnDryRun"]);
+    if !side_effects.is_set() {
+        side_effects.report_required("must specify one of None, NoneOnDryRun");
     }
     let timeout = webhook.at("timeoutSeconds");
     timeout.must(
@@ -66,7 +66,7 @@ fn validate_webhook(webhook: Field<'_>) {
     validate_selectors(webhook);
     webhook.at("reinvocationPolicy").one_of(&["IfNeeded", "Never"]);
     validate_client_config(webhook.at("clientConfig"));
-    Scope::default().validate_match_conditions(webhook);
+    CelScope::default().validate_match_conditions(webhook);
     webhook
         .at("admissionReviewVersions")
         .required_as("must specify one of v1, v1beta1")
@@ -74,16 +74,16 @@ fn validate_webhook(webhook: Field<'_>) {
 }
 
 fn validate_review_versions(versions: Field<'_>) {
-    let mut seen = BTreeSet::new();
+    let mut seen_versions = BTreeSet::new();
     for version in versions.items() {
-        if seen.insert(version.text()) {
+        if seen_versions.insert(version.text()) {
             version.is(dns1035_label);
         } else {
             version.invalid("duplicate version");
         }
     }
     versions.must(
-        seen.contains("v1") || seen.contains("v1beta1"),
+        seen_versions.contains("v1") || seen_versions.contains("v1beta1"),
         "must include at least one of v1, v1beta1",
     );
 }
@@ -94,8 +94,8 @@ pub(crate) fn validate_client_config(config: Field<'_>) {
         (Some(url), None) => validate_url(url),
         (None, Some(service)) => {
             // Kubernetes swaps the paths of `name` and `namespace` in these errors.
-            service.at("namespace").renamed("name").required();
-            service.at("name").renamed("namespace").required();
+            service.at("namespace").reported_as("name").required();
+            service.at("name").reported_as("namespace").required();
             let port = service.at("port");
             port.must(
                 matches!(port.int(), Some(1..=65_535)),
@@ -103,7 +103,7 @@ pub(crate) fn validate_client_config(config: Field<'_>) {
             );
             service.at("path").optional().then(validate_path);
         }
-        _ => config.missing("exactly one of url or service is required"),
+        _ => config.report_required("exactly one of url or service is required"),
     }
 }
 
@@ -147,7 +147,7 @@ fn validate_url(url: Field<'_>) {
         (!address.split('%').skip(1).all(is_escape), "invalid URL escape"),
     ];
     if let Some((_, error)) = errors.iter().find(|(applies, _)| *applies) {
-        return url.missing(&format!(
+        return url.report_required(&format!(
             "url must be a valid URL: parse {}: {error}{FORMAT_HINT}",
             url.value
         ));

@@ -6,19 +6,19 @@ mod v1;
 use serde_json::{Value, json};
 
 use crate::formats::{dns_label, path_segment};
-use crate::paths::{default_at, drop_at};
+use crate::paths::{default_at, remove_fields_at};
 use crate::pod::resources;
 use crate::{Field, Rule, Strategy, field_mut, set_field};
 
 pub(crate) static AUTOSCALER: Strategy = Strategy {
-    default: Some(|autoscaler| v1::as_v2(autoscaler, default)),
+    default: Some(|autoscaler| v1::edit_as_v2(autoscaler, default)),
     empty_lists: &[
         ("/spec/behavior/scaleUp", "policies"),
         ("/spec/behavior/scaleDown", "policies"),
     ],
     create: Some(|autoscaler| {
-        v1::as_v2(autoscaler, |autoscaler| {
-            drop_gated(autoscaler);
+        v1::edit_as_v2(autoscaler, |autoscaler| {
+            drop_disabled_fields(autoscaler);
             set_field(
                 autoscaler,
                 "status",
@@ -26,7 +26,7 @@ pub(crate) static AUTOSCALER: Strategy = Strategy {
             );
         });
     }),
-    update: Some(|autoscaler, _| v1::as_v2(autoscaler, drop_gated)),
+    update: Some(|autoscaler, _| v1::edit_as_v2(autoscaler, drop_disabled_fields)),
     validate: Some(|autoscaler| {
         let mut v2_autoscaler = autoscaler.value.clone();
         v1::convert(&mut v2_autoscaler, v1::V2);
@@ -47,7 +47,7 @@ fn default(autoscaler: &mut Value) {
     for (path, defaults) in [
         (
             "spec",
-            json!({"minReplicas": 1, "metrics": [v1::cpu_target(&json!(v1::DEFAULT_PERCENT))]}),
+            json!({"minReplicas": 1, "metrics": [v1::cpu_utilization_metric(&json!(v1::DEFAULT_CPU_UTILIZATION))]}),
         ),
         ("spec.behavior", json!({"scaleUp": {}, "scaleDown": {}})),
         ("spec.behavior.*", json!({"selectPolicy": "Max"})),
@@ -61,8 +61,8 @@ fn default(autoscaler: &mut Value) {
     }
 }
 
-fn drop_gated(autoscaler: &mut Value) {
-    drop_at(autoscaler, "spec.behavior.*", &["tolerance"]);
+fn drop_disabled_fields(autoscaler: &mut Value) {
+    remove_fields_at(autoscaler, "spec.behavior.*", &["tolerance"]);
 }
 
 fn validate(spec: Field) {
@@ -108,7 +108,7 @@ fn validate_reference(reference: Field) {
 }
 
 /// The metric sources: type, field and rule. If several are set, only the first is validated.
-const SOURCES: [(&str, &str, Rule); 5] = [
+const METRIC_SOURCES: [(&str, &str, Rule); 5] = [
     ("Object", "object", |source| {
         validate_reference(source.at("describedObject"));
         validate_custom_metric(
@@ -126,7 +126,7 @@ const SOURCES: [(&str, &str, Rule); 5] = [
         if source.has("target.averageValue") {
             source
                 .at("target.value")
-                .absent("may not set both a target value for metric and a per-pod target");
+                .forbid_if_set("may not set both a target value for metric and a per-pod target");
         }
     }),
     ("Pods", "pods", |source| {
@@ -139,7 +139,10 @@ const SOURCES: [(&str, &str, Rule); 5] = [
     ("Resource", "resource", validate_resource_metric),
     ("ContainerResource", "containerResource", |source| {
         validate_resource_metric(source);
-        source.at("name").optional().is(resources::container_resource);
+        source
+            .at("name")
+            .optional()
+            .is(resources::container_resource_name_problems);
         source
             .at("container")
             .required_as("must specify a container")
@@ -153,13 +156,13 @@ fn validate_metric(metric: Field) {
         .required_as("must specify a metric source type")
         .or_empty();
     metric_type.one_of(&["ContainerResource", "External", "Object", "Pods", "Resource"]);
-    let mut present = SOURCES.iter().filter(|(_, field, _)| metric.has(field));
+    let mut present = METRIC_SOURCES.iter().filter(|(_, field, _)| metric.has(field));
     if let Some((_, field, rule)) = present.next() {
         rule(metric.at(field));
         validate_target(metric.at(field).at("target"));
     }
     let has_several = present.next().is_some();
-    for (kind, field, _) in SOURCES {
+    for (kind, field, _) in METRIC_SOURCES {
         if kind == metric_type.text() {
             metric
                 .at(field)
@@ -167,7 +170,7 @@ fn validate_metric(metric: Field) {
         } else if has_several {
             metric
                 .at(field)
-                .absent("must populate the given metric source only");
+                .forbid_if_set("must populate the given metric source only");
         }
     }
 }
@@ -178,8 +181,8 @@ fn validate_custom_metric(source: Field, targets: &[&str], why: &str) {
         .at("metric.name")
         .required_as("must specify a metric name")
         .is(path_segment);
-    if source.at("target").count_of(targets) == 0 {
-        source.at("target.averageValue").missing(why);
+    if source.at("target").count_set_fields(targets) == 0 {
+        source.at("target.averageValue").report_required(why);
     }
 }
 
@@ -190,9 +193,9 @@ fn validate_resource_metric(source: Field) {
         source.at("target.averageValue"),
     );
     if utilization.is_set() {
-        amount.absent("may not set both a target raw value and a target utilization");
+        amount.forbid_if_set("may not set both a target raw value and a target utilization");
     } else if !amount.is_set() {
-        utilization.missing("must set either a target raw value or a target utilization");
+        utilization.report_required("must set either a target raw value or a target utilization");
     }
 }
 

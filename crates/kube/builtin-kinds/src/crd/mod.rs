@@ -12,7 +12,7 @@ use machinery::names;
 use serde_json::{Value, json};
 
 use crate::{Field, Generation, Strategy, default_field, field_mut, lookup};
-use status::{APPROVAL, Approval};
+use status::{APPROVAL_ANNOTATION, ApprovalState};
 pub use status::{CLEANUP, TakenNames, begin_deletion, end_deletion, is_condition_true, update_status};
 
 /// The supported `ConversionReview` versions.
@@ -99,7 +99,7 @@ fn validate(crd: Field<'_>) {
             );
         }
     }
-    group.required().is(domain_problems);
+    group.required().is(group_name_problems);
     spec.at("scope").required().one_of(&["Cluster", "Namespaced"]);
     versions::validate(spec);
     for name in ["plural", "singular", "kind", "listKind"] {
@@ -115,9 +115,9 @@ fn validate(crd: Field<'_>) {
     names.at("plural").or_empty().immutable();
     validate_stored_versions(crd);
     validate_approval(crd);
-    let preserve = spec.at("preserveUnknownFields");
-    preserve.must(
-        !preserve.is_true(),
+    let preserve_unknown_fields = spec.at("preserveUnknownFields");
+    preserve_unknown_fields.must(
+        !preserve_unknown_fields.is_true(),
         "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead",
     );
 }
@@ -127,7 +127,7 @@ fn join_problems(prefix: &str, problems: &[String]) -> Vec<String> {
     Vec::from_iter((!problems.is_empty()).then(|| format!("{prefix}{}", problems.join(","))))
 }
 
-fn label_problems(text: &str) -> Vec<String> {
+fn dns_label_problems(text: &str) -> Vec<String> {
     join_problems("", &names::dns1035_label_problems(text))
 }
 
@@ -136,7 +136,7 @@ fn kind_name_problems(text: &str) -> Vec<String> {
     join_problems("may have mixed case, but should otherwise match: ", &problems)
 }
 
-fn domain_problems(text: &str) -> Vec<String> {
+fn group_name_problems(text: &str) -> Vec<String> {
     match names::dns1123_subdomain_problems(text).as_slice() {
         [] => crate::formats::problem_unless(text.contains('.'), "should be a domain with at least one dot"),
         problems => join_problems("", problems),
@@ -144,8 +144,8 @@ fn domain_problems(text: &str) -> Vec<String> {
 }
 
 fn validate_names(names: Field<'_>) {
-    names.at("plural").optional().is(label_problems);
-    names.at("singular").optional().is(label_problems);
+    names.at("plural").optional().is(dns_label_problems);
+    names.at("singular").optional().is(dns_label_problems);
     let kind = names.at("kind").optional().is(kind_name_problems);
     let list = names.at("listKind").optional().is(kind_name_problems);
     list.must(
@@ -154,56 +154,61 @@ fn validate_names(names: Field<'_>) {
     );
     for list_name in ["shortNames", "categories"] {
         names.at(list_name).each(|item| {
-            item.is(label_problems);
+            item.is(dns_label_problems);
         });
     }
 }
 
 fn validate_conversion(conversion: Field<'_>) {
     let strategy = conversion.at("strategy");
-    let preserves = conversion.root().at("spec.preserveUnknownFields").is_true();
+    let preserves_unknown_fields = conversion.root().at("spec.preserveUnknownFields").is_true();
     strategy.must(
-        !preserves || strategy.text() == "None",
+        !preserves_unknown_fields || strategy.text() == "None",
         "must be None if spec.preserveUnknownFields is true",
     );
     strategy.required().one_of(&["None", "Webhook"]);
-    let client = conversion
+    let client_config = conversion
         .at("webhook.clientConfig")
-        .renamed("webhookClientConfig");
+        .reported_as("webhookClientConfig");
     let review_versions = conversion
         .at("webhook.conversionReviewVersions")
-        .renamed("conversionReviewVersions");
+        .reported_as("conversionReviewVersions");
     if strategy.text() != "Webhook" {
-        for field in [client, review_versions.optional()] {
-            field.absent("should not be set when strategy is not set to Webhook");
+        for field in [client_config, review_versions.optional()] {
+            field.forbid_if_set("should not be set when strategy is not set to Webhook");
         }
         return;
     }
-    client
+    client_config
         .required_as("required when strategy is set to Webhook")
         .then(crate::admission::validate_client_config);
     // A new CRD may hold a placeholder until a certificate is injected; it is not established meanwhile.
     let crd = conversion.root();
-    if is_condition_true(crd.old(), "Established") && has_usable_bundle(crd.old()) {
+    if is_condition_true(crd.old(), "Established") && has_usable_ca_bundle(crd.old()) {
         let why = "unable to load root certificates: unable to parse bytes as PEM block";
-        client.at("caBundle").must(has_usable_bundle(crd.value), why);
+        client_config
+            .at("caBundle")
+            .must(has_usable_ca_bundle(crd.value), why);
     }
-    let mut seen = BTreeSet::new();
+    let mut seen_versions = BTreeSet::new();
     for version in review_versions.items() {
-        if seen.insert(version.text()) {
+        if seen_versions.insert(version.text()) {
             version.is(names::dns1035_label_problems);
         } else {
             version.invalid("duplicate version");
         }
     }
-    let is_supported = seen.is_empty() || REVIEW_VERSIONS.iter().any(|supported| seen.contains(supported));
+    let is_supported = seen_versions.is_empty()
+        || REVIEW_VERSIONS
+            .iter()
+            .any(|supported| seen_versions.contains(supported));
     review_versions
         .required()
         .must(is_supported, "must include at least one of v1, v1beta1");
 }
 
 /// Returns whether the conversion webhook's CA bundle is unset or holds PEM certificates.
-fn has_usable_bundle(crd: &Value) -> bool {
+fn has_usable_ca_bundle(crd: &Value) -> bool {
     let bundle = lookup(crd, "spec.conversion.webhook.clientConfig.caBundle");
     let pem = STANDARD
         .decode(bundle.as_str().unwrap_or_default())
@@ -216,16 +221,16 @@ fn validate_stored_versions(crd: Field<'_>) {
     if stored.is_empty() {
         return stored.invalid("must have at least one stored version");
     }
-    let mut unknown: BTreeSet<&str> = stored.items().map(|name| name.text()).collect();
+    let mut unmatched_versions: BTreeSet<&str> = stored.items().map(|name| name.text()).collect();
     for version in versions.list() {
         let name = version["name"].as_str().unwrap_or_default();
-        let is_valid = unknown.remove(name) || version["storage"] != true;
+        let is_valid = unmatched_versions.remove(name) || version["storage"] != true;
         stored.must(is_valid, format_args!("must have the storage version {name}"));
     }
     for version in (0..stored.len())
         .rev()
         .map(|index| stored.item(index))
-        .filter(|version| unknown.remove(version.text()))
+        .filter(|version| unmatched_versions.remove(version.text()))
     {
         let name = version.text();
         version.invalid(format_args!(
@@ -237,17 +242,17 @@ fn validate_stored_versions(crd: Field<'_>) {
 }
 
 fn validate_approval(crd: Field<'_>) {
-    let Some(approval) = Approval::from_crd(crd.value) else {
+    let Some(approval) = ApprovalState::from_crd(crd.value) else {
         return;
     };
     let annotations = crd.at("metadata.annotations");
-    let annotation = annotations.key(APPROVAL);
-    if Approval::from_crd(crd.old()) == Some(approval) {
+    let annotation = annotations.key(APPROVAL_ANNOTATION);
+    if ApprovalState::from_crd(crd.old()) == Some(approval) {
         return;
     }
     match approval {
-        Approval::Missing => annotation.missing(&approval.message("")),
-        Approval::Invalid => annotation.invalid(approval.message("")),
-        Approval::Approved | Approval::Unapproved => {}
+        ApprovalState::Missing => annotation.report_required(&approval.message("")),
+        ApprovalState::Invalid => annotation.invalid(approval.message("")),
+        ApprovalState::Approved | ApprovalState::Unapproved => {}
     }
 }

@@ -6,15 +6,15 @@ use machinery::json::list;
 use machinery::{conditions, meta};
 use serde_json::{Map, Value, json};
 
-use super::has_usable_bundle;
+use super::has_usable_ca_bundle;
 
 /// The finalizer that keeps a CRD until its custom resources are deleted.
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 /// The annotation that a CRD in one of Kubernetes' own groups needs.
-pub(super) const APPROVAL: &str = "api-approved.kubernetes.io";
+pub(super) const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 
 /// Status, reason and message of a condition.
-type State<'a> = (&'a str, &'a str, &'a str);
+type ConditionState<'a> = (&'a str, &'a str, &'a str);
 
 /// The names that other resources in the group already use.
 #[derive(Debug, Default)]
@@ -31,12 +31,12 @@ pub fn is_condition_true(crd: &Value, condition: &str) -> bool {
     conditions.any(|entry| entry["type"] == condition && entry["status"] == "True")
 }
 
-fn has_conflict(crd: &Value) -> bool {
+fn has_name_conflict(crd: &Value) -> bool {
     let mut conditions = list(&crd["status"]["conditions"]).iter();
     conditions.any(|entry| entry["type"] == "NamesAccepted" && entry["status"] == "False")
 }
 
-fn set_condition(crd: &mut Value, condition: &str, (status, reason, message): State<'_>, now: &str) {
+fn set_condition(crd: &mut Value, condition: &str, (status, reason, message): ConditionState<'_>, now: &str) {
     let condition = json!({
         "type": condition, "status": status, "reason": reason, "message": message, "lastTransitionTime": now,
     });
@@ -46,9 +46,9 @@ fn set_condition(crd: &mut Value, condition: &str, (status, reason, message): St
 
 /// Brings the status up to date. `now` is the transition time of conditions that change.
 pub fn update_status(crd: &mut Value, taken: &TakenNames<'_>, now: &str) {
-    if let Some(approval) = Approval::from_crd(crd) {
-        let message = approval.message(meta::annotation(crd, APPROVAL).unwrap_or_default());
-        let status = if approval == Approval::Approved {
+    if let Some(approval) = ApprovalState::from_crd(crd) {
+        let message = approval.message(meta::annotation(crd, APPROVAL_ANNOTATION).unwrap_or_default());
+        let status = if approval == ApprovalState::Approved {
             "True"
         } else {
             "False"
@@ -56,7 +56,7 @@ pub fn update_status(crd: &mut Value, taken: &TakenNames<'_>, now: &str) {
         let state = (status, &*format!("{approval:?}Annotation"), &*message);
         set_condition(crd, "KubernetesAPIApprovalPolicyConformant", state, now);
     }
-    if crd["spec"]["names"] != crd["status"]["acceptedNames"] || has_conflict(crd) {
+    if crd["spec"]["names"] != crd["status"]["acceptedNames"] || has_name_conflict(crd) {
         match accept_names(crd, taken) {
             Some((reason, message)) => set_condition(crd, "NamesAccepted", ("False", reason, &message), now),
             None => set_condition(
@@ -68,11 +68,11 @@ pub fn update_status(crd: &mut Value, taken: &TakenNames<'_>, now: &str) {
         }
     }
     if !is_condition_true(crd, "Established")
-        && (is_condition_true(crd, "NamesAccepted") || has_conflict(crd))
+        && (is_condition_true(crd, "NamesAccepted") || has_name_conflict(crd))
     {
-        let state = if has_conflict(crd) {
+        let state = if has_name_conflict(crd) {
             ("False", "NotAccepted", "not all names are accepted")
-        } else if has_usable_bundle(crd) {
+        } else if has_usable_ca_bundle(crd) {
             (
                 "True",
                 "InitialNamesAccepted",
@@ -152,16 +152,16 @@ pub fn end_deletion(crd: &mut Value, now: &str) {
     );
 }
 
-/// The state of the [`APPROVAL`] annotation. The variant names appear in its condition's reasons.
+/// The state of the [`APPROVAL_ANNOTATION`] annotation. The variant names appear in its condition's reasons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Approval {
+pub(super) enum ApprovalState {
     Missing,
     Invalid,
     Approved,
     Unapproved,
 }
 
-impl Approval {
+impl ApprovalState {
     /// Returns `None` if the CRD's group needs no approval.
     pub(super) fn from_crd(crd: &Value) -> Option<Self> {
         let group = format!(".{}", crd["spec"]["group"].as_str()?);
@@ -171,7 +171,7 @@ impl Approval {
                 !scheme.is_empty() && !rest.is_empty() && !rest.starts_with('/')
             })
         };
-        let approval = match meta::annotation(crd, APPROVAL).unwrap_or_default() {
+        let approval = match meta::annotation(crd, APPROVAL_ANNOTATION).unwrap_or_default() {
             "" => Self::Missing,
             text if text.starts_with("unapproved") => Self::Unapproved,
             text if is_url(text) => Self::Approved,
@@ -183,7 +183,7 @@ impl Approval {
     pub(super) fn message(self, annotation: &str) -> String {
         let requirement_message = |detail: &str| {
             format!(
-                "protected groups must have approval annotation {APPROVAL:?}{detail}, see \
+                "protected groups must have approval annotation {APPROVAL_ANNOTATION:?}{detail}, see \
                  https://github.com/kubernetes/enhancements/pull/1111"
             )
         };

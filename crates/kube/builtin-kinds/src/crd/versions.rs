@@ -8,15 +8,17 @@ use machinery::schema::{Schema, structural_problems};
 use machinery::{Cause, Gvk, builtin};
 use serde_json::Value;
 
-use super::label_problems;
+use super::dns_label_problems;
 use crate::Field;
 
 const MAX_SELECTABLE_FIELDS: usize = 8;
 /// The maximum number of versions, which are compared pairwise and each served with their own schema.
 const MAX_VERSIONS: usize = 100;
 
-fn all_equal(versions: &[Value], part: &str) -> bool {
-    versions.windows(2).all(|pair| pair[0][part] == pair[1][part])
+fn is_same_in_all_versions(versions: &[Value], field_name: &str) -> bool {
+    versions
+        .windows(2)
+        .all(|pair| pair[0][field_name] == pair[1][field_name])
 }
 
 pub(super) fn validate(spec: Field<'_>) {
@@ -26,13 +28,14 @@ pub(super) fn validate(spec: Field<'_>) {
     }
     versions.each(|version| {
         version.at("schema.openAPIV3Schema").required();
-        version.at("name").or_empty().is(label_problems);
+        version.at("name").or_empty().is(dns_label_problems);
         validate_deprecation(version);
     });
     let version_list = versions.list();
-    let preserve = spec.at("preserveUnknownFields");
-    if preserve.is_true() && schema_nodes(version_list).any(|node| !node["default"].is_null()) {
-        preserve.invalid("must be false in order to use defaults in the schema");
+    let preserve_unknown_fields = spec.at("preserveUnknownFields");
+    if preserve_unknown_fields.is_true() && schema_nodes(version_list).any(|node| !node["default"].is_null())
+    {
+        preserve_unknown_fields.invalid("must be false in order to use defaults in the schema");
     }
     let names: BTreeSet<_> = version_list
         .iter()
@@ -55,31 +58,35 @@ pub(super) fn validate(spec: Field<'_>) {
     spec.at("version")
         .with_value(&first["name"])
         .optional()
-        .is(label_problems);
+        .is(dns_label_problems);
     let mut budget = Budget::default();
-    validate_per_version_field(spec, "schema", |part, versions| {
-        validate_schema(part, versions, &mut budget)
+    validate_per_version_field(spec, "schema", |field, versions| {
+        validate_schema(field, versions, &mut budget)
     });
     validate_per_version_field(spec, "subresources", validate_subresources);
     validate_per_version_field(spec, "additionalPrinterColumns", validate_columns);
     validate_per_version_field(spec, "selectableFields", validate_selectable_fields);
 }
 
-/// Applies `rule` to the field `part` of each version, and passes it the versions that have that value. If all versions
-/// agree, it runs once and reports under `spec`.
-fn validate_per_version_field(spec: Field<'_>, part: &str, mut rule: impl FnMut(Field<'_>, &[Value])) {
+/// Applies `rule` to the field `field_name` of each version, and passes it the versions that have that value. If all
+/// versions agree, it runs once and reports under `spec`.
+fn validate_per_version_field(spec: Field<'_>, field_name: &str, mut rule: impl FnMut(Field<'_>, &[Value])) {
     let versions = spec.at("versions");
     let all_versions = versions.list();
-    if all_equal(all_versions, part) {
-        let shared_name = if part == "schema" { "validation" } else { part };
+    if is_same_in_all_versions(all_versions, field_name) {
+        let shared_name = if field_name == "schema" {
+            "validation"
+        } else {
+            field_name
+        };
         spec.at(shared_name)
-            .with_value(&versions.value[0][part])
-            .then(|part| rule(part, all_versions));
+            .with_value(&versions.value[0][field_name])
+            .then(|field| rule(field, all_versions));
     } else {
         for version in versions.items() {
             version
-                .at(part)
-                .then(|part| rule(part, std::slice::from_ref(version.value)));
+                .at(field_name)
+                .then(|field| rule(field, std::slice::from_ref(version.value)));
         }
     }
 }
@@ -104,8 +111,8 @@ fn validate_deprecation(version: Field<'_>) {
     }
 }
 
-fn validate_schema(part: Field<'_>, versions: &[Value], budget: &mut Budget) {
-    let Some(schema) = part.get("openAPIV3Schema") else {
+fn validate_schema(validation: Field<'_>, versions: &[Value], budget: &mut Budget) {
+    let Some(schema) = validation.get("openAPIV3Schema") else {
         return;
     };
     if versions
@@ -115,8 +122,8 @@ fn validate_schema(part: Field<'_>, versions: &[Value], budget: &mut Budget) {
         validate_root_with_status(schema);
     }
     // A stored value is not revalidated, so that a stricter release still accepts it.
-    let mut stored = list(&part.root().old()["spec"]["versions"]).iter();
-    if !stored.any(|old| old["schema"] == *part.value) {
+    let mut stored = list(&validation.root().old()["spec"]["versions"]).iter();
+    if !stored.any(|old| old["schema"] == *validation.value) {
         schema.report(|problems| {
             problems.extend(structural_problems(schema.value, &schema.to_string(), budget))
         });
@@ -126,13 +133,13 @@ fn validate_schema(part: Field<'_>, versions: &[Value], budget: &mut Budget) {
 /// `status` is written and validated by itself, so the root schema may have no keyword that ties it to the other
 /// fields.
 fn validate_root_with_status(schema: Field<'_>) {
-    const ALLOWED: &str = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength \
-        MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example \
-        XPreserveUnknownFields XValidations";
+    const ALLOWED_KEYWORDS: &str = "Description Type Format Title Maximum ExclusiveMaximum Minimum \
+        ExclusiveMinimum MaxLength MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items \
+        Properties ExternalDocs Example XPreserveUnknownFields XValidations";
     const LOCATION: &str = "at the root of the schema if the status subresource is enabled";
     let is_allowed = |keyword: &str| {
         let name = keyword.replace("-kubernetes-", "").replace('-', "");
-        ALLOWED
+        ALLOWED_KEYWORDS
             .split(' ')
             .any(|allowed| allowed.eq_ignore_ascii_case(&name))
     };
@@ -140,11 +147,13 @@ fn validate_root_with_status(schema: Field<'_>) {
     if !matches!(kind.text(), "" | "object") {
         kind.invalid(format_args!("only \"object\" is allowed as the type {LOCATION}"));
     } else if !schema.entries().all(|(keyword, _)| is_allowed(keyword)) {
-        schema.invalid(format_args!("only [{ALLOWED}] fields are allowed {LOCATION}"));
+        schema.invalid(format_args!(
+            "only [{ALLOWED_KEYWORDS}] fields are allowed {LOCATION}"
+        ));
     }
 }
 
-/// Validates a JSONPath from the object's root. It must be under one of the `below` fields, if any are given.
+/// Validates a JSONPath from the object's root. It must be under one of the `parents` fields, if any are given.
 fn validate_json_path(path: Field<'_>, parents: &[&str]) {
     if !path.is_set() {
         return;
@@ -184,7 +193,7 @@ fn validate_columns(columns: Field<'_>, _: &[Value]) {
             let is_valid = field.is_empty() || allowed_values.split(',').any(|word| word == field.text());
             field.must(is_valid, format_args!("must be one of {allowed_values}"));
         }
-        validate_json_path(column.at("jsonPath").renamed("JSONPath").required(), &[]);
+        validate_json_path(column.at("jsonPath").reported_as("JSONPath").required(), &[]);
     });
 }
 
@@ -193,7 +202,7 @@ fn validate_selectable_fields(fields: Field<'_>, versions: &[Value]) {
     let all_versions = list(&fields.root().value["spec"]["versions"]);
     let is_shared = versions.len() == all_versions.len();
     let schema = &versions[0]["schema"]["openAPIV3Schema"];
-    if schema.is_null() || is_shared != all_equal(all_versions, "schema") {
+    if schema.is_null() || is_shared != is_same_in_all_versions(all_versions, "schema") {
         return fields.with_value(&Value::from("")).invalid(if is_shared {
             "may only be set when validations.schema is included"
         } else {
@@ -246,25 +255,25 @@ fn schema_at_path<'a>(schema: &'a Value, path: &str) -> Result<&'a Value, String
 
 /// Prunes unknown keywords, including those under union-typed keywords, which the built-in CRD schema cannot describe.
 pub(super) fn prune_schemas(spec: &mut Value) {
-    fn prune_subschemas(node: &mut Value, keywords: &Schema) {
+    fn prune_subschemas(node: &mut Value, keyword_schema: &Schema) {
         for (keyword, inner) in node.as_object_mut().into_iter().flatten() {
             match (keyword.as_str(), inner) {
                 ("items" | "additionalProperties" | "not", inner @ Value::Object(_)) => {
-                    keywords.prune_value(inner);
-                    prune_subschemas(inner, keywords);
+                    keyword_schema.prune_value(inner);
+                    prune_subschemas(inner, keyword_schema);
                 }
                 ("properties", Value::Object(fields)) => fields
                     .values_mut()
-                    .for_each(|field| prune_subschemas(field, keywords)),
+                    .for_each(|field| prune_subschemas(field, keyword_schema)),
                 ("allOf" | "anyOf" | "oneOf", Value::Array(subschemas)) => subschemas
                     .iter_mut()
-                    .for_each(|subschema| prune_subschemas(subschema, keywords)),
+                    .for_each(|subschema| prune_subschemas(subschema, keyword_schema)),
                 _ => {}
             }
         }
     }
     let kind = builtin::schema(&Gvk::new("apiextensions.k8s.io/v1", "CustomResourceDefinition"));
-    let keywords = kind.and_then(|kind| {
+    let keyword_schema = kind.and_then(|kind| {
         kind.at(["spec", "versions"])?
             .item()?
             .at(["schema", "openAPIV3Schema"])
@@ -275,8 +284,10 @@ pub(super) fn prune_schemas(spec: &mut Value) {
         .into_iter()
         .flatten()
     {
-        if let (Some(root), Some(keywords)) = (version.pointer_mut("/schema/openAPIV3Schema"), keywords) {
-            prune_subschemas(root, keywords);
+        if let (Some(root), Some(keyword_schema)) =
+            (version.pointer_mut("/schema/openAPIV3Schema"), keyword_schema)
+        {
+            prune_subschemas(root, keyword_schema);
         }
     }
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::claim::Requests;
-use super::{MAX_ITEMS, driver_name, validate_configuration, validate_driver_data, validate_pool_name};
+use super::claim::RequestNames;
+use super::{
+    MAX_ITEMS, validate_configuration, validate_csi_driver_name, validate_driver_data, validate_pool_name,
+};
 use crate::formats::{dns_label, parse_cidr, problem_unless};
-use crate::paths::drop_at;
+use crate::paths::remove_fields_at;
 use crate::pod::scheduling;
 use crate::{Field, at_mut, lookup};
 
@@ -22,17 +24,17 @@ fn allocated_devices(claim: &Value) -> BTreeSet<[String; 3]> {
 }
 
 /// Drops feature-gated fields, and the status of deallocated devices.
-pub(super) fn prepare(claim: &mut Value, old: &Value) {
+pub(super) fn prepare_status_update(claim: &mut Value, old: &Value) {
     let deallocated = &allocated_devices(old) - &allocated_devices(claim);
     if let Some(Value::Array(devices)) = at_mut(claim, &["status", "devices"]) {
         devices.retain(|device| !deallocated.contains(&device_key(device)));
         if devices.is_empty() {
-            drop_at(claim, "status", &["devices"]);
+            remove_fields_at(claim, "status", &["devices"]);
         }
     }
-    drop_at(claim, "status.devices.*", &["shareID"]);
-    drop_at(claim, "status.allocation", &["allocationTimestamp"]);
-    drop_at(
+    remove_fields_at(claim, "status.devices.*", &["shareID"]);
+    remove_fields_at(claim, "status.allocation", &["allocationTimestamp"]);
+    remove_fields_at(
         claim,
         "status.allocation.devices.results.*",
         &[
@@ -46,7 +48,7 @@ pub(super) fn prepare(claim: &mut Value, old: &Value) {
 
 pub(super) fn validate(claim: Field) {
     validate_consumers(claim);
-    let (allocated, mut seen) = (allocated_devices(claim.value), BTreeSet::new());
+    let (allocated, mut seen_devices) = (allocated_devices(claim.value), BTreeSet::new());
     for status in claim
         .at("status.devices")
         .each(validate_device)
@@ -59,7 +61,7 @@ pub(super) fn validate(claim: Field) {
             allocated.contains(&identity),
             "must be an allocated device in the claim",
         );
-        if !seen.insert(identity) {
+        if !seen_devices.insert(identity) {
             status.at("deviceID").with_value(&device_id).duplicate();
         }
     }
@@ -70,7 +72,7 @@ pub(super) fn validate(claim: Field) {
         allocation.immutable();
         return;
     }
-    let requests = Requests::from_claim(claim);
+    let requests = RequestNames::from_claim(claim);
     allocation
         .at("devices.results")
         .max_items(MAX_ITEMS)
@@ -91,7 +93,10 @@ pub(super) fn validate(claim: Field) {
 }
 
 fn validate_consumers(claim: Field) {
-    let consumers = claim.at("status.reservedFor").max_items(256).distinct_by("uid");
+    let consumers = claim
+        .at("status.reservedFor")
+        .max_items(256)
+        .unique_by_including_empty("uid");
     for consumer in consumers.items() {
         for name in ["resource", "name", "uid"] {
             consumer.at(name).required();
@@ -99,7 +104,7 @@ fn validate_consumers(claim: Field) {
     }
     let old_consumers = consumers.with_value(consumers.old()).list();
     if !claim.has("status.allocation") {
-        consumers.absent("may not be specified when `allocated` is not set");
+        consumers.forbid_if_set("may not be specified when `allocated` is not set");
     } else if claim.has("metadata.deletionTimestamp")
         && consumers
             .list()
@@ -113,13 +118,13 @@ fn validate_consumers(claim: Field) {
 }
 
 fn validate_device(device: Field) {
-    driver_name(device.at("driver"));
+    validate_csi_driver_name(device.at("driver"));
     validate_pool_name(device.at("pool"));
     device.at("device").or_empty().is(dns_label);
 }
 
 fn validate_device_status(status: Field) {
-    status.at("conditions").max_items(8).conditions();
+    status.at("conditions").max_items(8).validate_conditions();
     status.at("data").then(validate_driver_data);
     status.at("networkData.interfaceName").max_length(256);
     status.at("networkData.hardwareAddress").max_length(128);

@@ -9,10 +9,10 @@ use super::{
     validate_selectors,
 };
 use crate::formats::{dns_label, dns_subdomain, label_value, qualified_name};
-use crate::paths::{default_at, drop_at, edit};
+use crate::paths::{default_at, edit, remove_fields_at};
 use crate::{Field, Strategy, default_field};
 
-const SHARED: Strategy = Strategy {
+const CLAIM_BASE: Strategy = Strategy {
     validate_update: Some(|object| {
         object.at("spec").immutable();
     }),
@@ -22,65 +22,73 @@ const SHARED: Strategy = Strategy {
 
 pub(crate) static CLAIM: Strategy = Strategy {
     default: Some(default),
-    create: Some(drop_gated),
-    update: Some(drop_newly_gated),
-    update_status: Some(|claim, old, _| allocation::prepare(claim, old)),
+    create: Some(drop_disabled_fields),
+    update: Some(drop_disabled_fields_on_update),
+    update_status: Some(|claim, old, _| allocation::prepare_status_update(claim, old)),
     validate: Some(validate),
     validate_status: Some(allocation::validate),
     status_preserves: crate::Preserved::DEFAULT,
-    ..SHARED
+    ..CLAIM_BASE
 };
 
 /// The strategy of ResourceClaimTemplates, whose spec is a claim.
 pub(crate) static TEMPLATE: Strategy = Strategy {
     default: Some(|template| edit(template, "spec", default)),
-    create: Some(|template| edit(template, "spec", drop_gated)),
-    update: Some(|template, old| edit(template, "spec", |claim| drop_newly_gated(claim, &old["spec"]))),
+    create: Some(|template| edit(template, "spec", drop_disabled_fields)),
+    update: Some(|template, old| {
+        edit(template, "spec", |claim| {
+            drop_disabled_fields_on_update(claim, &old["spec"])
+        })
+    }),
     validate: Some(|template| {
-        template.at("spec.metadata").template_metadata();
+        template.at("spec.metadata").validate_template_metadata();
         validate(template.at("spec"));
     }),
-    ..SHARED
+    ..CLAIM_BASE
 };
 
 /// The paths of a claim's device requests.
-const DEVICE_REQUESTS: [&str; 2] = [
+const DEVICE_REQUEST_PATHS: [&str; 2] = [
     "spec.devices.requests.*.exactly",
     "spec.devices.requests.*.firstAvailable.*",
 ];
 
 fn default(claim: &mut Value) {
-    let equal = json!({"operator": "Equal"});
-    for pattern in DEVICE_REQUESTS {
+    let toleration_defaults = json!({"operator": "Equal"});
+    for pattern in DEVICE_REQUEST_PATHS {
         edit(claim, pattern, |device_request| {
             default_field(device_request, "allocationMode", "ExactCount");
             if device_request["allocationMode"] == "ExactCount" {
                 default_field(device_request, "count", 1);
             }
-            default_at(device_request, "tolerations.*", &equal);
+            default_at(device_request, "tolerations.*", &toleration_defaults);
         });
     }
-    default_at(claim, "status.allocation.devices.results.*.tolerations.*", &equal);
+    default_at(
+        claim,
+        "status.allocation.devices.results.*.tolerations.*",
+        &toleration_defaults,
+    );
 }
 
-fn drop_gated(claim: &mut Value) {
-    for pattern in DEVICE_REQUESTS {
-        drop_at(claim, pattern, &["capacity"]);
+fn drop_disabled_fields(claim: &mut Value) {
+    for pattern in DEVICE_REQUEST_PATHS {
+        remove_fields_at(claim, pattern, &["capacity"]);
     }
 }
 
 /// A claim with a `distinctAttribute` counts as using the consumable capacity feature.
-fn drop_newly_gated(claim: &mut Value, old: &Value) {
+fn drop_disabled_fields_on_update(claim: &mut Value, old: &Value) {
     let mut constraints = machinery::json::items(&old["spec"]["devices"]["constraints"]);
     if constraints.all(|constraint| constraint["distinctAttribute"].is_null()) {
-        drop_gated(claim);
+        drop_disabled_fields(claim);
     }
 }
 
 /// The names of a claim's requests, each with those of its subrequests.
-pub(super) struct Requests(BTreeMap<String, BTreeSet<String>>);
+pub(super) struct RequestNames(BTreeMap<String, BTreeSet<String>>);
 
-impl Requests {
+impl RequestNames {
     pub(super) fn from_claim(claim: Field) -> Self {
         let name = |request: Field| request.at("name").text().to_owned();
         let entry = |request: Field| {
@@ -102,7 +110,7 @@ impl Requests {
             None => self.0.contains_key(reference.text()),
         };
         for part in reference.text().split('/').take(2) {
-            reference.with_text(part, dns_label);
+            reference.check_text(part, dns_label);
         }
         reference.must(
             exists,
@@ -122,18 +130,18 @@ impl Requests {
 }
 
 fn validate(claim: Field) {
-    let (devices, requests) = (claim.at("spec.devices"), Requests::from_claim(claim));
+    let (devices, requests) = (claim.at("spec.devices"), RequestNames::from_claim(claim));
     for request in devices
         .at("requests")
         .max_items(MAX_ITEMS)
-        .distinct_by("name")
+        .unique_by_including_empty("name")
         .items()
     {
         request.at("name").or_empty().is(dns_label);
         for subrequest in request
             .at("firstAvailable")
             .max_items(8)
-            .distinct_by("name")
+            .unique_by_including_empty("name")
             .items()
         {
             subrequest.at("name").or_empty().is(dns_label);
@@ -142,7 +150,7 @@ fn validate(claim: Field) {
         request.at("exactly").then(validate_device_request);
         check_exactly_one(
             request,
-            request.count_of(&["exactly", "firstAvailable"]),
+            request.count_set_fields(&["exactly", "firstAvailable"]),
             "`exactly` or `firstAvailable`",
         );
     }

@@ -12,8 +12,8 @@ use machinery::schema::Schema;
 use serde_json::json;
 
 use crate::formats::{c_identifier, dns_subdomain};
-use crate::paths::drop_at;
-use crate::pod::volumes::validate_csi_driver_name as driver_name;
+use crate::paths::remove_fields_at;
+use crate::pod::volumes::validate_csi_driver_name;
 use crate::{Field, Generation, Strategy};
 
 /// The maximum length of most lists.
@@ -21,9 +21,9 @@ const MAX_ITEMS: usize = 32;
 /// The maximum size of a CEL expression or of opaque driver data.
 const MAX_BYTES: usize = 10 * 1_024;
 
-pub(crate) static CLASS: Strategy = Strategy {
-    create: Some(|class| drop_at(class, "spec", &["extendedResourceName"])),
-    update: Some(|class, _| drop_at(class, "spec", &["extendedResourceName"])),
+pub(crate) static DEVICE_CLASS: Strategy = Strategy {
+    create: Some(|class| remove_fields_at(class, "spec", &["extendedResourceName"])),
+    update: Some(|class, _| remove_fields_at(class, "spec", &["extendedResourceName"])),
     validate: Some(|class| {
         validate_selectors(class.at("spec.selectors"));
         class
@@ -40,7 +40,7 @@ fn validate_selectors(selectors: Field) {
     for selector in selectors.max_items(MAX_ITEMS).items().take(MAX_ITEMS) {
         let expression = selector.at("cel.expression").or_empty().max_length(MAX_BYTES);
         if selector.at("cel").required().is_set() && expression.len() <= MAX_BYTES {
-            match type_of(expression.text()).as_deref() {
+            match selector_result_type(expression.text()).as_deref() {
                 Ok("bool" | "dyn") => {}
                 Ok(other) => expression.invalid(format_args!(
                     "must evaluate to bool or the unknown type, not {other}"
@@ -52,24 +52,27 @@ fn validate_selectors(selectors: Field) {
 }
 
 /// The schema of `device` in CEL selectors. Attributes and capacities are keyed by domain, then by name.
-static DEVICE: LazyLock<Schema> = LazyLock::new(|| {
+static DEVICE_SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let map = |value_schema| json!({"type": "object", "additionalProperties": value_schema});
     let values = map(map(json!({"x-kubernetes-preserve-unknown-fields": true})));
     let fields = json!({"driver": {"type": "string"}, "attributes": values, "capacity": values});
     Schema::from_openapi(&json!({"type": "object", "properties": fields})).expect("the schema is well-formed")
 });
 
-fn type_of(expression: &str) -> Result<String, String> {
+fn selector_result_type(expression: &str) -> Result<String, String> {
     let program = Program::parse(expression).map_err(|error| error.to_string())?;
-    program.result_type_in(&[("device", Declared::Shaped(&DEVICE)), ("cel", Declared::Dyn)])
+    program.result_type_in(&[
+        ("device", Declared::Shaped(&DEVICE_SCHEMA)),
+        ("cel", Declared::Dyn),
+    ])
 }
 
 fn validate_configuration(configuration: Field) {
     configuration.at("opaque").required().then(|opaque| {
-        driver_name(opaque.at("driver"));
+        validate_csi_driver_name(opaque.at("driver"));
         match opaque.get("parameters") {
             Some(parameters) => validate_driver_data(parameters),
-            None => opaque.at("parameters").missing(""),
+            None => opaque.at("parameters").report_required(""),
         }
     });
 }
@@ -84,7 +87,7 @@ fn validate_driver_data(data: Field) {
 fn validate_pool_name(name: Field) {
     name.required().max_length(253).then(|name| {
         for part in name.text().split('/') {
-            name.with_text(part, dns_subdomain);
+            name.check_text(part, dns_subdomain);
         }
     });
 }
@@ -98,7 +101,7 @@ fn validate_attribute_name(error_field: Field, name: &str) {
             error_field
                 .with_value(&json!(domain))
                 .required_as("the domain must not be empty")
-                .then(driver_name);
+                .then(validate_csi_driver_name);
             (identifier, "the name must not be empty")
         }
         None => (name, "name required"),
@@ -113,7 +116,7 @@ fn validate_attribute_name(error_field: Field, name: &str) {
 /// Checks that exactly one member of a union is set. `set_count` is the number of members that are set.
 fn check_exactly_one(union: Field, set_count: usize, members: &str) {
     match set_count {
-        0 => union.missing(&format!("exactly one of {members} is required")),
+        0 => union.report_required(&format!("exactly one of {members} is required")),
         1 => {}
         _ => union.invalid(format_args!(
             "exactly one of {members} is required, but multiple fields are set"

@@ -2,23 +2,25 @@
 
 use serde_json::Value;
 
-use super::{MAX_ITEMS, check_exactly_one, driver_name, validate_attribute_name, validate_pool_name};
+use super::{
+    MAX_ITEMS, check_exactly_one, validate_attribute_name, validate_csi_driver_name, validate_pool_name,
+};
 use crate::formats::{dns_label, dns_subdomain, problem_unless};
-use crate::paths::{drop_at, edit};
+use crate::paths::{edit, remove_fields_at};
 use crate::pod::scheduling;
 use crate::{Field, Generation, Strategy, set_field};
 
 pub(crate) static SLICE: Strategy = Strategy {
-    create: Some(drop_gated),
+    create: Some(drop_disabled_fields),
     update: Some(|slice, old| {
         // A spec change increments the generation even if all changed fields are dropped.
         if slice["spec"] != old["spec"] {
-            let next = old["metadata"]["generation"].as_i64().map(|old| old + 1);
+            let next_generation = old["metadata"]["generation"].as_i64().map(|old| old + 1);
             edit(slice, "metadata", |metadata| {
-                set_field(metadata, "generation", next)
+                set_field(metadata, "generation", next_generation)
             });
         }
-        drop_gated(slice);
+        drop_disabled_fields(slice);
     }),
     validate: Some(|slice| validate(slice.at("spec"))),
     validate_update: Some(|slice| {
@@ -31,7 +33,7 @@ pub(crate) static SLICE: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-fn drop_gated(slice: &mut Value) {
+fn drop_disabled_fields(slice: &mut Value) {
     const GATED_DEVICE_FIELDS: [&str; 9] = [
         "allNodes",
         "allowMultipleAllocations",
@@ -43,13 +45,13 @@ fn drop_gated(slice: &mut Value) {
         "nodeSelector",
         "taints",
     ];
-    drop_at(slice, "spec", &["sharedCounters", "perDeviceNodeSelection"]);
-    drop_at(slice, "spec.devices.*", &GATED_DEVICE_FIELDS);
-    drop_at(slice, "spec.devices.*.capacity.*", &["requestPolicy"]);
+    remove_fields_at(slice, "spec", &["sharedCounters", "perDeviceNodeSelection"]);
+    remove_fields_at(slice, "spec.devices.*", &GATED_DEVICE_FIELDS);
+    remove_fields_at(slice, "spec.devices.*.capacity.*", &["requestPolicy"]);
 }
 
 fn validate(spec: Field) {
-    driver_name(spec.at("driver"));
+    validate_csi_driver_name(spec.at("driver"));
     validate_pool_name(spec.at("pool.name"));
     spec.at("pool.resourceSliceCount").or_zero().positive();
     spec.at("pool.generation").not_negative();
@@ -79,7 +81,7 @@ fn validate(spec: Field) {
     spec.at("devices")
         .max_items(128)
         .each(validate_device)
-        .distinct_by("name");
+        .unique_by_including_empty("name");
 }
 
 fn validate_device(device: Field) {
@@ -113,14 +115,14 @@ fn semver_problems(text: &str) -> Vec<String> {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
-    let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    let unpadded =
-        |part: &str| is_identifier(part) && (part == "0" || !part.starts_with('0') || !digits(part));
+    let is_numeric = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    let has_no_leading_zero =
+        |part: &str| is_identifier(part) && (part == "0" || !part.starts_with('0') || !is_numeric(part));
     let is_valid = release
         .split('.')
-        .map(|part| digits(part) && unpadded(part))
+        .map(|part| is_numeric(part) && has_no_leading_zero(part))
         .eq([true; 3])
-        && prerelease.split('.').all(unpadded)
+        && prerelease.split('.').all(has_no_leading_zero)
         && build.split('.').all(is_identifier);
     problem_unless(is_valid, "must be a string compatible with semver.org spec 2.0.0")
 }

@@ -41,7 +41,7 @@ impl Field<'_> {
     }
 
     /// Treats 0 as absent.
-    pub fn nonzero(self) -> Self {
+    pub fn zero_as_absent(self) -> Self {
         if self.int() == Some(0) {
             self.with_value(&NULL)
         } else {
@@ -52,7 +52,7 @@ impl Field<'_> {
     /// Checks that none of the named fields is set.
     pub fn forbid_fields(self, names: &[&str], why: &str) -> Self {
         for name in names {
-            self.at(name).absent(why);
+            self.at(name).forbid_if_set(why);
         }
         self
     }
@@ -81,14 +81,14 @@ impl Field<'_> {
     /// Like [`Self::required`], with a detail message.
     pub fn required_as(self, why: &str) -> Self {
         if self.is_empty() && !self.value.is_object() {
-            self.missing(why);
+            self.report_required(why);
             return self.with_value(&NULL);
         }
         self
     }
 
     /// Checks that the field is not set.
-    pub fn absent(self, why: impl Display) -> Self {
+    pub fn forbid_if_set(self, why: impl Display) -> Self {
         self.then(|field| field.forbidden(why))
     }
 
@@ -109,7 +109,7 @@ impl Field<'_> {
     }
 
     /// Checks another string, such as a map key, against `format`, and reports errors at this field.
-    pub fn with_text(self, text: &str, format: Format) -> Self {
+    pub fn check_text(self, text: &str, format: Format) -> Self {
         for problem in format(text) {
             self.with_value(&Value::from(text)).invalid(problem);
         }
@@ -165,12 +165,12 @@ impl Field<'_> {
     }
 
     /// Validates a port number or name.
-    pub fn port(self) -> Self {
+    pub fn validate_port(self) -> Self {
         self.between(1, 65_535).is(formats::port_name)
     }
 
     /// Validates a count, or a percentage of at most 100.
-    pub fn count_or_percent(self) -> Self {
+    pub fn validate_count_or_percent(self) -> Self {
         let is_at_most_100 = formats::parse_percentage(self.text()).is_none_or(|percent| percent <= 100);
         self.at_least(0)
             .is(formats::percent)
@@ -216,7 +216,7 @@ impl Field<'_> {
     }
 
     /// Like [`Self::unique_by`], but empty strings can be duplicates too.
-    pub fn distinct_by(self, path: &str) -> Self {
+    pub fn unique_by_including_empty(self, path: &str) -> Self {
         let mut seen = BTreeSet::new();
         for item in self.items().filter(|item| !seen.insert(item.text_at(path))) {
             item.at(path).duplicate();
@@ -225,7 +225,7 @@ impl Field<'_> {
     }
 
     /// Returns how many of the named fields are set.
-    pub fn count_of(&self, names: &[&str]) -> usize {
+    pub fn count_set_fields(&self, names: &[&str]) -> usize {
         names.iter().filter(|name| self.has(name)).count()
     }
 
@@ -235,7 +235,7 @@ impl Field<'_> {
         let mut present = members.iter().filter(|(name, _)| self.has(name));
         match present.next() {
             Some((name, rule)) => rule(self.at(name)),
-            None => self.missing(&format!("must specify a {union_name}")),
+            None => self.report_required(&format!("must specify a {union_name}")),
         }
         for (name, _) in present {
             self.at(name)

@@ -6,32 +6,34 @@ use super::Field;
 use super::formats::{annotation_key, label_value, problem_unless, qualified_name};
 
 /// The maximum total size of an object's annotations, in bytes.
-const ANNOTATIONS_LIMIT: usize = 256 * 1_024;
+const MAX_ANNOTATIONS_BYTES: usize = 256 * 1_024;
 
 impl Field<'_> {
+    /// Validates the keys and values of a label map.
     pub fn labels(self) -> Self {
         for (key, value) in self.entries() {
-            self.with_text(key, qualified_name)
-                .with_text(value.text(), label_value);
+            self.check_text(key, qualified_name)
+                .check_text(value.text(), label_value);
         }
         self
     }
 
+    /// Validates the keys and the total size of an annotation map.
     pub fn annotations(self) -> Self {
         let mut size = 0;
         for (key, value) in self.entries() {
-            self.with_text(key, annotation_key);
+            self.check_text(key, annotation_key);
             size += key.len() + value.len();
         }
-        if size > ANNOTATIONS_LIMIT {
-            let why = format!("may not be more than {ANNOTATIONS_LIMIT} bytes");
+        if size > MAX_ANNOTATIONS_BYTES {
+            let why = format!("may not be more than {MAX_ANNOTATIONS_BYTES} bytes");
             self.report(|problems| problems.too_long(self.to_string(), &why));
         }
         self
     }
 
     /// Validates a claim template's metadata, which may only have labels and annotations.
-    pub fn template_metadata(self) -> Self {
+    pub fn validate_template_metadata(self) -> Self {
         self.at("annotations").annotations();
         self.at("labels").labels();
         for (name, _) in self
@@ -39,27 +41,27 @@ impl Field<'_> {
             .filter(|(name, _)| !matches!(*name, "annotations" | "labels"))
         {
             self.at(name)
-                .renamed(if name == "uid" { "uID" } else { name })
-                .absent("cannot be set");
+                .reported_as(if name == "uid" { "uID" } else { name })
+                .forbid_if_set("cannot be set");
         }
         self
     }
 
     /// Validates a `LabelSelector`.
-    pub fn label_selector(self) -> Self {
+    pub fn validate_label_selector(self) -> Self {
         self.at("matchLabels").labels();
         self.at("matchExpressions").each(validate_requirement);
         self
     }
 
-    pub fn conditions(self) -> Self {
-        let mut seen = BTreeSet::new();
+    pub fn validate_conditions(self) -> Self {
+        let mut seen_types = BTreeSet::new();
         for condition in self.items() {
-            let kind = condition.at("type").or_empty();
-            if !seen.insert(condition.value["type"].as_str().unwrap_or_default()) {
-                kind.duplicate();
+            let condition_type = condition.at("type").or_empty();
+            if !seen_types.insert(condition.value["type"].as_str().unwrap_or_default()) {
+                condition_type.duplicate();
             }
-            kind.is(qualified_name);
+            condition_type.is(qualified_name);
             condition
                 .at("status")
                 .or_empty()
@@ -90,7 +92,7 @@ fn validate_requirement(requirement: Field) {
         "Exists" | "DoesNotExist" => {
             values
                 .optional()
-                .absent("may not be specified when `operator` is 'Exists' or 'DoesNotExist'");
+                .forbid_if_set("may not be specified when `operator` is 'Exists' or 'DoesNotExist'");
         }
         _ => operator.invalid("not a valid selector operator"),
     }

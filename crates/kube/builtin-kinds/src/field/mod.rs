@@ -35,12 +35,12 @@ pub struct Field<'a> {
     /// The field's value, or null if it is absent.
     pub value: &'a Value,
     parent: Option<&'a Field<'a>>,
-    step: Step<'a>,
+    segment: PathSegment<'a>,
     context: &'a Context<'a>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Step<'a> {
+enum PathSegment<'a> {
     /// Names of fields, joined by dots.
     Fields(&'a str),
     Index(usize),
@@ -66,7 +66,7 @@ impl Problems {
         rule(Field {
             value: object,
             parent: None,
-            step: Step::Fields(""),
+            segment: PathSegment::Fields(""),
             context: &context,
         });
         *self = context.problems.into_inner();
@@ -82,7 +82,7 @@ pub fn lookup<'a>(value: &'a Value, path: &str) -> &'a Value {
 impl<'a> Field<'a> {
     /// The field at a dotted path below this one.
     pub fn at<'b>(&'b self, path: &'b str) -> Field<'b> {
-        self.child(Step::Fields(path), lookup(self.value, path))
+        self.child(PathSegment::Fields(path), lookup(self.value, path))
     }
 
     /// Like [`Self::at`], but returns `None` if the field is absent.
@@ -92,24 +92,24 @@ impl<'a> Field<'a> {
 
     /// An entry of a map: `path[key]`.
     pub fn key<'b>(&'b self, key: &'b str) -> Field<'b> {
-        self.child(Step::Key(key), &self.value[key])
+        self.child(PathSegment::Key(key), &self.value[key])
     }
 
     /// An item of a list: `path[index]`.
     pub fn item(&self, index: usize) -> Field<'_> {
-        self.child(Step::Index(index), &self.value[index])
+        self.child(PathSegment::Index(index), &self.value[index])
     }
 
     /// Iterates over a list's items, stopping once the error limit is reached.
     pub fn items(&self) -> impl Iterator<Item = Field<'_>> + Clone {
         (0..self.list().len())
-            .take_while(move |_| !self.context.problems.borrow().is_full())
+            .take_while(move |_| !self.context.problems.borrow().has_reached_limit())
             .map(move |index| self.item(index))
     }
 
     pub fn entries(&self) -> impl Iterator<Item = (&str, Field<'_>)> {
         let entries = self.value.as_object().into_iter().flatten();
-        entries.map(move |(key, value)| (key.as_str(), self.child(Step::Key(key), value)))
+        entries.map(move |(key, value)| (key.as_str(), self.child(PathSegment::Key(key), value)))
     }
 
     /// Applies a rule to every item of a list.
@@ -134,9 +134,9 @@ impl<'a> Field<'a> {
     }
 
     /// Returns this value at a sibling path, for errors that Kubernetes reports under a different name.
-    pub fn renamed(self, name: &'a str) -> Self {
+    pub fn reported_as(self, name: &'a str) -> Self {
         Self {
-            step: Step::Fields(name),
+            segment: PathSegment::Fields(name),
             ..self
         }
     }
@@ -145,16 +145,16 @@ impl<'a> Field<'a> {
         Self {
             value: self.context.object,
             parent: None,
-            step: Step::Fields(""),
+            segment: PathSegment::Fields(""),
             ..self
         }
     }
 
-    fn child<'b>(&'b self, step: Step<'b>, value: &'b Value) -> Field<'b> {
+    fn child<'b>(&'b self, segment: PathSegment<'b>, value: &'b Value) -> Field<'b> {
         Field {
             value,
             parent: Some(self),
-            step,
+            segment,
             context: self.context,
         }
     }
@@ -229,10 +229,10 @@ impl<'a> Field<'a> {
     /// Returns the stored object's value at this path. It is null if absent, and on create.
     pub fn old(&self) -> &'a Value {
         let old_parent = self.parent.map_or(self.context.old.unwrap_or(&NULL), Field::old);
-        match self.step {
-            Step::Fields(path) => lookup(old_parent, path),
-            Step::Index(index) => &old_parent[index],
-            Step::Key(key) => &old_parent[key],
+        match self.segment {
+            PathSegment::Fields(path) => lookup(old_parent, path),
+            PathSegment::Index(index) => &old_parent[index],
+            PathSegment::Key(key) => &old_parent[key],
         }
     }
 
@@ -245,7 +245,7 @@ impl<'a> Field<'a> {
 /// Error reporting.
 impl Field<'_> {
     /// Reports `Required value`; `why` may be empty.
-    pub fn missing(&self, why: &str) {
+    pub fn report_required(&self, why: &str) {
         self.report(|problems| problems.required(self.to_string(), why));
     }
 
@@ -281,7 +281,7 @@ impl Field<'_> {
     /// Reports a custom error. `add` is not called once the error limit is reached.
     pub fn report(&self, add: impl FnOnce(&mut Problems)) {
         let mut problems = self.context.problems.borrow_mut();
-        if !problems.is_full() {
+        if !problems.has_reached_limit() {
             add(&mut problems);
         }
     }
@@ -299,15 +299,15 @@ impl Display for Field<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parent = self
             .parent
-            .filter(|parent| !matches!(parent.step, Step::Fields("")));
+            .filter(|parent| !matches!(parent.segment, PathSegment::Fields("")));
         if let Some(parent) = parent {
             write!(out, "{parent}")?;
         }
-        match self.step {
-            Step::Fields(path) if parent.is_some() => write!(out, ".{path}"),
-            Step::Fields(path) => out.write_str(path),
-            Step::Index(index) => write!(out, "[{index}]"),
-            Step::Key(key) => write!(out, "[{key}]"),
+        match self.segment {
+            PathSegment::Fields(path) if parent.is_some() => write!(out, ".{path}"),
+            PathSegment::Fields(path) => out.write_str(path),
+            PathSegment::Index(index) => write!(out, "[{index}]"),
+            PathSegment::Key(key) => write!(out, "[{key}]"),
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::formats::{dns_subdomain, parse_cidr, path_segment};
 use crate::{Field, Strategy, ip};
 
 pub(crate) static IP_ADDRESS: Strategy = Strategy {
-    name: ip::strict_ip,
+    name: ip::canonical_ip_problems,
     validate: Some(|address| {
         address.at("spec.parentRef").required().then(validate_parent_ref);
     }),
@@ -47,7 +47,7 @@ fn validate_cidrs(object: Field) {
     }
     let [first, second] = [0, 1].map(|index| {
         Some(
-            parse_cidr(cidrs.item(index).is(ip::strict_cidr).text())?
+            parse_cidr(cidrs.item(index).is(ip::canonical_cidr_problems).text())?
                 .0
                 .is_ipv4(),
         )

@@ -10,7 +10,7 @@ use crate::paths::{self, Literal::Text};
 use crate::{Field, Generation, Strategy, ip};
 
 /// The deprecated predecessor of `ingressClassName`.
-const CLASS: &str = "kubernetes.io/ingress.class";
+const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 pub(crate) static INGRESS: Strategy = Strategy {
     validate: Some(validate),
@@ -20,10 +20,10 @@ pub(crate) static INGRESS: Strategy = Strategy {
             .each(ip::validate_load_balancer_ingress);
     }),
     warn: Some(|ingress| {
-        let is_annotated = ingress.at("metadata.annotations").key(CLASS).is_set();
+        let is_annotated = ingress.at("metadata.annotations").key(CLASS_ANNOTATION).is_set();
         if is_annotated && !ingress.is_update() && !ingress.has("spec.ingressClassName") {
             ingress.warn(format_args!(
-                "annotation \"{CLASS}\" is deprecated, please use 'spec.ingressClassName' instead"
+                "annotation \"{CLASS_ANNOTATION}\" is deprecated, please use 'spec.ingressClassName' instead"
             ));
         }
     }),
@@ -55,12 +55,12 @@ pub(crate) static INGRESS_CLASS: Strategy = Strategy {
 fn validate(ingress: Field) {
     let spec = ingress.at("spec");
     spec.with_value(&spec.value["rules"]).must(
-        spec.count_of(&["defaultBackend", "rules"]) > 0,
+        spec.count_set_fields(&["defaultBackend", "rules"]) > 0,
         "either `defaultBackend` or `rules` must be specified",
     );
     spec.at("defaultBackend").then(validate_backend);
     spec.at("rules").each(|rule| {
-        rule.at("host").is(ip::not_an_ip).then(validate_host);
+        rule.at("host").is(ip::not_an_ip_problems).then(validate_host);
         if rule.has("http") {
             rule.at("http.paths").required().each(validate_http_path);
         }
@@ -70,11 +70,11 @@ fn validate(ingress: Field) {
         tls.at("secretName").is(dns_subdomain);
     });
     let class = spec.at("ingressClassName").is(dns_subdomain);
-    let annotations = ingress.at("metadata.annotations").renamed("annotations");
-    let annotated = annotations.key(CLASS).renamed(CLASS);
-    if !ingress.is_update() && class.is_set() && annotated.is_set() {
-        annotated.must(
-            annotated.value == class.value,
+    let annotations = ingress.at("metadata.annotations").reported_as("annotations");
+    let class_annotation = annotations.key(CLASS_ANNOTATION).reported_as(CLASS_ANNOTATION);
+    if !ingress.is_update() && class.is_set() && class_annotation.is_set() {
+        class_annotation.must(
+            class_annotation.value == class.value,
             "must match `ingressClassName` when both are specified",
         );
     }
@@ -89,25 +89,27 @@ fn validate_host(host: Field) {
 }
 
 fn validate_http_path(route: Field) {
-    let (kind, path) = (route.at("pathType"), route.at("path"));
-    match kind.value.as_str() {
-        None => return kind.missing("pathType must be specified"),
+    let (path_type, path) = (route.at("pathType"), route.at("path"));
+    match path_type.value.as_str() {
+        None => return path_type.report_required("pathType must be specified"),
         Some("Exact" | "Prefix") => {
-            path.or_empty().is(absolute_path).is(normalized_path);
+            path.or_empty()
+                .is(absolute_path_problems)
+                .is(normalized_path_problems);
         }
         Some("ImplementationSpecific") => {
-            path.is(absolute_path);
+            path.is(absolute_path_problems);
         }
-        Some(_) => kind.unsupported(&["Exact", "ImplementationSpecific", "Prefix"]),
+        Some(_) => path_type.unsupported(&["Exact", "ImplementationSpecific", "Prefix"]),
     }
     validate_backend(route.at("backend"));
 }
 
-fn absolute_path(path: &str) -> Vec<String> {
+fn absolute_path_problems(path: &str) -> Vec<String> {
     problem_unless(path.starts_with('/'), "must be an absolute path")
 }
 
-fn normalized_path(path: &str) -> Vec<String> {
+fn normalized_path_problems(path: &str) -> Vec<String> {
     let parts = ["//", "/./", "/../", "%2f", "%2F"]
         .into_iter()
         .filter(|part| path.contains(part));
@@ -127,10 +129,10 @@ fn validate_backend(backend: Field) {
         (Some(service), None) => {
             service.at("name").required().is(dns1035_label);
             match (service.get("port.name"), service.get("port.number")) {
-                (None, None) => backend.missing("port name or number is required"),
+                (None, None) => backend.report_required("port name or number is required"),
                 (Some(_), Some(_)) => reject("cannot set both port name & port number"),
                 (Some(port), None) | (None, Some(port)) => {
-                    port.port();
+                    port.validate_port();
                 }
             }
         }
@@ -147,7 +149,7 @@ fn validate_scope(parameters: Field) {
     let (scope, namespace) = (parameters.at("scope"), parameters.at("namespace"));
     match (scope.one_of(&["Cluster", "Namespace"]).text(), namespace.is_set()) {
         ("Cluster", true) => namespace.forbidden("`parameters.scope` is set to 'Cluster'"),
-        ("Namespace", false) => namespace.missing("`parameters.scope` is set to 'Namespace'"),
+        ("Namespace", false) => namespace.report_required("`parameters.scope` is set to 'Namespace'"),
         ("Namespace", true) => {
             namespace.is(dns_label);
         }

@@ -3,13 +3,13 @@
 use serde_json::Value;
 
 use crate::formats::cidr;
-use crate::ip::{self, encloses, parse_network};
+use crate::ip::{self, parse_network, strictly_contains};
 use crate::paths::{self, Literal::Text};
 use crate::{Field, Generation, Strategy, default_field, field_mut};
 
 /// The rule lists, each with the name of its peers field.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
-const TYPES: [&str; 2] = ["Ingress", "Egress"];
+const POLICY_TYPES: [&str; 2] = ["Ingress", "Egress"];
 
 pub(crate) static NETWORK_POLICY: Strategy = Strategy {
     default: Some(default),
@@ -31,9 +31,9 @@ fn default(policy: &mut Value) {
         return;
     };
     let types = if spec["egress"].is_null() {
-        &TYPES[..1]
+        &POLICY_TYPES[..1]
     } else {
-        &TYPES
+        &POLICY_TYPES
     };
     default_field(spec, "policyTypes", types);
     paths::apply_defaults(
@@ -56,47 +56,50 @@ fn each_rule(policy: Field, visit: fn(Field, Field)) {
 }
 
 fn validate(policy: Field) {
-    policy.at("spec.podSelector").label_selector();
+    policy.at("spec.podSelector").validate_label_selector();
     each_rule(policy, |ports, peers| {
         ports.each(validate_port_range);
         peers.each(validate_peer);
     });
     let types = policy.at("spec.policyTypes");
-    if types.len() > TYPES.len() {
+    if types.len() > POLICY_TYPES.len() {
         return types.invalid("may not specify more than two policyTypes");
     }
     for kind in types.items() {
-        kind.one_of(&TYPES);
+        kind.one_of(&POLICY_TYPES);
     }
 }
 
 fn validate_port_range(range: Field) {
     range.at("protocol").one_of(&["TCP", "UDP", "SCTP"]);
-    let first = range.at("port").port();
-    let Some(last) = range.get("endPort") else { return };
-    if first.int().is_some() {
-        last.must(
-            last.int() >= first.int(),
-            "must be greater than or equal to `port`",
-        )
-        .port();
+    let start_port = range.at("port").validate_port();
+    let Some(end_port) = range.get("endPort") else {
+        return;
+    };
+    if start_port.int().is_some() {
+        end_port
+            .must(
+                end_port.int() >= start_port.int(),
+                "must be greater than or equal to `port`",
+            )
+            .validate_port();
     } else {
-        let state = if first.is_set() {
+        let state = if start_port.is_set() {
             "non-numeric"
         } else {
             "not specified"
         };
-        last.invalid(format_args!("may not be specified when `port` is {state}"));
+        end_port.invalid(format_args!("may not be specified when `port` is {state}"));
     }
 }
 
 fn validate_peer(peer: Field) {
-    let selectors = ["podSelector", "namespaceSelector"].map(|name| peer.at(name).label_selector());
+    let selectors = ["podSelector", "namespaceSelector"].map(|name| peer.at(name).validate_label_selector());
     match (
         selectors.iter().any(Field::is_set),
         peer.at("ipBlock").then(validate_ip_block).is_set(),
     ) {
-        (false, false) => peer.missing("must specify a peer"),
+        (false, false) => peer.report_required("must specify a peer"),
         (true, true) => peer.forbidden("may not specify both ipBlock and another peer"),
         (true, false) | (false, true) => {}
     }
@@ -109,7 +112,7 @@ fn validate_ip_block(block: Field) {
     block.at("except").each(|except| {
         let excluded = parse_network(except.is(cidr).text());
         except.must(
-            excluded.is_none_or(|excluded| encloses(network, excluded)),
+            excluded.is_none_or(|excluded| strictly_contains(network, excluded)),
             "must be a strict subset of `cidr`",
         );
     });

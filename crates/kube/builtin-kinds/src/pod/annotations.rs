@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{CONTAINER_LISTS, each_container, names, scheduling, security, volumes};
+use super::{CONTAINER_LISTS, each_container, item_names, scheduling, security, volumes};
 use crate::{Field, Problems, default_field, field_mut, items_mut};
 
-pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
-pub(super) const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
+pub(super) const MIRROR_POD_ANNOTATION: &str = "kubernetes.io/config.mirror";
+pub(super) const POD_SECCOMP_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";
 /// The seccomp annotation's prefix, followed by a container name.
-pub(super) const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
+pub(super) const SECCOMP_ANNOTATION_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
 /// The AppArmor annotation's prefix, followed by a container name.
-pub(super) const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
-const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
+pub(super) const APP_ARMOR_ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+const DELETION_COST_ANNOTATION: &str = "controller.kubernetes.io/pod-deletion-cost";
+const TOLERATIONS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/tolerations";
 /// The tolerations annotation is parsed up to this many bytes. Larger annotations are rejected anyway.
-const TOLERATIONS_LIMIT: usize = 256 * 1_024;
+const MAX_TOLERATIONS_BYTES: usize = 256 * 1_024;
 
 pub(super) fn validate(annotations: Field, spec: Field) {
     if annotations.is_empty() {
@@ -24,35 +24,35 @@ pub(super) fn validate(annotations: Field, spec: Field) {
     }
     let containers: BTreeSet<&str> = CONTAINER_LISTS
         .iter()
-        .flat_map(|list| names(&spec.value[list]))
+        .flat_map(|list| item_names(&spec.value[list]))
         .collect();
     for (key, entry) in annotations.entries() {
         let text = entry.text();
-        if key == MIRROR {
+        if key == MIRROR_POD_ANNOTATION {
             entry.must(
                 spec.has("nodeName"),
                 "must set spec.nodeName if mirror pod annotation is set",
             );
-        } else if key == DELETION_COST {
+        } else if key == DELETION_COST_ANNOTATION {
             let is_canonical = text == "0" || !text.starts_with(['+', '0']);
             entry.must(
                 is_canonical && text.parse::<i32>().is_ok(),
                 "must be a 32bit integer",
             );
-        } else if key == TOLERATIONS && (1..=TOLERATIONS_LIMIT).contains(&text.len()) {
+        } else if key == TOLERATIONS_ANNOTATION && (1..=MAX_TOLERATIONS_BYTES).contains(&text.len()) {
             match serde_json::from_str::<Vec<Value>>(text) {
-                Ok(list) => scheduling::validate_tolerations(entry.renamed(key).with_value(&list.into())),
+                Ok(list) => scheduling::validate_tolerations(entry.reported_as(key).with_value(&list.into())),
                 Err(error) => annotations.with_value(&key.into()).invalid(error),
             }
-        } else if key == POD_SECCOMP || key.starts_with(SECCOMP) {
+        } else if key == POD_SECCOMP_ANNOTATION || key.starts_with(SECCOMP_ANNOTATION_PREFIX) {
             entry
-                .renamed(key)
+                .reported_as(key)
                 .must(seccomp_profile(text).is_some(), "must be a valid seccomp profile")
-                .with_text(
+                .check_text(
                     text.strip_prefix("localhost/").unwrap_or_default(),
-                    volumes::relative_path,
+                    volumes::relative_path_problems,
                 );
-        } else if let Some(container) = key.strip_prefix(APP_ARMOR) {
+        } else if let Some(container) = key.strip_prefix(APP_ARMOR_ANNOTATION_PREFIX) {
             entry
                 .with_value(&container.into())
                 .must(containers.contains(container), "container not found");
@@ -72,8 +72,8 @@ pub(super) fn validate_update(annotations: Field) {
         .filter(|(key, _)| annotations.value.get(key).is_none());
     for (key, _) in annotations.entries().chain(removed) {
         let description = match key {
-            MIRROR => "mirror pod annotation",
-            _ if key.starts_with(APP_ARMOR) => "AppArmor annotations",
+            MIRROR_POD_ANNOTATION => "mirror pod annotation",
+            _ if key.starts_with(APP_ARMOR_ANNOTATION_PREFIX) => "AppArmor annotations",
             _ => continue,
         };
         let entry = annotations.key(key);
@@ -110,20 +110,23 @@ pub(super) fn check_annotations_match_fields(pod: Field) {
     let (Some(annotations), spec) = (pod.get("metadata.annotations"), pod.at("spec")) else {
         return;
     };
-    let check_match = |field: Field, key: &str, profile_kind: &str, read: fn(&str) -> Option<Value>| {
-        let Some(annotated) = annotations.value[key]
+    let check_match = |field: Field,
+                       key: &str,
+                       profile_kind: &str,
+                       parse_profile: fn(&str) -> Option<Value>| {
+        let Some(annotation_profile) = annotations.value[key]
             .as_str()
-            .map(|text| read(text).unwrap_or_default())
+            .map(|text| parse_profile(text).unwrap_or_default())
         else {
             return;
         };
         match field.text_at("type") {
-            kind @ ("Localhost" | "RuntimeDefault" | "Unconfined") if annotated["type"] != kind => {
+            kind @ ("Localhost" | "RuntimeDefault" | "Unconfined") if annotation_profile["type"] != kind => {
                 field.at("type").forbidden(format_args!(
                     "{profile_kind} type in annotation and field must match"
                 ));
             }
-            "Localhost" if annotated != *field.value => {
+            "Localhost" if annotation_profile != *field.value => {
                 field.at("localhostProfile").forbidden(format_args!(
                     "{profile_kind} profile in annotation and field must match"
                 ));
@@ -133,19 +136,19 @@ pub(super) fn check_annotations_match_fields(pod: Field) {
     };
     check_match(
         spec.at("securityContext.seccompProfile"),
-        POD_SECCOMP,
+        POD_SECCOMP_ANNOTATION,
         "seccomp",
         seccomp_profile,
     );
-    let mut seen = BTreeSet::new();
+    let mut seen_containers = BTreeSet::new();
     each_container(spec, |container| {
         let name = container.text_at("name");
-        if !seen.insert(name.to_owned()) {
+        if !seen_containers.insert(name.to_owned()) {
             return;
         }
         check_match(
             container.at("securityContext.seccompProfile"),
-            &format!("{SECCOMP}{name}"),
+            &format!("{SECCOMP_ANNOTATION_PREFIX}{name}"),
             "seccomp",
             seccomp_profile,
         );
@@ -159,7 +162,7 @@ pub(super) fn check_annotations_match_fields(pod: Field) {
             };
             check_match(
                 field,
-                &format!("{APP_ARMOR}{name}"),
+                &format!("{APP_ARMOR_ANNOTATION_PREFIX}{name}"),
                 "apparmor",
                 profile_from_annotation,
             );
@@ -176,7 +179,7 @@ pub(super) fn app_armor_to_fields(pod: &mut Value) {
     let mut profiles: serde_json::Map<String, Value> = annotations
         .filter_map(|(key, value)| {
             Some((
-                key.strip_prefix(APP_ARMOR)?.to_owned(),
+                key.strip_prefix(APP_ARMOR_ANNOTATION_PREFIX)?.to_owned(),
                 profile_from_annotation(value.as_str()?)?,
             ))
         })

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use machinery::names::mask_trailing_dash;
 use serde_json::Value;
 
-use super::volumes::{no_backsteps, relative_path};
+use super::volumes::{backstep_problems, relative_path_problems};
 use super::{downward, is_sidecar, probes, resources, security};
 use crate::Field;
 use crate::formats::{config_key, dns_label, dns_subdomain, env_name, port_name};
@@ -13,14 +13,14 @@ use crate::formats::{config_key, dns_label, dns_subdomain, env_name, port_name};
 const PROBES_AND_LIFECYCLE: [&str; 4] = ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"];
 
 /// The parts of a pod that its containers can reference.
-pub(super) struct Scope<'a> {
+pub(super) struct PodContext<'a> {
     pub(super) spec: Field<'a>,
     /// The volumes that are valid, by name.
     pub(super) volumes: BTreeMap<&'a str, &'a Value>,
     pub(super) claims: BTreeSet<&'a str>,
 }
 
-impl Scope<'_> {
+impl PodContext<'_> {
     pub(super) fn validate_regular(&self, container: Field) {
         self.validate_common(container);
         probes::validate(container, self.spec);
@@ -39,14 +39,17 @@ impl Scope<'_> {
     }
 
     pub(super) fn validate_ephemeral(&self, container: Field) {
-        const WHY: &str = "cannot be set for an Ephemeral Container";
+        const FORBIDDEN_MESSAGE: &str = "cannot be set for an Ephemeral Container";
         self.validate_common(container);
-        container.at("resources").optional().absent(WHY);
         container
-            .forbid_fields(&["ports", "resizePolicy"], WHY)
-            .forbid_fields(&PROBES_AND_LIFECYCLE, WHY);
+            .at("resources")
+            .optional()
+            .forbid_if_set(FORBIDDEN_MESSAGE);
+        container
+            .forbid_fields(&["ports", "resizePolicy"], FORBIDDEN_MESSAGE)
+            .forbid_fields(&PROBES_AND_LIFECYCLE, FORBIDDEN_MESSAGE);
         for mount in container.at("volumeMounts").items() {
-            mount.forbid_fields(&["subPath", "subPathExpr"], WHY);
+            mount.forbid_fields(&["subPath", "subPathExpr"], FORBIDDEN_MESSAGE);
         }
     }
 
@@ -132,7 +135,10 @@ impl Scope<'_> {
                 .required()
                 .or_empty()
                 .must(paths.insert(path), "must be unique")
-                .must(no_backsteps(path).is_empty(), "can not contain backsteps ('..')")
+                .must(
+                    backstep_problems(path).is_empty(),
+                    "can not contain backsteps ('..')",
+                )
                 .must(
                     !mount_paths.contains(path),
                     "must not already exist as a path in volumeMounts",
@@ -170,8 +176,8 @@ fn names_and_paths<'a>(list: Field<'a>, path: &str) -> (BTreeSet<&'a str>, BTree
 
 /// Validates the volume mount fields whose errors Kubernetes reports without an index.
 fn validate_mount_options(mount: Field, container: Field) {
-    mount.at("subPath").is(relative_path);
-    mount.at("subPathExpr").is(relative_path);
+    mount.at("subPath").is(relative_path_problems);
+    mount.at("subPathExpr").is(relative_path_problems);
     let propagation = mount
         .at("mountPropagation")
         .one_of(&["Bidirectional", "HostToContainer", "None"]);
@@ -193,8 +199,11 @@ fn validate_mount_options(mount: Field, container: Field) {
 
 fn validate_port(port: Field) {
     port.at("name").is(port_name);
-    port.at("containerPort").nonzero().required().port();
-    port.at("hostPort").port();
+    port.at("containerPort")
+        .zero_as_absent()
+        .required()
+        .validate_port();
+    port.at("hostPort").validate_port();
     port.at("protocol").one_of(&["SCTP", "TCP", "UDP"]);
 }
 
@@ -226,16 +235,16 @@ fn validate_env_var(variable: Field) {
 }
 
 fn validate_env_from(sources: Field) {
-    const KINDS: [&str; 2] = ["configMapRef", "secretRef"];
+    const SOURCE_FIELDS: [&str; 2] = ["configMapRef", "secretRef"];
     for source in sources.items() {
         source.at("prefix").is(env_name);
-        for reference in KINDS.into_iter().filter_map(|name| source.get(name)) {
+        for reference in SOURCE_FIELDS.into_iter().filter_map(|name| source.get(name)) {
             reference
                 .at("name")
                 .required()
                 .is(|name| dns_subdomain(&mask_trailing_dash(name)));
         }
-        let why = match source.count_of(&KINDS) {
+        let why = match source.count_set_fields(&SOURCE_FIELDS) {
             0 => "must specify one of: `configMapRef` or `secretRef`",
             1 => continue,
             _ => "may not have more than one field specified at a time",

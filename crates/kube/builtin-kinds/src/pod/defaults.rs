@@ -9,14 +9,14 @@ use crate::paths::Literal::{Bool, Int, Object, Text};
 use crate::paths::{Defaults, apply_defaults, edit, remove};
 use crate::{default_field, items_mut, set_field};
 
-const SPEC: &Defaults = &[
+const SPEC_DEFAULTS: &Defaults = &[
     ("dnsPolicy", Text("ClusterFirst")),
     ("restartPolicy", Text("Always")),
     ("schedulerName", Text("default-scheduler")),
     ("securityContext", Object),
     ("terminationGracePeriodSeconds", Int(30)),
 ];
-const CONTAINER: &Defaults = &[
+const CONTAINER_DEFAULTS: &Defaults = &[
     ("env.*.valueFrom.fieldRef.apiVersion", Text("v1")),
     ("env.*.valueFrom.fileKeyRef.optional", Bool(false)),
     ("ports.*.protocol", Text("TCP")),
@@ -24,13 +24,13 @@ const CONTAINER: &Defaults = &[
     ("terminationMessagePath", Text("/dev/termination-log")),
     ("terminationMessagePolicy", Text("File")),
 ];
-const PROBE: &Defaults = &[
+const PROBE_DEFAULTS: &Defaults = &[
     ("failureThreshold", Int(3)),
     ("periodSeconds", Int(10)),
     ("successThreshold", Int(1)),
     ("timeoutSeconds", Int(1)),
 ];
-const HANDLER: &Defaults = &[
+const HANDLER_DEFAULTS: &Defaults = &[
     ("grpc.service", Text("")),
     ("httpGet.path", Text("/")),
     ("httpGet.scheme", Text("HTTP")),
@@ -93,7 +93,7 @@ pub(crate) fn default_template(owner: &mut Value) {
 }
 
 fn default_pod_spec(spec: &mut Value) {
-    apply_defaults(spec, SPEC);
+    apply_defaults(spec, SPEC_DEFAULTS);
     // `serviceAccount` is a deprecated alias, so `serviceAccountName` wins.
     if let Some(account) = spec
         .get("serviceAccountName")
@@ -110,31 +110,33 @@ fn default_pod_spec(spec: &mut Value) {
 }
 
 fn default_container(container: &mut Value) {
-    apply_defaults(container, CONTAINER);
+    apply_defaults(container, CONTAINER_DEFAULTS);
     if container["imagePullPolicy"].is_null() {
-        let is_latest = is_latest(container["image"].as_str().unwrap_or_default());
+        let uses_latest_tag = uses_latest_tag(container["image"].as_str().unwrap_or_default());
         set_field(
             container,
             "imagePullPolicy",
-            if is_latest { "Always" } else { "IfNotPresent" },
+            if uses_latest_tag { "Always" } else { "IfNotPresent" },
         );
     }
     for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
         edit(container, probe, |probe| {
-            apply_defaults(probe, PROBE);
-            apply_defaults(probe, HANDLER);
+            apply_defaults(probe, PROBE_DEFAULTS);
+            apply_defaults(probe, HANDLER_DEFAULTS);
         });
     }
     for hook in ["lifecycle.postStart", "lifecycle.preStop"] {
-        edit(container, hook, |handler| apply_defaults(handler, HANDLER));
+        edit(container, hook, |handler| {
+            apply_defaults(handler, HANDLER_DEFAULTS)
+        });
     }
 }
 
 /// Whether a string is an image reference with the tag `latest`, or with neither tag nor digest.
-fn is_latest(image: &str) -> bool {
-    let is_hash = |text: &str| text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+fn uses_latest_tag(image: &str) -> bool {
+    let is_sha256_hex = |text: &str| text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let name = match image.split_once(":latest@sha256:") {
-        Some((name, digest)) if is_hash(digest) => name,
+        Some((name, digest)) if is_sha256_hex(digest) => name,
         Some(_) | None => image.strip_suffix(":latest").unwrap_or(image),
     };
     let path = name
@@ -142,12 +144,15 @@ fn is_latest(image: &str) -> bool {
         .filter(|(host, _)| is_registry(host))
         .map_or(name, |(_, path)| path);
     let implicit_prefix = if name.contains('/') { "" } else { "library/" };
-    !is_hash(image) && implicit_prefix.len() + path.len() <= 255 && path.split('/').all(is_repository_part)
+    !is_sha256_hex(image)
+        && implicit_prefix.len() + path.len() <= 255
+        && path.split('/').all(is_repository_part)
 }
 
 fn is_registry(text: &str) -> bool {
     let (host, port) = text.split_once(':').unwrap_or((text, "0"));
-    port.parse::<u32>().is_ok() && crate::formats::dns_subdomain(&host.to_ascii_lowercase()).is_empty()
+    port.parse::<u32>().is_ok()
+        && machinery::names::dns1123_subdomain_problems(&host.to_ascii_lowercase()).is_empty()
 }
 
 fn is_repository_part(part: &str) -> bool {
@@ -159,7 +164,7 @@ fn is_repository_part(part: &str) -> bool {
 }
 
 /// Drops the fields of a pod or template whose feature gates are off by default.
-pub(crate) fn drop_disabled(pod: &mut Value) {
+pub(crate) fn drop_disabled_fields(pod: &mut Value) {
     edit(pod, "spec", |spec| {
         remove(spec, &DISABLED_IN_SPEC);
         let mut image_volumes = BTreeSet::new();

@@ -23,7 +23,7 @@ const VOLUME_FIELD_PATHS: &[&str] = &[
 ];
 /// Field paths that Kubernetes recognizes but supports in neither environment variables nor volumes.
 const UNSUPPORTED_FIELD_PATHS: &[&str] = &["spec.restartPolicy", "spec.schedulerName", "status.phase"];
-const RESOURCES: &[&str] = &[
+const SUPPORTED_RESOURCES: &[&str] = &[
     "limits.cpu",
     "limits.ephemeral-storage",
     "limits.memory",
@@ -47,10 +47,10 @@ pub(super) fn validate_field_ref(reference: Field, supported: &[&str]) {
     match path.strip_suffix("']").and_then(|path| path.split_once("['")) {
         _ if version != "v1" => reject("unsupported pod version", version),
         Some(("metadata.annotations", key)) => {
-            reference.with_text(key, annotation_key);
+            reference.check_text(key, annotation_key);
         }
         Some(("metadata.labels", key)) => {
-            reference.with_text(key, qualified_name);
+            reference.check_text(key, qualified_name);
         }
         Some(_) => reject("field label does not support subscript", path),
         None if supported.contains(&path) => {}
@@ -68,7 +68,7 @@ pub(super) fn validate_field_ref(reference: Field, supported: &[&str]) {
 pub(super) fn validate_resource_ref(reference: Field) {
     let resource = reference.at("resource").required();
     if resource.is_set() && allowed_divisors(resource.text()).is_none() {
-        resource.unsupported(RESOURCES);
+        resource.unsupported(SUPPORTED_RESOURCES);
     }
     validate_divisor(reference);
 }
@@ -81,7 +81,7 @@ fn validate_divisor(reference: Field) {
             .chain(["", "0"])
             .any(|candidate| candidate == divisor)
     {
-        resource.renamed("divisor").invalid(format_args!(
+        resource.reported_as("divisor").invalid(format_args!(
             "only divisor's values {allowed} are supported with the {resource_name} resource"
         ));
     }
@@ -116,10 +116,10 @@ pub(super) fn validate_files(source: Field) {
             }
             (None, Some(reference)) if reference.has("containerName") => validate_resource_ref(reference),
             (None, Some(reference)) => {
-                reference.at("containerName").missing("");
+                reference.at("containerName").report_required("");
                 validate_divisor(reference);
             }
-            (None, None) => file.missing("one of fieldRef and resourceFieldRef is required"),
+            (None, None) => file.report_required("one of fieldRef and resourceFieldRef is required"),
         }
     }
 }

@@ -30,8 +30,8 @@ const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralCo
 pub(crate) static POD: Strategy = Strategy {
     default: Some(defaults::default_pod),
     create: Some(create),
-    update: Some(|pod, _| defaults::drop_disabled(pod)),
-    update_status: Some(|pod, old, _| status::prepare(pod, old)),
+    update: Some(|pod, _| defaults::drop_disabled_fields(pod)),
+    update_status: Some(|pod, old, _| status::prepare_update(pod, old)),
     validate: Some(validate),
     validate_update: Some(update::validate),
     validate_status: Some(status::validate),
@@ -47,8 +47,8 @@ pub(crate) static POD: Strategy = Strategy {
 
 pub(crate) static POD_TEMPLATE: Strategy = Strategy {
     default: Some(defaults::default_template),
-    create: Some(|object| edit(object, "template", defaults::drop_disabled)),
-    update: Some(|object, _| edit(object, "template", defaults::drop_disabled)),
+    create: Some(|object| edit(object, "template", defaults::drop_disabled_fields)),
+    update: Some(|object, _| edit(object, "template", defaults::drop_disabled_fields)),
     validate: Some(|object| validate_template(object.at("template"))),
     warn: Some(|object| warnings::warn_template(object.at("template"))),
     generation: Generation::Content,
@@ -66,7 +66,7 @@ fn create(pod: &mut Value) {
         }]);
     }
     set_field(pod, "status", status);
-    defaults::drop_disabled(pod);
+    defaults::drop_disabled_fields(pod);
     scheduling::merge_label_keys(pod);
     annotations::app_armor_to_fields(pod);
 }
@@ -94,10 +94,10 @@ fn validate(pod: Field) {
     }
     if !pod.is_update() {
         spec.at("ephemeralContainers")
-            .absent("cannot be set on create; use the ephemeralcontainers updates instead");
+            .forbid_if_set("cannot be set on create; use the ephemeralcontainers updates instead");
         if spec.has("schedulingGates") {
             spec.at("nodeName")
-                .absent("cannot be set until all schedulingGates have been cleared");
+                .forbid_if_set("cannot be set until all schedulingGates have been cleared");
         }
         annotations::check_annotations_match_fields(pod);
     }
@@ -140,7 +140,7 @@ fn validate_pod_only_fields(spec: Field, pod_name: &str) {
         {
             source
                 .at("serviceAccountToken")
-                .absent("must not be specified when serviceAccountName is not set");
+                .forbid_if_set("must not be specified when serviceAccountName is not set");
         }
     }
 }
@@ -155,18 +155,18 @@ pub(crate) fn validate_template(template: Field) {
 /// Validates a `PodTemplateSpec`, even if it is unchanged.
 pub(crate) fn validate_new_template(template: Field) {
     let spec = template.at("spec");
-    template.at("metadata.labels").renamed("labels").labels();
+    template.at("metadata.labels").reported_as("labels").labels();
     annotations::validate(
         template
             .at("metadata.annotations")
-            .renamed("annotations")
+            .reported_as("annotations")
             .annotations(),
         spec,
     );
     spec::validate(spec);
     annotations::check_annotations_match_fields(template);
     spec.at("ephemeralContainers")
-        .absent("ephemeral containers not allowed in pod template");
+        .forbid_if_set("ephemeral containers not allowed in pod template");
 }
 
 fn each_container(spec: Field, mut rule: impl FnMut(Field)) {
@@ -175,7 +175,7 @@ fn each_container(spec: Field, mut rule: impl FnMut(Field)) {
     }
 }
 
-fn names(list: &Value) -> impl Iterator<Item = &str> {
+fn item_names(list: &Value) -> impl Iterator<Item = &str> {
     items(list).map(|item| item["name"].as_str().unwrap_or_default())
 }
 

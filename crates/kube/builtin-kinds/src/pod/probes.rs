@@ -11,7 +11,7 @@ const HANDLERS: [(&str, Rule); 5] = [
     ("grpc", validate_port),
     ("sleep", |_| {}),
 ];
-const COUNTS: [&str; 5] = [
+const NON_NEGATIVE_FIELDS: [&str; 5] = [
     "initialDelaySeconds",
     "timeoutSeconds",
     "periodSeconds",
@@ -25,13 +25,13 @@ pub(super) fn validate(container: Field, spec: Field) {
         .filter_map(|name| container.get(name))
     {
         hook.exactly_one_of("handler type", &HANDLERS);
-        let (seconds, grace) = (
-            hook.at("sleep.seconds").renamed("sleep"),
+        let (seconds, grace_period) = (
+            hook.at("sleep.seconds").reported_as("sleep"),
             spec.int_at("terminationGracePeriodSeconds"),
         );
-        if hook.has("sleep") && hook.len() == 1 && !(0..=grace).contains(&seconds.int().unwrap_or(0)) {
+        if hook.has("sleep") && hook.len() == 1 && !(0..=grace_period).contains(&seconds.int().unwrap_or(0)) {
             seconds.invalid(format_args!(
-                "must be non-negative and less than terminationGracePeriodSeconds ({grace})"
+                "must be non-negative and less than terminationGracePeriodSeconds ({grace_period})"
             ));
         }
     }
@@ -41,11 +41,14 @@ pub(super) fn validate(container: Field, spec: Field) {
         };
         probe
             .exactly_one_of("handler type", &HANDLERS)
-            .not_negative_fields(&COUNTS);
-        let grace = probe.at("terminationGracePeriodSeconds");
-        grace.must(grace.int().is_none_or(i64::is_positive), "must be greater than 0");
+            .not_negative_fields(&NON_NEGATIVE_FIELDS);
+        let grace_period = probe.at("terminationGracePeriodSeconds");
+        grace_period.must(
+            grace_period.int().is_none_or(i64::is_positive),
+            "must be greater than 0",
+        );
         if name == "readinessProbe" {
-            grace.must(!grace.is_set(), "must not be set for readinessProbes");
+            grace_period.must(!grace_period.is_set(), "must not be set for readinessProbes");
         } else {
             probe
                 .at("successThreshold")
@@ -59,19 +62,19 @@ fn validate_exec(action: Field) {
 }
 
 fn validate_port(action: Field) {
-    action.at("port").or_zero().port();
+    action.at("port").or_zero().validate_port();
 }
 
 fn validate_http_get(action: Field) {
     validate_port(action);
     action.at("scheme").one_of(&["HTTP", "HTTPS"]);
     let headers = action.at("httpHeaders");
-    for name in super::names(headers.value) {
-        headers.with_text(name, header_name);
+    for name in super::item_names(headers.value) {
+        headers.check_text(name, header_name_problems);
     }
 }
 
-fn header_name(text: &str) -> Vec<String> {
+fn header_name_problems(text: &str) -> Vec<String> {
     problem_unless(
         !text.is_empty()
             && text

@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use machinery::names::qualified_name_problems;
 use machinery::quantity::Quantity;
 use serde_json::{Value, json};
 
 use super::{is_sidecar, items};
-use crate::formats::{dns_label, problem_unless, qualified_name};
+use crate::formats::{dns_label, problem_unless};
 use crate::paths::edit;
 use crate::{Field, default_field, field_mut};
 
-const HUGE_PAGES: &str = "hugepages-";
+const HUGE_PAGES_PREFIX: &str = "hugepages-";
 /// The resources that determine the QoS class and can be resized.
-const COMPUTE: [&str; 2] = ["cpu", "memory"];
+const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
 /// The object count resources of quotas, which must be integers.
 const OBJECT_COUNT_RESOURCES: [&str; 9] = [
     "configmaps",
@@ -26,44 +27,45 @@ const OBJECT_COUNT_RESOURCES: [&str; 9] = [
     "services.nodeports",
 ];
 
-type Amounts = BTreeMap<String, Quantity>;
+type ResourceList = BTreeMap<String, Quantity>;
 
-fn is_native(name: &str) -> bool {
+fn is_native_resource(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
 /// Returns whether this is an extended resource, such as `example.com/gpu`.
-pub(crate) fn is_extended(name: &str) -> bool {
-    !is_native(name)
+pub(crate) fn is_extended_resource(name: &str) -> bool {
+    !is_native_resource(name)
         && !name.starts_with("requests.")
-        && qualified_name(&format!("requests.{name}")).is_empty()
+        && qualified_name_problems(&format!("requests.{name}")).is_empty()
 }
 
-fn is_pod_level(name: &str) -> bool {
-    COMPUTE.contains(&name) || name.starts_with(HUGE_PAGES)
+fn is_pod_level_resource(name: &str) -> bool {
+    QOS_RESOURCES.contains(&name) || name.starts_with(HUGE_PAGES_PREFIX)
 }
 
 /// Validates a resource quantity.
 pub(crate) fn validate_quantity(name: &str, amount: Field) {
     amount.not_negative();
-    if OBJECT_COUNT_RESOURCES.contains(&name) || is_extended(name) {
-        amount.must(!is_fraction(amount), "must be an integer");
+    if OBJECT_COUNT_RESOURCES.contains(&name) || is_extended_resource(name) {
+        amount.must(!is_fractional_quantity(amount), "must be an integer");
     }
 }
 
-pub(super) fn is_fraction(amount: Field) -> bool {
+pub(super) fn is_fractional_quantity(amount: Field) -> bool {
     amount
         .quantity()
         .is_some_and(|amount| amount.milli() % 1_000 != 0)
 }
 
-pub(crate) fn resource_name(name: &str) -> Vec<String> {
-    let problems = qualified_name(name);
+/// Validates a resource name, which must be a standard one or have a domain prefix.
+pub(crate) fn resource_name_problems(name: &str) -> Vec<String> {
+    let problems = qualified_name_problems(name);
     if !problems.is_empty() || name.contains('/') {
         return problems;
     }
     let unprefixed = name.strip_prefix("requests.").unwrap_or(name);
-    let is_standard = is_pod_level(unprefixed)
+    let is_standard = is_pod_level_resource(unprefixed)
         || OBJECT_COUNT_RESOURCES.contains(&name)
         || matches!(unprefixed, "storage" | "ephemeral-storage")
         || matches!(name, "limits.cpu" | "limits.memory" | "limits.ephemeral-storage");
@@ -71,37 +73,37 @@ pub(crate) fn resource_name(name: &str) -> Vec<String> {
 }
 
 /// Validates a container resource name.
-pub(crate) fn container_resource(name: &str) -> Vec<String> {
+pub(crate) fn container_resource_name_problems(name: &str) -> Vec<String> {
     let container_problems = if name.contains('/') {
         problem_unless(
-            is_native(name) || is_extended(name),
+            is_native_resource(name) || is_extended_resource(name),
             "doesn't follow extended resource name standard",
         )
     } else {
         problem_unless(
-            is_pod_level(name) || name == "ephemeral-storage",
+            is_pod_level_resource(name) || name == "ephemeral-storage",
             "must be a standard resource for containers",
         )
     };
-    [resource_name(name), container_problems].concat()
+    [resource_name_problems(name), container_problems].concat()
 }
 
-fn validate_container_amount(name: &str, amount: Field) {
-    amount.with_text(name, container_resource);
+fn validate_container_resource_name(name: &str, amount: Field) {
+    amount.check_text(name, container_resource_name_problems);
 }
 
-fn validate_pod_amount(name: &str, amount: Field) {
-    amount.with_text(name, resource_name);
-    if !is_pod_level(name) && resource_name(name).is_empty() {
+fn validate_pod_resource_name(name: &str, amount: Field) {
+    amount.check_text(name, resource_name_problems);
+    if !is_pod_level_resource(name) && resource_name_problems(name).is_empty() {
         amount
             .with_value(&Value::from(name))
-            .unsupported(&["cpu", HUGE_PAGES, "memory"]);
+            .unsupported(&["cpu", HUGE_PAGES_PREFIX, "memory"]);
     }
 }
 
 /// Validates a container's `ResourceRequirements`, given the names of its pod's claims.
 pub(super) fn validate_container(resources: Field, pod_claims: &BTreeSet<&str>) {
-    validate_requirements(resources, validate_container_amount);
+    validate_requirements(resources, validate_container_resource_name);
     validate_claims(resources.at("claims"), pod_claims);
 }
 
@@ -109,17 +111,17 @@ pub(super) fn validate_container(resources: Field, pod_claims: &BTreeSet<&str>) 
 pub(crate) fn validate_overhead(overhead: Field) {
     validate_requirements(
         overhead.with_value(&json!({"limits": overhead.value})),
-        validate_container_amount,
+        validate_container_resource_name,
     );
 }
 
 fn validate_requirements(resources: Field, validate_name: fn(&str, Field)) {
     let (limits, requests) = (resources.at("limits"), resources.at("requests"));
-    let all = || limits.entries().chain(requests.entries());
-    for (name, amount) in all() {
+    let limits_and_requests = || limits.entries().chain(requests.entries());
+    for (name, amount) in limits_and_requests() {
         validate_name(name, amount);
         validate_quantity(name, amount);
-        if let Some(size) = name.strip_prefix(HUGE_PAGES) {
+        if let Some(size) = name.strip_prefix(HUGE_PAGES_PREFIX) {
             let size = Quantity::parse(size)
                 .ok()
                 .filter(|size| size.signum() > 0 && size.milli() % 1_000 == 0);
@@ -133,11 +135,11 @@ fn validate_requirements(resources: Field, validate_name: fn(&str, Field)) {
         }
     }
     for (name, request) in requests.entries() {
-        let must_equal_limit = !is_native(name) || name.starts_with(HUGE_PAGES);
+        let must_equal_limit = !is_native_resource(name) || name.starts_with(HUGE_PAGES_PREFIX);
         let request = requests.with_value(request.value);
         match (request.quantity(), limits.key(name).quantity()) {
             (_, None) if must_equal_limit => {
-                limits.missing("Limit must be set for non overcommitable resources")
+                limits.report_required("Limit must be set for non overcommitable resources")
             }
             (Some(requested), Some(limit)) if must_equal_limit && requested != limit => {
                 request.invalid(format_args!("must be equal to {name} limit of {limit}"))
@@ -148,7 +150,8 @@ fn validate_requirements(resources: Field, validate_name: fn(&str, Field)) {
             _ => {}
         }
     }
-    if all().any(|(name, _)| name.starts_with(HUGE_PAGES)) && !all().any(|(name, _)| COMPUTE.contains(&name))
+    if limits_and_requests().any(|(name, _)| name.starts_with(HUGE_PAGES_PREFIX))
+        && !limits_and_requests().any(|(name, _)| QOS_RESOURCES.contains(&name))
     {
         resources.forbidden("HugePages require cpu or memory");
     }
@@ -156,7 +159,7 @@ fn validate_requirements(resources: Field, validate_name: fn(&str, Field)) {
 
 /// Validates claim references. A claim is referenced either whole or per request.
 fn validate_claims(claims: Field, pod_claims: &BTreeSet<&str>) {
-    let mut used: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let mut requests_by_claim: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for claim in claims.items() {
         let (name, request) = (
             claim.with_value(&claim.value["name"]).required(),
@@ -166,7 +169,7 @@ fn validate_claims(claims: Field, pod_claims: &BTreeSet<&str>) {
             continue;
         }
         claim.at("request").is(dns_label);
-        let requests = used.entry(name.text()).or_default();
+        let requests = requests_by_claim.entry(name.text()).or_default();
         if !requests.insert(request) || requests.len() > 1 && requests.contains("") {
             name.duplicate();
         }
@@ -177,7 +180,7 @@ fn validate_claims(claims: Field, pod_claims: &BTreeSet<&str>) {
 }
 
 /// Validates pod-level resources, which must cover those of the containers.
-pub(super) fn validate_pod_level(spec: Field, pod_claims: &BTreeSet<&str>) {
+pub(super) fn validate_pod_level_resources(spec: Field, pod_claims: &BTreeSet<&str>) {
     let Some(resources) = spec.get("resources") else {
         return;
     };
@@ -187,22 +190,22 @@ pub(super) fn validate_pod_level(spec: Field, pod_claims: &BTreeSet<&str>) {
     validate_claims(
         resources
             .at("claims")
-            .absent("claims may not be set for Resources at pod-level"),
+            .forbid_if_set("claims may not be set for Resources at pod-level"),
         pod_claims,
     );
-    validate_requirements(resources, validate_pod_amount);
-    for (list, prefix) in [("requests", ""), ("limits", HUGE_PAGES)] {
+    validate_requirements(resources, validate_pod_resource_name);
+    for (list, prefix) in [("requests", ""), ("limits", HUGE_PAGES_PREFIX)] {
         let peak = peak_total(spec.value, list);
         for (name, amount) in resources
             .at(list)
             .entries()
             .filter(|(name, _)| name.starts_with(prefix))
         {
-            if let Some(needed) = peak.get(name)
-                && amount.quantity().is_some_and(|amount| amount < *needed)
+            if let Some(container_total) = peak.get(name)
+                && amount.quantity().is_some_and(|amount| amount < *container_total)
             {
                 amount.invalid(format_args!(
-                    "must be greater than or equal to aggregate container {list} of {needed}"
+                    "must be greater than or equal to aggregate container {list} of {container_total}"
                 ));
             }
         }
@@ -229,20 +232,20 @@ pub(super) fn validate_pod_level(spec: Field, pod_claims: &BTreeSet<&str>) {
 }
 
 /// Returns the peak total of the requests or limits of a pod's concurrently running containers.
-fn peak_total(spec: &Value, list: &str) -> Amounts {
-    let (mut running, mut peak) = (Amounts::new(), Amounts::new());
+fn peak_total(spec: &Value, list: &str) -> ResourceList {
+    let (mut running_total, mut peak) = (ResourceList::new(), ResourceList::new());
     let init = items(&spec["initContainers"]).map(|container| (container, is_sidecar(container)));
     for (container, keeps_running) in
         init.chain(items(&spec["containers"]).map(|container| (container, true)))
     {
         for (name, amount) in container["resources"][list].as_object().into_iter().flatten() {
             let amount = Quantity::from_json(amount).unwrap_or_default();
-            let sum = running
+            let sum = running_total
                 .get(name)
                 .and_then(|others| amount.checked_add(others))
                 .unwrap_or(amount);
             if keeps_running {
-                running.insert(name.clone(), sum.clone());
+                running_total.insert(name.clone(), sum.clone());
             }
             if peak.get(name).is_none_or(|peak| *peak <= sum) {
                 peak.insert(name.clone(), sum);
@@ -265,27 +268,27 @@ pub(super) fn default_requests(spec: &mut Value) {
     let (limits, requests) = (peak_total(spec, "limits"), peak_total(spec, "requests"));
     edit(spec, "resources", |resources| {
         for (name, amount) in &limits {
-            if name.starts_with(HUGE_PAGES) && resources["requests"][name].is_null() {
-                default_amount(resources, "limits", name, amount.to_string());
+            if name.starts_with(HUGE_PAGES_PREFIX) && resources["requests"][name].is_null() {
+                default_quantity(resources, "limits", name, amount.to_string());
             }
         }
         for (name, amount) in &requests {
-            if COMPUTE.contains(&name.as_str()) && !resources["limits"].is_null() {
-                default_amount(resources, "requests", name, amount.to_string());
+            if QOS_RESOURCES.contains(&name.as_str()) && !resources["limits"].is_null() {
+                default_quantity(resources, "requests", name, amount.to_string());
             }
         }
-        default_requests_to_limits(resources, is_pod_level);
+        default_requests_to_limits(resources, is_pod_level_resource);
     });
 }
 
 fn default_requests_to_limits(resources: &mut Value, applies: fn(&str) -> bool) {
     let limits = resources["limits"].as_object().cloned().unwrap_or_default();
     for (name, limit) in limits.into_iter().filter(|(name, _)| applies(name)) {
-        default_amount(resources, "requests", &name, limit);
+        default_quantity(resources, "requests", &name, limit);
     }
 }
 
-fn default_amount(resources: &mut Value, list: &str, name: &str, amount: impl Into<Value>) {
+fn default_quantity(resources: &mut Value, list: &str, name: &str, amount: impl Into<Value>) {
     if let Some(list) = field_mut(resources, list) {
         default_field(list, name, amount);
     }
@@ -303,7 +306,7 @@ pub(super) fn qos_class(spec: &Value) -> &'static str {
     let (mut has_resources, mut is_guaranteed) = (false, true);
     for (owner, name) in resource_owners
         .iter()
-        .flat_map(|owner| COMPUTE.map(|name| (owner, name)))
+        .flat_map(|owner| QOS_RESOURCES.map(|name| (owner, name)))
     {
         let [request, limit] = ["requests", "limits"].map(|list| {
             Quantity::from_json(owner["resources"][list].get(name)?)

@@ -9,23 +9,23 @@ use crate::formats::{dns_label, dns_subdomain, label_value, qualified_name};
 use crate::paths::edit;
 use crate::{Field, list_mut};
 
-pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-pub(super) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+pub(super) const REQUIRED_TERMS: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+pub(super) const PREFERRED_TERMS: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const POD_AFFINITIES: [&str; 2] = ["affinity.podAffinity", "affinity.podAntiAffinity"];
 /// The label key lists, each with the selector operator that its keys are merged with.
-const LABEL_KEYS: [(&str, &str); 2] = [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")];
+const LABEL_KEY_FIELDS: [(&str, &str); 2] = [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")];
 /// The maximum number of label keys merged per pod. Each requirement takes a hundred times its key's size in memory.
-const MERGE_LIMIT: usize = 10_000;
+const MAX_MERGED_LABEL_KEYS: usize = 10_000;
 
 pub(super) fn validate(spec: Field) {
     spec.at("nodeSelector").labels();
-    let node = spec.at("affinity.nodeAffinity");
-    node.at(REQUIRED).then(validate_node_selector);
-    for preferred in node.at(PREFERRED).each(validate_weight).items() {
+    let node_affinity = spec.at("affinity.nodeAffinity");
+    node_affinity.at(REQUIRED_TERMS).then(validate_node_selector);
+    for preferred in node_affinity.at(PREFERRED_TERMS).each(validate_weight).items() {
         validate_preference(preferred.at("preference"));
     }
     for affinity in POD_AFFINITIES {
-        spec.at(affinity).at(PREFERRED).each(validate_weight);
+        spec.at(affinity).at(PREFERRED_TERMS).each(validate_weight);
     }
     each_affinity_term(spec, validate_affinity_term);
     validate_scheduling_gates(spec.at("schedulingGates"));
@@ -38,9 +38,9 @@ pub(super) fn validate(spec: Field) {
 
 pub(super) fn each_affinity_term(spec: Field, rule: crate::Rule) {
     for affinity in POD_AFFINITIES.map(|path| spec.at(path)) {
-        affinity.at(REQUIRED).each(rule);
+        affinity.at(REQUIRED_TERMS).each(rule);
         affinity
-            .at(PREFERRED)
+            .at(PREFERRED_TERMS)
             .each(|preferred| rule(preferred.at("podAffinityTerm")));
     }
 }
@@ -76,11 +76,13 @@ fn validate_label_requirement(requirement: Field) {
     let (operator, values) = (requirement.at("operator").or_empty(), requirement.at("values"));
     match (operator.text(), values.len()) {
         ("In" | "NotIn", 1..) | ("Exists" | "DoesNotExist", 0) | ("Gt" | "Lt", 1) => {}
-        ("In" | "NotIn", _) => values.missing("must be specified when `operator` is 'In' or 'NotIn'"),
+        ("In" | "NotIn", _) => values.report_required("must be specified when `operator` is 'In' or 'NotIn'"),
         ("Exists" | "DoesNotExist", _) => {
             values.forbidden("may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
         }
-        ("Gt" | "Lt", _) => values.missing("must be specified single value when `operator` is 'Lt' or 'Gt'"),
+        ("Gt" | "Lt", _) => {
+            values.report_required("must be specified single value when `operator` is 'Lt' or 'Gt'")
+        }
         _ => operator.invalid("not a valid selector operator"),
     }
     requirement.at("key").or_empty().is(qualified_name);
@@ -90,8 +92,9 @@ fn validate_field_requirement(requirement: Field) {
     let (operator, values) = (requirement.at("operator").or_empty(), requirement.at("values"));
     match (operator.text(), values.len()) {
         ("In" | "NotIn", 1) => {}
-        ("In" | "NotIn", _) => values
-            .missing("must be only one value when `operator` is 'In' or 'NotIn' for node field selector"),
+        ("In" | "NotIn", _) => values.report_required(
+            "must be only one value when `operator` is 'In' or 'NotIn' for node field selector",
+        ),
         _ => operator.invalid("not a valid selector operator"),
     }
     if requirement.text_at("key") == "metadata.name" {
@@ -106,7 +109,7 @@ fn validate_field_requirement(requirement: Field) {
 
 fn validate_affinity_term(term: Field) {
     validate_selector_with_keys(term);
-    term.at("namespaceSelector").label_selector();
+    term.at("namespaceSelector").validate_label_selector();
     for namespace in term.at("namespaces").list() {
         term.at("namespace").with_value(namespace).is(dns_label);
     }
@@ -117,13 +120,13 @@ fn validate_affinity_term(term: Field) {
 }
 
 fn validate_selector_with_keys(term: Field) {
-    let selector = term.at("labelSelector").label_selector();
-    let [matching, mismatching] = LABEL_KEYS.map(|(name, _)| term.at(name));
-    for keys in [matching, mismatching] {
+    let selector = term.at("labelSelector").validate_label_selector();
+    let [match_label_keys, mismatch_label_keys] = LABEL_KEY_FIELDS.map(|(name, _)| term.at(name));
+    for keys in [match_label_keys, mismatch_label_keys] {
         if selector.is_set() {
             keys.all(qualified_name);
         } else {
-            keys.absent("must not be specified when labelSelector is not set");
+            keys.forbid_if_set("must not be specified when labelSelector is not set");
         }
     }
     // Merging adds each key to the selector once, so only a second occurrence comes from the client.
@@ -136,9 +139,9 @@ fn validate_selector_with_keys(term: Field) {
     {
         *occurrences.entry(key).or_default() += 1;
     }
-    let mismatch_keys: BTreeSet<&str> = mismatching.items().map(|key| key.text()).collect();
-    for index in (0..matching.list().len()).rev() {
-        let key = matching.item(index);
+    let mismatch_keys: BTreeSet<&str> = mismatch_label_keys.items().map(|key| key.text()).collect();
+    for index in (0..match_label_keys.list().len()).rev() {
+        let key = match_label_keys.item(index);
         term.item(index).with_value(key.value).must(
             occurrences.remove(key.text()) < Some(2),
             "exists in both matchLabelKeys and labelSelector",
@@ -153,9 +156,9 @@ fn validate_selector_with_keys(term: Field) {
 /// Merges a new pod's `matchLabelKeys` and `mismatchLabelKeys` into their label selectors.
 pub(super) fn merge_label_keys(pod: &mut Value) {
     let labels = pod["metadata"]["labels"].clone();
-    let mut remaining = MERGE_LIMIT;
+    let mut remaining = MAX_MERGED_LABEL_KEYS;
     let mut merge = |term: &mut Value| {
-        for (list, operator) in LABEL_KEYS {
+        for (list, operator) in LABEL_KEY_FIELDS {
             // A longer value fails label validation anyway.
             let value = |key| labels.get(key)?.as_str().filter(|value| value.len() < 300);
             let mut added: Vec<Value> = items(&term[list])
@@ -174,8 +177,12 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
         edit(spec, "topologySpreadConstraints.*", &mut merge);
         for path in POD_AFFINITIES {
             edit(spec, path, |affinity| {
-                edit(affinity, &format!("{REQUIRED}.*"), &mut merge);
-                edit(affinity, &format!("{PREFERRED}.*.podAffinityTerm"), &mut merge);
+                edit(affinity, &format!("{REQUIRED_TERMS}.*"), &mut merge);
+                edit(
+                    affinity,
+                    &format!("{PREFERRED_TERMS}.*.podAffinityTerm"),
+                    &mut merge,
+                );
             });
         }
     });
@@ -212,8 +219,8 @@ fn validate_topology_spread(constraints: Field) {
                 .with_value(&Value::from(format!("{{{key}, {action}}}")))
                 .duplicate();
         }
-        if let Some(domains) = constraint.get("minDomains") {
-            domains.positive().must(
+        if let Some(min_domains) = constraint.get("minDomains") {
+            min_domains.positive().must(
                 action == "DoNotSchedule",
                 format_args!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"),
             );
@@ -237,7 +244,7 @@ pub(crate) fn validate_tolerations(tolerations: Field) {
             effect.text() == "NoExecute" || !toleration.has("tolerationSeconds"),
             "effect must be 'NoExecute' when `tolerationSeconds` is set",
         );
-        let value = value.renamed("operator");
+        let value = value.reported_as("operator");
         match operator.text() {
             "" | "Equal" => value.is(label_value),
             "Exists" => value.must(!value.is_set(), "value must be empty when `operator` is 'Exists'"),

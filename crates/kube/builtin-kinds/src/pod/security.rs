@@ -1,13 +1,13 @@
 //! Security contexts, host namespaces and OS-specific restrictions.
 
 use super::each_container;
-use super::volumes::relative_path;
+use super::volumes::relative_path_problems;
 use crate::Field;
 use crate::formats::problem_unless;
 
-const NOT_IN_WINDOWS_SPEC: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
+const WINDOWS_FORBIDDEN_SPEC_FIELDS: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
 /// The pod and container security context fields that Windows pods may not set.
-const NOT_IN_WINDOWS_CONTEXT: [&str; 16] = [
+const WINDOWS_FORBIDDEN_CONTEXT_FIELDS: [&str; 16] = [
     "appArmorProfile",
     "seLinuxOptions",
     "seccompProfile",
@@ -39,13 +39,13 @@ const IPC_SYSCTLS: [&str; 10] = [
     "shmmni",
 ];
 const PROFILE_TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
-const HOST_PROCESS: &str = "securityContext.windowsOptions.hostProcess";
+const HOST_PROCESS_PATH: &str = "securityContext.windowsOptions.hostProcess";
 
 pub(super) fn validate_pod(spec: Field) {
     let context = spec.at("securityContext");
     validate_common(context);
-    validate_id(context.at("fsGroup"));
-    context.at("supplementalGroups").each(validate_id);
+    validate_user_or_group_id(context.at("fsGroup"));
+    context.at("supplementalGroups").each(validate_user_or_group_id);
     context
         .at("sysctls")
         .unique_by("name")
@@ -57,23 +57,25 @@ pub(super) fn validate_pod(spec: Field) {
         .at("supplementalGroupsPolicy")
         .one_of(&["Merge", "Strict"]);
     context.at("seLinuxChangePolicy").one_of(&["Recursive"]);
-    let shared = spec.at("shareProcessNamespace");
-    if shared.is_true() && spec.has("hostPID") {
-        shared
-            .renamed("securityContext.shareProcessNamespace")
+    let share_process_namespace = spec.at("shareProcessNamespace");
+    if share_process_namespace.is_true() && spec.has("hostPID") {
+        share_process_namespace
+            .reported_as("securityContext.shareProcessNamespace")
             .invalid("ShareProcessNamespace and HostPID cannot both be enabled");
     }
     if spec.value["hostUsers"] == false {
-        const WHY: &str = "when `hostUsers` is false";
+        const FORBIDDEN_MESSAGE: &str = "when `hostUsers` is false";
         for (name, error_name) in [
             ("hostNetwork", "hostNetwork"),
             ("hostPID", "HostPID"),
             ("hostIPC", "HostIPC"),
         ] {
-            spec.at(name).renamed(error_name).absent(WHY);
+            spec.at(name)
+                .reported_as(error_name)
+                .forbid_if_set(FORBIDDEN_MESSAGE);
         }
         each_container(spec, |container| {
-            container.at("volumeDevices").absent(WHY);
+            container.at("volumeDevices").forbid_if_set(FORBIDDEN_MESSAGE);
         });
     }
     validate_host_processes(spec);
@@ -82,13 +84,13 @@ pub(super) fn validate_pod(spec: Field) {
 
 pub(super) fn validate_container(context: Field, spec: Field) {
     validate_common(context);
-    let mount = context.at("procMount").one_of(&["Default", "Unmasked"]);
-    mount.must(
-        mount.text() != "Unmasked" || spec.value["hostUsers"] == false,
+    let proc_mount = context.at("procMount").one_of(&["Default", "Unmasked"]);
+    proc_mount.must(
+        proc_mount.text() != "Unmasked" || spec.value["hostUsers"] == false,
         "`hostUsers` must be false to use `Unmasked`",
     );
     if context.value["allowPrivilegeEscalation"] == false {
-        let is_admin = context
+        let adds_sys_admin = context
             .at("capabilities.add")
             .list()
             .iter()
@@ -99,42 +101,42 @@ pub(super) fn validate_container(context: Field, spec: Field) {
                 "cannot set `allowPrivilegeEscalation` to false and `privileged` to true",
             )
             .must(
-                !is_admin,
+                !adds_sys_admin,
                 "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN",
             );
     }
 }
 
 fn validate_common(context: Field) {
-    validate_id(context.at("runAsUser"));
-    validate_id(context.at("runAsGroup"));
+    validate_user_or_group_id(context.at("runAsUser"));
+    validate_user_or_group_id(context.at("runAsGroup"));
     context.at("seccompProfile").then(validate_seccomp);
     context.at("appArmorProfile").then(validate_app_armor);
     context.at("windowsOptions").then(validate_windows_options);
 }
 
 /// Validates a user or group ID.
-pub(super) fn validate_id(id: Field) {
+pub(super) fn validate_user_or_group_id(id: Field) {
     id.between(0, i32::MAX.into());
 }
 
 fn validate_sysctl(name: Field, spec: Field) {
-    let dotted = name.required().is(sysctl_name).text().replace('/', ".");
+    let dotted = name.required().is(sysctl_name_problems).text().replace('/', ".");
     let is_ipc = dotted.starts_with("fs.mqueue.")
         || dotted
             .strip_prefix("kernel.")
             .is_some_and(|rest| IPC_SYSCTLS.contains(&rest));
-    for (host, applies) in [("hostNetwork", dotted.starts_with("net.")), ("hostIPC", is_ipc)] {
+    for (host_field, applies) in [("hostNetwork", dotted.starts_with("net.")), ("hostIPC", is_ipc)] {
         name.must(
-            !(applies && spec.has(host)),
-            format_args!("may not be specified when '{host}' is true"),
+            !(applies && spec.has(host_field)),
+            format_args!("may not be specified when '{host_field}' is true"),
         );
     }
 }
 
-fn sysctl_name(name: &str) -> Vec<String> {
+fn sysctl_name_problems(name: &str) -> Vec<String> {
     problem_unless(
-        crate::formats::dns_subdomain(&name.replace('/', ".").replace('_', "-")).is_empty(),
+        machinery::names::dns1123_subdomain_problems(&name.replace('/', ".").replace('_', "-")).is_empty(),
         "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$",
     )
 }
@@ -146,7 +148,7 @@ fn validate_seccomp(profile: Field) {
         .one_of(&PROFILE_TYPES);
     let file = profile.at("localhostProfile");
     match (kind.text(), file.is_set()) {
-        ("Localhost", true) => file.is(relative_path),
+        ("Localhost", true) => file.is(relative_path_problems),
         ("Localhost", false) => file.required_as("must be set when seccomp type is Localhost"),
         (_, is_set) => file.must(!is_set, "can only be set when seccomp type is Localhost"),
     };
@@ -185,11 +187,11 @@ fn validate_windows_options(options: Field) {
                 "gmsaCredentialSpec size must be under 64 KiB",
             );
     }
-    options.at("runAsUserName").is(windows_user);
+    options.at("runAsUserName").is(windows_user_problems);
 }
 
 /// Validates a Windows user name: `user` or `domain\user`.
-fn windows_user(name: &str) -> Vec<String> {
+fn windows_user_problems(name: &str) -> Vec<String> {
     let (domain, user) = name.split_once('\\').unwrap_or(("", name));
     let is_netbios = (1..=15).contains(&domain.chars().count())
         && !domain.starts_with('.')
@@ -197,7 +199,7 @@ fn windows_user(name: &str) -> Vec<String> {
     let is_dns = domain
         .to_ascii_lowercase()
         .split('.')
-        .all(|label| crate::formats::dns_label(label).is_empty());
+        .all(|label| machinery::names::dns1123_label_problems(label).is_empty());
     let errors = [
         (name.is_empty(), " cannot be an empty string"),
         (
@@ -236,10 +238,10 @@ fn windows_user(name: &str) -> Vec<String> {
 
 /// Checks that either no container sets `hostProcess`, or all do and the pod uses the host network.
 fn validate_host_processes(spec: Field) {
-    let pod_setting = spec.at(HOST_PROCESS).value.as_bool();
+    let pod_setting = spec.at(HOST_PROCESS_PATH).value.as_bool();
     let (mut any_host_process, mut all_host_process) = (false, true);
     each_container(spec, |container| {
-        let container_setting = container.at(HOST_PROCESS);
+        let container_setting = container.at(HOST_PROCESS_PATH);
         let is_host_process = container_setting.value.as_bool().or(pod_setting).unwrap_or(false);
         container_setting.must(
             pod_setting != Some(!is_host_process),
@@ -264,9 +266,9 @@ fn validate_host_processes(spec: Field) {
 }
 
 fn validate_operating_system(spec: Field) {
-    let Some(system) = spec.get("os") else { return };
-    let name = system.at("name").required_as("cannot be empty");
-    let (in_spec, in_context, why): (&[&str], &[&str], _) = match name.text() {
+    let Some(os) = spec.get("os") else { return };
+    let name = os.at("name").required_as("cannot be empty");
+    let (forbidden_spec_fields, forbidden_context_fields, why): (&[&str], &[&str], _) = match name.text() {
         "" => return,
         "linux" => (
             &[],
@@ -274,16 +276,18 @@ fn validate_operating_system(spec: Field) {
             "windows options cannot be set for a linux pod",
         ),
         "windows" => (
-            &NOT_IN_WINDOWS_SPEC,
-            &NOT_IN_WINDOWS_CONTEXT,
+            &WINDOWS_FORBIDDEN_SPEC_FIELDS,
+            &WINDOWS_FORBIDDEN_CONTEXT_FIELDS,
             "cannot be set for a windows pod",
         ),
-        _ => return system.with_value(name.value).unsupported(&["linux", "windows"]),
+        _ => return os.with_value(name.value).unsupported(&["linux", "windows"]),
     };
-    spec.forbid_fields(in_spec, why)
+    spec.forbid_fields(forbidden_spec_fields, why)
         .at("securityContext")
-        .forbid_fields(in_context, why);
+        .forbid_fields(forbidden_context_fields, why);
     each_container(spec, |container| {
-        container.at("securityContext").forbid_fields(in_context, why);
+        container
+            .at("securityContext")
+            .forbid_fields(forbidden_context_fields, why);
     });
 }

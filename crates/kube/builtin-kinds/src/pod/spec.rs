@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::container::Scope;
-use super::{names, resources, scheduling, security, volumes};
+use super::container::PodContext;
+use super::{item_names, resources, scheduling, security, volumes};
 use crate::Field;
 use crate::formats::{Format, dns_label, dns_subdomain, ip, qualified_name};
 
-const NAMES: [(&str, Format); 6] = [
+const NAME_FIELD_FORMATS: [(&str, Format); 6] = [
     ("serviceAccountName", dns_subdomain),
     ("nodeName", dns_subdomain),
     ("hostname", dns_label),
@@ -19,23 +19,23 @@ const NAMES: [(&str, Format); 6] = [
 ];
 
 pub(super) fn validate(spec: Field) {
-    let scope = Scope {
+    let pod_context = PodContext {
         spec,
         volumes: volumes::validate(spec.at("volumes")),
-        claims: names(&spec.value["resourceClaims"])
+        claims: item_names(&spec.value["resourceClaims"])
             .filter(|name| !name.is_empty())
             .collect(),
     };
     spec.at("resourceClaims")
         .unique_by("name")
         .each(validate_resource_claim);
-    validate_containers(spec, &scope);
-    resources::validate_pod_level(spec, &scope.claims);
+    validate_containers(spec, &pod_context);
+    resources::validate_pod_level_resources(spec, &pod_context.claims);
     spec.at("restartPolicy").one_of(&["Always", "OnFailure", "Never"]);
     validate_dns(spec);
     security::validate_pod(spec);
     scheduling::validate(spec);
-    for (name, format) in NAMES {
+    for (name, format) in NAME_FIELD_FORMATS {
         spec.at(name).is(format);
     }
     for gate in spec.at("readinessGates").items() {
@@ -48,7 +48,7 @@ pub(super) fn validate(spec: Field) {
 fn validate_resource_claim(claim: Field) {
     claim.at("name").required().is(dns_label);
     let sources = ["resourceClaimName", "resourceClaimTemplateName"];
-    match claim.count_of(&sources) {
+    match claim.count_set_fields(&sources) {
         0 => claim.invalid("must specify one of: `resourceClaimName`, `resourceClaimTemplateName`"),
         1 => {}
         _ => claim
@@ -59,31 +59,31 @@ fn validate_resource_claim(claim: Field) {
     }
 }
 
-fn validate_containers(spec: Field, scope: &Scope) {
+fn validate_containers(spec: Field, pod_context: &PodContext) {
     let [regular, init, ephemeral] =
         ["containers", "initContainers", "ephemeralContainers"].map(|list| spec.at(list));
     let mut host_ports = BTreeSet::new();
     for container in regular.required().items() {
-        scope.validate_regular(container);
+        pod_context.validate_regular(container);
         validate_host_ports(container, &mut host_ports);
         if spec.at("hostNetwork").is_true() {
             container.at("ports").each(validate_port_on_host_network);
         }
     }
     for container in init.items() {
-        scope.validate_init(container);
+        pod_context.validate_init(container);
         // Init containers run sequentially, and Kubernetes reports each at index 0.
         validate_host_ports(init.item(0).with_value(container.value), &mut BTreeSet::new());
     }
-    let mut seen = BTreeSet::new();
+    let mut seen_names = BTreeSet::new();
     for container in regular.items().chain(init.items()).chain(ephemeral.items()) {
-        if !seen.insert(container.text_at("name")) {
+        if !seen_names.insert(container.text_at("name")) {
             container.at("name").or_empty().duplicate();
         }
     }
-    let targets: BTreeSet<&str> = names(regular.value).chain(names(init.value)).collect();
+    let targets: BTreeSet<&str> = item_names(regular.value).chain(item_names(init.value)).collect();
     for container in ephemeral.items() {
-        scope.validate_ephemeral(container);
+        pod_context.validate_ephemeral(container);
         if let Some(target) = container.get("targetContainerName")
             && !targets.contains(target.text())
         {
@@ -128,10 +128,10 @@ fn validate_dns(spec: Field) {
     let config = spec.at("dnsConfig");
     let (servers, searches) = (config.at("nameservers"), config.at("searches"));
     if policy.text() == "None" && !config.is_set() {
-        return config.missing("must provide `dnsConfig` when `dnsPolicy` is None");
+        return config.report_required("must provide `dnsConfig` when `dnsPolicy` is None");
     }
     if policy.text() == "None" && servers.is_empty() {
-        return servers.missing("must provide at least one DNS nameserver when `dnsPolicy` is None");
+        return servers.report_required("must provide at least one DNS nameserver when `dnsPolicy` is None");
     }
     servers
         .must(servers.len() <= 3, "must not have more than 3 nameservers")
@@ -143,25 +143,25 @@ fn validate_dns(spec: Field) {
             length_with_spaces <= 2_049,
             "must not have more than 2048 characters (including spaces) in the search list",
         )
-        .all(search_domain);
+        .all(search_domain_problems);
     for option in config
         .at("options")
         .items()
         .filter(|option| option.at("name").is_empty())
     {
-        option.missing("must not be empty");
+        option.report_required("must not be empty");
     }
 }
 
 /// Validates a DNS search domain: `.`, or a subdomain with an optional trailing dot whose labels may contain
 /// underscores, except at their ends.
-fn search_domain(text: &str) -> Vec<String> {
+fn search_domain_problems(text: &str) -> Vec<String> {
     if text == "." {
         return Vec::new();
     }
     let labels = text.strip_suffix('.').unwrap_or(text).split('.');
-    let plain: Vec<&str> = labels
+    let stripped_labels: Vec<&str> = labels
         .map(|label| label.strip_prefix('_').unwrap_or(label))
         .collect();
-    dns_subdomain(&plain.join(".").replace('_', "-"))
+    dns_subdomain(&stripped_labels.join(".").replace('_', "-"))
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{annotations, is_sidecar, items, names, security};
+use super::{annotations, is_sidecar, item_names, items, security};
 use crate::formats::{dns_subdomain, ip, parse_ip, qualified_name};
 use crate::paths::{edit, remove};
 use crate::{Field, default_field, field_mut};
 
-const DISABLED: [&str; 4] = [
+const FEATURE_GATED_FIELDS: [&str; 4] = [
     "extendedResourceClaimStatus",
     "containerStatuses.*.allocatedResourcesStatus",
     "initContainerStatuses.*.allocatedResourcesStatus",
@@ -17,7 +17,7 @@ const DISABLED: [&str; 4] = [
 ];
 
 /// Preserves the status fields that older clients omit.
-pub(super) fn prepare(pod: &mut Value, old: &Value) {
+pub(super) fn prepare_update(pod: &mut Value, old: &Value) {
     let (Some(status), old) = (field_mut(pod, "status"), &old["status"]) else {
         return;
     };
@@ -26,7 +26,7 @@ pub(super) fn prepare(pod: &mut Value, old: &Value) {
             default_field(new, name, value.clone());
         }
     };
-    remove(status, &DISABLED);
+    remove(status, &FEATURE_GATED_FIELDS);
     preserve(status, old, "qosClass");
     preserve(status, old, "observedGeneration");
     let mut old_conditions: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
@@ -51,30 +51,37 @@ pub(super) fn validate(pod: Field) {
     annotations::validate_update(pod.at("metadata.annotations"));
     annotations::validate(pod.at("metadata.annotations"), spec);
     for condition in status.at("conditions").each(validate_observed_generation).items() {
-        condition.at("type").renamed("Type").or_empty().is(qualified_name);
+        condition
+            .at("type")
+            .reported_as("Type")
+            .or_empty()
+            .is(qualified_name);
     }
     status.at("nominatedNodeName").is(dns_subdomain);
     validate_observed_generation(status);
     status.at("qosClass").immutable();
-    let policy = spec.text_at("restartPolicy");
-    for (list, policy) in [
-        ("containerStatuses", policy),
-        ("initContainerStatuses", policy),
+    let restart_policy = spec.text_at("restartPolicy");
+    for (list, restart_policy) in [
+        ("containerStatuses", restart_policy),
+        ("initContainerStatuses", restart_policy),
         ("ephemeralContainerStatuses", "Never"),
     ] {
-        check_stays_terminated(status.at(list), policy, spec);
+        check_stays_terminated(status.at(list), restart_policy, spec);
         status
             .at(list)
             .each(|container| validate_user(container.at("user.linux"), spec));
     }
-    let claims: BTreeSet<&str> = names(&spec.value["resourceClaims"]).collect();
+    let claims: BTreeSet<&str> = item_names(&spec.value["resourceClaims"]).collect();
     for claim in status.at("resourceClaimStatuses").unique_by("name").items() {
         let name = claim.at("name").or_empty();
         name.must(
             claims.contains(name.text()),
             "must match the name of an entry in `spec.resourceClaims`",
         );
-        claim.at("resourceClaimName").renamed("name").is(dns_subdomain);
+        claim
+            .at("resourceClaimName")
+            .reported_as("name")
+            .is(dns_subdomain);
     }
     validate_addresses(status.at("podIPs"));
     validate_addresses(status.at("hostIPs"));
@@ -94,8 +101,8 @@ fn validate_observed_generation(parent: Field) {
 }
 
 /// Checks that a terminated container stays terminated unless it may be restarted.
-fn check_stays_terminated(statuses: Field, policy: &str, spec: Field) {
-    if policy == "Always" {
+fn check_stays_terminated(statuses: Field, restart_policy: &str, spec: Field) {
+    if restart_policy == "Always" {
         return;
     }
     let mut not_terminated: BTreeSet<&str> = statuses
@@ -111,7 +118,7 @@ fn check_stays_terminated(statuses: Field, policy: &str, spec: Field) {
         .items()
         .filter(|old| old.has("state.terminated"))
     {
-        let is_retried = policy == "OnFailure" && old.int_at("state.terminated.exitCode") != 0;
+        let is_retried = restart_policy == "OnFailure" && old.int_at("state.terminated.exitCode") != 0;
         if !is_retried && not_terminated.contains(old.text_at("name")) {
             old.at("state")
                 .forbidden("may not be transitioned to non-terminated state");
@@ -121,17 +128,19 @@ fn check_stays_terminated(statuses: Field, policy: &str, spec: Field) {
 
 fn validate_user(linux: Field, spec: Field) {
     if spec.text_at("os.name") == "windows" {
-        linux.absent("cannot be set for a windows pod");
+        linux.forbid_if_set("cannot be set for a windows pod");
     } else {
-        security::validate_id(linux.at("uid"));
-        security::validate_id(linux.at("gid"));
-        linux.at("supplementalGroups").each(security::validate_id);
+        security::validate_user_or_group_id(linux.at("uid"));
+        security::validate_user_or_group_id(linux.at("gid"));
+        linux
+            .at("supplementalGroups")
+            .each(security::validate_user_or_group_id);
     }
 }
 
 fn validate_addresses(list: Field) {
     for entry in list.items() {
-        entry.with_text(entry.text_at("ip"), ip);
+        entry.check_text(entry.text_at("ip"), ip);
     }
     let families: BTreeSet<bool> = list
         .items()

@@ -7,12 +7,12 @@ use machinery::json::{entries, text};
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
-use super::annotations::MIRROR;
-use super::{defaults, is_sidecar, items, names, resources};
+use super::annotations::MIRROR_POD_ANNOTATION;
+use super::{defaults, is_sidecar, item_names, items, resources};
 use crate::paths::edit;
 use crate::{Field, default_object, field_mut, items_mut, list_mut, set_field};
 
-const RESIZABLE: [&str; 2] = ["containers", "initContainers"];
+const RESIZABLE_CONTAINER_LISTS: [&str; 2] = ["containers", "initContainers"];
 
 /// Returns the stored pod with the ephemeral containers of `new`.
 pub fn with_ephemeral(new: &Value, old: &Value) -> Value {
@@ -24,21 +24,21 @@ pub fn with_ephemeral(new: &Value, old: &Value) -> Value {
             new["spec"]["ephemeralContainers"].clone(),
         )
     });
-    defaults::drop_disabled(&mut pod);
+    defaults::drop_disabled_fields(&mut pod);
     pod
 }
 
 /// Validates new ephemeral containers, and rejects changes to existing ones.
 pub fn validate_ephemeral(pod: Field) {
-    if is_static(pod) {
+    if is_static_pod(pod) {
         return pod
             .key("")
             .forbidden("static pods do not support ephemeral containers");
     }
     super::validate(pod);
     let list = pod.at("spec.ephemeralContainers");
-    let new_containers: BTreeMap<&str, &Value> = names(list.value).zip(list.list()).collect();
-    for (name, old_container) in names(list.old()).zip(items(list.old())) {
+    let new_containers: BTreeMap<&str, &Value> = item_names(list.value).zip(list.list()).collect();
+    for (name, old_container) in item_names(list.old()).zip(items(list.old())) {
         let change = match new_containers.get(name) {
             Some(container) if *container == old_container => continue,
             Some(_) => "changed",
@@ -50,14 +50,14 @@ pub fn validate_ephemeral(pod: Field) {
     }
 }
 
-fn is_static(pod: Field) -> bool {
-    pod.at("metadata.annotations").key(MIRROR).is_set()
+fn is_static_pod(pod: Field) -> bool {
+    pod.at("metadata.annotations").key(MIRROR_POD_ANNOTATION).is_set()
 }
 
 /// Returns the stored pod with the container resources of `new`. If the container lists do not match, it takes those of
 /// `new`, so that validation rejects them.
 pub fn with_resources(new: &Value, old: &Value) -> Value {
-    let has_count_changed = RESIZABLE
+    let has_count_changed = RESIZABLE_CONTAINER_LISTS
         .iter()
         .any(|list| items(&new["spec"][list]).len() != items(&old["spec"][list]).len());
     let mut pod = if has_count_changed {
@@ -65,9 +65,9 @@ pub fn with_resources(new: &Value, old: &Value) -> Value {
     } else {
         old.clone()
     };
-    for list in RESIZABLE {
+    for list in RESIZABLE_CONTAINER_LISTS {
         let desired = &new["spec"][list];
-        if names(desired).ne(names(&old["spec"][list])) {
+        if item_names(desired).ne(item_names(&old["spec"][list])) {
             edit(&mut pod, "spec", |spec| set_field(spec, list, desired.clone()));
         }
         for (container, desired) in items_mut(&mut pod, &["spec", list]).zip(items(desired)) {
@@ -76,7 +76,7 @@ pub fn with_resources(new: &Value, old: &Value) -> Value {
             }
         }
     }
-    defaults::drop_disabled(&mut pod);
+    defaults::drop_disabled_fields(&mut pod);
     pod
 }
 
@@ -88,10 +88,10 @@ pub fn validate_resize(pod: Field) {
         (
             [pod, old]
                 .iter()
-                .any(|pod| pod.count_of(&["spec.resources.requests", "spec.resources.limits"]) > 0),
+                .any(|pod| pod.count_set_fields(&["spec.resources.requests", "spec.resources.limits"]) > 0),
             "pods with pod-level resources",
         ),
-        (is_static(old), "static pods"),
+        (is_static_pod(old), "static pods"),
         (old.text_at("spec.os.name") == "windows", "windows pods"),
     ];
     if let Some((_, description)) = unresizable.iter().find(|(applies, _)| *applies) {
@@ -100,9 +100,9 @@ pub fn validate_resize(pod: Field) {
             .forbidden(format_args!("{description} cannot be resized"));
     }
     super::validate(pod);
-    let class = old.at("status.qosClass").renamed("spec");
-    class.must(
-        class.text() == resources::qos_class(spec.value),
+    let qos_class_field = old.at("status.qosClass").reported_as("spec");
+    qos_class_field.must(
+        qos_class_field.text() == resources::qos_class(spec.value),
         "Pod QOS Class may not change as a result of resizing",
     );
     // A kubelet that supports resizing reports the resources of running containers.
@@ -129,7 +129,7 @@ pub fn validate_resize(pod: Field) {
 }
 
 fn check_same_containers(spec: Field) {
-    for name in RESIZABLE {
+    for name in RESIZABLE_CONTAINER_LISTS {
         let list = spec.at(name);
         if list.len() != items(list.old()).len() {
             list.forbidden(format_args!("{name} may not be added or removed on resize"));
@@ -153,12 +153,13 @@ fn validate_container_resize(container: Field, spec: Field, container_type: &str
         if old.entries().any(|(resource, _)| !list.key(resource).is_set()) {
             list.forbidden(format_args!("resource {name} cannot be removed"));
         }
-        let mut others = old
+        let mut other_resources = old
             .entries()
             .chain(list.entries())
             .filter(|(resource, _)| !matches!(*resource, "cpu" | "memory"));
         changes_immutable_field |= old.is_set()
-            && others.any(|(resource, _)| list.key(resource).quantity() != old.key(resource).quantity());
+            && other_resources
+                .any(|(resource, _)| list.key(resource).quantity() != old.key(resource).quantity());
     }
     if changes_immutable_field {
         spec.forbidden(format_args!(
@@ -175,7 +176,7 @@ pub fn validate_binding(binding: Field) {
     }
     let node = binding.at("target.name");
     if node.text().is_empty() {
-        node.missing("");
+        node.report_required("");
     }
     binding.at("metadata.annotations").annotations();
 }

@@ -40,12 +40,13 @@ fn qos_class_follows_requests_and_limits() {
 
 #[test]
 fn pod_requests_default_to_the_container_peak() {
-    let requesting = |cpu, policy| json!({"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}});
+    let container_with_cpu_request =
+        |cpu, policy| json!({"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}});
     for (init, expected) in [("1", "3"), ("5", "6")] {
         let pod = create_pod(json!({
             "resources": {"limits": {"cpu": "9"}},
-            "initContainers": [requesting("1", Some("Always")), requesting(init, None)],
-            "containers": [requesting("2", None)],
+            "initContainers": [container_with_cpu_request("1", Some("Always")), container_with_cpu_request(init, None)],
+            "containers": [container_with_cpu_request("2", None)],
         }));
         assert_eq!(pod["spec"]["resources"]["requests"]["cpu"], expected);
     }

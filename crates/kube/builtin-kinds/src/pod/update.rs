@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{annotations, items, names};
+use super::{annotations, item_names, items};
 use crate::Field;
 use crate::paths::{differ_except, remove};
 
-const MUTABLE: [&str; 5] = [
+const MUTABLE_SPEC_FIELDS: [&str; 5] = [
     "containers.*.image",
     "initContainers.*.image",
     "activeDeadlineSeconds",
     "tolerations",
     "schedulingGates",
 ];
-const NODE_TERMS: &str =
+const NODE_SELECTOR_TERMS_PATH: &str =
     "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
 
 pub(super) fn validate(pod: Field) {
@@ -42,13 +42,13 @@ pub(super) fn validate(pod: Field) {
     let gates = spec.at("schedulingGates");
     check_no_gate_added(gates);
     let differs = if gates.old().is_null() {
-        differ_except(spec.value, spec.old(), &MUTABLE)
+        differ_except(spec.value, spec.old(), &MUTABLE_SPEC_FIELDS)
     } else {
         check_node_selection_narrows(spec);
         differ_except(
             &without_node_selection(spec.value),
             &without_node_selection(spec.old()),
-            &MUTABLE,
+            &MUTABLE_SPEC_FIELDS,
         )
     };
     if differs {
@@ -85,7 +85,7 @@ fn check_no_toleration_removed(tolerations: Field) {
 }
 
 fn check_no_gate_added(gates: Field) {
-    let mut gate_names: BTreeSet<&str> = names(gates.old()).collect();
+    let mut gate_names: BTreeSet<&str> = item_names(gates.old()).collect();
     for gate in (0..gates.list().len()).rev().map(|index| gates.item(index)) {
         let name = gate.text_at("name");
         if gate_names.insert(name) {
@@ -105,7 +105,7 @@ fn check_node_selection_narrows(spec: Field) {
         keeps_old_entries,
         "only additions to spec.nodeSelector are allowed (no mutations or deletions)",
     );
-    let terms = spec.at(NODE_TERMS);
+    let terms = spec.at(NODE_SELECTOR_TERMS_PATH);
     if terms.old().is_null() {
         return;
     }
@@ -114,13 +114,13 @@ fn check_node_selection_narrows(spec: Field) {
     }
     for term in terms.items() {
         let lists = ["matchExpressions", "matchFields"].map(|name| term.at(name));
-        let is_extended = lists
+        let only_appends = lists
             .iter()
             .all(|list| list.list().starts_with(items(list.old()).as_slice()));
         // An empty term matches no node, so adding a requirement would widen it.
         let widens = term.changed() && term.with_value(term.old()).is_empty();
         term.must(
-            is_extended && !widens,
+            only_appends && !widens,
             "only additions are allowed (no mutations or deletions)",
         );
     }

@@ -11,7 +11,7 @@ use crate::paths::{Defaults, apply_defaults, edit};
 use crate::{Field, Rule, claim, default_field};
 
 /// The volume sources. If several are set, the first in this order is validated and the others are rejected.
-const SOURCES: [(&str, Rule); 29] = [
+const VOLUME_SOURCES: [(&str, Rule); 29] = [
     ("emptyDir", validate_empty_dir),
     ("hostPath", validate_host_path),
     ("gitRepo", validate_git_repo),
@@ -45,7 +45,7 @@ const SOURCES: [(&str, Rule); 29] = [
     ("ephemeral", validate_ephemeral),
 ];
 
-const DEFAULTS: &Defaults = &[
+const SOURCE_DEFAULTS: &Defaults = &[
     ("azureDisk.cachingMode", Text("ReadWrite")),
     ("azureDisk.fsType", Text("ext4")),
     ("azureDisk.kind", Text("Shared")),
@@ -75,7 +75,7 @@ const DEFAULTS: &Defaults = &[
 
 /// Defaults the source of a volume or PersistentVolume spec.
 pub(crate) fn default_source(volume: &mut Value) {
-    apply_defaults(volume, DEFAULTS);
+    apply_defaults(volume, SOURCE_DEFAULTS);
 }
 
 pub(super) fn default_volume(volume: &mut Value) {
@@ -95,7 +95,7 @@ pub(super) fn validate(volumes: Field<'_>) -> BTreeMap<&str, &Value> {
     for ((volume, value), name) in volumes
         .items()
         .zip(volumes.list())
-        .zip(super::names(volumes.value))
+        .zip(super::item_names(volumes.value))
     {
         let is_valid = volume.passes(|volume| {
             validate_source(volume);
@@ -112,11 +112,13 @@ pub(super) fn validate(volumes: Field<'_>) -> BTreeMap<&str, &Value> {
 }
 
 fn validate_source(volume: Field) {
-    let mut present = SOURCES.iter().filter(|(name, _)| volume.has(name));
+    let mut present = VOLUME_SOURCES.iter().filter(|(name, _)| volume.has(name));
     match present.next() {
-        Some(("gcePersistentDisk", rule)) => rule(volume.at("gcePersistentDisk").renamed("persistentDisk")),
+        Some(("gcePersistentDisk", rule)) => {
+            rule(volume.at("gcePersistentDisk").reported_as("persistentDisk"))
+        }
         Some((name, rule)) => rule(volume.at(name)),
-        None => volume.missing("must specify a volume type"),
+        None => volume.report_required("must specify a volume type"),
     }
     for (name, _) in present {
         // Kubernetes' error paths use these spellings.
@@ -140,15 +142,15 @@ fn validate_source(volume: Field) {
 }
 
 /// Checks that a path has no `..`.
-pub(crate) fn no_backsteps(path: &str) -> Vec<String> {
+pub(crate) fn backstep_problems(path: &str) -> Vec<String> {
     problem_unless(path.split('/').all(|step| step != ".."), "must not contain '..'")
 }
 
 /// Checks that a path is relative and stays inside its base directory.
-pub(super) fn relative_path(path: &str) -> Vec<String> {
+pub(super) fn relative_path_problems(path: &str) -> Vec<String> {
     [
         problem_unless(!path.starts_with('/'), "must be a relative path"),
-        no_backsteps(path),
+        backstep_problems(path),
     ]
     .concat()
 }
@@ -163,7 +165,7 @@ fn validate_secret_ref(reference: Field) {
     reference.then(|reference| require_fields(reference, &["name"]));
 }
 
-fn validate_mode(mode: Field) {
+fn validate_file_mode(mode: Field) {
     mode.must(
         (0..=0o777).contains(&mode.int().unwrap_or(0)),
         "must be a number between 0 and 0777 (octal), both inclusive",
@@ -172,18 +174,18 @@ fn validate_mode(mode: Field) {
 
 /// Validates a file that the kubelet writes. Names that start with `..` are reserved.
 pub(super) fn validate_file(file: Field) {
-    let path = file.at("path").required().is(relative_path);
+    let path = file.at("path").required().is(relative_path_problems);
     path.must(
         !path.text().starts_with("..") || path.text().starts_with("../"),
         "must not start with '..'",
     );
-    validate_mode(file.at("mode"));
+    validate_file_mode(file.at("mode"));
 }
 
 /// Validates a source that projects Secret or ConfigMap keys to files.
 fn validate_key_projection(source: Field, name: &str) {
     source.at(name).required();
-    validate_mode(source.at("defaultMode"));
+    validate_file_mode(source.at("defaultMode"));
     for item in source.at("items").items() {
         item.at("key").required();
         validate_file(item);
@@ -191,12 +193,12 @@ fn validate_key_projection(source: Field, name: &str) {
 }
 
 fn validate_downward_api(source: Field) {
-    validate_mode(source.at("defaultMode"));
+    validate_file_mode(source.at("defaultMode"));
     downward::validate_files(source);
 }
 
 fn validate_projected(volume: Field) {
-    validate_mode(volume.at("defaultMode"));
+    validate_file_mode(volume.at("defaultMode"));
     let sources = volume.at("sources");
     let mut paths = BTreeSet::new();
     for source in sources.items() {
@@ -241,14 +243,14 @@ fn validate_empty_dir(source: Field) {
 
 fn validate_ephemeral(source: Field) {
     source.at("volumeClaimTemplate").required().then(|template| {
-        template.at("metadata").template_metadata();
+        template.at("metadata").validate_template_metadata();
         claim::validate_spec(template.at("spec"));
     });
 }
 
 fn validate_git_repo(source: Field) {
     source.at("repository").required();
-    source.at("directory").is(relative_path);
+    source.at("directory").is(relative_path_problems);
 }
 
 fn validate_csi(source: Field) {
@@ -270,7 +272,7 @@ pub(crate) fn validate_csi_driver_name(name: Field) {
 }
 
 pub(crate) fn validate_host_path(source: Field) {
-    if source.at("path").required().is(no_backsteps).is_set() {
+    if source.at("path").required().is(backstep_problems).is_set() {
         source.at("type").one_of(&[
             "",
             "BlockDevice",
@@ -294,16 +296,19 @@ pub(crate) fn validate_nfs(source: Field) {
 
 pub(crate) fn validate_iscsi(source: Field) {
     source.at("targetPortal").required();
-    source.at("iqn").required().is(iscsi_name);
+    source.at("iqn").required().is(iscsi_name_problems);
     source.at("lun").between(0, 255);
-    if source.count_of(&["chapAuthDiscovery", "chapAuthSession"]) > 0 {
+    if source.count_set_fields(&["chapAuthDiscovery", "chapAuthSession"]) > 0 {
         source.at("secretRef").required();
     }
-    source.at("initiatorName").renamed("initiatorname").is(iscsi_name);
+    source
+        .at("initiatorName")
+        .reported_as("initiatorname")
+        .is(iscsi_name_problems);
 }
 
 /// Validates an iSCSI name (RFC 3720, 3.2.6.3, and RFC 3980).
-fn iscsi_name(name: &str) -> Vec<String> {
+fn iscsi_name_problems(name: &str) -> Vec<String> {
     let is_id = |length| {
         name.get(4..)
             .is_some_and(|id| id.len() == length && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
@@ -318,12 +323,12 @@ fn iscsi_name(name: &str) -> Vec<String> {
 }
 
 fn is_iqn(name: &str) -> bool {
-    const HEAD: &str = "iqn.0000-00.";
-    let Some((head, rest)) = name.split_at_checked(HEAD.len()) else {
+    const PREFIX_PATTERN: &str = "iqn.0000-00.";
+    let Some((prefix, rest)) = name.split_at_checked(PREFIX_PATTERN.len()) else {
         return false;
     };
     let (authority, target) = rest.split_once(':').unwrap_or_default();
-    head.replace(|letter: char| letter.is_ascii_digit(), "0") == HEAD
+    prefix.replace(|letter: char| letter.is_ascii_digit(), "0") == PREFIX_PATTERN
         && !authority.is_empty()
         && authority
             .bytes()
@@ -346,7 +351,7 @@ pub(crate) fn validate_fc(source: Field) {
             .required_as("lun is required if targetWWNs is specified")
             .between(0, 255);
     } else if !source.has("wwids") {
-        targets.missing("must specify either targetWWNs or wwids, but not both");
+        targets.report_required("must specify either targetWWNs or wwids, but not both");
     }
 }
 
@@ -361,8 +366,8 @@ pub(crate) fn validate_aws_elastic_block_store(source: Field) {
 }
 
 pub(crate) fn validate_flocker(source: Field) {
-    match source.count_of(&["datasetName", "datasetUUID"]) {
-        0 => source.missing("one of datasetName and datasetUUID is required"),
+    match source.count_set_fields(&["datasetName", "datasetUUID"]) {
+        0 => source.report_required("one of datasetName and datasetUUID is required"),
         1 => {}
         _ => source.invalid("datasetName and datasetUUID can not be specified simultaneously"),
     }
@@ -372,20 +377,23 @@ pub(crate) fn validate_flocker(source: Field) {
 }
 
 pub(crate) fn validate_quobyte(source: Field) {
-    const PAIRS: &str = "must be a host:port pair or multiple pairs separated by commas";
+    const REGISTRY_FORMAT_MESSAGE: &str = "must be a host:port pair or multiple pairs separated by commas";
     let is_pair = |pair: &str| {
         pair.rsplit_once(':')
             .is_some_and(|(host, _)| !host.contains(':') || host.starts_with('[') && host.ends_with(']'))
     };
-    source.at("registry").required_as(PAIRS).then(|registry| {
-        if source.at("tenant").len() > 64 {
-            source
-                .at("tenant")
-                .missing("must be a UUID and may not exceed a length of 64 characters");
-        } else {
-            registry.must(registry.text().split(',').all(is_pair), PAIRS);
-        }
-    });
+    source
+        .at("registry")
+        .required_as(REGISTRY_FORMAT_MESSAGE)
+        .then(|registry| {
+            if source.at("tenant").len() > 64 {
+                source
+                    .at("tenant")
+                    .report_required("must be a UUID and may not exceed a length of 64 characters");
+            } else {
+                registry.must(registry.text().split(',').all(is_pair), REGISTRY_FORMAT_MESSAGE);
+            }
+        });
     source.at("volume").required();
 }
 
@@ -406,7 +414,7 @@ pub(crate) fn validate_azure_disk(source: Field) {
     source
         .at("cachingMode")
         .one_of(&["None", "ReadOnly", "ReadWrite"]);
-    let form = match source
+    let uri_pattern = match source
         .at("kind")
         .one_of(&["Dedicated", "Managed", "Shared"])
         .text()
@@ -417,8 +425,11 @@ pub(crate) fn validate_azure_disk(source: Field) {
         _ => "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd",
     };
     let uri = source.at("diskURI").or_empty();
-    if !uri.text().starts_with(form.split('{').next().unwrap_or_default()) {
-        uri.unsupported(&[form]);
+    if !uri
+        .text()
+        .starts_with(uri_pattern.split('{').next().unwrap_or_default())
+    {
+        uri.unsupported(&[uri_pattern]);
     }
 }
 

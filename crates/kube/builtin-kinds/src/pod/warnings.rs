@@ -2,15 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::annotations::{APP_ARMOR, POD_SECCOMP, SECCOMP, profile_from_annotation};
-use super::scheduling::{PREFERRED, REQUIRED, each_affinity_term};
+use super::annotations::{
+    APP_ARMOR_ANNOTATION_PREFIX, POD_SECCOMP_ANNOTATION, SECCOMP_ANNOTATION_PREFIX, profile_from_annotation,
+};
+use super::scheduling::{PREFERRED_TERMS, REQUIRED_TERMS, each_affinity_term};
 use super::{each_container, resources};
 use crate::Field;
 use crate::formats::{dns_label, label_value};
 use crate::ip::warn_ip;
 
 /// Deprecated node labels, each with the version that deprecated it and its replacement.
-pub(crate) const NODE_LABELS: [(&str, &str, &str); 5] = [
+pub(crate) const DEPRECATED_NODE_LABELS: [(&str, &str, &str); 5] = [
     ("beta.kubernetes.io/arch", "v1.14", "kubernetes.io/arch"),
     ("beta.kubernetes.io/os", "v1.14", "kubernetes.io/os"),
     (
@@ -30,7 +32,7 @@ pub(crate) const NODE_LABELS: [(&str, &str, &str); 5] = [
     ),
 ];
 /// Deprecated volume sources, with their deprecation versions.
-pub(crate) const VOLUMES: [(&str, &str); 9] = [
+pub(crate) const DEPRECATED_VOLUME_SOURCES: [(&str, &str); 9] = [
     ("cephfs", "v1.28, non-functional in v1.31+"),
     ("flocker", "v1.22, non-functional in v1.25+"),
     ("gitRepo", "v1.11, and disabled by default in v1.33+"),
@@ -42,7 +44,7 @@ pub(crate) const VOLUMES: [(&str, &str); 9] = [
     ("storageos", "v1.22, non-functional in v1.25+"),
 ];
 /// Non-functional annotations, each with the version that disabled it and the field that replaces it.
-const ANNOTATIONS: [(&str, &str, &str); 3] = [
+const NON_FUNCTIONAL_ANNOTATIONS: [(&str, &str, &str); 3] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
         "v1.16",
@@ -92,14 +94,17 @@ pub(crate) fn warn_template(template: Field) {
         volume
             .at("ephemeral.volumeClaimTemplate.spec")
             .then(crate::claim::warn_spec);
-        for (source, when) in VOLUMES.into_iter().filter(|(source, _)| volume.has(source)) {
+        for (source, deprecation) in DEPRECATED_VOLUME_SOURCES
+            .into_iter()
+            .filter(|(source, _)| volume.has(source))
+        {
             volume
                 .at(if source == "storageos" {
                     "storageOS"
                 } else {
                     source
                 })
-                .warn(format_args!("deprecated in {when}"));
+                .warn(format_args!("deprecated in {deprecation}"));
         }
     }
     for (list, key) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
@@ -137,7 +142,7 @@ pub(crate) fn node_label_warning(key: &str) -> Option<String> {
     if key == "node-role.kubernetes.io/master" {
         return Some("use \"node-role.kubernetes.io/control-plane\" instead".to_owned());
     }
-    let (_, since, successor) = NODE_LABELS.iter().find(|(label, ..)| *label == key)?;
+    let (_, since, successor) = DEPRECATED_NODE_LABELS.iter().find(|(label, ..)| *label == key)?;
     Some(format!("deprecated since {since}; use {successor:?} instead"))
 }
 
@@ -163,11 +168,13 @@ fn warn_scheduling(spec: Field) {
     for (key, entry) in spec.at("nodeSelector").entries() {
         warn_node_label(entry, key);
     }
-    let node = spec.at("affinity.nodeAffinity");
-    node.at(REQUIRED)
+    let node_affinity = spec.at("affinity.nodeAffinity");
+    node_affinity
+        .at(REQUIRED_TERMS)
         .at("nodeSelectorTerms")
         .each(warn_node_selector_term);
-    node.at(PREFERRED)
+    node_affinity
+        .at(PREFERRED_TERMS)
         .each(|preferred| warn_preference(preferred.at("preference")));
     spec.at("topologySpreadConstraints")
         .each(|constraint| warn_label_key(constraint.at("topologyKey")))
@@ -207,29 +214,31 @@ fn warn_annotations(annotations: Field, spec: Field) {
             warn_replaced(key, "v1.27", "seccompProfile");
         }
     };
-    for (key, since, field) in ANNOTATIONS {
+    for (key, since, field) in NON_FUNCTIONAL_ANNOTATIONS {
         warn_replaced(key, since, field);
     }
-    warn_seccomp(spec, POD_SECCOMP);
+    warn_seccomp(spec, POD_SECCOMP_ANNOTATION);
     // A pod's field may have been filled from the annotation by now.
     let is_pod = spec.root().text_at("kind") == "Pod";
     each_container(spec, |container| {
-        const FIELD: &str = "securityContext.appArmorProfile";
+        const APP_ARMOR_FIELD: &str = "securityContext.appArmorProfile";
         let name = container.text_at("name");
-        warn_seccomp(container, &format!("{SECCOMP}{name}"));
-        annotations.key(&format!("{APP_ARMOR}{name}")).then(|entry| {
-            if (is_pod || !container.has(FIELD))
-                && profile_from_annotation(entry.text()).as_ref() != Some(spec.at(FIELD).value)
-            {
-                entry.warn("deprecated since v1.30; use the \"appArmorProfile\" field instead");
-            }
-        });
+        warn_seccomp(container, &format!("{SECCOMP_ANNOTATION_PREFIX}{name}"));
+        annotations
+            .key(&format!("{APP_ARMOR_ANNOTATION_PREFIX}{name}"))
+            .then(|entry| {
+                if (is_pod || !container.has(APP_ARMOR_FIELD))
+                    && profile_from_annotation(entry.text()).as_ref() != Some(spec.at(APP_ARMOR_FIELD).value)
+                {
+                    entry.warn("deprecated since v1.30; use the \"appArmorProfile\" field instead");
+                }
+            });
     });
 }
 
 fn warn_fractional_bytes(list: Field) {
     for amount in ["memory", "ephemeral-storage"].map(|name| list.key(name)) {
-        if resources::is_fraction(amount) {
+        if resources::is_fractional_quantity(amount) {
             amount.warn(format_args!(
                 "fractional byte value {} is invalid, must be an integer",
                 amount.value
@@ -244,8 +253,8 @@ fn warn_container(container: Field) {
     for variable in duplicate_items(&container.at("env"), "name") {
         let (name, value) = (variable.text_at("name"), variable.text_at("value"));
         let reference = format!("$({name})");
-        let extends = value != reference && value.contains(&reference);
-        if !extends {
+        let references_previous_value = value != reference && value.contains(&reference);
+        if !references_previous_value {
             variable.warn(format_args!(
                 "hides previous definition of {name:?}, which may be dropped when using apply"
             ));
@@ -263,16 +272,16 @@ fn warn_ports(spec: Field) {
         .collect();
     let (mut numbers, mut names) = (BTreeMap::new(), BTreeMap::new());
     for port in ports.iter().flat_map(Field::items) {
-        let is_other = |first: Field| !std::ptr::eq(first.value, port.value);
+        let is_different_entry = |first: Field| !std::ptr::eq(first.value, port.value);
         let first = *numbers
             .entry((port.int_at("containerPort"), port.text_at("protocol")))
             .or_insert(port);
-        if let Some(conflict) = port_conflict(port, first).filter(|_| is_other(first)) {
+        if let Some(conflict) = port_conflict(port, first).filter(|_| is_different_entry(first)) {
             port.warn(format_args!("{conflict} port definition with {first}"));
         }
         let name = port.text_at("name");
         let first = *names.entry(name).or_insert(port);
-        if !name.is_empty() && is_other(first) {
+        if !name.is_empty() && is_different_entry(first) {
             port.warn(format_args!("duplicate port name {name:?} with {first}, services and probes that select ports by name will use {first}"));
         }
     }

@@ -8,8 +8,8 @@ use machinery::Cause;
 use serde_json::{Value, json};
 
 use super::{
-    allocates_node_ports, families, has_cluster_ip, has_health_check, may_have_node_ports, node_ports, ports,
-    sync_cluster_ips,
+    allocates_node_ports, families, has_cluster_ip, may_have_node_ports, needs_health_check_node_port,
+    node_ports, ports, sync_cluster_ips,
 };
 use crate::formats::parse_ip;
 use crate::ip::parse_network;
@@ -18,7 +18,7 @@ use crate::{items_mut, set_field};
 const NODE_PORTS: Range<u32> = 30_000..32_768;
 /// The size of the static band: the lowest node ports, which are allocated last so that explicit requests find them
 /// free (KEP-3668).
-const STATIC_PORTS: u32 = 86;
+const STATIC_BAND_PORTS: u32 = 86;
 
 /// An address or port that only one Service can hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,7 +102,7 @@ impl Pool<'_> {
             sync_cluster_ips(spec, old_spec);
         }
         if has_cluster_ip(spec) {
-            families::resolve(spec, old_spec)?;
+            families::resolve_ip_families(spec, old_spec)?;
             // A Service created through `status` gets no cluster IP until it requests one.
             let needs_cluster_ip =
                 old_spec.is_null() || !has_cluster_ip(old_spec) || !spec["clusterIP"].is_null();
@@ -113,7 +113,7 @@ impl Pool<'_> {
         if may_have_node_ports(spec) {
             allocation.allocate_node_ports(spec, old_spec)?;
         }
-        if has_health_check(spec) && old_spec["healthCheckNodePort"].is_null() {
+        if needs_health_check_node_port(spec) && old_spec["healthCheckNodePort"].is_null() {
             allocation.allocate_health_check_port(spec)?;
         }
         Ok(allocation.allocated)
@@ -127,7 +127,7 @@ struct Allocation<'a> {
 }
 
 impl Allocation<'_> {
-    fn take(&mut self, claim: Claim) -> bool {
+    fn try_allocate(&mut self, claim: Claim) -> bool {
         !self.pool.taken.contains(&claim) && self.allocated.insert(claim)
     }
 
@@ -138,12 +138,17 @@ impl Allocation<'_> {
         reserved: u32,
         claim: fn(u32) -> Claim,
     ) -> Option<u32> {
-        let low = range.start.saturating_add(reserved).min(range.end);
-        let start = low + self.pool.random.checked_rem(range.end - low).unwrap_or(0);
+        let dynamic_start = range.start.saturating_add(reserved).min(range.end);
+        let start = dynamic_start
+            + self
+                .pool
+                .random
+                .checked_rem(range.end - dynamic_start)
+                .unwrap_or(0);
         (start..range.end)
-            .chain(low..start)
-            .chain(range.start..low)
-            .find(|number| self.take(claim(*number)))
+            .chain(dynamic_start..start)
+            .chain(range.start..dynamic_start)
+            .find(|number| self.try_allocate(claim(*number)))
     }
 
     fn allocate_cluster_ip(&mut self, spec: &mut Value) -> Result<(), AllocationError> {
@@ -155,7 +160,7 @@ impl Allocation<'_> {
         if let Some(requested) = spec["clusterIP"].as_str().and_then(parse_ip).and_then(ipv4) {
             let why = if !ranges.any(|range| range.contains(&requested.to_bits())) {
                 "the provided network does not match the current range"
-            } else if self.pool.dry_run || self.take(Claim::Address(requested)) {
+            } else if self.pool.dry_run || self.try_allocate(Claim::Address(requested)) {
                 return Ok(());
             } else {
                 "provided IP is already allocated"
@@ -167,7 +172,7 @@ impl Allocation<'_> {
                 &why,
             )]));
         }
-        let free = ranges.find_map(|range| {
+        let free_address = ranges.find_map(|range| {
             if self.pool.dry_run {
                 return Some(range.start - 1);
             }
@@ -175,7 +180,7 @@ impl Allocation<'_> {
             let reserved = (range.end - range.start).div_ceil(16).clamp(16, 256);
             self.allocate_from_range(range, reserved, |bits| Claim::Address(bits.into()))
         });
-        let address = Ipv4Addr::from(free.ok_or_else(|| range_full_error("serviceIP"))?).to_string();
+        let address = Ipv4Addr::from(free_address.ok_or_else(|| range_full_error("serviceIP"))?).to_string();
         set_field(spec, "clusterIPs", json!([address]));
         set_field(spec, "clusterIP", address);
         Ok(())
@@ -184,37 +189,38 @@ impl Allocation<'_> {
     fn allocate_node_ports(&mut self, spec: &mut Value, old_spec: &Value) -> Result<(), AllocationError> {
         let (auto_allocates, is_new) = (allocates_node_ports(spec), old_spec.is_null());
         // On create, only entries with the same port number may share a node port.
-        let group = |port: &Value| port["port"].as_i64().filter(|_| is_new);
-        let mut shared: BTreeMap<i64, i64> = ports(spec)
+        let sharing_key = |port: &Value| port["port"].as_i64().filter(|_| is_new);
+        let mut node_port_by_service_port: BTreeMap<i64, i64> = ports(spec)
             .rev()
-            .filter_map(|port| group(port).zip(port["nodePort"].as_i64()))
+            .filter_map(|port| sharing_key(port).zip(port["nodePort"].as_i64()))
             .collect();
         let mut owned_ports: BTreeSet<_> = allocated_node_ports(old_spec)
             .into_iter()
             .map(|number| (None, number))
             .collect();
-        let mut seen = BTreeSet::new();
+        let mut seen_ports = BTreeSet::new();
         for (index, port) in items_mut(spec, &["ports"]).enumerate() {
-            let (group, requested_port) = (group(port), port["nodePort"].as_i64());
+            let (sharing_key, requested_port) = (sharing_key(port), port["nodePort"].as_i64());
             if requested_port.is_none() && !auto_allocates {
                 continue;
             }
-            let number = match requested_port.or_else(|| shared.get(&group?).copied()) {
-                Some(number) if owned_ports.contains(&(group, number)) => number,
-                Some(number) => self.take_port(number).map_err(|why| {
-                    let path = format!("spec.ports[{index}].nodePort");
-                    AllocationError::Invalid(vec![Cause::invalid(&path, &json!(number), why)])
-                })?,
-                None => {
-                    let number = self.take_any_port()?;
-                    shared.extend(group.zip(Some(number)));
-                    number
-                }
-            };
-            if !is_new && !seen.insert((number, port["protocol"].to_string())) {
+            let number =
+                match requested_port.or_else(|| node_port_by_service_port.get(&sharing_key?).copied()) {
+                    Some(number) if owned_ports.contains(&(sharing_key, number)) => number,
+                    Some(number) => self.allocate_requested_port(number).map_err(|why| {
+                        let path = format!("spec.ports[{index}].nodePort");
+                        AllocationError::Invalid(vec![Cause::invalid(&path, &json!(number), why)])
+                    })?,
+                    None => {
+                        let number = self.allocate_any_port()?;
+                        node_port_by_service_port.extend(sharing_key.zip(Some(number)));
+                        number
+                    }
+                };
+            if !is_new && !seen_ports.insert((number, port["protocol"].to_string())) {
                 return Err(AllocationError::DuplicatePort(number));
             }
-            owned_ports.insert((group, number));
+            owned_ports.insert((sharing_key, number));
             set_field(port, "nodePort", number);
         }
         Ok(())
@@ -222,29 +228,29 @@ impl Allocation<'_> {
 
     fn allocate_health_check_port(&mut self, spec: &mut Value) -> Result<(), AllocationError> {
         let number = match spec["healthCheckNodePort"].as_i64() {
-            Some(number) => self.take_port(number).map_err(|why| {
+            Some(number) => self.allocate_requested_port(number).map_err(|why| {
                 AllocationError::Failed(format!(
                     "failed to allocate requested HealthCheck NodePort {number}: {why}"
                 ))
             })?,
-            None => self.take_any_port()?,
+            None => self.allocate_any_port()?,
         };
         set_field(spec, "healthCheckNodePort", number);
         Ok(())
     }
 
-    fn take_port(&mut self, number: i64) -> Result<i64, &'static str> {
+    fn allocate_requested_port(&mut self, number: i64) -> Result<i64, &'static str> {
         let port = u32::try_from(number)
             .ok()
             .filter(|port| NODE_PORTS.contains(port));
         let port =
             port.ok_or("provided port is not in the valid range. The range of valid ports is 30000-32767")?;
-        self.take(Claim::NodePort(port))
+        self.try_allocate(Claim::NodePort(port))
             .then_some(number)
             .ok_or("provided port is already allocated")
     }
 
-    fn take_any_port(&mut self) -> Result<i64, AllocationError> {
+    fn allocate_any_port(&mut self) -> Result<i64, AllocationError> {
         if self.pool.dry_run {
             let port = match self.allocated.last() {
                 Some(Claim::NodePort(highest)) => highest + 1,
@@ -253,7 +259,7 @@ impl Allocation<'_> {
             self.allocated.insert(Claim::NodePort(port));
             return Ok(port.into());
         }
-        self.allocate_from_range(NODE_PORTS, STATIC_PORTS, Claim::NodePort)
+        self.allocate_from_range(NODE_PORTS, STATIC_BAND_PORTS, Claim::NodePort)
             .map(i64::from)
             .ok_or_else(|| range_full_error("nodePort"))
     }

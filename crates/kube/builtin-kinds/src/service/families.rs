@@ -8,8 +8,8 @@ use super::AllocationError;
 use crate::formats::{self, parse_ip};
 use crate::{Field, Problems, Rule, default_field, ip, set_field};
 
-const SINGLE: &str = "SingleStack";
-const REQUIRE_DUAL: &str = "RequireDualStack";
+const SINGLE_STACK: &str = "SingleStack";
+const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 
 /// Returns whether a Service is headless and has no selector. Its endpoints are managed manually, so it may have any IP
 /// family.
@@ -18,22 +18,30 @@ fn is_headless_without_selector(spec: &Value) -> bool {
 }
 
 /// Sets `ipFamilyPolicy` and `ipFamilies`. Validation has three stages and stops at the first that fails.
-pub(super) fn resolve(spec: &mut Value, old_spec: &Value) -> Result<(), AllocationError> {
-    let is_manual = is_headless_without_selector(spec);
+pub(super) fn resolve_ip_families(spec: &mut Value, old_spec: &Value) -> Result<(), AllocationError> {
+    let has_manual_endpoints = is_headless_without_selector(spec);
     default_field(
         spec,
         "ipFamilyPolicy",
-        if is_manual { REQUIRE_DUAL } else { SINGLE },
+        if has_manual_endpoints {
+            REQUIRE_DUAL_STACK
+        } else {
+            SINGLE_STACK
+        },
     );
-    let is_single = spec["ipFamilyPolicy"] == SINGLE;
-    if is_single
+    let is_single_stack = spec["ipFamilyPolicy"] == SINGLE_STACK;
+    if is_single_stack
         && spec["ipFamilies"] == old_spec["ipFamilies"]
         && let Some(families) = spec.get_mut("ipFamilies").and_then(Value::as_array_mut)
     {
         families.truncate(1);
     }
     let (new, old) = (json!({"spec": spec}), json!({"spec": old_spec}));
-    for stage in [check_well_formed as Rule, check_consistent, check_available] {
+    for stage in [
+        check_well_formed as Rule,
+        check_consistent,
+        check_families_available,
+    ] {
         let mut problems = Problems::default();
         problems.check(&new, Some(&old), |service| stage(service.at("spec")));
         if problems.count() > 0 {
@@ -45,13 +53,13 @@ pub(super) fn resolve(spec: &mut Value, old_spec: &Value) -> Result<(), Allocati
     } else {
         ["IPv4", "IPv6"]
     };
-    let is_dual = is_manual && !is_single || !spec["ipFamilies"][1].is_null();
-    set_field(spec, "ipFamilies", &families[..=usize::from(is_dual)]);
+    let is_dual_stack = has_manual_endpoints && !is_single_stack || !spec["ipFamilies"][1].is_null();
+    set_field(spec, "ipFamilies", &families[..=usize::from(is_dual_stack)]);
     Ok(())
 }
 
 fn family_of(address: Field) -> Option<&'static str> {
-    parse_ip(address.text()).map(ip::family)
+    parse_ip(address.text()).map(ip::ip_family)
 }
 
 pub(super) fn check_well_formed(spec: Field) {
@@ -70,7 +78,7 @@ pub(super) fn check_well_formed(spec: Field) {
         family.one_of(&["IPv4", "IPv6"]);
     });
     spec.at("ipFamilyPolicy")
-        .one_of(&["PreferDualStack", REQUIRE_DUAL, SINGLE]);
+        .one_of(&["PreferDualStack", REQUIRE_DUAL_STACK, SINGLE_STACK]);
     let is_headless = addresses.item(0).text() == "None";
     for address in addresses.items().skip(usize::from(is_headless)) {
         address.is(formats::ip);
@@ -104,7 +112,7 @@ fn check_consistent(spec: Field) {
         spec.at("clusterIPs"),
         spec.at("ipFamilies"),
     );
-    if policy.text() == SINGLE {
+    if policy.text() == SINGLE_STACK {
         for (list, noun) in [(addresses, "cluster IPs"), (families, "IP families")] {
             policy.must(
                 list.len() < 2,
@@ -124,7 +132,7 @@ fn check_consistent(spec: Field) {
     }
 }
 
-fn check_available(spec: Field) {
+fn check_families_available(spec: Field) {
     let policy = spec.at("ipFamilyPolicy");
     let is_unchanged_prefer_dual_stack = policy.text() == "PreferDualStack"
         && !["type", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]
@@ -134,7 +142,7 @@ fn check_available(spec: Field) {
         return;
     }
     policy.must(
-        policy.text() != REQUIRE_DUAL,
+        policy.text() != REQUIRE_DUAL_STACK,
         "this cluster is not configured for dual-stack services",
     );
     spec.at("ipFamilies").each(|family| {

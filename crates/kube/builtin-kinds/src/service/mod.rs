@@ -28,7 +28,7 @@ pub(crate) static SERVICE: Strategy = Strategy {
     warn_status: Some(ip::warn_load_balancer),
     returns_deleted: true,
     create_on_update: true,
-    create_by_status: true,
+    create_on_status_update: true,
     hidden: Some(HiddenFields {
         marker: "ExternalName",
         hide: |service| {
@@ -49,39 +49,40 @@ pub fn assume_allocated(service: &mut Value, problems: &mut Problems) {
     if let Some(address) = spec.get("clusterIP").cloned() {
         default_field(spec, "clusterIPs", json!([address]));
     }
-    if has_health_check(spec) {
+    if needs_health_check_node_port(spec) {
         default_field(spec, "healthCheckNodePort", 1);
     }
     problems.check(service, None, |service| {
         families::check_well_formed(service.at("spec"));
         for port in service.at("spec.ports").items() {
             if let Some(node_port) = port.get("nodePort") {
-                node_port.port();
+                node_port.validate_port();
             }
         }
     });
 }
 
 /// A predicate on a Service spec.
-type Property = fn(&Value) -> bool;
+type SpecPredicate = fn(&Value) -> bool;
 
-/// Fields that require a property. They are cleared when the Service loses it, unless the same update changes them.
-const DEPENDENT_FIELDS: [(Property, &[&str]); 7] = [
+/// Fields that apply only while a predicate holds. They are cleared when it stops holding, unless the same update
+/// changes them.
+const DEPENDENT_FIELDS: [(SpecPredicate, &[&str]); 7] = [
     (has_cluster_ip, &["clusterIP", "clusterIPs"]),
     (has_cluster_ip, &["ipFamilies"]),
     (has_cluster_ip, &["ipFamilyPolicy"]),
-    (has_health_check, &["healthCheckNodePort"]),
+    (needs_health_check_node_port, &["healthCheckNodePort"]),
     (is_load_balancer, &["allocateLoadBalancerNodePorts"]),
     (is_load_balancer, &["loadBalancerClass"]),
-    (is_external, &["externalTrafficPolicy"]),
+    (is_externally_accessible, &["externalTrafficPolicy"]),
 ];
 
-/// Server-allocated fields. An update that omits one keeps its value while the property holds.
-const ALLOCATED_FIELDS: [(Property, &str); 4] = [
+/// Server-allocated fields. An update that omits one keeps its value while the predicate holds.
+const ALLOCATED_FIELDS: [(SpecPredicate, &str); 4] = [
     (has_cluster_ip, "clusterIP"),
     (has_cluster_ip, "clusterIPs"),
     (has_cluster_ip, "ipFamilyPolicy"),
-    (has_health_check, "healthCheckNodePort"),
+    (needs_health_check_node_port, "healthCheckNodePort"),
 ];
 
 fn has_cluster_ip(spec: &Value) -> bool {
@@ -104,12 +105,12 @@ fn allocates_node_ports(spec: &Value) -> bool {
     spec["type"] == "NodePort" || is_load_balancer(spec) && spec["allocateLoadBalancerNodePorts"] != false
 }
 
-fn has_health_check(spec: &Value) -> bool {
+fn needs_health_check_node_port(spec: &Value) -> bool {
     is_load_balancer(spec) && spec["externalTrafficPolicy"] == "Local"
 }
 
 /// Returns whether a Service is reachable from outside the cluster.
-fn is_external(spec: &Value) -> bool {
+fn is_externally_accessible(spec: &Value) -> bool {
     may_have_node_ports(spec) || spec["type"] == "ClusterIP" && !spec["externalIPs"].is_null()
 }
 
@@ -142,7 +143,7 @@ fn default(service: &mut Value) {
             set_field(port, "targetPort", number);
         }
     }
-    if is_external(spec) {
+    if is_externally_accessible(spec) {
         default_field(spec, "externalTrafficPolicy", "Cluster");
     }
     if has_cluster_ip(spec) {
@@ -162,17 +163,14 @@ fn update(new: &mut Value, old: &Value) {
     let (Some(spec), old_spec) = (new.get_mut("spec"), &old["spec"]) else {
         return;
     };
-    for (has_property, field) in ALLOCATED_FIELDS {
-        if has_property(old_spec) && has_property(spec) && spec[field].is_null() {
+    for (applies, field) in ALLOCATED_FIELDS {
+        if applies(old_spec) && applies(spec) && spec[field].is_null() {
             set_field(spec, field, old_spec[field].clone());
         }
     }
     sync_cluster_ips(spec, old_spec);
-    for (has_property, fields) in DEPENDENT_FIELDS {
-        if has_property(old_spec)
-            && !has_property(spec)
-            && fields.iter().all(|field| spec[field] == old_spec[field])
-        {
+    for (applies, fields) in DEPENDENT_FIELDS {
+        if applies(old_spec) && !applies(spec) && fields.iter().all(|field| spec[field] == old_spec[field]) {
             for field in fields {
                 set_field(spec, field, Value::Null);
             }

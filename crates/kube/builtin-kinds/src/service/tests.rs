@@ -1,11 +1,17 @@
 //! Tests the preparation, allocation and validation of Services.
+//!
+//! A `Claim` is an allocated cluster IP or node port.
 
 use super::*;
 use crate::Problems;
 
 /// Returns the stored spec, or the rejected fields.
-fn write(spec: &Value, old_spec: Option<&Value>, taken: &mut BTreeSet<Claim>) -> Result<Value, String> {
-    let fields = |causes: Vec<machinery::Cause>| {
+fn write_service(
+    spec: &Value,
+    old_spec: Option<&Value>,
+    taken: &mut BTreeSet<Claim>,
+) -> Result<Value, String> {
+    let join_field_paths = |causes: Vec<machinery::Cause>| {
         causes
             .into_iter()
             .map(|cause| cause.field)
@@ -28,7 +34,7 @@ fn write(spec: &Value, old_spec: Option<&Value>, taken: &mut BTreeSet<Claim>) ->
     let allocated = pool
         .assign(&mut new["spec"], &old["spec"])
         .map_err(|error| match error {
-            AllocationError::Invalid(causes) => fields(causes),
+            AllocationError::Invalid(causes) => join_field_paths(causes),
             AllocationError::Failed(why) => why,
             AllocationError::DuplicatePort(port) => format!("{port} twice"),
         })?;
@@ -36,7 +42,7 @@ fn write(spec: &Value, old_spec: Option<&Value>, taken: &mut BTreeSet<Claim>) ->
     problems.check(&new, Some(&old), validation::validate);
     problems.check(&new, Some(&old), validation::validate_update);
     if problems.count() > 0 {
-        return Err(fields(problems.into_causes()));
+        return Err(join_field_paths(problems.into_causes()));
     }
     taken.extend(allocated);
     Ok(new["spec"].take())
@@ -46,14 +52,14 @@ fn write(spec: &Value, old_spec: Option<&Value>, taken: &mut BTreeSet<Claim>) ->
 fn allocates_cidrs_in_order_and_the_static_band_last() {
     let mut taken = BTreeSet::new();
     let specs: Vec<Value> = (0..32)
-        .map(|_| write(&json!({}), None, &mut taken).unwrap())
+        .map(|_| write_service(&json!({}), None, &mut taken).unwrap())
         .collect();
     for (index, address) in [(0, "10.0.0.1"), (2, "10.1.0.24"), (16, "10.1.0.1")] {
         assert_eq!(specs[index]["clusterIP"], address);
     }
     assert_eq!(specs.iter().flat_map(claims).collect::<BTreeSet<_>>().len(), 32);
     assert!(
-        write(&json!({}), None, &mut taken)
+        write_service(&json!({}), None, &mut taken)
             .unwrap_err()
             .contains("range is full")
     );
@@ -83,7 +89,7 @@ fn requested_values_must_be_free_and_in_range() {
         (with_node_port(32_768), "spec.ports[0].nodePort"),
     ] {
         assert_eq!(
-            write(&spec, None, &mut taken).err().unwrap_or_default(),
+            write_service(&spec, None, &mut taken).err().unwrap_or_default(),
             rejected,
             "{spec}"
         );
@@ -95,8 +101,11 @@ fn reapplying_keeps_allocated_values() {
     let mut taken = BTreeSet::new();
     let manifest = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
         "ports": [{"name": "a", "port": 53}, {"name": "b", "port": 53, "protocol": "UDP"}]});
-    let stored = write(&manifest, None, &mut taken).unwrap();
-    assert_eq!(write(&manifest, Some(&stored), &mut taken).unwrap(), stored);
+    let stored = write_service(&manifest, None, &mut taken).unwrap();
+    assert_eq!(
+        write_service(&manifest, Some(&stored), &mut taken).unwrap(),
+        stored
+    );
     assert_eq!(
         taken.len(),
         3,
@@ -115,10 +124,10 @@ fn every_service_type_change_is_valid() {
     for (from, _) in types {
         for (to, claim_count) in types {
             let mut taken = BTreeSet::new();
-            let old = write(&json!({"type": from, "externalName": "a.b"}), None, &mut taken).unwrap();
+            let old = write_service(&json!({"type": from, "externalName": "a.b"}), None, &mut taken).unwrap();
             let mut new = old.clone();
             new["type"] = json!(to);
-            let new = write(&new, Some(&old), &mut taken).unwrap();
+            let new = write_service(&new, Some(&old), &mut taken).unwrap();
             assert_eq!(claims(&new).count(), claim_count, "{from} to {to}");
         }
     }
@@ -129,10 +138,10 @@ fn an_external_name_cannot_take_over_a_node_port() {
     let mut taken = BTreeSet::from([Claim::NodePort(30_000)]);
     let mut spec =
         json!({"type": "ExternalName", "externalName": "a.b", "ports": [{"port": 1, "nodePort": 30_000}]});
-    let old = write(&spec, None, &mut taken).unwrap();
+    let old = write_service(&spec, None, &mut taken).unwrap();
     spec["type"] = json!("NodePort");
     assert_eq!(
-        write(&spec, Some(&old), &mut taken).unwrap_err(),
+        write_service(&spec, Some(&old), &mut taken).unwrap_err(),
         "spec.ports[0].nodePort"
     );
 }

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use super::{
-    has_cluster_ip, has_health_check, is_external, is_headless, is_load_balancer, may_have_node_ports,
+    has_cluster_ip, is_externally_accessible, is_headless, is_load_balancer, may_have_node_ports,
+    needs_health_check_node_port,
 };
 use crate::formats::{cidr, dns_subdomain, qualified_name};
 use crate::{Field, endpoints, ip};
 
 /// The values of both traffic policies.
-const POLICIES: &[&str] = &["Cluster", "Local"];
+const TRAFFIC_POLICIES: &[&str] = &["Cluster", "Local"];
 const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 /// The former name of [`TOPOLOGY_MODE`].
 const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
@@ -34,7 +35,7 @@ pub(super) fn validate(service: Field) {
     validate_load_balancer(spec, annotations);
     spec.at("selector").labels();
     spec.at("externalIPs").each(|address| {
-        address.is(ip::routable_ip);
+        address.is(ip::routable_ip_problems);
     });
 }
 
@@ -45,7 +46,8 @@ fn validate_by_type(spec: Field) {
         .text();
     if kind == "ExternalName" {
         for field in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-            spec.at(field).absent("may not be set for ExternalName services");
+            spec.at(field)
+                .forbid_if_set("may not be set for ExternalName services");
         }
         let name = spec.at("externalName");
         let relative = json!(name.text().strip_suffix('.').unwrap_or(name.text()));
@@ -64,9 +66,9 @@ fn validate_ports(spec: Field) {
     let (mut service_ports, mut node_ports) = (BTreeSet::new(), BTreeSet::new());
     for port in ports.items() {
         let (protocol, node_port) = (port.text_at("protocol"), port.at("nodePort"));
-        port.at("targetPort").port();
+        port.at("targetPort").validate_port();
         if spec.text_at("type") == "ClusterIP" {
-            node_port.absent("may not be used when `type` is 'ClusterIP'");
+            node_port.forbid_if_set("may not be used when `type` is 'ClusterIP'");
         }
         if node_port.is_set() && !node_ports.insert((protocol, node_port.int())) {
             node_port.duplicate();
@@ -85,45 +87,45 @@ fn validate_traffic(spec: Field) {
             "must be greater than 0 and less than 86400",
         );
     }
-    let external = spec.at("externalTrafficPolicy");
-    if is_external(spec.value) {
-        external.one_of(POLICIES);
-    } else if external.is_set() {
-        external.invalid("may only be set for externally-accessible services");
+    let external_policy = spec.at("externalTrafficPolicy");
+    if is_externally_accessible(spec.value) {
+        external_policy.one_of(TRAFFIC_POLICIES);
+    } else if external_policy.is_set() {
+        external_policy.invalid("may only be set for externally-accessible services");
     }
     if let Some(port) = spec.get("healthCheckNodePort") {
-        port.port().must(
-            has_health_check(spec.value),
+        port.validate_port().must(
+            needs_health_check_node_port(spec.value),
             "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'",
         );
-    } else if has_health_check(spec.value) {
+    } else if needs_health_check_node_port(spec.value) {
         spec.at("healthCheckNodePort").required();
     }
-    spec.at("internalTrafficPolicy").one_of(POLICIES);
+    spec.at("internalTrafficPolicy").one_of(TRAFFIC_POLICIES);
     spec.at("trafficDistribution")
         .one_of(&["PreferClose", "PreferSameZone", "PreferSameNode"]);
 }
 
 fn validate_load_balancer(spec: Field, annotations: Field) {
-    let mut sources = spec
+    let mut source_ranges = spec
         .at("loadBalancerSourceRanges")
-        .renamed("LoadBalancerSourceRanges")
+        .reported_as("LoadBalancerSourceRanges")
         .each(|range| {
-            range.with_text(range.text().trim(), cidr);
+            range.check_text(range.text().trim(), cidr);
         });
-    if !sources.is_set() {
-        sources = annotations.key("service.beta.kubernetes.io/load-balancer-source-ranges");
-        let list = sources.text().trim();
+    if !source_ranges.is_set() {
+        source_ranges = annotations.key("service.beta.kubernetes.io/load-balancer-source-ranges");
+        let list = source_ranges.text().trim();
         for range in list.split(',').filter(|_| !list.is_empty()) {
-            sources.with_text(range.trim(), cidr);
+            source_ranges.check_text(range.trim(), cidr);
         }
     }
     let class = spec.at("loadBalancerClass");
     if is_load_balancer(spec.value) {
         class.is(qualified_name);
     } else {
-        for field in [sources, spec.at("allocateLoadBalancerNodePorts"), class] {
-            field.absent("may only be used when `type` is 'LoadBalancer'");
+        for field in [source_ranges, spec.at("allocateLoadBalancerNodePorts"), class] {
+            field.forbid_if_set("may only be used when `type` is 'LoadBalancer'");
         }
     }
 }
@@ -131,7 +133,7 @@ fn validate_load_balancer(spec: Field, annotations: Field) {
 pub(super) fn validate_update(service: Field) {
     const IMMUTABLE_ONCE_SET: &str = "may not change once set";
     let spec = service.at("spec");
-    let holds_before_and_after = |has: super::Property| has(spec.old()) && has(spec.value);
+    let holds_before_and_after = |holds: super::SpecPredicate| holds(spec.old()) && holds(spec.value);
     let (addresses, class) = (spec.at("clusterIPs"), spec.at("loadBalancerClass"));
     if holds_before_and_after(has_cluster_ip) && addresses.changed() && !addresses.old().is_null() {
         addresses
@@ -144,7 +146,7 @@ pub(super) fn validate_update(service: Field) {
         IMMUTABLE_ONCE_SET,
     );
     let port = spec.at("healthCheckNodePort");
-    if holds_before_and_after(has_health_check) && port.changed() && !port.old().is_null() {
+    if holds_before_and_after(needs_health_check_node_port) && port.changed() && !port.old().is_null() {
         port.forbidden("field is immutable");
     }
 }
@@ -152,7 +154,7 @@ pub(super) fn validate_update(service: Field) {
 pub(super) fn validate_status(service: Field) {
     let ingress_points = service.at("status.loadBalancer.ingress");
     if !is_load_balancer(&service.value["spec"]) {
-        ingress_points.absent("may only be used when `spec.type` is 'LoadBalancer'");
+        ingress_points.forbid_if_set("may only be used when `spec.type` is 'LoadBalancer'");
         return;
     }
     ingress_points
@@ -160,9 +162,9 @@ pub(super) fn validate_status(service: Field) {
         .each(|point| {
             let mode = point.at("ipMode");
             if !point.has("ip") {
-                mode.absent("may not be specified when `ip` is not set");
+                mode.forbid_if_set("may not be specified when `ip` is not set");
             } else if !mode.one_of(&["Proxy", "VIP"]).is_set() {
-                mode.missing("must be specified when `ip` is set");
+                mode.report_required("must be specified when `ip` is set");
             }
         });
 }
@@ -179,7 +181,7 @@ pub(super) fn warn(service: Field) {
     };
     spec.at("clusterIPs").each(ip::warn_ip);
     if is_headless(spec.value) {
-        let affinity = spec.at("sessionAffinity").renamed("SessionAffinity");
+        let affinity = spec.at("sessionAffinity").reported_as("SessionAffinity");
         for field in [spec.at("loadBalancerIP"), spec.at("externalIPs"), affinity] {
             warn_ignored(field, "for headless services");
         }

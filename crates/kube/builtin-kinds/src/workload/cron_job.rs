@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-use super::{WORKLOAD, drop_disabled, job};
+use super::{WORKLOAD_BASE, drop_disabled_fields, job};
 use crate::paths::Literal::{Bool, Int, Object, Text};
 use crate::paths::{Defaults, apply_defaults, edit};
 use crate::pod::{defaults, warnings};
 use crate::{Field, Strategy, schedule};
 
 /// The maximum name length. Job names add eleven characters and must fit a label value.
-const NAME_LIMIT: usize = 52;
+const MAX_NAME_LENGTH: usize = 52;
 const DEFAULTS: &Defaults = &[
     ("spec", Object),
     ("spec.concurrencyPolicy", Text("Allow")),
@@ -22,14 +22,14 @@ const DEFAULTS: &Defaults = &[
 
 pub(crate) static CRON_JOB: Strategy = Strategy {
     default: Some(default),
-    create: Some(|cron_job| edit(cron_job, "spec.jobTemplate", drop_disabled)),
-    update: Some(|cron_job, _| edit(cron_job, "spec.jobTemplate", drop_disabled)),
+    create: Some(|cron_job| edit(cron_job, "spec.jobTemplate", drop_disabled_fields)),
+    update: Some(|cron_job, _| edit(cron_job, "spec.jobTemplate", drop_disabled_fields)),
     validate: Some(validate),
     warn: Some(|cron_job| {
         warnings::warn_name(cron_job, "Pod names and hostnames");
         warnings::warn_template(cron_job.at("spec.jobTemplate.spec.template"));
     }),
-    ..WORKLOAD
+    ..WORKLOAD_BASE
 };
 
 fn default(cron_job: &mut Value) {
@@ -64,7 +64,7 @@ fn validate(cron_job: Field) {
     }
     let name = cron_job.at("metadata.name");
     name.must(
-        name.is_update() || name.len() <= NAME_LIMIT,
-        format_args!("must be no more than {NAME_LIMIT} characters"),
+        name.is_update() || name.len() <= MAX_NAME_LENGTH,
+        format_args!("must be no more than {MAX_NAME_LENGTH} characters"),
     );
 }

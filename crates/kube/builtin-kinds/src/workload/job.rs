@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{
-    WORKLOAD, check_selector_matches_template, default_spec, drop_disabled, inherit_labels, job_status,
-    selector_matches,
+    WORKLOAD_BASE, check_selector_matches_template, default_spec, drop_disabled_fields,
+    inherit_template_labels, job_status, selector_matches,
 };
 use crate::formats::{dns_label, domain_prefixed_path, qualified_name};
 use crate::paths::Literal::{Bool, Int, Object, Text};
@@ -21,12 +21,12 @@ const GENERATED_LABELS: [(&str, &str); 4] = [
     (UID_LABEL, "uid"),
     ("batch.kubernetes.io/job-name", "name"),
 ];
-const SPEC: &Defaults = &[
+const SPEC_DEFAULTS: &Defaults = &[
     ("completionMode", Text("NonIndexed")),
     ("manualSelector", Bool(false)),
     ("suspend", Bool(false)),
 ];
-const COUNTS: [&str; 7] = [
+const NON_NEGATIVE_FIELDS: [&str; 7] = [
     "parallelism",
     "completions",
     "activeDeadlineSeconds",
@@ -35,7 +35,7 @@ const COUNTS: [&str; 7] = [
     "backoffLimitPerIndex",
     "maxFailedIndexes",
 ];
-const IMMUTABLE: [&str; 6] = [
+const IMMUTABLE_SPEC_FIELDS: [&str; 6] = [
     "selector",
     "completionMode",
     "podFailurePolicy",
@@ -44,23 +44,25 @@ const IMMUTABLE: [&str; 6] = [
     "successPolicy",
 ];
 /// The number of completion indexes that always fits the index lists in a status.
-const MANY_INDEXES: i64 = 100_000;
-const RULES_LIMIT: usize = 20;
+const MAX_LISTED_INDEXES: i64 = 100_000;
+const MAX_POLICY_RULES: usize = 20;
 
 pub(crate) static JOB: Strategy = Strategy {
     default: Some(default),
     create: Some(create),
-    defaults_late: Some(|job| job["metadata"]["labels"].is_null() && job["spec"]["manualSelector"] != true),
+    adds_default_on_read: Some(|job| {
+        job["metadata"]["labels"].is_null() && job["spec"]["manualSelector"] != true
+    }),
     validate: Some(validate),
     validate_update: Some(validate_update),
     validate_status: Some(job_status::validate),
     dependents: Dependents::Orphaned,
-    ..WORKLOAD
+    ..WORKLOAD_BASE
 };
 
 fn default(job: &mut Value) {
-    default_spec(job, SPEC);
-    inherit_labels(job);
+    default_spec(job, SPEC_DEFAULTS);
+    inherit_template_labels(job);
     edit(job, "spec", |spec| {
         if spec["parallelism"].is_null() {
             apply_defaults(spec, &[("completions", Int(1)), ("parallelism", Int(1))]);
@@ -97,7 +99,7 @@ fn generated_labels(job: &Value) -> Value {
 }
 
 fn create(job: &mut Value) {
-    drop_disabled(job);
+    drop_disabled_fields(job);
     if job["spec"]["manualSelector"] == true {
         return;
     }
@@ -105,7 +107,7 @@ fn create(job: &mut Value) {
     // inheritance can only be detected by comparing the two.
     let labels = &job["metadata"]["labels"];
     let prefix = job["metadata"]["generateName"].as_str();
-    let inherits = labels.is_null()
+    let inherits_labels = labels.is_null()
         || prefix.is_none_or(|prefix| !machinery::meta::name(job).starts_with(prefix))
             && *labels == job["spec"]["template"]["metadata"]["labels"];
     let generated = generated_labels(job);
@@ -123,15 +125,15 @@ fn create(job: &mut Value) {
     edit(job, "spec.selector.matchLabels", |labels| {
         default_field(labels, UID_LABEL, generated[UID_LABEL].clone())
     });
-    if inherits {
+    if inherits_labels {
         crate::paths::remove(job, &["metadata.labels"]);
-        inherit_labels(job);
+        inherit_template_labels(job);
     }
 }
 
 fn validate(job: Field) {
     let spec = job.at("spec");
-    let selector = spec.at("selector").required().label_selector();
+    let selector = spec.at("selector").required().validate_label_selector();
     if selector.is_set() && !spec.at("manualSelector").is_true() {
         let mut generated = generated_labels(job.value);
         let labels = spec.at("template.metadata.labels");
@@ -145,7 +147,7 @@ fn validate(job: Field) {
         for (key, expected) in labels.with_value(&generated).entries() {
             let label = labels.key(key);
             if !label.is_set() {
-                label.missing(&format!("must be '{}'", expected.text()));
+                label.report_required(&format!("must be '{}'", expected.text()));
             } else if label.value != expected.value {
                 label.invalid(format_args!("must be '{}'", expected.text()));
             }
@@ -159,10 +161,10 @@ fn validate(job: Field) {
     check_selector_matches_template(selector.value, spec);
     if is_indexed(spec) && spec.int_at("completions") > 0 {
         let name = job.at("metadata.name");
-        let last = format!("{}-{}", name.text(), spec.int_at("completions") - 1);
+        let last_pod_hostname = format!("{}-{}", name.text(), spec.int_at("completions") - 1);
         name.must(
-            dns_label(&last).is_empty(),
-            format_args!("will not able to create pod with invalid DNS label: {last}"),
+            dns_label(&last_pod_hostname).is_empty(),
+            format_args!("will not able to create pod with invalid DNS label: {last_pod_hostname}"),
         );
     }
 }
@@ -173,13 +175,13 @@ pub(super) fn is_indexed(spec: Field) -> bool {
 
 /// Validates a `JobSpec`, except its selector.
 pub(super) fn validate_spec(spec: Field) {
-    spec.not_negative_fields(&COUNTS);
+    spec.not_negative_fields(&NON_NEGATIVE_FIELDS);
     if spec.has("maxFailedIndexes") {
         spec.at("backoffLimitPerIndex")
             .required_as("when maxFailedIndexes is specified");
     }
-    if let Some(manager) = spec.get("managedBy") {
-        manager.required().is(domain_prefixed_path).max_length(63);
+    if let Some(managed_by) = spec.get("managedBy") {
+        managed_by.required().is(domain_prefixed_path).max_length(63);
     }
     let mode = spec.at("completionMode").one_of(&["NonIndexed", "Indexed"]);
     if is_indexed(spec) {
@@ -204,7 +206,7 @@ pub(super) fn validate_spec(spec: Field) {
     pod::validate_template(spec.at("template"));
     let restart = spec.at("template.spec.restartPolicy");
     match restart.text() {
-        "Always" => restart.missing("valid values: \"OnFailure\", \"Never\""),
+        "Always" => restart.report_required("valid values: \"OnFailure\", \"Never\""),
         "OnFailure" if has_policy => {
             restart.invalid("only \"Never\" is supported when podFailurePolicy is specified")
         }
@@ -218,24 +220,24 @@ fn validate_indexed(spec: Field) {
         .at("completions")
         .required_as("when completion mode is Indexed")
         .int();
-    let [parallelism, failures] =
-        ["parallelism", "maxFailedIndexes"].map(|name| spec.at(name).at_most(MANY_INDEXES));
+    let [parallelism, max_failed_indexes] =
+        ["parallelism", "maxFailedIndexes"].map(|name| spec.at(name).at_most(MAX_LISTED_INDEXES));
     let Some(completions) = completions else { return };
-    failures.must(
-        failures.int() <= Some(completions),
+    max_failed_indexes.must(
+        max_failed_indexes.int() <= Some(completions),
         "must be less than or equal to completions",
     );
-    if completions > MANY_INDEXES && spec.has("backoffLimitPerIndex") {
-        failures
+    if completions > MAX_LISTED_INDEXES && spec.has("backoffLimitPerIndex") {
+        max_failed_indexes
             .required_as("must be specified when completions is above 100000")
-            .at_most(MANY_INDEXES / 10);
-        parallelism.at_most(MANY_INDEXES / 10);
+            .at_most(MAX_LISTED_INDEXES / 10);
+        parallelism.at_most(MAX_LISTED_INDEXES / 10);
     }
     if let Some(policy) = spec.get("successPolicy") {
         policy
             .at("rules")
             .required_as("at least one rules must be specified when the successPolicy is specified")
-            .max_items(RULES_LIMIT)
+            .max_items(MAX_POLICY_RULES)
             .each(|rule| validate_success_rule(rule, completions));
     }
 }
@@ -258,7 +260,7 @@ fn validate_failure_policy(policy: Field, spec: Field) {
         .flat_map(Field::items)
         .map(|container| container.text_at("name"))
         .collect();
-    for rule in policy.at("rules").max_items(RULES_LIMIT).items() {
+    for rule in policy.at("rules").max_items(MAX_POLICY_RULES).items() {
         let action = required_enum(rule.at("action"), &["Count", "FailIndex", "FailJob", "Ignore"]);
         action.must(
             action.text() != "FailIndex" || spec.has("backoffLimitPerIndex"),
@@ -266,7 +268,7 @@ fn validate_failure_policy(policy: Field, spec: Field) {
         );
         rule.at("onExitCodes")
             .then(|codes| validate_exit_codes(codes, &containers));
-        let patterns = rule.at("onPodConditions").max_items(RULES_LIMIT);
+        let patterns = rule.at("onPodConditions").max_items(MAX_POLICY_RULES);
         for pattern in patterns.items() {
             pattern.at("type").or_empty().is(qualified_name);
             required_enum(pattern.at("status"), &["False", "True", "Unknown"]);
@@ -282,7 +284,7 @@ fn validate_failure_policy(policy: Field, spec: Field) {
 /// Validates a required enum. The error for a missing value also lists the valid ones.
 fn required_enum<'a>(field: Field<'a>, supported: &[&str]) -> Field<'a> {
     if field.is_empty() {
-        field.missing(&format!("valid values: [\"{}\"]", supported.join("\" \"")));
+        field.report_required(&format!("valid values: [\"{}\"]", supported.join("\" \"")));
     }
     field.optional().one_of(supported)
 }
@@ -323,7 +325,7 @@ fn validate_update(job: Field) {
             "can only be modified in tandem with spec.parallelism",
         );
     }
-    for name in IMMUTABLE {
+    for name in IMMUTABLE_SPEC_FIELDS {
         spec.at(name).immutable();
     }
     let template = spec.at("template");

@@ -78,11 +78,11 @@ fn validate_counts(status: Field, spec: Field) {
         "uncountedTerminatedPods.failed",
     ]
     .map(|list| status.at(list));
-    let mut seen = BTreeSet::new();
+    let mut seen_uids = BTreeSet::new();
     for uid in lists.iter().flat_map(Field::items) {
         if uid.is_empty() {
             uid.invalid("must not be empty");
-        } else if !seen.insert(uid.text()) {
+        } else if !seen_uids.insert(uid.text()) {
             uid.duplicate();
         }
     }
@@ -91,23 +91,24 @@ fn validate_counts(status: Field, spec: Field) {
 fn validate_times(status: Field, spec: Field) {
     let time = |value: &Value| value.as_str()?.parse::<Timestamp>().ok();
     let has_changed = |field: Field| time(field.old()).is_some_and(|old| time(field.value) != Some(old));
-    let (start, end) = (status.at("startTime"), status.at("completionTime"));
+    let (start_time, completion_time) = (status.at("startTime"), status.at("completionTime"));
     let is_complete = is_condition_true(&status.value["conditions"], COMPLETE);
-    if end.is_set() {
-        end.must(
-            is_complete,
-            "cannot set completionTime when there is no Complete=True condition",
-        )
-        .must(
-            time(end.value) >= time(start.value),
-            "must be equal to or after `startTime`",
-        )
-        .must(!has_changed(end), "field is immutable");
+    if completion_time.is_set() {
+        completion_time
+            .must(
+                is_complete,
+                "cannot set completionTime when there is no Complete=True condition",
+            )
+            .must(
+                time(completion_time.value) >= time(start_time.value),
+                "must be equal to or after `startTime`",
+            )
+            .must(!has_changed(completion_time), "field is immutable");
     } else if is_complete {
-        end.missing("completionTime is required for Complete jobs");
+        completion_time.report_required("completionTime is required for Complete jobs");
     }
-    if has_changed(start) && !spec.at("suspend").is_true() {
-        start.missing("startTime cannot be removed for unsuspended job");
+    if has_changed(start_time) && !spec.at("suspend").is_true() {
+        start_time.report_required("startTime cannot be removed for unsuspended job");
     }
 }
 
@@ -173,7 +174,7 @@ pub(super) fn parse_indexes(parent: Field, name: &str, completions: i64) -> Vec<
 
 fn parse_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String> {
     let mut previous = -1;
-    let mut next = |digits: &str| match digits.parse::<i64>() {
+    let mut parse_next_index = |digits: &str| match digits.parse::<i64>() {
         Err(_) => Err(format!("cannot convert string to integer for index: {digits:?}")),
         Ok(index) if index >= completions => Err(format!("too large index: {digits:?}")),
         Ok(index) if index <= previous => Err(format!(
@@ -187,8 +188,8 @@ fn parse_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String>
     let parts = text.split(',').filter(|_| !text.is_empty());
     parts
         .map(|part| match part.split_once('-') {
-            Some((first, last)) => Ok((next(first)?, next(last)?)),
-            None => next(part).map(|index| (index, index)),
+            Some((first, last)) => Ok((parse_next_index(first)?, parse_next_index(last)?)),
+            None => parse_next_index(part).map(|index| (index, index)),
         })
         .collect()
 }

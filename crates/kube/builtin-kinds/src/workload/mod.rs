@@ -19,9 +19,9 @@ use crate::pod::{defaults, warnings};
 use crate::{Field, Generation, Rule, Strategy, default_field, set_field};
 
 /// The base strategy of every kind with a `spec.template`.
-const WORKLOAD: Strategy = Strategy {
-    create: Some(drop_disabled),
-    update: Some(|object, _| drop_disabled(object)),
+const WORKLOAD_BASE: Strategy = Strategy {
+    create: Some(drop_disabled_fields),
+    update: Some(|object, _| drop_disabled_fields(object)),
     warn: Some(warn),
     generation: Generation::Spec,
     ..Strategy::PLAIN
@@ -33,7 +33,7 @@ pub(crate) static CONTROLLER_REVISION: Strategy = Strategy {
         object.at("revision").not_negative();
         let data = object.at("data");
         if !object.is_update() && !data.value.is_object() {
-            data.missing(if data.is_set() {
+            data.report_required(if data.is_set() {
                 "data must be a valid JSON object"
             } else {
                 "data is mandatory"
@@ -47,26 +47,26 @@ pub(crate) static CONTROLLER_REVISION: Strategy = Strategy {
 };
 
 /// Applies a table of defaults to `spec`, and defaults its pod template.
-fn default_spec(object: &mut Value, table: &Defaults) {
+fn default_spec(object: &mut Value, field_defaults: &Defaults) {
     default_field(object, "spec", Literal::Object);
     edit(object, "spec", |spec| {
-        apply_defaults(spec, table);
+        apply_defaults(spec, field_defaults);
         defaults::default_template(spec);
     });
 }
 
 /// Defaults `rollingUpdate` if the strategy type is `RollingUpdate`.
-fn default_rolling(strategy: &mut Value, table: &Defaults) {
+fn default_rolling_update(strategy: &mut Value, field_defaults: &Defaults) {
     if strategy["type"] == "RollingUpdate" {
         default_field(strategy, "rollingUpdate", Literal::Object);
-        edit(strategy, "rollingUpdate", |rolling| {
-            apply_defaults(rolling, table)
+        edit(strategy, "rollingUpdate", |rolling_update| {
+            apply_defaults(rolling_update, field_defaults)
         });
     }
 }
 
 /// Copies the template's labels to an object that has none.
-fn inherit_labels(object: &mut Value) {
+fn inherit_template_labels(object: &mut Value) {
     if object["metadata"]["labels"].is_null() {
         let labels = object["spec"]["template"]["metadata"]["labels"].clone();
         edit(object, "metadata", |metadata| {
@@ -75,8 +75,8 @@ fn inherit_labels(object: &mut Value) {
     }
 }
 
-fn drop_disabled(object: &mut Value) {
-    edit(object, "spec.template", defaults::drop_disabled);
+fn drop_disabled_fields(object: &mut Value) {
+    edit(object, "spec.template", defaults::drop_disabled_fields);
 }
 
 fn warn(object: Field) {
@@ -109,7 +109,7 @@ fn check_selector_matches_template(selector: &Value, spec: Field) -> bool {
 
 /// Checks that the selector is not empty, and only then applies the `template` rule.
 fn validate_selector_and_template(spec: Field, kind: &str, template: Rule) {
-    let selector = spec.at("selector").required().label_selector();
+    let selector = spec.at("selector").required().validate_label_selector();
     check_selector_not_empty(selector, kind);
     if check_selector_matches_template(selector.value, spec) {
         template(spec);
@@ -129,7 +129,7 @@ fn check_selector_not_empty(selector: Field, kind: &str) {
 fn check_long_running_template(spec: Field, kind: &str) {
     spec.at("template.spec.restartPolicy").one_of(&["Always"]);
     spec.at("template.spec.activeDeadlineSeconds")
-        .absent(format_args!("activeDeadlineSeconds in {kind} is not Supported"));
+        .forbid_if_set(format_args!("activeDeadlineSeconds in {kind} is not Supported"));
 }
 
 /// Whether a count or a percentage is zero.
@@ -141,16 +141,15 @@ fn is_zero(amount: Field) -> bool {
 /// Validates `status.replicas` and the counts that may not exceed it.
 fn validate_replica_counts(status: Field, extra_counts: &[&str]) {
     status.not_negative_fields(&["replicas", "unavailableReplicas", "observedGeneration"]);
-    let within = |part: &str, whole: &str| status.int_at(part) <= status.int_at(whole);
+    let is_at_most = |part: &str, whole: &str| status.int_at(part) <= status.int_at(whole);
     for part in extra_counts.iter().chain(&["readyReplicas", "availableReplicas"]) {
-        status
-            .at(part)
-            .or_zero()
-            .not_negative()
-            .must(within(part, "replicas"), "cannot be greater than status.replicas");
+        status.at(part).or_zero().not_negative().must(
+            is_at_most(part, "replicas"),
+            "cannot be greater than status.replicas",
+        );
     }
     status.at("availableReplicas").or_zero().must(
-        within("availableReplicas", "readyReplicas"),
+        is_at_most("availableReplicas", "readyReplicas"),
         "cannot be greater than readyReplicas",
     );
     validate_collision_count(status);
@@ -165,6 +164,6 @@ fn validate_collision_count(status: Field) {
 }
 
 /// Drops `status.terminatingReplicas`, whose feature gate is off by default.
-fn drop_disabled_status(object: &mut Value, _: &Value, _: jiff::Timestamp) {
+fn drop_disabled_status_fields(object: &mut Value, _: &Value, _: jiff::Timestamp) {
     crate::paths::remove(object, &["status.terminatingReplicas"]);
 }

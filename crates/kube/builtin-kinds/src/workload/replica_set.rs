@@ -3,8 +3,9 @@
 use serde_json::Value;
 
 use super::{
-    WORKLOAD, check_long_running_template, check_selector_unchanged, default_spec, drop_disabled_status,
-    inherit_labels, validate_replica_counts, validate_selector_and_template,
+    WORKLOAD_BASE, check_long_running_template, check_selector_unchanged, default_spec,
+    drop_disabled_status_fields, inherit_template_labels, validate_replica_counts,
+    validate_selector_and_template,
 };
 use crate::paths::Literal::{Int, Object};
 use crate::paths::{apply_defaults, edit};
@@ -12,11 +13,11 @@ use crate::{Dependents, Field, Strategy, default_field, pod};
 
 pub(crate) static REPLICA_SET: Strategy = Strategy {
     default: Some(|set| default_spec(set, &[("replicas", Int(1))])),
-    update_status: Some(drop_disabled_status),
+    update_status: Some(drop_disabled_status_fields),
     validate: Some(|set| validate_replicated_spec(set.at("spec"))),
     validate_update: Some(check_selector_unchanged),
     validate_status: Some(validate_status),
-    ..WORKLOAD
+    ..WORKLOAD_BASE
 };
 
 pub(crate) static REPLICATION_CONTROLLER: Strategy = Strategy {
@@ -24,7 +25,7 @@ pub(crate) static REPLICATION_CONTROLLER: Strategy = Strategy {
     validate: Some(validate_controller),
     validate_status: Some(validate_status),
     dependents: Dependents::Orphaned,
-    ..WORKLOAD
+    ..WORKLOAD_BASE
 };
 
 /// Validates the spec fields that ReplicaSets and Deployments share.
@@ -42,7 +43,7 @@ fn validate_status(object: Field) {
 
 fn default_controller(controller: &mut Value) {
     apply_defaults(controller, &[("spec", Object), ("spec.replicas", Int(1))]);
-    inherit_labels(controller);
+    inherit_template_labels(controller);
     edit(controller, "spec", |spec| {
         if let Some(labels) = spec["template"]["metadata"].get("labels").cloned() {
             default_field(spec, "selector", labels);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{
-    WORKLOAD, check_long_running_template, default_spec, validate_replica_counts,
+    WORKLOAD_BASE, check_long_running_template, default_spec, validate_replica_counts,
     validate_selector_and_template,
 };
 use crate::formats::dns_label;
@@ -13,7 +13,7 @@ use crate::paths::Literal::{Int, Object, Text};
 use crate::paths::{Defaults, apply_defaults, differ_except, edit, remove};
 use crate::{Field, Strategy, claim, list_mut, pod, set_field};
 
-const SPEC: &Defaults = &[
+const SPEC_DEFAULTS: &Defaults = &[
     ("persistentVolumeClaimRetentionPolicy", Object),
     ("persistentVolumeClaimRetentionPolicy.whenDeleted", Text("Retain")),
     ("persistentVolumeClaimRetentionPolicy.whenScaled", Text("Retain")),
@@ -22,12 +22,12 @@ const SPEC: &Defaults = &[
     ("revisionHistoryLimit", Int(10)),
     ("updateStrategy", Object),
 ];
-const CLAIM: &Defaults = &[
+const CLAIM_TEMPLATE_DEFAULTS: &Defaults = &[
     ("spec", Object),
     ("status", Object),
     ("status.phase", Text("Pending")),
 ];
-const MUTABLE: [&str; 7] = [
+const MUTABLE_SPEC_FIELDS: [&str; 7] = [
     "replicas",
     "ordinals",
     "template",
@@ -40,19 +40,19 @@ const MUTABLE: [&str; 7] = [
 pub(crate) static STATEFUL_SET: Strategy = Strategy {
     name: dns_label,
     default: Some(default),
-    create: Some(drop_disabled),
-    update: Some(|set, _| drop_disabled(set)),
+    create: Some(drop_disabled_fields),
+    update: Some(|stateful_set, _| drop_disabled_fields(stateful_set)),
     validate: Some(validate),
     validate_update: Some(validate_update),
-    validate_status: Some(|set| {
-        validate_replica_counts(set.at("status"), &["currentReplicas", "updatedReplicas"])
+    validate_status: Some(|stateful_set| {
+        validate_replica_counts(stateful_set.at("status"), &["currentReplicas", "updatedReplicas"])
     }),
-    ..WORKLOAD
+    ..WORKLOAD_BASE
 };
 
-fn default(set: &mut Value) {
-    default_spec(set, SPEC);
-    edit(set, "spec.updateStrategy", |strategy| {
+fn default(stateful_set: &mut Value) {
+    default_spec(stateful_set, SPEC_DEFAULTS);
+    edit(stateful_set, "spec.updateStrategy", |strategy| {
         if strategy["type"].is_null() {
             apply_defaults(
                 strategy,
@@ -63,23 +63,27 @@ fn default(set: &mut Value) {
             apply_defaults(strategy, &[("rollingUpdate.partition", Int(0))]);
         }
     });
-    edit(set, "spec.volumeClaimTemplates.*", |template| {
+    edit(stateful_set, "spec.volumeClaimTemplates.*", |template| {
         set_field(template, "apiVersion", "v1");
         set_field(template, "kind", "PersistentVolumeClaim");
-        apply_defaults(template, CLAIM);
+        apply_defaults(template, CLAIM_TEMPLATE_DEFAULTS);
         edit(template, "spec", claim::default_spec);
     });
 }
 
-fn drop_disabled(set: &mut Value) {
-    super::drop_disabled(set);
-    remove(set, &["spec.updateStrategy.rollingUpdate.maxUnavailable"]);
+fn drop_disabled_fields(stateful_set: &mut Value) {
+    super::drop_disabled_fields(stateful_set);
+    remove(
+        stateful_set,
+        &["spec.updateStrategy.rollingUpdate.maxUnavailable"],
+    );
 }
 
-fn validate(set: Field) {
-    let spec = set
-        .at("spec")
-        .not_negative_fields(&["replicas", "minReadySeconds", "ordinals.start"]);
+fn validate(stateful_set: Field) {
+    let spec =
+        stateful_set
+            .at("spec")
+            .not_negative_fields(&["replicas", "minReadySeconds", "ordinals.start"]);
     let policy = spec.at("podManagementPolicy");
     policy.must(
         matches!(policy.text(), "OrderedReady" | "Parallel"),
@@ -91,7 +95,7 @@ fn validate(set: Field) {
             .at(when)
             .one_of(&["Retain", "Delete"]);
     }
-    if !set.is_update() {
+    if !stateful_set.is_update() {
         spec.at("volumeClaimTemplates")
             .each(|template| claim::validate_spec(template.at("spec")));
         spec.at("serviceName").optional().is(dns_label);
@@ -101,11 +105,13 @@ fn validate(set: Field) {
 }
 
 fn validate_strategy(strategy: Field) {
-    let rolling = strategy.at("rollingUpdate");
+    let rolling_update = strategy.at("rollingUpdate");
     match strategy.text_at("type") {
-        "OnDelete" if rolling.is_set() => rolling.invalid("only allowed for updateStrategy 'RollingUpdate'"),
+        "OnDelete" if rolling_update.is_set() => {
+            rolling_update.invalid("only allowed for updateStrategy 'RollingUpdate'")
+        }
         "OnDelete" | "RollingUpdate" => {
-            rolling.at("partition").not_negative();
+            rolling_update.at("partition").not_negative();
         }
         _ => strategy.invalid("must be 'RollingUpdate' or 'OnDelete'"),
     }
@@ -138,13 +144,13 @@ fn validate_effective_template(spec: Field) {
     pod::validate_new_template(template.with_value(&effective));
 }
 
-fn validate_update(set: Field) {
-    let spec = set.at("spec");
-    if differ_except(spec.value, spec.old(), &MUTABLE) {
-        let [most @ .., last] = MUTABLE;
+fn validate_update(stateful_set: Field) {
+    let spec = stateful_set.at("spec");
+    if differ_except(spec.value, spec.old(), &MUTABLE_SPEC_FIELDS) {
+        let [all_but_last @ .., last] = MUTABLE_SPEC_FIELDS;
         spec.forbidden(format_args!(
             "updates to statefulset spec for fields other than '{}' and '{last}' are forbidden",
-            most.join("', '")
+            all_but_last.join("', '")
         ));
     }
 }

@@ -6,7 +6,7 @@ use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 
 use crate::tests::rejections;
-use crate::{Strategy, pod_parts};
+use crate::{Strategy, pod_subresources};
 
 fn create_object(strategy: &Strategy, mut object: Value) -> Value {
     strategy.default.unwrap()(&mut object);
@@ -15,11 +15,11 @@ fn create_object(strategy: &Strategy, mut object: Value) -> Value {
 }
 
 /// Returns the validation errors of a write such as `update /spec {"replicas": -1}` to an object.
-fn validation_errors(strategy: &Strategy, sent: &Value, write: &str) -> BTreeSet<String> {
+fn validation_errors(strategy: &Strategy, submitted: &Value, write: &str) -> BTreeSet<String> {
     let [verb, pointer, patch] = write.splitn(3, ' ').collect::<Vec<_>>().try_into().unwrap();
-    let mut old = create_object(strategy, sent.clone());
-    merge_patch(&mut old["status"], sent.get("status").unwrap_or(&json!({})));
-    let mut new = if verb == "create" { sent } else { &old }.clone();
+    let mut old = create_object(strategy, submitted.clone());
+    merge_patch(&mut old["status"], submitted.get("status").unwrap_or(&json!({})));
+    let mut new = if verb == "create" { submitted } else { &old }.clone();
     merge_patch(
         new.pointer_mut(pointer).unwrap(),
         &serde_json::from_str(patch).unwrap(),
@@ -30,12 +30,12 @@ fn validation_errors(strategy: &Strategy, sent: &Value, write: &str) -> BTreeSet
         "update" => (new, [strategy.validate, strategy.validate_update]),
         "status" => (new, [strategy.validate_status, None]),
         "resize" => (
-            pod_parts::with_resources(&new, &old),
-            [Some(pod_parts::validate_resize), None],
+            pod_subresources::with_resources(&new, &old),
+            [Some(pod_subresources::validate_resize), None],
         ),
         _ => (
-            pod_parts::with_ephemeral(&new, &old),
-            [Some(pod_parts::validate_ephemeral), None],
+            pod_subresources::with_ephemeral(&new, &old),
+            [Some(pod_subresources::validate_ephemeral), None],
         ),
     };
     let old = (verb != "create").then_some(&old);
@@ -57,13 +57,13 @@ fn rejects_what_kubernetes_rejects() {
         let mut lines = block.lines().peekable();
         let (resource, object) = lines.next().unwrap().split_once(' ').unwrap();
         let (group, plural) = resource.split_once('/').unwrap();
-        let mut sent: Value = serde_json::from_str(object).unwrap();
-        sent["metadata"] = json!({"name": "x", "uid": "u"});
+        let mut submitted: Value = serde_json::from_str(object).unwrap();
+        submitted["metadata"] = json!({"name": "x", "uid": "u"});
         while let Some(write) = lines.next() {
             let expected = std::iter::from_fn(|| lines.next_if(|line| line.starts_with("    ")));
             let expected: BTreeSet<String> = expected.map(|cause| cause.trim().to_owned()).collect();
             assert_eq!(
-                validation_errors(crate::for_resource(group, plural), &sent, write.trim()),
+                validation_errors(crate::for_resource(group, plural), &submitted, write.trim()),
                 expected,
                 "{plural}{write}"
             );

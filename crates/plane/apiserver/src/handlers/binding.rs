@@ -1,6 +1,6 @@
 //! Binds a pod to a node, through `pods/binding` or the older `bindings`.
 
-use builtin_kinds::{Problems, pod_parts};
+use builtin_kinds::{Problems, pod_subresources};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use kube_http::body::Body;
@@ -31,14 +31,17 @@ pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Bo
         ));
     }
     let mut problems = Problems::default();
-    problems.check(&binding, None, pod_parts::validate_binding);
+    problems.check(&binding, None, pod_subresources::validate_binding);
     let causes = problems.into_causes();
     if !causes.is_empty() {
         // Kubernetes gives this error neither a reason nor causes.
         let invalid = ApiError::invalid("", "Binding", name, causes);
         return Err(ApiError::new(Reason::Unknown, invalid.message));
     }
-    update_pod(call, name, |pod, _| pod_parts::bind(pod, &binding, &call.now())).await?;
+    update_pod(call, name, |pod, _| {
+        pod_subresources::bind(pod, &binding, &call.now())
+    })
+    .await?;
     Ok(respond::json(
         StatusCode::CREATED,
         &json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),

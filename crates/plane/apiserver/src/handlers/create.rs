@@ -66,7 +66,10 @@ pub(super) async fn create_object(
     }
     admit::mutate(call, None, &mut object).await?;
     metadata::drop_self_link(call, &mut object);
-    let defaults_late = served.strategy.defaults_late.is_some_and(|late| late(&object));
+    let adds_default_on_read = served
+        .strategy
+        .adds_default_on_read
+        .is_some_and(|late| late(&object));
     let prefix = text(&object, "generateName");
     let generated = text(&object, "name").is_empty() && !prefix.is_empty();
     // Each generated name starts from a fresh copy, because the kind's rules may depend on the name.
@@ -113,7 +116,7 @@ pub(super) async fn create_object(
             ));
         }
         let mut draft = object::draft(&served, &update::to_storage(&served, &object));
-        if defaults_late {
+        if adds_default_on_read {
             crate::crds::mark_outdated(&mut draft);
         }
         let write = Write {
@@ -163,7 +166,7 @@ fn check_crd(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
 
 /// Whether an update of this part can create a missing object.
 pub(super) fn allows_create_on_update(served: &Served, part: Part) -> bool {
-    part == Part::Main || part == Part::Status && served.strategy.create_by_status
+    part == Part::Main || part == Part::Status && served.strategy.create_on_status_update
 }
 
 /// 409 for an update or an apply that names the UID of an object that does not exist.

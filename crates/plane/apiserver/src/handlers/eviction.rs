@@ -62,7 +62,7 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
     options.uid.get_or_insert_with(|| meta::uid(&pod).to_owned());
     if !options.dry_run {
         update_pod(call, &name, |pod, stored| {
-            builtin_kinds::pod_parts::mark_evicted(pod, &call.now());
+            builtin_kinds::pod_subresources::mark_evicted(pod, &call.now());
             check_preconditions(call, &name, stored, &options)
         })
         .await?;

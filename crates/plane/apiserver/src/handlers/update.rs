@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use builtin_kinds::{Generation, pod_parts};
+use builtin_kinds::{Generation, pod_subresources};
 use builtin_kinds::{Preserved, Problems};
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -348,9 +348,9 @@ pub(super) fn prepare(
         Part::EphemeralContainers | Part::Resize => {
             let metadata = take_metadata(new, old, Preserved::DEFAULT);
             *new = if part == Part::Resize {
-                pod_parts::with_resources(new, old)
+                pod_subresources::with_resources(new, old)
             } else {
-                pod_parts::with_ephemeral(new, old)
+                pod_subresources::with_ephemeral(new, old)
             };
             set_or_remove(new, "metadata", Some(metadata));
         }
@@ -460,8 +460,8 @@ pub(super) fn validate(
     kube_http::validation::custom::validate(served, part, new, Some(old), &mut problems);
     let rules: [Option<builtin_kinds::Rule>; 2] = match part {
         Part::Main => [served.strategy.validate, served.strategy.validate_update],
-        Part::EphemeralContainers => [Some(pod_parts::validate_ephemeral), None],
-        Part::Resize => [Some(pod_parts::validate_resize), None],
+        Part::EphemeralContainers => [Some(pod_subresources::validate_ephemeral), None],
+        Part::Resize => [Some(pod_subresources::validate_resize), None],
         Part::Finalize => [served.strategy.validate, None],
         Part::Status => [served.strategy.validate_status, None],
         Part::Approval => [Some(builtin_kinds::certificates::validate_approval), None],
