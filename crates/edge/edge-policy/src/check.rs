@@ -16,9 +16,9 @@ use serde_json::Value;
 use crate::validity::Validity;
 
 /// The error message for a serving certificate issued by another cluster or by a retired CA.
-pub const FOREIGN_CERTIFICATE: &str = "is not signed by the cluster CA";
+pub const UNTRUSTED_CERTIFICATE_MESSAGE: &str = "is not signed by the cluster CA";
 /// The type of the Node condition that holds the verdict.
-pub const CONDITION: &str = edge_api::keys::OFFLINE_READY_CONDITION;
+pub const OFFLINE_READY_CONDITION: &str = edge_api::keys::OFFLINE_READY_CONDITION;
 /// How long certificates must last on a node whose autonomy is unlimited, in seconds. A kubelet renews a one-year
 /// certificate at least 36 days before it expires.
 const UNLIMITED_AUTONOMY_LIFETIME: i64 = 30 * 86_400;
@@ -27,28 +27,28 @@ const MAX_IMAGES: usize = 50;
 
 /// The inputs of the check.
 #[derive(Debug, Clone)]
-pub struct Snapshot<'a> {
+pub struct CheckInput<'a> {
     pub now: Timestamp,
     /// The Node, if the mirror has it.
     pub node: Option<&'a Value>,
     /// The JSON of the node's pods, if the mirror has them.
     pub pods: Option<Vec<&'a [u8]>>,
     /// Pairs of `NAMESPACE/POD` and a dependency that the mirror lacks.
-    pub missing: Vec<(String, String)>,
+    pub uncached_dependencies: Vec<(String, String)>,
     /// Pairs of `NAMESPACE/POD` and a dependency that does not exist in the cloud.
-    pub nonexistent: Vec<(String, String)>,
+    pub nonexistent_dependencies: Vec<(String, String)>,
     /// The error that keeps the mirror from being written to disk, if any.
     pub storage_error: Option<String>,
     /// The serving certificate, if there is one.
-    pub serving: Option<Validity>,
+    pub serving_cert: Option<Validity>,
     /// Whether the serving certificate is not signed by the cluster CA.
-    pub is_serving_foreign: bool,
+    pub is_serving_cert_untrusted: bool,
     /// The client certificate; `None` for another kind of credential.
-    pub client: Option<Validity>,
+    pub client_cert: Option<Validity>,
     /// The cluster CA.
-    pub ca: Option<Validity>,
+    pub ca_cert: Option<Validity>,
     /// Whether the kubelet writes its Lease to the proxy.
-    pub has_kubelet: bool,
+    pub kubelet_uses_proxy: bool,
     /// Other processes' connections to the API server, or why they are unknown.
     pub connections: Result<Vec<Connection>, String>,
 }
@@ -98,26 +98,26 @@ pub struct Report {
 type Findings = Vec<(Verdict, String)>;
 
 #[must_use]
-pub fn check(snapshot: &Snapshot<'_>) -> Report {
+pub fn check(input: &CheckInput<'_>) -> Report {
     let mut findings = Vec::new();
     for (check, mut results, success_message) in [
         (
             "mirror",
-            check_mirror(snapshot),
+            check_mirror(input),
             "everything that the pods refer to is on disk",
         ),
         (
             "images",
-            check_images(snapshot),
+            check_images(input),
             "every image is on the node, and none is always pulled",
         ),
-        ("certificates", check_certificates(snapshot), ""),
+        ("certificates", check_certificates(input), ""),
         (
             "clients",
-            check_clients(snapshot),
+            check_clients(input),
             "the kubelet uses the proxy, and no process bypasses it",
         ),
-        ("autonomy", vec![check_autonomy(snapshot)], ""),
+        ("autonomy", vec![check_autonomy(input)], ""),
     ] {
         results.extend(
             results
@@ -139,7 +139,7 @@ pub fn check(snapshot: &Snapshot<'_>) -> Report {
     Report { verdict, findings }
 }
 
-impl Snapshot<'_> {
+impl CheckInput<'_> {
     /// Parses the pods one at a time, to keep the proxy's memory flat.
     fn pods(&self) -> impl Iterator<Item = Value> {
         let pods = self.pods.iter().flatten();
@@ -153,24 +153,26 @@ fn pod_name(pod: &Value) -> String {
     format!("pod {namespace}/{}", meta::name(pod))
 }
 
-fn check_mirror(snapshot: &Snapshot<'_>) -> Findings {
-    let disk = snapshot
+fn check_mirror(input: &CheckInput<'_>) -> Findings {
+    let disk = input
         .storage_error
         .iter()
         .map(|error| format!("the mirror is not on disk: {error}"));
     let lists = [
-        ("Node", snapshot.node.is_none()),
-        ("list of pods", snapshot.pods.is_none()),
+        ("Node", input.node.is_none()),
+        ("list of pods", input.pods.is_none()),
     ];
     let lists = lists.iter().filter(|(_, is_missing)| *is_missing);
     let lists = lists.map(|(item, _)| format!("the {item} is not in the mirror"));
-    let missing = snapshot.missing.iter();
-    let missing = missing.map(|(pod, item)| format!("pod {pod} needs {item}, which is not in the mirror"));
-    let nonexistent = snapshot.nonexistent.iter();
-    let nonexistent = nonexistent.map(|(pod, item)| format!("pod {pod} needs {item}, which does not exist"));
+    let uncached_dependencies = input.uncached_dependencies.iter();
+    let uncached_dependencies = uncached_dependencies
+        .map(|(pod, item)| format!("pod {pod} needs {item}, which is not in the mirror"));
+    let nonexistent_dependencies = input.nonexistent_dependencies.iter();
+    let nonexistent_dependencies =
+        nonexistent_dependencies.map(|(pod, item)| format!("pod {pod} needs {item}, which does not exist"));
     disk.chain(lists)
-        .chain(missing)
-        .chain(nonexistent)
+        .chain(uncached_dependencies)
+        .chain(nonexistent_dependencies)
         .map(|message| (Verdict::Problem, message))
         .collect()
 }
@@ -196,8 +198,8 @@ fn canonical_image(image: &str) -> String {
     }
 }
 
-fn check_images(snapshot: &Snapshot<'_>) -> Findings {
-    let (Some(node), Some(_)) = (snapshot.node, &snapshot.pods) else {
+fn check_images(input: &CheckInput<'_>) -> Findings {
+    let (Some(node), Some(_)) = (input.node, &input.pods) else {
         return vec![(
             Verdict::Unknown,
             "the images cannot be checked without the Node and its pods".to_owned(),
@@ -208,7 +210,7 @@ fn check_images(snapshot: &Snapshot<'_>) -> Findings {
     let local_images: BTreeSet<String> = names.filter_map(Value::as_str).map(canonical_image).collect();
     let is_list_complete = ![0, MAX_IMAGES].contains(&node_images().count());
     let mut findings = Vec::new();
-    for pod in snapshot.pods() {
+    for pod in input.pods() {
         let (name, spec) = (pod_name(&pod), &pod["spec"]);
         let containers = items(&spec["initContainers"]).chain(items(&spec["containers"]));
         let containers = containers.map(|container| (&container["image"], &container["imagePullPolicy"]));
@@ -241,16 +243,16 @@ fn check_images(snapshot: &Snapshot<'_>) -> Findings {
     findings
 }
 
-fn check_certificates(snapshot: &Snapshot<'_>) -> Findings {
-    let required_lifetime = snapshot.node.map(|node| match Autonomy::of(node) {
+fn check_certificates(input: &CheckInput<'_>) -> Findings {
+    let required_lifetime = input.node.map(|node| match Autonomy::of(node) {
         Autonomy::Off | Autonomy::NotEdge => (0, ""),
         Autonomy::Seconds(seconds) => (seconds, "before an outage of the autonomy duration would end"),
         Autonomy::Unlimited | Autonomy::Invalid => (UNLIMITED_AUTONOMY_LIFETIME, "in less than 30 days"),
     });
     let check_validity = |validity: Validity| {
         let expires = format!("expires at {}", validity.not_after);
-        let remaining = validity.not_after.as_second() - snapshot.now.as_second();
-        match (validity.check(snapshot.now), required_lifetime) {
+        let remaining = validity.not_after.as_second() - input.now.as_second();
+        match (validity.check(input.now), required_lifetime) {
             (Err(problem), _) => (Verdict::Problem, problem),
             (Ok(()), None) => (
                 Verdict::Unknown,
@@ -265,17 +267,17 @@ fn check_certificates(snapshot: &Snapshot<'_>) -> Findings {
     let certificates = [
         (
             "serving certificate",
-            snapshot.serving,
+            input.serving_cert,
             Verdict::Problem,
             "is missing",
         ),
         (
             "client certificate",
-            snapshot.client,
+            input.client_cert,
             Verdict::Unknown,
             "is absent, and the expiry of other credentials is unknown",
         ),
-        ("cluster CA", snapshot.ca, Verdict::Unknown, "cannot be read"),
+        ("cluster CA", input.ca_cert, Verdict::Unknown, "cannot be read"),
     ];
     let findings = certificates
         .into_iter()
@@ -283,13 +285,13 @@ fn check_certificates(snapshot: &Snapshot<'_>) -> Findings {
             let (verdict, text) = validity.map_or((verdict, missing_message.to_owned()), check_validity);
             (verdict, format!("the {name} {text}"))
         });
-    let untrusted = snapshot.is_serving_foreign.then(|| {
+    let untrusted = input.is_serving_cert_untrusted.then(|| {
         (
             Verdict::Problem,
-            format!("the serving certificate {FOREIGN_CERTIFICATE}"),
+            format!("the serving certificate {UNTRUSTED_CERTIFICATE_MESSAGE}"),
         )
     });
-    let pods = snapshot.pods().filter(|pod| {
+    let pods = input.pods().filter(|pod| {
         let mut sources =
             items(&pod["spec"]["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
         sources.any(|source| source["podCertificate"].is_object())
@@ -301,19 +303,19 @@ fn check_certificates(snapshot: &Snapshot<'_>) -> Findings {
     findings.chain(untrusted).chain(pods).collect()
 }
 
-fn check_clients(snapshot: &Snapshot<'_>) -> Findings {
-    if !snapshot.has_kubelet {
+fn check_clients(input: &CheckInput<'_>) -> Findings {
+    if !input.kubelet_uses_proxy {
         return vec![(
             Verdict::Problem,
             "no kubelet renews its Lease through the proxy".to_owned(),
         )];
     }
-    let connections = match &snapshot.connections {
+    let connections = match &input.connections {
         Ok(connections) => connections,
-        Err(why) => {
+        Err(reason) => {
             return vec![(
                 Verdict::Unknown,
-                format!("cannot look for clients that bypass the proxy: {why}"),
+                format!("cannot look for clients that bypass the proxy: {reason}"),
             )];
         }
     };
@@ -322,7 +324,7 @@ fn check_clients(snapshot: &Snapshot<'_>) -> Findings {
         let has_source = |pod: &Value| {
             pod["spec"]["hostNetwork"] != true && items(&pod["status"]["podIPs"]).any(|pod_ip| pod_ip["ip"] == source)
         };
-        let pod = snapshot.pods().find(has_source).map(|pod| pod_name(&pod));
+        let pod = input.pods().find(has_source).map(|pod| pod_name(&pod));
         let process = connection
             .process
             .as_ref()
@@ -344,8 +346,8 @@ fn check_clients(snapshot: &Snapshot<'_>) -> Findings {
     findings.collect()
 }
 
-fn check_autonomy(snapshot: &Snapshot<'_>) -> (Verdict, String) {
-    let Some(node) = snapshot.node else {
+fn check_autonomy(input: &CheckInput<'_>) -> (Verdict, String) {
+    let Some(node) = input.node else {
         return (
             Verdict::Unknown,
             "the autonomy cannot be checked without the Node".to_owned(),
@@ -377,16 +379,16 @@ mod tests {
 
     use super::*;
 
-    fn days(count: i64) -> Validity {
+    fn valid_for_days(count: i64) -> Validity {
         Validity {
             not_before: Timestamp::from_second(-1_000_000).unwrap(),
             not_after: Timestamp::from_second(count * 86_400).unwrap(),
         }
     }
 
-    /// Checks a healthy node after a merge patch of `{node, pod}` and a change of the snapshot. Returns
+    /// Checks a healthy node after a merge patch of `{node, pod}` and a change of the input. Returns
     /// `VERDICT CHECK: MESSAGE` for each finding that is not OK.
-    fn failed_findings(patch: &Value, change: fn(&mut Snapshot<'_>)) -> String {
+    fn failed_findings(patch: &Value, change: fn(&mut CheckInput<'_>)) -> String {
         let metadata = json!({"labels": {EDGE_WORKER_LABEL: "true"}, "annotations": {AUTONOMY_DURATION_ANNOTATION: "168h"}});
         let mut objects = json!({
             "node": {"metadata": metadata, "status": {"images": [{"names": ["docker.io/library/web:1"]}]}},
@@ -397,22 +399,22 @@ mod tests {
         });
         machinery::patch::merge_patch(&mut objects, patch);
         let pod = objects["pod"].to_string();
-        let mut snapshot = Snapshot {
+        let mut input = CheckInput {
             now: Timestamp::UNIX_EPOCH,
             node: Some(&objects["node"]),
             pods: Some(vec![pod.as_bytes()]),
-            missing: Vec::new(),
-            nonexistent: Vec::new(),
-            is_serving_foreign: false,
+            uncached_dependencies: Vec::new(),
+            nonexistent_dependencies: Vec::new(),
+            is_serving_cert_untrusted: false,
             storage_error: None,
-            serving: Some(days(8)),
-            client: Some(days(300)),
-            ca: Some(days(3_000)),
-            has_kubelet: true,
+            serving_cert: Some(valid_for_days(8)),
+            client_cert: Some(valid_for_days(300)),
+            ca_cert: Some(valid_for_days(3_000)),
+            kubelet_uses_proxy: true,
             connections: Ok(Vec::new()),
         };
-        change(&mut snapshot);
-        let report = check(&snapshot);
+        change(&mut input);
+        let report = check(&input);
         let failures = report
             .findings
             .iter()
@@ -482,79 +484,77 @@ mod tests {
 
     #[test]
     fn reports_each_problem_and_treats_missing_data_as_unknown() {
-        fn connect(snapshot: &mut Snapshot<'_>, host: u8, is_to_service: bool) {
+        fn connect(input: &mut CheckInput<'_>, host: u8, is_to_service: bool) {
             let (source, process) = ([10, 0, 0, host].into(), Some("agent".to_owned()));
-            snapshot.connections = Ok(vec![Connection {
+            input.connections = Ok(vec![Connection {
                 source,
                 process,
                 is_to_service,
             }]);
         }
-        type Case = (fn(&mut Snapshot<'_>), &'static str);
+        type Case = (fn(&mut CheckInput<'_>), &'static str);
         let cases: [Case; 17] = [
             (
-                |snapshot| snapshot.is_serving_foreign = true,
+                |input| input.is_serving_cert_untrusted = true,
                 "Problem certificates: the serving certificate is not signed",
             ),
             (
-                |snapshot| {
-                    snapshot
-                        .nonexistent
+                |input| {
+                    input
+                        .nonexistent_dependencies
                         .push(("shop/p".into(), "secrets shop/s".into()))
                 },
                 "Problem mirror: pod shop/p needs secrets shop/s, which does not exist",
             ),
             (
-                |snapshot| snapshot.missing.push(("shop/p".into(), "secrets shop/s".into())),
+                |input| {
+                    input
+                        .uncached_dependencies
+                        .push(("shop/p".into(), "secrets shop/s".into()))
+                },
                 "Problem mirror: pod shop/p needs secrets shop/s",
             ),
             (
-                |snapshot| snapshot.storage_error = Some("disk full".into()),
+                |input| input.storage_error = Some("disk full".into()),
                 "Problem mirror: the mirror is not on disk: disk full",
             ),
             (
-                |snapshot| snapshot.pods = None,
+                |input| input.pods = None,
                 "Problem mirror: the list of pods is not in the mirror\nUnknown images",
             ),
-            (|snapshot| snapshot.node = None, "Unknown autonomy"),
-            (|snapshot| snapshot.node = None, "Unknown certificates"),
+            (|input| input.node = None, "Unknown autonomy"),
+            (|input| input.node = None, "Unknown certificates"),
             (
-                |snapshot| snapshot.serving = None,
+                |input| input.serving_cert = None,
                 "Problem certificates: the serving certificate is missing",
             ),
             (
-                |snapshot| snapshot.client = None,
+                |input| input.client_cert = None,
                 "Unknown certificates: the client",
             ),
             (
-                |snapshot| snapshot.client = Some(days(0)),
+                |input| input.client_cert = Some(valid_for_days(0)),
                 "Problem certificates: the client certificate expired at",
             ),
             (
-                |snapshot| snapshot.ca = Some(days(6)),
+                |input| input.ca_cert = Some(valid_for_days(6)),
                 "Problem certificates: the cluster CA expires",
             ),
-            (|snapshot| snapshot.now = Timestamp::MIN, "check the clock"),
+            (|input| input.now = Timestamp::MIN, "check the clock"),
             (
-                |snapshot| snapshot.has_kubelet = false,
+                |input| input.kubelet_uses_proxy = false,
                 "Problem clients: no kubelet",
             ),
+            (|input| input.connections = Err("why".into()), "Unknown clients"),
             (
-                |snapshot| snapshot.connections = Err("why".into()),
-                "Unknown clients",
-            ),
-            (
-                |snapshot| connect(snapshot, 7, false),
+                |input| connect(input, 7, false),
                 "Problem clients: pod shop/p bypasses the proxy",
             ),
             (
-                |snapshot| connect(snapshot, 1, false),
+                |input| connect(input, 1, false),
                 r#"Problem clients: the process "agent" bypasses the proxy"#,
             ),
-            (
-                |snapshot| connect(snapshot, 7, true),
-                "Unknown clients: pod shop/p",
-            ),
+            (|input| connect(input, 7, true), "Unknown clients: pod shop/p"),
         ];
         for (change, expected) in cases {
             let findings = failed_findings(&json!({}), change);

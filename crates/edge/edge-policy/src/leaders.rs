@@ -34,7 +34,7 @@ pub struct Leader {
 pub struct Leadership {
     /// The pool-scope resources as (group, version, resource).
     pub resources: Vec<(String, String, String)>,
-    pub leads: bool,
+    pub is_leader: bool,
     /// The leaders to read from, in the order to try them. Empty if this node reads from the cloud.
     pub leaders: Vec<Leader>,
 }
@@ -54,8 +54,8 @@ impl Leadership {
             .filter(|_| data["enable-leader-election"] == "true")
             .map(|(node, ip)| Leader { node, ip })
             .collect();
-        let leads = leaders.iter().any(|leader| leader.node == node);
-        if leads {
+        let is_leader = leaders.iter().any(|leader| leader.node == node);
+        if is_leader {
             leaders.clear();
         }
         // Followers spread over the leaders, and each always prefers the same one.
@@ -63,7 +63,7 @@ impl Leadership {
         leaders.rotate_left(offset);
         Self {
             resources: resources.collect(),
-            leads,
+            is_leader,
             leaders,
         }
     }
@@ -101,9 +101,9 @@ mod tests {
     #[test]
     fn a_leader_and_a_pool_without_election_read_from_the_cloud() {
         let leader = parse("true", "a");
-        assert!(leader.leads && leader.leaders.is_empty());
+        assert!(leader.is_leader && leader.leaders.is_empty());
         let disabled = parse("false", "x");
-        assert!(!disabled.leads && disabled.leaders.is_empty());
+        assert!(!disabled.is_leader && disabled.leaders.is_empty());
         assert!(disabled.includes("", "v1", "services"));
         assert_eq!(disabled.resources.len(), 2);
     }

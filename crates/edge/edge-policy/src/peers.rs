@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::filter::{Pods, Reported, is_endpoint_address};
+use crate::filter::{PodStates, PodsByNode, is_endpoint_address};
 
 /// The interval between reports to a peer.
 pub const REPORT_PERIOD: Duration = Duration::from_secs(2);
@@ -17,7 +17,7 @@ pub const REPORT_PERIOD: Duration = Duration::from_secs(2);
 pub const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long reports still apply after the cloud has received all pod statuses. The cloud needs this time to rewrite
 /// the EndpointSlices, and the proxies to resume their watches.
-pub const GRACE: Duration = Duration::from_secs(30);
+pub const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// The pod report that one proxy sends to another. An empty report only establishes contact.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,9 +25,10 @@ pub const GRACE: Duration = Duration::from_secs(30);
 pub struct Report {
     /// Whether the sender is offline or has not caught up with the cloud yet. The cloud's endpoints may then be out of
     /// date for the sender, so it requests reports in return.
-    pub detached: bool,
+    #[serde(rename = "detached")]
+    pub is_out_of_sync: bool,
     /// All the sender's pods, if known.
-    pub pods: Option<Pods>,
+    pub pods: Option<PodStates>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,16 +71,17 @@ struct Peer {
     last_seen: Option<Duration>,
     /// When the peer last sent a report.
     last_report: Duration,
-    detached: bool,
-    pods: Option<Arc<Pods>>,
+    is_out_of_sync: bool,
+    pods: Option<Arc<PodStates>>,
 }
 
 /// The other nodes of the pool, as one node sees them.
 #[derive(Debug, Default)]
 pub struct Peers {
     peers: BTreeMap<String, Peer>,
-    /// When this node went offline or began queueing pod statuses. Cleared [`GRACE`] after it is back in sync.
-    detached: Option<Duration>,
+    /// When this node went offline or began queueing pod statuses. Cleared [`RECONNECT_GRACE_PERIOD`] after it is back
+    /// in sync.
+    out_of_sync_since: Option<Duration>,
     /// When this node came back in sync: online, with no queued pod statuses.
     synced_since: Option<Duration>,
 }
@@ -96,15 +98,15 @@ impl Peers {
     }
 
     /// Records that this node is offline, or has pod statuses that the cloud has not received.
-    pub fn detach(&mut self, now: Duration) {
-        self.detached.get_or_insert(now);
+    pub fn mark_out_of_sync(&mut self, now: Duration) {
+        self.out_of_sync_since.get_or_insert(now);
         self.synced_since = None;
     }
 
     /// Records that this node is online, and the cloud has all its pod statuses.
-    pub fn attach(&mut self, now: Duration) {
-        if now >= *self.synced_since.get_or_insert(now) + GRACE {
-            self.detached = None;
+    pub fn mark_in_sync(&mut self, now: Duration) {
+        if now >= *self.synced_since.get_or_insert(now) + RECONNECT_GRACE_PERIOD {
+            self.out_of_sync_since = None;
         }
     }
 
@@ -130,27 +132,27 @@ impl Peers {
         *peer = Peer {
             last_seen: Some(now),
             last_report: now,
-            detached: report.detached,
+            is_out_of_sync: report.is_out_of_sync,
             pods: report.pods.map(Arc::new),
         };
         Ok(())
     }
 
     /// Whether the cloud's endpoints may be out of date on this node.
-    pub fn is_detached(&self) -> bool {
-        self.detached.is_some()
+    pub fn is_out_of_sync(&self) -> bool {
+        self.out_of_sync_since.is_some()
     }
 
     /// Whether this node has to send reports, because it or a peer may have out-of-date endpoints.
     pub fn is_reporting(&self, now: Duration) -> bool {
-        let needs_reports = |peer: &Peer| peer.detached && now < peer.last_report + PEER_TIMEOUT;
-        self.is_detached() || self.peers.values().any(needs_reports)
+        let needs_reports = |peer: &Peer| peer.is_out_of_sync && now < peer.last_report + PEER_TIMEOUT;
+        self.is_out_of_sync() || self.peers.values().any(needs_reports)
     }
 
     fn state(&self, peer: &Peer, now: Duration) -> PeerState {
         let is_current = peer.pods.is_some() && now < peer.last_report + PEER_TIMEOUT;
-        match (peer.last_seen, self.detached) {
-            _ if is_current && (peer.detached || self.is_detached()) => PeerState::Reporting,
+        match (peer.last_seen, self.out_of_sync_since) {
+            _ if is_current && (peer.is_out_of_sync || self.is_out_of_sync()) => PeerState::Reporting,
             (Some(last_seen), Some(since)) if now >= last_seen.max(since) + PEER_TIMEOUT => PeerState::Silent,
             (Some(_), _) => PeerState::Reached,
             (None, _) => PeerState::Unreached,
@@ -164,7 +166,7 @@ impl Peers {
     }
 
     /// The reports that override the cloud's endpoints. A silent peer has no pods.
-    pub fn reported(&self, now: Duration) -> Reported {
+    pub fn reported(&self, now: Duration) -> PodsByNode {
         let pods = |peer: &Peer| match self.state(peer, now) {
             PeerState::Reporting => peer.pods.clone(),
             PeerState::Silent => Some(Arc::default()),

@@ -1,4 +1,4 @@
-//! The objects that a node reads to start a pod, found from the pod's spec. The entry point is [`of_pod`].
+//! The objects that a node reads to start a pod, found from the pod's spec. The entry point is [`referenced_objects`].
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -66,7 +66,7 @@ impl fmt::Display for Reference {
 }
 
 /// The paths of object references in a container. `*` stands for every item of an array or value of an object.
-const IN_CONTAINER: [(Kind, &str); 4] = [
+const CONTAINER_REFERENCE_PATHS: [(Kind, &str); 4] = [
     (Kind::Secret, "env.*.valueFrom.secretKeyRef.name"),
     (Kind::Secret, "envFrom.*.secretRef.name"),
     (Kind::ConfigMap, "env.*.valueFrom.configMapKeyRef.name"),
@@ -74,7 +74,7 @@ const IN_CONTAINER: [(Kind, &str); 4] = [
 ];
 
 /// The paths of same-namespace object references in a pod.
-const IN_POD: [(Kind, &str); 12] = [
+const POD_REFERENCE_PATHS: [(Kind, &str); 12] = [
     (Kind::Secret, "spec.imagePullSecrets.*.name"),
     (Kind::Secret, "spec.volumes.*.*.secretName"),
     (Kind::Secret, "spec.volumes.*.*.secretRef.name"),
@@ -102,7 +102,7 @@ const IN_POD: [(Kind, &str); 12] = [
 ];
 
 /// The Secrets of a PersistentVolume's source that the kubelet reads. The CSI controller's Secrets are excluded.
-const VOLUME_SECRETS: [&str; 4] = [
+const VOLUME_SECRET_FIELDS: [&str; 4] = [
     "secretRef",
     "nodePublishSecretRef",
     "nodeStageSecretRef",
@@ -111,10 +111,10 @@ const VOLUME_SECRETS: [&str; 4] = [
 
 /// Everything that a pod refers to, directly or through its claims and their volumes.
 ///
-/// `stored` returns a claim or a volume if it is known. `sha256` returns a text's hash in lower-case hex.
-pub fn of_pod(
+/// `lookup_object` returns a claim or a volume if it is known. `sha256` returns a text's hash in lower-case hex.
+pub fn referenced_objects(
     pod: &Value,
-    stored: impl Fn(&Reference) -> Option<Value>,
+    lookup_object: impl Fn(&Reference) -> Option<Value>,
     sha256: impl Fn(&str) -> String,
 ) -> BTreeSet<Reference> {
     let (namespace, name) = (
@@ -122,32 +122,32 @@ pub fn of_pod(
         text(&pod["metadata"]["name"]),
     );
     let mut references = ReferenceSet::default();
-    for (kind, path) in IN_POD {
+    for (kind, path) in POD_REFERENCE_PATHS {
         references.add_all(kind, namespace, pod, path);
     }
     for list in ["initContainers", "containers", "ephemeralContainers"] {
-        for (kind, path) in IN_CONTAINER {
+        for (kind, path) in CONTAINER_REFERENCE_PATHS {
             references.add_all(kind, namespace, &pod["spec"][list], &format!("*.{path}"));
         }
     }
     references.add_all(Kind::RuntimeClass, "", pod, "spec.runtimeClassName");
     references.add_all(Kind::CsiDriver, "", pod, "spec.volumes.*.csi.driver");
-    for volume in select(pod, "spec.volumes.*") {
+    for volume in values_at_path(pod, "spec.volumes.*") {
         if volume["ephemeral"].is_object() {
             let claim = format!("{name}-{}", text(&volume["name"]));
             references.add(Kind::PersistentVolumeClaim, namespace, &claim);
         }
     }
     let objects = |references: &ReferenceSet, kind| -> Vec<Value> {
-        let matching = references.0.iter().filter(|reference| reference.kind == kind);
-        matching.filter_map(&stored).collect()
+        let matching = references.items.iter().filter(|reference| reference.kind == kind);
+        matching.filter_map(&lookup_object).collect()
     };
     for claim in objects(&references, Kind::PersistentVolumeClaim) {
         references.add_all(Kind::PersistentVolume, "", &claim, "spec.volumeName");
     }
     for volume in objects(&references, Kind::PersistentVolume) {
-        for source in select(&volume, "spec.*") {
-            for secret in VOLUME_SECRETS.map(|field| &source[field]) {
+        for source in values_at_path(&volume, "spec.*") {
+            for secret in VOLUME_SECRET_FIELDS.map(|field| &source[field]) {
                 let namespace = secret["namespace"].as_str().unwrap_or(namespace);
                 references.add(Kind::Secret, namespace, text(&secret["name"]));
             }
@@ -162,35 +162,42 @@ pub fn of_pod(
             references.add(Kind::VolumeAttachment, "", &format!("csi-{hash}"));
         }
     }
-    references.0
+    references.items
 }
 
 /// Returns the required objects and keys of a pod that do not exist in the cloud.
 ///
-/// `stored` returns null for an object that is known not to exist, and `None` for an unknown one.
-pub fn nonexistent(pod: &Value, stored: impl Fn(&Reference) -> Option<Value>) -> BTreeSet<String> {
-    let in_containers = ["initContainers", "containers"]
-        .into_iter()
-        .flat_map(|list| IN_CONTAINER.map(|(kind, path)| (kind, format!("spec.{list}.*.{path}"))));
+/// `lookup_object` returns null for an object that is known not to exist, and `None` for an unknown one.
+pub fn nonexistent_dependencies(
+    pod: &Value,
+    lookup_object: impl Fn(&Reference) -> Option<Value>,
+) -> BTreeSet<String> {
+    let in_containers = ["initContainers", "containers"].into_iter().flat_map(|list| {
+        CONTAINER_REFERENCE_PATHS.map(|(kind, path)| (kind, format!("spec.{list}.*.{path}")))
+    });
     // Without its pull Secret a pod still starts from a local image.
-    let in_volumes = IN_POD
+    let in_volumes = POD_REFERENCE_PATHS
         .iter()
         .filter(|(_, path)| path.starts_with("spec.volumes."));
     let mut absent_items = BTreeSet::new();
     for (kind, path) in in_containers.chain(in_volumes.map(|(kind, path)| (*kind, (*path).to_owned()))) {
         let (path, field) = path.rsplit_once('.').unwrap_or_default();
-        for source in select(pod, path) {
+        for source in values_at_path(pod, path) {
             let reference = Reference {
                 kind,
                 namespace: text(&pod["metadata"]["namespace"]).to_owned(),
                 name: text(&source[field]).to_owned(),
             };
             let is_required = source["optional"] != true && !reference.name.is_empty();
-            match is_required.then(|| stored(&reference)).flatten() {
+            match is_required.then(|| lookup_object(&reference)).flatten() {
                 None => {}
                 Some(Value::Null) => absent_items.extend([reference.to_string()]),
                 Some(object) => {
-                    let keys = [select(source, "key"), select(source, "items.*.key")].concat();
+                    let keys = [
+                        values_at_path(source, "key"),
+                        values_at_path(source, "items.*.key"),
+                    ]
+                    .concat();
                     let has_key = |key: &&str| {
                         ["data", "binaryData"]
                             .iter()
@@ -206,14 +213,16 @@ pub fn nonexistent(pod: &Value, stored: impl Fn(&Reference) -> Option<Value>) ->
 }
 
 #[derive(Default)]
-struct ReferenceSet(BTreeSet<Reference>);
+struct ReferenceSet {
+    items: BTreeSet<Reference>,
+}
 
 impl ReferenceSet {
     /// Adds a reference, unless the name is not a valid path segment. Some of these fields are not validated.
     fn add(&mut self, kind: Kind, namespace: &str, name: &str) {
         let is_segment = |part| machinery::names::path_segment_problems(part).is_empty();
         if !name.is_empty() && is_segment(name) && is_segment(namespace) {
-            self.0.insert(Reference {
+            self.items.insert(Reference {
                 kind,
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),
@@ -222,13 +231,13 @@ impl ReferenceSet {
     }
 
     fn add_all(&mut self, kind: Kind, namespace: &str, root: &Value, path: &str) {
-        for name in select(root, path) {
+        for name in values_at_path(root, path) {
             self.add(kind, namespace, text(name));
         }
     }
 }
 
-fn select<'a>(root: &'a Value, path: &str) -> Vec<&'a Value> {
+fn values_at_path<'a>(root: &'a Value, path: &str) -> Vec<&'a Value> {
     path.split('.').fold(vec![root], |values, step| {
         let children = |value: &'a Value| match (step, value) {
             ("*", Value::Array(items)) => items.iter().collect(),
@@ -246,11 +255,11 @@ mod tests {
     use super::*;
 
     /// Asserts the references of a pod `ns/p` on the node `n`, given the spec of each stored object by name.
-    fn check(mut pod: Value, specs: &Value, expected: &str) {
+    fn assert_references(mut pod: Value, specs: &Value, expected: &str) {
         pod["metadata"] = json!({"namespace": "ns", "name": "p"});
         pod["spec"]["nodeName"] = "n".into();
-        let stored = |reference: &Reference| Some(json!({"spec": specs.get(&reference.name)?}));
-        let references = of_pod(&pod, stored, |text| format!("({text})"));
+        let lookup_object = |reference: &Reference| Some(json!({"spec": specs.get(&reference.name)?}));
+        let references = referenced_objects(&pod, lookup_object, |text| format!("({text})"));
         let references: Vec<_> = references.iter().map(Reference::to_string).collect();
         assert_eq!(references.join(", "), expected, "{pod}");
     }
@@ -264,7 +273,7 @@ mod tests {
         for list in ["initContainers", "containers", "ephemeralContainers"] {
             let pod = json!({"spec": {list: [{}, {"env": env, "envFrom": from}]}});
             let expected = "secrets ns/a, secrets ns/c, configmaps ns/b, configmaps ns/d";
-            check(pod, &json!({}), expected);
+            assert_references(pod, &json!({}), expected);
         }
     }
 
@@ -290,7 +299,7 @@ mod tests {
             ),
             (json!({"name": "v", "emptyDir": {}}), ""),
         ] {
-            check(json!({"spec": {"volumes": [volume]}}), &json!({}), expected);
+            assert_references(json!({"spec": {"volumes": [volume]}}), &json!({}), expected);
         }
     }
 
@@ -303,7 +312,7 @@ mod tests {
             "nodeExpandSecretRef": secret("e"), "controllerPublishSecretRef": secret("not-for-nodes"),
         });
         let bound = "persistentvolumeclaims ns/c, persistentvolumes v";
-        check(pod.clone(), &json!({"c": {}}), "persistentvolumeclaims ns/c");
+        assert_references(pod.clone(), &json!({"c": {}}), "persistentvolumeclaims ns/c");
         for (volume, before, after) in [
             (json!({"local": {"path": "/x"}}), "", ""),
             (json!({"rbd": {"secretRef": {"name": "a"}}}), "secrets ns/a, ", ""),
@@ -319,7 +328,7 @@ mod tests {
             ),
         ] {
             let specs = json!({"c": {"volumeName": "v"}, "v": volume});
-            check(pod.clone(), &specs, &format!("{before}{bound}{after}"));
+            assert_references(pod.clone(), &specs, &format!("{before}{bound}{after}"));
         }
     }
 
@@ -364,7 +373,8 @@ mod tests {
             ),
         ] {
             let pod = json!({"metadata": {"namespace": "ns"}, "spec": spec});
-            let absent_items = nonexistent(&pod, |reference| objects.get(&reference.name).cloned());
+            let absent_items =
+                nonexistent_dependencies(&pod, |reference| objects.get(&reference.name).cloned());
             assert_eq!(Vec::from_iter(absent_items).join(", "), expected, "{pod}");
         }
     }
@@ -380,6 +390,6 @@ mod tests {
             "status": {"resourceClaimStatuses": [{"resourceClaimName": "made"}]},
         });
         let expected = "secrets ns/pull, runtimeclasses kata, resourceclaims ns/gpu, resourceclaims ns/made, serviceaccounts ns/app";
-        check(pod, &json!({}), expected);
+        assert_references(pod, &json!({}), expected);
     }
 }

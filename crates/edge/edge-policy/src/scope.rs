@@ -37,7 +37,7 @@ impl Scope {
 
     /// Whether [`Self::matches`] reads every field of the selector as kube-apiserver does for this resource.
     #[must_use]
-    pub fn is_evaluable(&self, group: &str, resource: &str) -> bool {
+    pub fn can_match_locally(&self, group: &str, resource: &str) -> bool {
         let supported_fields = selectable_fields(group, resource);
         let mut paths = self.fields.requirements().iter().map(|term| term.path.as_str());
         paths.all(|path| is_name_or_namespace(path) || supported_fields.contains(&path))
@@ -78,9 +78,9 @@ impl Scope {
     }
 }
 
-/// The part of an object's JSON that [`Scope::matches`] reads for a selector that is [evaluable](Scope::is_evaluable).
+/// The part of an object's JSON that [`Scope::matches`] reads for a selector that passes [`Scope::can_match_locally`].
 #[must_use]
-pub fn selectable(group: &str, resource: &str, json: &[u8]) -> Box<[u8]> {
+pub fn selectable_subset(group: &str, resource: &str, json: &[u8]) -> Box<[u8]> {
     let (object, mut subset) = (Fields::from_json(json).unwrap_or_default(), json!({}));
     for path in ["metadata.labels"]
         .iter()
@@ -165,8 +165,8 @@ mod tests {
         ] {
             assert_eq!(scope(text).matches("a", "x", json), expected, "{text}");
         }
-        assert!(scope("||spec.type=x").is_evaluable("", "services"));
-        assert!(!scope("||spec.type=x").is_evaluable("", "pods"));
+        assert!(scope("||spec.type=x").can_match_locally("", "services"));
+        assert!(!scope("||spec.type=x").can_match_locally("", "pods"));
     }
 
     #[test]
@@ -196,7 +196,7 @@ mod tests {
             ),
         ];
         for (resource, json, scopes) in cases {
-            let part = selectable("", resource, json);
+            let part = selectable_subset("", resource, json);
             assert!(!String::from_utf8_lossy(&part).contains("bulk"));
             for text in scopes {
                 let matches = |json| scope(text).matches("", "x", json);

@@ -4,7 +4,7 @@ use edge_api::autonomy::Autonomy;
 use jiff::Timestamp;
 
 /// How far kube-controller-manager backdates a certificate, in seconds.
-const BACKDATE: i64 = 300;
+const BACKDATE_SECONDS: i64 = 300;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
@@ -32,11 +32,12 @@ impl Validity {
 
     /// When to renew, in seconds since the epoch: at 70 to 90 % of the lifetime, or earlier if the remaining lifetime
     /// would not cover the autonomy duration, but not in the first tenth. `random` adds jitter.
-    pub fn renewal(self, autonomy: Autonomy, random: u64) -> i64 {
+    pub fn renewal_time(self, autonomy: Autonomy, random: u64) -> i64 {
         let (start, end) = (self.not_before.as_second(), self.not_after.as_second());
         let per_mille = 700 + i64::from(random as u16 % 200);
         let default_renewal = start + (end - start) * per_mille / 1_000;
-        let issued = start + BACKDATE;
+        let issued = start + BACKDATE_SECONDS;
+        // 10 to 13 % of the lifetime, with the same jitter.
         let margin = (end - issued) * per_mille / 7_000;
         let autonomy_renewal = match autonomy {
             Autonomy::Off | Autonomy::NotEdge => return default_renewal,
@@ -55,7 +56,7 @@ mod tests {
 
     fn valid_for(seconds: i64) -> Validity {
         Validity {
-            not_before: Timestamp::from_second(-BACKDATE).unwrap(),
+            not_before: Timestamp::from_second(-BACKDATE_SECONDS).unwrap(),
             not_after: Timestamp::from_second(seconds).unwrap(),
         }
     }
@@ -72,10 +73,10 @@ mod tests {
             (Autonomy::Invalid, 10..13),
         ] {
             for random in 0..200 {
-                let day = valid_for(100 * DAY).renewal(autonomy, random) / DAY;
+                let day = valid_for(100 * DAY).renewal_time(autonomy, random) / DAY;
                 assert!(days.contains(&day), "{autonomy:?} {random}: {day}");
             }
         }
-        assert_eq!(valid_for(240).renewal(Autonomy::Unlimited, 0), 24);
+        assert_eq!(valid_for(240).renewal_time(Autonomy::Unlimited, 0), 24);
     }
 }

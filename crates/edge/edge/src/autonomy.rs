@@ -6,14 +6,14 @@ use std::time::Duration;
 use edge_api::autonomy::Autonomy;
 use edge_api::builtin::NODES;
 use edge_api::keys::AUTONOMY_CONDITION;
-use edge_policy::check::{CONDITION, Report, Verdict};
+use edge_policy::check::{OFFLINE_READY_CONDITION, Report, Verdict};
 use jiff::{SignedDuration, Timestamp};
 use k8s_client::Patch;
 use machinery::json::items;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::node::Node;
+use crate::node::Daemon;
 
 /// The number of probe intervals between checks.
 const INTERVALS_PER_CHECK: u32 = 6;
@@ -22,7 +22,7 @@ const HEARTBEAT_PERIOD: SignedDuration = SignedDuration::from_mins(10);
 /// The maximum number of findings listed in the condition.
 const SHOWN_FINDINGS: usize = 5;
 
-impl Node {
+impl Daemon {
     /// Keeps the conditions current. Never returns. The Node is read from the mirror, so polling causes no cloud
     /// traffic.
     pub(crate) async fn report_conditions(&self) {
@@ -36,14 +36,14 @@ impl Node {
             }
             let has_reconnected = !std::mem::replace(&mut was_online, self.cloud.is_online()) && was_online;
             if has_reconnected || Instant::now() >= next_check {
-                self.check().await;
+                self.check_offline_readiness().await;
                 next_check = Instant::now() + period * INTERVALS_PER_CHECK;
             }
             let Some(node) = node.filter(|_| self.cloud.is_online()) else {
                 continue;
             };
             let (now, status) = (format!("{:.0}", self.env.now()), self.proxy.status());
-            let report = self.checks.last();
+            let report = self.check_results.last_report();
             let conditions = [
                 autonomy_condition(&node, status.storage_error.as_deref(), &now),
                 report.and_then(|report| offline_ready_condition(&node, &report, status.queued_writes, &now)),
@@ -94,7 +94,12 @@ fn offline_ready_condition(node: &Value, report: &Report, queued_writes: usize, 
     if let more @ 1.. = failures.len().saturating_sub(SHOWN_FINDINGS) {
         parts.push(format!("{more} more in `tombolo edge check`"));
     }
-    condition_if_changed(node, CONDITION, [status, reason, &parts.join("; ")], now)
+    condition_if_changed(
+        node,
+        OFFLINE_READY_CONDITION,
+        [status, reason, &parts.join("; ")],
+        now,
+    )
 }
 
 fn autonomy_condition(node: &Value, storage_error: Option<&str>, now: &str) -> Option<Value> {
@@ -133,7 +138,7 @@ fn condition_if_changed(
                 .abs(),
         )
     };
-    let is_fresh = |old: &Value| kind != CONDITION || age(old) < Some(HEARTBEAT_PERIOD);
+    let is_fresh = |old: &Value| kind != OFFLINE_READY_CONDITION || age(old) < Some(HEARTBEAT_PERIOD);
     if old.is_some_and(|old| old["reason"] == reason && old["message"] == message && is_fresh(old)) {
         return None;
     }

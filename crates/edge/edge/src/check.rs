@@ -1,38 +1,38 @@
-//! Gathers the snapshot for [`edge_policy::check`], and keeps the last report for the Node's condition and the metrics.
+//! Gathers the input for [`edge_policy::check`], and keeps the last report for the Node's condition and the metrics.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use edge_policy::check::{self, Connection, Report, Snapshot, Verdict};
+use edge_policy::check::{self, CheckInput, Connection, Report, Verdict};
 use machinery::json::items;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::certs::{ca_validity, client_validity};
+use crate::certs::{ca_validity, client_cert_validity};
 use crate::config::Mode;
-use crate::node::Node;
+use crate::node::Daemon;
 
 /// How long the name of an API server may take to resolve.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The results of earlier checks.
 #[derive(Debug, Default)]
-pub(crate) struct Checks {
+pub(crate) struct CheckResults {
     report: watch::Sender<Option<Report>>,
     /// The direct API server connections at the last online check. Offline, a client that bypasses the proxy has no
     /// connection to find.
     connections: watch::Sender<Option<Result<Vec<Connection>, String>>>,
 }
 
-impl Checks {
-    pub(crate) fn last(&self) -> Option<Report> {
+impl CheckResults {
+    pub(crate) fn last_report(&self) -> Option<Report> {
         self.report.borrow().clone()
     }
 }
 
-impl Node {
+impl Daemon {
     /// The Node, from a stream that stays open between calls.
     pub(crate) async fn own_node(&self) -> Option<Value> {
         let name = &self.config.node_name;
@@ -42,10 +42,10 @@ impl Node {
     }
 
     /// Whether the node would survive a reboot offline now.
-    pub(crate) async fn check(&self) -> Report {
-        let has_kubelet = self.heartbeat.has_kubelet();
-        if has_kubelet && self.cloud.is_online() {
-            self.checks
+    pub(crate) async fn check_offline_readiness(&self) -> Report {
+        let kubelet_uses_proxy = self.heartbeat.kubelet_uses_proxy();
+        if kubelet_uses_proxy && self.cloud.is_online() {
+            self.check_results
                 .connections
                 .send_replace(Some(self.direct_connections().await));
         }
@@ -56,31 +56,32 @@ impl Node {
             self.proxy.node_pods(),
         );
         self.proxy.sync_mirror().await;
-        let access = self.cloud.access();
-        let missing = self.proxy.missing_references().into_iter();
-        let missing = missing.map(|(pod, reference)| (pod, reference.to_string()));
-        let connections = self.checks.connections.borrow().clone();
-        let report = check::check(&Snapshot {
+        let client_config = self.cloud.client_config();
+        let uncached_dependencies = self.proxy.missing_references().into_iter();
+        let uncached_dependencies =
+            uncached_dependencies.map(|(pod, reference)| (pod, reference.to_string()));
+        let connections = self.check_results.connections.borrow().clone();
+        let report = check::check(&CheckInput {
             now: self.env.now(),
             node: node.as_ref(),
             pods: pods
                 .as_ref()
                 .map(|pods| pods.iter().map(|pod| &pod.bytes[..]).collect()),
-            missing: missing.chain(self.proxy.missing_tokens()).collect(),
-            nonexistent: self.proxy.nonexistent_references(),
+            uncached_dependencies: uncached_dependencies.chain(self.proxy.missing_tokens()).collect(),
+            nonexistent_dependencies: self.proxy.nonexistent_references(),
             storage_error: match self.config.mode {
                 Mode::Edge => self.proxy.status().storage_error,
                 Mode::Cloud => Some("--working-mode cloud stores nothing".to_owned()),
             },
-            serving: self.serving.validity(),
-            is_serving_foreign: self.serving.is_foreign(),
-            client: client_validity(&access),
-            ca: ca_validity(&access),
-            has_kubelet,
+            serving_cert: self.serving_cert.validity(),
+            is_serving_cert_untrusted: self.serving_cert.is_untrusted(),
+            client_cert: client_cert_validity(&client_config),
+            ca_cert: ca_validity(&client_config),
+            kubelet_uses_proxy,
             connections: connections
                 .unwrap_or_else(|| Err("the node has been offline since the proxy started".to_owned())),
         });
-        self.checks.report.send_replace(Some(report.clone()));
+        self.check_results.report.send_replace(Some(report.clone()));
         report
     }
 
@@ -102,14 +103,16 @@ impl Node {
             Some(SocketAddr::new(ip, ports[0]["port"].as_u64()?.try_into().ok()?))
         };
         // Behind a load balancer, the API servers have further addresses.
-        let slice = self
-            .proxy
-            .node_object("discovery.k8s.io", "endpointslices", "default", "kubernetes");
+        let slice =
+            self.proxy
+                .object_read_by_node("discovery.k8s.io", "endpointslices", "default", "kubernetes");
         servers.extend(
             items(&slice["endpoints"])
                 .filter_map(|endpoint| socket(&endpoint["addresses"][0], &slice["ports"])),
         );
-        let spec = &self.proxy.node_object("", "services", "default", "kubernetes")["spec"];
+        let spec = &self
+            .proxy
+            .object_read_by_node("", "services", "default", "kubernetes")["spec"];
         let service = socket(&spec["clusterIP"], &spec["ports"]);
         let scan =
             move || crate::sockets::connections(Path::new("/proc"), std::process::id(), &servers, service);
@@ -119,8 +122,8 @@ impl Node {
     }
 
     /// Renders the last verdict, the write queue length and the certificate expiry times in Prometheus' text format.
-    pub(crate) fn check_metrics(&self) -> String {
-        let report = self.checks.last();
+    pub(crate) fn offline_check_metrics(&self) -> String {
+        let report = self.check_results.last_report();
         let is_ready = report
             .as_ref()
             .is_some_and(|report| report.verdict == Verdict::Ok);
@@ -130,11 +133,11 @@ impl Node {
                 .entry(format!("{{check={:?}}}", finding.check))
                 .or_default() += i64::from(finding.verdict != Verdict::Ok);
         }
-        let access = self.cloud.access();
+        let client_config = self.cloud.client_config();
         let certificates = [
-            ("serving", self.serving.validity()),
-            ("client", client_validity(&access)),
-            ("ca", ca_validity(&access)),
+            ("serving", self.serving_cert.validity()),
+            ("client", client_cert_validity(&client_config)),
+            ("ca", ca_validity(&client_config)),
         ];
         let expiries = certificates.into_iter().filter_map(|(name, validity)| {
             Some((

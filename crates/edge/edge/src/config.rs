@@ -195,7 +195,7 @@ impl Config {
     }
 
     /// Where pods reach the proxy over TLS.
-    pub fn advertised(&self) -> SocketAddr {
+    pub fn advertised_address(&self) -> SocketAddr {
         let dummy = self.dummy.as_ref().map(|dummy| dummy.ip);
         (dummy.unwrap_or(self.proxy_address.ip()), self.secure_port).into()
     }

@@ -55,6 +55,7 @@ impl Interface {
         }
         let index = self.index()?;
         self.send_request(RTM_NEWLINK, 0, &link_message(index, IFF_UP))?;
+        // 2 is `AF_INET`, and 10 is `AF_INET6`.
         let (family, prefix, octets) = match self.dummy.ip {
             IpAddr::V4(ip) => (2, 32, ip.octets().to_vec()),
             IpAddr::V6(ip) => (10, 128, ip.octets().to_vec()),

@@ -23,7 +23,7 @@ use crate::config::Config;
 static LEASES: ApiResource = ApiResource::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
 const NAMESPACE: &str = "kube-node-lease";
 /// The annotation that marks a Lease as renewed by another node.
-const DELEGATED: &str = "openyurt.io/delegate-heartbeat";
+const DELEGATED_ANNOTATION: &str = "openyurt.io/delegate-heartbeat";
 /// The retry delay after a failed renewal, and the minimum interval between renewals.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
@@ -35,7 +35,7 @@ pub(crate) fn lease_path(node: &str) -> String {
 #[derive(Debug, Clone)]
 struct KubeletWrite {
     lease: Value,
-    at: Instant,
+    written_at: Instant,
 }
 
 #[derive(Debug)]
@@ -43,9 +43,9 @@ pub(crate) struct Heartbeat {
     node: String,
     path: String,
     interval: Duration,
-    grace: Duration,
+    kubelet_grace: Duration,
     cloud: Cloud,
-    written: watch::Sender<Option<KubeletWrite>>,
+    kubelet_write: watch::Sender<Option<KubeletWrite>>,
 }
 
 impl Heartbeat {
@@ -54,18 +54,18 @@ impl Heartbeat {
             node: config.node_name.clone(),
             path: lease_path(&config.node_name),
             interval: config.probing.interval,
-            grace: config.probing.kubelet_grace,
+            kubelet_grace: config.probing.kubelet_grace,
             cloud,
-            written: watch::Sender::new(None),
+            kubelet_write: watch::Sender::new(None),
         }
     }
 
     /// Whether the kubelet writes its Lease to the proxy.
-    pub(crate) fn has_kubelet(&self) -> bool {
-        self.written
+    pub(crate) fn kubelet_uses_proxy(&self) -> bool {
+        self.kubelet_write
             .borrow()
             .as_ref()
-            .is_some_and(|write| write.at.elapsed() <= self.grace)
+            .is_some_and(|write| write.written_at.elapsed() <= self.kubelet_grace)
     }
 
     /// Whether a request with the node's identity is served by [`Heartbeat::handle`].
@@ -77,7 +77,7 @@ impl Heartbeat {
             .is_some_and(|query| query.contains("dryRun="));
         match (request.method(), rest) {
             // Until the kubelet has written the Lease, the cloud's copy is authoritative.
-            (&Method::GET, Some("")) => self.written.borrow().is_some() || !self.cloud.is_online(),
+            (&Method::GET, Some("")) => self.kubelet_write.borrow().is_some() || !self.cloud.is_online(),
             (&Method::PUT, Some("")) => !is_dry_run,
             (&Method::POST, Some(rest)) => rest.strip_prefix('/') == Some(&self.node) && !is_dry_run,
             _ => false,
@@ -109,33 +109,36 @@ impl Heartbeat {
                 )));
             }
             (lease["apiVersion"], lease["kind"]) = (LEASES.api_version().into(), "Lease".into());
-            let at = Instant::now();
-            self.written.send_replace(Some(KubeletWrite { lease, at }));
+            let written_at = Instant::now();
+            self.kubelet_write
+                .send_replace(Some(KubeletWrite { lease, written_at }));
         }
-        let written = self.written.borrow().clone();
-        let written = written.ok_or_else(|| ApiError::not_found(&LEASES.group, "leases", &self.node))?;
+        let kubelet_write = self.kubelet_write.borrow().clone();
+        let kubelet_write =
+            kubelet_write.ok_or_else(|| ApiError::not_found(&LEASES.group, "leases", &self.node))?;
         let status = match parts.method {
             Method::POST => StatusCode::CREATED,
             _ => StatusCode::OK,
         };
-        let body = respond::encode(encoding, &written.lease)?;
+        let body = respond::encode(encoding, &kubelet_write.lease)?;
         Ok(respond::bytes(status, encoding.content_type(), body))
     }
 
     /// Renews the Lease in the cloud. Never returns.
     pub(crate) async fn run(&self, env: &Env) {
-        let (client, mut written) = (self.cloud.client(), self.written.subscribe());
+        let (client, mut kubelet_write) = (self.cloud.client(), self.kubelet_write.subscribe());
         let (throttled_log, mut node_uid) = (kube_http::throttled_log::ThrottledLog::default(), None);
         // The last Lease that was written in full. It is reset after a failure or an outage, during which another
         // client may have changed the Lease.
-        let mut stored = None;
+        let mut last_written_fields = None;
         loop {
             self.cloud.wait_until_online().await;
-            let latest = written.borrow_and_update().clone();
-            let Some(KubeletWrite { lease, .. }) = latest.filter(|write| write.at.elapsed() <= self.grace)
+            let latest = kubelet_write.borrow_and_update().clone();
+            let Some(KubeletWrite { lease, .. }) =
+                latest.filter(|write| write.written_at.elapsed() <= self.kubelet_grace)
             else {
                 // The sender lives as long as `self`.
-                drop(written.changed().await);
+                drop(kubelet_write.changed().await);
                 continue;
             };
             // Renew as often as the kubelet would, if its Lease is short.
@@ -144,22 +147,24 @@ impl Heartbeat {
                 .interval
                 .min(Duration::from_secs(seconds) / 4)
                 .max(RETRY_PERIOD);
-            let (started, mut link) = (Instant::now(), self.cloud.link());
+            let (started, mut connectivity) = (Instant::now(), self.cloud.connectivity());
             let fields = (
                 seconds,
                 lease["metadata"]["ownerReferences"].clone(),
-                link.borrow().clone(),
+                connectivity.borrow().clone(),
             );
-            let is_stored = stored.take().is_some_and(|stored_fields| stored_fields == fields);
+            let is_stored = last_written_fields
+                .take()
+                .is_some_and(|stored_fields| stored_fields == fields);
             let renewal = async {
-                if is_stored && self.renew_time(&client, env).await? {
+                if is_stored && self.patch_renew_time(&client, env).await? {
                     return Ok(());
                 }
                 self.renew(&client, &lease, &mut node_uid, env).await
             };
-            let next = match timeout(period, renewal).await {
+            let next_renewal = match timeout(period, renewal).await {
                 Ok(Ok(())) => {
-                    stored = Some(fields);
+                    last_written_fields = Some(fields);
                     started + period
                 }
                 Ok(Err(error)) => {
@@ -168,19 +173,19 @@ impl Heartbeat {
                 }
                 Err(_) => started,
             };
-            let _period_is_over = tokio::time::timeout_at(next, link.changed()).await;
+            let _period_is_over = tokio::time::timeout_at(next_renewal, connectivity.changed()).await;
         }
     }
 
     /// Patches only `renewTime`, and returns whether the server accepted the patch.
     ///
     /// It also resets `managedFields`, which would be half of each response.
-    async fn renew_time(&self, client: &Client, env: &Env) -> Result<bool, k8s_client::Error> {
+    async fn patch_renew_time(&self, client: &Client, env: &Env) -> Result<bool, k8s_client::Error> {
         let patch =
             json!({"metadata": {"managedFields": [{}]}, "spec": {"renewTime": format!("{:.6}", env.now())}});
         let request = Request::patch(&self.path)
             .header(header::CONTENT_TYPE, "application/merge-patch+json")
-            .header(header::ACCEPT, crate::SHORT_RESPONSE)
+            .header(header::ACCEPT, crate::ACCEPT_METADATA_ONLY)
             .body(patch.to_string().into_bytes());
         let request = request.map_err(|error| k8s_client::Error::Config(error.into()))?;
         Ok(client.request(request).await?.status().is_success())
@@ -218,7 +223,7 @@ impl Heartbeat {
             Some(json!([owner]))
         };
         let mut patch = renewed.clone();
-        patch["metadata"]["annotations"] = json!({DELEGATED: null});
+        patch["metadata"]["annotations"] = json!({DELEGATED_ANNOTATION: null});
         if let Some(owners) = owners(node_uid) {
             patch["metadata"]["ownerReferences"] = owners;
         }

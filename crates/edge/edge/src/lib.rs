@@ -27,5 +27,5 @@ pub use node::{Error, run};
 const USER_AGENT: &str = "tombolo-edge";
 
 /// The `Accept` header of a request whose response body is not needed.
-const SHORT_RESPONSE: &str =
+const ACCEPT_METADATA_ONLY: &str =
     "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";

@@ -23,7 +23,9 @@ const MAX_SERIES: usize = 500;
 const MAX_LABEL_LEN: usize = 63;
 
 #[derive(Debug, Default)]
-pub(crate) struct Metrics(Mutex<BTreeMap<String, Arc<Series>>>);
+pub(crate) struct Metrics {
+    series_by_labels: Mutex<BTreeMap<String, Arc<Series>>>,
+}
 
 #[derive(Debug, Default)]
 struct Series {
@@ -33,7 +35,7 @@ struct Series {
 
 impl Metrics {
     /// Counts a request until the returned guard, or the body that it wraps, is dropped.
-    pub(crate) fn begin<B>(&self, request: &Request<B>) -> InFlight {
+    pub(crate) fn track_request<B>(&self, request: &Request<B>) -> InFlight {
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let info = RequestInfo::parse(request.method(), request.uri().path(), &query);
         let agent = request
@@ -42,19 +44,19 @@ impl Metrics {
             .and_then(|value| value.to_str().ok());
         let client = agent.unwrap_or_default().split('/').next().unwrap_or_default();
         let mut labels = labels([client, &info.resource, &info.subresource, &info.verb]);
-        let mut all = self.0.locked();
-        if all.len() >= MAX_SERIES && !all.contains_key(&labels) {
+        let mut all_series = self.series_by_labels.locked();
+        if all_series.len() >= MAX_SERIES && !all_series.contains_key(&labels) {
             labels = self::labels(["other"; 4]);
         }
-        let series = Arc::clone(all.entry(labels).or_default());
+        let series = Arc::clone(all_series.entry(labels).or_default());
         series.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlight(series)
+        InFlight { series }
     }
 
     /// Renders only the bytes, as the counter `name`.
     pub(crate) fn bytes_to_text(&self, name: &str) -> String {
         let mut text = format!("# TYPE {name} counter\n");
-        for (labels, series) in self.0.locked().iter() {
+        for (labels, series) in self.series_by_labels.locked().iter() {
             let _infallible = writeln!(text, "{name}{labels} {}", series.bytes.load(Ordering::Relaxed));
         }
         text
@@ -68,12 +70,12 @@ impl Metrics {
         pool_scope: &[String],
         storage_error: Option<&str>,
     ) -> String {
-        let all = self.0.locked().clone();
+        let all_series = self.series_by_labels.locked().clone();
         let samples_of = |value: fn(&Series) -> &AtomicU64| -> Vec<(String, u64)> {
             let sample = |(labels, series): (&String, &Arc<Series>)| {
                 (labels.clone(), value(series).load(Ordering::Relaxed))
             };
-            all.iter().map(sample).collect()
+            all_series.iter().map(sample).collect()
         };
         let in_flight = samples_of(|series| &series.in_flight);
         let is_shared = |labels: &str| {
@@ -87,7 +89,7 @@ impl Metrics {
         let shared = Vec::from_iter(in_flight.iter().filter(|(labels, _)| is_shared(labels)).cloned());
         let single = |value: u64| vec![(String::new(), value)];
         let [total, shared_total] =
-            [&in_flight, &shared].map(|all| single(all.iter().map(|(_, count)| count).sum()));
+            [&in_flight, &shared].map(|all_series| single(all_series.iter().map(|(_, count)| count).sum()));
         let health = |server: &ServerStatus| {
             (
                 format!("{{server={:?}}}", server.url),
@@ -105,20 +107,25 @@ impl Metrics {
                 "gauge",
                 servers.iter().map(health).collect(),
             ),
+            // Requests in flight: by label set, and in total.
             ("in_flight_requests_collector", "gauge", in_flight),
             ("in_flight_requests_total", "gauge", total),
+            // The same for lists and watches of pool-scope resources only.
             ("aggregated_in_flight_requests_collector", "gauge", shared),
             ("aggregated_in_flight_requests_total", "gauge", shared_total),
+            // 1 while writes to the disk fail, else 0.
             (
                 "error_keys_count",
                 "gauge",
                 single(storage_error.is_some().into()),
             ),
+            // 1 while writes to the disk succeed, else 0.
             (
                 "error_keys_persistency_status",
                 "gauge",
                 single(storage_error.is_none().into()),
             ),
+            // Bytes of response bodies served to clients.
             (
                 "proxy_traffic_collector",
                 "counter",
@@ -154,11 +161,13 @@ fn labels(values: [&str; 4]) -> String {
 }
 
 /// A guard that counts one in-flight request.
-pub(crate) struct InFlight(Arc<Series>);
+pub(crate) struct InFlight {
+    series: Arc<Series>,
+}
 
 impl InFlight {
-    pub(crate) fn add(&self, bytes: usize) {
-        self.0.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    pub(crate) fn add_bytes(&self, bytes: usize) {
+        self.series.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Wraps a body to count its bytes.
@@ -169,7 +178,7 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.series.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -188,7 +197,7 @@ impl http_body::Body for CountingBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
-            self.request.add(data.len());
+            self.request.add_bytes(data.len());
         }
         Poll::Ready(frame)
     }
@@ -217,7 +226,7 @@ mod tests {
     async fn a_request_is_in_flight_until_its_body_ends() {
         let metrics = Metrics::default();
         let body = metrics
-            .begin(&request("Kube\"let/v1.34.0 (linux)"))
+            .track_request(&request("Kube\"let/v1.34.0 (linux)"))
             .wrap("12345".into());
         let labels = r#"{client="kubelet",resource="pods",subresources="",verb="watch"}"#;
         for (shared, storage_error, count) in [("pods", Some("full"), 1), ("services", None, 0)] {
@@ -246,7 +255,7 @@ mod tests {
     #[test]
     fn clients_cannot_add_unbounded_series() {
         let metrics = Metrics::default();
-        (0..2 * MAX_SERIES).for_each(|index| drop(metrics.begin(&request(&index.to_string()))));
-        assert_eq!(metrics.0.lock().unwrap().len(), MAX_SERIES + 1);
+        (0..2 * MAX_SERIES).for_each(|index| drop(metrics.track_request(&request(&index.to_string()))));
+        assert_eq!(metrics.series_by_labels.lock().unwrap().len(), MAX_SERIES + 1);
     }
 }

@@ -21,9 +21,9 @@ use runtime::{CancellationToken, Supervisor};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::admin::{Admin, Bootstrapping};
-use crate::certs::{Credentials, Serving};
-use crate::check::Checks;
+use crate::admin::{AdminHandler, BootstrapHandler};
+use crate::certs::{CredentialManager, ServingCertManager};
+use crate::check::CheckResults;
 use crate::cloud::Cloud;
 use crate::config::{Config, Mode};
 use crate::heartbeat::{Heartbeat, lease_path};
@@ -34,7 +34,7 @@ use crate::proxy::Proxy;
 /// The time allowed for flushing the mirror at shutdown.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(10);
 /// The interval between attempts to find or bind the node's address.
-const ADDRESS_PERIOD: Duration = Duration::from_secs(2);
+const ADDRESS_RETRY_PERIOD: Duration = Duration::from_secs(2);
 
 /// Why the proxy did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -58,17 +58,17 @@ pub enum Error {
 }
 
 /// The parts of a running proxy.
-pub(crate) struct Node {
+pub(crate) struct Daemon {
     pub(crate) config: Arc<Config>,
     pub(crate) cloud: Cloud,
-    pub(crate) credentials: Credentials,
-    pub(crate) serving: Serving,
+    pub(crate) credentials: CredentialManager,
+    pub(crate) serving_cert: ServingCertManager,
     pub(crate) proxy: Arc<Proxy>,
     pub(crate) metrics: Metrics,
     pub(crate) heartbeat: Heartbeat,
     /// The autonomy setting last read from the Node.
     pub(crate) autonomy: watch::Sender<Autonomy>,
-    pub(crate) checks: Checks,
+    pub(crate) check_results: CheckResults,
     pub(crate) env: Env,
 }
 
@@ -86,18 +86,20 @@ pub fn run(config: Config, env: Env, shutdown: CancellationToken) -> BoxFuture<'
 }
 
 async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<(), Error> {
-    let admin = bind("--bind-address, --serve-port", config.admin_address).await?;
+    let admin_listener = bind("--bind-address, --serve-port", config.admin_address).await?;
     let (credentials, cloud) = tokio::select! {
         biased;
-        connected = Credentials::connect(Arc::clone(&config), &env) => connected.map_err(Error::Credential)?,
-        () = serve_plain(&admin, Arc::new(Bootstrapping), shared_limits()) => unreachable!("serve_plain never returns"),
+        connected = CredentialManager::connect(Arc::clone(&config), &env) => connected.map_err(Error::Credential)?,
+        () = serve_plain(&admin_listener, Arc::new(BootstrapHandler), shared_limits()) => {
+            unreachable!("serve_plain never returns")
+        }
     };
-    let kubelet = bind("--bind-proxy-address, --proxy-port", config.proxy_address).await?;
-    let mut pods = None;
+    let kubelet_listener = bind("--bind-proxy-address, --proxy-port", config.proxy_address).await?;
+    let mut pod_listener = None;
     if let Some(dummy) = &config.dummy {
         maintain_interface(dummy, tasks).map_err(|error| Error::Interface(dummy.name.clone(), error))?;
         if !config.proxy_address.ip().is_unspecified() && config.proxy_address.ip() != dummy.ip {
-            pods = Some(
+            pod_listener = Some(
                 bind(
                     "--dummy-if-ip, --proxy-port",
                     (dummy.ip, config.proxy_address.port()).into(),
@@ -106,7 +108,7 @@ async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<
             );
         }
     }
-    let secure = bind("--proxy-secure-port", config.advertised()).await?;
+    let tls_listener = bind("--proxy-secure-port", config.advertised_address()).await?;
 
     let (probed, path, probing) = (cloud.clone(), lease_path(&config.node_name), config.probing);
     spawn(tasks, "probes", async move { probed.probe(&path, probing).await });
@@ -119,44 +121,52 @@ async fn start(config: Arc<Config>, env: Env, tasks: &mut Supervisor) -> Result<
         tasks,
     )
     .await;
-    let node = Arc::new(Node {
+    let daemon = Arc::new(Daemon {
         proxy: proxy.map_err(Error::Start)?,
-        serving: Serving::open(Arc::clone(&config)),
+        serving_cert: ServingCertManager::open(Arc::clone(&config)),
         heartbeat: Heartbeat::new(&config, cloud.clone()),
         metrics: Metrics::default(),
         autonomy: watch::Sender::new(Autonomy::Off),
-        checks: Checks::default(),
+        check_results: CheckResults::default(),
         config,
         cloud,
         credentials,
         env,
     });
 
-    let plain = node.handler(Listener::Plain);
+    let plain_handler = daemon.handler(Listener::Plain);
     spawn(
         tasks,
         "proxy",
         serve_plain(
-            kubelet,
-            Arc::clone(&plain),
+            kubelet_listener,
+            Arc::clone(&plain_handler),
             Limits::default().with_reserved_descriptors(),
         ),
     );
-    if let Some(pods) = pods {
-        spawn(tasks, "proxy for pods", serve_plain(pods, plain, shared_limits()));
+    if let Some(pod_listener) = pod_listener {
+        spawn(
+            tasks,
+            "proxy for pods",
+            serve_plain(pod_listener, plain_handler, shared_limits()),
+        );
     }
-    let serving = Arc::clone(&node).serve_tls(secure, Listener::Secure, tasks.shutdown().clone());
+    let serving = Arc::clone(&daemon).serve_tls(tls_listener, Listener::Secure, tasks.shutdown().clone());
     tasks.spawn("proxy with TLS", serving);
     tasks.spawn(
         "proxy for the pool",
-        Arc::clone(&node).serve_pool(tasks.shutdown().clone()),
+        Arc::clone(&daemon).serve_pool(tasks.shutdown().clone()),
     );
-    spawn(tasks, "upkeep", Arc::clone(&node).maintain());
-    tracing::info!(address = %node.config.proxy_address, "serving");
+    spawn(tasks, "upkeep", Arc::clone(&daemon).maintain());
+    tracing::info!(address = %daemon.config.proxy_address, "serving");
     spawn(
         tasks,
         "admin",
-        serve_plain(admin, Arc::new(Admin { node, registry }), shared_limits()),
+        serve_plain(
+            admin_listener,
+            Arc::new(AdminHandler { daemon, registry }),
+            shared_limits(),
+        ),
     );
     Ok(())
 }
@@ -194,10 +204,10 @@ fn maintain_interface(_: &crate::config::Dummy, _: &mut Supervisor) -> io::Resul
     Err(io::ErrorKind::Unsupported.into())
 }
 
-impl Node {
+impl Daemon {
     fn handler(self: &Arc<Self>, listener: Listener) -> Arc<dyn Handle> {
-        let node = Arc::clone(self);
-        Arc::new(ListenerHandler { node, listener })
+        let daemon = Arc::clone(self);
+        Arc::new(ListenerHandler { daemon, listener })
     }
 
     /// A client that reads through the mirror with the node's identity.
@@ -218,7 +228,7 @@ impl Node {
         } = &*self;
         let autonomy = self.autonomy.subscribe();
         let serving = async {
-            self.serving
+            self.serving_cert
                 .run(self.wait_for_address().await, cloud, &autonomy, env)
                 .await
         };
@@ -246,7 +256,7 @@ impl Node {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(()),
-                certificate = self.serving.certificate() => break certificate,
+                certificate = self.serving_cert.certificate() => break certificate,
                 Ok(_) = socket.accept() => {}
             }
         };
@@ -277,7 +287,7 @@ impl Node {
                         throttled_log.warn("cannot bind the pool listener", &runtime::Chain(&error))
                     }
                 }
-                tokio::time::sleep(ADDRESS_PERIOD).await;
+                tokio::time::sleep(ADDRESS_RETRY_PERIOD).await;
             }
         };
         match shutdown.run_until_cancelled(binding).await {
@@ -299,12 +309,12 @@ impl Node {
                         return address;
                     }
                 }
-                tokio::time::sleep(ADDRESS_PERIOD).await;
+                tokio::time::sleep(ADDRESS_RETRY_PERIOD).await;
             }
         };
         let from_member_list = async {
             loop {
-                tokio::time::sleep(ADDRESS_PERIOD).await;
+                tokio::time::sleep(ADDRESS_RETRY_PERIOD).await;
                 if let Some(address) = self.proxy.member_address().filter(|_| !self.cloud.is_online()) {
                     return address;
                 }
@@ -338,25 +348,25 @@ async fn source_address(url: &str) -> Option<IpAddr> {
 
 /// Counts the requests of one listener, and hands them to the heartbeat or to the data path.
 struct ListenerHandler {
-    node: Arc<Node>,
+    daemon: Arc<Daemon>,
     listener: Listener,
 }
 
 impl Handle for ListenerHandler {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move {
-            let Node {
+            let Daemon {
                 config,
                 heartbeat,
                 proxy,
                 metrics,
                 ..
-            } = &*self.node;
+            } = &*self.daemon;
             let listener = match request.extensions().get::<OverLoopback>() {
                 Some(_) => Listener::Loopback,
                 None => self.listener,
             };
-            let in_flight = metrics.begin(&request);
+            let in_flight = metrics.track_request(&request);
             let is_node =
                 listener == Listener::Loopback && !request.headers().contains_key(header::AUTHORIZATION);
             let response = if is_node && config.mode == Mode::Edge && heartbeat.handles(&request) {

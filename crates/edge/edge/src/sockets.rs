@@ -11,15 +11,16 @@ use edge_policy::check::Connection;
 /// `ESTABLISHED` and `SYN_SENT` in `/proc/net/tcp`.
 const OPEN_STATES: [&str; 2] = ["01", "02"];
 
-/// The connections to `servers` or `service` of all processes except the one with the PID `own`.
+/// The connections to `servers` or `service` (the ClusterIP of the Service `kubernetes`) of all processes except the
+/// one with the PID `own_pid`.
 pub(crate) fn connections(
     proc: &Path,
-    own: u32,
+    own_pid: u32,
     servers: &[SocketAddr],
     service: Option<SocketAddr>,
 ) -> Result<Vec<Connection>, String> {
     let init = fs::read_to_string(proc.join("1/comm"));
-    if own == 1 || !init.is_ok_and(|name| name.trim() != "pause") {
+    if own_pid == 1 || !init.is_ok_and(|name| name.trim() != "pause") {
         return Err("the proxy does not see the host's processes; its pod needs hostPID: true".to_owned());
     }
     let entries = fs::read_dir(proc).map_err(|error| format!("{}: {error}", proc.display()))?;
@@ -35,8 +36,8 @@ pub(crate) fn connections(
         .collect();
     // Read the proxy's own sockets both before and after the TCP tables, because the proxy opens and closes
     // connections meanwhile.
-    let own = proc.join(own.to_string());
-    let mut own_sockets = sockets_of(&own);
+    let own_directory = proc.join(own_pid.to_string());
+    let mut own_sockets = sockets_of(&own_directory);
     let (mut visited_tables, mut direct_connections, mut remotes) =
         (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
     for table in processes
@@ -75,7 +76,7 @@ pub(crate) fn connections(
     if visited_tables.is_empty() {
         return Err(format!("{} has no readable TCP table", proc.display()));
     }
-    own_sockets.extend(sockets_of(&own));
+    own_sockets.extend(sockets_of(&own_directory));
     // kube-proxy routes new connections to the Service into the proxy.
     let clients: BTreeSet<_> = own_sockets
         .iter()
@@ -179,10 +180,10 @@ mod tests {
             crate::files::link(&folder.join("fd/3"), Path::new(&format!("socket:[10{pid}]"))).unwrap();
         }
         crate::files::link(&proc.path().join("2/fd/4"), Path::new("socket:[107]")).unwrap();
-        let find = |own| {
+        let find = |own_pid| {
             connections(
                 proc.path(),
-                own,
+                own_pid,
                 &["10.0.0.1:6443".parse().unwrap()],
                 "10.96.0.1:443".parse().ok(),
             )

@@ -32,7 +32,7 @@ pub struct WriteError(#[from] pub io::Error);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the queue of offline writes is full (limits: {} writes, {} MiB)",
-    crate::state::MAX_QUEUED,
+    crate::state::MAX_QUEUED_WRITES,
     crate::state::MAX_QUEUED_BYTES >> 20
 )]
 pub struct QueueFull;

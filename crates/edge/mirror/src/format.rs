@@ -6,18 +6,18 @@ use store::encryption::NamedKey;
 use store::frame;
 
 use crate::object::Key;
-use crate::state::{Cursor, TableId};
+use crate::state::{TableId, TableMetadata};
 use crate::{Integrity, Object, StreamKey};
 
-pub(crate) const LOG: &str = "mirror.log";
+pub(crate) const LOG_FILE: &str = "mirror.log";
 /// The temporary file name used during a rewrite.
-pub(crate) const NEW_LOG: &str = "mirror.new";
+pub(crate) const NEW_LOG_FILE: &str = "mirror.new";
 
 /// The format that this release writes, and the newest that it reads.
 pub(crate) const VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"tombolo\xfa";
 /// The size in bytes of the header frame: magic, version, salt. Every later format must begin the same way.
-pub(crate) const HEADER: usize = frame::FRAME + 16;
+pub(crate) const HEADER_BYTES: usize = frame::FRAME + 16;
 
 /// The first byte of each kind of payload.
 const PLAIN_BLOB: u8 = 1;
@@ -25,6 +25,7 @@ const ENCRYPTED_BLOB: u8 = 2;
 const COMMIT: u8 = 3;
 const REMOVAL: u8 = 4;
 
+/// An [`Integrity`] is stored as its index in this array.
 const INTEGRITIES: [Integrity; 4] = [
     Integrity::Synced,
     Integrity::Stale,
@@ -39,15 +40,15 @@ pub(crate) struct Commit {
     /// The commit ID: the offset at which its batch begins.
     pub(crate) id: u64,
     /// The commit that this one builds on; 0 if it replaces the whole table.
-    pub(crate) previous: u64,
-    pub(crate) cursor: Cursor,
+    pub(crate) previous_id: u64,
+    pub(crate) metadata: TableMetadata,
     /// The offset of each name's blob; 0 deletes the name.
     pub(crate) entries: Vec<(Key, u64)>,
 }
 
 /// A decoded frame.
 #[derive(Debug)]
-pub(crate) enum Entry {
+pub(crate) enum Frame {
     /// Decoded by [`read_blob`], if a table still refers to it.
     Blob,
     Commit(Commit),
@@ -62,7 +63,7 @@ pub(crate) fn put_header(out: &mut Vec<u8>, salt: u32) {
 
 /// The version and the salt, from either copy of the header.
 pub(crate) fn read_header(file: &[u8]) -> Option<(u32, u32)> {
-    let payload = frame::read(file, 0, 0).or_else(|| frame::read(file, HEADER, 0))?;
+    let payload = frame::read(file, 0, 0).or_else(|| frame::read(file, HEADER_BYTES, 0))?;
     let (version, rest) = payload.strip_prefix(MAGIC)?.split_first_chunk()?;
     Some((
         u32::from_le_bytes(*version),
@@ -111,15 +112,16 @@ pub(crate) fn read_blob(
     location: BlobLocation,
     cipher: &NamedKey,
 ) -> Option<Object> {
-    let mut input = Input(payload);
-    let (tag, uid, resource_version) = (input.byte()?, input.string()?, input.string()?);
-    let object = |bytes: &[u8]| Object::new(&key.0, &key.1, uid, resource_version, bytes);
+    let mut decoder = Decoder { remaining: payload };
+    let (tag, uid, resource_version) = (decoder.byte()?, decoder.string()?, decoder.string()?);
+    let (namespace, name) = key;
+    let object = |bytes: &[u8]| Object::new(namespace, name, uid, resource_version, bytes);
     match tag {
-        PLAIN_BLOB => Some(object(input.0)),
+        PLAIN_BLOB => Some(object(decoder.remaining)),
         ENCRYPTED_BLOB => Some(object(&cipher.decrypt(
             Revision(location.offset),
             &location.salt.to_le_bytes(),
-            input.0,
+            decoder.remaining,
         )?)),
         _ => None,
     }
@@ -129,8 +131,8 @@ pub(crate) fn put_commit(out: &mut Vec<u8>, commit: &Commit) {
     let Commit {
         table,
         id,
-        previous,
-        cursor,
+        previous_id,
+        metadata,
         entries,
     } = commit;
     out.push(COMMIT);
@@ -139,21 +141,21 @@ pub(crate) fn put_commit(out: &mut Vec<u8>, commit: &Commit) {
             out.push(0);
             put_stream_key(out, key);
         }
-        TableId::Records => out.push(1),
+        TableId::Cache => out.push(1),
         TableId::Queue => out.push(2),
     }
     put_number(out, *id);
-    put_number(out, *previous);
-    let Cursor {
+    put_number(out, *previous_id);
+    let TableMetadata {
         resource_version,
         integrity,
-        updated,
-        used,
-    } = cursor;
+        last_updated,
+        last_used,
+    } = metadata;
     put_string(out, resource_version);
     let integrity = INTEGRITIES.iter().position(|variant| variant == integrity);
     put_number(out, integrity.expect("every variant is listed") as u64);
-    for time in [updated, used] {
+    for time in [last_updated, last_used] {
         put_number(out, time.as_second().cast_unsigned());
     }
     for ((namespace, name), blob) in entries {
@@ -168,19 +170,19 @@ pub(crate) fn put_removal(out: &mut Vec<u8>, key: &StreamKey) {
     put_stream_key(out, key);
 }
 
-pub(crate) fn read_entry(payload: &[u8]) -> Option<Entry> {
-    let mut input = Input(payload);
-    match input.byte()? {
-        PLAIN_BLOB | ENCRYPTED_BLOB => Some(Entry::Blob),
-        COMMIT => input.commit().map(Entry::Commit),
-        REMOVAL => input.stream_key().map(Entry::Removal),
+pub(crate) fn decode_frame(payload: &[u8]) -> Option<Frame> {
+    let mut decoder = Decoder { remaining: payload };
+    match decoder.byte()? {
+        PLAIN_BLOB | ENCRYPTED_BLOB => Some(Frame::Blob),
+        COMMIT => decoder.commit().map(Frame::Commit),
+        REMOVAL => decoder.stream_key().map(Frame::Removal),
         _ => None,
     }
 }
 
 fn put_stream_key(out: &mut Vec<u8>, key: &StreamKey) {
     let StreamKey {
-        class,
+        principal,
         group,
         version,
         resource,
@@ -189,7 +191,7 @@ fn put_stream_key(out: &mut Vec<u8>, key: &StreamKey) {
         field_selector,
     } = key;
     for part in [
-        class,
+        principal,
         group,
         version,
         resource,
@@ -214,12 +216,14 @@ fn put_string(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// The unread rest of a payload.
-struct Input<'a>(&'a [u8]);
+/// Reads the fields of a payload in order.
+struct Decoder<'a> {
+    remaining: &'a [u8],
+}
 
-impl<'a> Input<'a> {
+impl<'a> Decoder<'a> {
     fn byte(&mut self) -> Option<u8> {
-        self.0.split_off_first().copied()
+        self.remaining.split_off_first().copied()
     }
 
     fn number(&mut self) -> Option<u64> {
@@ -236,7 +240,7 @@ impl<'a> Input<'a> {
 
     fn string(&mut self) -> Option<&'a str> {
         let length = usize::try_from(self.number()?).ok()?;
-        str::from_utf8(self.0.split_off(..length)?).ok()
+        str::from_utf8(self.remaining.split_off(..length)?).ok()
     }
 
     fn time(&mut self) -> Option<Timestamp> {
@@ -245,7 +249,7 @@ impl<'a> Input<'a> {
 
     fn stream_key(&mut self) -> Option<StreamKey> {
         Some(StreamKey {
-            class: self.string()?.into(),
+            principal: self.string()?.into(),
             group: self.string()?.into(),
             version: self.string()?.into(),
             resource: self.string()?.into(),
@@ -258,26 +262,26 @@ impl<'a> Input<'a> {
     fn commit(&mut self) -> Option<Commit> {
         let table = match self.byte()? {
             0 => TableId::Stream(self.stream_key()?),
-            1 => TableId::Records,
+            1 => TableId::Cache,
             2 => TableId::Queue,
             _ => return None,
         };
-        let (id, previous) = (self.number()?, self.number()?);
-        let cursor = Cursor {
+        let (id, previous_id) = (self.number()?, self.number()?);
+        let metadata = TableMetadata {
             resource_version: self.string()?.into(),
             integrity: *INTEGRITIES.get(usize::from(self.byte()?))?,
-            updated: self.time()?,
-            used: self.time()?,
+            last_updated: self.time()?,
+            last_used: self.time()?,
         };
         let mut entries = Vec::new();
-        while !self.0.is_empty() {
+        while !self.remaining.is_empty() {
             entries.push(((self.string()?.into(), self.string()?.into()), self.number()?));
         }
         Some(Commit {
             table,
             id,
-            previous,
-            cursor,
+            previous_id,
+            metadata,
             entries,
         })
     }

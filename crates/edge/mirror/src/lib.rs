@@ -1,7 +1,7 @@
 //! The edge proxy's durable copy of the objects that it read from the cloud.
 //!
 //! A [`Mirror`] holds three things: *streams* (the objects of one list-and-watch, with the resourceVersion to resume
-//! from), *records* (small values by key, such as discovery documents and access decisions) and the *queue* of writes
+//! from), a key-value *cache* (small values such as discovery documents and access decisions) and the *queue* of writes
 //! made offline. Objects are stored as the bytes that the cloud sent. The crate knows nothing of HTTP, clients or
 //! watchers.
 //!
@@ -14,8 +14,8 @@
 //! checksums of the others, which are of two kinds:
 //!
 //! - A *blob* is one version of an object: UID, resourceVersion and bytes. Its offset in the file is its ID, and any
-//!   number of streams may refer to it. Secrets, records and queued writes are encrypted with AES-256-GCM-SIV.
-//! - A *commit* changes one table (a stream, the records or the queue) atomically. It holds the resourceVersion, the
+//!   number of streams may refer to it. Secrets, cache entries and queued writes are encrypted with AES-256-GCM-SIV.
+//! - A *commit* changes one table (a stream, the cache or the queue) atomically. It holds the resourceVersion, the
 //!   names that now refer to another blob or to none, and the ID of the table's previous commit.
 //!
 //! Blobs are synced before the commits that refer to them, so a crash leaves each table as it was at some commit.
@@ -36,5 +36,5 @@ mod yurthub;
 pub use error::{ImportError, OpenError, QueueFull, WriteError};
 pub use mirror::{Mirror, QueuedWrite, Stats};
 pub use object::{Change, Event, Object};
-pub use stream::{Integrity, NODE_CLASS, Snapshot, StreamInfo, StreamKey};
-pub use yurthub::Imported;
+pub use stream::{Integrity, NODE_PRINCIPAL, Snapshot, StreamInfo, StreamKey};
+pub use yurthub::ImportCounts;

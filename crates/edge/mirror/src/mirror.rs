@@ -16,10 +16,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::recover::{Recovered, recover};
-use crate::state::{Cursor, State, Table, sequence};
-use crate::writer::{Files, Writer};
+use crate::state::{State, Table, TableMetadata, queue_sequence};
+use crate::writer::{MirrorFiles, Writer};
 use crate::{
-    Change, Event, ImportError, Imported, Integrity, Object, OpenError, QueueFull, Snapshot, StreamInfo,
+    Change, Event, ImportCounts, ImportError, Integrity, Object, OpenError, QueueFull, Snapshot, StreamInfo,
     StreamKey, WriteError, format, key_file, yurthub,
 };
 
@@ -30,7 +30,7 @@ const BOOKMARK_WRITE_DELAY: Duration = Duration::from_secs(60);
 /// The pause after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Streams, records and queued writes. Cheap to clone.
+/// Streams, a key-value cache and queued writes. Cheap to clone.
 ///
 /// Only the constructors, [`Self::flush`] and [`Self::import_yurthub`] block on the disk.
 #[derive(Clone)]
@@ -40,14 +40,20 @@ struct Shared {
     state: Mutex<State>,
     /// Locked before `state`. `None` for a mirror in memory.
     writer: Option<Mutex<Writer>>,
-    /// The log's size, and why the last write failed.
-    written: Mutex<(u64, Option<String>)>,
+    write_status: Mutex<WriteStatus>,
     changed: Notify,
     damaged_at_open: usize,
     secret: hmac::Key,
     env: Env,
     /// When the mirror was opened, and its running time at that point.
-    opened: (Instant, Timestamp),
+    opened_at: (Instant, Timestamp),
+}
+
+#[derive(Clone)]
+struct WriteStatus {
+    log_bytes: u64,
+    /// Why the last write to the log failed, if it did.
+    error: Option<String>,
 }
 
 /// An offline write that awaits replay to the cloud.
@@ -67,7 +73,7 @@ pub struct Stats {
     pub streams: usize,
     /// The objects of all streams. A shared one counts once in each.
     pub objects: usize,
-    pub records: usize,
+    pub cache_entries: usize,
     pub queued: usize,
     pub log_bytes: u64,
     /// How many objects or commits were found lost when the mirror was opened.
@@ -87,7 +93,7 @@ impl Mirror {
         let secret = key_file::read_or_create(key_file, env).map_err(|error| path_error(key_file, error))?;
         let mirror = Self::open(Arc::new(disk), &secret, env)?;
         if let Some(writer) = &mirror.0.writer {
-            writer.locked().files = Some(Files {
+            writer.locked().files = Some(MirrorFiles {
                 directory: directory.to_owned(),
                 key_file: key_file.to_owned(),
                 secret,
@@ -106,7 +112,7 @@ impl Mirror {
             state,
             layout,
             losses,
-        } = match disk.read(format::LOG) {
+        } = match disk.read(format::LOG_FILE) {
             Ok(file) => recover(&file, &cipher)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Recovered::default(),
             Err(error) => return Err(OpenError::Read(error)),
@@ -123,11 +129,14 @@ impl Mirror {
     }
 
     fn new(state: State, writer: Option<Writer>, damaged_at_open: usize, secret: &[u8], env: &Env) -> Self {
-        let last_use = state.streams.values().map(|table| table.cursor.used).max();
+        let last_use = state.streams.values().map(|table| table.metadata.last_used).max();
         Self(Arc::new(Shared {
-            opened: (Instant::now(), last_use.unwrap_or_else(|| env.now())),
+            opened_at: (Instant::now(), last_use.unwrap_or_else(|| env.now())),
             state: Mutex::new(state),
-            written: Mutex::new((writer.as_ref().map_or(0, Writer::log_bytes), None)),
+            write_status: Mutex::new(WriteStatus {
+                log_bytes: writer.as_ref().map_or(0, Writer::log_bytes),
+                error: None,
+            }),
             writer: writer.map(Mutex::new),
             changed: Notify::new(),
             damaged_at_open,
@@ -141,7 +150,7 @@ impl Mirror {
     }
 
     /// Changes the state and wakes the writer.
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn modify_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let result = change(&mut self.state());
         self.0.changed.notify_one();
         result
@@ -189,29 +198,35 @@ impl Mirror {
         };
         let result = writer.write(&changes, full_batch).and(restored);
         if result.is_err() {
-            self.state().restore(changes);
+            self.state().mark_unwritten(changes);
         }
         let error = result.as_ref().err().map(io::Error::to_string);
-        let mut written = self.0.written.locked();
-        match (&written.1, &error) {
+        let mut write_status = self.0.write_status.locked();
+        match (&write_status.error, &error) {
             (None, Some(error)) => {
                 tracing::error!(%error, "cannot write the mirror; changes are kept in memory")
             }
             (Some(_), None) => tracing::info!("writes to the mirror succeed again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
-        *written = (writer.log_bytes(), error);
+        *write_status = WriteStatus {
+            log_bytes: writer.log_bytes(),
+            error,
+        };
         Ok(result?)
     }
 
     /// Returns statistics for status and metrics.
     pub fn stats(&self) -> Stats {
-        let (log_bytes, write_error) = self.0.written.locked().clone();
+        let WriteStatus {
+            log_bytes,
+            error: write_error,
+        } = self.0.write_status.locked().clone();
         let state = self.state();
         Stats {
             streams: state.streams.len(),
             objects: state.streams.values().map(|table| table.objects().len()).sum(),
-            records: state.records.objects().len(),
+            cache_entries: state.cache.objects().len(),
             queued: state.queue.objects().len(),
             log_bytes,
             damaged_at_open: self.0.damaged_at_open,
@@ -230,18 +245,18 @@ impl Mirror {
     ///
     /// # Errors
     /// If a directory cannot be listed. Unreadable files are skipped and counted.
-    pub fn import_yurthub(&self, folder: &Path) -> Result<Option<Imported>, ImportError> {
+    pub fn import_yurthub(&self, folder: &Path) -> Result<Option<ImportCounts>, ImportError> {
         if self.stats() != Stats::default() {
             return Ok(None);
         }
         let (lists, imported) = yurthub::read(folder)?;
-        self.change(|state| {
+        self.modify_state(|state| {
             for (key, objects) in lists {
                 let newest = objects.iter().map(yurthub::revision).max().unwrap_or(0);
                 state.replace(
                     &key,
                     objects,
-                    self.cursor(&newest.to_string(), Integrity::Imported),
+                    self.new_metadata(&newest.to_string(), Integrity::Imported),
                 );
             }
         });
@@ -250,20 +265,20 @@ impl Mirror {
         Ok(Some(imported))
     }
 
-    /// The clock of [`StreamInfo::used`], in whole minutes. It resumes from the last stored use and advances only while
-    /// the mirror is open, so a jump of the wall clock does not age a stream.
+    /// The clock of [`StreamInfo::last_used`], in whole minutes. It resumes from the last stored use and advances only
+    /// while the mirror is open, so a jump of the wall clock does not age a stream.
     pub fn running_time(&self) -> Timestamp {
-        let (opened, time_at_open) = self.0.opened;
-        let elapsed = Duration::from_mins(opened.elapsed().as_secs() / 60);
+        let (opened_at, time_at_open) = self.0.opened_at;
+        let elapsed = Duration::from_mins(opened_at.elapsed().as_secs() / 60);
         time_at_open.checked_add(elapsed).unwrap_or(time_at_open)
     }
 
-    fn cursor(&self, resource_version: &str, integrity: Integrity) -> Cursor {
-        Cursor {
+    fn new_metadata(&self, resource_version: &str, integrity: Integrity) -> TableMetadata {
+        TableMetadata {
             resource_version: resource_version.into(),
             integrity,
-            updated: self.0.env.now(),
-            used: self.running_time(),
+            last_updated: self.0.env.now(),
+            last_used: self.running_time(),
         }
     }
 }
@@ -273,18 +288,25 @@ impl Mirror {
     /// Sets a stream to a complete list, creating it if needed, and returns the difference. An object that was
     /// recreated under the same name is reported as deleted and added.
     pub fn replace(&self, key: &StreamKey, objects: Vec<Object>, resource_version: &str) -> Vec<Event> {
-        self.change(|state| state.replace(key, objects, self.cursor(resource_version, Integrity::Synced)))
+        self.modify_state(|state| {
+            state.replace(
+                key,
+                objects,
+                self.new_metadata(resource_version, Integrity::Synced),
+            )
+        })
     }
 
-    /// Applies one watch event and moves the cursor. Returns `None` if no object changed or there is no such stream.
+    /// Applies one watch event and advances the stream's resourceVersion. Returns `None` if no object changed or there
+    /// is no such stream.
     pub fn apply(&self, key: &StreamKey, change: Change, resource_version: &str) -> Option<Event> {
-        self.change(|state| state.apply(key, change, resource_version, self.0.env.now()))
+        self.modify_state(|state| state.apply(key, change, resource_version, self.0.env.now()))
     }
 
-    /// Moves a stream's cursor.
+    /// Advances a stream's resourceVersion without changing its objects.
     pub fn bookmark(&self, key: &StreamKey, resource_version: &str) {
         if let Some(table) = self.state().streams.get_mut(key) {
-            table.advance(resource_version, self.0.env.now());
+            table.set_resource_version(resource_version, self.0.env.now());
         }
     }
 
@@ -292,22 +314,22 @@ impl Mirror {
     pub fn touch(&self, key: &StreamKey) {
         let now = self.running_time();
         if let Some(table) = self.state().streams.get_mut(key) {
-            if now.as_second() / 3600 != table.cursor.used.as_second() / 3600 {
-                table.mark_cursor_dirty();
+            if now.as_second() / 3600 != table.metadata.last_used.as_second() / 3600 {
+                table.mark_metadata_dirty();
             }
-            table.cursor.used = now;
+            table.metadata.last_used = now;
         }
     }
 
     /// Removes a stream and returns whether it existed.
     pub fn remove_stream(&self, key: &StreamKey) -> bool {
-        self.change(|state| state.remove_stream(key))
+        self.modify_state(|state| state.remove_stream(key))
     }
 
     pub fn snapshot(&self, key: &StreamKey) -> Option<Snapshot> {
         self.state().streams.get(key).map(|table| Snapshot {
-            resource_version: table.cursor.resource_version.clone(),
-            integrity: table.cursor.integrity,
+            resource_version: table.metadata.resource_version.clone(),
+            integrity: table.metadata.integrity,
             objects: table.objects().values().cloned().collect(),
         })
     }
@@ -328,52 +350,53 @@ impl Mirror {
 }
 
 fn stream_info((key, table): (&StreamKey, &Table)) -> StreamInfo {
-    let Cursor {
+    let TableMetadata {
         resource_version,
         integrity,
-        updated,
-        used,
-    } = table.cursor.clone();
+        last_updated,
+        last_used,
+    } = table.metadata.clone();
     StreamInfo {
         key: key.clone(),
         resource_version,
         integrity,
         objects: table.objects().len(),
-        updated,
-        used,
+        last_updated,
+        last_used,
     }
 }
 
-/// Records. Values are encrypted on disk; keys are not.
+/// The key-value cache. Values are encrypted on disk; keys are not.
 impl Mirror {
-    /// Stores a value. Beyond 20,000 records or 32 MiB the least recently used are evicted; a value above 16 MiB is
+    /// Stores a value. Beyond 20,000 entries or 32 MiB the least recently used are evicted; a value above 16 MiB is
     /// not stored.
-    pub fn put_record(&self, key: &str, value: &[u8]) {
-        if self.state().put_record(key, value) {
+    pub fn cache_put(&self, key: &str, value: &[u8]) {
+        if self.state().cache_put(key, value) {
             self.0.changed.notify_one();
         }
     }
 
-    /// A record's value. Reading it counts as a use.
-    pub fn record(&self, key: &str) -> Option<Bytes> {
-        self.state().use_record(key).map(|record| record.bytes.clone())
+    /// A cache entry's value. Reading it counts as a use.
+    pub fn cache_get(&self, key: &str) -> Option<Bytes> {
+        self.state().cache_get(key).map(|entry| entry.bytes.clone())
     }
 
-    /// The records whose keys begin with `prefix`, sorted by key.
-    pub fn records(&self, prefix: &str) -> Vec<(SmolStr, Bytes)> {
+    /// The cache entries whose keys begin with `prefix`, sorted by key.
+    pub fn cache_entries(&self, prefix: &str) -> Vec<(SmolStr, Bytes)> {
         let state = self.state();
-        let from = state
-            .records
+        let from_prefix = state
+            .cache
             .objects()
             .range((SmolStr::default(), SmolStr::new(prefix))..);
-        from.take_while(|(_, record)| record.name.starts_with(prefix))
-            .map(|(_, record)| (record.name.clone(), record.bytes.clone()))
+        from_prefix
+            .take_while(|(_, entry)| entry.name.starts_with(prefix))
+            .map(|(_, entry)| (entry.name.clone(), entry.bytes.clone()))
             .collect()
     }
 
-    /// Removes a record and returns whether it existed.
-    pub fn remove_record(&self, key: &str) -> bool {
-        self.change(|state| state.remove_record(key))
+    /// Removes a cache entry and returns whether it existed.
+    pub fn cache_remove(&self, key: &str) -> bool {
+        self.modify_state(|state| state.cache_remove(key))
     }
 }
 
@@ -385,7 +408,7 @@ impl Mirror {
     /// # Errors
     /// If the queue would exceed 10,000 writes or 16 MiB. It is then unchanged.
     pub fn enqueue(&self, key: &str, value: &[u8]) -> Result<u64, QueueFull> {
-        self.change(|state| state.enqueue(key, value))
+        self.modify_state(|state| state.enqueue(key, value))
     }
 
     /// The queue, oldest first.
@@ -400,12 +423,12 @@ impl Mirror {
     }
 
     /// Removes a write that was replayed. Returns `false` if it is gone or a later write has replaced it.
-    pub fn dequeue(&self, key: &str, replayed: u64) -> bool {
-        self.change(|state| {
+    pub fn dequeue(&self, key: &str, replayed_sequence: u64) -> bool {
+        self.modify_state(|state| {
             let write = state
                 .queue
                 .get("", key)
-                .filter(|write| sequence(write) == replayed);
+                .filter(|write| queue_sequence(write) == replayed_sequence);
             write
                 .map(|write| write.key())
                 .and_then(|key| state.queue.remove(key))
@@ -417,7 +440,7 @@ impl Mirror {
 fn queued_write(write: &Arc<Object>) -> QueuedWrite {
     QueuedWrite {
         key: write.name.clone(),
-        sequence: sequence(write),
+        sequence: queue_sequence(write),
         value: write.bytes.clone(),
     }
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use store::encryption::NamedKey;
 use store::frame;
 
-use crate::format::{self, BlobLocation, Commit, Entry, HEADER};
+use crate::format::{self, BlobLocation, Commit, Frame, HEADER_BYTES};
 use crate::object::Key;
-use crate::state::{Cursor, State, Table, TableId, sequence};
-use crate::writer::Layout;
+use crate::state::{State, Table, TableId, TableMetadata, queue_sequence};
+use crate::writer::LogLayout;
 use crate::{Integrity, Object, OpenError};
 
 /// The state recovered from a log.
@@ -17,24 +17,24 @@ use crate::{Integrity, Object, OpenError};
 pub(crate) struct Recovered {
     pub(crate) state: State,
     /// `None` if the log is unusable and must be replaced.
-    pub(crate) layout: Option<Layout>,
+    pub(crate) layout: Option<LogLayout>,
     /// How many objects and commits were lost.
     pub(crate) losses: usize,
 }
 
 /// A table as its commits describe it.
 #[derive(Default)]
-struct Index {
+struct TableIndex {
     last_commit: u64,
-    cursor: Cursor,
+    metadata: TableMetadata,
     /// A commit is missing since the table was last written as a whole.
-    gap: bool,
-    slots: BTreeMap<Key, Slot>,
+    has_missing_commit: bool,
+    blob_offsets: BTreeMap<Key, BlobOffsets>,
 }
 
 /// The offsets of a name's blobs.
 #[derive(Clone, Copy, Default)]
-struct Slot {
+struct BlobOffsets {
     latest: u64,
     /// The newest blob with a valid checksum, or 0.
     intact: u64,
@@ -44,9 +44,9 @@ struct Slot {
 #[derive(Default)]
 struct Scan<'a> {
     blobs: HashMap<u64, &'a [u8]>,
-    indexes: BTreeMap<TableId, Index>,
+    indexes: BTreeMap<TableId, TableIndex>,
     /// Where the commits of the last batch begin.
-    tail: usize,
+    last_commits_start: usize,
     /// The end of the last valid frame.
     end: usize,
 }
@@ -54,8 +54,8 @@ struct Scan<'a> {
 impl<'a> Scan<'a> {
     fn of(file: &'a [u8], salt: u32) -> Self {
         let mut scan = Self {
-            tail: 2 * HEADER,
-            end: 2 * HEADER,
+            last_commits_start: 2 * HEADER_BYTES,
+            end: 2 * HEADER_BYTES,
             ..Self::default()
         };
         let mut offset = scan.end;
@@ -67,16 +67,16 @@ impl<'a> Scan<'a> {
                 }
                 continue;
             };
-            match format::read_entry(payload) {
-                Some(Entry::Blob) => {
+            match format::decode_frame(payload) {
+                Some(Frame::Blob) => {
                     scan.blobs.insert(offset as u64, payload);
-                    scan.tail = offset + frame::FRAME + payload.len();
+                    scan.last_commits_start = offset + frame::FRAME + payload.len();
                 }
-                Some(Entry::Commit(commit)) => {
-                    scan.tail = scan.tail.max(offset.min(commit.id as usize));
+                Some(Frame::Commit(commit)) => {
+                    scan.last_commits_start = scan.last_commits_start.max(offset.min(commit.id as usize));
                     scan.apply(commit);
                 }
-                Some(Entry::Removal(key)) => drop(scan.indexes.remove(&TableId::Stream(key))),
+                Some(Frame::Removal(key)) => drop(scan.indexes.remove(&TableId::Stream(key))),
                 None => {}
             }
             offset += frame::FRAME + payload.len();
@@ -90,21 +90,21 @@ impl<'a> Scan<'a> {
             // Skip the commit's duplicate copy.
             return;
         }
-        if commit.previous == 0 {
-            *index = Index::default();
+        if commit.previous_id == 0 {
+            *index = TableIndex::default();
         }
-        index.gap |= commit.previous != index.last_commit;
+        index.has_missing_commit |= commit.previous_id != index.last_commit;
         index.last_commit = commit.id;
-        index.cursor = commit.cursor;
+        index.metadata = commit.metadata;
         for (key, blob) in commit.entries {
             if blob == 0 {
-                index.slots.remove(&key);
+                index.blob_offsets.remove(&key);
                 continue;
             }
-            let slot = index.slots.entry(key).or_default();
-            slot.latest = blob;
+            let offsets = index.blob_offsets.entry(key).or_default();
+            offsets.latest = blob;
             if self.blobs.contains_key(&blob) {
-                slot.intact = blob;
+                offsets.intact = blob;
             }
         }
     }
@@ -124,42 +124,42 @@ pub(crate) fn recover(file: &[u8], cipher: &NamedKey) -> Result<Recovered, OpenE
     let Scan {
         blobs,
         indexes,
-        tail,
+        last_commits_start,
         end,
     } = Scan::of(file, salt);
     let mut state = State::default();
-    let mut layout = Layout::new(salt, end as u64);
-    layout.tail = file.get(tail..end).unwrap_or_default().to_vec();
+    let mut layout = LogLayout::new(salt, end as u64);
+    layout.last_commits = file.get(last_commits_start..end).unwrap_or_default().to_vec();
     let mut loaded = HashMap::<u64, Arc<Object>>::new();
     let (mut losses, mut live_bytes) = (0, 0);
     for (
         id,
-        Index {
+        TableIndex {
             last_commit,
-            mut cursor,
-            gap,
-            mut slots,
+            mut metadata,
+            has_missing_commit,
+            mut blob_offsets,
         },
     ) in indexes
     {
         let is_stream = matches!(id, TableId::Stream(_));
-        if gap && id == TableId::Records {
+        if has_missing_commit && id == TableId::Cache {
             // The missing commit may have revoked an authorization decision.
-            slots.clear();
+            blob_offsets.clear();
         }
-        let (mut stale, mut missing) = (0, usize::from(gap));
-        let mut objects = Vec::with_capacity(slots.len());
-        for (key, slot) in slots {
+        let (mut stale_count, mut missing_count) = (0, usize::from(has_missing_commit));
+        let mut objects = Vec::with_capacity(blob_offsets.len());
+        for (key, offsets) in blob_offsets {
             // Fall back to an earlier version only for objects. A stale authorization decision or queued write is
             // unsafe.
-            let offset = if is_stream { slot.intact } else { slot.latest };
+            let offset = if is_stream { offsets.intact } else { offsets.latest };
             let object = loaded.get(&offset).cloned().or_else(|| {
                 let payload = blobs.get(&offset)?;
                 let object = format::read_blob(payload, &key, BlobLocation { salt, offset }, cipher)?;
                 let object = if is_stream {
-                    state.versions.intern(object)
+                    state.interner.intern(object)
                 } else {
-                    state.versions.assign_serial(object)
+                    state.interner.assign_serial(object)
                 };
                 layout.blobs.insert(object.serial, offset);
                 loaded.insert(offset, object.clone());
@@ -167,31 +167,31 @@ pub(crate) fn recover(file: &[u8], cipher: &NamedKey) -> Result<Recovered, OpenE
                 Some(object)
             });
             let Some(object) = object else {
-                missing += 1;
+                missing_count += 1;
                 continue;
             };
-            stale += usize::from(offset != slot.latest);
+            stale_count += usize::from(offset != offsets.latest);
             live_bytes += 2 * (key.0.len() + key.1.len() + 6);
             objects.push((key, object));
         }
-        if missing > 0 {
-            cursor.integrity = Integrity::Incomplete;
-        } else if stale > 0 && cursor.integrity == Integrity::Synced {
-            cursor.integrity = Integrity::Stale;
+        if missing_count > 0 {
+            metadata.integrity = Integrity::Incomplete;
+        } else if stale_count > 0 && metadata.integrity == Integrity::Synced {
+            metadata.integrity = Integrity::Stale;
         }
-        let mut table = Table::new(cursor, objects.into_iter().collect());
-        if stale + missing > 0 {
-            losses += stale + missing;
+        let mut table = Table::new(metadata, objects.into_iter().collect());
+        if stale_count + missing_count > 0 {
+            losses += stale_count + missing_count;
             table.mark_all_dirty();
         }
         layout.commits.insert(id.clone(), last_commit);
         match id {
             TableId::Stream(key) => drop(state.streams.insert(key, table)),
-            TableId::Records => state.records = table,
+            TableId::Cache => state.cache = table,
             TableId::Queue => state.queue = table,
         }
     }
-    let sequences = state.queue.objects().values().map(|write| sequence(write));
+    let sequences = state.queue.objects().values().map(|write| queue_sequence(write));
     state.last_sequence = sequences.max().unwrap_or(0);
     layout.plan_compaction(live_bytes as u64);
     Ok(Recovered {

@@ -11,26 +11,29 @@ use smol_str::SmolStr;
 use crate::object::Key;
 use crate::{Change, Event, Integrity, Object, QueueFull, StreamKey};
 
-const MAX_RECORDS: usize = 20_000;
-const MAX_RECORD_BYTES: usize = 32 << 20;
-pub(crate) const MAX_QUEUED: usize = 10_000;
+const MAX_CACHE_ENTRIES: usize = 20_000;
+const MAX_CACHE_BYTES: usize = 32 << 20;
+pub(crate) const MAX_QUEUED_WRITES: usize = 10_000;
 pub(crate) const MAX_QUEUED_BYTES: usize = 16 << 20;
 
-/// Names a table. Records and queued writes are stored as objects without a namespace, named by their key.
+/// Names a table. Cache entries and queued writes are stored as objects without a namespace, named by their key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TableId {
     Stream(StreamKey),
-    Records,
+    /// The LRU key-value cache.
+    Cache,
+    /// The writes that were made offline.
     Queue,
 }
 
 /// The metadata that is committed together with a table's objects. Only streams use it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Cursor {
+pub(crate) struct TableMetadata {
     pub(crate) resource_version: SmolStr,
+    /// Whether the objects are complete and current.
     pub(crate) integrity: Integrity,
-    pub(crate) updated: Timestamp,
-    pub(crate) used: Timestamp,
+    pub(crate) last_updated: Timestamp,
+    pub(crate) last_used: Timestamp,
 }
 
 /// The parts of a table that are not in the log yet.
@@ -38,7 +41,7 @@ pub(crate) struct Cursor {
 enum Dirty {
     #[default]
     Nothing,
-    /// The cursor and these keys.
+    /// The metadata and these keys.
     Keys(BTreeSet<Key>),
     Everything,
 }
@@ -46,7 +49,7 @@ enum Dirty {
 /// Objects by name.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    pub(crate) cursor: Cursor,
+    pub(crate) metadata: TableMetadata,
     objects: BTreeMap<Key, Arc<Object>>,
     /// The sum of the objects' sizes.
     bytes: usize,
@@ -57,9 +60,9 @@ pub(crate) struct Table {
 #[derive(Debug)]
 pub(crate) struct Update {
     pub(crate) table: TableId,
-    pub(crate) cursor: Cursor,
+    pub(crate) metadata: TableMetadata,
     /// Whether `entries` is the whole table instead of only the changed entries.
-    pub(crate) whole: bool,
+    pub(crate) is_full_table: bool,
     pub(crate) entries: Vec<(Key, Option<Arc<Object>>)>,
 }
 
@@ -67,14 +70,14 @@ pub(crate) struct Update {
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) updates: Vec<Update>,
-    pub(crate) removed: BTreeSet<StreamKey>,
+    pub(crate) removed_streams: BTreeSet<StreamKey>,
 }
 
 impl Table {
-    pub(crate) fn new(cursor: Cursor, objects: BTreeMap<Key, Arc<Object>>) -> Self {
+    pub(crate) fn new(metadata: TableMetadata, objects: BTreeMap<Key, Arc<Object>>) -> Self {
         let bytes = objects.values().map(|object| object.bytes.len()).sum();
         Self {
-            cursor,
+            metadata,
             objects,
             bytes,
             dirty: Dirty::Nothing,
@@ -106,7 +109,7 @@ impl Table {
     }
 
     fn mark_dirty(&mut self, key: Key) {
-        self.mark_cursor_dirty();
+        self.mark_metadata_dirty();
         if let Dirty::Keys(keys) = &mut self.dirty {
             keys.insert(key);
             // Bound the dirty set, in case it is never flushed.
@@ -116,7 +119,7 @@ impl Table {
         }
     }
 
-    pub(crate) fn mark_cursor_dirty(&mut self) {
+    pub(crate) fn mark_metadata_dirty(&mut self) {
         if matches!(self.dirty, Dirty::Nothing) {
             self.dirty = Dirty::Keys(BTreeSet::new());
         }
@@ -126,27 +129,26 @@ impl Table {
         self.dirty = Dirty::Everything;
     }
 
-    /// Moves the cursor.
-    pub(crate) fn advance(&mut self, resource_version: &str, now: Timestamp) {
-        self.cursor.resource_version = resource_version.into();
-        self.cursor.updated = now;
-        self.mark_cursor_dirty();
+    pub(crate) fn set_resource_version(&mut self, resource_version: &str, now: Timestamp) {
+        self.metadata.resource_version = resource_version.into();
+        self.metadata.last_updated = now;
+        self.mark_metadata_dirty();
     }
 
-    fn update(&self, dirty: Dirty, table: impl FnOnce() -> TableId) -> Option<Update> {
+    fn pending_update(&self, dirty: Dirty, table: impl FnOnce() -> TableId) -> Option<Update> {
         let entry = |key: Key| {
             let object = self.objects.get(&key).cloned();
             (key, object)
         };
-        let (whole, entries) = match dirty {
+        let (is_full_table, entries) = match dirty {
             Dirty::Nothing => return None,
             Dirty::Keys(keys) => (false, keys.into_iter().map(entry).collect()),
             Dirty::Everything => (true, self.objects.keys().cloned().map(entry).collect()),
         };
         Some(Update {
             table: table(),
-            cursor: self.cursor.clone(),
-            whole,
+            metadata: self.metadata.clone(),
+            is_full_table,
             entries,
         })
     }
@@ -154,14 +156,15 @@ impl Table {
 
 /// Deduplicates object versions across streams, and assigns serial numbers.
 #[derive(Debug, Default)]
-pub(crate) struct Versions {
+pub(crate) struct ObjectInterner {
     /// The stored versions, by the hash of UID and resourceVersion. A collision only costs a second copy.
     by_hash: HashMap<u64, Weak<Object>>,
-    prune_at: usize,
+    /// The size of `by_hash` at which its dropped objects are next removed.
+    prune_at_len: usize,
     last_serial: u64,
 }
 
-impl Versions {
+impl ObjectInterner {
     pub(crate) fn assign_serial(&mut self, mut object: Object) -> Arc<Object> {
         self.last_serial += 1;
         object.serial = self.last_serial;
@@ -179,9 +182,9 @@ impl Versions {
         {
             return existing;
         }
-        if self.by_hash.len() >= self.prune_at {
+        if self.by_hash.len() >= self.prune_at_len {
             self.by_hash.retain(|_, version| version.strong_count() > 0);
-            self.prune_at = 2 * self.by_hash.len() + 256;
+            self.prune_at_len = 2 * self.by_hash.len() + 256;
         }
         let object = self.assign_serial(object);
         self.by_hash.insert(hash, Arc::downgrade(&object));
@@ -193,19 +196,22 @@ impl Versions {
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) streams: BTreeMap<StreamKey, Table>,
-    pub(crate) records: Table,
+    /// An LRU cache of small values, such as discovery documents and authorization decisions.
+    pub(crate) cache: Table,
+    /// The offline writes that await replay to the cloud.
     pub(crate) queue: Table,
-    pub(crate) versions: Versions,
+    pub(crate) interner: ObjectInterner,
     /// Streams whose removal the log does not have yet.
-    removed: BTreeSet<StreamKey>,
-    /// The tick of each record's last use; 0 if unused since startup.
-    record_uses: BTreeMap<SmolStr, u64>,
-    tick: u64,
+    removed_streams: BTreeSet<StreamKey>,
+    /// The value of `access_counter` at each cache entry's last access; absent if unused since startup.
+    cache_last_access: BTreeMap<SmolStr, u64>,
+    access_counter: u64,
+    /// The sequence number of the newest queued write.
     pub(crate) last_sequence: u64,
 }
 
 /// A queued write's place in the queue, which is stored as its resourceVersion.
-pub(crate) fn sequence(write: &Object) -> u64 {
+pub(crate) fn queue_sequence(write: &Object) -> u64 {
     write.resource_version.parse().unwrap_or(0)
 }
 
@@ -214,18 +220,20 @@ impl State {
         &mut self,
         key: &StreamKey,
         objects: Vec<Object>,
-        mut cursor: Cursor,
+        mut metadata: TableMetadata,
     ) -> Vec<Event> {
         let objects = objects
             .into_iter()
-            .map(|object| (object.key(), self.versions.intern(object)));
+            .map(|object| (object.key(), self.interner.intern(object)));
         let objects: BTreeMap<_, _> = objects.collect();
-        let before = self.streams.remove(key);
-        cursor.used = before.as_ref().map_or(cursor.used, |table| table.cursor.used);
-        let mut before = before.unwrap_or_default().objects;
+        let old_table = self.streams.remove(key);
+        metadata.last_used = old_table
+            .as_ref()
+            .map_or(metadata.last_used, |table| table.metadata.last_used);
+        let mut old_objects = old_table.unwrap_or_default().objects;
         let mut events = Vec::new();
         for (name, new) in &objects {
-            match before.remove(name) {
+            match old_objects.remove(name) {
                 None => events.push(Event::Added(new.clone())),
                 Some(old) if old == *new => {}
                 Some(old) if old.uid == new.uid => events.push(Event::Modified {
@@ -235,11 +243,11 @@ impl State {
                 Some(old) => events.extend([Event::Deleted(old), Event::Added(new.clone())]),
             }
         }
-        events.extend(before.into_values().map(Event::Deleted));
-        let mut table = Table::new(cursor, objects);
+        events.extend(old_objects.into_values().map(Event::Deleted));
+        let mut table = Table::new(metadata, objects);
         table.mark_all_dirty();
         self.streams.insert(key.clone(), table);
-        self.removed.remove(key);
+        self.removed_streams.remove(key);
         events
     }
 
@@ -251,11 +259,11 @@ impl State {
         now: Timestamp,
     ) -> Option<Event> {
         let table = self.streams.get_mut(key)?;
-        table.advance(resource_version, now);
+        table.set_resource_version(resource_version, now);
         match change {
             Change::Delete { namespace, name } => table.remove((namespace, name)).map(Event::Deleted),
             Change::Put(object) => {
-                let new = self.versions.intern(object);
+                let new = self.interner.intern(object);
                 match table.insert(new.clone()) {
                     None => Some(Event::Added(new)),
                     Some(old) => (old != new).then_some(Event::Modified { old, new }),
@@ -267,115 +275,113 @@ impl State {
     pub(crate) fn remove_stream(&mut self, key: &StreamKey) -> bool {
         let existed = self.streams.remove(key).is_some();
         if existed {
-            self.removed.insert(key.clone());
+            self.removed_streams.insert(key.clone());
         }
         existed
     }
 
-    pub(crate) fn use_record(&mut self, key: &str) -> Option<Arc<Object>> {
-        let record = self.records.get("", key)?.clone();
-        self.tick += 1;
-        self.record_uses.insert(record.name.clone(), self.tick);
-        Some(record)
+    pub(crate) fn cache_get(&mut self, key: &str) -> Option<Arc<Object>> {
+        let entry = self.cache.get("", key)?.clone();
+        self.access_counter += 1;
+        self.cache_last_access
+            .insert(entry.name.clone(), self.access_counter);
+        Some(entry)
     }
 
     /// Returns whether anything changed.
-    pub(crate) fn put_record(&mut self, key: &str, value: &[u8]) -> bool {
-        if value.len() > MAX_RECORD_BYTES / 2 {
-            return self.remove_record(key);
+    pub(crate) fn cache_put(&mut self, key: &str, value: &[u8]) -> bool {
+        if value.len() > MAX_CACHE_BYTES / 2 {
+            return self.cache_remove(key);
         }
-        if self.use_record(key).is_some_and(|record| record.bytes == value) {
+        if self.cache_get(key).is_some_and(|entry| entry.bytes == value) {
             return false;
         }
-        self.records
-            .insert(self.versions.assign_serial(Object::new("", key, "", "", value)));
-        self.use_record(key);
-        if self.records.objects.len() > MAX_RECORDS || self.records.bytes > MAX_RECORD_BYTES {
-            self.evict_records();
+        self.cache
+            .insert(self.interner.assign_serial(Object::new("", key, "", "", value)));
+        self.cache_get(key);
+        if self.cache.objects.len() > MAX_CACHE_ENTRIES || self.cache.bytes > MAX_CACHE_BYTES {
+            self.evict_cache_entries();
         }
         true
     }
 
     /// Evicts down to 90 % of the limits, so that sorting is rare.
-    fn evict_records(&mut self) {
-        let mut names: Vec<_> = self
-            .records
-            .objects
-            .keys()
-            .map(|(_, name)| name.clone())
-            .collect();
-        names.sort_by_cached_key(|name| self.record_uses.get(name).copied());
+    fn evict_cache_entries(&mut self) {
+        let mut names: Vec<_> = self.cache.objects.keys().map(|(_, name)| name.clone()).collect();
+        names.sort_by_cached_key(|name| self.cache_last_access.get(name).copied());
         for name in names {
-            if self.records.objects.len() <= MAX_RECORDS / 10 * 9
-                && self.records.bytes <= MAX_RECORD_BYTES / 10 * 9
+            if self.cache.objects.len() <= MAX_CACHE_ENTRIES / 10 * 9
+                && self.cache.bytes <= MAX_CACHE_BYTES / 10 * 9
             {
                 break;
             }
-            self.remove_record(&name);
+            self.cache_remove(&name);
         }
     }
 
-    pub(crate) fn remove_record(&mut self, key: &str) -> bool {
-        self.record_uses.remove(key);
-        self.records.remove((SmolStr::default(), key.into())).is_some()
+    pub(crate) fn cache_remove(&mut self, key: &str) -> bool {
+        self.cache_last_access.remove(key);
+        self.cache.remove((SmolStr::default(), key.into())).is_some()
     }
 
     pub(crate) fn enqueue(&mut self, key: &str, value: &[u8]) -> Result<u64, QueueFull> {
         let replaced = self.queue.get("", key).map(|write| write.bytes.len());
         let count = self.queue.objects.len() + usize::from(replaced.is_none());
-        if count > MAX_QUEUED || self.queue.bytes - replaced.unwrap_or(0) + value.len() > MAX_QUEUED_BYTES {
+        if count > MAX_QUEUED_WRITES
+            || self.queue.bytes - replaced.unwrap_or(0) + value.len() > MAX_QUEUED_BYTES
+        {
             return Err(QueueFull);
         }
         self.last_sequence += 1;
         let write = Object::new("", key, "", &self.last_sequence.to_string(), value);
-        self.queue.insert(self.versions.assign_serial(write));
+        self.queue.insert(self.interner.assign_serial(write));
         Ok(self.last_sequence)
     }
 
-    /// Takes the unwritten changes. They count as written unless they are passed to [`Self::restore`].
+    /// Takes the unwritten changes. They count as written unless they are passed to [`Self::mark_unwritten`].
     pub(crate) fn take_changes(&mut self) -> Batch {
-        let updates = self.updates(|table| mem::take(&mut table.dirty));
+        let updates = self.collect_updates(|table| mem::take(&mut table.dirty));
         Batch {
             updates,
-            removed: mem::take(&mut self.removed),
+            removed_streams: mem::take(&mut self.removed_streams),
         }
     }
 
     /// All tables, for a new log.
     pub(crate) fn full_batch(&mut self) -> Batch {
         Batch {
-            updates: self.updates(|_| Dirty::Everything),
-            removed: BTreeSet::new(),
+            updates: self.collect_updates(|_| Dirty::Everything),
+            removed_streams: BTreeSet::new(),
         }
     }
 
-    fn updates(&mut self, dirty: impl Fn(&mut Table) -> Dirty) -> Vec<Update> {
+    fn collect_updates(&mut self, dirty: impl Fn(&mut Table) -> Dirty) -> Vec<Update> {
         let mut updates = Vec::new();
         for (id, table) in [
             (TableId::Queue, &mut self.queue),
-            (TableId::Records, &mut self.records),
+            (TableId::Cache, &mut self.cache),
         ] {
             let dirty = dirty(table);
-            updates.extend(table.update(dirty, || id));
+            updates.extend(table.pending_update(dirty, || id));
         }
         for (key, table) in &mut self.streams {
             let dirty = dirty(table);
-            updates.extend(table.update(dirty, || TableId::Stream(key.clone())));
+            updates.extend(table.pending_update(dirty, || TableId::Stream(key.clone())));
         }
         updates
     }
 
     /// Marks a batch that could not be written as unwritten again.
-    pub(crate) fn restore(&mut self, batch: Batch) {
+    pub(crate) fn mark_unwritten(&mut self, batch: Batch) {
         for update in batch.updates {
             let table = match &update.table {
                 TableId::Stream(key) => self.streams.get_mut(key),
-                TableId::Records => Some(&mut self.records),
+                TableId::Cache => Some(&mut self.cache),
                 TableId::Queue => Some(&mut self.queue),
             };
             let Some(table) = table else { continue };
-            table.mark_cursor_dirty();
-            if update.whole {
+            table.mark_metadata_dirty();
+            if update.is_full_table {
                 table.mark_all_dirty();
             }
             update
@@ -384,9 +390,9 @@ impl State {
                 .for_each(|(key, _)| table.mark_dirty(key));
         }
         let still_removed = batch
-            .removed
+            .removed_streams
             .into_iter()
             .filter(|key| !self.streams.contains_key(key));
-        self.removed.extend(still_removed);
+        self.removed_streams.extend(still_removed);
     }
 }

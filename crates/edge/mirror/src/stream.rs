@@ -7,14 +7,14 @@ use smol_str::SmolStr;
 
 use crate::Object;
 
-/// The credential class of the node's own identity.
-pub const NODE_CLASS: &str = "node";
+/// The principal that stands for the node's own identity.
+pub const NODE_PRINCIPAL: &str = "node";
 
 /// Identifies one list-and-watch on the cloud. Keys are stored unencrypted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamKey {
-    /// The credential class that reads the stream: [`NODE_CLASS`], or a name for one user.
-    pub class: String,
+    /// The principal that reads the stream: [`NODE_PRINCIPAL`], or a name for one user.
+    pub principal: String,
     /// Empty for the core group.
     pub group: String,
     /// The API version within the group.
@@ -53,10 +53,10 @@ pub struct StreamInfo {
     pub integrity: Integrity,
     pub objects: usize,
     /// When the last list, event or bookmark arrived.
-    pub updated: Timestamp,
+    pub last_updated: Timestamp,
     /// When the stream was created or last touched, measured by [`crate::Mirror::running_time`]. Up to an hour too
     /// early after a restart.
-    pub used: Timestamp,
+    pub last_used: Timestamp,
 }
 
 /// A stream's objects at one resourceVersion.

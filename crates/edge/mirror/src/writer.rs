@@ -10,38 +10,39 @@ use clock::disk::{Disk, DiskFile, SystemDisk};
 use store::encryption::NamedKey;
 use store::frame;
 
-use crate::format::{self, BlobLocation, Commit, LOG, NEW_LOG};
+use crate::format::{self, BlobLocation, Commit, LOG_FILE, NEW_LOG_FILE};
 use crate::key_file;
 use crate::state::{Batch, TableId};
 
 /// Growth in bytes that never causes a compaction.
 const COMPACTION_SLACK_BYTES: u64 = 256 << 10;
 /// Frames are written in chunks of about this many bytes.
-const CHUNK: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// The offsets of a log's blobs and commits.
 #[derive(Debug)]
-pub(crate) struct Layout {
+pub(crate) struct LogLayout {
     salt: u32,
     /// The end of the valid part.
     end: u64,
+    /// The size in bytes beyond which the log is compacted.
     compact_at: u64,
     /// The last commits of a log that was just read. They are written once more, because after a failed sync they may
     /// exist only in the page cache.
-    pub(crate) tail: Vec<u8>,
+    pub(crate) last_commits: Vec<u8>,
     /// The offset of each written object, by its serial.
     pub(crate) blobs: HashMap<u64, u64>,
     /// The ID of each table's last commit.
     pub(crate) commits: BTreeMap<TableId, u64>,
 }
 
-impl Layout {
+impl LogLayout {
     pub(crate) fn new(salt: u32, end: u64) -> Self {
         Self {
             salt,
             end,
             compact_at: 0,
-            tail: Vec::new(),
+            last_commits: Vec::new(),
             blobs: HashMap::new(),
             commits: BTreeMap::new(),
         }
@@ -54,7 +55,7 @@ impl Layout {
     /// Appends a batch durably. The layout changes only if all of it was written.
     fn append(&mut self, file: &mut dyn DiskFile, batch: &Batch, cipher: &NamedKey) -> io::Result<()> {
         let mut out = Appender::new(file, self.salt, self.end);
-        let mut written = HashMap::new();
+        let mut new_blobs = HashMap::new();
         let mut commits = Vec::new();
         for update in &batch.updates {
             let cipher = is_encrypted(&update.table).then_some(cipher);
@@ -62,7 +63,7 @@ impl Layout {
             for (key, object) in &update.entries {
                 let mut offset = 0;
                 if let Some(object) = object {
-                    let existing_offset = self.blobs.get(&object.serial).or(written.get(&object.serial));
+                    let existing_offset = self.blobs.get(&object.serial).or(new_blobs.get(&object.serial));
                     offset = existing_offset.copied().unwrap_or(out.end());
                     if existing_offset.is_none() {
                         let location = BlobLocation {
@@ -70,37 +71,37 @@ impl Layout {
                             offset,
                         };
                         out.frame(|payload| format::put_blob(payload, object, location, cipher))?;
-                        written.insert(object.serial, offset);
+                        new_blobs.insert(object.serial, offset);
                     }
                 }
                 entries.push((key.clone(), offset));
             }
-            let previous = self.commits.get(&update.table).filter(|_| !update.whole);
+            let previous_id = self.commits.get(&update.table).filter(|_| !update.is_full_table);
             commits.push(Commit {
                 table: update.table.clone(),
                 id: self.end,
-                previous: previous.copied().unwrap_or(0),
-                cursor: update.cursor.clone(),
+                previous_id: previous_id.copied().unwrap_or(0),
+                metadata: update.metadata.clone(),
                 entries,
             });
         }
-        if !written.is_empty() {
+        if !new_blobs.is_empty() {
             out.sync()?;
         }
         for _copy in 0..2 {
             for commit in &commits {
                 out.frame(|payload| format::put_commit(payload, commit))?;
             }
-            for key in &batch.removed {
+            for key in &batch.removed_streams {
                 out.frame(|payload| format::put_removal(payload, key))?;
             }
         }
         out.sync()?;
         self.end = out.end();
-        self.blobs.extend(written);
+        self.blobs.extend(new_blobs);
         self.commits
             .extend(commits.into_iter().map(|commit| (commit.table, commit.id)));
-        for key in &batch.removed {
+        for key in &batch.removed_streams {
             self.commits.remove(&TableId::Stream(key.clone()));
         }
         Ok(())
@@ -110,18 +111,18 @@ impl Layout {
 fn is_encrypted(table: &TableId) -> bool {
     match table {
         TableId::Stream(key) => key.group.is_empty() && key.resource == "secrets",
-        TableId::Records | TableId::Queue => true,
+        TableId::Cache | TableId::Queue => true,
     }
 }
 
-/// A mirror's paths in the file system.
-pub(crate) struct Files {
+/// A mirror's paths in the file system, and the secret that its key file holds.
+pub(crate) struct MirrorFiles {
     pub(crate) directory: PathBuf,
     pub(crate) key_file: PathBuf,
     pub(crate) secret: Vec<u8>,
 }
 
-impl fmt::Debug for Files {
+impl fmt::Debug for MirrorFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.directory.fmt(f)
     }
@@ -134,15 +135,15 @@ pub(crate) struct Writer {
     cipher: NamedKey,
     env: Env,
     /// `None` until there is a log.
-    layout: Option<Layout>,
-    /// `Some` while the log is known to be durable and to end at `Layout::end`.
+    layout: Option<LogLayout>,
+    /// `Some` while the log is known to be durable and to end at `LogLayout::end`.
     file: Option<Box<dyn DiskFile>>,
     /// `None` on a simulated disk.
-    pub(crate) files: Option<Files>,
+    pub(crate) files: Option<MirrorFiles>,
 }
 
 impl Writer {
-    pub(crate) fn new(disk: Arc<dyn Disk>, cipher: NamedKey, env: Env, layout: Option<Layout>) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, cipher: NamedKey, env: Env, layout: Option<LogLayout>) -> Self {
         Self {
             disk,
             cipher,
@@ -161,7 +162,7 @@ impl Writer {
             tracing::warn!(path = ?files.key_file, "the mirror's key was removed or replaced, and is being recreated");
             key_file::write(&files.key_file, &files.secret)?;
         }
-        if !files.directory.join(LOG).try_exists()? {
+        if !files.directory.join(LOG_FILE).try_exists()? {
             if self.layout.take().is_some() {
                 tracing::warn!(path = ?files.directory, "the mirror's log was removed, and is being recreated");
             }
@@ -208,7 +209,7 @@ impl Writer {
             Some(file) => file,
             None => reopen(&*self.disk, layout)?,
         };
-        if (!batch.updates.is_empty() || !batch.removed.is_empty())
+        if (!batch.updates.is_empty() || !batch.removed_streams.is_empty())
             && let Err(error) = layout.append(&mut *file, batch, &self.cipher)
         {
             // Free the space immediately. If this fails too, the next call tries again.
@@ -222,21 +223,21 @@ impl Writer {
     /// Replaces the log. The new name is not durable before the next append.
     fn rewrite(&mut self, full_batch: &Batch) -> io::Result<()> {
         let salt = self.env.random_u64() as u32;
-        let written = self.disk.create(NEW_LOG).and_then(|mut file| {
+        let written = self.disk.create(NEW_LOG_FILE).and_then(|mut file| {
             let mut out = Appender::new(&mut *file, 0, 0);
             for _copy in 0..2 {
                 out.frame(|payload| format::put_header(payload, salt))?;
             }
             out.write()?;
-            let mut layout = Layout::new(salt, out.end());
+            let mut layout = LogLayout::new(salt, out.end());
             layout.append(&mut *file, full_batch, &self.cipher)?;
             layout.plan_compaction(layout.end);
-            self.disk.rename(NEW_LOG, LOG)?;
+            self.disk.rename(NEW_LOG_FILE, LOG_FILE)?;
             Ok(layout)
         });
         if written.is_err() {
             // The first error is the one to report, and `reopen` removes the file too.
-            drop(self.disk.remove(NEW_LOG));
+            drop(self.disk.remove(NEW_LOG_FILE));
         }
         self.layout = Some(written?);
         self.file = None;
@@ -245,15 +246,18 @@ impl Writer {
 }
 
 /// Opens the log, removes the temporary file and trailing bytes of a crash or failed write, and syncs.
-fn reopen(disk: &dyn Disk, layout: &mut Layout) -> io::Result<Box<dyn DiskFile>> {
-    if disk.list()?.iter().any(|name| name == NEW_LOG) {
-        disk.remove(NEW_LOG)?;
+fn reopen(disk: &dyn Disk, layout: &mut LogLayout) -> io::Result<Box<dyn DiskFile>> {
+    if disk.list()?.iter().any(|name| name == NEW_LOG_FILE) {
+        disk.remove(NEW_LOG_FILE)?;
     }
-    let mut file = disk.open(LOG)?;
+    let mut file = disk.open(LOG_FILE)?;
     file.truncate(layout.end)?;
-    file.write_at(layout.end - layout.tail.len() as u64, &layout.tail)?;
+    file.write_at(
+        layout.end - layout.last_commits.len() as u64,
+        &layout.last_commits,
+    )?;
     file.sync()?;
-    layout.tail = Vec::new();
+    layout.last_commits = Vec::new();
     disk.sync_directory()?;
     Ok(file)
 }
@@ -286,7 +290,7 @@ impl<'a> Appender<'a> {
         self.buffer.resize(start + frame::FRAME, 0);
         put_payload(&mut self.buffer);
         frame::end(&mut self.buffer[start..], self.salt);
-        if self.buffer.len() >= CHUNK {
+        if self.buffer.len() >= CHUNK_BYTES {
             self.write()
         } else {
             Ok(())

@@ -8,21 +8,21 @@ use std::{fs, io};
 use serde::Deserialize;
 
 use crate::object::Key;
-use crate::{ImportError, NODE_CLASS, Object, StreamKey};
+use crate::{ImportError, NODE_PRINCIPAL, Object, StreamKey};
 
 /// Several times the largest object that an API server accepts.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// The result of an import.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportCounts {
     pub streams: usize,
     pub objects: usize,
     /// How many files were not a readable object.
     pub skipped: usize,
 }
 
-type Resources = BTreeMap<StreamKey, BTreeMap<Key, Object>>;
+type ObjectsByStream = BTreeMap<StreamKey, BTreeMap<Key, Object>>;
 
 /// The resourceVersion as a number, which is how YurtHub orders versions.
 pub(crate) fn revision(object: &Object) -> u64 {
@@ -30,13 +30,13 @@ pub(crate) fn revision(object: &Object) -> u64 {
 }
 
 /// Reads the components that used the node's identity. The others used tokens whose access cannot be checked offline.
-pub(crate) fn read(folder: &Path) -> Result<(BTreeMap<StreamKey, Vec<Object>>, Imported), ImportError> {
-    let (mut own, mut multiplexed) = (Resources::new(), Resources::new());
+pub(crate) fn read(folder: &Path) -> Result<(BTreeMap<StreamKey, Vec<Object>>, ImportCounts), ImportError> {
+    let (mut node_resources, mut multiplexer_resources) = (ObjectsByStream::new(), ObjectsByStream::new());
     let mut skipped = 0;
     for (component, entry) in entries(folder)? {
         let resources = match component.as_str() {
-            "kubelet" | "yurthub" => &mut own,
-            name if name.starts_with("multiplexer-proxy-") => &mut multiplexed,
+            "kubelet" | "yurthub" => &mut node_resources,
+            name if name.starts_with("multiplexer-proxy-") => &mut multiplexer_resources,
             _ => continue,
         };
         let Entry::Directory(path) = entry else { continue };
@@ -47,21 +47,25 @@ pub(crate) fn read(folder: &Path) -> Result<(BTreeMap<StreamKey, Vec<Object>>, I
         }
     }
     // The multiplexer's lists are complete. Other copies of its resources are left over from older releases.
-    own.append(&mut multiplexed);
-    let objects = own.values().map(BTreeMap::len).sum();
-    let imported = Imported {
-        streams: own.len(),
+    node_resources.append(&mut multiplexer_resources);
+    let objects = node_resources.values().map(BTreeMap::len).sum();
+    let imported = ImportCounts {
+        streams: node_resources.len(),
         objects,
         skipped,
     };
-    let lists = own
+    let lists = node_resources
         .into_iter()
         .map(|(key, objects)| (key, objects.into_values().collect()));
     Ok((lists.collect(), imported))
 }
 
 /// Returns how many files were skipped.
-fn read_resource(directory_name: &str, path: &Path, resources: &mut Resources) -> Result<usize, ImportError> {
+fn read_resource(
+    directory_name: &str,
+    path: &Path,
+    resources: &mut ObjectsByStream,
+) -> Result<usize, ImportError> {
     let mut parts = directory_name.splitn(3, '.');
     let resource = parts.next().unwrap_or_default();
     if matches!(
@@ -71,7 +75,7 @@ fn read_resource(directory_name: &str, path: &Path, resources: &mut Resources) -
         return Ok(0);
     }
     let key = |group: &str, version: &str| StreamKey {
-        class: NODE_CLASS.into(),
+        principal: NODE_PRINCIPAL.into(),
         group: group.into(),
         version: version.into(),
         resource: resource.into(),

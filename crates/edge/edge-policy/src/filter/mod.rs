@@ -1,6 +1,6 @@
 //! Response filters: per-client rewrites of the cloud's objects on an edge node.
 //!
-//! [`Selection`] picks the filters for a request, and [`FilterSet::apply`] runs them on one object's JSON. Objects
+//! [`FilterSelector`] picks the filters for a request, and [`FilterSet::apply`] runs them on one object's JSON. Objects
 //! are edited as untyped JSON, so fields newer than this release survive. Nothing here changes what is stored.
 
 mod reported;
@@ -19,9 +19,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 pub(crate) use reported::is_endpoint_address;
-pub use reported::{PodState, Pods, Reported};
+pub use reported::{PodState, PodStates, PodsByNode};
 use rules::Effect;
-pub use selection::Selection;
+pub use selection::FilterSelector;
 pub use topology::{Topology, service_of};
 
 /// A response filter. Filters run in declaration order.
@@ -99,6 +99,7 @@ pub enum Outcome {
     Hidden,
 }
 
+/// A set of filters, with one bit for each.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FilterSet(u8);
 
@@ -186,8 +187,8 @@ impl FilterSet {
 
     /// Filters a response that is one object or a list; `None` if it is unchanged. A single object is never hidden.
     pub fn apply_to_body(self, node: &Node, topology: &Topology, json: &[u8]) -> Option<Vec<u8>> {
-        let apply = |json: &[u8]| match Head::of(json) {
-            Some(Head { metadata, .. }) => {
+        let apply = |json: &[u8]| match PartialObject::of(json) {
+            Some(PartialObject { metadata, .. }) => {
                 self.apply(node, topology, &metadata.namespace, &metadata.name, json)
             }
             None => Outcome::Unchanged,
@@ -229,7 +230,7 @@ impl FromIterator<Filter> for FilterSet {
 /// The few fields by which filters recognize an object. The other fields are skipped without allocating.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Head {
+struct PartialObject {
     metadata: Metadata,
     /// Set in an EndpointSlice.
     address_type: Option<String>,
@@ -244,7 +245,7 @@ struct Metadata {
     annotations: Value,
 }
 
-impl Head {
+impl PartialObject {
     fn of(json: &[u8]) -> Option<Self> {
         serde_json::from_slice(json).ok()
     }

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use super::rules::elements;
 
 /// All pods of one node, by UID.
-pub type Pods = BTreeMap<String, PodState>;
+pub type PodStates = BTreeMap<String, PodState>;
 /// The pods of the nodes whose reports override the cloud's endpoints, by node name.
-pub type Reported = BTreeMap<String, Arc<Pods>>;
+pub type PodsByNode = BTreeMap<String, Arc<PodStates>>;
 
 /// A pod's state as its kubelet last reported it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ pub(super) fn mentions_any_node<'a>(json: &[u8], mut nodes: impl Iterator<Item =
 
 /// Sets the addresses and readiness in an EndpointSlice or Endpoints object. Returns whether it changed.
 /// `publishes_not_ready` is its Service's `publishNotReadyAddresses`.
-pub(super) fn apply(reported: &Reported, publishes_not_ready: bool, object: &mut Value) -> bool {
+pub(super) fn apply(reported: &PodsByNode, publishes_not_ready: bool, object: &mut Value) -> bool {
     let mut changed = false;
     for endpoint in elements(object, "/endpoints") {
         let before = endpoint.clone();
@@ -94,7 +94,8 @@ pub(super) fn apply(reported: &Reported, publishes_not_ready: bool, object: &mut
 
 /// Gives an endpoint the address that its node reports, and returns whether the pod is ready: `Some(None)` if it has no
 /// address, and `None` if no report applies. Only the report of the endpoint's own node is used.
-fn apply_to_endpoint(reported: &Reported, endpoint: &mut Value, pointer: &str) -> Option<Option<bool>> {
+/// `pointer` is the JSON pointer of the address within the endpoint.
+fn apply_to_endpoint(reported: &PodsByNode, endpoint: &mut Value, pointer: &str) -> Option<Option<bool>> {
     let pods = reported.get(endpoint["nodeName"].as_str()?)?;
     let target = &endpoint["targetRef"];
     let pod = pods.get(target["uid"].as_str().filter(|_| target["kind"] == "Pod")?);

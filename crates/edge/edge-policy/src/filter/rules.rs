@@ -5,8 +5,9 @@ use serde_json::{Value, json};
 
 use super::{Filter, Node, Topology, reported};
 
-const KUBERNETES: (&str, &str) = ("default", "kubernetes");
-const KUBE_PROXY: (&str, &str) = ("kube-system", "kube-proxy");
+// Objects by namespace and name.
+const KUBERNETES_SERVICE: (&str, &str) = ("default", "kubernetes");
+const KUBE_PROXY_CONFIG_MAP: (&str, &str) = ("kube-system", "kube-proxy");
 const TUNNEL_SERVICE: (&str, &str) = ("kube-system", "x-tunnel-server-internal-svc");
 const DISCARD_ANNOTATION: &str = "svc.openyurt.io/discard";
 const LISTEN_ANNOTATION: &str = "nodeport.openyurt.io/listen";
@@ -31,12 +32,12 @@ pub(super) fn may_match(
     let mentions = |key: &str| memmem::find(json, key.split('/').next().unwrap_or(key).as_bytes()).is_some();
     match filter {
         Filter::ServiceTopology => {
-            (topology.has_services_in(namespace) && topology.affects(json))
+            (topology.has_services_in(namespace) && topology.has_service_topology(json))
                 || reported::mentions_any_node(json, topology.reported.keys())
         }
-        Filter::MasterService | Filter::ForwardKubeSvcTraffic => (namespace, name) == KUBERNETES,
+        Filter::MasterService | Filter::ForwardKubeSvcTraffic => (namespace, name) == KUBERNETES_SERVICE,
         Filter::DiscardCloudService => (namespace, name) == TUNNEL_SERVICE || mentions(DISCARD_ANNOTATION),
-        Filter::InClusterConfig => (namespace, name) == KUBE_PROXY,
+        Filter::InClusterConfig => (namespace, name) == KUBE_PROXY_CONFIG_MAP,
         Filter::NodePortIsolation => mentions(LISTEN_ANNOTATION),
         Filter::ServiceEnvUpdater => mentions("KUBERNETES_SERVICE_"),
     }
@@ -119,7 +120,8 @@ fn redirect_environment(node: &Node, pod: &mut Value) -> bool {
 
 fn is_cloud_service(service: &Value) -> bool {
     let metadata = &service["metadata"];
-    (metadata["namespace"] == TUNNEL_SERVICE.0 && metadata["name"] == TUNNEL_SERVICE.1)
+    let (tunnel_namespace, tunnel_name) = TUNNEL_SERVICE;
+    (metadata["namespace"] == tunnel_namespace && metadata["name"] == tunnel_name)
         || (service["spec"]["type"] == "LoadBalancer"
             && metadata["annotations"][DISCARD_ANNOTATION] == "true")
 }

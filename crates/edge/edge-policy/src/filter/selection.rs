@@ -8,18 +8,18 @@ use super::{Filter, FilterSet};
 
 /// Selects filters by component, verb and resource. A component is a User-Agent up to its first `/`, in lower case.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Selection {
+pub struct FilterSelector {
     disabled: FilterSet,
     /// The filters that the ConfigMap gives to each component.
-    added: BTreeMap<String, FilterSet>,
+    added_by_component: BTreeMap<String, FilterSet>,
 }
 
-impl Selection {
+impl FilterSelector {
     /// Creates the default selection, without the `disabled` filters.
     pub fn new(disabled: FilterSet) -> Self {
         Self {
             disabled,
-            added: BTreeMap::new(),
+            added_by_component: BTreeMap::new(),
         }
     }
 
@@ -28,7 +28,7 @@ impl Selection {
         let config_map: Value = config_map
             .and_then(|json| serde_json::from_slice(json).ok())
             .unwrap_or_default();
-        let mut added = BTreeMap::<_, FilterSet>::new();
+        let mut added_by_component = BTreeMap::<_, FilterSet>::new();
         for filter in FilterSet::ALL.iter() {
             let list = config_map["data"][filter.name()].as_str().unwrap_or_default();
             for name in list
@@ -36,11 +36,11 @@ impl Selection {
                 .map(component)
                 .filter(|name| !name.is_empty())
             {
-                added.entry(name).or_default().0 |= filter.bit();
+                added_by_component.entry(name).or_default().0 |= filter.bit();
             }
         }
-        let changed = added != self.added;
-        self.added = added;
+        let changed = added_by_component != self.added_by_component;
+        self.added_by_component = added_by_component;
         changed
     }
 
@@ -51,10 +51,14 @@ impl Selection {
         if component == "yurthub" || component.starts_with("multiplexer-proxy-") {
             return FilterSet::EMPTY;
         }
-        let added = self.added.get(&component).copied().unwrap_or_default();
+        let added = self
+            .added_by_component
+            .get(&component)
+            .copied()
+            .unwrap_or_default();
         let selected = FilterSet::ALL.iter().filter(|&filter| {
             !self.disabled.contains(filter)
-                && handles(filter, verb, group, resource)
+                && applies_to(filter, verb, group, resource)
                 && (added.contains(filter) || default_components(filter).contains(&component.as_str()))
         });
         selected.collect()
@@ -80,7 +84,7 @@ fn default_components(filter: Filter) -> &'static [&'static str] {
     }
 }
 
-fn handles(filter: Filter, verb: &str, group: &str, resource: &str) -> bool {
+fn applies_to(filter: Filter, verb: &str, group: &str, resource: &str) -> bool {
     const SLICES: (&str, &str) = ("discovery.k8s.io", "endpointslices");
     let (resources, extra_verbs): (&[_], &[&str]) = match filter {
         Filter::ServiceTopology => (&[SLICES, ("", "endpoints")], &[]),

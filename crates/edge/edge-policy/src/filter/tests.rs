@@ -15,7 +15,7 @@ fn node(pool: &str) -> Node {
     }
 }
 
-fn bytes(value: &Value) -> Vec<u8> {
+fn json_bytes(value: &Value) -> Vec<u8> {
     value.to_string().into_bytes()
 }
 
@@ -23,7 +23,13 @@ fn bytes(value: &Value) -> Vec<u8> {
 fn filtered_object(filters: &[Filter], node: &Node, topology: &Topology, object: &Value) -> Value {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
     let set: FilterSet = filters.iter().copied().collect();
-    match set.apply(node, topology, text("namespace"), text("name"), &bytes(object)) {
+    match set.apply(
+        node,
+        topology,
+        text("namespace"),
+        text("name"),
+        &json_bytes(object),
+    ) {
         Outcome::Unchanged => object.clone(),
         Outcome::Changed(json) => serde_json::from_slice(&json).unwrap(),
         Outcome::Hidden => Value::Null,
@@ -35,7 +41,7 @@ fn filtered_object_with(filter: Filter, object: &Value) -> Value {
 }
 
 fn selected_filters(
-    selection: &Selection,
+    selection: &FilterSelector,
     agent: &str,
     verb: &str,
     (group, resource): (&str, &str),
@@ -53,7 +59,7 @@ fn service(namespace: &str, name: &str, kind: &str, annotations: Value) -> Value
 
 #[test]
 fn components_get_their_default_filters() {
-    let selection = Selection::new(FilterSet::EMPTY);
+    let selection = FilterSelector::new(FilterSet::EMPTY);
     let cases: [(_, _, _, &[Filter]); 16] = [
         (
             "kubelet/v1.34.0 (linux/amd64)",
@@ -103,8 +109,8 @@ fn components_get_their_default_filters() {
 
 #[test]
 fn the_config_map_adds_components_until_it_is_deleted() {
-    let mut selection = Selection::new(FilterSet::EMPTY);
-    let config = bytes(&json!({"data": {
+    let mut selection = FilterSelector::new(FilterSet::EMPTY);
+    let config = json_bytes(&json!({"data": {
         "servicetopology": "foo, Cilium-Agent/1.16 ,,yurthub\nmultiplexer-proxy-b\n",
         "nodeportisolation": "zag", "discardcloudservice": "zag", "masterservice": "", "cache_agents": "*",
     }}));
@@ -133,13 +139,13 @@ fn the_config_map_adds_components_until_it_is_deleted() {
         [MasterService]
     );
     assert!(selection.configure(None));
-    assert_eq!(selection, Selection::new(FilterSet::EMPTY));
+    assert_eq!(selection, FilterSelector::new(FilterSet::EMPTY));
 }
 
 #[test]
 fn disabled_filters_are_never_selected() {
     let kube_proxy_filters = |disabled| {
-        let mut selection = Selection::new(disabled);
+        let mut selection = FilterSelector::new(disabled);
         selection.configure(Some(br#"{"data":{"discardcloudservice":"kube-proxy"}}"#));
         selected_filters(&selection, "kube-proxy", "list", SERVICES)
     };
@@ -233,9 +239,9 @@ fn node_ports_are_open_in_the_listed_pools() {
 #[test]
 fn only_the_kubeconfig_line_of_kube_proxy_is_commented_out() {
     let config_map = |name: &str, config: &str| json!({"metadata": {"namespace": "kube-system", "name": name}, "data": {"config.conf": config, "kubeconfig.conf": "kubeconfig: x"}});
-    for end in ["\n", "\r\n"] {
+    for line_ending in ["\n", "\r\n"] {
         let before = format!(
-            "clientConnection:{end}      kubeconfig: /var/lib/kube-proxy/kubeconfig.conf{end}  qps: 0"
+            "clientConnection:{line_ending}      kubeconfig: /var/lib/kube-proxy/kubeconfig.conf{line_ending}  qps: 0"
         );
         let after = before.replace("  kubeconfig:", "  #kubeconfig:");
         for config in [&before, &after] {
@@ -305,8 +311,8 @@ fn topology(key: &str, pool: &[Value]) -> Topology {
         "ClusterIP",
         json!({"openyurt.io/topologyKeys": key}),
     );
-    topology.set_service("default", "web", Some(&bytes(&service)));
-    let pool: Vec<_> = pool.iter().map(bytes).collect();
+    topology.set_service("default", "web", Some(&json_bytes(&service)));
+    let pool: Vec<_> = pool.iter().map(json_bytes).collect();
     topology.set_pool(pool.iter().map(Vec::as_slice));
     topology
 }
@@ -368,8 +374,8 @@ fn topology_reports_the_changes_that_alter_endpoints() {
     let mut topology = topology("kubernetes.io/hostname", &[]);
     let [mut slice, _, endpoints] = endpoint_objects(&[1]);
     for object in [&slice, &endpoints] {
-        assert_eq!(service_of(&bytes(object)).as_deref(), Some("web"));
-        assert!(topology.affects(&bytes(object)));
+        assert_eq!(service_of(&json_bytes(object)).as_deref(), Some("web"));
+        assert!(topology.has_service_topology(&json_bytes(object)));
     }
     slice["metadata"]["namespace"] = json!("other");
     assert_eq!(
@@ -377,14 +383,14 @@ fn topology_reports_the_changes_that_alter_endpoints() {
         slice
     );
     slice["metadata"] = json!({"namespace": "default", "name": "web"});
-    assert_eq!(service_of(&bytes(&slice)), None);
+    assert_eq!(service_of(&json_bytes(&slice)), None);
     assert_eq!(
         filtered_object(&[ServiceTopology], &node("a"), &topology, &slice),
         slice
     );
 
     let annotated = |key| {
-        bytes(&service(
+        json_bytes(&service(
             "default",
             "web",
             "NodePort",
@@ -409,9 +415,10 @@ fn topology_reports_the_changes_that_alter_endpoints() {
 
 #[test]
 fn endpoints_use_the_report_of_their_own_node() {
+    // Columns: the stored endpoint, the reporting node, its report (`UID READINESS IP...`), a special case, the result.
     // The endpoint is the pod `u` on the node `n`. Its state is `+` (ready and serving), `s` (serving but not ready),
     // `p` (ready only through `publishNotReadyAddresses`) or `-` (neither ready nor serving).
-    for (stored, node_name, pod, flag, expected) in [
+    for (stored, node_name, pod, special_case, expected) in [
         ("10.0.0.1 +", "n", "u ready 10.0.0.1", "", "10.0.0.1 +"),
         ("10.0.0.1 +", "n", "u ready fd00::2 10.0.0.2", "", "10.0.0.2 +"),
         ("fd00::1 +", "n", "u ready 10.0.0.2 fd00::2", "", "fd00::2 +"),
@@ -428,7 +435,9 @@ fn endpoints_use_the_report_of_their_own_node() {
             let (ip, state) = text.split_once(' ').unwrap();
             let metadata = json!({"namespace": "default", "name": "web", "labels": {"kubernetes.io/service-name": "web"}});
             let (target, is_ready) = (json!({"kind": "Pod", "uid": "u"}), "+p".contains(state));
-            let conditions = json!({"ready": is_ready, "serving": "+s".contains(state), "terminating": flag == "terminating"});
+            let conditions = json!({
+                "ready": is_ready, "serving": "+s".contains(state), "terminating": special_case == "terminating",
+            });
             let endpoints = json!([
                 {"addresses": [ip], "nodeName": "n", "targetRef": target, "conditions": conditions},
                 {"addresses": ["10.0.0.9"], "nodeName": "n"},
@@ -442,8 +451,9 @@ fn endpoints_use_the_report_of_their_own_node() {
             let mut objects =
                 vec![json!({"metadata": metadata, "addressType": "IP", "endpoints": endpoints})];
             // Endpoints objects do not list terminating pods.
-            objects
-                .extend((flag != "terminating").then(|| json!({"metadata": metadata, "subsets": [subset]})));
+            objects.extend(
+                (special_case != "terminating").then(|| json!({"metadata": metadata, "subsets": [subset]})),
+            );
             objects
         };
         let words: Vec<&str> = pod.split(' ').collect();
@@ -452,15 +462,16 @@ fn endpoints_use_the_report_of_their_own_node() {
             ready: words[1] == "ready",
         };
         let mut topology = Topology::default();
-        let service = json!({"metadata": {}, "spec": {"publishNotReadyAddresses": flag == "published"}});
+        let service =
+            json!({"metadata": {}, "spec": {"publishNotReadyAddresses": special_case == "published"}});
         assert_eq!(
-            topology.set_service("default", "web", Some(&bytes(&service))),
-            flag == "published"
+            topology.set_service("default", "web", Some(&json_bytes(&service))),
+            special_case == "published"
         );
         topology.reported = [
             (
                 "n".to_owned(),
-                Pods::from([(
+                PodStates::from([(
                     "u".to_owned(),
                     PodState {
                         ips: vec![[10, 0, 0, 1].into()],
@@ -471,7 +482,7 @@ fn endpoints_use_the_report_of_their_own_node() {
             ),
             (
                 node_name.to_owned(),
-                Pods::from([(words[0].to_owned(), state)]).into(),
+                PodStates::from([(words[0].to_owned(), state)]).into(),
             ),
         ]
         .into();
@@ -480,7 +491,11 @@ fn endpoints_use_the_report_of_their_own_node() {
                 .iter()
                 .map(|object| filtered_object(&[ServiceTopology], &node("a"), &topology, object)),
         );
-        assert_eq!(filtered, objects(expected), "{stored}, {node_name}: {pod} {flag}");
+        assert_eq!(
+            filtered,
+            objects(expected),
+            "{stored}, {node_name}: {pod} {special_case}"
+        );
     }
 }
 
@@ -514,7 +529,7 @@ fn pod_readiness_uses_the_kubelet_status_and_readiness_gates() {
 fn hidden_objects_are_removed_from_lists_but_not_from_gets() {
     let set = FilterSet::from_iter([MasterService, DiscardCloudService]);
     let body = |value: &Value| {
-        let filtered = set.apply_to_body(&node("a"), &Topology::default(), &bytes(value));
+        let filtered = set.apply_to_body(&node("a"), &Topology::default(), &json_bytes(value));
         filtered.map(|json| serde_json::from_slice::<Value>(&json).unwrap())
     };
     let list =
@@ -576,12 +591,12 @@ fn malformed_objects_never_cause_a_panic_or_invalid_json() {
         let mut all = Vec::new();
         collect_pointers(&object, String::new(), &mut all);
         for pointer in all {
-            for wrong in [json!(null), json!(1), json!("x"), json!([1]), json!({})] {
+            for wrong_type in [json!(null), json!(1), json!("x"), json!([1]), json!({})] {
                 let mut object = object.clone();
-                *object.pointer_mut(&pointer).unwrap() = wrong;
+                *object.pointer_mut(&pointer).unwrap() = wrong_type;
                 for (namespace, name) in [("default", "kubernetes"), ("kube-system", "kube-proxy")] {
                     if let Outcome::Changed(json) =
-                        FilterSet::ALL.apply(&node("a"), &topology, namespace, name, &bytes(&object))
+                        FilterSet::ALL.apply(&node("a"), &topology, namespace, name, &json_bytes(&object))
                     {
                         assert!(serde_json::from_slice::<Value>(&json).unwrap().is_object());
                     }

@@ -8,13 +8,13 @@ use machinery::json::text;
 use serde_json::Value;
 
 use super::rules::elements;
-use super::{Head, Node, Reported, reported};
+use super::{Node, PartialObject, PodsByNode, reported};
 
 const TOPOLOGY_ANNOTATION: &str = "openyurt.io/topologyKeys";
-const HOSTNAME: &str = "kubernetes.io/hostname";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Scope {
+enum TrafficScope {
     Node,
     Pool,
 }
@@ -23,13 +23,13 @@ enum Scope {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
     /// The annotated Services, by namespace and name.
-    services: BTreeMap<String, BTreeMap<String, Scope>>,
+    services: BTreeMap<String, BTreeMap<String, TrafficScope>>,
     /// The pool's nodes; `None` while the pool is unknown, which leaves endpoints as they are.
     pool_nodes: Option<BTreeSet<String>>,
     /// The Services with `publishNotReadyAddresses`, by namespace and name.
     publishing_not_ready: BTreeSet<(String, String)>,
     /// The nodes' pod reports, which apply while the cloud's endpoints may be out of date.
-    pub reported: Reported,
+    pub reported: PodsByNode,
     /// The nodes for which a resuming client may have missed a report. Set only in that client's copy.
     pub stale_nodes: BTreeSet<String>,
 }
@@ -37,10 +37,10 @@ pub struct Topology {
 impl Topology {
     /// Records a Service's JSON, or `None` if it was deleted. Returns whether its endpoints now filter differently.
     pub fn set_service(&mut self, namespace: &str, name: &str, json: Option<&[u8]>) -> bool {
-        let scope = json.and_then(Head::of).and_then(|service| {
+        let scope = json.and_then(PartialObject::of).and_then(|service| {
             match service.metadata.annotations[TOPOLOGY_ANNOTATION].as_str()? {
-                HOSTNAME => Some(Scope::Node),
-                "openyurt.io/nodepool" | "kubernetes.io/zone" => Some(Scope::Pool),
+                HOSTNAME_LABEL => Some(TrafficScope::Node),
+                "openyurt.io/nodepool" | "kubernetes.io/zone" => Some(TrafficScope::Pool),
                 _ => None,
             }
         });
@@ -86,10 +86,10 @@ impl Topology {
     }
 
     /// Whether an EndpointSlice or Endpoints object belongs to a Service with a topology.
-    pub fn affects(&self, json: &[u8]) -> bool {
-        let head = Head::of(json);
-        head.is_some_and(|head| {
-            self.scope(&head.metadata.namespace, service_name(&head))
+    pub fn has_service_topology(&self, json: &[u8]) -> bool {
+        let partial_object = PartialObject::of(json);
+        partial_object.is_some_and(|partial_object| {
+            self.scope(&partial_object.metadata.namespace, service_name(&partial_object))
                 .is_some()
         })
     }
@@ -98,7 +98,7 @@ impl Topology {
         self.services.contains_key(namespace)
     }
 
-    fn scope(&self, namespace: &str, name: &str) -> Option<Scope> {
+    fn scope(&self, namespace: &str, name: &str) -> Option<TrafficScope> {
         self.services.get(namespace)?.get(name).copied()
     }
 
@@ -109,11 +109,14 @@ impl Topology {
 
     /// Filters an EndpointSlice or Endpoints object. Returns whether it changed.
     pub(super) fn apply(&self, node: &Node, object: &mut Value) -> bool {
-        let Ok(head) = <Head as serde::Deserialize>::deserialize(&*object) else {
+        let Ok(partial_object) = <PartialObject as serde::Deserialize>::deserialize(&*object) else {
             return false;
         };
-        let service = (head.metadata.namespace.clone(), service_name(&head).to_owned());
-        self.restrict(node, &head, object)
+        let service = (
+            partial_object.metadata.namespace.clone(),
+            service_name(&partial_object).to_owned(),
+        );
+        self.remove_out_of_scope(node, &partial_object, object)
             | (!self.reported.is_empty()
                 && reported::apply(
                     &self.reported,
@@ -123,21 +126,21 @@ impl Topology {
     }
 
     /// Removes the endpoints that are out of scope or on no known node. Returns whether there were any.
-    fn restrict(&self, node: &Node, head: &Head, object: &mut Value) -> bool {
+    fn remove_out_of_scope(&self, node: &Node, partial_object: &PartialObject, object: &mut Value) -> bool {
         let pool = match (
-            self.scope(&head.metadata.namespace, service_name(head)),
+            self.scope(&partial_object.metadata.namespace, service_name(partial_object)),
             &self.pool_nodes,
         ) {
-            (Some(Scope::Node), _) => None,
-            (Some(Scope::Pool), _) if node.pool.is_empty() => None,
-            (Some(Scope::Pool), Some(nodes)) => Some(nodes),
-            (Some(Scope::Pool), None) | (None, _) => return false,
+            (Some(TrafficScope::Node), _) => None,
+            (Some(TrafficScope::Pool), _) if node.pool.is_empty() => None,
+            (Some(TrafficScope::Pool), Some(nodes)) => Some(nodes),
+            (Some(TrafficScope::Pool), None) | (None, _) => return false,
         };
         let in_scope = |endpoint: &Value| {
             // discovery.k8s.io/v1beta1 has the node in `topology`.
             let name = endpoint["nodeName"]
                 .as_str()
-                .or(endpoint["topology"][HOSTNAME].as_str());
+                .or(endpoint["topology"][HOSTNAME_LABEL].as_str());
             name.is_some_and(|name| pool.map_or(name == node.name, |nodes| nodes.contains(name)))
         };
         let mut changed = retain(object, "endpoints", in_scope);
@@ -172,14 +175,14 @@ fn retain(object: &mut Value, field: &str, keep: impl Fn(&Value) -> bool) -> boo
         })
 }
 
-fn service_name(head: &Head) -> &str {
-    match head.address_type {
-        Some(_) => text(&head.metadata.labels["kubernetes.io/service-name"]),
-        None => &head.metadata.name,
+fn service_name(partial_object: &PartialObject) -> &str {
+    match partial_object.address_type {
+        Some(_) => text(&partial_object.metadata.labels["kubernetes.io/service-name"]),
+        None => &partial_object.metadata.name,
     }
 }
 
 /// The name of the Service that an EndpointSlice or Endpoints object belongs to.
 pub fn service_of(json: &[u8]) -> Option<String> {
-    Some(service_name(&Head::of(json)?).to_owned()).filter(|name| !name.is_empty())
+    Some(service_name(&PartialObject::of(json)?).to_owned()).filter(|name| !name.is_empty())
 }

@@ -15,10 +15,10 @@ use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 
 use self::upgrade::internal_error;
-use crate::certs::{RECOVERY, client_validity};
+use crate::certs::{RECOVERY_HINT, client_cert_validity};
 use crate::config::is_bootstrap_token;
 use crate::listen::OverLoopback;
-use crate::node::Node;
+use crate::node::Daemon;
 use crate::status::Status;
 
 /// The maximum request body size, in bytes.
@@ -27,12 +27,12 @@ const BODY_LIMIT: usize = 4_096;
 /// An HTTP status code and an error message.
 type HttpError = (StatusCode, String);
 
-pub(crate) struct Admin {
-    pub(crate) node: Arc<Node>,
+pub(crate) struct AdminHandler {
+    pub(crate) daemon: Arc<Daemon>,
     pub(crate) registry: Registry,
 }
 
-impl Handle for Admin {
+impl Handle for AdminHandler {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move {
             self.route_request(request)
@@ -42,10 +42,10 @@ impl Handle for Admin {
     }
 }
 
-/// Serves requests in place of [`Admin`] until the node has its first certificate.
-pub(crate) struct Bootstrapping;
+/// Serves requests in place of [`AdminHandler`] until the node has its first certificate.
+pub(crate) struct BootstrapHandler;
 
-impl Handle for Bootstrapping {
+impl Handle for BootstrapHandler {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
         let (code, message) = match request.uri().path() {
             "/v1/healthz" => (StatusCode::OK, "OK"),
@@ -58,11 +58,11 @@ impl Handle for Bootstrapping {
     }
 }
 
-impl Admin {
+impl AdminHandler {
     async fn route_request(&self, request: Request<Body>) -> Result<Response<Body>, HttpError> {
         let (parts, body) = request.into_parts();
         let segments: Vec<&str> = parts.uri.path().split('/').skip(1).collect();
-        let Node { config, cloud, .. } = &*self.node;
+        let Daemon { config, cloud, .. } = &*self.daemon;
         let message = match (parts.method.as_str(), &segments[..]) {
             ("GET" | "HEAD", ["v1", "healthz"]) => "OK".to_owned(),
             ("GET" | "HEAD", ["v1", "readyz"]) => {
@@ -71,10 +71,10 @@ impl Admin {
                 "OK".to_owned()
             }
             ("GET", ["metrics"]) => {
-                let Node { metrics, proxy, .. } = &*self.node;
+                let Daemon { metrics, proxy, .. } = &*self.daemon;
                 let storage_error = proxy.status().storage_error;
                 let text = metrics.to_text(&cloud.servers(), &proxy.pool_scope(), storage_error.as_deref())
-                    + &self.node.check_metrics()
+                    + &self.daemon.offline_check_metrics()
                     + &cloud.traffic_metrics()
                     + &kube_http::metrics::to_text(&self.registry);
                 let content_type = "text/plain; version=0.0.4; charset=utf-8";
@@ -86,22 +86,25 @@ impl Admin {
             }
             ("GET", ["v1", "status"]) => return Ok(respond::json(StatusCode::OK, &json!(self.status()))),
             ("GET", ["v1", "check"]) => {
-                return Ok(respond::json(StatusCode::OK, &json!(self.node.check().await)));
+                return Ok(respond::json(
+                    StatusCode::OK,
+                    &json!(self.daemon.check_offline_readiness().await),
+                ));
             }
             ("GET", ["pods"]) => {
                 let node = &config.node_name;
                 let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}&resourceVersion=0");
                 let mut pods = self
-                    .node
+                    .daemon
                     .local_client()
                     .get_path(&path)
                     .await
                     .map_err(internal_error)?;
-                self.node.proxy.apply_queued_statuses(&mut pods);
+                self.daemon.proxy.apply_queued_statuses(&mut pods);
                 return Ok(respond::json(StatusCode::OK, &pods));
             }
             ("POST", ["v1", "resync"]) => self.resync().await?,
-            ("POST" | "PUT", ["v1", "token"]) => self.set_token(body).await?,
+            ("POST" | "PUT", ["v1", "token"]) => self.set_bootstrap_token(body).await?,
             (
                 "POST",
                 [
@@ -135,14 +138,19 @@ impl Admin {
     }
 
     fn ready(&self) -> Result<(), String> {
-        let now = self.node.env.now();
-        self.node.proxy.ready()?;
-        let client = client_validity(&self.node.cloud.access());
-        let client = client
+        let now = self.daemon.env.now();
+        self.daemon.proxy.ready()?;
+        let validity = client_cert_validity(&self.daemon.cloud.client_config());
+        let expiry_problem = validity
             .filter(|validity| validity.not_after <= now)
             .and_then(|validity| validity.check(now).err());
-        let client = client.map(|problem| format!("the client certificate {problem}: {RECOVERY}"));
-        let problems = Vec::from_iter(client.into_iter().chain(self.node.serving.ready(now).err()));
+        let client_problem =
+            expiry_problem.map(|problem| format!("the client certificate {problem}: {RECOVERY_HINT}"));
+        let problems = Vec::from_iter(
+            client_problem
+                .into_iter()
+                .chain(self.daemon.serving_cert.ready(now).err()),
+        );
         if problems.is_empty() {
             Ok(())
         } else {
@@ -151,15 +159,15 @@ impl Admin {
     }
 
     fn status(&self) -> Status {
-        let Node {
+        let Daemon {
             config, cloud, proxy, ..
-        } = &*self.node;
-        let link = cloud.link().borrow().clone();
+        } = &*self.daemon;
+        let connectivity = cloud.connectivity().borrow().clone();
         Status {
             node: config.node_name.clone(),
             pool: proxy.pool(),
-            online: link.online,
-            since: format!("{:.0}", link.since),
+            online: connectivity.online,
+            since: format!("{:.0}", connectivity.since),
             not_ready: self.ready().err(),
             servers: cloud.servers(),
             proxy: proxy.status(),
@@ -168,24 +176,24 @@ impl Admin {
 
     /// Runs a resync, which continues if the caller disconnects.
     async fn resync(&self) -> Result<String, HttpError> {
-        let proxy = Arc::clone(&self.node.proxy);
+        let proxy = Arc::clone(&self.daemon.proxy);
         let task = tokio::spawn(async move {
             let result = proxy.resync().await;
             tracing::info!(error = result.as_ref().err(), "resync finished");
             result
         });
         let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
-        let postponed = result.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
+        let postponed_users = result.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
         // Only the kubelet requests these tokens.
-        if let Some((pod, token)) = self.node.proxy.missing_tokens().first() {
+        if let Some((pod, token)) = self.daemon.proxy.missing_tokens().first() {
             let why = format!("the objects were read again, but pod {pod} still needs {token}");
             return Err((StatusCode::CONFLICT, why));
         }
-        let lines = postponed.iter().map(|class| format!("\n{class}"));
+        let lines = postponed_users.iter().map(|user| format!("\n{user}"));
         Ok(std::iter::once("OK".to_owned()).chain(lines).collect())
     }
 
-    async fn set_token(&self, body: Body) -> Result<String, HttpError> {
+    async fn set_bootstrap_token(&self, body: Body) -> Result<String, HttpError> {
         let body = body.read(BODY_LIMIT).await.map_err(|error| match error {
             ReadError::TooLarge(_) => (
                 StatusCode::PAYLOAD_TOO_LARGE,
@@ -201,9 +209,9 @@ impl Admin {
             let why = r#"the body must be of the form {"jointoken": "abcdef.0123456789abcdef"}"#;
             return Err((StatusCode::BAD_REQUEST, why.to_owned()));
         };
-        self.node
+        self.daemon
             .credentials
-            .set_token(token, &self.node.cloud)
+            .set_bootstrap_token(token, &self.daemon.cloud)
             .map_err(internal_error)?;
         Ok("OK".to_owned())
     }

@@ -20,6 +20,7 @@ const READ_RETRY_TIMEOUT: Duration = Duration::from_mins(15);
 
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
+// DER-encoded object identifiers.
 const COMMON_NAME: &[u8] = b"\x06\x03\x55\x04\x03";
 const ORGANIZATION: &[u8] = b"\x06\x03\x55\x04\x0a";
 const SUBJECT_ALT_NAME: &[u8] = b"\x06\x03\x55\x1d\x11";
@@ -73,13 +74,16 @@ impl CsrSpec {
 
     /// Encodes the PKCS #10 request (RFC 2986).
     fn encode(&self, key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
-        let part = |oid, text: &str| der(SET, &[&der(SEQUENCE, &[oid, &der(0x0c, &[text.as_bytes()])])]);
+        // DER tags: 0x02 INTEGER, 0x03 BIT STRING, 0x04 OCTET STRING, 0x0c UTF8String, 0x82 dNSName, 0x87 iPAddress,
+        // 0xa0 the request's attributes.
+        let name_attribute =
+            |oid, text: &str| der(SET, &[&der(SEQUENCE, &[oid, &der(0x0c, &[text.as_bytes()])])]);
         let mut subject: Vec<u8> = self
             .organizations
             .iter()
-            .flat_map(|name| part(ORGANIZATION, name))
+            .flat_map(|name| name_attribute(ORGANIZATION, name))
             .collect();
-        subject.extend(part(COMMON_NAME, &format!("system:node:{}", self.node)));
+        subject.extend(name_attribute(COMMON_NAME, &format!("system:node:{}", self.node)));
 
         let names = self.names.iter().flat_map(|name| der(0x82, &[name.as_bytes()]));
         let addresses = self.addresses.iter().flat_map(|address| match address {

@@ -16,10 +16,10 @@ use k8s_client::BoxError;
 use runtime::Chain;
 use tokio::sync::watch;
 
-pub(crate) use self::serving::Serving;
+pub(crate) use self::serving::ServingCertManager;
 use self::store::Certificate;
-use self::token::OwnCertificate;
-use crate::cloud::{Access, Cloud};
+use self::token::ClientCertManager;
+use crate::cloud::{ClientConfig, Cloud};
 use crate::config::{Bootstrap, Config, server_url};
 use crate::files;
 
@@ -29,64 +29,64 @@ const RELOAD_PERIOD: Duration = Duration::from_secs(10);
 const MIN_ROTATION_PERIOD: Duration = Duration::from_secs(10);
 
 /// The recovery hint for an expired client certificate.
-pub(crate) const RECOVERY: &str = "post a new bootstrap token to /v1/token";
+pub(crate) const RECOVERY_HINT: &str = "post a new bootstrap token to /v1/token";
 
 fn retry_backoff() -> Backoff {
     Backoff::new(Duration::from_secs(1), Duration::from_mins(2))
 }
 
 /// The validity of a client certificate; `None` for any other credential.
-pub(crate) fn client_validity(access: &Access) -> Option<Validity> {
-    store::validities(&access.certificate_pem()).next()
+pub(crate) fn client_cert_validity(client_config: &ClientConfig) -> Option<Validity> {
+    store::validities(&client_config.certificate_pem()).next()
 }
 
 /// The validity of the CA that expires last.
-pub(crate) fn ca_validity(access: &Access) -> Option<Validity> {
-    store::validities(access.ca_pem.as_bytes()).max_by_key(|validity| validity.not_after)
+pub(crate) fn ca_validity(client_config: &ClientConfig) -> Option<Validity> {
+    store::validities(client_config.ca_pem.as_bytes()).max_by_key(|validity| validity.not_after)
 }
 
 /// The source of the node's credential.
 #[derive(Debug)]
-pub(crate) struct Credentials {
+pub(crate) struct CredentialManager {
     config: Arc<Config>,
-    own: OwnCertificate,
+    client_certs: ClientCertManager,
     /// The initial certificate, in bootstrap mode `token`.
-    first: Option<Certificate>,
+    initial_certificate: Option<Certificate>,
     env: Env,
 }
 
-impl Credentials {
+impl CredentialManager {
     /// Loads the credential, and creates a [`Cloud`] that uses it. Only a first start with a token needs the network.
     pub(crate) async fn connect(config: Arc<Config>, env: &Env) -> Result<(Self, Cloud), BoxError> {
-        let (mut servers, mut external) = (config.servers.clone(), None);
+        let (mut servers, mut external_config) = (config.servers.clone(), None);
         if !matches!(config.bootstrap, Bootstrap::Token(_)) {
-            let (access, server) = read(&config.bootstrap)?;
+            let (client_config, server) = read_external_credential(&config.bootstrap)?;
             if servers.is_empty() {
                 servers.push(server_url(&server).map_err(|problem| {
                     format!("--kubeconfig must name the API server, not this proxy: {problem}")
                 })?);
             }
-            external = Some(access);
+            external_config = Some(client_config);
         }
-        let own = OwnCertificate::new(
+        let client_certs = ClientCertManager::new(
             Arc::clone(&config),
             servers.clone(),
-            external.clone(),
+            external_config.clone(),
             env.clone(),
         );
-        let (access, first) = if let Some(access) = external {
-            (access, None)
+        let (client_config, initial_certificate) = if let Some(client_config) = external_config {
+            (client_config, None)
         } else {
-            let (access, certificate) = own.first().await;
-            (access, Some(certificate))
+            let (client_config, certificate) = client_certs.load_or_request().await;
+            (client_config, Some(certificate))
         };
-        let cloud = Cloud::new(&servers, config.balance, access, env.clone())?;
+        let cloud = Cloud::new(&servers, config.balance, client_config, env.clone())?;
         let env = env.clone();
         Ok((
             Self {
                 config,
-                own,
-                first,
+                client_certs,
+                initial_certificate,
                 env,
             },
             cloud,
@@ -95,26 +95,29 @@ impl Credentials {
 
     /// Keeps the credential of `cloud` current. Never returns.
     pub(crate) async fn run(&self, cloud: &Cloud, autonomy: &watch::Receiver<Autonomy>) {
-        if self.first.is_some() {
-            return self.own.rotate(self.first.clone(), cloud, autonomy).await;
+        if self.initial_certificate.is_some() {
+            return self
+                .client_certs
+                .rotate(self.initial_certificate.clone(), cloud, autonomy)
+                .await;
         }
         loop {
-            let external = cloud.access();
+            let external_config = cloud.client_config();
             tokio::select! {
-                () = self.reload(&external, cloud) => tracing::info!("the node's credential changed"),
-                () = self.run_fallback(&external, cloud, autonomy) => {}
+                () = self.reload(&external_config, cloud) => tracing::info!("the node's credential changed"),
+                () = self.run_fallback(&external_config, cloud, autonomy) => {}
             }
         }
     }
 
-    /// Waits until the files hold a credential other than `external`, and switches `cloud` to it.
-    async fn reload(&self, external: &Access, cloud: &Cloud) {
+    /// Waits until the files hold a credential other than `external_config`, and switches `cloud` to it.
+    async fn reload(&self, external_config: &ClientConfig, cloud: &Cloud) {
         let throttled_log = kube_http::throttled_log::ThrottledLog::default();
         loop {
             tokio::time::sleep(RELOAD_PERIOD).await;
-            let reloaded = read(&self.config.bootstrap).and_then(|(access, _)| {
-                (access != *external)
-                    .then(|| cloud.set_access(access))
+            let reloaded = read_external_credential(&self.config.bootstrap).and_then(|(client_config, _)| {
+                (client_config != *external_config)
+                    .then(|| cloud.set_client_config(client_config))
                     .transpose()
             });
             match reloaded {
@@ -128,10 +131,15 @@ impl Credentials {
         }
     }
 
-    /// Falls back to the proxy's own certificate once `external` has expired, and keeps rotating it. The kubelet cannot
-    /// renew its certificate before that, because its request goes through the proxy.
-    async fn run_fallback(&self, external: &Access, cloud: &Cloud, autonomy: &watch::Receiver<Autonomy>) {
-        let validity = client_validity(external);
+    /// Falls back to the proxy's own certificate once `external_config` has expired, and keeps rotating it. The kubelet
+    /// cannot renew its certificate before that, because its request goes through the proxy.
+    async fn run_fallback(
+        &self,
+        external_config: &ClientConfig,
+        cloud: &Cloud,
+        autonomy: &watch::Receiver<Autonomy>,
+    ) {
+        let validity = client_cert_validity(external_config);
         let expired = async {
             while validity.is_none_or(|validity| validity.not_after > self.env.now()) {
                 tokio::time::sleep(RELOAD_PERIOD).await;
@@ -139,26 +147,30 @@ impl Credentials {
         };
         let stored = tokio::select! {
             biased;
-            () = expired => self.own.stored().filter(|certificate| certificate.validity.not_after > self.env.now()),
-            () = self.own.wait_for_recovery_token(cloud) => None,
+            () = expired => {
+                self.client_certs.stored().filter(|certificate| certificate.validity.not_after > self.env.now())
+            }
+            () = self.client_certs.wait_for_recovery_token(cloud) => None,
         };
         let stored = stored.filter(|certificate| {
-            let user = Access::with_certificate("", certificate.pem.expose());
-            cloud.set_access(external.with_user_of(user)).is_ok()
+            let user = ClientConfig::with_certificate("", certificate.pem.expose());
+            cloud
+                .set_client_config(external_config.with_user_of(user))
+                .is_ok()
         });
-        self.own.rotate(stored, cloud, autonomy).await;
+        self.client_certs.rotate(stored, cloud, autonomy).await;
     }
 
     /// Saves a bootstrap token, which is used when the client certificate has expired or is rejected.
-    pub(crate) fn set_token(&self, token: &str, cloud: &Cloud) -> std::io::Result<()> {
-        self.own.set_token(token, cloud.ca_pem())
+    pub(crate) fn set_bootstrap_token(&self, token: &str, cloud: &Cloud) -> std::io::Result<()> {
+        self.client_certs.set_bootstrap_token(token, cloud.ca_pem())
     }
 }
 
 /// Reads an externally managed credential, and the server URL from its kubeconfig, if any.
-fn read(bootstrap: &Bootstrap) -> Result<(Access, String), BoxError> {
+fn read_external_credential(bootstrap: &Bootstrap) -> Result<(ClientConfig, String), BoxError> {
     match bootstrap {
-        Bootstrap::Kubeconfig(path) => Access::from_kubeconfig(path)
+        Bootstrap::Kubeconfig(path) => ClientConfig::from_kubeconfig(path)
             .map_err(|error| format!("--kubeconfig {}: {}", path.display(), Chain(&*error)).into()),
         Bootstrap::KubeletCertificate {
             ca_file,
@@ -171,8 +183,8 @@ fn read(bootstrap: &Bootstrap) -> Result<(Access, String), BoxError> {
                     format!("{file} must hold both the certificate and its key, and has no key").into(),
                 );
             }
-            let access = Access::with_certificate(&files::read(ca_file)?, &pem);
-            Ok((access, String::new()))
+            let client_config = ClientConfig::with_certificate(&files::read(ca_file)?, &pem);
+            Ok((client_config, String::new()))
         }
         Bootstrap::Token(_) => Err("the proxy rotates its own certificate".into()),
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use clock::Env;
 use edge_api::autonomy::Autonomy;
-use edge_policy::check::FOREIGN_CERTIFICATE;
+use edge_policy::check::UNTRUSTED_CERTIFICATE_MESSAGE;
 use edge_policy::validity::Validity;
 use jiff::Timestamp;
 use k8s_client::BoxError;
@@ -19,7 +19,7 @@ use super::store::{Certificate, Store};
 use crate::cloud::Cloud;
 use crate::config::Config;
 
-const NAMES: [&str; 4] = [
+const API_SERVER_NAMES: [&str; 4] = [
     "kubernetes",
     "kubernetes.default",
     "kubernetes.default.svc",
@@ -30,22 +30,22 @@ const NAMES: [&str; 4] = [
 struct State {
     served: Option<(Arc<ServingCertificate>, Validity)>,
     /// A message that says what the renewal is waiting for.
-    renewal: String,
+    renewal_status: String,
     /// Whether the served certificate is not signed by any cluster CA, and no replacement has been issued.
-    is_foreign: bool,
+    is_untrusted: bool,
 }
 
 const WAITING_FOR_CLOUD: &str = "a new one is requested when an API server is reachable";
 
 #[derive(Debug)]
-pub(crate) struct Serving {
+pub(crate) struct ServingCertManager {
     config: Arc<Config>,
     store: Store,
     stored: Option<Certificate>,
     state: watch::Sender<State>,
 }
 
-impl Serving {
+impl ServingCertManager {
     /// Uses the certificate on disk, if there is one.
     pub(crate) fn open(config: Arc<Config>) -> Self {
         let store = Store::new(&config.root_dir, "yurthub-server");
@@ -56,12 +56,12 @@ impl Serving {
                 certificate.validity,
             ))
         });
-        let renewal = WAITING_FOR_CLOUD.to_owned();
+        let renewal_status = WAITING_FOR_CLOUD.to_owned();
         Self {
             state: watch::Sender::new(State {
                 served,
-                renewal,
-                is_foreign: false,
+                renewal_status,
+                is_untrusted: false,
             }),
             config,
             store,
@@ -73,40 +73,40 @@ impl Serving {
         self.state.borrow().served.as_ref().map(|(_, validity)| *validity)
     }
 
-    pub(crate) fn is_foreign(&self) -> bool {
-        self.state.borrow().is_foreign
+    pub(crate) fn is_untrusted(&self) -> bool {
+        self.state.borrow().is_untrusted
     }
 
-    /// Waits until the cluster's CA bundle changes to a bundle without the signer of `current`. `issued_under` is the
+    /// Waits until the cluster's CA bundle changes to a bundle without the signer of `current`. `ca_at_issuance` is the
     /// CA bundle at the time of issue, which need not include the signer.
     pub(super) async fn wait_for_ca_change(
         &self,
         current: &Certificate,
-        issued_under: Option<&str>,
+        ca_at_issuance: Option<&str>,
         ca_pem: impl Fn() -> String,
     ) {
-        let mut checked = issued_under.map(str::to_owned);
+        let mut last_checked_ca = ca_at_issuance.map(str::to_owned);
         loop {
             let ca = ca_pem();
-            if checked.as_ref() != Some(&ca) && current.is_foreign_to(&ca) {
-                tracing::warn!("the serving certificate {FOREIGN_CERTIFICATE}");
-                return self.state.send_modify(|state| state.is_foreign = true);
+            if last_checked_ca.as_ref() != Some(&ca) && current.is_untrusted_by(&ca) {
+                tracing::warn!("the serving certificate {UNTRUSTED_CERTIFICATE_MESSAGE}");
+                return self.state.send_modify(|state| state.is_untrusted = true);
             }
-            checked = Some(ca);
+            last_checked_ca = Some(ca);
             tokio::time::sleep(super::RELOAD_PERIOD).await;
         }
     }
 
     pub(crate) fn ready(&self, now: Timestamp) -> Result<(), String> {
-        let checked = match self.validity() {
+        let result = match self.validity() {
             None => Err("is missing".to_owned()),
-            Some(_) if self.is_foreign() => Err(FOREIGN_CERTIFICATE.to_owned()),
+            Some(_) if self.is_untrusted() => Err(UNTRUSTED_CERTIFICATE_MESSAGE.to_owned()),
             Some(validity) => validity.check(now),
         };
-        checked.map_err(|problem| {
+        result.map_err(|problem| {
             format!(
                 "the serving certificate {problem}: {}",
-                self.state.borrow().renewal
+                self.state.borrow().renewal_status
             )
         })
     }
@@ -133,28 +133,31 @@ impl Serving {
     ) {
         let config = &self.config;
         let mut addresses = vec![
-            config.advertised().ip(),
+            config.advertised_address().ip(),
             config.admin_address.ip(),
             config.proxy_address.ip(),
             node_ip,
         ];
         addresses.retain(|address| !address.is_unspecified());
-        let mut current = self.stored.clone().filter(|stored| stored.covers(&addresses));
-        let (mut backoff, mut issued_under) = (retry_backoff(), None);
+        let mut current = self
+            .stored
+            .clone()
+            .filter(|stored| stored.has_addresses(&addresses));
+        let (mut backoff, mut ca_at_issuance) = (retry_backoff(), None);
         loop {
             if let Some(current) = &current {
                 tokio::select! {
                     biased;
-                    () = self.wait_for_ca_change(current, issued_under.as_deref(), || cloud.ca_pem()) => {}
+                    () = self.wait_for_ca_change(current, ca_at_issuance.as_deref(), || cloud.ca_pem()) => {}
                     () = current.wait_until_rotation_due(autonomy, env) => {}
                 }
             }
             cloud.wait_until_online().await;
-            let pause = match self.request(addresses.clone(), cloud, env).await {
+            let pause = match self.request_certificate(addresses.clone(), cloud, env).await {
                 Ok(certificate) => {
                     tracing::info!(expires = %certificate.validity.not_after, "got a serving certificate");
                     self.store.save(&certificate, env.now());
-                    (current, issued_under) = (Some(certificate), Some(cloud.ca_pem()));
+                    (current, ca_at_issuance) = (Some(certificate), Some(cloud.ca_pem()));
                     backoff.reset();
                     super::MIN_ROTATION_PERIOD
                 }
@@ -169,7 +172,7 @@ impl Serving {
         }
     }
 
-    async fn request(
+    async fn request_certificate(
         &self,
         mut addresses: Vec<IpAddr>,
         cloud: &Cloud,
@@ -194,7 +197,7 @@ impl Serving {
             node: self.config.node_name.clone(),
             signer: "kubernetes.io/kubelet-serving",
             organizations: vec!["system:nodes".to_owned()],
-            names: NAMES.map(str::to_owned).into(),
+            names: API_SERVER_NAMES.map(str::to_owned).into(),
             addresses,
         };
         let pending = csr_spec.submit(&client).await?;
@@ -210,13 +213,13 @@ impl Serving {
         };
         self.state.send_replace(State {
             served: Some((served, certificate.validity)),
-            renewal: WAITING_FOR_CLOUD.to_owned(),
-            is_foreign: false,
+            renewal_status: WAITING_FOR_CLOUD.to_owned(),
+            is_untrusted: false,
         });
         Ok(certificate)
     }
 
     fn set_renewal_status(&self, why: String) {
-        self.state.send_modify(|state| state.renewal = why);
+        self.state.send_modify(|state| state.renewal_status = why);
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Certificate {
     common_name: String,
     addresses: Vec<IpAddr>,
     /// When this process received the certificate from the signer.
-    received: Option<Instant>,
+    received_at: Option<Instant>,
 }
 
 impl Certificate {
@@ -44,7 +44,7 @@ impl Certificate {
             identity.key_pem.expose()
         );
         Ok(Self {
-            received: Some(Instant::now()),
+            received_at: Some(Instant::now()),
             ..Self::parse(pem)?
         })
     }
@@ -73,7 +73,7 @@ impl Certificate {
             common_name: common_name.unwrap_or_default().to_owned(),
             addresses: addresses.collect(),
             pem: Secret::new(pem),
-            received: None,
+            received_at: None,
         };
         // Check that the key matches the certificate.
         ServingCertificate::new(&certificate.identity())?;
@@ -87,12 +87,12 @@ impl Certificate {
         }
     }
 
-    pub(super) fn covers(&self, addresses: &[IpAddr]) -> bool {
+    pub(super) fn has_addresses(&self, addresses: &[IpAddr]) -> bool {
         addresses.iter().all(|address| self.addresses.contains(address))
     }
 
     /// Whether a bundle has CAs, and none of them has signed this certificate or its chain.
-    pub(super) fn is_foreign_to(&self, ca_pem: &str) -> bool {
+    pub(super) fn is_untrusted_by(&self, ca_pem: &str) -> bool {
         let parse_all = |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
         let (cas, chain) = (parse_all(ca_pem), parse_all(self.pem.expose()));
         let signs = |ca: &[u8], der: &[u8]| match (parse_x509_certificate(ca), parse_x509_certificate(der)) {
@@ -107,13 +107,13 @@ impl Certificate {
     /// Waits until the certificate is due for renewal.
     pub(super) async fn wait_until_rotation_due(&self, autonomy: &watch::Receiver<Autonomy>, env: &Env) {
         let random = env.random_u64();
-        let due = || self.validity.renewal(*autonomy.borrow(), random);
-        if let Some(received) = self.received {
+        let due = || self.validity.renewal_time(*autonomy.borrow(), random);
+        if let Some(received_at) = self.received_at {
             if due() <= env.now().as_second() {
                 tracing::warn!("a new certificate is already due for renewal; check the node's clock");
             }
             let lifetime = self.validity.not_after.duration_since(self.validity.not_before);
-            tokio::time::sleep_until(received + (lifetime.unsigned_abs() / 20).min(MAX_PAUSE)).await;
+            tokio::time::sleep_until(received_at + (lifetime.unsigned_abs() / 20).min(MAX_PAUSE)).await;
         }
         // Sleep in steps, because the wall clock of a node may jump and its autonomy may change.
         while let Ok(remaining_seconds @ 1..) = u64::try_from(due() - env.now().as_second()) {

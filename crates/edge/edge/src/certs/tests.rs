@@ -32,11 +32,11 @@ impl Cluster {
     }
 
     /// Creates the credentials and the client, without contacting the server.
-    async fn connect(&self, bootstrap: Bootstrap) -> Result<(Credentials, Cloud), BoxError> {
+    async fn connect(&self, bootstrap: Bootstrap) -> Result<(CredentialManager, Cloud), BoxError> {
         let mut config = Config::for_node("n1", "a");
         (config.root_dir, config.bootstrap) = (self.root().to_owned(), bootstrap);
         config.servers = vec!["https://127.0.0.1:1".to_owned()];
-        Credentials::connect(Arc::new(config), &self.env).await
+        CredentialManager::connect(Arc::new(config), &self.env).await
     }
 }
 
@@ -63,7 +63,7 @@ async fn a_rotated_credential_is_loaded_and_an_invalid_file_is_ignored() {
         files::write(&pem, first.as_bytes()).unwrap();
         let (credentials, cloud) = cluster.connect(bootstrap).await.unwrap();
         let (_, autonomy) = watch::channel(Autonomy::Off);
-        let expected = Access::with_certificate(cluster.ca.certificate_pem(), &second);
+        let expected = ClientConfig::with_certificate(cluster.ca.certificate_pem(), &second);
         for content in [Some(&*second), Some(&first[..first.len() / 2]), None] {
             match content {
                 Some(content) => files::write(&pem, content.as_bytes()).unwrap(),
@@ -71,7 +71,9 @@ async fn a_rotated_credential_is_loaded_and_an_invalid_file_is_ignored() {
             }
             tokio::select! {
                 () = credentials.run(&cloud, &autonomy) => unreachable!(),
-                () = sleep(RELOAD_PERIOD * 2) => assert_eq!(cloud.access().user["client-key-data"], expected.user["client-key-data"]),
+                () = sleep(RELOAD_PERIOD * 2) => {
+                    assert_eq!(cloud.client_config().user["client-key-data"], expected.user["client-key-data"]);
+                }
             }
         }
     }
@@ -84,8 +86,10 @@ async fn the_proxy_starts_with_an_expired_certificate_and_saves_a_posted_token()
     let connecting = cluster.connect(Bootstrap::Token(crate::config::TokenBootstrap::default()));
     let connected = tokio::time::timeout(Duration::from_secs(60), connecting).await;
     let (credentials, cloud) = connected.unwrap().unwrap();
-    credentials.set_token("abcdef.0123456789abcdef", &cloud).unwrap();
-    let (saved, _) = Access::from_kubeconfig(&cluster.root().join("bootstrap-hub.conf")).unwrap();
+    credentials
+        .set_bootstrap_token("abcdef.0123456789abcdef", &cloud)
+        .unwrap();
+    let (saved, _) = ClientConfig::from_kubeconfig(&cluster.root().join("bootstrap-hub.conf")).unwrap();
     assert_eq!(saved.user["token"], "abcdef.0123456789abcdef");
     assert_eq!(saved.ca_pem, cluster.ca.certificate_pem());
 }
@@ -123,7 +127,10 @@ async fn the_recovery_certificate_is_used_until_the_kubelet_certificate_is_renew
     let steps = async {
         for expected in [&recovery, &renewed] {
             sleep(RELOAD_PERIOD * 3).await;
-            assert_eq!(client_validity(&cloud.access()), Some(expected.validity));
+            assert_eq!(
+                client_cert_validity(&cloud.client_config()),
+                Some(expected.validity)
+            );
             files::write(&pem, renewed.pem.expose().as_bytes()).unwrap();
         }
     };
@@ -140,7 +147,8 @@ fn the_proxy_is_ready_only_while_its_serving_certificate_is_valid() {
     let mut config = Config::for_node("n1", "a");
     config.root_dir = cluster.root().to_owned();
     let ready = |hours| {
-        Serving::open(Arc::new(config.clone())).ready(cluster.env.now() + SignedDuration::from_hours(hours))
+        ServingCertManager::open(Arc::new(config.clone()))
+            .ready(cluster.env.now() + SignedDuration::from_hours(hours))
     };
     assert!(ready(0).unwrap_err().contains("is missing"));
     Store::new(cluster.root(), "yurthub-server").save(&cluster.issue("n1", 3_600), cluster.env.now());
@@ -160,7 +168,7 @@ async fn a_serving_certificate_is_replaced_once_when_no_ca_of_the_cluster_has_si
         cluster.ca.certificate_pem().to_owned(),
         rebuilt.ca.certificate_pem().to_owned(),
     );
-    for (issued_under, bundle, is_replaced) in [
+    for (ca_at_issuance, bundle, is_replaced) in [
         (None, old.clone(), false),
         (None, String::new(), false),
         (Some(&*old), format!("{new}{old}"), false),
@@ -168,8 +176,8 @@ async fn a_serving_certificate_is_replaced_once_when_no_ca_of_the_cluster_has_si
         (Some(&*old), new.clone(), true),
         (None, new.clone(), true),
     ] {
-        let serving = Serving::open(Arc::new(config.clone()));
-        let ca_change = serving.wait_for_ca_change(&certificate, issued_under, || bundle.clone());
+        let serving = ServingCertManager::open(Arc::new(config.clone()));
+        let ca_change = serving.wait_for_ca_change(&certificate, ca_at_issuance, || bundle.clone());
         assert_eq!(
             tokio::time::timeout(Duration::from_mins(1), ca_change)
                 .await

@@ -16,24 +16,29 @@ use tokio::sync::{Notify, watch};
 use super::csr::CsrSpec;
 use super::store::{Certificate, Store};
 use super::{discovery, retry_backoff};
-use crate::cloud::{Access, Cloud};
+use crate::cloud::{ClientConfig, Cloud};
 use crate::config::{Bootstrap, Config, TokenBootstrap};
 use crate::files;
 
 #[derive(Debug)]
-pub(crate) struct OwnCertificate {
+pub(crate) struct ClientCertManager {
     config: Arc<Config>,
     bootstrap: TokenBootstrap,
     servers: Vec<String>,
     /// The expired external credential that this certificate replaces. It supplies the CA and the connection settings.
-    replaced: Option<Access>,
+    expired_external: Option<ClientConfig>,
     store: Store,
     new_token: Notify,
     env: Env,
 }
 
-impl OwnCertificate {
-    pub(super) fn new(config: Arc<Config>, servers: Vec<String>, replaced: Option<Access>, env: Env) -> Self {
+impl ClientCertManager {
+    pub(super) fn new(
+        config: Arc<Config>,
+        servers: Vec<String>,
+        expired_external: Option<ClientConfig>,
+        env: Env,
+    ) -> Self {
         let (bootstrap, prefix) = match &config.bootstrap {
             Bootstrap::Token(bootstrap) => (bootstrap.clone(), "yurthub"),
             Bootstrap::Kubeconfig(_) | Bootstrap::KubeletCertificate { .. } => {
@@ -46,7 +51,7 @@ impl OwnCertificate {
             config,
             bootstrap,
             servers,
-            replaced,
+            expired_external,
             env,
         }
     }
@@ -57,10 +62,10 @@ impl OwnCertificate {
 
     /// Returns the certificate on disk, even if it has expired, because the node must start offline. If there is none,
     /// waits for one.
-    pub(super) async fn first(&self) -> (Access, Certificate) {
+    pub(super) async fn load_or_request(&self) -> (ClientConfig, Certificate) {
         match (files::read(&self.ca_file()), self.stored()) {
-            (Ok(ca), Some(stored)) => (Access::with_certificate(&ca, stored.pem.expose()), stored),
-            _ => self.obtain(None).await,
+            (Ok(ca), Some(stored)) => (ClientConfig::with_certificate(&ca, stored.pem.expose()), stored),
+            _ => self.obtain_certificate(None).await,
         }
     }
 
@@ -88,9 +93,9 @@ impl OwnCertificate {
                     () = self.wait_for_recovery_token(cloud) => {}
                 }
             }
-            let (access, certificate) = self.obtain(current.as_ref()).await;
+            let (client_config, certificate) = self.obtain_certificate(current.as_ref()).await;
             current = Some(certificate);
-            if let Err(error) = cloud.set_access(access) {
+            if let Err(error) = cloud.set_client_config(client_config) {
                 tracing::warn!(error = %Chain(&*error), "the new client certificate cannot be used");
             }
             // Avoid a request loop if the signer issues short-lived or backdated certificates.
@@ -99,7 +104,7 @@ impl OwnCertificate {
     }
 
     /// Saves another bootstrap token, for when the certificate has expired.
-    pub(super) fn set_token(&self, token: &str, ca_pem: String) -> std::io::Result<()> {
+    pub(super) fn set_bootstrap_token(&self, token: &str, ca_pem: String) -> std::io::Result<()> {
         let kubeconfig = Kubeconfig {
             cluster: "kubernetes".to_owned(),
             server: self.servers.first().cloned().unwrap_or_default(),
@@ -123,14 +128,14 @@ impl OwnCertificate {
     }
 
     /// Tries every credential on every server until one yields a certificate. A posted token restarts the attempts.
-    async fn obtain(&self, current: Option<&Certificate>) -> (Access, Certificate) {
+    async fn obtain_certificate(&self, current: Option<&Certificate>) -> (ClientConfig, Certificate) {
         loop {
             let attempts = async {
                 let mut backoff = retry_backoff();
                 loop {
                     for server in &self.servers {
                         for credential in self.credentials(current) {
-                            match self.request(server, credential).await {
+                            match self.request_certificate(server, credential).await {
                                 Ok(obtained) => return obtained,
                                 Err(error) => {
                                     tracing::warn!(server, error = %Chain(&*error), "cannot get a client certificate");
@@ -150,18 +155,19 @@ impl OwnCertificate {
     }
 
     /// Returns the credentials that can submit a CSR, in order of preference. The CA of each may be empty.
-    fn credentials(&self, current: Option<&Certificate>) -> Vec<Result<Access, BoxError>> {
+    fn credentials(&self, current: Option<&Certificate>) -> Vec<Result<ClientConfig, BoxError>> {
         let valid = current.filter(|current| current.validity.not_after > self.env.now());
-        let from_certificate = valid.map(|valid| Access::with_certificate("", valid.pem.expose()));
+        let from_certificate = valid.map(|valid| ClientConfig::with_certificate("", valid.pem.expose()));
         let from_join_token = self.bootstrap.join_token.as_ref();
-        let from_join_token = from_join_token.map(|token| Access::with_token("", token.expose()));
+        let from_join_token = from_join_token.map(|token| ClientConfig::with_token("", token.expose()));
         let file = self.bootstrap_file();
         let file = if file.exists()
             || (self.bootstrap.file.is_some() && from_certificate.is_none() && from_join_token.is_none())
         {
-            Some(Access::from_kubeconfig(&file).map(|(access, _)| access))
+            Some(ClientConfig::from_kubeconfig(&file).map(|(client_config, _)| client_config))
         } else {
-            (from_certificate.is_none() && from_join_token.is_none()).then(|| Err(super::RECOVERY.into()))
+            (from_certificate.is_none() && from_join_token.is_none())
+                .then(|| Err(super::RECOVERY_HINT.into()))
         };
         [from_certificate.map(Ok), file, from_join_token.map(Ok)]
             .into_iter()
@@ -169,23 +175,23 @@ impl OwnCertificate {
             .collect()
     }
 
-    async fn request(
+    async fn request_certificate(
         &self,
         server: &str,
-        credential: Result<Access, BoxError>,
-    ) -> Result<(Access, Certificate), BoxError> {
-        let mut access = credential?;
+        credential: Result<ClientConfig, BoxError>,
+    ) -> Result<(ClientConfig, Certificate), BoxError> {
+        let mut client_config = credential?;
         let mut csr_spec = CsrSpec {
             node: self.config.node_name.clone(),
             ..CsrSpec::default()
         };
-        if let Some(replaced) = &self.replaced {
-            access = replaced.with_user_of(access);
+        if let Some(expired_external) = &self.expired_external {
+            client_config = expired_external.with_user_of(client_config);
             // Request a kubelet certificate, which a kubeadm cluster auto-approves for a bootstrap token.
             csr_spec.signer = "kubernetes.io/kube-apiserver-client-kubelet";
             csr_spec.organizations = vec!["system:nodes".to_owned()];
         } else {
-            access.ca_pem = self.load_or_discover_ca(server, &access).await?;
+            client_config.ca_pem = self.load_or_discover_ca(server, &client_config).await?;
             csr_spec.signer = "kubernetes.io/kube-apiserver-client";
             csr_spec.organizations = vec!["openyurt:yurthub".to_owned(), "system:nodes".to_owned()];
             for extra in &self.config.organizations {
@@ -194,7 +200,7 @@ impl OwnCertificate {
                 }
             }
         }
-        let client = access.client(server)?.with_user_agent(crate::USER_AGENT);
+        let client = client_config.client(server)?.with_user_agent(crate::USER_AGENT);
         let pending = csr_spec.submit(&client).await?;
         tracing::warn!(
             request = pending.name,
@@ -202,27 +208,32 @@ impl OwnCertificate {
         );
         let certificate = Certificate::of(&pending.issued(&client, &self.env).await?)?;
         self.store.save(&certificate, self.env.now());
-        if self.replaced.is_none()
+        if self.expired_external.is_none()
             && let Err(error) = self.write_kubeconfig(server)
         {
             tracing::warn!(%error, "cannot save the kubeconfig");
         }
         tracing::info!(expires = %certificate.validity.not_after, "got a client certificate");
-        let user = Access::with_certificate("", certificate.pem.expose());
-        Ok((access.with_user_of(user), certificate))
+        let user = ClientConfig::with_certificate("", certificate.pem.expose());
+        Ok((client_config.with_user_of(user), certificate))
     }
 
     /// Loads the CA from disk. On the first start, takes it from the bootstrap file or the cluster, and saves it.
-    async fn load_or_discover_ca(&self, server: &str, access: &Access) -> Result<String, BoxError> {
+    async fn load_or_discover_ca(
+        &self,
+        server: &str,
+        client_config: &ClientConfig,
+    ) -> Result<String, BoxError> {
         if let Ok(ca) = files::read(&self.ca_file()) {
             return Ok(ca);
         }
-        let mut ca = access.ca_pem.clone();
+        let mut ca = client_config.ca_pem.clone();
         if ca.is_empty() {
             if self.bootstrap.ca_hashes.is_empty() && !self.bootstrap.skip_ca_verification {
                 return Err("the bootstrap file contains no CA: pass --discovery-token-ca-cert-hash".into());
             }
-            ca = discovery::discover(server, access.user["token"].as_str().unwrap_or_default()).await?;
+            ca =
+                discovery::discover(server, client_config.user["token"].as_str().unwrap_or_default()).await?;
         }
         let ca = discovery::filter_pinned_cas(&ca, &self.bootstrap.ca_hashes)?;
         files::write(&self.ca_file(), ca.as_bytes())?;

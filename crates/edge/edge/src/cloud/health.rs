@@ -46,17 +46,17 @@ impl Cloud {
             match outcome {
                 Ok(()) if !was_healthy && successes >= probing.healthy_threshold => {
                     tracing::info!(server = server.url, "the API server is reachable again");
-                    server.set_problem(None);
+                    server.set_health_problem(None);
                 }
-                Err(problem) if !was_healthy => server.set_problem(Some(problem)),
+                Err(problem) if !was_healthy => server.set_health_problem(Some(problem)),
                 Err(problem) if failures >= probing.attempts => {
                     tracing::warn!(server = server.url, problem, "the API server is unreachable");
-                    server.set_problem(Some(problem));
+                    server.set_health_problem(Some(problem));
                     self.drop_connections(server);
                 }
                 Ok(()) | Err(_) => {}
             }
-            self.publish_link();
+            self.publish_connectivity();
             let period = match (server.is_healthy(), successes > 0) {
                 (true, true) => probing.interval,
                 (false, false) => probing.interval.min(RECOVERY_PERIOD),
@@ -70,7 +70,7 @@ impl Cloud {
                     biased;
                     () = server.probe_now.notified() => break,
                     () = sleep(remaining) => break,
-                    () = server.written.notified(), if failures == 0 => remaining = period + RENEWAL_SLACK,
+                    () = server.patch_accepted.notified(), if failures == 0 => remaining = period + RENEWAL_SLACK,
                 }
             }
         }
@@ -78,8 +78,8 @@ impl Cloud {
 
     /// Drops a server's connections, because dead connections would stall requests after the outage.
     fn drop_connections(&self, server: &Server) {
-        if self.0.fake.is_none()
-            && let Ok(transport) = connect(&self.access(), &server.url)
+        if self.0.fake_transport.is_none()
+            && let Ok(transport) = connect(&self.client_config(), &server.url)
         {
             server.set_transport(transport);
         }
@@ -89,9 +89,9 @@ impl Cloud {
 /// A server is healthy if it authenticates the node and is not failing; the Lease need not exist.
 async fn probe_once(server: &Arc<Server>, path: &str, limit: Duration) -> Result<(), String> {
     let request = Request::get(path).header(header::USER_AGENT, crate::USER_AGENT);
-    let request = request.header(header::ACCEPT, crate::SHORT_RESPONSE);
+    let request = request.header(header::ACCEPT, crate::ACCEPT_METADATA_ONLY);
     let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
-    let (transport, received) = (server.transport(), server.received());
+    let (transport, frames_received) = (server.transport(), server.frames_received());
     // Spawn a task, so that on a slow link the handshake continues and the next attempt finds its connection.
     let probed = Arc::clone(server);
     let probe_task = tokio::spawn(async move {
@@ -106,7 +106,7 @@ async fn probe_once(server: &Arc<Server>, path: &str, limit: Duration) -> Result
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(Chain(&*error).to_string()),
         // A large list can saturate a slow link. Aborting it would only make it start again.
-        Err(_) if server.received() != received => Ok(()),
+        Err(_) if server.frames_received() != frames_received => Ok(()),
         Err(_) => Err(format!("no response within {limit:?}")),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! This module does not interpret requests. The entry type is [`Cloud`].
 
-mod access;
+mod client_config;
 mod health;
 mod server;
 
@@ -21,7 +21,7 @@ use k8s_client::Client;
 use kube_http::{Body, BoxError};
 use tokio::sync::watch;
 
-pub(crate) use self::access::Access;
+pub(crate) use self::client_config::ClientConfig;
 use self::server::Server;
 use crate::config::Balance;
 use crate::metrics::Metrics;
@@ -59,7 +59,7 @@ pub enum CloudError {
 
 /// Whether the cloud is reachable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Link {
+pub struct Connectivity {
     /// Whether an API server is healthy.
     pub online: bool,
     /// When `online` last changed, or the proxy started.
@@ -75,13 +75,13 @@ struct Inner {
     servers: Vec<Arc<Server>>,
     balance: Balance,
     /// The next round-robin index.
-    next: AtomicUsize,
-    link: watch::Sender<Link>,
-    access: Mutex<Arc<Access>>,
+    next_index: AtomicUsize,
+    connectivity: watch::Sender<Connectivity>,
+    client_config: Mutex<Arc<ClientConfig>>,
     /// Byte counters for request and response bodies.
     traffic: Metrics,
     /// A fake transport for tests.
-    fake: Option<Transport>,
+    fake_transport: Option<Transport>,
 }
 
 impl fmt::Debug for Cloud {
@@ -92,10 +92,15 @@ impl fmt::Debug for Cloud {
 
 impl Cloud {
     /// Creates the clients without connecting.
-    pub(crate) fn new(urls: &[String], balance: Balance, access: Access, env: Env) -> Result<Self, BoxError> {
-        let server = |url: &String| Ok(Server::new(url.clone(), connect(&access, url)?));
+    pub(crate) fn new(
+        urls: &[String],
+        balance: Balance,
+        client_config: ClientConfig,
+        env: Env,
+    ) -> Result<Self, BoxError> {
+        let server = |url: &String| Ok(Server::new(url.clone(), connect(&client_config, url)?));
         let servers = urls.iter().map(server).collect::<Result<_, BoxError>>()?;
-        Ok(Self::of(servers, balance, access, None, env))
+        Ok(Self::from_servers(servers, balance, client_config, None, env))
     }
 
     /// Creates a cloud with one server backed by a function, for tests. The function also receives requests to peers,
@@ -110,19 +115,19 @@ impl Cloud {
     ) -> Self {
         let send: Transport = Arc::new(send);
         let servers = vec![Server::new("https://cloud.invalid".to_owned(), Arc::clone(&send))];
-        let mut access = Access::default();
-        access.ca_pem = ca_pem;
-        Self::of(servers, Balance::Priority, access, Some(send), env)
+        let mut client_config = ClientConfig::default();
+        client_config.ca_pem = ca_pem;
+        Self::from_servers(servers, Balance::Priority, client_config, Some(send), env)
     }
 
-    fn of(
+    fn from_servers(
         servers: Vec<Arc<Server>>,
         balance: Balance,
-        access: Access,
-        fake: Option<Transport>,
+        client_config: ClientConfig,
+        fake_transport: Option<Transport>,
         env: Env,
     ) -> Self {
-        let link = Link {
+        let connectivity = Connectivity {
             online: true,
             since: env.now(),
         };
@@ -130,11 +135,11 @@ impl Cloud {
             env,
             servers,
             balance,
-            next: AtomicUsize::new(0),
-            link: watch::Sender::new(link),
-            access: Mutex::new(Arc::new(access)),
+            next_index: AtomicUsize::new(0),
+            connectivity: watch::Sender::new(connectivity),
+            client_config: Mutex::new(Arc::new(client_config)),
             traffic: Metrics::default(),
-            fake,
+            fake_transport,
         }))
     }
 
@@ -148,9 +153,9 @@ impl Cloud {
         identity: Identity,
         request: Request<Bytes>,
     ) -> Result<Response<Body>, CloudError> {
-        let (in_flight, request_bytes) = (self.0.traffic.begin(&request), request.body().len());
+        let (in_flight, request_bytes) = (self.0.traffic.track_request(&request), request.body().len());
         let response = self.send_to_any(identity, request).await?;
-        in_flight.add(request_bytes);
+        in_flight.add_bytes(request_bytes);
         Ok(response.map(|body| in_flight.wrap(body)))
     }
 
@@ -190,15 +195,17 @@ impl Cloud {
 
     /// Returns the healthy servers in load-balancing order.
     fn candidates(&self) -> impl Iterator<Item = &Arc<Server>> {
-        let Inner { servers, next, .. } = &*self.0;
+        let Inner {
+            servers, next_index, ..
+        } = &*self.0;
         let start = match self.0.balance {
-            Balance::RoundRobin => next.load(Ordering::Relaxed),
+            Balance::RoundRobin => next_index.load(Ordering::Relaxed),
             Balance::Priority => 0,
         };
         let order = (0..servers.len()).map(move |step| (start + step) % servers.len());
         let mut healthy = order.filter(move |index| servers[*index].is_healthy()).peekable();
         if let Some(first) = healthy.peek() {
-            next.store(first + 1, Ordering::Relaxed);
+            next_index.store(first + 1, Ordering::Relaxed);
         }
         healthy.map(move |index| &servers[index])
     }
@@ -220,35 +227,39 @@ impl Cloud {
 
     /// Returns whether an API server is healthy. True from startup until a probe fails.
     pub fn is_online(&self) -> bool {
-        self.0.link.borrow().online
+        self.0.connectivity.borrow().online
     }
 
     /// Changes whenever the proxy goes online or offline.
-    pub fn link(&self) -> watch::Receiver<Link> {
-        self.0.link.subscribe()
+    pub fn connectivity(&self) -> watch::Receiver<Connectivity> {
+        self.0.connectivity.subscribe()
     }
 
     /// Waits until an API server is healthy.
     pub async fn wait_until_online(&self) {
         // The sender lives as long as `self`.
-        drop(self.link().wait_for(|link| link.online).await);
+        drop(
+            self.connectivity()
+                .wait_for(|connectivity| connectivity.online)
+                .await,
+        );
     }
 
     /// Declares all servers healthy or unhealthy, until a probe finds otherwise.
     pub fn set_online(&self, online: bool) {
         for server in &self.0.servers {
-            server.set_problem((!online).then(|| "declared unreachable".to_owned()));
+            server.set_health_problem((!online).then(|| "declared unreachable".to_owned()));
         }
-        self.publish_link();
+        self.publish_connectivity();
     }
 
-    fn publish_link(&self) {
-        self.0.link.send_if_modified(|link| {
+    fn publish_connectivity(&self) {
+        self.0.connectivity.send_if_modified(|connectivity| {
             let online = self.0.servers.iter().any(|server| server.is_healthy());
-            let changed = link.online != online;
+            let changed = connectivity.online != online;
             if changed {
                 let since = self.0.env.now();
-                *link = Link { online, since };
+                *connectivity = Connectivity { online, since };
             }
             changed
         });
@@ -264,19 +275,23 @@ impl Cloud {
 
     /// The cluster CA, PEM.
     pub fn ca_pem(&self) -> String {
-        self.access().ca_pem.clone()
+        self.client_config().ca_pem.clone()
     }
 
-    pub(crate) fn access(&self) -> Arc<Access> {
-        Arc::clone(&self.0.access.locked())
+    pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.0.client_config.locked())
     }
 
     /// Switches new requests to another credential or CA, without affecting those in flight. An invalid value changes
     /// nothing.
-    pub(crate) fn set_access(&self, access: Access) -> Result<(), BoxError> {
-        let transports = self.0.servers.iter().map(|server| connect(&access, &server.url));
+    pub(crate) fn set_client_config(&self, client_config: ClientConfig) -> Result<(), BoxError> {
+        let transports = self
+            .0
+            .servers
+            .iter()
+            .map(|server| connect(&client_config, &server.url));
         let transports = transports.collect::<Result<Vec<_>, _>>()?;
-        *self.0.access.locked() = Arc::new(access);
+        *self.0.client_config.locked() = Arc::new(client_config);
         for (server, transport) in self.0.servers.iter().zip(transports) {
             server.set_transport(transport);
             server.probe_now.notify_one();
@@ -290,13 +305,13 @@ impl Cloud {
     /// # Errors
     /// If the CA or the certificate cannot be used.
     pub fn peer(&self, address: SocketAddr) -> Result<PeerClient, BoxError> {
-        let remote = PeerClient {
+        let peer_client = PeerClient {
             cloud: self.clone(),
             url: format!("https://{address}"),
             connections: Arc::default(),
         };
-        remote.transport()?;
-        Ok(remote)
+        peer_client.transport()?;
+        Ok(peer_client)
     }
 }
 
@@ -310,13 +325,13 @@ pub struct PeerClient {
 
 /// Connections, and the credential that they were made with.
 struct Connections {
-    access: Arc<Access>,
+    client_config: Arc<ClientConfig>,
     transport: Transport,
 }
 
 impl fmt::Debug for PeerClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Remote").field(&self.url).finish()
+        f.debug_tuple("PeerClient").field(&self.url).finish()
     }
 }
 
@@ -329,7 +344,7 @@ impl PeerClient {
         // Do not reuse the connection after a failure: the leader may have died without closing it.
         request.extensions_mut().insert(DedicatedConnection);
         let sending = async {
-            if self.cloud.0.fake.is_some() {
+            if self.cloud.0.fake_transport.is_some() {
                 *request.uri_mut() = Uri::try_from(format!("{}{}", self.url, request.uri()))?;
             }
             self.transport()?(Identity::Node, request).await
@@ -338,35 +353,43 @@ impl PeerClient {
     }
 
     fn transport(&self) -> Result<Transport, BoxError> {
-        if let Some(fake) = &self.cloud.0.fake {
-            return Ok(Arc::clone(fake));
+        if let Some(fake_transport) = &self.cloud.0.fake_transport {
+            return Ok(Arc::clone(fake_transport));
         }
-        let (access, mut connections) = (self.cloud.access(), self.connections.locked());
-        let current = connections.take().filter(|old| Arc::ptr_eq(&old.access, &access));
+        let (client_config, mut connections) = (self.cloud.client_config(), self.connections.locked());
+        let current = connections
+            .take()
+            .filter(|old| Arc::ptr_eq(&old.client_config, &client_config));
         let transport = match current {
             Some(current) => current.transport,
-            None => connect(&access.for_peer(), &self.url)?,
+            None => connect(&client_config.for_peer(), &self.url)?,
         };
         Ok(Arc::clone(
-            &connections.insert(Connections { access, transport }).transport,
+            &connections
+                .insert(Connections {
+                    client_config,
+                    transport,
+                })
+                .transport,
         ))
     }
 }
 
 /// Builds two connection pools, because a client certificate would override a caller's token.
-fn connect(access: &Access, url: &str) -> Result<Transport, BoxError> {
-    let clients = Arc::new((access.client(url)?, access.anonymous().client(url)?));
+fn connect(client_config: &ClientConfig, url: &str) -> Result<Transport, BoxError> {
+    let clients = Arc::new((client_config.client(url)?, client_config.anonymous().client(url)?));
     Ok(Arc::new(move |identity, mut request| {
         let clients = Arc::clone(&clients);
         Box::pin(async move {
             // The caller's HTTP version says nothing about the connection to the server.
             *request.version_mut() = http::Version::HTTP_11;
+            let (node_client, caller_client) = &*clients;
             let client = match identity {
                 Identity::Node => {
                     request.headers_mut().remove(header::AUTHORIZATION);
-                    &clients.0
+                    node_client
                 }
-                Identity::Caller => &clients.1,
+                Identity::Caller => caller_client,
             };
             // kube-apiserver closes an HTTP/2 connection after an anonymous request.
             let is_anonymous =

@@ -24,10 +24,10 @@ pub(super) struct Server {
     pub(super) probe_now: Notify,
     /// Notified when the server accepts a patch from the node, which counts as a successful probe. Reads do not count,
     /// because they may be served from cache.
-    pub(super) written: Notify,
+    pub(super) patch_accepted: Notify,
     uses_http2: AtomicBool,
     /// The number of body frames received from the server.
-    received: AtomicU64,
+    frames_received: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -45,9 +45,9 @@ impl Server {
         Arc::new(Self {
             url,
             probe_now: Notify::new(),
-            written: Notify::new(),
+            patch_accepted: Notify::new(),
             uses_http2: AtomicBool::new(false),
-            received: AtomicU64::new(0),
+            frames_received: AtomicU64::new(0),
             state: Mutex::new(State {
                 transport,
                 problem: None,
@@ -74,7 +74,7 @@ impl Server {
     }
 
     /// Sets the server's health. Setting a problem cancels all its requests in flight.
-    pub(super) fn set_problem(&self, problem: Option<String>) {
+    pub(super) fn set_health_problem(&self, problem: Option<String>) {
         let mut state = self.state.locked();
         if problem.is_some() {
             state.unhealthy.cancel();
@@ -94,8 +94,8 @@ impl Server {
             .store(version == Version::HTTP_2, Ordering::Relaxed);
     }
 
-    pub(super) fn received(&self) -> u64 {
-        self.received.load(Ordering::Relaxed)
+    pub(super) fn frames_received(&self) -> u64 {
+        self.frames_received.load(Ordering::Relaxed)
     }
 
     pub(super) async fn send(
@@ -119,7 +119,7 @@ impl Server {
             self.set_protocol(response.version());
         }
         if is_node_patch && response.status().is_success() {
-            self.written.notify_waiters();
+            self.patch_accepted.notify_waiters();
         }
         Ok(response.map(|body| {
             Body::new(CancellableBody {
@@ -151,7 +151,7 @@ impl http_body::Body for CancellableBody {
             return Poll::Ready(Some(Err(UNHEALTHY_MESSAGE.into())));
         };
         match &frame {
-            Some(Ok(_)) => drop(self.server.received.fetch_add(1, Ordering::Relaxed)),
+            Some(Ok(_)) => drop(self.server.frames_received.fetch_add(1, Ordering::Relaxed)),
             Some(Err(_)) => self.server.probe_now.notify_one(),
             None => {}
         }

@@ -38,9 +38,15 @@ fn cloud(count: usize, balance: Balance) -> (Cloud, Vec<Arc<AtomicU16>>) {
         Server::new(index.to_string(), transport)
     };
     let servers: Vec<_> = states.iter().enumerate().map(server).collect();
-    let fake = Some(servers[0].transport());
+    let fake_transport = Some(servers[0].transport());
     (
-        Cloud::of(servers, balance, Access::default(), fake, Env::system()),
+        Cloud::from_servers(
+            servers,
+            balance,
+            ClientConfig::default(),
+            fake_transport,
+            Env::system(),
+        ),
         states,
     )
 }
@@ -51,19 +57,19 @@ async fn send(cloud: &Cloud, method: Method, path: &str) -> Result<Response<Body
 }
 
 async fn cloud_with_probes(states: &[u16]) -> (Cloud, Vec<Arc<AtomicU16>>) {
-    let (cloud, switches) = cloud(states.len(), Balance::Priority);
-    for (switch, state) in switches.iter().zip(states) {
-        switch.store(*state, Ordering::Relaxed);
+    let (cloud, behaviors) = cloud(states.len(), Balance::Priority);
+    for (behavior, state) in behaviors.iter().zip(states) {
+        behavior.store(*state, Ordering::Relaxed);
     }
     let probed = cloud.clone();
     tokio::spawn(async move { probed.probe("/lease", Probing::default()).await });
     sleep(Duration::from_secs(3)).await;
-    (cloud, switches)
+    (cloud, behaviors)
 }
 
 async fn time_until(cloud: &Cloud, online: bool) -> Duration {
-    let (start, mut link) = (Instant::now(), cloud.link());
-    let changed = link.wait_for(|link| link.online == online);
+    let (start, mut connectivity) = (Instant::now(), cloud.connectivity());
+    let changed = connectivity.wait_for(|connectivity| connectivity.online == online);
     drop(
         tokio::time::timeout(Duration::from_mins(5), changed)
             .await
@@ -74,7 +80,8 @@ async fn time_until(cloud: &Cloud, online: bool) -> Duration {
 
 #[tokio::test]
 async fn picks_among_the_healthy_servers() {
-    for (balance, count, down, expected) in [
+    // `expected` has the index of the server that gets each of five requests, or `-` if there is none.
+    for (balance, count, unhealthy_indexes, expected) in [
         (Balance::RoundRobin, 4, &[0_usize; 0][..], "01230"),
         (Balance::RoundRobin, 3, &[1], "02020"),
         (Balance::RoundRobin, 2, &[0, 1], "-----"),
@@ -82,9 +89,9 @@ async fn picks_among_the_healthy_servers() {
         (Balance::Priority, 1, &[0], "-----"),
     ] {
         let (cloud, _) = cloud(count, balance);
-        for index in down {
+        for index in unhealthy_indexes {
             let server: &Server = &cloud.0.servers[*index];
-            server.set_problem(Some("down".to_owned()));
+            server.set_health_problem(Some("down".to_owned()));
         }
         let mut picks = String::new();
         for _ in 0..5 {
@@ -94,7 +101,7 @@ async fn picks_among_the_healthy_servers() {
                 Err(error) => panic!("{error}"),
             }
         }
-        assert_eq!(picks, expected, "{balance:?} without {down:?}");
+        assert_eq!(picks, expected, "{balance:?} without {unhealthy_indexes:?}");
     }
 }
 
@@ -177,13 +184,13 @@ async fn a_failed_request_triggers_an_immediate_probe() {
 #[tokio::test(start_paused = true)]
 async fn one_good_probe_is_not_enough_to_go_online() {
     let (cloud, states) = cloud_with_probes(&[REFUSES_CONNECTIONS]).await;
-    let link = cloud.link();
+    let connectivity = cloud.connectivity();
     states[0].store(200, Ordering::Relaxed);
     // The next probe is due at 4 s, and the one that would confirm it at 4.2 s.
     sleep(Duration::from_millis(1_100)).await;
     states[0].store(REFUSES_CONNECTIONS, Ordering::Relaxed);
     sleep(Duration::from_secs(30)).await;
-    assert!(!link.has_changed().unwrap());
+    assert!(!connectivity.has_changed().unwrap());
 }
 
 #[tokio::test(start_paused = true)]
@@ -213,9 +220,9 @@ async fn a_handshake_that_takes_longer_than_a_probe_still_completes() {
 #[test]
 fn tokens_are_never_sent_to_peers() {
     assert_eq!(
-        Access::with_token("ca", "secret").for_peer().user,
+        ClientConfig::with_token("ca", "secret").for_peer().user,
         serde_json::json!({})
     );
-    let certificate_access = Access::with_certificate("ca", "pem");
-    assert_eq!(certificate_access.for_peer(), certificate_access);
+    let certificate_config = ClientConfig::with_certificate("ca", "pem");
+    assert_eq!(certificate_config.for_peer(), certificate_config);
 }

@@ -1,4 +1,5 @@
-//! Discovery, OpenAPI and `/version`. They are the same for every authenticated user, so one copy serves all.
+//! Serves the API documents: discovery, OpenAPI and `/version`. They are the same for every authenticated user, so one
+//! copy serves all.
 
 use std::io::{Read as _, Write as _};
 use std::sync::atomic::Ordering;
@@ -16,37 +17,39 @@ use serde_json::Value;
 
 use super::forward::{BUFFER_LIMIT, JSON, json_request};
 use super::identity::Credential;
-use super::wire::{self, Failure};
-use super::{Call, Proxy, ProxyResult};
+use super::wire::{self, UpstreamError};
+use super::{ApiCall, Proxy, ProxyResult};
 
 /// The markers that distinguish a document's variants in `Accept` and `Content-Type`, the most specific first.
 const VARIANTS: [&str; 3] = ["v=v2;as=APIGroupDiscoveryList", "protobuf", "json"];
 
-/// The variant that every client accepts.
-const PLAIN: usize = 2;
+/// The index in [`VARIANTS`] of the variant that every client accepts.
+const PLAIN_JSON: usize = 2;
 
-/// Returns a document's record key. The value is the content type, a newline and the body, deflated; or empty after a
+/// Returns a document's cache key. The value is the content type, a newline and the body, deflated; or empty after a
 /// 404.
-fn record_key(path: &str, variant: usize) -> String {
+fn cache_key(path: &str, variant: usize) -> String {
     format!("document/{variant}{}", path.trim_end_matches('/'))
 }
 
 impl Proxy {
-    pub(super) async fn serve_document(&self, call: &Call) -> ProxyResult {
+    pub(super) async fn serve_document(&self, call: &ApiCall) -> ProxyResult {
         let path = &call.info.path;
         let failure = match self
-            .fetch(call, call.outgoing_request(Bytes::new()), BUFFER_LIMIT)
+            .forward_buffered(call, call.outgoing_request(Bytes::new()), BUFFER_LIMIT)
             .await
         {
             Ok(response) => {
                 self.store_document(path, &response);
                 return Ok(response.map(Body::from));
             }
-            Err(Failure::TooLarge(_)) => return self.relay(call, Body::empty(), None).await,
+            Err(UpstreamError::TooLarge(_)) => {
+                return self.forward_streaming(call, Body::empty(), None).await;
+            }
             Err(failure) => failure,
         };
         let accepted = (0..VARIANTS.len())
-            .filter(|variant| *variant == PLAIN || call.header(ACCEPT).contains(VARIANTS[*variant]));
+            .filter(|variant| *variant == PLAIN_JSON || call.header(ACCEPT).contains(VARIANTS[*variant]));
         let stored = accepted
             .filter_map(|variant| self.stored_document(path, variant))
             .next();
@@ -54,8 +57,8 @@ impl Proxy {
             Some(response) => Ok(response.map(Body::from)),
             None if self
                 .mirror
-                .record(&record_key(path, PLAIN))
-                .is_some_and(|record| record.is_empty()) =>
+                .cache_get(&cache_key(path, PLAIN_JSON))
+                .is_some_and(|entry| entry.is_empty()) =>
             {
                 Err(ApiError::new(
                     Reason::NotFound,
@@ -69,9 +72,9 @@ impl Proxy {
     fn store_document(&self, path: &str, response: &Response<Bytes>) {
         if response.status() == StatusCode::NOT_FOUND {
             for variant in 0..VARIANTS.len() {
-                self.mirror.remove_record(&record_key(path, variant));
+                self.mirror.cache_remove(&cache_key(path, variant));
             }
-            self.mirror.put_record(&record_key(path, PLAIN), b"");
+            self.mirror.cache_put(&cache_key(path, PLAIN_JSON), b"");
         }
         let content_type = response
             .headers()
@@ -79,7 +82,7 @@ impl Proxy {
             .and_then(|value| value.to_str().ok());
         let content_type = content_type.unwrap_or(JSON);
         // kube-apiserver labels the index of OpenAPI v3 as plain text.
-        let is_json = response.body().starts_with(b"{").then_some(PLAIN);
+        let is_json = response.body().starts_with(b"{").then_some(PLAIN_JSON);
         let variant = VARIANTS
             .iter()
             .position(|marker| content_type.contains(marker))
@@ -91,15 +94,15 @@ impl Proxy {
             let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
             let written =
                 writeln!(encoder, "{content_type}").and_then(|()| encoder.write_all(response.body()));
-            if let Ok(record) = written.and_then(|()| encoder.finish()) {
-                self.mirror.put_record(&record_key(path, variant), &record);
+            if let Ok(entry) = written.and_then(|()| encoder.finish()) {
+                self.mirror.cache_put(&cache_key(path, variant), &entry);
             }
         }
     }
 
     fn stored_document(&self, path: &str, variant: usize) -> Option<Response<Bytes>> {
         let mut decompressed = Vec::new();
-        DeflateDecoder::new(&self.mirror.record(&record_key(path, variant))?[..])
+        DeflateDecoder::new(&self.mirror.cache_get(&cache_key(path, variant))?[..])
             .read_to_end(&mut decompressed)
             .ok()?;
         let end = memchr::memchr(b'\n', &decompressed)?;
@@ -111,32 +114,32 @@ impl Proxy {
 
     /// Whether the cloud's objects may have fields that the protobuf schema lacks.
     pub(super) fn cloud_may_be_newer(&self) -> bool {
-        !(1..=machinery::builtin::MINOR).contains(&self.inputs.cloud_minor.load(Ordering::Relaxed))
+        !(1..=machinery::builtin::MINOR).contains(&self.inputs.cloud_minor_version.load(Ordering::Relaxed))
     }
 
     /// Reads the cloud's version whenever it comes online, and hourly.
-    pub(super) async fn track_version(&self) {
-        let mut link = self.cloud.link();
+    pub(super) async fn track_cloud_version(&self) {
+        let mut connectivity = self.cloud.connectivity();
         loop {
-            self.load_version();
+            self.load_cloud_version();
             let request = json_request(Method::GET, "/version", Bytes::new());
             if let Ok(response) = self.send(&Credential::Node, request).await
                 && let Ok(response) = wire::buffer(response, 1 << 16).await
             {
                 self.store_document("/version", &response);
-                self.load_version();
+                self.load_cloud_version();
             }
-            drop(tokio::time::timeout(Duration::from_secs(3_600), link.changed()).await);
+            drop(tokio::time::timeout(Duration::from_secs(3_600), connectivity.changed()).await);
         }
     }
 
-    fn load_version(&self) {
-        let minor = self.stored_document("/version", PLAIN).and_then(|stored| {
+    fn load_cloud_version(&self) {
+        let minor = self.stored_document("/version", PLAIN_JSON).and_then(|stored| {
             let version: Value = serde_json::from_slice(stored.body()).ok()?;
             version["minor"].as_str()?.trim_end_matches('+').parse().ok()
         });
         self.inputs
-            .cloud_minor
+            .cloud_minor_version
             .store(minor.unwrap_or(0), Ordering::Relaxed);
     }
 }

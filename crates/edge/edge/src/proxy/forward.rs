@@ -20,8 +20,8 @@ use serde_json::Value;
 use super::identity::Credential;
 use super::leases::LEASE_TIMEOUT;
 use super::sync::LIST_LIMIT;
-use super::wire::{self, Failure};
-use super::{Call, Proxy, ProxyResult};
+use super::wire::{self, UpstreamError};
+use super::{ApiCall, Proxy, ProxyResult};
 use crate::cloud::{DedicatedConnection, Identity};
 
 /// A forwarded response is stored only up to this size, in bytes.
@@ -40,7 +40,7 @@ pub(super) fn percent_encode(text: &str) -> String {
 }
 
 /// The URL path of a collection in a namespace, or in all.
-pub(super) fn path_of(key: &StreamKey, namespace: &str) -> String {
+pub(super) fn collection_path(key: &StreamKey, namespace: &str) -> String {
     let root = match key.group.as_str() {
         "" => "/api".to_owned(),
         group => format!("/apis/{}", percent_encode(group)),
@@ -70,7 +70,7 @@ pub(super) fn json_request(method: Method, target: &str, body: Bytes) -> Request
     request
 }
 
-impl Call {
+impl ApiCall {
     /// The request as it goes to the cloud, without credentials.
     pub(super) fn outgoing_request(&self, body: Bytes) -> Request<Bytes> {
         let mut request = Request::new(body);
@@ -137,16 +137,16 @@ impl Proxy {
         &self,
         credential: &Credential,
         mut request: Request<Bytes>,
-    ) -> Result<Response<Body>, Failure> {
+    ) -> Result<Response<Body>, UpstreamError> {
         let (identity, authorization) = match credential {
             Credential::Node => (Identity::Node, None),
             Credential::Anonymous => (Identity::Caller, None),
             Credential::Token { header, .. } => (Identity::Caller, Some(header.clone())),
-            Credential::Local(claims) => (
+            Credential::LocalToken(claims) => (
                 Identity::Caller,
                 Some(Box::pin(self.exchange_local_token(claims)).await?),
             ),
-            Credential::Certificate(_) => return Err(Failure::Status(super::pool::not_shared_error())),
+            Credential::Certificate(_) => return Err(UpstreamError::Status(super::pool::not_shared_error())),
         };
         request
             .headers_mut()
@@ -154,7 +154,7 @@ impl Proxy {
         self.cloud
             .send(identity, request)
             .await
-            .map_err(|error| Failure::unreachable(runtime::Chain(&error)))
+            .map_err(|error| UpstreamError::unreachable(runtime::Chain(&error)))
     }
 
     /// Creates an object, such as a review, and returns the cloud's response.
@@ -163,24 +163,29 @@ impl Proxy {
         credential: &Credential,
         path: &str,
         object: &Value,
-    ) -> Result<Value, Failure> {
-        let exchange = async {
+    ) -> Result<Value, UpstreamError> {
+        let round_trip = async {
             let request = json_request(Method::POST, path, object.to_string().into());
             let response = wire::error_for_status(self.send(credential, request).await?).await?;
             serde_json::from_slice(wire::buffer(response, 1 << 20).await?.body())
-                .map_err(Failure::unreachable)
+                .map_err(UpstreamError::unreachable)
         };
-        tokio::time::timeout(CALL_TIMEOUT, exchange)
+        tokio::time::timeout(CALL_TIMEOUT, round_trip)
             .await
-            .map_err(Failure::unreachable)?
+            .map_err(UpstreamError::unreachable)?
     }
 
     /// Forwards a request and streams the response back. An upgraded connection is relayed until either end closes it.
-    pub(super) async fn relay(&self, call: &Call, body: Body, upgrade: Option<OnUpgrade>) -> ProxyResult {
+    pub(super) async fn forward_streaming(
+        &self,
+        call: &ApiCall,
+        body: Body,
+        upgrade: Option<OnUpgrade>,
+    ) -> ProxyResult {
         if matches!(call.credential, Credential::Anonymous) && !self.cloud.is_online() {
             return Err(ApiError::new(Reason::Unauthorized, "Unauthorized"));
         }
-        let body = kube_http::read_body(body, &call.collection.class).await?;
+        let body = kube_http::read_body(body, &call.collection.principal).await?;
         let mut request = call.outgoing_request(body);
         // Only single-object responses are known to be small.
         let is_one_object = matches!(
@@ -194,7 +199,7 @@ impl Proxy {
         let mut response = self.send(&call.credential, request).await?;
         if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), upgrade) {
             let splice_task = relay::splice(client, hyper::upgrade::on(&mut response));
-            tokio::spawn(self.stop.clone().run_until_cancelled_owned(splice_task));
+            tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(splice_task));
         }
         relay::filter_response(&mut response);
         Ok(response)
@@ -202,36 +207,39 @@ impl Proxy {
 
     /// Forwards a request and buffers the response, so that a broken connection yields an error rather than a truncated
     /// response. A gateway error is a failure too.
-    pub(super) async fn fetch(
+    pub(super) async fn forward_buffered(
         &self,
-        call: &Call,
+        call: &ApiCall,
         mut request: Request<Bytes>,
         limit: usize,
-    ) -> Result<Response<Bytes>, Failure> {
+    ) -> Result<Response<Bytes>, UpstreamError> {
         let headers = request.headers_mut();
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         headers.remove(IF_NONE_MATCH);
         // Only requests that can be retried as a streamed response count against the budget.
-        let budget = (call.method == Method::GET && call.filters.is_empty()).then_some(&self.buffers);
-        let exchange =
-            async { wire::buffer_within(self.send(&call.credential, request).await?, limit, budget).await };
+        let budget = (call.method == Method::GET && call.filters.is_empty()).then_some(&self.buffer_budget);
+        let round_trip = async {
+            wire::read_within_budget(self.send(&call.credential, request).await?, limit, budget).await
+        };
         let is_lease = self.is_offline_lease(call, &call.info.name);
         let mut response = match is_lease.then_some(LEASE_TIMEOUT).or_else(|| call.cloud_timeout()) {
-            Some(time_limit) => tokio::time::timeout(time_limit, exchange)
+            Some(time_limit) => tokio::time::timeout(time_limit, round_trip)
                 .await
-                .map_err(Failure::unreachable)??,
-            None => exchange.await?,
+                .map_err(UpstreamError::unreachable)??,
+            None => round_trip.await?,
         };
         match response.status().as_u16() {
-            code @ 502..=504 => return Err(Failure::Status(ApiError::from_body(code, response.body()))),
-            401 => self.discard_credential(&call.collection.class, &call.credential),
+            code @ 502..=504 => {
+                return Err(UpstreamError::Status(ApiError::from_body(code, response.body())));
+            }
+            401 => self.discard_credential(&call.collection.principal, &call.credential),
             _ => {}
         }
         relay::filter_response(&mut response);
         Ok(response)
     }
 
-    pub(super) async fn delete(&self, call: &Call, body: Body) -> ProxyResult {
+    pub(super) async fn delete(&self, call: &ApiCall, body: Body) -> ProxyResult {
         let info = &call.info;
         if !self.cloud.is_online() {
             let message = "edge proxy: nothing can be deleted while the API server is unreachable";
@@ -241,15 +249,17 @@ impl Proxy {
                 &info.name,
             ));
         }
-        let body = kube_http::read_body(body, &call.collection.class).await?;
+        let body = kube_http::read_body(body, &call.collection.principal).await?;
         let is_dry_run = call.query.get("dryRun").is_some()
             || call
                 .decode(&body)
                 .is_ok_and(|options| options["dryRun"][0].is_string());
         if is_dry_run || !info.subresource.is_empty() || !info.rest.is_empty() || info.resource == "events" {
-            return self.relay(call, body.into(), None).await;
+            return self.forward_streaming(call, body.into(), None).await;
         }
-        let response = self.fetch(call, call.outgoing_request(body), LIST_LIMIT).await?;
+        let response = self
+            .forward_buffered(call, call.outgoing_request(body), LIST_LIMIT)
+            .await?;
         if response.status().is_success() {
             self.store_deletion(call, &response);
         }
@@ -257,7 +267,7 @@ impl Proxy {
     }
 
     /// Updates the mirror from the response to a delete or deletecollection.
-    fn store_deletion(&self, call: &Call, response: &Response<Bytes>) {
+    fn store_deletion(&self, call: &ApiCall, response: &Response<Bytes>) {
         let content_type = response
             .headers()
             .get(CONTENT_TYPE)
@@ -293,7 +303,7 @@ impl Proxy {
     }
 
     /// Returns the error for a read that neither the cloud nor the mirror can serve. Never 404: the object may exist.
-    pub(super) fn cache_miss_error(&self, call: &Call, failure: Option<Failure>) -> ApiError {
+    pub(super) fn cache_miss_error(&self, call: &ApiCall, failure: Option<UpstreamError>) -> ApiError {
         let info = &call.info;
         match failure {
             Some(failure) if self.cloud.is_online() => failure.into(),

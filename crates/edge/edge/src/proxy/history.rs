@@ -1,4 +1,4 @@
-//! A stream's recent changes, from which client watches read and resume. The entry type is [`History`].
+//! A stream's recent changes, from which client watches read and resume. The entry type is [`WatchHistory`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -20,16 +20,16 @@ const MAX_GAPS: usize = 16;
 #[derive(Debug)]
 pub(super) struct Change {
     /// A watch from a lower resourceVersion receives this change. It never decreases along the history.
-    pub order: u64,
+    pub effective_version: u64,
     /// The new state, or the last state of a deleted object.
     pub object: Arc<Object>,
-    pub kind: Kind,
+    pub kind: ChangeKind,
     /// The object's protobuf encoding, shared by all watchers.
     pub protobuf: OnceLock<Option<Bytes>>,
 }
 
 #[derive(Debug)]
-pub(super) enum Kind {
+pub(super) enum ChangeKind {
     Added,
     /// An update, with the fields of the previous state that selectors match on.
     Modified {
@@ -39,33 +39,33 @@ pub(super) enum Kind {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct WatchHistory {
     changes: VecDeque<(Instant, Arc<Change>)>,
     /// The sequence number of the oldest change.
-    first: u64,
+    first_sequence: u64,
     /// The lowest resourceVersion from which a watch can resume.
     min_resume_version: u64,
-    /// The cursors before and after each relist. The resourceVersions of deletions in such a gap are unknown.
-    gaps: VecDeque<(u64, u64)>,
+    /// The resourceVersions before and after each relist. The resourceVersions of deletions in such a gap are unknown.
+    relist_gaps: VecDeque<(u64, u64)>,
     bytes: usize,
 }
 
-impl History {
+impl WatchHistory {
     /// Clears the history. Watches can resume only from `min_resume_version` on, and all reader positions become
     /// invalid.
     pub(super) fn reset(&mut self, min_resume_version: u64) {
         *self = Self {
-            first: self.end() + 1,
+            first_sequence: self.next_sequence() + 1,
             min_resume_version,
             ..Self::default()
         };
     }
 
-    pub(super) fn push(&mut self, order: u64, kind: Kind, object: Arc<Object>) {
+    pub(super) fn push(&mut self, effective_version: u64, kind: ChangeKind, object: Arc<Object>) {
         let now = Instant::now();
         self.bytes += object.bytes.len();
         let change = Change {
-            order,
+            effective_version,
             object,
             kind,
             protobuf: OnceLock::new(),
@@ -74,11 +74,11 @@ impl History {
         self.trim(now);
     }
 
-    /// Records the gap by which a relist advanced the cursor.
-    pub(super) fn skip(&mut self, from: u64, to: u64) {
-        self.gaps.push_back((from, to));
-        if self.gaps.len() > MAX_GAPS
-            && let Some((_, end)) = self.gaps.pop_front()
+    /// Records the gap by which a relist advanced the stream's resourceVersion.
+    pub(super) fn record_relist_gap(&mut self, from: u64, to: u64) {
+        self.relist_gaps.push_back((from, to));
+        if self.relist_gaps.len() > MAX_GAPS
+            && let Some((_, end)) = self.relist_gaps.pop_front()
         {
             self.min_resume_version = self.min_resume_version.max(end);
         }
@@ -89,33 +89,33 @@ impl History {
             && (self.bytes > MAX_BYTES || (self.bytes > RETAINED_BYTES && now - *time > RETAINED_TIME))
         {
             self.bytes -= change.object.bytes.len();
-            self.min_resume_version = self.min_resume_version.max(change.order);
-            self.first += 1;
+            self.min_resume_version = self.min_resume_version.max(change.effective_version);
+            self.first_sequence += 1;
             self.changes.pop_front();
         }
     }
 
     /// The sequence number that the next change gets.
-    pub(super) fn end(&self) -> u64 {
-        self.first + self.changes.len() as u64
+    pub(super) fn next_sequence(&self) -> u64 {
+        self.first_sequence + self.changes.len() as u64
     }
 
     /// Where a watch from a resourceVersion starts; `None` if it could miss a change.
     pub(super) fn position(&self, version: u64) -> Option<u64> {
         let index = self
             .changes
-            .partition_point(|(_, change)| change.order <= version);
+            .partition_point(|(_, change)| change.effective_version <= version);
 
         let in_gap = self
-            .gaps
+            .relist_gaps
             .iter()
             .any(|(from, to)| *from < version && version < *to);
-        (version >= self.min_resume_version && !in_gap).then_some(self.first + index as u64)
+        (version >= self.min_resume_version && !in_gap).then_some(self.first_sequence + index as u64)
     }
 
     /// The changes from a position on; `None` if some of them were dropped.
     pub(super) fn since(&self, position: u64) -> Option<impl Iterator<Item = &Arc<Change>>> {
-        let index = usize::try_from(position.checked_sub(self.first)?).ok()?;
+        let index = usize::try_from(position.checked_sub(self.first_sequence)?).ok()?;
         Some(
             self.changes
                 .range(index.min(self.changes.len())..)
@@ -128,23 +128,23 @@ impl History {
 mod tests {
     use super::*;
 
-    fn push(history: &mut History, order: u64, size: usize) {
-        let object = Object::new("", "a", "u", &order.to_string(), &vec![b' '; size]);
-        history.push(order, Kind::Added, Arc::new(object));
+    fn push(history: &mut WatchHistory, effective_version: u64, size: usize) {
+        let object = Object::new("", "a", "u", &effective_version.to_string(), &vec![b' '; size]);
+        history.push(effective_version, ChangeKind::Added, Arc::new(object));
     }
 
-    fn resume(history: &History, version: u64) -> Option<Vec<u64>> {
+    fn resume(history: &WatchHistory, version: u64) -> Option<Vec<u64>> {
         let changes = history.since(history.position(version)?)?;
-        Some(changes.map(|change| change.order).collect())
+        Some(changes.map(|change| change.effective_version).collect())
     }
 
     #[test]
     fn a_watch_resumes_only_if_no_change_can_be_missed() {
-        let mut history = History::default();
+        let mut history = WatchHistory::default();
         history.reset(10);
         push(&mut history, 12, 1);
         push(&mut history, 25, 1);
-        history.skip(20, 30);
+        history.record_relist_gap(20, 30);
         push(&mut history, 31, 1);
         assert_eq!(resume(&history, 9), None);
         assert_eq!(resume(&history, 10), Some(vec![12, 25, 31]));
@@ -161,9 +161,9 @@ mod tests {
 
     #[test]
     fn drops_old_changes_only_beyond_the_retained_size() {
-        let mut history = History::default();
-        for order in 1..=4 {
-            push(&mut history, order, RETAINED_BYTES / 2);
+        let mut history = WatchHistory::default();
+        for effective_version in 1..=4 {
+            push(&mut history, effective_version, RETAINED_BYTES / 2);
         }
         assert_eq!(resume(&history, 0), Some(vec![1, 2, 3, 4]));
         history.trim(Instant::now() + RETAINED_TIME * 2);

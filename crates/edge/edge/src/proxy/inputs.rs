@@ -10,20 +10,20 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::MutexExt as _;
 use edge_api::keys::NODE_POOL_LABEL;
-use edge_policy::filter::{self, Filter, FilterSet, Selection, Topology};
+use edge_policy::filter::{self, Filter, FilterSelector, FilterSet, Topology};
 use edge_policy::leaders::{self, Leadership};
 use edge_policy::scope::Scope;
 use http::HeaderValue;
 use kube_http::{BoxError, RequestInfo};
 use machinery::selector::{FieldSelector, LabelSelector};
-use mirror::{NODE_CLASS, Object};
+use mirror::{NODE_PRINCIPAL, Object};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::Proxy;
 use super::stream::{Phase, Stream};
-use super::streams::collection;
+use super::streams::collection_key;
 use crate::config::{Config, Mode};
 
 /// The ConfigMap that assigns filters to further clients.
@@ -41,11 +41,12 @@ pub(super) struct Inputs {
     pub leadership: watch::Sender<Leadership>,
     pub topology: watch::Sender<Arc<Topology>>,
     /// The cloud's Kubernetes minor version, 0 if unknown.
-    pub cloud_minor: AtomicU32,
+    pub cloud_minor_version: AtomicU32,
     /// Set once the ConfigMaps have been read or found unreadable.
-    pub configured: Latch,
+    pub config_maps_read: Latch,
+    /// Set once the Node has been read or found unreadable. The other `_read` latches do the same for their inputs.
     node_read: Latch,
-    selection: Mutex<Selection>,
+    filter_selector: Mutex<FilterSelector>,
     tenant_token: Mutex<Option<HeaderValue>>,
     tenant_read: Latch,
     /// Set once a client needs the topology. Until then no Services are mirrored for it.
@@ -71,15 +72,15 @@ impl Inputs {
             node: watch::Sender::new(filter::Node {
                 name: config.node_name.clone(),
                 pool: config.pool_name.clone(),
-                proxy_ip: config.advertised().ip(),
-                proxy_port: config.advertised().port(),
+                proxy_ip: config.advertised_address().ip(),
+                proxy_port: config.advertised_address().port(),
             }),
             leadership: watch::Sender::new(default_leadership(config)),
             topology: watch::Sender::default(),
-            cloud_minor: AtomicU32::new(0),
-            configured: Latch::new(),
+            cloud_minor_version: AtomicU32::new(0),
+            config_maps_read: Latch::new(),
             node_read: Latch::new(),
-            selection: Mutex::new(Selection::new(disabled)),
+            filter_selector: Mutex::new(FilterSelector::new(disabled)),
             tenant_token: Mutex::default(),
             tenant_read: Latch::new(),
             topology_needed: Latch::new(),
@@ -93,10 +94,11 @@ impl Proxy {
     /// The filters for a request, once their inputs are loaded.
     pub(super) async fn filters(&self, user_agent: &str, info: &RequestInfo) -> FilterSet {
         let inputs = &self.inputs;
-        let filters = inputs
-            .selection
-            .locked()
-            .filters(user_agent, &info.verb, &info.group, &info.resource);
+        let filters =
+            inputs
+                .filter_selector
+                .locked()
+                .filters(user_agent, &info.verb, &info.group, &info.resource);
         if filters.contains(Filter::ServiceTopology) {
             inputs.topology_needed.cancel();
             inputs.services_read.cancelled().await;
@@ -186,7 +188,7 @@ impl Proxy {
             fields,
         };
         Some(self.stream(
-            &collection(NODE_CLASS, resource[0], resource[1], resource[2]),
+            &collection_key(NODE_PRINCIPAL, resource[0], resource[1], resource[2]),
             &scope,
         ))
     }
@@ -195,21 +197,21 @@ impl Proxy {
     pub(super) async fn watch_input(
         self: &Arc<Self>,
         stream: Option<Arc<Stream>>,
-        read: &Latch,
+        first_read: &Latch,
         mut update: impl FnMut(Vec<Arc<Object>>),
     ) {
         let Some(stream) = stream else {
-            return read.cancel();
+            return first_read.cancel();
         };
         self.seed_from_wider_stream(&stream);
         let stream = self.subscribe(&stream, None);
         if stream.cursor().is_none() {
             drop(tokio::time::timeout(FIRST_READ_TIMEOUT, stream.wait_for_sync()).await);
         }
-        let (mut changes, mut reported) = (stream.changes(), false);
+        let (mut changes, mut has_warned) = (stream.changes(), false);
         loop {
             if let Phase::Refused(error) = stream.phase()
-                && !std::mem::replace(&mut reported, true)
+                && !std::mem::replace(&mut has_warned, true)
             {
                 tracing::warn!(resource = stream.key.resource, %error, "the proxy cannot read one of its inputs and uses defaults");
             }
@@ -219,7 +221,7 @@ impl Proxy {
                     .map(|contents| contents.objects)
                     .unwrap_or_default(),
             );
-            read.cancel();
+            first_read.cancel();
             if changes.changed().await.is_err() {
                 return;
             }
@@ -250,7 +252,7 @@ impl Proxy {
                     .map(|object| &object.bytes[..])
             };
             inputs
-                .selection
+                .filter_selector
                 .locked()
                 .configure(config_map_json(FILTER_CONFIG_MAP));
             let map =
@@ -260,14 +262,14 @@ impl Proxy {
                 None => default_leadership(config),
             };
             let members = leaders::members(&map.unwrap_or_default()["data"]);
-            if *self.exchange.members.borrow() != members {
-                self.exchange.members.send_replace(members);
+            if *self.pod_reports.members.borrow() != members {
+                self.pod_reports.members.send_replace(members);
             }
             if *inputs.leadership.borrow() != leadership {
                 inputs.leadership.send_replace(leadership);
             }
         };
-        self.watch_input(stream, &inputs.configured, update).await;
+        self.watch_input(stream, &inputs.config_maps_read, update).await;
     }
 
     async fn watch_services(self: &Arc<Self>) {

@@ -8,15 +8,15 @@ use machinery::ApiError;
 use serde_json::Value;
 
 use super::wire::unavailable;
-use super::{Call, Proxy};
+use super::{ApiCall, Proxy};
 
 /// The cloud timeout for requests on an offline Lease. It is needed because a leader's renew deadline passes before a
 /// dead link is detected.
 pub(super) const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the record key for the Lease holder that the caller's credential class last wrote to the cloud.
-fn holder_key(call: &Call, name: &str) -> String {
-    format!("holder/{}/{name}/{}", call.namespace(), call.collection.class)
+/// Returns the cache key for the Lease holder that the caller's principal last wrote to the cloud.
+fn holder_key(call: &ApiCall, name: &str) -> String {
+    format!("holder/{}/{name}/{}", call.namespace(), call.collection.principal)
 }
 
 fn holder(lease: &Value) -> &str {
@@ -24,52 +24,52 @@ fn holder(lease: &Value) -> &str {
 }
 
 /// Whether an update renews or releases the current term, or begins the next.
-fn is_valid_transition(current: &Value, written: &Value) -> bool {
+fn is_valid_transition(current: &Value, updated_lease: &Value) -> bool {
     let term = |lease: &Value| lease["spec"]["leaseTransitions"].as_i64().unwrap_or(0);
-    let is_same_term = ["", holder(current)].contains(&holder(written));
-    term(written).checked_sub(term(current)) == Some((!is_same_term).into())
+    let is_same_term = ["", holder(current)].contains(&holder(updated_lease));
+    term(updated_lease).checked_sub(term(current)) == Some((!is_same_term).into())
 }
 
 impl Proxy {
-    pub(super) fn is_offline_lease(&self, call: &Call, name: &str) -> bool {
-        let (key, mut configured) = (&call.collection, self.config.offline_leases.iter());
+    pub(super) fn is_offline_lease(&self, call: &ApiCall, name: &str) -> bool {
+        let (key, mut offline_leases) = (&call.collection, self.config.offline_leases.iter());
         (key.group == "coordination.k8s.io" && key.resource == "leases")
-            && configured.any(|lease| lease.split_once('/') == Some((call.namespace(), name)))
+            && offline_leases.any(|lease| lease.split_once('/') == Some((call.namespace(), name)))
     }
 
     /// Records a write of a Lease that the cloud has confirmed.
-    pub(super) fn store_holder(&self, call: &Call, name: &str, json: &[u8]) {
+    pub(super) fn store_holder(&self, call: &ApiCall, name: &str, json: &[u8]) {
         let lease = serde_json::from_slice(json).unwrap_or_default();
         self.mirror
-            .put_record(&holder_key(call, name), holder(&lease).as_bytes());
+            .cache_put(&holder_key(call, name), holder(&lease).as_bytes());
     }
 
     /// Accepts an update offline, if the Lease was held on this node when the cloud was last reachable.
-    pub(super) async fn queue_lease(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
-        let _guard = self.lease_updates.lock().await;
+    pub(super) async fn queue_lease(&self, call: &ApiCall, body: &[u8]) -> Result<Value, ApiError> {
+        let _guard = self.lease_update_lock.lock().await;
         let (key, name) = (&call.collection, call.info.name.as_str());
         let stored = self.stored_object(key, call.namespace(), name);
         let stored = stored.ok_or_else(|| self.cache_miss_error(call, None))?.json;
         let value = |json: &[u8]| serde_json::from_slice::<Value>(json).unwrap_or_default();
-        let (confirmed, mut lease) = (value(&stored), value(&self.with_queued_status(call, stored)));
+        let (cloud_lease, mut lease) = (value(&stored), value(&self.with_queued_status(call, stored)));
         if self
             .mirror
-            .record(&holder_key(call, name))
-            .is_none_or(|local_holder| local_holder != holder(&confirmed))
+            .cache_get(&holder_key(call, name))
+            .is_none_or(|local_holder| local_holder != holder(&cloud_lease))
         {
             return Err(unavailable(&format!(
                 "the API server is unreachable, and the Lease is held by {:?}, which is not on this node",
-                holder(&confirmed)
+                holder(&cloud_lease)
             )));
         }
-        let mut written = call.decode(body)?;
-        if !is_valid_transition(&lease, &written) {
+        let mut updated_lease = call.decode(body)?;
+        if !is_valid_transition(&lease, &updated_lease) {
             let why = format!("it is held by {:?}", holder(&lease));
             return Err(ApiError::conflict(&key.group, &key.resource, name, &why));
         }
-        lease["spec"] = written["spec"].take();
+        lease["spec"] = updated_lease["spec"].take();
         codec::protobuf::encode(&lease).map_err(|error| ApiError::bad_request(error.to_string()))?;
-        self.enqueue(call, name, super::writes::Change::Update(lease.clone()))
+        self.enqueue(call, name, super::writes::PendingChange::Update(lease.clone()))
             .await?;
         Ok(lease)
     }

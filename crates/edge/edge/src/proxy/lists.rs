@@ -17,14 +17,14 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::forward::BUFFER_LIMIT;
-use super::present::View;
-use super::stream::{Contents, INEXACT_CURSOR, PartialList, Phase, Stream};
+use super::present::ResponseRenderer;
+use super::stream::{INEXACT_CURSOR, PartialList, Phase, Stream, StreamContents};
 use super::sync::LIST_LIMIT;
-use super::wire::{Failure, Page};
-use super::{Call, Proxy, ProxyResult};
+use super::wire::{ListPage, UpstreamError};
+use super::{ApiCall, Proxy, ProxyResult};
 
 /// The prefix of the proxy's own continue tokens. The cloud's are base64, which has no dot.
-const TOKEN_PREFIX: &str = "edge.";
+const CONTINUE_TOKEN_PREFIX: &str = "edge.";
 
 /// The resourceVersion of a paged list, and the namespace and name of the last object returned.
 type Continuation = (u64, String, String);
@@ -34,7 +34,7 @@ pub(super) fn expired_error(message: &str) -> ApiError {
     ApiError::new(Reason::Expired, message)
 }
 
-impl Call {
+impl ApiCall {
     pub(super) fn scope(&self, options: &ListOptions) -> Scope {
         // The deprecated `/watch/` paths name one object.
         let name_selector = (!self.info.name.is_empty()).then(|| FieldSelector::name(&self.info.name));
@@ -47,42 +47,42 @@ impl Call {
 }
 
 impl Proxy {
-    pub(super) async fn list(self: &Arc<Self>, call: &Call) -> ProxyResult {
-        let (options, view) = (
+    pub(super) async fn list(self: &Arc<Self>, call: &ApiCall) -> ProxyResult {
+        let (options, renderer) = (
             ListOptions::from_query(false, &call.query)?,
-            self.view(call, true)?,
+            self.renderer(call, true)?,
         );
         let scope = call.scope(&options);
-        let shared = self.shared_stream(call, &scope, None).await?;
-        let stream = shared
+        let pool_stream = self.shared_stream(call, &scope, None).await?;
+        let stream = pool_stream
             .as_deref()
             .cloned()
             .unwrap_or_else(|| self.stream(&call.collection, &scope));
-        if call.is_follower || options.token.starts_with(TOKEN_PREFIX) {
-            return serve_page(view, &stream, &scope, &options, |contents| contents)
+        if call.is_follower || options.token.starts_with(CONTINUE_TOKEN_PREFIX) {
+            return serve_page(renderer, &stream, &scope, &options, |contents| contents)
                 .unwrap_or_else(|| Err(expired_error("the continue token has expired")));
         }
         let min_version = options.revision.parse::<u64>().ok();
         if min_version.is_some()
             && options.version_match != Some(Match::Exact)
             && options.token.is_empty()
-            && view.can_render_locally()
+            && renderer.can_render_locally()
         {
-            let is_live = match &shared {
-                Some(shared) => shared.phase() == Phase::Live,
+            let is_live = match &pool_stream {
+                Some(pool_stream) => pool_stream.phase() == Phase::Live,
                 None => {
                     self.cloud.is_online()
                         && self.subscribe(&stream, None).wait_for_sync().await == Phase::Live
                 }
             };
             if is_live && stream.cursor() >= min_version {
-                return serve_page(view, &stream, &scope, &options, |contents| contents)
+                return serve_page(renderer, &stream, &scope, &options, |contents| contents)
                     .unwrap_or_else(|| Err(self.cache_miss_error(call, None)));
             }
         }
         let mut failure = None;
         if self.cloud.is_online() {
-            let before = stream.cursor();
+            let cursor_before = stream.cursor();
             // A response that is too large to buffer is streamed, which filters cannot be applied to.
             let limit = if call.filters.is_empty() {
                 BUFFER_LIMIT
@@ -90,15 +90,15 @@ impl Proxy {
                 LIST_LIMIT
             };
             match self
-                .fetch(
+                .forward_buffered(
                     call,
-                    call.outgoing_for_objects(Bytes::new(), view.accepted.form),
+                    call.outgoing_for_objects(Bytes::new(), renderer.accepted.form),
                     limit,
                 )
                 .await
             {
                 Ok(response) => {
-                    let page = Page::parse(response.body())
+                    let page = ListPage::parse(response.body())
                         .ok()
                         .filter(|_| response.status().is_success());
                     if matches!(response.status().as_u16(), 403 | 404) {
@@ -109,13 +109,13 @@ impl Proxy {
                         return Ok(response.map(Body::from));
                     };
                     self.store_kind(&call.collection, &page.kind);
-                    let converted = convert_forwarded_list(view, response, &page);
-                    self.store(&stream, before, &options, page, shared.is_none());
+                    let converted = convert_forwarded_list(renderer, response, &page);
+                    self.store_page(&stream, cursor_before, &options, page, pool_stream.is_none());
                     self.mirror.touch(&stream.key);
                     return converted;
                 }
-                Err(Failure::TooLarge(_)) if call.filters.is_empty() => {
-                    return self.relay(call, Body::empty(), None).await;
+                Err(UpstreamError::TooLarge(_)) if call.filters.is_empty() => {
+                    return self.forward_streaming(call, Body::empty(), None).await;
                 }
                 Err(other) => failure = Some(other),
             }
@@ -129,64 +129,75 @@ impl Proxy {
             self.seed_from_wider_stream(&stream);
         }
         self.mirror.touch(&stream.key);
-        let overlay_newer_records = |contents| match shared {
+        let overlay_cached_objects = |contents| match pool_stream {
             Some(_) => contents,
-            None => self.with_newer_records(&stream, contents),
+            None => self.with_newer_cached_objects(&stream, contents),
         };
-        serve_page(view, &stream, &scope, &options, overlay_newer_records)
+        serve_page(renderer, &stream, &scope, &options, overlay_cached_objects)
             .unwrap_or_else(|| Err(self.cached_error_or_miss(call, failure)))
     }
 
     /// Stores a forwarded page. The contents are replaced when the last page has arrived, if the list has the stream's
-    /// scope and no watch keeps the stream current. `before` is the cursor before the request.
-    fn store(
+    /// scope and no watch keeps the stream current. `cursor_before` is the cursor before the request.
+    fn store_page(
         &self,
         stream: &Stream,
-        before: Option<u64>,
+        cursor_before: Option<u64>,
         options: &ListOptions,
-        mut page: Page,
+        mut page: ListPage,
         has_stream_scope: bool,
     ) {
         let version = page.version();
         let is_consistent = options.revision.is_empty() && options.token.is_empty();
-        if is_consistent && version > INEXACT_CURSOR && before > Some(version) {
+        if is_consistent && version > INEXACT_CURSOR && cursor_before > Some(version) {
             stream.mark_stale();
             if stream.phase() != Phase::Dormant {
                 stream.relist();
             }
             self.handle_restore(stream);
         }
-        stream.confirm(version);
+        stream.record_cloud_version(version);
         let mut state = stream.state();
-        state.listed = version;
+        state.last_forwarded_version = version;
         if !has_stream_scope || matches!(state.phase, Phase::Live | Phase::Starting) {
             return;
         }
-        let mut items: Vec<Object> = match state.partial.take_if(|partial| partial.next == options.token) {
+        let mut items: Vec<Object> = match state
+            .partial_list
+            .take_if(|partial| partial.continue_token == options.token)
+        {
             Some(partial) => partial.items,
             None if options.token.is_empty() => Vec::new(),
             None => return,
         };
         items.append(&mut page.items);
-        if page.next().is_empty() {
+        if page.continue_token().is_empty() {
             drop(state);
             self.store_list(stream, items, version, None);
         } else if items.iter().map(|item| item.bytes.len()).sum::<usize>() <= LIST_LIMIT {
-            let (next, updated) = (page.next().to_owned(), Instant::now());
-            state.partial = Some(PartialList { next, items, updated });
+            let (continue_token, updated) = (page.continue_token().to_owned(), Instant::now());
+            state.partial_list = Some(PartialList {
+                continue_token,
+                items,
+                updated,
+            });
         }
     }
 }
 
 /// Converts the cloud's list to the format that the client requested.
-fn convert_forwarded_list(view: View, response: Response<Bytes>, page: &Page) -> ProxyResult {
-    if view.can_pass_list_through() {
+fn convert_forwarded_list(
+    renderer: ResponseRenderer,
+    response: Response<Bytes>,
+    page: &ListPage,
+) -> ProxyResult {
+    if renderer.can_pass_list_through() {
         return Ok(response.map(Body::from));
     }
-    if view.accepted.form == Form::Table {
-        return Ok(view.forwarded_table(response));
+    if renderer.accepted.form == Form::Table {
+        return Ok(renderer.forwarded_table(response));
     }
-    let mut converted = view.list(
+    let mut converted = renderer.list(
         page.items.iter().cloned().map(Arc::new).collect(),
         page.metadata.clone(),
     )?;
@@ -200,13 +211,13 @@ fn convert_forwarded_list(view: View, response: Response<Bytes>, page: &Page) ->
 
 /// One page of a stream's contents; `None` if it has none.
 fn serve_page(
-    view: View,
+    renderer: ResponseRenderer,
     stream: &Stream,
     scope: &Scope,
     options: &ListOptions,
-    adjust: impl FnOnce(Contents) -> Contents,
+    adjust: impl FnOnce(StreamContents) -> StreamContents,
 ) -> Option<ProxyResult> {
-    let (contents, after) = match options.token.strip_prefix(TOKEN_PREFIX) {
+    let (contents, after) = match options.token.strip_prefix(CONTINUE_TOKEN_PREFIX) {
         None => (Arc::new(adjust(stream.snapshot()?)), Default::default()),
         Some(token) => {
             let (version, namespace, name): Continuation =
@@ -241,8 +252,8 @@ fn serve_page(
     let mut metadata = json!({"resourceVersion": version.to_string()});
     if let (Some(last), Some(_)) = (objects.last(), selected.next()) {
         let token = json!([version, &*last.namespace, &*last.name]).to_string();
-        metadata["continue"] = format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(token)).into();
+        metadata["continue"] = format!("{CONTINUE_TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(token)).into();
         stream.retain_for_paging(&contents);
     }
-    Some(view.list(objects, metadata))
+    Some(renderer.list(objects, metadata))
 }

@@ -40,7 +40,7 @@ use kube_http::negotiate::Encoding;
 use kube_http::query::Query;
 use kube_http::{Body, BoxError, Peer, RequestInfo, respond};
 use machinery::{ApiError, Reason};
-use mirror::{Imported, Mirror, StreamKey};
+use mirror::{ImportCounts, Mirror, StreamKey};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use runtime::Supervisor;
@@ -50,7 +50,7 @@ use crate::cloud::Cloud;
 use crate::config::{Config, Mode};
 use crate::listen::Listener;
 use crate::status::ProxyStatus;
-use identity::{Credential, Identities};
+use identity::{AuthCache, Credential};
 
 type ProxyResult = Result<Response<Body>, ApiError>;
 
@@ -60,21 +60,21 @@ pub struct Proxy {
     cloud: Cloud,
     mirror: Mirror,
     env: Env,
-    stop: CancellationToken,
+    shutdown: CancellationToken,
     streams: Mutex<streams::Streams>,
-    identities: Mutex<Identities>,
+    auth_cache: Mutex<AuthCache>,
     /// Signs the tokens that are issued offline.
     token_key: hmac::Key,
     inputs: inputs::Inputs,
-    exchange: peers::Exchange,
-    checks: verify::Checks,
+    pod_reports: peers::PodReportExchange,
+    restore_checks: verify::RestoreChecks,
     /// Held while a queued write is changed or replayed, so that the writes to an object stay in order.
-    queue: tokio::sync::Mutex<()>,
-    /// Held while a Lease is updated offline. It is separate from `queue`, which a replay may hold for longer than a
-    /// Lease's duration.
-    lease_updates: tokio::sync::Mutex<()>,
+    write_queue_lock: tokio::sync::Mutex<()>,
+    /// Held while a Lease is updated offline. It is separate from `write_queue_lock`, which a replay may hold for
+    /// longer than a Lease's duration.
+    lease_update_lock: tokio::sync::Mutex<()>,
     /// The memory left for buffered responses, in bytes.
-    buffers: Arc<tokio::sync::Semaphore>,
+    buffer_budget: Arc<tokio::sync::Semaphore>,
     metrics: Metrics,
 }
 
@@ -86,21 +86,21 @@ struct Metrics {
 }
 
 /// An authenticated request without its body.
-struct Call {
+struct ApiCall {
     method: Method,
     uri: Uri,
     headers: HeaderMap,
     info: RequestInfo,
     query: Query,
     credential: Credential,
-    /// All objects of the requested resource, as the caller's credential class sees them.
+    /// All objects of the requested resource, as the caller's principal sees them.
     collection: StreamKey,
     /// The caller is another node's proxy, and is served pool-scope resources only.
     is_follower: bool,
     filters: FilterSet,
 }
 
-impl Call {
+impl ApiCall {
     fn header(&self, name: HeaderName) -> &str {
         self.headers
             .get(name)
@@ -192,15 +192,15 @@ impl Proxy {
         }
         let proxy = Arc::new(Self {
             inputs: inputs::Inputs::new(&config)?,
-            exchange: peers::Exchange::default(),
-            streams: Mutex::new(streams::load(&mirror)),
+            pod_reports: peers::PodReportExchange::default(),
+            streams: Mutex::new(streams::load_stored(&mirror)),
             token_key: hmac::Key::new(hmac::HMAC_SHA256, &mirror.derive_key("service account tokens")),
-            stop: supervisor.shutdown().clone(),
-            identities: Mutex::default(),
-            checks: verify::Checks::default(),
-            buffers: Arc::new(tokio::sync::Semaphore::new(forward::BUFFER_BUDGET)),
-            queue: tokio::sync::Mutex::default(),
-            lease_updates: tokio::sync::Mutex::default(),
+            shutdown: supervisor.shutdown().clone(),
+            auth_cache: Mutex::default(),
+            restore_checks: verify::RestoreChecks::default(),
+            buffer_budget: Arc::new(tokio::sync::Semaphore::new(forward::BUFFER_BUDGET)),
+            write_queue_lock: tokio::sync::Mutex::default(),
+            lease_update_lock: tokio::sync::Mutex::default(),
             config,
             cloud,
             mirror,
@@ -215,17 +215,17 @@ impl Proxy {
         let work = async {
             tokio::join!(
                 self.mirror.run(),
-                self.sweep(),
+                self.run_garbage_collection(),
                 self.watch_inputs(),
-                self.exchange_pods(),
+                self.exchange_pod_reports(),
                 self.detect_cluster_change(),
                 self.sync_references(),
                 self.refresh_after_restores(),
-                self.track_version(),
-                self.replay()
+                self.track_cloud_version(),
+                self.replay_queued_writes()
             )
         };
-        self.stop.run_until_cancelled(Box::pin(work)).await;
+        self.shutdown.run_until_cancelled(Box::pin(work)).await;
         let mirror = self.mirror.clone();
         if let Err(error) = tokio::task::spawn_blocking(move || mirror.flush()).await? {
             tracing::error!(error = %runtime::Chain(&error), "the last changes were not written to the mirror");
@@ -250,7 +250,7 @@ impl Proxy {
     /// # Errors
     /// A description of the input that is still loading.
     pub fn ready(&self) -> Result<(), String> {
-        if self.inputs.configured.is_cancelled() {
+        if self.inputs.config_maps_read.is_cancelled() {
             Ok(())
         } else {
             Err("the proxy's ConfigMaps have not been read yet".to_owned())
@@ -281,12 +281,12 @@ impl Proxy {
 
     async fn serve(self: &Arc<Self>, request: Request<Body>, peer: &Peer, listener: Listener) -> ProxyResult {
         let (mut head, body) = request.into_parts();
-        let (credential, class) = self.authenticate(&head.headers, peer, listener).await?;
+        let (credential, principal) = self.authenticate(&head.headers, peer, listener).await?;
         let query = Query::parse(head.uri.query().unwrap_or_default());
         let info = RequestInfo::parse(&head.method, head.uri.path(), &query);
-        let mut call = Call {
-            collection: streams::collection(
-                class.as_deref().unwrap_or_default(),
+        let mut call = ApiCall {
+            collection: streams::collection_key(
+                principal.as_deref().unwrap_or_default(),
                 &info.group,
                 &info.version,
                 &info.resource,
@@ -307,14 +307,15 @@ impl Proxy {
         }
         let route = call.route();
         if matches!(route, Route::Get | Route::List | Route::Watch | Route::Write(_)) {
-            self.inputs.configured.cancelled().await;
+            self.inputs.config_maps_read.cancelled().await;
             if !call.is_follower {
                 call.filters = self.filters(call.header(USER_AGENT), &call.info).await;
             }
         }
-        let is_shared = matches!(route, Route::List | Route::Watch) && self.is_pool_scope(&call.collection);
-        if call.is_follower && !(is_shared && class.is_some()) {
-            return Err(match class {
+        let is_shared =
+            matches!(route, Route::List | Route::Watch) && self.is_pool_scope_resource(&call.collection);
+        if call.is_follower && !(is_shared && principal.is_some()) {
+            return Err(match principal {
                 None => ApiError::new(Reason::Unauthorized, "Unauthorized"),
                 Some(_) => pool::not_shared_error(),
             });
@@ -323,10 +324,14 @@ impl Proxy {
         let is_pass_through =
             matches!(self.config.mode, Mode::Cloud) && !is_shared && call.filters.is_empty();
         match route {
-            _ if class.is_none() || is_pass_through => {
-                self.relay(&call, body, head.extensions.remove()).await
+            _ if principal.is_none() || is_pass_through => {
+                self.forward_streaming(&call, body, head.extensions.remove())
+                    .await
             }
-            Route::Relay => self.relay(&call, body, head.extensions.remove()).await,
+            Route::Relay => {
+                self.forward_streaming(&call, body, head.extensions.remove())
+                    .await
+            }
             Route::Document => self.serve_document(&call).await,
             Route::Get => self.get(&call).await,
             Route::List => self.list(&call).await,
@@ -355,7 +360,7 @@ fn open_mirror(config: &Config, env: &Env) -> Result<Mirror, BoxError> {
     let mirror = Mirror::open_directory(&directory, &key, env)?;
     // An online node does not need YurtHub's cache, so a failed import must not block startup.
     match mirror.import_yurthub(&config.cache_dir) {
-        Ok(Some(counts)) if counts != Imported::default() => {
+        Ok(Some(counts)) if counts != ImportCounts::default() => {
             tracing::info!(
                 found.streams = counts.streams,
                 found.objects = counts.objects,

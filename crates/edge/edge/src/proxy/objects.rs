@@ -1,4 +1,5 @@
-//! Serves gets of single objects. A forwarded response is stored as a record, unless a live stream has the object.
+//! Serves gets of single objects. A forwarded response is stored in the mirror's key-value cache, unless a live stream
+//! has the object.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,14 +10,14 @@ use http::{Method, Response, StatusCode};
 use kube_http::Body;
 use kube_http::negotiate::Form;
 use machinery::ApiError;
-use mirror::{NODE_CLASS, Object, StreamKey};
+use mirror::{NODE_PRINCIPAL, Object, StreamKey};
 
-use super::forward::{BUFFER_LIMIT, json_request, path_of, percent_encode};
-use super::stream::{Contents, INEXACT_CURSOR, Phase, Stream};
-use super::streams::collection;
-use super::sync::Detail;
-use super::wire::{self, Failure, Page};
-use super::{Call, Proxy, ProxyResult, pool};
+use super::forward::{BUFFER_LIMIT, collection_path, json_request, percent_encode};
+use super::stream::{INEXACT_CURSOR, Phase, Stream, StreamContents};
+use super::streams::collection_key;
+use super::sync::ObjectDetail;
+use super::wire::{self, ListPage, UpstreamError};
+use super::{ApiCall, Proxy, ProxyResult, pool};
 
 /// How long the proxy's own read of an object may take on a slow link.
 const GET_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
@@ -26,100 +27,103 @@ pub(super) struct StoredObject {
     /// The object, empty if it did not exist.
     pub json: Bytes,
     /// The resourceVersion at which this state was observed.
-    as_of: u64,
+    observed_version: u64,
     /// Whether a live stream keeps the object current.
     is_live: bool,
 }
 
 impl StoredObject {
-    fn from_record(record: &Bytes) -> Option<Self> {
-        let end = memchr::memchr(b'\n', record)?;
+    fn from_cache_entry(entry: &Bytes) -> Option<Self> {
+        let end = memchr::memchr(b'\n', entry)?;
         Some(Self {
-            as_of: wire::version(std::str::from_utf8(&record[..end]).ok()?),
-            json: record.slice(end + 1..),
+            observed_version: wire::parse_version(std::str::from_utf8(&entry[..end]).ok()?),
+            json: entry.slice(end + 1..),
             is_live: false,
         })
     }
 }
 
-fn record_prefix(key: &StreamKey) -> String {
-    // Of these parts only the class can hold a slash.
+fn cache_key_prefix(key: &StreamKey) -> String {
+    // Of these parts only the principal can hold a slash.
     format!(
         "object/{}/{}/{}/{:?}/",
-        key.group, key.version, key.resource, key.class
+        key.group, key.version, key.resource, key.principal
     )
 }
 
-/// The record key of a read's cached error `Status`.
-fn cached_error_key(call: &Call) -> String {
+/// The cache key of a read's cached error `Status`.
+fn cached_error_key(call: &ApiCall) -> String {
     let fields = call.query.get("fieldSelector").unwrap_or_default();
-    format!("refusal/{:?}{}?{fields}", call.collection.class, call.info.path)
+    format!(
+        "refusal/{:?}{}?{fields}",
+        call.collection.principal, call.info.path
+    )
 }
 
-/// The key of an object's record. Its value is a resourceVersion, a newline, and the JSON if the object exists.
-pub(super) fn record_key(key: &StreamKey, namespace: &str, name: &str) -> String {
-    format!("{}{namespace}/{name}", record_prefix(key))
+/// The cache key of an object. Its value is a resourceVersion, a newline, and the JSON if the object exists.
+pub(super) fn cache_key(key: &StreamKey, namespace: &str, name: &str) -> String {
+    format!("{}{namespace}/{name}", cache_key_prefix(key))
 }
 
 impl Proxy {
-    pub(super) async fn get(self: &Arc<Self>, call: &Call) -> ProxyResult {
-        let view = self.view(call, false)?;
+    pub(super) async fn get(self: &Arc<Self>, call: &ApiCall) -> ProxyResult {
+        let renderer = self.renderer(call, false)?;
         let (key, namespace, name) = (&call.collection, call.namespace(), call.info.name.as_str());
         let mut failure = None;
-        if self.cloud.is_online() && self.flush(call).await {
+        if self.cloud.is_online() && self.replay_pending_write(call).await {
             if let Some(requested_version) = call
                 .query
                 .get("resourceVersion")
                 .and_then(|text| text.parse::<u64>().ok())
-                && view.can_render_locally()
+                && renderer.can_render_locally()
                 && let Some(stored) = self.stored_object(key, namespace, name)
                 && stored.is_live
-                && stored.as_of >= requested_version
+                && stored.observed_version >= requested_version
             {
-                return view.object(StatusCode::OK, stored.json);
+                return renderer.object(StatusCode::OK, stored.json);
             }
-            let form = view.accepted.form;
+            let form = renderer.accepted.form;
             match self
-                .fetch(call, call.outgoing_for_objects(Bytes::new(), form), BUFFER_LIMIT)
+                .forward_buffered(call, call.outgoing_for_objects(Bytes::new(), form), BUFFER_LIMIT)
                 .await
             {
                 Ok(response) if form == Form::Table && response.status().is_success() => {
-                    for object in Page::parse(response.body())
+                    for object in ListPage::parse(response.body())
                         .into_iter()
                         .flat_map(|page| page.items)
                     {
                         self.store_object(key, &object);
                     }
-                    return Ok(view.forwarded_table(response));
+                    return Ok(renderer.forwarded_table(response));
                 }
                 Ok(response) => {
                     self.store_get_response(call, response.status(), response.body());
                     self.cache_api_error(call, &response);
-                    return view.forwarded_object(response);
+                    return renderer.forwarded_object(response);
                 }
-                Err(Failure::TooLarge(_)) if call.filters.is_empty() => {
-                    return self.relay(call, Body::empty(), None).await;
+                Err(UpstreamError::TooLarge(_)) if call.filters.is_empty() => {
+                    return self.forward_streaming(call, Body::empty(), None).await;
                 }
                 Err(other) => failure = Some(other),
             }
         }
-        let shared = (key.class != NODE_CLASS && self.was_allowed_to_read(key, namespace))
-            .then(|| self.lookup(&pool::node_stream_key(key), namespace, name));
+        let shared = (key.principal != NODE_PRINCIPAL && self.was_allowed_to_read(key, namespace))
+            .then(|| self.last_known_state(&pool::node_stream_key(key), namespace, name));
         let candidates = self
-            .lookup(key, namespace, name)
+            .last_known_state(key, namespace, name)
             .into_iter()
             .chain(shared.flatten());
-        match candidates.max_by_key(|stored| stored.as_of) {
+        match candidates.max_by_key(|stored| stored.observed_version) {
             None => Err(self.cached_error_or_miss(call, failure)),
             Some(stored) if stored.json.is_empty() => {
                 Err(ApiError::not_found(&key.group, &key.resource, name))
             }
-            Some(stored) => view.object(StatusCode::OK, self.with_queued_status(call, stored.json)),
+            Some(stored) => renderer.object(StatusCode::OK, self.with_queued_status(call, stored.json)),
         }
     }
 
     /// Stores the cloud's response to a get.
-    fn store_get_response(&self, call: &Call, status: StatusCode, body: &[u8]) {
+    fn store_get_response(&self, call: &ApiCall, status: StatusCode, body: &[u8]) {
         let (key, namespace, name) = (&call.collection, call.namespace(), call.info.name.as_str());
         match status {
             StatusCode::OK => {
@@ -132,26 +136,26 @@ impl Proxy {
             }
             StatusCode::FORBIDDEN if call.info.subresource.is_empty() => {
                 self.evict_forbidden(key, &Scope::object(namespace, name));
-                self.remove_object_record(key, namespace, name);
+                self.remove_cached_object(key, namespace, name);
             }
             _ => {}
         }
     }
 
     /// Stores the cloud's 403 to a read, or its 404 to a list: some clients proceed after those, but not after 503.
-    pub(super) fn cache_api_error(&self, call: &Call, response: &Response<Bytes>) {
+    pub(super) fn cache_api_error(&self, call: &ApiCall, response: &Response<Bytes>) {
         let (key, code) = (cached_error_key(call), response.status().as_u16());
         if code == 403 || (code == 404 && call.info.name.is_empty()) {
             let status = ApiError::from_body(code, response.body()).to_value();
-            self.mirror.put_record(&key, status.to_string().as_bytes());
-        } else if response.status().is_success() && self.mirror.record(&key).is_some() {
-            self.mirror.remove_record(&key);
+            self.mirror.cache_put(&key, status.to_string().as_bytes());
+        } else if response.status().is_success() && self.mirror.cache_get(&key).is_some() {
+            self.mirror.cache_remove(&key);
         }
     }
 
     /// Returns the error for a read without stored data: the cloud's cached error, if any.
-    pub(super) fn cached_error_or_miss(&self, call: &Call, failure: Option<Failure>) -> ApiError {
-        let cached_error = self.mirror.record(&cached_error_key(call)).and_then(|status| {
+    pub(super) fn cached_error_or_miss(&self, call: &ApiCall, failure: Option<UpstreamError>) -> ApiError {
+        let cached_error = self.mirror.cache_get(&cached_error_key(call)).and_then(|status| {
             let code = serde_json::from_slice::<serde_json::Value>(&status).ok()?["code"].as_u64()?;
             Some(ApiError::from_body(code.try_into().ok()?, &status))
         });
@@ -160,7 +164,7 @@ impl Proxy {
 
     /// Stores a state of an object that the cloud has just returned.
     pub(super) fn store_object(&self, key: &StreamKey, object: &Object) {
-        let mut version = wire::version(&object.resource_version);
+        let mut version = wire::parse_version(&object.resource_version);
         let is_object_stream = |stream: &Stream| {
             stream.scope.namespace == object.namespace
                 && stream.scope.fields.exact_name() == Some(&object.name)
@@ -170,82 +174,88 @@ impl Proxy {
                 .iter()
                 .any(|stream| stream.state().is_pinned)
         };
-        match self.lookup(key, &object.namespace, &object.name) {
-            Some(stored) if stored.as_of < version => {}
+        match self.last_known_state(key, &object.namespace, &object.name) {
+            Some(stored) if stored.observed_version < version => {}
             Some(stored) if stored.is_live && !stored.json.is_empty() => return,
             // An object that a pod references is already stored and pinned.
             Some(stored) if stored.json == object.bytes && is_pinned() => return,
             // This is the current state even if its resourceVersion says otherwise, as after a restore.
             Some(stored) if !stored.is_live => {
-                version = stored.as_of + u64::from(stored.json != object.bytes)
+                version = stored.observed_version + u64::from(stored.json != object.bytes)
             }
             Some(_) | None => {}
         }
-        let record = record_key(key, &object.namespace, &object.name);
-        self.put_object_record(&record, version, &object.bytes);
+        let entry_key = cache_key(key, &object.namespace, &object.name);
+        self.cache_object(&entry_key, version, &object.bytes);
     }
 
     /// Records that the cloud reported an object as not found.
     pub(super) fn store_not_found(&self, key: &StreamKey, namespace: &str, name: &str) {
-        let stored = self.lookup(key, namespace, name);
+        let stored = self.last_known_state(key, namespace, name);
         if stored.as_ref().is_none_or(|stored| !stored.json.is_empty()) {
-            let version = stored.map_or(INEXACT_CURSOR, |stored| stored.as_of) + 1;
-            self.put_object_record(&record_key(key, namespace, name), version, b"");
+            let version = stored.map_or(INEXACT_CURSOR, |stored| stored.observed_version) + 1;
+            self.cache_object(&cache_key(key, namespace, name), version, b"");
         }
     }
 
-    pub(super) fn remove_object_record(&self, key: &StreamKey, namespace: &str, name: &str) {
-        self.mirror.remove_record(&record_key(key, namespace, name));
+    pub(super) fn remove_cached_object(&self, key: &StreamKey, namespace: &str, name: &str) {
+        self.mirror.cache_remove(&cache_key(key, namespace, name));
     }
 
-    fn put_object_record(&self, record: &str, version: u64, json: &[u8]) {
+    fn cache_object(&self, entry_key: &str, version: u64, json: &[u8]) {
         self.mirror
-            .put_record(record, &[format!("{version}\n").as_bytes(), json].concat());
+            .cache_put(entry_key, &[format!("{version}\n").as_bytes(), json].concat());
     }
 
-    /// Marks every record as stale, so that the next read replaces it.
-    pub(super) fn mark_records_stale(&self) {
-        for (key, record) in self.mirror.records("object/") {
-            if let Some(stored) = StoredObject::from_record(&record) {
-                self.put_object_record(&key, INEXACT_CURSOR, &stored.json);
+    /// Marks every cached object as stale, so that the next read replaces it.
+    pub(super) fn mark_cached_objects_stale(&self) {
+        for (key, entry) in self.mirror.cache_entries("object/") {
+            if let Some(stored) = StoredObject::from_cache_entry(&entry) {
+                self.cache_object(&key, INEXACT_CURSOR, &stored.json);
             }
         }
     }
 
-    /// The collection, namespace and name of each record that has not been read since it was marked stale.
-    pub(super) fn recorded_objects(&self) -> Vec<(StreamKey, String, String)> {
+    /// The collection, namespace and name of each cached object that has not been read since it was marked stale.
+    pub(super) fn stale_cached_objects(&self) -> Vec<(StreamKey, String, String)> {
         let parse = |key: &str| {
             let [_, group, version, resource, rest] = key.splitn(5, '/').collect::<Vec<_>>()[..] else {
                 return None;
             };
-            let [name, namespace, class] = rest.rsplitn(3, '/').collect::<Vec<_>>()[..] else {
+            let [name, namespace, principal] = rest.rsplitn(3, '/').collect::<Vec<_>>()[..] else {
                 return None;
             };
-            let class: String = serde_json::from_str(class).ok()?;
-            let key = collection(&class, group, version, resource);
+            let principal: String = serde_json::from_str(principal).ok()?;
+            let key = collection_key(&principal, group, version, resource);
             Some((key, namespace.to_owned(), name.to_owned()))
         };
-        let records = self.mirror.records("object/").into_iter();
-        records
-            .filter(|(_, record)| {
-                StoredObject::from_record(record).is_some_and(|stored| stored.as_of == INEXACT_CURSOR)
+        let entries = self.mirror.cache_entries("object/").into_iter();
+        entries
+            .filter(|(_, entry)| {
+                StoredObject::from_cache_entry(entry)
+                    .is_some_and(|stored| stored.observed_version == INEXACT_CURSOR)
             })
             .filter_map(|(key, _)| parse(&key))
             .collect()
     }
 
-    /// Overlays a stream's contents with the newer objects that its credential class has read or written.
-    pub(super) fn with_newer_records(&self, stream: &Stream, contents: Contents) -> Contents {
+    /// Overlays a stream's contents with the newer objects that its principal has read or written.
+    pub(super) fn with_newer_cached_objects(
+        &self,
+        stream: &Stream,
+        contents: StreamContents,
+    ) -> StreamContents {
         let (key, scope, version) = (&stream.key, &stream.scope, contents.version);
-        let prefix = record_prefix(key);
+        let prefix = cache_key_prefix(key);
         let keyed_by_name = |object: Arc<Object>| ((object.namespace.clone(), object.name.clone()), object);
         let mut objects: BTreeMap<_, _> = contents.objects.into_iter().map(keyed_by_name).collect();
-        for (record_key, record) in self.mirror.records(&prefix) {
-            if let Some(stored) = StoredObject::from_record(&record).filter(|stored| stored.as_of > version)
-                && let Some((namespace, name)) = record_key[prefix.len()..].split_once('/')
+        for (entry_key, entry) in self.mirror.cache_entries(&prefix) {
+            if let Some(stored) =
+                StoredObject::from_cache_entry(&entry).filter(|stored| stored.observed_version > version)
+                && let Some((namespace, name)) = entry_key[prefix.len()..].split_once('/')
             {
                 let was_listed = objects.remove(&(namespace.into(), name.into())).is_some();
-                let is_selected = if scope.is_evaluable(&key.group, &key.resource) {
+                let is_selected = if scope.can_match_locally(&key.group, &key.resource) {
                     scope.matches(namespace, name, &stored.json)
                 } else {
                     was_listed
@@ -255,41 +265,52 @@ impl Proxy {
             }
         }
         let objects = objects.into_values().collect();
-        Contents { version, objects }
+        StreamContents { version, objects }
     }
 
-    /// Reads an object from the cloud with a credential of the key's credential class; `None` if it does not exist.
-    pub(super) async fn get_as_class(
+    /// Reads an object from the cloud with a credential of the key's principal; `None` if it does not exist.
+    pub(super) async fn get_as_principal(
         &self,
         key: &StreamKey,
         namespace: &str,
         name: &str,
-        detail: Detail,
-    ) -> Result<Option<Object>, Failure> {
-        let target = format!("{}/{}", path_of(key, namespace), percent_encode(name));
+        detail: ObjectDetail,
+    ) -> Result<Option<Object>, UpstreamError> {
+        let target = format!("{}/{}", collection_path(key, namespace), percent_encode(name));
         let request = || detail.with_accept(json_request(Method::GET, &target, Bytes::new()), "");
-        let get = async { wire::buffer(self.send_as_class(&key.class, request).await?, BUFFER_LIMIT).await };
+        let get = async {
+            wire::buffer(
+                self.send_as_principal(&key.principal, request).await?,
+                BUFFER_LIMIT,
+            )
+            .await
+        };
         match tokio::time::timeout(GET_TIMEOUT, get)
             .await
-            .map_err(Failure::unreachable)?
+            .map_err(UpstreamError::unreachable)?
         {
-            Err(Failure::Status(error)) if error.code == 404 => Ok(None),
+            Err(UpstreamError::Status(error)) if error.code == 404 => Ok(None),
             response => Object::from_json(response?.body())
                 .map(Some)
-                .map_err(Failure::unreachable),
+                .map_err(UpstreamError::unreachable),
         }
     }
 
-    /// Returns the newest stored state of an object for a credential class, unless the object is known not to exist.
+    /// Returns the newest stored state of an object for a principal, unless the object is known not to exist.
     pub(super) fn stored_object(&self, key: &StreamKey, namespace: &str, name: &str) -> Option<StoredObject> {
-        self.lookup(key, namespace, name)
+        self.last_known_state(key, namespace, name)
             .filter(|stored| !stored.json.is_empty())
     }
 
-    /// Returns the newest stored state of an object for a credential class.
-    pub(super) fn lookup(&self, key: &StreamKey, namespace: &str, name: &str) -> Option<StoredObject> {
-        let record = self.mirror.record(&record_key(key, namespace, name));
-        let record = record.as_ref().and_then(StoredObject::from_record);
+    /// Returns the newest stored state of an object for a principal.
+    pub(super) fn last_known_state(
+        &self,
+        key: &StreamKey,
+        namespace: &str,
+        name: &str,
+    ) -> Option<StoredObject> {
+        let entry = self.mirror.cache_get(&cache_key(key, namespace, name));
+        let entry = entry.as_ref().and_then(StoredObject::from_cache_entry);
         let object_scope = Scope::object(namespace, name);
         let streams = self.streams_of(key, |stream| {
             let scope = &stream.scope;
@@ -304,20 +325,19 @@ impl Proxy {
             let object = self.mirror.get(&stream.key, namespace, name);
             let object_version = object
                 .as_ref()
-                .map(|object| wire::version(&object.resource_version));
-            let as_of = state.cursor.or(object_version)?;
-            (object.is_some() || (as_of > INEXACT_CURSOR && stream.scope.covers(&object_scope))).then(|| {
-                StoredObject {
+                .map(|object| wire::parse_version(&object.resource_version));
+            let observed_version = state.cursor.or(object_version)?;
+            (object.is_some() || (observed_version > INEXACT_CURSOR && stream.scope.covers(&object_scope)))
+                .then(|| StoredObject {
                     json: object.map(|object| object.bytes.clone()).unwrap_or_default(),
-                    as_of,
+                    observed_version,
                     is_live: state.phase == Phase::Live && !stream.needs_authorization(&state),
-                }
-            })
+                })
         });
-        record
+        entry
             .into_iter()
             .chain(from_streams)
-            .max_by_key(|stored| (stored.as_of, stored.is_live))
+            .max_by_key(|stored| (stored.observed_version, stored.is_live))
     }
 
     /// Evicts all stored data that could serve a read that the cloud has just denied.

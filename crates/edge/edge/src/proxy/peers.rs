@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clock::{Backoff, MutexExt as _};
-use edge_policy::filter::{PodState, Pods};
+use edge_policy::filter::{PodState, PodStates};
 use edge_policy::leaders::Members;
 use edge_policy::peers::{Peers, REPORT_PERIOD, Report, ReportError};
 use http::{Method, StatusCode};
 use kube_http::{Body, respond};
 use machinery::{ApiError, Gvk, Reason, meta, patch};
-use mirror::{NODE_CLASS, QueuedWrite};
+use mirror::{NODE_PRINCIPAL, QueuedWrite};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::forward::json_request;
 use super::identity::Credential;
 use super::stream::Phase;
-use super::{Call, Proxy, ProxyResult};
+use super::{ApiCall, Proxy, ProxyResult};
 use crate::cloud::PeerClient;
 use crate::config::Mode;
 
@@ -33,13 +33,13 @@ const REPORT_LIMIT: usize = 256 << 10;
 /// How long sending or reading a report may take.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often reports are checked for their age.
-const TICK: Duration = Duration::from_secs(1);
+const EXPIRY_CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long a replayed status may take to come back on a live stream.
 const REPLAY_LAG: Duration = Duration::from_secs(5);
 /// How long a client may need to resume a watch.
 const RESUME_TIME: Duration = Duration::from_secs(600);
 
-pub(super) struct Exchange {
+pub(super) struct PodReportExchange {
     /// The pool's nodes, including this node.
     pub members: watch::Sender<Members>,
     peers: Mutex<Peers>,
@@ -51,7 +51,7 @@ pub(super) struct Exchange {
     changed: Mutex<Instant>,
 }
 
-impl Default for Exchange {
+impl Default for PodReportExchange {
     fn default() -> Self {
         Self {
             members: watch::Sender::default(),
@@ -64,13 +64,13 @@ impl Default for Exchange {
     }
 }
 
-impl Exchange {
+impl PodReportExchange {
     fn now(&self) -> Duration {
         self.started.elapsed()
     }
 
     /// Whether a client that resumes a watch may have missed a change of the reports.
-    pub(super) fn changed_recently(&self) -> bool {
+    pub(super) fn reports_changed_recently(&self) -> bool {
         self.changed.locked().elapsed() < RESUME_TIME
     }
 }
@@ -78,13 +78,20 @@ impl Exchange {
 /// A pod of this node.
 struct OwnPod {
     state: PodState,
-    /// The source of `state`: the resourceVersion, and the sequence number of the queued status.
-    source: (String, Option<u64>),
+    source: StateSource,
     /// When `source` was last current.
     confirmed_at: Instant,
 }
 
-/// Returns the key of the record that marks a peer as reached at least once.
+/// Identifies the data from which a pod's state was computed.
+#[derive(PartialEq)]
+struct StateSource {
+    resource_version: String,
+    /// The sequence number of the pod's queued status, if it has one.
+    queued_sequence: Option<u64>,
+}
+
+/// Returns the key of the cache entry that marks a peer as reached at least once.
 fn peer_key(node: &str, ip: IpAddr) -> String {
     format!("peer/{node}/{ip}")
 }
@@ -105,12 +112,12 @@ fn with_status(pod: Value, write: Option<&QueuedWrite>) -> Value {
 impl Proxy {
     /// Triggers an endpoint update after a pod status was queued.
     pub(super) fn notify_status_queued(&self) {
-        self.exchange.wake.notify_one();
+        self.pod_reports.wake.notify_one();
     }
 
     fn queued_pod_status(&self, namespace: &str, name: &str) -> Option<QueuedWrite> {
         self.mirror
-            .queued_write(&format!("pods//{namespace}/{name}/{NODE_CLASS}"))
+            .queued_write(&format!("pods//{namespace}/{name}/{NODE_PRINCIPAL}"))
     }
 
     /// Gives each pod of a list the status that the kubelet has reported and the cloud has not received yet.
@@ -128,7 +135,7 @@ impl Proxy {
 
     /// The address at which the pool's other nodes expect this one.
     pub(crate) fn member_address(&self) -> Option<IpAddr> {
-        self.exchange
+        self.pod_reports
             .members
             .borrow()
             .get(&self.config.node_name)
@@ -136,31 +143,31 @@ impl Proxy {
     }
 
     pub(super) fn peer_states(&self) -> BTreeMap<String, String> {
-        let peers = self.exchange.peers.locked();
-        let states = peers.states(self.exchange.now());
+        let peers = self.pod_reports.peers.locked();
+        let states = peers.states(self.pod_reports.now());
         states
             .map(|(node, state)| (node.clone(), state.name().to_owned()))
             .collect()
     }
 
     /// Keeps this node's report current and sends it to the pool's members. Never returns.
-    pub(super) async fn exchange_pods(&self) {
+    pub(super) async fn exchange_pod_reports(&self) {
         if self.config.mode == Mode::Cloud {
             return;
         }
         let send = async {
-            let mut changes = self.exchange.members.subscribe();
+            let mut changes = self.pod_reports.members.subscribe();
             loop {
                 let mut others = changes.borrow_and_update().clone();
                 others.remove(&self.config.node_name);
                 let reached = others
                     .iter()
                     .map(|(node, ip)| (node, self.was_reached(node, *ip)));
-                self.exchange
+                self.pod_reports
                     .peers
                     .locked()
-                    .set_members(reached, self.exchange.now());
-                self.exchange.wake.notify_one();
+                    .set_members(reached, self.pod_reports.now());
+                self.pod_reports.wake.notify_one();
                 let senders = others.iter().map(|(node, ip)| self.report_to(node, *ip));
                 tokio::select! {
                     biased;
@@ -174,25 +181,34 @@ impl Proxy {
 
     /// Publishes the active reports to the topology filter, and this node's report to the sender tasks.
     async fn publish_reports(&self) {
-        let (exchange, mut link, mut own) = (&self.exchange, self.cloud.link(), BTreeMap::new());
+        let (exchange, mut connectivity, mut own_pod_cache) =
+            (&self.pod_reports, self.cloud.connectivity(), BTreeMap::new());
         loop {
-            let (is_online, now) = (link.borrow_and_update().online, exchange.now());
+            let (is_online, now) = (connectivity.borrow_and_update().online, exchange.now());
             let is_needed =
                 !is_online || self.mirror.stats().queued > 0 || exchange.peers.locked().is_reporting(now);
-            let pods = is_needed.then(|| self.own_pods(&mut own)).flatten();
+            let pods = is_needed.then(|| self.own_pods(&mut own_pod_cache)).flatten();
             if pods.is_none() {
-                own.clear();
+                own_pod_cache.clear();
             }
-            let (detached, is_reporting, mut reported) = {
+            let (is_out_of_sync, is_reporting, mut reported) = {
                 let mut peers = exchange.peers.locked();
-                if is_online && own.values().all(|pod| pod.source.1.is_none()) {
-                    peers.attach(now);
+                if is_online
+                    && own_pod_cache
+                        .values()
+                        .all(|pod| pod.source.queued_sequence.is_none())
+                {
+                    peers.mark_in_sync(now);
                 } else {
-                    peers.detach(now);
+                    peers.mark_out_of_sync(now);
                 }
-                (peers.is_detached(), peers.is_reporting(now), peers.reported(now))
+                (
+                    peers.is_out_of_sync(),
+                    peers.is_reporting(now),
+                    peers.reported(now),
+                )
             };
-            if detached && let Some(pods) = &pods {
+            if is_out_of_sync && let Some(pods) = &pods {
                 reported.insert(self.config.node_name.clone(), Arc::new(pods.clone()));
             }
             if self.inputs.topology.borrow().reported != reported {
@@ -202,7 +218,8 @@ impl Proxy {
                     true
                 });
             }
-            let report = is_reporting.then(|| Bytes::from(json!(Report { detached, pods }).to_string()));
+            let report =
+                is_reporting.then(|| Bytes::from(json!(Report { is_out_of_sync, pods }).to_string()));
             if *exchange.report.borrow() != report {
                 exchange.report.send_replace(report);
             }
@@ -210,28 +227,28 @@ impl Proxy {
             tokio::select! {
                 biased;
                 () = exchange.wake.notified() => {}
-                _ = link.changed() => {}
-                () = sleep(TICK), if can_expire => {}
+                _ = connectivity.changed() => {}
+                () = sleep(EXPIRY_CHECK_PERIOD), if can_expire => {}
             }
         }
     }
 
     /// This node's pods as its kubelet last reported them, if they are known. `cache` avoids parsing them again.
-    fn own_pods(&self, cache: &mut BTreeMap<String, OwnPod>) -> Option<Pods> {
+    fn own_pods(&self, cache: &mut BTreeMap<String, OwnPod>) -> Option<PodStates> {
         let stream = self.pod_stream();
         let (mut old, is_live) = (std::mem::take(cache), stream.phase() == Phase::Live);
         for pod in self.node_pods()? {
             let write = self.queued_pod_status(&pod.namespace, &pod.name);
-            let source = (
-                pod.resource_version.to_string(),
-                write.as_ref().map(|write| write.sequence),
-            );
+            let source = StateSource {
+                resource_version: pod.resource_version.to_string(),
+                queued_sequence: write.as_ref().map(|write| write.sequence),
+            };
             let confirmed_at = Instant::now();
             let current = match old.remove(pod.uid.as_str()) {
                 Some(old) if old.source == source => OwnPod { confirmed_at, ..old },
                 // The status has been replayed, and the stored pod may not show it yet.
                 Some(old)
-                    if old.source.1.is_some()
+                    if old.source.queued_sequence.is_some()
                         && write.is_none()
                         && (!is_live || confirmed_at < old.confirmed_at + REPLAY_LAG) =>
                 {
@@ -258,17 +275,17 @@ impl Proxy {
     }
 
     fn was_reached(&self, node: &str, ip: IpAddr) -> bool {
-        self.mirror.record(&peer_key(node, ip)).is_some()
+        self.mirror.cache_get(&peer_key(node, ip)).is_some()
     }
 
     /// Sends reports to one peer while needed. Until the first response, sends empty reports to establish contact.
     async fn report_to(&self, node: &str, ip: IpAddr) {
-        let (mut reports, mut remote) = (self.exchange.report.subscribe(), None);
+        let (mut reports, mut peer_client) = (self.pod_reports.report.subscribe(), None);
         let mut backoff = Backoff::new(REPORT_PERIOD, Duration::from_secs(120));
         loop {
             let report = reports.borrow_and_update().clone();
             if report.is_none() && self.was_reached(node, ip) {
-                remote = None;
+                peer_client = None;
                 // The sender lives as long as `self`.
                 drop(reports.changed().await);
                 continue;
@@ -279,14 +296,14 @@ impl Proxy {
             };
             let body = report.unwrap_or(Bytes::from_static(b"{}"));
             let address = SocketAddr::new(ip, self.config.multiplexer_port);
-            match self.post_report(&mut remote, address, body).await {
+            match self.post_report(&mut peer_client, address, body).await {
                 Ok(status) => {
                     tracing::trace!(node, %status, "a peer responded to a report");
-                    self.exchange
+                    self.pod_reports
                         .peers
                         .locked()
-                        .record_response(node, self.exchange.now());
-                    self.mirror.put_record(&peer_key(node, ip), b"reached");
+                        .record_response(node, self.pod_reports.now());
+                    self.mirror.cache_put(&peer_key(node, ip), b"reached");
                 }
                 Err(error) => tracing::debug!(node, error = %runtime::Chain(&*error), "cannot reach a peer"),
             }
@@ -296,11 +313,11 @@ impl Proxy {
 
     async fn post_report(
         &self,
-        remote: &mut Option<PeerClient>,
+        peer_client: &mut Option<PeerClient>,
         address: SocketAddr,
         body: Bytes,
     ) -> Result<StatusCode, kube_http::BoxError> {
-        let peer = remote.take().map_or_else(|| self.cloud.peer(address), Ok)?;
+        let peer = peer_client.take().map_or_else(|| self.cloud.peer(address), Ok)?;
         let post = async {
             let response = peer.send(json_request(Method::POST, REPORT_PATH, body)).await?;
             let status = response.status();
@@ -309,12 +326,12 @@ impl Proxy {
             Ok::<_, kube_http::BoxError>(status)
         };
         let status = timeout(REPORT_TIMEOUT, post).await??;
-        *remote = Some(peer);
+        *peer_client = Some(peer);
         Ok(status)
     }
 
     /// Handles a peer's report. The reporting node is identified by the client certificate alone.
-    pub(super) async fn receive_report(&self, call: &Call, body: Body) -> ProxyResult {
+    pub(super) async fn receive_report(&self, call: &ApiCall, body: Body) -> ProxyResult {
         let forbidden = |why: &str| ApiError::new(Reason::Forbidden, format!("edge proxy: {why}"));
         let node = match &call.credential {
             Credential::Certificate(user) if user.is_in_group("system:nodes") => {
@@ -323,7 +340,7 @@ impl Proxy {
             Credential::Certificate(_)
             | Credential::Node
             | Credential::Token { .. }
-            | Credential::Local(_)
+            | Credential::LocalToken(_)
             | Credential::Anonymous => None,
         };
         let node = node.ok_or_else(|| forbidden("a report needs the client certificate of another node"))?;
@@ -336,15 +353,15 @@ impl Proxy {
             .map_err(|error| unreadable(&error))?;
         let report = serde_json::from_slice(&body).map_err(|error| unreadable(&error))?;
         let received = self
-            .exchange
+            .pod_reports
             .peers
             .locked()
-            .receive(node, report, self.exchange.now());
+            .receive(node, report, self.pod_reports.now());
         received.map_err(|error| match error {
             ReportError::NotAPeer(_) => forbidden(&error.to_string()),
             ReportError::Address(..) => unreadable(&error),
         })?;
-        self.exchange.wake.notify_one();
+        self.pod_reports.wake.notify_one();
         Ok(respond::json(StatusCode::OK, &json!({})))
     }
 }

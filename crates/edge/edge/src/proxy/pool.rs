@@ -6,14 +6,14 @@ use std::sync::Arc;
 use clock::MutexExt as _;
 use edge_policy::scope::Scope;
 use machinery::{ApiError, Reason};
-use mirror::{NODE_CLASS, StreamKey};
+use mirror::{NODE_PRINCIPAL, StreamKey};
 use serde_json::json;
 
 use super::forward::CALL_TIMEOUT;
-use super::identity::{Credential, RENEWAL_TIMEOUT};
+use super::identity::{Credential, REVALIDATION_TIMEOUT};
 use super::stream::{Phase, Subscription};
 use super::wire::unavailable;
-use super::{Call, Proxy};
+use super::{ApiCall, Proxy};
 
 const ALLOWED: &[u8] = b"allowed";
 const DENIED: &[u8] = b"denied";
@@ -28,7 +28,7 @@ pub(super) fn not_shared_error() -> ApiError {
 /// Returns a collection's key under the node's identity.
 pub(super) fn node_stream_key(collection: &StreamKey) -> StreamKey {
     StreamKey {
-        class: NODE_CLASS.to_owned(),
+        principal: NODE_PRINCIPAL.to_owned(),
         ..collection.clone()
     }
 }
@@ -36,12 +36,12 @@ pub(super) fn node_stream_key(collection: &StreamKey) -> StreamKey {
 fn decision_key(key: &StreamKey, verb: &str, namespace: &str, name: &str) -> String {
     format!(
         "verdict/{verb}/{}/{}/{namespace}/{name}/{}",
-        key.group, key.resource, key.class
+        key.group, key.resource, key.principal
     )
 }
 
 impl Proxy {
-    pub(super) fn is_pool_scope(&self, key: &StreamKey) -> bool {
+    pub(super) fn is_pool_scope_resource(&self, key: &StreamKey) -> bool {
         self.inputs
             .leadership
             .borrow()
@@ -50,7 +50,7 @@ impl Proxy {
 
     /// The leader in use, or this node if it leads.
     pub(super) fn leader(&self) -> Option<String> {
-        if self.inputs.leadership.borrow().leads {
+        if self.inputs.leadership.borrow().is_leader {
             return Some(self.config.node_name.clone());
         }
         self.streams.locked().values().find_map(|stream| {
@@ -62,14 +62,14 @@ impl Proxy {
     /// The pool-scope stream that serves a list or watch. `None` if the caller needs a stream of its own.
     pub(super) async fn shared_stream(
         self: &Arc<Self>,
-        call: &Call,
+        call: &ApiCall,
         scope: &Scope,
         start: Option<u64>,
     ) -> Result<Option<Subscription>, ApiError> {
         let key = &call.collection;
-        let mut shared = None;
-        if self.is_pool_scope(key)
-            && scope.is_evaluable(&key.group, &key.resource)
+        let mut usable_stream = None;
+        if self.is_pool_scope_resource(key)
+            && scope.can_match_locally(&key.group, &key.resource)
             && self.authorize(call).await?
         {
             let subscription = self.subscribe(&self.stream(&node_stream_key(key), &Scope::default()), start);
@@ -82,23 +82,23 @@ impl Proxy {
                     subscription.cursor().is_some()
                 }
             };
-            shared = usable.then_some(subscription);
+            usable_stream = usable.then_some(subscription);
         }
-        if shared.is_none() && call.is_follower {
+        if usable_stream.is_none() && call.is_follower {
             return Err(unavailable(
                 "this node has no current copy of the resource for this caller",
             ));
         }
-        Ok(shared)
+        Ok(usable_stream)
     }
 
     /// Whether the cloud is known to allow a list or watch.
     ///
     /// # Errors
     /// 403 if the cloud is known to deny the request.
-    async fn authorize(&self, call: &Call) -> Result<bool, ApiError> {
-        let (info, class) = (&call.info, &call.collection.class);
-        if class == NODE_CLASS {
+    async fn authorize(&self, call: &ApiCall) -> Result<bool, ApiError> {
+        let (info, principal) = (&call.info, &call.collection.principal);
+        if principal == NODE_PRINCIPAL {
             return Ok(true);
         }
         let name = if info.name.is_empty() {
@@ -107,8 +107,8 @@ impl Proxy {
             &info.name
         };
         let key = decision_key(&call.collection, &info.verb, call.namespace(), name);
-        let mut decision = self.mirror.record(&key).map(|stored| stored == ALLOWED);
-        let is_current = decision == Some(true) && self.identities.locked().is_confirmed(&key);
+        let mut decision = self.mirror.cache_get(&key).map(|stored| stored == ALLOWED);
+        let is_current = decision == Some(true) && self.auth_cache.locked().is_recently_confirmed(&key);
         if !is_current && self.cloud.is_online() {
             let mut spec = json!({"resourceAttributes": {
                 "verb": &*info.verb, "group": &*info.group, "version": &*info.version, "resource": &*info.resource,
@@ -123,7 +123,7 @@ impl Proxy {
             let path = format!("/apis/authorization.k8s.io/v1/{}s", kind.to_lowercase());
             let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": kind, "spec": spec});
             let time_limit = if decision.is_some() {
-                RENEWAL_TIMEOUT
+                REVALIDATION_TIMEOUT
             } else {
                 CALL_TIMEOUT
             };
@@ -132,8 +132,8 @@ impl Proxy {
             {
                 let allowed = review["status"]["allowed"] == true;
                 self.mirror
-                    .put_record(&key, if allowed { ALLOWED } else { DENIED });
-                self.identities.locked().confirm(&key);
+                    .cache_put(&key, if allowed { ALLOWED } else { DENIED });
+                self.auth_cache.locked().mark_confirmed(&key);
                 decision = Some(allowed);
             }
         }
@@ -142,7 +142,7 @@ impl Proxy {
             None => Ok(self.was_allowed_to_read(&call.collection, call.namespace())),
             Some(false) => {
                 self.invalidate_decisions(&call.collection, call.namespace());
-                let user = class.split('#').next().unwrap_or_default();
+                let user = principal.split('#').next().unwrap_or_default();
                 let scope_text = match call.namespace() {
                     "" => "at the cluster scope".to_owned(),
                     namespace => format!("in the namespace {namespace:?}"),
@@ -156,7 +156,7 @@ impl Proxy {
         }
     }
 
-    /// The keys of the stored authorization decisions that let a credential class read all of a collection in a
+    /// The keys of the stored authorization decisions that let a principal read all of a collection in a
     /// namespace.
     fn allowing_decision_keys(&self, collection: &StreamKey, namespace: &str) -> Vec<String> {
         let keys = [
@@ -169,21 +169,22 @@ impl Proxy {
         keys.into_iter()
             .filter(|key| {
                 self.mirror
-                    .record(key)
+                    .cache_get(key)
                     .is_some_and(|decision| decision == ALLOWED)
             })
             .collect()
     }
 
-    /// Whether the cloud last allowed a credential class to read all of a pool-scope collection in a namespace.
+    /// Whether the cloud last allowed a principal to read all of a pool-scope collection in a namespace.
     pub(super) fn was_allowed_to_read(&self, collection: &StreamKey, namespace: &str) -> bool {
-        self.is_pool_scope(collection) && !self.allowing_decision_keys(collection, namespace).is_empty()
+        self.is_pool_scope_resource(collection)
+            && !self.allowing_decision_keys(collection, namespace).is_empty()
     }
 
     /// Drops the stored authorization decisions that a denial by the cloud may have invalidated.
     pub(super) fn invalidate_decisions(&self, collection: &StreamKey, namespace: &str) {
         for key in self.allowing_decision_keys(collection, namespace) {
-            self.mirror.remove_record(&key);
+            self.mirror.cache_remove(&key);
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Filters objects and encodes them as a client requests: JSON, YAML or protobuf; whole, as metadata or as a Table. The
-//! entry type is [`View`].
+//! entry type is [`ResponseRenderer`].
 
 use std::sync::Arc;
 
@@ -17,16 +17,16 @@ use machinery::resource::join_api_version;
 use mirror::{Object, StreamKey};
 use serde_json::{Value, json};
 
-use super::history::{Change, Kind};
-use super::streams::collection;
-use super::{Call, Proxy, ProxyResult, wire};
+use super::history::{Change, ChangeKind};
+use super::streams::collection_key;
+use super::{ApiCall, Proxy, ProxyResult, wire};
 
-const META: &str = "meta.k8s.io/v1";
+const META_API_VERSION: &str = "meta.k8s.io/v1";
 /// Converting more objects than this would hold up other clients' watches.
 const MAX_INLINE_OBJECTS: usize = 100;
 
 /// The filters and the response format for one client's request.
-pub(super) struct View {
+pub(super) struct ResponseRenderer {
     pub proxy: Arc<Proxy>,
     pub accepted: Accepted,
     pub filters: FilterSet,
@@ -58,13 +58,17 @@ impl Proxy {
     ///
     /// # Errors
     /// 406 if the client accepts nothing that can be produced.
-    pub(super) fn view(self: &Arc<Self>, call: &Call, is_list: bool) -> Result<View, ApiError> {
+    pub(super) fn renderer(
+        self: &Arc<Self>,
+        call: &ApiCall,
+        is_list: bool,
+    ) -> Result<ResponseRenderer, ApiError> {
         let negotiate = if self.cloud_may_be_newer() {
             negotiate_lossless
         } else {
             negotiate
         };
-        let choose = |protobuf| {
+        let negotiate_format = |protobuf| {
             negotiate(
                 call.header(ACCEPT),
                 Offer {
@@ -73,12 +77,12 @@ impl Proxy {
                 },
             )
         };
-        let mut accepted = choose(true)?;
+        let mut accepted = negotiate_format(true)?;
         if accepted.encoding == Encoding::Protobuf {
             let has_protobuf = builtin(&call.collection)
                 .is_some_and(|resource| codec::protobuf::supports(&resource.api_version(), resource.kind));
             if accepted.form == Form::Object && !has_protobuf {
-                accepted = choose(false)?;
+                accepted = negotiate_format(false)?;
             }
         }
         accepted.check_shape(is_list)?;
@@ -97,16 +101,16 @@ impl Proxy {
         // Peer reports have no resourceVersion, so a watch that resumes may have missed a report. The affected
         // endpoints are sent to it again.
         if call.filters.contains(Filter::ServiceTopology)
-            && (!topology.reported.is_empty() || self.exchange.changed_recently())
+            && (!topology.reported.is_empty() || self.pod_reports.reports_changed_recently())
             && call.info.verb == "watch"
             && !matches!(call.query.get("resourceVersion"), None | Some("" | "0"))
             && !call.query.is_on("sendInitialEvents")
         {
-            let members = self.exchange.members.borrow();
+            let members = self.pod_reports.members.borrow();
             let nodes = members.keys().chain([&self.config.node_name]);
             Arc::make_mut(&mut topology).stale_nodes = nodes.cloned().collect();
         }
-        Ok(View {
+        Ok(ResponseRenderer {
             proxy: self.clone(),
             accepted,
             filters: call.filters,
@@ -128,8 +132,8 @@ impl Proxy {
         {
             return Some(descriptor.clone());
         }
-        let crds = collection(
-            &key.class,
+        let crds = collection_key(
+            &key.principal,
             "apiextensions.k8s.io",
             "v1",
             "customresourcedefinitions",
@@ -152,12 +156,13 @@ impl Proxy {
     /// Stores a custom resource's kind, which empty lists and bookmarks must include.
     pub(super) fn store_kind(&self, key: &StreamKey, kind: &str) {
         if !kind.is_empty() && builtin(key).is_none() {
-            self.mirror.put_record(&kind_key(key), kind.as_bytes());
+            self.mirror.cache_put(&kind_key(key), kind.as_bytes());
         }
     }
 
     fn kind(&self, key: &StreamKey) -> String {
-        let stored_kind = || Some(String::from_utf8_lossy(&self.mirror.record(&kind_key(key))?).into_owned());
+        let stored_kind =
+            || Some(String::from_utf8_lossy(&self.mirror.cache_get(&kind_key(key))?).into_owned());
         let kind_from_objects = || {
             let streams = self.streams_of(key, |_| true);
             streams
@@ -172,7 +177,7 @@ impl Proxy {
     }
 }
 
-impl View {
+impl ResponseRenderer {
     /// An object as the client may see it; `None` if a filter hides it.
     pub(super) fn filter(&self, object: &Object) -> Option<Bytes> {
         self.apply_filters(&self.topology, object)
@@ -225,7 +230,7 @@ impl View {
             ))
         };
         if let Some(local_names) = names(&table["columnDefinitions"])
-            && let Some(stored) = self.proxy.mirror.record(&columns_key(&self.collection))
+            && let Some(stored) = self.proxy.mirror.cache_get(&columns_key(&self.collection))
             && let cloud_columns = parse(&stored)
             && names(&cloud_columns) == Some(local_names)
         {
@@ -290,7 +295,7 @@ impl View {
             let columns = table["columnDefinitions"].to_string();
             self.proxy
                 .mirror
-                .put_record(&columns_key(&self.collection), columns.as_bytes());
+                .cache_put(&columns_key(&self.collection), columns.as_bytes());
             table.to_string().into()
         })
     }
@@ -303,7 +308,7 @@ impl View {
     /// The response for a list. JSON is produced only as fast as the client reads it.
     pub(super) fn list(self, objects: Vec<Arc<Object>>, metadata: Value) -> ProxyResult {
         let (api_version, kind) = match self.accepted.form {
-            Form::Metadata => (META.to_owned(), "PartialObjectMetadata".to_owned()),
+            Form::Metadata => (META_API_VERSION.to_owned(), "PartialObjectMetadata".to_owned()),
             Form::Object | Form::Table => (self.api_version(), self.proxy.kind(&self.collection)),
         };
         let list = json!({"kind": format!("{kind}List"), "apiVersion": api_version, "metadata": metadata});
@@ -362,12 +367,12 @@ impl View {
         let object = &change.object;
         let selects = |json: &[u8]| scope.matches(&object.namespace, &object.name, json);
         let event = match (&change.kind, selects(&object.bytes)) {
-            (Kind::Added, true) => "ADDED",
-            (Kind::Modified { previous }, true) if !selects(previous) => "ADDED",
-            (Kind::Modified { .. }, true) => "MODIFIED",
-            (Kind::Modified { previous }, false) if selects(previous) => "DELETED",
-            (Kind::Deleted, true) => "DELETED",
-            (Kind::Added | Kind::Modified { .. } | Kind::Deleted, false) => return None,
+            (ChangeKind::Added, true) => "ADDED",
+            (ChangeKind::Modified { previous }, true) if !selects(previous) => "ADDED",
+            (ChangeKind::Modified { .. }, true) => "MODIFIED",
+            (ChangeKind::Modified { previous }, false) if selects(previous) => "DELETED",
+            (ChangeKind::Deleted, true) => "DELETED",
+            (ChangeKind::Added | ChangeKind::Modified { .. } | ChangeKind::Deleted, false) => return None,
         };
         let (event, json) = self
             .filter(object)

@@ -13,16 +13,16 @@ use clock::Backoff;
 use edge_policy::references::{self, Kind, Reference};
 use edge_policy::scope::Scope;
 use machinery::selector::FieldSelector;
-use mirror::{NODE_CLASS, Object, StreamKey};
+use mirror::{NODE_PRINCIPAL, Object, StreamKey};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Proxy;
 use super::stream::{INEXACT_CURSOR, Phase, Stream, Subscription};
-use super::streams::collection;
-use super::sync::Detail;
+use super::streams::collection_key;
+use super::sync::ObjectDetail;
 use super::verify::same_metadata;
-use super::wire::{self, Failure};
+use super::wire::{self, UpstreamError};
 use crate::config::Mode;
 
 /// Secrets and ConfigMaps are watched if the pods reference at most this many.
@@ -30,26 +30,26 @@ const WATCH_LIMIT: usize = 16;
 /// The minimum poll interval per object. It grows to one second per reference.
 const POLL_SECONDS: u64 = 60;
 /// The poll interval for a stored ServiceAccount or CSINode, whose edits do not decide whether a pod starts offline.
-const SLOW_POLL: Duration = Duration::from_mins(15);
+const SLOW_POLL_PERIOD: Duration = Duration::from_mins(15);
 /// How long changes of the pods are collected before their references are read again.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// Exempts a stream from garbage collection for as long as it is held.
-struct Pin {
+struct PinnedStream {
     stream: Arc<Stream>,
     watch: Option<Subscription>,
     /// When the next poll is due.
-    due: Instant,
+    next_poll: Instant,
     backoff: Backoff,
 }
 
-impl Pin {
+impl PinnedStream {
     fn new(stream: Arc<Stream>) -> Self {
         stream.state().is_pinned = true;
         Self {
             stream,
             watch: None,
-            due: Instant::now(),
+            next_poll: Instant::now(),
             backoff: Backoff::new(Duration::from_secs(1), Duration::from_hours(1)),
         }
     }
@@ -63,7 +63,7 @@ impl Proxy {
             fields: fields.expect("a node's name is a valid selector value"),
             ..Scope::default()
         };
-        self.stream(&collection(NODE_CLASS, "", "v1", "pods"), &scope)
+        self.stream(&collection_key(NODE_PRINCIPAL, "", "v1", "pods"), &scope)
     }
 
     /// The pods that are bound to this node; `None` if they are not mirrored.
@@ -76,7 +76,7 @@ impl Proxy {
     pub fn missing_references(&self) -> Vec<(String, Reference)> {
         let is_missing = |reference: &Reference| {
             let stored = || {
-                self.lookup(
+                self.last_known_state(
                     &self.collection_of(reference.kind),
                     &reference.namespace,
                     &reference.name,
@@ -95,7 +95,7 @@ impl Proxy {
     /// `NAMESPACE/POD`, and each object or key that it needs to start and that is known not to exist.
     pub fn nonexistent_references(&self) -> Vec<(String, String)> {
         let stored = |reference: &Reference| {
-            let stored = self.lookup(
+            let stored = self.last_known_state(
                 &self.collection_of(reference.kind),
                 &reference.namespace,
                 &reference.name,
@@ -107,7 +107,7 @@ impl Proxy {
             let object: Value = serde_json::from_slice(&pod.bytes).unwrap_or_default();
             if !matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
                 let name = format!("{}/{}", pod.namespace, pod.name);
-                let absent = references::nonexistent(&object, stored).into_iter();
+                let absent = references::nonexistent_dependencies(&object, stored).into_iter();
                 nonexistent.extend(absent.map(|description| (name.clone(), description)));
             }
         }
@@ -120,12 +120,12 @@ impl Proxy {
     }
 
     fn collection_of(&self, kind: Kind) -> StreamKey {
-        let version = match (kind, self.inputs.cloud_minor.load(Ordering::Relaxed)) {
+        let version = match (kind, self.inputs.cloud_minor_version.load(Ordering::Relaxed)) {
             (Kind::ResourceClaim, 1..34) => "v1beta1",
             _ => "v1",
         };
         let (group, resource) = kind.resource();
-        collection(NODE_CLASS, group, version, resource)
+        collection_key(NODE_PRINCIPAL, group, version, resource)
     }
 
     fn references(&self, pod: &Object) -> BTreeSet<Reference> {
@@ -143,7 +143,7 @@ impl Proxy {
             digits.concat()
         };
         let pod = serde_json::from_slice(&pod.bytes).unwrap_or_default();
-        references::of_pod(&pod, stored, sha256)
+        references::referenced_objects(&pod, stored, sha256)
     }
 
     /// Watches the node's pods and polls their references, one request at a time, uncached objects first.
@@ -154,29 +154,39 @@ impl Proxy {
         let pods = self.pod_stream();
         self.seed_from_wider_stream(&pods);
         let pods = self.subscribe(&pods, None);
-        let (mut changes, mut link) = (pods.changes(), self.cloud.link());
-        let (mut pins, mut uids, mut is_outdated) = (BTreeMap::new(), BTreeSet::new(), true);
+        let (mut changes, mut connectivity) = (pods.changes(), self.cloud.connectivity());
+        let (mut pins, mut pod_uids, mut are_pins_outdated) = (BTreeMap::new(), BTreeSet::new(), true);
         loop {
-            if std::mem::take(&mut is_outdated) {
-                self.reconcile_pins(&mut pins, &mut uids);
+            if std::mem::take(&mut are_pins_outdated) {
+                self.reconcile_pins(&mut pins, &mut pod_uids);
             }
             let period = Duration::from_secs(POLL_SECONDS.max(pins.len() as u64));
             let is_watchable =
                 |reference: &Reference| matches!(reference.kind, Kind::Secret | Kind::ConfigMap);
             let may_watch = pins.keys().filter(|reference| is_watchable(reference)).count() <= WATCH_LIMIT;
-            let (now, is_online) = (Instant::now(), link.borrow_and_update().online);
-            let next = pins
-                .iter_mut()
-                .min_by_key(|(_, pin)| (pin.due > now || pin.stream.cursor().is_some(), pin.due));
-            let due = next.as_ref().map(|(_, pin)| pin.due).filter(|_| is_online);
-            if let Some((reference, pin)) = next.filter(|_| due.is_some_and(|due| due <= now)) {
-                let result = self.poll(&pin.stream).await;
+            let (now, is_online) = (Instant::now(), connectivity.borrow_and_update().online);
+            let next = pins.iter_mut().min_by_key(|(_, pin)| {
+                (
+                    pin.next_poll > now || pin.stream.cursor().is_some(),
+                    pin.next_poll,
+                )
+            });
+            let next_poll = next.as_ref().map(|(_, pin)| pin.next_poll).filter(|_| is_online);
+            if let Some((reference, pin)) =
+                next.filter(|_| next_poll.is_some_and(|next_poll| next_poll <= now))
+            {
+                let result = self.poll_object(&pin.stream).await;
                 let is_slow = matches!(reference.kind, Kind::ServiceAccount | Kind::CsiNode)
                     && pin
                         .stream
                         .snapshot()
                         .is_some_and(|contents| !contents.objects.is_empty());
-                pin.due = Instant::now() + if is_slow { period.max(SLOW_POLL) } else { period };
+                pin.next_poll = Instant::now()
+                    + if is_slow {
+                        period.max(SLOW_POLL_PERIOD)
+                    } else {
+                        period
+                    };
                 match result {
                     Ok(()) => pin.backoff.reset(),
                     Err(error) => {
@@ -184,7 +194,7 @@ impl Proxy {
                         // The node authorizer denies an object until it has seen the pod.
                         let delay = pin.backoff.next_delay(self.env.random_u64());
                         let is_urgent = reference.kind.is_required();
-                        pin.due = Instant::now() + if is_urgent { delay.min(period) } else { delay };
+                        pin.next_poll = Instant::now() + if is_urgent { delay.min(period) } else { delay };
                     }
                 }
                 if !(may_watch && is_watchable(reference) && pin.stream.cursor().is_some()) {
@@ -192,7 +202,7 @@ impl Proxy {
                 } else if pin.watch.is_none() {
                     pin.watch = Some(self.subscribe(&pin.stream, None));
                 }
-                is_outdated = changes.has_changed().unwrap_or(false)
+                are_pins_outdated = changes.has_changed().unwrap_or(false)
                     || matches!(
                         reference.kind,
                         Kind::PersistentVolumeClaim | Kind::PersistentVolume
@@ -202,21 +212,21 @@ impl Proxy {
                     biased;
                     _ = changes.changed() => {
                         sleep(DEBOUNCE).await;
-                        is_outdated = true;
+                        are_pins_outdated = true;
                     }
-                    _ = link.changed() => {}
-                    () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
+                    _ = connectivity.changed() => {}
+                    () = sleep_until(next_poll.unwrap_or(now)), if next_poll.is_some() => {}
                 }
             }
-            if is_outdated {
+            if are_pins_outdated {
                 changes.mark_unchanged();
             }
         }
     }
 
     /// Pins the objects that the pods reference and releases the rest. While the pods are unknown, nothing is released.
-    /// `uids` holds the pod UIDs from the previous call.
-    fn reconcile_pins(&self, pins: &mut BTreeMap<Reference, Pin>, uids: &mut BTreeSet<String>) {
+    /// `pod_uids` holds the pod UIDs from the previous call.
+    fn reconcile_pins(&self, pins: &mut BTreeMap<Reference, PinnedStream>, pod_uids: &mut BTreeSet<String>) {
         let Some(pods) = self.node_pods() else { return };
         let mut old_pins = std::mem::take(pins);
         // The kubelet reads its CSINode only when it starts, and is not ready without it.
@@ -234,36 +244,36 @@ impl Proxy {
                     Some(pin) if Arc::ptr_eq(&pin.stream, &stream) => old_pins.remove(reference),
                     Some(_) | None => None,
                 }
-                .unwrap_or_else(|| Pin::new(stream))
+                .unwrap_or_else(|| PinnedStream::new(stream))
             });
         }
         // The objects that a new pod references may have been recreated with it, as a StatefulSet's claim is.
-        let new_pods = pods.iter().filter(|pod| !uids.contains(pod.uid.as_str()));
+        let new_pods = pods.iter().filter(|pod| !pod_uids.contains(pod.uid.as_str()));
         for reference in new_pods.flat_map(|pod| self.references(pod)) {
             if let Some(pin) = pins.get_mut(&reference) {
-                pin.due = pin.due.min(Instant::now());
+                pin.next_poll = pin.next_poll.min(Instant::now());
             }
         }
-        *uids = pods.iter().map(|pod| pod.uid.to_string()).collect();
-        for Pin { stream, .. } in old_pins.into_values() {
+        *pod_uids = pods.iter().map(|pod| pod.uid.to_string()).collect();
+        for PinnedStream { stream, .. } in old_pins.into_values() {
             stream.state().is_pinned = false;
             self.mirror.touch(&stream.key);
         }
     }
 
     /// Refreshes a single-object stream with a get, the only read verb that a node has on PVCs and PVs.
-    pub(super) async fn poll(&self, stream: &Stream) -> Result<(), Failure> {
+    pub(super) async fn poll_object(&self, stream: &Stream) -> Result<(), UpstreamError> {
         let (key, name) = (&stream.key, stream.scope.fields.exact_name().unwrap_or_default());
         if stream.phase() == Phase::Live {
             return Ok(());
         }
         // The fetched object has not changed since this version, so a watch can start there.
         let pods_cursor = self.pod_stream().verified_cursor().unwrap_or(INEXACT_CURSOR + 1);
-        let (before, cached) = (stream.cursor(), self.mirror.get(key, &key.namespace, name));
-        let is_exact = before > Some(INEXACT_CURSOR);
-        let get = |detail| self.get_as_class(key, &key.namespace, name, detail);
+        let (cursor_before, cached) = (stream.cursor(), self.mirror.get(key, &key.namespace, name));
+        let is_exact = cursor_before > Some(INEXACT_CURSOR);
+        let get = |detail| self.get_as_principal(key, &key.namespace, name, detail);
         let is_same = match cached.as_ref().filter(|_| is_exact) {
-            Some(cached) => get(Detail::Metadata)
+            Some(cached) => get(ObjectDetail::Metadata)
                 .await?
                 .is_some_and(|metadata| same_metadata(&metadata, cached)),
             None => false,
@@ -271,20 +281,20 @@ impl Proxy {
         let object = if is_same {
             cached.as_deref().cloned()
         } else {
-            get(Detail::Whole).await?
+            get(ObjectDetail::Full).await?
         };
-        if stream.phase() == Phase::Live || stream.cursor() != before {
+        if stream.phase() == Phase::Live || stream.cursor() != cursor_before {
             return Ok(());
         }
         let object_version = object
             .as_ref()
-            .map(|object| wire::version(&object.resource_version));
+            .map(|object| wire::parse_version(&object.resource_version));
         let is_served = self.stored_object(key, &key.namespace, name).is_some();
         if !is_exact || object.as_ref() != cached.as_deref() || is_served != object.is_some() {
-            let version = object_version.or(before).unwrap_or(0).max(pods_cursor);
+            let version = object_version.or(cursor_before).unwrap_or(0).max(pods_cursor);
             // A changed object is newer than the cursor, unless the cloud was restored.
-            self.store_list(stream, object.into_iter().collect(), version, before);
-            self.remove_object_record(key, &key.namespace, name);
+            self.store_list(stream, object.into_iter().collect(), version, cursor_before);
+            self.remove_cached_object(key, &key.namespace, name);
         }
         Ok(())
     }

@@ -6,24 +6,24 @@
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use mirror::NODE_CLASS;
+use mirror::NODE_PRINCIPAL;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::time::timeout;
 use x509_parser::parse_x509_certificate;
 
 use super::Proxy;
-use super::identity::{Identities, fingerprint};
+use super::identity::{AuthCache, fingerprint};
 use super::stream::Phase;
 
-/// The record with the fingerprints of the CA keys, one per line.
-const CA_KEYS: &str = "ca-keys";
-/// The records of the cloud's authentication and authorization decisions.
-const DECISIONS: [&str; 4] = ["token/", "review/", "permission/", "verdict/"];
+/// The cache key of the fingerprints of the CA keys, one per line.
+const CA_FINGERPRINTS_KEY: &str = "ca-keys";
+/// The cache key prefixes of the cloud's authentication and authorization decisions.
+const AUTH_KEY_PREFIXES: [&str; 4] = ["token/", "review/", "permission/", "verdict/"];
 /// The CA bundle is compared at least this often.
-const PERIOD: Duration = Duration::from_secs(60);
+const CA_CHECK_PERIOD: Duration = Duration::from_secs(60);
 
-fn ca_keys(pem: &str) -> Vec<String> {
+fn ca_fingerprints(pem: &str) -> Vec<String> {
     let key = |der: CertificateDer<'_>| {
         let (_, certificate) = parse_x509_certificate(&der).ok()?;
         Some(fingerprint(certificate.public_key().raw))
@@ -40,15 +40,16 @@ impl Proxy {
         let mut changes = pods.changes();
         loop {
             if pods.phase() == Phase::Live {
-                let keys = ca_keys(&self.cloud.ca_pem());
-                let stored = self.mirror.record(CA_KEYS).unwrap_or_default();
+                let keys = ca_fingerprints(&self.cloud.ca_pem());
+                let stored = self.mirror.cache_get(CA_FINGERPRINTS_KEY).unwrap_or_default();
                 let stored = String::from_utf8_lossy(&stored);
                 if !stored.is_empty() && !stored.lines().any(|old| keys.iter().any(|key| key == old)) {
                     self.purge_former_cluster();
                 }
-                self.mirror.put_record(CA_KEYS, keys.join("\n").as_bytes());
+                self.mirror
+                    .cache_put(CA_FINGERPRINTS_KEY, keys.join("\n").as_bytes());
             }
-            drop(timeout(PERIOD, changes.changed()).await);
+            drop(timeout(CA_CHECK_PERIOD, changes.changed()).await);
         }
     }
 
@@ -56,20 +57,26 @@ impl Proxy {
     /// tokens.
     fn purge_former_cluster(&self) {
         tracing::warn!("the cluster CA was replaced; dropping stored tokens and users' data");
-        *self.identities.locked() = Identities::default();
-        for (key, _) in DECISIONS.iter().flat_map(|prefix| self.mirror.records(prefix)) {
-            self.mirror.remove_record(&key);
+        *self.auth_cache.locked() = AuthCache::default();
+        for (key, _) in AUTH_KEY_PREFIXES
+            .iter()
+            .flat_map(|prefix| self.mirror.cache_entries(prefix))
+        {
+            self.mirror.cache_remove(&key);
         }
         self.revalidate_all();
         let streams: Vec<_> = self.streams.locked().values().cloned().collect();
-        for stream in streams.iter().filter(|stream| stream.key.class != NODE_CLASS) {
+        for stream in streams
+            .iter()
+            .filter(|stream| stream.key.principal != NODE_PRINCIPAL)
+        {
             if stream.phase() != Phase::Live {
                 stream.clear();
             }
         }
-        for (key, namespace, name) in self.recorded_objects() {
-            if key.class != NODE_CLASS {
-                self.remove_object_record(&key, &namespace, &name);
+        for (key, namespace, name) in self.stale_cached_objects() {
+            if key.principal != NODE_PRINCIPAL {
+                self.remove_cached_object(&key, &namespace, &name);
             }
         }
     }

@@ -1,20 +1,20 @@
-//! One shared view of the cloud: its objects in the mirror, its cursor and history, and its subscribers. The `sync`
-//! module keeps it current. The entry type is [`Stream`].
+//! One shared list-and-watch: its objects in the mirror, its cursor (resourceVersion), its recent changes and its
+//! subscribers. The `sync` module keeps it current. The entry type is [`Stream`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use edge_policy::scope::{Scope, selectable};
+use edge_policy::scope::{Scope, selectable_subset};
 use machinery::ApiError;
 use mirror::{Event, Integrity, Mirror, Object, StreamKey};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::history::{History, Kind};
+use super::history::{ChangeKind, WatchHistory};
 use super::identity::AUTH_CACHE_TTL;
-use super::objects::record_key;
+use super::objects::cache_key;
 use super::verify::Verification;
 use super::wire::{self, WatchEvent};
 
@@ -48,7 +48,7 @@ pub(super) enum Phase {
 
 /// A stream's objects at one resourceVersion, ordered by namespace and name.
 #[derive(Debug)]
-pub(super) struct Contents {
+pub(super) struct StreamContents {
     pub version: u64,
     pub objects: Vec<Arc<Object>>,
 }
@@ -56,7 +56,7 @@ pub(super) struct Contents {
 /// The first pages of a list that a client is reading from the cloud.
 #[derive(Debug)]
 pub(super) struct PartialList {
-    pub next: String,
+    pub continue_token: String,
     pub items: Vec<Object>,
     pub updated: Instant,
 }
@@ -67,30 +67,31 @@ pub(super) struct State {
     /// The resourceVersion of the contents; `None` until there has been a whole list.
     pub cursor: Option<u64>,
     /// The highest resourceVersion that the cloud is known to have reached.
-    pub confirmed: u64,
+    pub cloud_version: u64,
     /// The resourceVersion of the last list that was forwarded to a client.
-    pub listed: u64,
-    pub history: History,
+    pub last_forwarded_version: u64,
+    pub history: WatchHistory,
     pub subscribers: usize,
     /// When the last subscriber left.
     pub idle_since: Option<Instant>,
     /// When the source last sent anything.
     pub last_message: Option<Instant>,
     /// When the source last accepted the stream's watch.
-    pub authorized: Option<Instant>,
+    pub authorized_at: Option<Instant>,
     /// The leader that the stream reads from.
     pub leader: Option<String>,
-    pub partial: Option<PartialList>,
+    pub partial_list: Option<PartialList>,
     pub verification: Verification,
     /// Whether the contents may be wrong, so that the next sync attempt must relist, from the cloud if it is
     /// reachable.
     pub must_list: bool,
     /// Whether a pod of the node references the stream's object.
+    /// Such a stream is never garbage-collected.
     pub is_pinned: bool,
     /// When a restore of the cloud was noticed, and the cursor until then.
     last_restore: Option<(Instant, u64)>,
     /// The snapshots that clients are paging through.
-    paged: VecDeque<(Instant, Arc<Contents>)>,
+    paging_snapshots: VecDeque<(Instant, Arc<StreamContents>)>,
 }
 
 impl State {
@@ -98,8 +99,8 @@ impl State {
     pub(super) fn mark_listed(&mut self) {
         let now = Some(Instant::now());
         (
-            self.verification.since,
-            self.verification.audited,
+            self.verification.verified_since,
+            self.verification.audited_at,
             self.verification.interruption,
         ) = (now, now, None);
     }
@@ -108,16 +109,18 @@ impl State {
     pub(super) fn may_predate_restore(&self, version: u64) -> bool {
         let is_recent =
             |(time, last): (Instant, u64)| version <= last && time.elapsed() < PRE_RESTORE_VERSION_TTL;
-        self.last_restore.is_some_and(is_recent) && self.cursor != Some(version) && self.listed != version
+        self.last_restore.is_some_and(is_recent)
+            && self.cursor != Some(version)
+            && self.last_forwarded_version != version
     }
 
     /// Starts a new history. Open watches end with 410, so that their clients list again.
     fn reset_history(&mut self, version: u64) {
-        let last = self.cursor.replace(version).unwrap_or(0).max(self.confirmed);
+        let last = self.cursor.replace(version).unwrap_or(0).max(self.cloud_version);
         let earlier = self.last_restore.map_or(0, |(_, last)| last);
-        (self.last_restore, self.confirmed) = (Some((Instant::now(), last.max(earlier))), 0);
+        (self.last_restore, self.cloud_version) = (Some((Instant::now(), last.max(earlier))), 0);
         self.history.reset(version);
-        self.paged.clear();
+        self.paging_snapshots.clear();
     }
 }
 
@@ -138,8 +141,8 @@ impl Stream {
     /// A dormant stream with whatever the mirror holds for its key.
     pub(super) fn new(key: StreamKey, scope: Scope, mirror: Mirror) -> Self {
         let cursor = mirror.stream(&key).and_then(|stored| match stored.integrity {
-            Integrity::Synced if wire::version(&stored.resource_version) > INEXACT_CURSOR => {
-                Some(wire::version(&stored.resource_version))
+            Integrity::Synced if wire::parse_version(&stored.resource_version) > INEXACT_CURSOR => {
+                Some(wire::parse_version(&stored.resource_version))
             }
             // An incomplete stream does not prove that there are no objects.
             Integrity::Incomplete if stored.objects == 0 => None,
@@ -177,7 +180,8 @@ impl Stream {
     /// The cursor, if it is known to belong to the cloud's present history.
     pub(super) fn verified_cursor(&self) -> Option<u64> {
         let state = self.state();
-        let is_verified = state.verification.since.is_some() && state.verification.interruption.is_none();
+        let is_verified =
+            state.verification.verified_since.is_some() && state.verification.interruption.is_none();
         state
             .cursor
             .filter(|cursor| is_verified && *cursor > INEXACT_CURSOR)
@@ -208,41 +212,41 @@ impl Stream {
 
     /// Whether the cloud must reauthorize a user before another request is served from this stream.
     pub(super) fn needs_authorization(&self, state: &State) -> bool {
-        self.key.class != mirror::NODE_CLASS
+        self.key.principal != mirror::NODE_PRINCIPAL
             && state
-                .authorized
+                .authorized_at
                 .is_none_or(|time| time.elapsed() > AUTH_CACHE_TTL)
     }
 
-    pub(super) fn confirm(&self, version: u64) {
+    pub(super) fn record_cloud_version(&self, version: u64) {
         let mut state = self.state();
-        state.confirmed = state.confirmed.max(version);
+        state.cloud_version = state.cloud_version.max(version);
     }
 
     /// Returns the contents. Holding the state lock keeps them consistent with the history.
-    pub(super) fn contents(&self, state: &State) -> Option<Contents> {
-        Some(Contents {
+    pub(super) fn contents(&self, state: &State) -> Option<StreamContents> {
+        Some(StreamContents {
             version: state.cursor?,
             objects: self.mirror.snapshot(&self.key)?.objects,
         })
     }
 
-    pub(super) fn snapshot(&self) -> Option<Contents> {
+    pub(super) fn snapshot(&self) -> Option<StreamContents> {
         self.contents(&self.state())
     }
 
     /// Keeps contents for the later pages of a list.
-    pub(super) fn retain_for_paging(&self, contents: &Arc<Contents>) {
-        let paged = &mut self.state().paged;
-        paged.retain(|(_, retained)| retained.version != contents.version);
-        paged.truncate(MAX_PAGED_LISTS - 1);
-        paged.push_front((Instant::now(), contents.clone()));
+    pub(super) fn retain_for_paging(&self, contents: &Arc<StreamContents>) {
+        let paging_snapshots = &mut self.state().paging_snapshots;
+        paging_snapshots.retain(|(_, retained)| retained.version != contents.version);
+        paging_snapshots.truncate(MAX_PAGED_LISTS - 1);
+        paging_snapshots.push_front((Instant::now(), contents.clone()));
     }
 
-    pub(super) fn paging_snapshot(&self, version: u64) -> Option<Arc<Contents>> {
+    pub(super) fn paging_snapshot(&self, version: u64) -> Option<Arc<StreamContents>> {
         let state = self.state();
         let entry = state
-            .paged
+            .paging_snapshots
             .iter()
             .find(|(_, retained)| retained.version == version);
         entry.map(|(_, retained)| retained.clone())
@@ -252,10 +256,12 @@ impl Stream {
     pub(super) fn trim(&self, now: Instant) {
         let mut state = self.state();
         state.history.trim(now);
-        state.paged.retain(|(since, _)| now - *since < PAGED_LIST_TTL);
         state
-            .partial
-            .take_if(|partial| now - partial.updated > PAGED_LIST_TTL);
+            .paging_snapshots
+            .retain(|(since, _)| now - *since < PAGED_LIST_TTL);
+        state
+            .partial_list
+            .take_if(|partial_list| now - partial_list.updated > PAGED_LIST_TTL);
     }
 
     /// Records that a watch without bookmarks is still open.
@@ -277,17 +283,17 @@ impl Stream {
                 self.mirror.bookmark(key, &version.to_string());
                 state.cursor = Some(version);
             }
-            WatchEvent::Put(object) if wire::version(&object.resource_version) > cursor => {
-                let text = object.resource_version.clone();
-                let version = wire::version(&text);
-                if let Some(event) = self.mirror.apply(key, mirror::Change::Put(object), &text) {
+            WatchEvent::Put(object) if wire::parse_version(&object.resource_version) > cursor => {
+                let version_text = object.resource_version.clone();
+                let version = wire::parse_version(&version_text);
+                if let Some(event) = self.mirror.apply(key, mirror::Change::Put(object), &version_text) {
                     self.record_changes(&mut state.history, vec![event], cursor);
                 }
                 state.cursor = Some(version);
             }
             // A deletion that a leader found by relisting carries the cursor from before the relist.
-            WatchEvent::Delete(object) if wire::version(&object.resource_version) >= cursor => {
-                let version = wire::version(&object.resource_version);
+            WatchEvent::Delete(object) if wire::parse_version(&object.resource_version) >= cursor => {
+                let version = wire::parse_version(&object.resource_version);
                 let (namespace, name) = (object.namespace.clone(), object.name.clone());
                 let change = mirror::Change::Delete { namespace, name };
                 state.cursor = Some(version);
@@ -300,11 +306,11 @@ impl Stream {
         self.changed.send_replace(());
     }
 
-    /// Replaces the contents with a part of another stream or a record, unless that is older.
+    /// Replaces the contents with a part of another stream or a cached object, unless that is older.
     pub(super) fn replace(&self, objects: Vec<Object>, version: u64) {
         let mut state = self.state();
         if state.cursor <= Some(version) {
-            state.verification.since = None;
+            state.verification.verified_since = None;
             self.set_contents(&mut state, objects, version);
         }
     }
@@ -337,14 +343,14 @@ impl Stream {
             state.history.reset(version);
         } else {
             self.record_changes(&mut state.history, events, cursor);
-            state.history.skip(cursor, version);
+            state.history.record_relist_gap(cursor, version);
         }
         self.changed.send_replace(());
         is_rewritten
     }
 
     /// Records that the stream's watch broke or could not be renewed.
-    pub(super) fn interrupt(&self) {
+    pub(super) fn record_interruption(&self) {
         let mut state = self.state();
         let lag = LEADER_LAG * u32::from(state.verification.is_from_leader);
         let Some(time) = Instant::now().checked_sub(lag) else {
@@ -352,21 +358,21 @@ impl Stream {
         };
         let interruption = (time, state.cursor.unwrap_or(0));
         state.verification.interruption.get_or_insert(interruption);
-        state.verification.resumed = None;
+        state.verification.resumed_at = None;
     }
 
     /// Makes the sync task relist.
     pub(super) fn relist(&self) {
         self.state().must_list = true;
-        self.interrupt();
+        self.record_interruption();
         self.restart.notify_one();
     }
 
-    /// Marks the stream as unverified. A running stream gets an audit. A dormant one keeps its objects, but not its
-    /// resourceVersion.
+    /// Marks the stream as unverified. A running stream is compared with a new list from the cloud. A dormant one keeps
+    /// its objects, but not its resourceVersion.
     pub(super) fn mark_stale(&self) {
         let mut state = self.state();
-        state.verification.since = None;
+        state.verification.verified_since = None;
         self.recheck.notify_one();
         if state.phase == Phase::Dormant && state.cursor > Some(INEXACT_CURSOR) {
             self.mirror.bookmark(&self.key, &INEXACT_CURSOR.to_string());
@@ -374,7 +380,7 @@ impl Stream {
         }
     }
 
-    /// Drops contents that the cloud no longer lets the credential class read. Pinned objects stay: the node
+    /// Drops contents that the cloud no longer lets the principal read. Pinned objects stay: the node
     /// authorizer of an API server that has just started denies everything for a moment.
     pub(super) fn clear_unless_pinned(&self) {
         if !self.state().is_pinned {
@@ -386,16 +392,16 @@ impl Stream {
     pub(super) fn clear(&self) {
         let mut state = self.state();
         self.mirror.remove_stream(&self.key);
-        (state.cursor, state.confirmed) = (None, 0);
+        (state.cursor, state.cloud_version) = (None, 0);
         state.history.reset(0);
-        state.paged.clear();
+        state.paging_snapshots.clear();
         self.changed.send_replace(());
     }
 
     /// Adds changes that happened after `cursor`. Deletions come first and carry `cursor`, and the rest are in order of
     /// resourceVersion, so that a client's resourceVersion never goes back.
-    fn record_changes(&self, history: &mut History, events: Vec<Event>, cursor: u64) {
-        let mut puts = Vec::new();
+    fn record_changes(&self, history: &mut WatchHistory, events: Vec<Event>, cursor: u64) {
+        let mut upserts = Vec::new();
         let mut delete = |old: &Object| {
             let json = wire::with_version(&old.bytes, cursor);
             let last = Object::new(&old.namespace, &old.name, &old.uid, &cursor.to_string(), &json);
@@ -403,42 +409,42 @@ impl Stream {
         };
         for event in events {
             match event {
-                Event::Added(new) => puts.push((Kind::Added, new)),
+                Event::Added(new) => upserts.push((ChangeKind::Added, new)),
                 Event::Modified { old, new } if old.uid != new.uid => {
                     delete(&old);
-                    puts.push((Kind::Added, new));
+                    upserts.push((ChangeKind::Added, new));
                 }
                 // A list and a watch may serialize the same state differently.
                 Event::Modified { old, new }
                     if old.resource_version == new.resource_version && cursor != INEXACT_CURSOR => {}
                 Event::Modified { old, new } => {
-                    let previous = selectable(&self.key.group, &self.key.resource, &old.bytes);
-                    puts.push((Kind::Modified { previous }, new));
+                    let previous = selectable_subset(&self.key.group, &self.key.resource, &old.bytes);
+                    upserts.push((ChangeKind::Modified { previous }, new));
                 }
                 Event::Deleted(old) => delete(&old),
             }
         }
-        puts.sort_by_key(|(_, object)| wire::version(&object.resource_version));
-        for (kind, object) in puts {
+        upserts.sort_by_key(|(_, object)| wire::parse_version(&object.resource_version));
+        for (kind, object) in upserts {
             history.push(
-                wire::version(&object.resource_version).max(cursor + 1),
+                wire::parse_version(&object.resource_version).max(cursor + 1),
                 kind,
                 object,
             );
         }
     }
 
-    fn record_deletion(&self, history: &mut History, order: u64, object: Object) {
+    fn record_deletion(&self, history: &mut WatchHistory, effective_version: u64, object: Object) {
         self.mirror
-            .remove_record(&record_key(&self.key, &object.namespace, &object.name));
-        history.push(order, Kind::Deleted, Arc::new(object));
+            .cache_remove(&cache_key(&self.key, &object.namespace, &object.name));
+        history.push(effective_version, ChangeKind::Deleted, Arc::new(object));
     }
 }
 
 /// Whether a change found by a relist should already have been delivered by the watch up to `cursor`.
 fn contradicts_history(event: &Event, cursor: u64) -> bool {
     let value = |object: &Object| serde_json::from_slice::<serde_json::Value>(&object.bytes).ok();
-    let is_past = |object: &Object| (1..=cursor).contains(&wire::version(&object.resource_version));
+    let is_past = |object: &Object| (1..=cursor).contains(&wire::parse_version(&object.resource_version));
     match event {
         Event::Added(new) => is_past(new),
         Event::Modified { old, new } => is_past(new) && value(old) != value(new),

@@ -1,4 +1,5 @@
-//! All streams, running or dormant: subscribing, deriving one from a wider one, and garbage collection.
+//! All streams (shared list-and-watches), running or dormant (without subscribers): subscribing, deriving one from a
+//! wider one, and garbage collection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,9 +19,9 @@ use crate::status::StreamStatus;
 
 /// How often memory is freed.
 const SWEEP_PERIOD: Duration = Duration::from_secs(10);
-/// A stream that was listed this recently starts without an audit.
+/// A stream that was listed this recently is not compared with the cloud again when it starts.
 const SKIP_AUDIT_WINDOW: Duration = Duration::from_secs(10);
-/// A dormant stream that no pod needs is removed when it has not been used for this much running time.
+/// A dormant stream that no pod references is removed when it has not been used for this much running time.
 const RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// The retention of a dormant stream that holds Secrets.
 const SECRET_RETENTION: SignedDuration = SignedDuration::from_hours(24);
@@ -32,7 +33,7 @@ const MAX_DORMANT_OBJECTS: usize = 100_000;
 pub(super) type Streams = BTreeMap<StreamKey, Arc<Stream>>;
 
 /// The streams that the mirror holds.
-pub(super) fn load(mirror: &Mirror) -> Streams {
+pub(super) fn load_stored(mirror: &Mirror) -> Streams {
     let stored = mirror.streams().into_iter().filter_map(|info| {
         let scope = Scope {
             namespace: info.key.namespace.clone(),
@@ -47,10 +48,10 @@ pub(super) fn load(mirror: &Mirror) -> Streams {
     stored.collect()
 }
 
-/// The key of all objects of a resource, as a credential class sees them.
-pub(super) fn collection(class: &str, group: &str, version: &str, resource: &str) -> StreamKey {
+/// The key of all objects of a resource, as a principal sees them.
+pub(super) fn collection_key(principal: &str, group: &str, version: &str, resource: &str) -> StreamKey {
     StreamKey {
-        class: class.to_owned(),
+        principal: principal.to_owned(),
         group: group.to_owned(),
         version: version.to_owned(),
         resource: resource.to_owned(),
@@ -79,9 +80,9 @@ impl Proxy {
     ) -> Vec<Arc<Stream>> {
         let streams = self.streams.locked();
         let same_collection = streams.range(collection..).take_while(|(key, _)| {
-            (&key.class, &key.group, &key.version, &key.resource)
+            (&key.principal, &key.group, &key.version, &key.resource)
                 == (
-                    &collection.class,
+                    &collection.principal,
                     &collection.group,
                     &collection.version,
                     &collection.resource,
@@ -94,23 +95,27 @@ impl Proxy {
             .collect()
     }
 
-    /// Starts a stream unless it is running. If it has no contents, it first lists at `start`, so that a watch from there
-    /// misses nothing.
-    pub(super) fn subscribe(self: &Arc<Self>, stream: &Arc<Stream>, start: Option<u64>) -> Subscription {
+    /// Starts a stream unless it is running. If it has no contents, it first lists at `start_version`, so that a watch
+    /// from there misses nothing.
+    pub(super) fn subscribe(
+        self: &Arc<Self>,
+        stream: &Arc<Stream>,
+        start_version: Option<u64>,
+    ) -> Subscription {
         self.mirror.touch(&stream.key);
         let mut state = stream.state();
         match state.phase {
             Phase::Dormant => {
                 state.phase = Phase::Starting;
-                state.verification.resumed = None;
+                state.verification.resumed_at = None;
                 if state
                     .verification
-                    .audited
+                    .audited_at
                     .is_none_or(|last| last.elapsed() > SKIP_AUDIT_WINDOW)
                 {
                     state.verification = Verification::default();
                 }
-                tokio::spawn(sync::run(self.clone(), stream.clone(), start));
+                tokio::spawn(sync::run(self.clone(), stream.clone(), start_version));
             }
             Phase::Live if !stream.needs_authorization(&state) => {}
             // Permissions change: for example, the node authorizer grants a Secret only once it has seen the pod.
@@ -123,12 +128,12 @@ impl Proxy {
         Subscription::new(stream, &mut state)
     }
 
-    /// Fills a stream that cannot reach its source from a newer stream of the same credential class that covers it.
+    /// Fills a stream that cannot reach its source from a newer stream of the same principal that covers it.
     pub(super) fn seed_from_wider_stream(&self, stream: &Stream) {
         let (key, scope) = (&stream.key, &stream.scope);
-        let collection_key = collection(&key.class, &key.group, &key.version, &key.resource);
-        let evaluable = scope.is_evaluable(&key.group, &key.resource);
-        let wider = self.streams_of(&collection_key, |other| evaluable && other.scope.covers(scope));
+        let collection = collection_key(&key.principal, &key.group, &key.version, &key.resource);
+        let evaluable = scope.can_match_locally(&key.group, &key.resource);
+        let wider = self.streams_of(&collection, |other| evaluable && other.scope.covers(scope));
         let newest = wider.iter().max_by_key(|other| other.cursor());
         if let Some(newest) = newest.filter(|newest| newest.cursor() > stream.cursor())
             && let Some(contents) = newest.snapshot()
@@ -148,7 +153,7 @@ impl Proxy {
             && *scope == Scope::object(&scope.namespace, name)
             && stream.cursor().is_none()
             && !self.cloud.is_online()
-            && let Some(cached) = self.lookup(&collection_key, &scope.namespace, name)
+            && let Some(cached) = self.last_known_state(&collection, &scope.namespace, name)
         {
             stream.replace(
                 Object::from_json(&cached.json).into_iter().collect(),
@@ -164,7 +169,7 @@ impl Proxy {
             let stored_age = self
                 .env
                 .now()
-                .duration_since(stored.updated)
+                .duration_since(stored.last_updated)
                 .as_secs()
                 .max(0)
                 .unsigned_abs();
@@ -175,7 +180,7 @@ impl Proxy {
                     .to_owned(),
                 namespace: key.namespace.clone(),
                 selector: selectors.trim_matches(',').to_owned(),
-                user: key.class.clone(),
+                user: key.principal.clone(),
                 source: match (state.phase == Phase::Live, &state.leader) {
                     (true, Some(_)) => "leader",
                     (true, None) => "cloud",
@@ -193,21 +198,21 @@ impl Proxy {
     }
 
     /// Frees memory every few seconds, and collects garbage every `--gc-frequency` while online.
-    pub(super) async fn sweep(&self) {
-        let mut last_collection = Instant::now();
+    pub(super) async fn run_garbage_collection(&self) {
+        let mut last_gc = Instant::now();
         loop {
             tokio::time::sleep(SWEEP_PERIOD).await;
             let now = Instant::now();
             self.streams.locked().retain(|_, stream| {
                 stream.trim(now);
                 let state = stream.state();
-                Arc::strong_count(stream) > 1 || state.cursor.is_some() || state.partial.is_some()
+                Arc::strong_count(stream) > 1 || state.cursor.is_some() || state.partial_list.is_some()
             });
-            let due = self.cloud.is_online() && now - last_collection >= self.config.gc_period;
-            if due {
-                last_collection = now;
+            let is_gc_due = self.cloud.is_online() && now - last_gc >= self.config.gc_period;
+            if is_gc_due {
+                last_gc = now;
             }
-            if due || self.mirror.stats().streams > MAX_DORMANT_STREAMS {
+            if is_gc_due || self.mirror.stats().streams > MAX_DORMANT_STREAMS {
                 self.collect_garbage();
             }
         }
@@ -215,8 +220,13 @@ impl Proxy {
 
     fn collect_garbage(&self) {
         let mut stored = self.mirror.streams();
-        stored.sort_by_key(|info| (info.key.class != mirror::NODE_CLASS, std::cmp::Reverse(info.used)));
-        let (mut streams, mut objects) = (0, 0);
+        stored.sort_by_key(|info| {
+            (
+                info.key.principal != mirror::NODE_PRINCIPAL,
+                std::cmp::Reverse(info.last_used),
+            )
+        });
+        let (mut stream_count, mut object_count) = (0, 0);
         for info in stored {
             let Some(stream) = self.streams.locked().get(&info.key).cloned() else {
                 self.mirror.remove_stream(&info.key);
@@ -234,14 +244,15 @@ impl Proxy {
             } else {
                 RETENTION
             };
-            if (self.cloud.is_online() && self.mirror.running_time().duration_since(info.used) > retention)
-                || streams == MAX_DORMANT_STREAMS
-                || objects + info.objects > MAX_DORMANT_OBJECTS
+            if (self.cloud.is_online()
+                && self.mirror.running_time().duration_since(info.last_used) > retention)
+                || stream_count == MAX_DORMANT_STREAMS
+                || object_count + info.objects > MAX_DORMANT_OBJECTS
             {
                 stream.clear();
             } else {
-                streams += 1;
-                objects += info.objects;
+                stream_count += 1;
+                object_count += info.objects;
             }
         }
     }

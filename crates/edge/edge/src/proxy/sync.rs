@@ -1,4 +1,5 @@
-//! The task that keeps one stream current: list once, then watch from the cursor, on a pool leader or the cloud.
+//! The task that keeps one stream current: list once, then watch from the stream's cursor (its last resourceVersion),
+//! on a pool leader or the cloud.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,19 +13,19 @@ use http::{HeaderValue, Method, Response};
 use http_body_util::BodyExt as _;
 use kube_http::Body;
 use machinery::{ApiError, Reason};
-use mirror::{NODE_CLASS, StreamKey};
+use mirror::{NODE_PRINCIPAL, StreamKey};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Proxy;
-use super::forward::{json_request, path_of, percent_encode};
-use super::stream::{Contents, INEXACT_CURSOR, Phase, Stream};
-use super::wire::{self, EventDecoder, Failure, Page};
+use super::forward::{collection_path, json_request, percent_encode};
+use super::stream::{INEXACT_CURSOR, Phase, Stream, StreamContents};
+use super::wire::{self, EventDecoder, ListPage, UpstreamError};
 use crate::cloud::PeerClient;
 
 /// The response header in which a leader announces its bookmark interval, in seconds.
 pub(super) const HEARTBEAT_HEADER: &str = "x-tombolo-heartbeat";
 /// How long a stream keeps running without subscribers.
-const LINGER: Duration = Duration::from_secs(60);
+const IDLE_STREAM_TIMEOUT: Duration = Duration::from_secs(60);
 /// A resumed watch has caught up when nothing has arrived for this long.
 const CATCH_UP_IDLE_TIME: Duration = Duration::from_millis(100);
 /// The time after which a resumed watch counts as caught up even if events keep arriving.
@@ -46,12 +47,12 @@ pub(super) const LIST_LIMIT: usize = 256 << 20;
 
 /// How much of each object to read.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Detail {
-    Whole,
+pub(super) enum ObjectDetail {
+    Full,
     Metadata,
 }
 
-impl Detail {
+impl ObjectDetail {
     /// Sets the `Accept` header for this level of detail. `suffix` is `List` for a list.
     pub(super) fn with_accept(self, mut request: http::Request<Bytes>, suffix: &str) -> http::Request<Bytes> {
         let accept =
@@ -68,17 +69,17 @@ pub(super) enum Source {
     Leader {
         node: String,
         address: SocketAddr,
-        remote: PeerClient,
+        peer_client: PeerClient,
     },
 }
 
-struct Task {
+struct SyncTask {
     proxy: Arc<Proxy>,
     stream: Arc<Stream>,
     /// The resourceVersion of the first list.
-    start: Option<u64>,
+    start_version: Option<u64>,
     /// Whether the cursor has expired in the cloud.
-    expired: bool,
+    cursor_expired: bool,
     /// Since when the leaders' lists have been older than the cursor.
     behind_since: Option<Instant>,
     backoff: Backoff,
@@ -87,68 +88,71 @@ struct Task {
 }
 
 /// Runs until the stream has had no subscriber for a while.
-pub(super) async fn run(proxy: Arc<Proxy>, stream: Arc<Stream>, start: Option<u64>) {
-    let unused = async {
+pub(super) async fn run(proxy: Arc<Proxy>, stream: Arc<Stream>, start_version: Option<u64>) {
+    let wait_until_idle = async {
         loop {
-            sleep(LINGER / 4).await;
+            sleep(IDLE_STREAM_TIMEOUT / 4).await;
             let mut state = stream.state();
-            if state.idle_since.is_some_and(|since| since.elapsed() >= LINGER) {
+            if state
+                .idle_since
+                .is_some_and(|since| since.elapsed() >= IDLE_STREAM_TIMEOUT)
+            {
                 state.phase = Phase::Dormant;
                 return;
             }
         }
     };
-    let task = Task {
+    let task = SyncTask {
         proxy: proxy.clone(),
         stream: stream.clone(),
-        start,
-        expired: false,
+        start_version,
+        cursor_expired: false,
         behind_since: None,
         backoff: Backoff::new(Duration::from_millis(200), Duration::from_secs(10)),
         leader_backoffs: BTreeMap::new(),
     };
     tokio::select! {
         biased;
-        () = proxy.stop.cancelled() => stream.set_phase(Phase::Disconnected),
-        () = unused => proxy.mirror.touch(&stream.key),
+        () = proxy.shutdown.cancelled() => stream.set_phase(Phase::Disconnected),
+        () = wait_until_idle => proxy.mirror.touch(&stream.key),
         () = task.run() => {}
-        () = proxy.verify(&stream) => {}
+        () = proxy.run_verification(&stream) => {}
     }
 }
 
-impl Task {
+impl SyncTask {
     async fn run(mut self) {
-        let (stream, mut link) = (self.stream.clone(), self.proxy.cloud.link());
+        let (stream, mut connectivity) = (self.stream.clone(), self.proxy.cloud.connectivity());
         let mut leadership = self.proxy.inputs.leadership.subscribe();
         let key = &stream.key;
-        let shareable = key.class == NODE_CLASS && stream.scope == Default::default();
+        let can_use_leader = key.principal == NODE_PRINCIPAL && stream.scope == Default::default();
         loop {
-            link.mark_unchanged();
+            connectivity.mark_unchanged();
             leadership.mark_unchanged();
             let attempt = async {
-                let delay = self.sync_once(shareable).await;
-                drop(timeout(delay, link.changed()).await);
+                let delay = self.sync_once(can_use_leader).await;
+                drop(timeout(delay, connectivity.changed()).await);
             };
             tokio::select! {
                 biased;
                 () = stream.restart.notified() => {}
                 () = attempt => {}
-                _ = leadership.changed(), if shareable => {}
+                _ = leadership.changed(), if can_use_leader => {}
             }
         }
     }
 
     /// Syncs from one source until the attempt ends. Returns the delay before the next attempt.
-    async fn sync_once(&mut self, shareable: bool) -> Duration {
+    async fn sync_once(&mut self, can_use_leader: bool) -> Duration {
         let began = Instant::now();
-        let Some(source) = self.choose_source(shareable) else {
-            self.stream.interrupt();
+        let Some(source) = self.choose_source(can_use_leader) else {
+            self.stream.record_interruption();
             self.stream.set_phase(Phase::Disconnected);
             return Duration::from_secs(if self.leader_backoffs.is_empty() { 60 } else { 1 });
         };
         let result = self.list_and_watch(&source).await;
         if result.is_err() {
-            self.stream.interrupt();
+            self.stream.record_interruption();
         }
         let was_stable = began.elapsed() > CATCH_UP_TIMEOUT;
         if let Source::Leader { node, address, .. } = source {
@@ -157,9 +161,9 @@ impl Task {
             }
             // A cursor that expired on the leader may still be valid in the cloud, and resuming is cheaper than a
             // relist.
-            let expired = matches!(&result, Err(Failure::Status(error)) if error.code == 410);
-            if expired && !self.expired && !self.proxy.cloud.is_online() {
-                self.expired = true;
+            let is_gone = matches!(&result, Err(UpstreamError::Status(error)) if error.code == 410);
+            if is_gone && !self.cursor_expired && !self.proxy.cloud.is_online() {
+                self.cursor_expired = true;
             } else if result.is_err() || !was_stable {
                 let error = result.err().map(tracing::field::display);
                 tracing::info!(
@@ -185,14 +189,14 @@ impl Task {
         }
         tracing::debug!(resource = self.stream.key.resource, error = %failure, "a stream was interrupted");
         match ApiError::from(failure) {
-            error if error.code == 410 => self.expired = true,
+            error if error.code == 410 => self.cursor_expired = true,
             error
                 if error
                     .causes
                     .iter()
                     .any(|cause| cause.reason == "ResourceVersionTooLarge") =>
             {
-                self.expired = true
+                self.cursor_expired = true
             }
             error if matches!(error.code, 400..=499) && error.code != 429 => {
                 self.handle_rejection(error).await;
@@ -204,10 +208,10 @@ impl Task {
     }
 
     /// The first leader that is not in backoff, else the cloud if it is reachable.
-    fn choose_source(&mut self, shareable: bool) -> Option<Source> {
+    fn choose_source(&mut self, can_use_leader: bool) -> Option<Source> {
         let (proxy, key) = (self.proxy.clone(), &self.stream.key);
         let leadership = proxy.inputs.leadership.borrow().clone();
-        let shared = shareable && leadership.includes(&key.group, &key.version, &key.resource);
+        let shared = can_use_leader && leadership.includes(&key.group, &key.version, &key.resource);
         let leaders = leadership.leaders.into_iter().filter(|_| shared);
         let leaders: Vec<_> = leaders
             .map(|leader| {
@@ -256,13 +260,13 @@ impl Task {
             };
     }
 
-    /// Ends the stream's watches, and drops its contents if its credential class may no longer list them.
+    /// Ends the stream's watches, and drops its contents if its principal may no longer list them.
     async fn handle_rejection(&self, error: ApiError) {
-        let is_final = |code| matches!(code, 403 | 404);
-        if is_final(error.code)
+        let is_permanent = |code| matches!(code, 403 | 404);
+        if is_permanent(error.code)
             && self.stream.cursor().is_some()
-            && let Err(Failure::Status(error)) = self.proxy.latest_version(&self.stream).await
-            && is_final(error.code)
+            && let Err(UpstreamError::Status(error)) = self.proxy.latest_version(&self.stream).await
+            && is_permanent(error.code)
         {
             self.stream.set_phase(Phase::Refused(error));
             self.stream.clear_unless_pinned();
@@ -270,38 +274,41 @@ impl Task {
         self.stream.set_phase(Phase::Refused(error));
     }
 
-    async fn list_and_watch(&mut self, source: &Source) -> Result<(), Failure> {
-        let must_list = self.expired || self.stream.state().must_list;
+    async fn list_and_watch(&mut self, source: &Source) -> Result<(), UpstreamError> {
+        let must_list = self.cursor_expired || self.stream.state().must_list;
         let resumed = !must_list && self.stream.cursor().is_some_and(|cursor| cursor > INEXACT_CURSOR);
         if !resumed {
-            let start = self.start.take().filter(|_| self.stream.cursor().is_none());
-            match (start, source) {
-                (Some(start), Source::Cloud) => match self.list(source, Some(start)).await {
-                    Err(Failure::Status(_)) => self.list(source, None).await?,
+            let start_version = self
+                .start_version
+                .take()
+                .filter(|_| self.stream.cursor().is_none());
+            match (start_version, source) {
+                (Some(start_version), Source::Cloud) => match self.list(source, Some(start_version)).await {
+                    Err(UpstreamError::Status(_)) => self.list(source, None).await?,
                     other => other?,
                 },
                 (None, _) | (_, Source::Leader { .. }) => self.list(source, None).await?,
             }
-            self.expired = false;
+            self.cursor_expired = false;
         }
         self.watch(source, resumed).await
     }
 
-    async fn list(&mut self, source: &Source, exact: Option<u64>) -> Result<(), Failure> {
-        let (proxy, key, before) = (&self.proxy, &self.stream.key, self.stream.cursor());
-        let list = Box::pin(proxy.list_all(key, source, exact, Detail::Whole)).await?;
+    async fn list(&mut self, source: &Source, exact_version: Option<u64>) -> Result<(), UpstreamError> {
+        let (proxy, key, cursor_before) = (&self.proxy, &self.stream.key, self.stream.cursor());
+        let list = Box::pin(proxy.list_all(key, source, exact_version, ObjectDetail::Full)).await?;
         let version = list.version();
-        if before > Some(version.max(INEXACT_CURSOR))
+        if cursor_before > Some(version.max(INEXACT_CURSOR))
             && matches!(source, Source::Leader { .. })
             && (proxy.cloud.is_online()
                 || self.behind_since.get_or_insert_with(Instant::now).elapsed() < LEADER_BEHIND_TIMEOUT)
         {
-            return Err(Failure::unreachable("the leader is behind this node"));
+            return Err(UpstreamError::unreachable("the leader is behind this node"));
         }
         self.behind_since = None;
         proxy.metrics.lists.inc();
         proxy.store_kind(key, &list.kind);
-        proxy.store_list(&self.stream, list.items, version, before);
+        proxy.store_list(&self.stream, list.items, version, cursor_before);
         Ok(())
     }
 
@@ -309,7 +316,7 @@ impl Task {
     /// objects start at the pod stream's cursor, so both need bookmarks.
     fn omits_bookmarks(&self, source: &Source) -> bool {
         let (proxy, key) = (&self.proxy, &self.stream.key);
-        let size = |contents: Contents| {
+        let size = |contents: StreamContents| {
             contents
                 .objects
                 .iter()
@@ -318,8 +325,8 @@ impl Task {
         };
         matches!(source, Source::Cloud)
             && proxy.cloud.is_multiplexed()
-            && key.class == NODE_CLASS
-            && !proxy.is_pool_scope(key)
+            && key.principal == NODE_PRINCIPAL
+            && !proxy.is_pool_scope_resource(key)
             && key.resource != "pods"
             && self
                 .stream
@@ -328,7 +335,7 @@ impl Task {
                 .is_some_and(|bytes| bytes <= SMALL_STREAM_BYTES)
     }
 
-    async fn watch(&self, source: &Source, resumed: bool) -> Result<(), Failure> {
+    async fn watch(&self, source: &Source, resumed: bool) -> Result<(), UpstreamError> {
         // A follower that reads from the cloud ends its watch when a leader is due for another try.
         let retry = self.leader_backoffs.values().map(|(until, _)| *until).min();
         let seconds = match (source, retry) {
@@ -337,7 +344,7 @@ impl Task {
             }
             // A user's watch ends sooner, so that a revoked permission is noticed.
             (Source::Cloud, None)
-                if self.stream.key.class == NODE_CLASS && self.proxy.cloud.is_multiplexed() =>
+                if self.stream.key.principal == NODE_PRINCIPAL && self.proxy.cloud.is_multiplexed() =>
             {
                 1_800 + self.proxy.env.random_u64() % 1_800
             }
@@ -350,15 +357,15 @@ impl Task {
         );
         let response = self
             .proxy
-            .request(&self.stream.key, source, &query, Detail::Whole)
+            .send_list_or_watch(&self.stream.key, source, &query, ObjectDetail::Full)
             .await?;
         let heartbeat = response.headers().get(HEARTBEAT_HEADER);
         let heartbeat = heartbeat.and_then(|value| value.to_str().ok()?.parse::<u8>().ok());
         // YurtHub sends no heartbeats: only a new request shows whether such a leader is still there.
-        let is_probed = heartbeat.is_none() && matches!(source, Source::Leader { .. });
+        let needs_polling = heartbeat.is_none() && matches!(source, Source::Leader { .. });
         let idle_timeout = match heartbeat {
             Some(period) => Duration::from_secs(3 * u64::from(period)),
-            None if is_probed => LEADER_WATCH_TIMEOUT,
+            None if needs_polling => LEADER_WATCH_TIMEOUT,
             None if !has_bookmarks => MARK_CURRENT_PERIOD,
             None => Duration::from_secs(seconds + 30),
         };
@@ -366,8 +373,8 @@ impl Task {
         let mut catching_up = resumed && self.stream.phase() != Phase::Live;
         {
             let mut state = self.stream.state();
-            (state.last_message, state.authorized) = (Some(began), Some(began));
-            state.verification.resumed.get_or_insert(began);
+            (state.last_message, state.authorized_at) = (Some(began), Some(began));
+            state.verification.resumed_at.get_or_insert(began);
             state.verification.is_from_leader |= matches!(source, Source::Leader { .. });
             self.stream.recheck.notify_one();
             state.leader = match source {
@@ -391,11 +398,11 @@ impl Task {
             )
             .await
             {
-                Ok(Some(frame)) => frame.map_err(Failure::unreachable)?,
+                Ok(Some(frame)) => frame.map_err(UpstreamError::unreachable)?,
                 Ok(None) => {
                     // A server that shuts down ends its watches early.
                     if began.elapsed().as_secs() + 1 < seconds {
-                        self.stream.interrupt();
+                        self.stream.record_interruption();
                     }
                     return Ok(());
                 }
@@ -403,12 +410,16 @@ impl Task {
                     catching_up = false;
                     continue;
                 }
-                Err(_) if is_probed => return Ok(()),
+                Err(_) if needs_polling => return Ok(()),
                 Err(_) if !has_bookmarks && began.elapsed().as_secs() < seconds + 30 => {
                     self.stream.mark_current();
                     continue;
                 }
-                Err(_) => return Err(Failure::unreachable("the watch timed out without receiving data")),
+                Err(_) => {
+                    return Err(UpstreamError::unreachable(
+                        "the watch timed out without receiving data",
+                    ));
+                }
             };
             let Some(chunk) = frame.data_ref() else { continue };
             self.proxy.count_received_bytes(source, chunk.len());
@@ -423,13 +434,14 @@ impl Task {
 
 impl Proxy {
     /// Builds the source for the named leader.
-    pub(super) fn leader_source(&self, node: &str) -> Result<Source, Failure> {
+    pub(super) fn leader_source(&self, node: &str) -> Result<Source, UpstreamError> {
         let leaders = self.inputs.leadership.borrow().leaders.clone();
         let leader = leaders.into_iter().find(|leader| leader.node == node);
-        let leader = leader.ok_or_else(|| Failure::unreachable("the node is no longer a pool leader"))?;
+        let leader =
+            leader.ok_or_else(|| UpstreamError::unreachable("the node is no longer a pool leader"))?;
         let address = SocketAddr::new(leader.ip, self.config.multiplexer_port);
         Ok(Source::Leader {
-            remote: self.cloud.peer(address).map_err(Failure::unreachable)?,
+            peer_client: self.cloud.peer(address).map_err(UpstreamError::unreachable)?,
             node: leader.node,
             address,
         })
@@ -440,43 +452,47 @@ impl Proxy {
         &self,
         key: &StreamKey,
         source: &Source,
-        exact: Option<u64>,
-        detail: Detail,
-    ) -> Result<Page, Failure> {
-        let mut page_query = exact.map_or_else(String::new, |version| {
+        exact_version: Option<u64>,
+        detail: ObjectDetail,
+    ) -> Result<ListPage, UpstreamError> {
+        let mut page_query = exact_version.map_or_else(String::new, |version| {
             format!("&resourceVersion={version}&resourceVersionMatch=Exact")
         });
         let limit = match detail {
-            Detail::Whole => PAGE_SIZE,
-            Detail::Metadata => 4 * PAGE_SIZE,
+            ObjectDetail::Full => PAGE_SIZE,
+            ObjectDetail::Metadata => 4 * PAGE_SIZE,
         };
         let (mut items, mut remaining_bytes) = (Vec::new(), LIST_LIMIT);
         loop {
             let query = format!("limit={limit}{page_query}");
             let read = async {
-                wire::buffer(self.request(key, source, &query, detail).await?, remaining_bytes).await
+                wire::buffer(
+                    self.send_list_or_watch(key, source, &query, detail).await?,
+                    remaining_bytes,
+                )
+                .await
             };
             let body = timeout(PAGE_TIMEOUT, read).await;
-            let body = body.map_err(Failure::unreachable)??.into_body();
+            let body = body.map_err(UpstreamError::unreachable)??.into_body();
             remaining_bytes -= body.len();
             self.count_received_bytes(source, body.len());
-            let mut page = Page::parse(&body).map_err(Failure::unreachable)?;
+            let mut page = ListPage::parse(&body).map_err(UpstreamError::unreachable)?;
             items.append(&mut page.items);
-            if page.next().is_empty() {
-                return Ok(Page { items, ..page });
+            if page.continue_token().is_empty() {
+                return Ok(ListPage { items, ..page });
             }
-            page_query = format!("&continue={}", percent_encode(page.next()));
+            page_query = format!("&continue={}", percent_encode(page.continue_token()));
         }
     }
 
     /// Sends a list or a watch of a stream's scope.
-    pub(super) async fn request(
+    pub(super) async fn send_list_or_watch(
         &self,
         key: &StreamKey,
         source: &Source,
         query: &str,
-        detail: Detail,
-    ) -> Result<Response<Body>, Failure> {
+        detail: ObjectDetail,
+    ) -> Result<Response<Body>, UpstreamError> {
         let (suffix, time_limit) = if query.starts_with("watch") {
             ("", LEADER_WATCH_TIMEOUT)
         } else {
@@ -484,12 +500,12 @@ impl Proxy {
         };
         let request = || detail.with_accept(self.stream_request(key, query), suffix);
         match source {
-            Source::Cloud => self.send_as_class(&key.class, request).await,
-            Source::Leader { remote, .. } => {
-                let response = timeout(time_limit, remote.send(request()))
+            Source::Cloud => self.send_as_principal(&key.principal, request).await,
+            Source::Leader { peer_client, .. } => {
+                let response = timeout(time_limit, peer_client.send(request()))
                     .await
-                    .map_err(Failure::unreachable)?;
-                wire::error_for_status(response.map_err(Failure::unreachable)?).await
+                    .map_err(UpstreamError::unreachable)?;
+                wire::error_for_status(response.map_err(UpstreamError::unreachable)?).await
             }
         }
     }
@@ -503,7 +519,7 @@ impl Proxy {
     }
 
     fn stream_request(&self, key: &StreamKey, query: &str) -> http::Request<Bytes> {
-        let mut target = format!("{}?{query}", path_of(key, &key.namespace));
+        let mut target = format!("{}?{query}", collection_path(key, &key.namespace));
         for (name, selector) in [
             ("labelSelector", &key.label_selector),
             ("fieldSelector", &key.field_selector),
@@ -526,25 +542,36 @@ impl Proxy {
     }
 
     /// The resourceVersion that the cloud has reached for a stream's resource.
-    pub(super) async fn latest_version(&self, stream: &Stream) -> Result<u64, Failure> {
+    pub(super) async fn latest_version(&self, stream: &Stream) -> Result<u64, UpstreamError> {
         let response = self
-            .send_as_class(&stream.key.class, || self.stream_request(&stream.key, "limit=1"))
+            .send_as_principal(&stream.key.principal, || {
+                self.stream_request(&stream.key, "limit=1")
+            })
             .await?;
         let body = wire::buffer(response, LIST_LIMIT).await?.into_body();
-        Ok(Page::parse(&body).map_err(Failure::unreachable)?.version())
+        Ok(ListPage::parse(&body)
+            .map_err(UpstreamError::unreachable)?
+            .version())
     }
 
-    /// Sends a request with the newest credential of a credential class that the cloud accepts. An error status is a
+    /// Sends a request with the newest credential of a principal that the cloud accepts. An error status is a
     /// failure.
-    pub(super) async fn send_as_class(
+    pub(super) async fn send_as_principal(
         &self,
-        class: &str,
+        principal: &str,
         request: impl Fn() -> http::Request<Bytes>,
-    ) -> Result<Response<Body>, Failure> {
+    ) -> Result<Response<Body>, UpstreamError> {
         loop {
-            let Some(credential) = self.identities.locked().newest_credential(class, self.env.now()) else {
+            let Some(credential) = self
+                .auth_cache
+                .locked()
+                .newest_credential(principal, self.env.now())
+            else {
                 let message = "edge proxy: the token has expired; connect again with a new one";
-                return Err(Failure::Status(ApiError::new(Reason::Unauthorized, message)));
+                return Err(UpstreamError::Status(ApiError::new(
+                    Reason::Unauthorized,
+                    message,
+                )));
             };
             let result = match self.send(&credential, request()).await {
                 Ok(response) => wire::error_for_status(response).await,
@@ -552,11 +579,11 @@ impl Proxy {
             };
             match result {
                 // The node's certificate is being renewed: that must not end its clients' watches.
-                Err(Failure::Status(error)) if error.code == 401 && class == NODE_CLASS => {
-                    return Err(Failure::unreachable(error));
+                Err(UpstreamError::Status(error)) if error.code == 401 && principal == NODE_PRINCIPAL => {
+                    return Err(UpstreamError::unreachable(error));
                 }
-                Err(Failure::Status(error)) if error.code == 401 => {
-                    self.discard_credential(class, &credential)
+                Err(UpstreamError::Status(error)) if error.code == 401 => {
+                    self.discard_credential(principal, &credential)
                 }
                 result => return result,
             }

@@ -17,25 +17,25 @@ use kube_http::Body;
 use kube_http::negotiate::Form;
 use machinery::json::{items, text};
 use machinery::{ApiError, Reason};
-use mirror::NODE_CLASS;
+use mirror::NODE_PRINCIPAL;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::forward::{BUFFER_LIMIT, percent_encode};
-use super::identity::{Credential, SERVICE_ACCOUNT, fingerprint};
-use super::streams::collection;
-use super::wire::{Failure, unavailable};
-use super::{Call, Proxy, ProxyResult};
+use super::identity::{Credential, SERVICE_ACCOUNT_PREFIX, fingerprint};
+use super::streams::collection_key;
+use super::wire::{UpstreamError, unavailable};
+use super::{ApiCall, Proxy, ProxyResult};
 
 /// `{"alg":"HS256","typ":"JWT"}`
-const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
+const JWT_HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 /// The issuer claim of YurtHub's offline tokens.
 const ISSUER: &str = "openyurt";
-/// The record of the audiences that the API server accepts.
-const API_AUDIENCES: &str = "api-audiences";
+/// The cache key of the audiences that the API server accepts.
+const API_AUDIENCES_KEY: &str = "api-audiences";
 /// The key prefix of the stored TokenRequest responses for other audiences.
-const PROJECTED: &str = "projected-token/";
+const PROJECTED_KEY_PREFIX: &str = "projected-token/";
 /// The lifetime reported to the kubelet, so that it retries at its next pod sync and gets a real token early.
 const REPORTED_LIFETIME: i64 = 60;
 /// The shortest lifetime that kube-apiserver grants.
@@ -43,7 +43,7 @@ const EXCHANGE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The claims of a local token. It has no expiry: a client may read it only once, and the clock may jump.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Claims {
+pub(super) struct LocalTokenClaims {
     iss: String,
     pub sub: String,
     /// Set only by an earlier release. A token with audiences is not valid for the API server.
@@ -60,12 +60,12 @@ pub(super) struct Claims {
 
 /// The namespace and name of a service account's user name.
 pub(super) fn parse_service_account(user: &str) -> Option<(&str, &str)> {
-    user.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')
+    user.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')
 }
 
 fn projected_key(namespace: &str, pod: &str, uid: &str, audiences: &Value) -> String {
     format!(
-        "{PROJECTED}{namespace}/{pod}/{uid}/{}",
+        "{PROJECTED_KEY_PREFIX}{namespace}/{pod}/{uid}/{}",
         fingerprint(audiences.to_string().as_bytes())
     )
 }
@@ -86,8 +86,11 @@ pub(super) fn unverified_claims(header: &HeaderValue) -> Value {
         .unwrap_or_default()
 }
 
-fn sign(key: &hmac::Key, claims: &Claims) -> String {
-    let signed = format!("{HEADER}.{}", URL_SAFE_NO_PAD.encode(json!(claims).to_string()));
+fn sign(key: &hmac::Key, claims: &LocalTokenClaims) -> String {
+    let signed = format!(
+        "{JWT_HEADER}.{}",
+        URL_SAFE_NO_PAD.encode(json!(claims).to_string())
+    );
     format!(
         "{signed}.{}",
         URL_SAFE_NO_PAD.encode(hmac::sign(key, signed.as_bytes()))
@@ -95,9 +98,9 @@ fn sign(key: &hmac::Key, claims: &Claims) -> String {
 }
 
 /// The claims of the token in an `Authorization` header, if this key signed it.
-pub(super) fn verify(key: &hmac::Key, header: &str) -> Option<Claims> {
+pub(super) fn verify(key: &hmac::Key, header: &str) -> Option<LocalTokenClaims> {
     let (signed, signature) = bearer(header).rsplit_once('.')?;
-    let payload = signed.strip_prefix(HEADER)?.strip_prefix('.')?;
+    let payload = signed.strip_prefix(JWT_HEADER)?.strip_prefix('.')?;
     hmac::verify(key, signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?).ok()?;
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
 }
@@ -110,14 +113,14 @@ pub(super) fn bearer_header(token: &Value) -> Option<HeaderValue> {
 }
 
 impl Proxy {
-    pub(super) async fn token_request(self: &Arc<Self>, call: &Call, body: Body) -> ProxyResult {
-        let view = self.view(call, false)?;
-        let body = kube_http::read_body(body, &call.collection.class).await?;
+    pub(super) async fn token_request(self: &Arc<Self>, call: &ApiCall, body: Body) -> ProxyResult {
+        let renderer = self.renderer(call, false)?;
+        let body = kube_http::read_body(body, &call.collection.principal).await?;
         let spec = call.decode(&body)?["spec"].take();
         let (namespace, account) = (call.info.namespace.as_str(), call.info.name.as_str());
-        let subject = format!("{SERVICE_ACCOUNT}{namespace}:{account}");
+        let subject = format!("{SERVICE_ACCOUNT_PREFIX}{namespace}:{account}");
         let failure = match self
-            .fetch(call, call.outgoing_for_objects(body, Form::Object), BUFFER_LIMIT)
+            .forward_buffered(call, call.outgoing_for_objects(body, Form::Object), BUFFER_LIMIT)
             .await
         {
             Ok(response) => {
@@ -125,46 +128,49 @@ impl Proxy {
                 if response.status().is_success() {
                     self.store_issued_token(call, &spec, &subject, response.body());
                 }
-                return view.forwarded_object(response);
+                return renderer.forwarded_object(response);
             }
             Err(failure) => failure,
         };
-        let (is_node, bound) = (call.collection.class == NODE_CLASS, &spec["boundObjectRef"]);
-        let is_for_api = self.is_for_api(&spec["audiences"]);
+        let (is_node, bound_object) = (
+            call.collection.principal == NODE_PRINCIPAL,
+            &spec["boundObjectRef"],
+        );
+        let are_api_audiences = self.are_api_audiences(&spec["audiences"]);
         let (pod, pod_uid) = if is_node {
             // As in the cloud, the node gets tokens only for the pods that are bound to it.
-            let name = text(&bound["name"]);
-            let uid = self
-                .pod_uid(&subject, name)
-                .filter(|uid| bound["kind"] == "Pod" && ["", uid].contains(&text(&bound["uid"])));
+            let name = text(&bound_object["name"]);
+            let uid = self.pod_uid(&subject, name).filter(|uid| {
+                bound_object["kind"] == "Pod" && ["", uid].contains(&text(&bound_object["uid"]))
+            });
             let uid = uid.ok_or_else(|| unavailable(&format!(
                 "the API server is unreachable, and spec.boundObjectRef matches no pod on this node that uses the service account {account:?}"
             )))?;
             (name.to_owned(), uid)
         } else {
-            let is_allowed = is_for_api && bound.is_null() && self.had_permission(call);
+            let is_allowed = are_api_audiences && bound_object.is_null() && self.was_request_allowed(call);
             self.calling_pod(call).filter(|_| is_allowed).ok_or(failure)?
         };
-        if !is_for_api {
+        if !are_api_audiences {
             let stored = self
                 .mirror
-                .record(&projected_key(namespace, &pod, &pod_uid, &spec["audiences"]));
+                .cache_get(&projected_key(namespace, &pod, &pod_uid, &spec["audiences"]));
             let stored = stored.ok_or_else(|| {
                 unavailable(&format!(
                     "the API server is unreachable, and no token is stored for spec.audiences {}",
                     spec["audiences"]
                 ))
             })?;
-            return view.object(StatusCode::CREATED, stored);
+            return renderer.object(StatusCode::CREATED, stored);
         }
-        let claims = Claims {
+        let claims = LocalTokenClaims {
             iss: ISSUER.to_owned(),
             sub: subject,
             aud: Vec::new(),
             iat: self.env.now().as_second(),
             pod,
             pod_uid,
-            requester: (!is_node).then(|| call.collection.class.clone()),
+            requester: (!is_node).then(|| call.collection.principal.clone()),
         };
         let expires = Timestamp::from_second(claims.iat + REPORTED_LIFETIME).unwrap_or_default();
         let token_response = json!({
@@ -174,41 +180,41 @@ impl Proxy {
             "spec": spec,
             "status": {"token": sign(&self.token_key, &claims), "expirationTimestamp": expires.to_string()},
         });
-        view.object(StatusCode::CREATED, Bytes::from(token_response.to_string()))
+        renderer.object(StatusCode::CREATED, Bytes::from(token_response.to_string()))
     }
 
     /// Stores the data needed offline about a token that the cloud has issued.
-    fn store_issued_token(&self, call: &Call, spec: &Value, subject: &str, body: &[u8]) {
+    fn store_issued_token(&self, call: &ApiCall, spec: &Value, subject: &str, body: &[u8]) {
         let token_response: Value = serde_json::from_slice(body).unwrap_or_default();
-        let (audiences, bound) = (&spec["audiences"], &spec["boundObjectRef"]);
+        let (audiences, bound_object) = (&spec["audiences"], &spec["boundObjectRef"]);
         if items(audiences).next().is_none() && token_response["spec"]["audiences"].is_array() {
-            self.mirror.put_record(
-                API_AUDIENCES,
+            self.mirror.cache_put(
+                API_AUDIENCES_KEY,
                 token_response["spec"]["audiences"].to_string().as_bytes(),
             );
         }
-        if self.is_for_api(audiences) {
+        if self.are_api_audiences(audiences) {
             // The pod may first use this token while the node is offline.
             if let Some(header) = bearer_header(&token_response["status"]["token"]) {
-                self.store_token_class(&header, subject);
+                self.store_token_principal(&header, subject);
             }
-        } else if call.collection.class == NODE_CLASS && bound["kind"] == "Pod" {
-            let (pod, uid) = (text(&bound["name"]), text(&bound["uid"]));
+        } else if call.collection.principal == NODE_PRINCIPAL && bound_object["kind"] == "Pod" {
+            let (pod, uid) = (text(&bound_object["name"]), text(&bound_object["uid"]));
             if let Some(pods) = self.node_pods() {
-                for (key, _) in self.mirror.records(PROJECTED) {
+                for (key, _) in self.mirror.cache_entries(PROJECTED_KEY_PREFIX) {
                     if !pods.iter().any(|pod| key.split('/').nth(3) == Some(&pod.uid)) {
-                        self.mirror.remove_record(&key);
+                        self.mirror.cache_remove(&key);
                     }
                 }
             }
             self.mirror
-                .put_record(&projected_key(&call.info.namespace, pod, uid, audiences), body);
+                .cache_put(&projected_key(&call.info.namespace, pod, uid, audiences), body);
         }
     }
 
     /// Whether all the audiences are API server audiences.
-    pub(super) fn is_for_api(&self, audiences: &Value) -> bool {
-        let api_audiences = self.mirror.record(API_AUDIENCES).unwrap_or_default();
+    pub(super) fn are_api_audiences(&self, audiences: &Value) -> bool {
+        let api_audiences = self.mirror.cache_get(API_AUDIENCES_KEY).unwrap_or_default();
         let api_audiences: Vec<Value> = serde_json::from_slice(&api_audiences).unwrap_or_default();
         items(audiences).all(|audience| api_audiences.contains(audience))
     }
@@ -229,7 +235,7 @@ impl Proxy {
             {
                 let audiences = json!([audience]);
                 let key = projected_key(&pod.namespace, &pod.name, &pod.uid, &audiences);
-                if !self.is_for_api(&audiences) && self.mirror.record(&key).is_none() {
+                if !self.are_api_audiences(&audiences) && self.mirror.cache_get(&key).is_none() {
                     missing.push((
                         format!("{}/{}", pod.namespace, pod.name),
                         format!("a token for the audience {audience:?} (to store one, restart the kubelet while the node is online)"),
@@ -241,8 +247,18 @@ impl Proxy {
     }
 
     /// An object as the node's identity last read it; null if it is unknown.
-    pub(crate) fn node_object(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Value {
-        let stored = self.stored_object(&collection(NODE_CLASS, group, "v1", resource), namespace, name);
+    pub(crate) fn object_read_by_node(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Value {
+        let stored = self.stored_object(
+            &collection_key(NODE_PRINCIPAL, group, "v1", resource),
+            namespace,
+            name,
+        );
         stored
             .and_then(|object| serde_json::from_slice(&object.json).ok())
             .unwrap_or_default()
@@ -251,7 +267,7 @@ impl Proxy {
     /// The UID of a pod that is bound to this node and runs as `user`.
     fn pod_uid(&self, user: &str, name: &str) -> Option<String> {
         let (namespace, account) = parse_service_account(user)?;
-        let pod = self.node_object("", "pods", namespace, name);
+        let pod = self.object_read_by_node("", "pods", namespace, name);
         let is_match =
             pod["spec"]["nodeName"] == self.config.node_name && pod["spec"]["serviceAccountName"] == account;
         is_match.then(|| text(&pod["metadata"]["uid"]).to_owned())
@@ -264,7 +280,7 @@ impl Proxy {
         let mut pods = pods.iter().filter(|pod| pod.namespace == namespace);
         let (pod, pod_uid) =
             pods.find_map(|pod| Some((pod.name.to_string(), self.pod_uid(user, &pod.name)?)))?;
-        Some(Credential::Local(Arc::new(Claims {
+        Some(Credential::LocalToken(Arc::new(LocalTokenClaims {
             iss: ISSUER.to_owned(),
             sub: user.to_owned(),
             aud: Vec::new(),
@@ -276,30 +292,33 @@ impl Proxy {
     }
 
     /// The name and UID of the pod on this node that the caller's token is bound to.
-    fn calling_pod(&self, call: &Call) -> Option<(String, String)> {
+    fn calling_pod(&self, call: &ApiCall) -> Option<(String, String)> {
         let (name, uid) = match &call.credential {
-            Credential::Local(claims) => (claims.pod.clone(), claims.pod_uid.clone()),
+            Credential::LocalToken(claims) => (claims.pod.clone(), claims.pod_uid.clone()),
             Credential::Token { header, .. } => {
                 let pod = &unverified_claims(header)["kubernetes.io"]["pod"];
                 (text(&pod["name"]).to_owned(), text(&pod["uid"]).to_owned())
             }
             Credential::Node | Credential::Certificate(_) | Credential::Anonymous => return None,
         };
-        (self.pod_uid(&call.collection.class, &name)? == uid).then_some((name, uid))
+        (self.pod_uid(&call.collection.principal, &name)? == uid).then_some((name, uid))
     }
 
     /// Whether a local token is for the API server, and its pod still exists.
-    pub(super) fn is_valid(&self, claims: &Claims) -> bool {
+    pub(super) fn is_local_token_valid(&self, claims: &LocalTokenClaims) -> bool {
         let user = claims.requester.as_ref().unwrap_or(&claims.sub);
         claims.aud.is_empty() && self.pod_uid(user, &claims.pod).as_ref() == Some(&claims.pod_uid)
     }
 
     /// Exchanges a local token for a real one. The request uses the original requester, so the cloud's RBAC applies.
-    pub(super) async fn exchange_local_token(&self, claims: &Arc<Claims>) -> Result<HeaderValue, Failure> {
+    pub(super) async fn exchange_local_token(
+        &self,
+        claims: &Arc<LocalTokenClaims>,
+    ) -> Result<HeaderValue, UpstreamError> {
         {
-            let exchanged = &mut self.identities.locked().exchanged;
-            exchanged.retain(|_, (_, until)| *until > Instant::now());
-            if let Some((header, _)) = exchanged.get(claims) {
+            let exchanged_tokens = &mut self.auth_cache.locked().exchanged_tokens;
+            exchanged_tokens.retain(|_, (_, until)| *until > Instant::now());
+            if let Some((header, _)) = exchanged_tokens.get(claims) {
                 return Ok(header.clone());
             }
         }
@@ -311,10 +330,10 @@ impl Proxy {
         );
         let mut spec = json!({"expirationSeconds": EXCHANGE_LIFETIME.as_secs()});
         let credential = if let Some(requester) = &claims.requester {
-            Credential::Local(Arc::new(Claims {
+            Credential::LocalToken(Arc::new(LocalTokenClaims {
                 sub: requester.clone(),
                 requester: None,
-                ..Claims::clone(claims)
+                ..LocalTokenClaims::clone(claims)
             }))
         } else {
             spec["boundObjectRef"] =
@@ -323,21 +342,24 @@ impl Proxy {
         };
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
         let token_response = match self.post(&credential, &path, &request).await {
-            Err(Failure::Status(error))
+            Err(UpstreamError::Status(error))
                 if matches!(error.code, 400 | 403 | 404 | 409)
                     || (error.code == 401 && claims.requester.is_some()) =>
             {
-                return Err(Failure::Status(ApiError::new(
+                return Err(UpstreamError::Status(ApiError::new(
                     Reason::Unauthorized,
                     "Unauthorized",
                 )));
             }
-            other => other.map_err(Failure::unreachable)?,
+            other => other.map_err(UpstreamError::unreachable)?,
         };
         let header = bearer_header(&token_response["status"]["token"])
-            .ok_or_else(|| Failure::unreachable("the TokenRequest has no token"))?;
+            .ok_or_else(|| UpstreamError::unreachable("the TokenRequest has no token"))?;
         let entry = (header.clone(), Instant::now() + EXCHANGE_LIFETIME / 2);
-        self.identities.locked().exchanged.insert(claims.clone(), entry);
+        self.auth_cache
+            .locked()
+            .exchanged_tokens
+            .insert(claims.clone(), entry);
         Ok(header)
     }
 }

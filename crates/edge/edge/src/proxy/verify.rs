@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use clock::{Backoff, MutexExt as _};
 use machinery::raw::Fields;
-use mirror::{NODE_CLASS, Object, StreamKey};
+use mirror::{NODE_PRINCIPAL, Object, StreamKey};
 use serde_json::Value;
 use tokio::sync::{Mutex, Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Proxy;
 use super::forward::CALL_TIMEOUT;
-use super::history::Kind;
+use super::history::ChangeKind;
 use super::stream::{INEXACT_CURSOR, Phase, Stream};
-use super::sync::{Detail, Source};
-use super::wire::{self, EventDecoder, Failure, Page, WatchEvent};
+use super::sync::{ObjectDetail, Source};
+use super::wire::{self, EventDecoder, ListPage, UpstreamError, WatchEvent};
 
 /// The interval between audits of a running stream.
 const AUDIT_PERIOD: Duration = Duration::from_hours(1);
@@ -41,13 +41,13 @@ const RESYNC_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Verification {
     /// The time since which the stream is verified; `None` if it needs an audit.
-    pub since: Option<Instant>,
+    pub verified_since: Option<Instant>,
     /// The last list or audit.
-    pub audited: Option<Instant>,
+    pub audited_at: Option<Instant>,
     /// The time and cursor of an interruption that has not been verified yet.
     pub interruption: Option<(Instant, u64)>,
     /// When the watch was opened after the last interruption.
-    pub resumed: Option<Instant>,
+    pub resumed_at: Option<Instant>,
     /// Whether the stream has read from a leader, which may mix pre- and post-restore events until it detects the
     /// restore.
     pub is_from_leader: bool,
@@ -60,23 +60,23 @@ struct ProbeResult {
     passed: bool,
 }
 
-pub(super) struct Checks {
+pub(super) struct RestoreChecks {
     last_probe: Mutex<Option<ProbeResult>>,
     /// Limits concurrent audits, and so their connections.
     audits: Semaphore,
     /// Notified when a restore is detected.
-    restored: Notify,
-    /// The credential classes whose stored data could not be read again, because they had presented no valid token.
-    postponed: std::sync::Mutex<BTreeSet<String>>,
+    refresh_needed: Notify,
+    /// The principals whose stored data could not be read again, because they had presented no valid token.
+    postponed_principals: std::sync::Mutex<BTreeSet<String>>,
 }
 
-impl Default for Checks {
+impl Default for RestoreChecks {
     fn default() -> Self {
         Self {
             last_probe: Mutex::default(),
             audits: Semaphore::new(2),
-            restored: Notify::new(),
-            postponed: std::sync::Mutex::default(),
+            refresh_needed: Notify::new(),
+            postponed_principals: std::sync::Mutex::default(),
         }
     }
 }
@@ -90,21 +90,21 @@ pub(super) fn same_metadata(one: &Object, other: &Object) -> bool {
 
 impl Proxy {
     /// Checks a running stream whenever that is due, and makes it list again if it differs. Never returns.
-    pub(super) async fn verify(&self, stream: &Stream) {
+    pub(super) async fn run_verification(&self, stream: &Stream) {
         let mut backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(10));
         loop {
             let verification = stream.state().verification;
             let due = verification
-                .audited
+                .audited_at
                 .map_or_else(Instant::now, |last| last + AUDIT_PERIOD);
-            if verification.resumed.is_none() {
+            if verification.resumed_at.is_none() {
                 stream.recheck.notified().await;
-            } else if verification.since.is_some()
+            } else if verification.verified_since.is_some()
                 && verification.interruption.is_none()
                 && due > Instant::now()
             {
                 drop(timeout_at(due, stream.recheck.notified()).await);
-            } else if let Err(error) = Box::pin(self.check(stream)).await {
+            } else if let Err(error) = Box::pin(self.verify_once(stream)).await {
                 tracing::debug!(resource = stream.key.resource, %error, "cannot check a stream");
                 let delay = backoff.next_delay(self.env.random_u64());
                 drop(timeout(delay, stream.recheck.notified()).await);
@@ -114,32 +114,32 @@ impl Proxy {
         }
     }
 
-    async fn check(&self, stream: &Stream) -> Result<(), Failure> {
+    async fn verify_once(&self, stream: &Stream) -> Result<(), UpstreamError> {
         sleep(BATCH_DELAY).await;
         let (verification, leader) = {
             let state = stream.state();
             (state.verification, state.leader.clone())
         };
-        let Some(resumed) = verification.resumed else {
+        let Some(resumed) = verification.resumed_at else {
             return Ok(());
         };
         let is_due = verification
-            .audited
+            .audited_at
             .is_some_and(|last| last.elapsed() >= AUDIT_PERIOD);
         // A leader of an older release, or a YurtHub, stays stale after a restore: only the cloud can show that.
         let source = match leader.filter(|_| !(is_due && self.cloud.is_online())) {
             Some(leader) => self.leader_source(&leader)?,
             None => Source::Cloud,
         };
-        let probe_passed = match (verification.since, verification.interruption, &source) {
+        let probe_passed = match (verification.verified_since, verification.interruption, &source) {
             (Some(_), Some((interrupted, _)), Source::Cloud) if !is_due => {
                 self.rules_out_restore(interrupted, resumed).await
             }
             _ => false,
         };
-        let is_equal = probe_passed || self.audit(stream, &source).await?;
+        let is_equal = probe_passed || self.matches_metadata_list(stream, &source).await?;
         let mut state = stream.state();
-        if state.verification.resumed != verification.resumed {
+        if state.verification.resumed_at != verification.resumed_at {
             return Ok(());
         }
         if probe_passed {
@@ -157,7 +157,7 @@ impl Proxy {
 
     /// Whether the cloud is known not to have been restored between two moments.
     async fn rules_out_restore(&self, from: Instant, until: Instant) -> bool {
-        let mut last_probe = self.checks.last_probe.lock().await;
+        let mut last_probe = self.restore_checks.last_probe.lock().await;
         if let Some(last_probe) = last_probe
             .as_ref()
             .filter(|probe| probe.from <= from && probe.until >= until)
@@ -169,7 +169,8 @@ impl Proxy {
             .iter()
             .filter_map(|stream| probe_candidate(stream, from))
             .collect();
-        candidates.sort_by_key(|(_, object, _)| std::cmp::Reverse(wire::version(&object.resource_version)));
+        candidates
+            .sort_by_key(|(_, object, _)| std::cmp::Reverse(wire::parse_version(&object.resource_version)));
         let mut outcome = ProbeResult {
             from,
             until: Instant::now(),
@@ -177,8 +178,8 @@ impl Proxy {
         };
         for (key, object, since) in candidates.into_iter().take(PROBE_CANDIDATES) {
             outcome.from = since;
-            match timeout(CALL_TIMEOUT, self.probe(key, &object)).await {
-                Ok(Err(Failure::Status(error))) if error.code == 410 => continue,
+            match timeout(CALL_TIMEOUT, self.can_replay_event(key, &object)).await {
+                Ok(Err(UpstreamError::Status(error))) if error.code == 410 => continue,
                 result => outcome.passed = matches!(result, Ok(Ok(true))),
             }
             break;
@@ -187,7 +188,7 @@ impl Proxy {
     }
 
     /// Returns whether the cloud can replay the event that produced an object's current version.
-    async fn probe(&self, key: &StreamKey, object: &Object) -> Result<bool, Failure> {
+    async fn can_replay_event(&self, key: &StreamKey, object: &Object) -> Result<bool, UpstreamError> {
         let key = StreamKey {
             namespace: object.namespace.to_string(),
             label_selector: String::new(),
@@ -198,10 +199,10 @@ impl Proxy {
             },
             ..key.clone()
         };
-        let before = wire::version(&object.resource_version) - 1;
-        let query = format!("watch=true&resourceVersion={before}&timeoutSeconds=1");
+        let previous_version = wire::parse_version(&object.resource_version) - 1;
+        let query = format!("watch=true&resourceVersion={previous_version}&timeoutSeconds=1");
         let response = self
-            .request(&key, &Source::Cloud, &query, Detail::Metadata)
+            .send_list_or_watch(&key, &Source::Cloud, &query, ObjectDetail::Metadata)
             .await?;
         // Drain the response, so that its connection can be reused.
         let mut decoder = EventDecoder::default();
@@ -210,20 +211,22 @@ impl Proxy {
     }
 
     /// Whether a stream, once it has caught up, equals a list of metadata.
-    async fn audit(&self, stream: &Stream, source: &Source) -> Result<bool, Failure> {
-        let permit = self.checks.audits.acquire().await;
-        let before = stream.cursor().unwrap_or(INEXACT_CURSOR);
-        let list = self.list_all(&stream.key, source, None, Detail::Metadata).await?;
+    async fn matches_metadata_list(&self, stream: &Stream, source: &Source) -> Result<bool, UpstreamError> {
+        let permit = self.restore_checks.audits.acquire().await;
+        let cursor_before = stream.cursor().unwrap_or(INEXACT_CURSOR);
+        let list = self
+            .list_all(&stream.key, source, None, ObjectDetail::Metadata)
+            .await?;
         drop(permit);
         if list.version() <= INEXACT_CURSOR {
             return Ok(true);
         }
-        if list.version() < before && matches!(source, Source::Cloud) {
+        if list.version() < cursor_before && matches!(source, Source::Cloud) {
             return Ok(false);
         }
         loop {
             let cursor = stream.cursor();
-            let is_equal = is_consistent_with(stream, &list, before);
+            let is_equal = is_consistent_with(stream, &list, cursor_before);
             if is_equal || cursor >= Some(list.version()) {
                 return Ok(is_equal);
             }
@@ -234,16 +237,16 @@ impl Proxy {
         }
     }
 
-    /// Stores a list from the source. `before` is the cursor before the request, if the list cannot be older than
-    /// that.
+    /// Stores a list from the source. `cursor_before` is the cursor before the request, if the list cannot be older
+    /// than that.
     pub(super) fn store_list(
         &self,
         stream: &Stream,
         objects: Vec<Object>,
         version: u64,
-        before: Option<u64>,
+        cursor_before: Option<u64>,
     ) {
-        if stream.store(objects, version, before) {
+        if stream.store(objects, version, cursor_before) {
             self.handle_restore(stream);
         }
     }
@@ -256,13 +259,13 @@ impl Proxy {
             "the cloud was restored from a backup; revalidating the mirror"
         );
         self.mark_stale(Some(&detected_by.key));
-        self.checks.restored.notify_one();
+        self.restore_checks.refresh_needed.notify_one();
     }
 
     /// Revalidates all stored data against the cloud, in the background.
     pub(super) fn revalidate_all(&self) {
         self.mark_stale(None);
-        self.checks.restored.notify_one();
+        self.restore_checks.refresh_needed.notify_one();
     }
 
     /// Marks all stored data as stale. It stays available offline until the next read replaces it.
@@ -271,18 +274,18 @@ impl Proxy {
         for stream in streams.iter().filter(|stream| Some(&stream.key) != except) {
             stream.mark_stale();
         }
-        self.mark_records_stale();
+        self.mark_cached_objects_stale();
     }
 
     /// Refetches, after each restore, the data that no watch keeps current.
     pub(super) async fn refresh_after_restores(&self) {
         loop {
-            self.checks.restored.notified().await;
+            self.restore_checks.refresh_needed.notified().await;
             // Several streams notice the same restore.
             sleep(STALL_TIMEOUT).await;
             self.cloud.wait_until_online().await;
             if !self.refresh_stored().await.is_empty() && !self.cloud.is_online() {
-                self.checks.restored.notify_one();
+                self.restore_checks.refresh_needed.notify_one();
             }
         }
     }
@@ -292,34 +295,37 @@ impl Proxy {
         let mut streams: Vec<_> = self.streams.locked().values().cloned().collect();
         streams.sort_by_cached_key(|stream| !stream.state().is_pinned);
         let mut failures = Vec::new();
-        self.checks.postponed.locked().clear();
+        self.restore_checks.postponed_principals.locked().clear();
         for stream in streams {
-            let (before, is_pinned) = (stream.cursor(), stream.state().is_pinned);
-            let is_inexact = before.map_or(is_pinned, |cursor| cursor == INEXACT_CURSOR);
+            let (cursor_before, is_pinned) = (stream.cursor(), stream.state().is_pinned);
+            let is_inexact = cursor_before.map_or(is_pinned, |cursor| cursor == INEXACT_CURSOR);
             let result = if !is_inexact || stream.phase() != Phase::Dormant {
                 continue;
             } else if is_pinned {
-                self.poll(&stream).await
+                self.poll_object(&stream).await
             } else {
-                let list = self.list_all(&stream.key, &Source::Cloud, None, Detail::Whole);
+                let list = self.list_all(&stream.key, &Source::Cloud, None, ObjectDetail::Full);
                 list.await.map(|list| {
                     let version = list.version();
                     self.store_list(&stream, list.items, version, None);
                 })
             };
             match result {
-                Err(Failure::Status(error)) if matches!(error.code, 403 | 404) => {
+                Err(UpstreamError::Status(error)) if matches!(error.code, 403 | 404) => {
                     stream.clear_unless_pinned()
                 }
                 result => failures.extend(self.describe_or_postpone(&stream.key, result)),
             }
         }
-        for (key, namespace, name) in self.recorded_objects() {
-            match self.get_as_class(&key, &namespace, &name, Detail::Whole).await {
+        for (key, namespace, name) in self.stale_cached_objects() {
+            match self
+                .get_as_principal(&key, &namespace, &name, ObjectDetail::Full)
+                .await
+            {
                 Ok(Some(object)) => self.store_object(&key, &object),
                 Ok(None) => self.store_not_found(&key, &namespace, &name),
-                Err(Failure::Status(error)) if error.code == 403 => {
-                    self.remove_object_record(&key, &namespace, &name)
+                Err(UpstreamError::Status(error)) if error.code == 403 => {
+                    self.remove_cached_object(&key, &namespace, &name)
                 }
                 Err(failure) => failures.extend(self.describe_or_postpone(&key, Err(failure))),
             }
@@ -353,33 +359,44 @@ impl Proxy {
             let listed = timeout_at(deadline, async {
                 while !is_done() && changes.changed().await.is_ok() {}
             });
-            failures
-                .extend(self.describe_or_postpone(&stream.key, listed.await.map_err(Failure::unreachable)));
+            failures.extend(
+                self.describe_or_postpone(&stream.key, listed.await.map_err(UpstreamError::unreachable)),
+            );
         }
         // A stream may have noticed a restore meanwhile.
         if failures.is_empty() {
             failures = self.refresh_stored().await;
         }
         match failures.len() {
-            0 => Ok(self.checks.postponed.locked().clone()),
-            count => Err(format!("{count} reads failed; the first was {}", failures[0])),
+            0 => Ok(self.restore_checks.postponed_principals.locked().clone()),
+            count => Err(format!("{count} reads failed; first error: {}", failures[0])),
         }
     }
 
     /// Formats a failure for the user. A read that lacks a valid token is postponed instead.
-    fn describe_or_postpone(&self, key: &StreamKey, result: Result<(), Failure>) -> Option<String> {
+    fn describe_or_postpone(&self, key: &StreamKey, result: Result<(), UpstreamError>) -> Option<String> {
         let failure = result.err()?;
-        if key.class != NODE_CLASS && matches!(&failure, Failure::Status(error) if error.code == 401) {
-            self.checks.postponed.locked().insert(key.class.clone());
+        if key.principal != NODE_PRINCIPAL
+            && matches!(&failure, UpstreamError::Status(error) if error.code == 401)
+        {
+            self.restore_checks
+                .postponed_principals
+                .locked()
+                .insert(key.principal.clone());
             return None;
         }
-        Some(format!("{} as {}: {failure}", key.resource, key.class))
+        Some(format!("{} as {}: {failure}", key.resource, key.principal))
     }
 
-    /// Runs the reads that were postponed until this credential class presented a token.
-    pub(super) fn resume_postponed(&self, class: &str) {
-        if self.checks.postponed.locked().remove(class) {
-            self.checks.restored.notify_one();
+    /// Runs the reads that were postponed until this principal presented a token.
+    pub(super) fn resume_postponed(&self, principal: &str) {
+        if self
+            .restore_checks
+            .postponed_principals
+            .locked()
+            .remove(principal)
+        {
+            self.restore_checks.refresh_needed.notify_one();
         }
     }
 }
@@ -388,17 +405,18 @@ impl Proxy {
 /// Also returns when that history began.
 fn probe_candidate(stream: &Stream, moment: Instant) -> Option<(&StreamKey, Arc<Object>, Instant)> {
     let state = stream.state();
-    let is_eligible =
-        stream.key.class == NODE_CLASS && state.phase != Phase::Dormant && !state.verification.is_from_leader;
+    let is_eligible = stream.key.principal == NODE_PRINCIPAL
+        && state.phase != Phase::Dormant
+        && !state.verification.is_from_leader;
     let since = state
         .verification
-        .since
+        .verified_since
         .filter(|since| is_eligible && *since <= moment)?;
     let limit = state
         .verification
         .interruption
         .map_or(u64::MAX, |(_, cursor)| cursor);
-    let version = |object: &Arc<Object>| wire::version(&object.resource_version);
+    let version = |object: &Arc<Object>| wire::parse_version(&object.resource_version);
     let objects = stream.contents(&state)?.objects.into_iter();
     let newest = objects
         .filter(|object| (2..=limit).contains(&version(object)))
@@ -406,8 +424,8 @@ fn probe_candidate(stream: &Stream, moment: Instant) -> Option<(&StreamKey, Arc<
     Some((&stream.key, newest, since))
 }
 
-/// Whether a stream differs from a list only by later changes. `before` is the cursor before the request.
-fn is_consistent_with(stream: &Stream, list: &Page, before: u64) -> bool {
+/// Whether a stream differs from a list only by later changes. `cursor_before` is the cursor before the request.
+fn is_consistent_with(stream: &Stream, list: &ListPage, cursor_before: u64) -> bool {
     let name = |object: &Object| (object.namespace.clone(), object.name.clone());
     let (cached, deleted): (_, BTreeSet<_>) = {
         let state = stream.state();
@@ -416,20 +434,20 @@ fn is_consistent_with(stream: &Stream, list: &Page, before: u64) -> bool {
             .and_then(|position| state.history.since(position))
             .into_iter()
             .flatten();
-        let deleted = later.filter(|change| matches!(change.kind, Kind::Deleted));
+        let deleted = later.filter(|change| matches!(change.kind, ChangeKind::Deleted));
         (
             stream.contents(&state),
             deleted.map(|change| name(&change.object)).collect(),
         )
     };
     let mut listed: BTreeMap<_, _> = list.items.iter().map(|object| (name(object), object)).collect();
-    let newest = list.version().max(before);
+    let newest = list.version().max(cursor_before);
     cached
         .iter()
         .flat_map(|contents| &contents.objects)
         .all(|cached| {
             let listed = listed.remove(&name(cached));
-            wire::version(&cached.resource_version) > newest
+            wire::parse_version(&cached.resource_version) > newest
                 || listed.is_some_and(|metadata| same_metadata(metadata, cached))
         })
         && listed.keys().all(|name| deleted.contains(name))

@@ -16,17 +16,17 @@ use tokio::time::{Instant, sleep_until};
 use super::forward::CALL_TIMEOUT;
 use super::history::Change;
 use super::lists::expired_error;
-use super::present::View;
+use super::present::ResponseRenderer;
 use super::stream::{Phase, Subscription};
 use super::sync::HEARTBEAT_HEADER;
-use super::{Call, Proxy, ProxyResult, wire};
+use super::{ApiCall, Proxy, ProxyResult, wire};
 
 /// The bookmark interval, as in kube-apiserver.
 const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
 /// The bookmark interval for a follower, which considers the leader dead after three missed bookmarks.
 const HEARTBEAT_SECONDS: u16 = 2;
 /// The number of events encoded at a time, which bounds the memory that a slow client holds.
-const BATCH: usize = 16;
+const BATCH_SIZE: usize = 16;
 /// The cap on `timeoutSeconds`.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
@@ -36,21 +36,21 @@ enum Position {
     Now {
         with_objects: bool,
     },
-    /// The watcher is sending the contents at `version`, and then continues at `next` in the history.
+    /// The watcher is sending the contents at `version`, and then continues at `next_sequence` in the history.
     Initial {
         objects: std::vec::IntoIter<Arc<Object>>,
         version: u64,
-        next: u64,
+        next_sequence: u64,
     },
     /// The watcher starts after a resourceVersion, which the stream may not have reached yet.
-    After(u64),
+    AfterVersion(u64),
     /// The sequence number of the next change.
-    At(u64),
+    AtSequence(u64),
     Ended,
 }
 
 /// A watcher's next action.
-enum Step {
+enum WatchAction {
     Changes(Vec<Arc<Change>>),
     Initial(Vec<Arc<Object>>),
     InitialEnd(u64),
@@ -62,7 +62,7 @@ enum Step {
 }
 
 struct Watcher {
-    view: View,
+    renderer: ResponseRenderer,
     /// The client's namespace and selectors.
     scope: Scope,
     stream: Subscription,
@@ -85,31 +85,31 @@ fn too_old_error(version: u64) -> ApiError {
 }
 
 impl Proxy {
-    pub(super) async fn watch(self: &Arc<Self>, call: &Call) -> ProxyResult {
-        let (options, view) = (
+    pub(super) async fn watch(self: &Arc<Self>, call: &ApiCall) -> ProxyResult {
+        let (options, renderer) = (
             ListOptions::from_query(true, &call.query)?,
-            self.view(call, false)?,
+            self.renderer(call, false)?,
         );
-        let from = match options.revision.as_str() {
+        let from_version = match options.revision.as_str() {
             "" | "0" => None,
             text => Some(
                 text.parse::<u64>()
                     .map_err(|_| ApiError::bad_request(format!("invalid resource version: {text:?}")))?,
             ),
         };
-        if !view.can_render_locally() && self.cloud.is_online() && !call.is_follower {
-            return self.relay(call, Body::empty(), None).await;
+        if !renderer.can_render_locally() && self.cloud.is_online() && !call.is_follower {
+            return self.forward_streaming(call, Body::empty(), None).await;
         }
         let with_objects = options.initial_events == Some(true);
         let is_streaming_list = call.query.is_on("sendInitialEvents");
-        let (scope, start) = (call.scope(&options), from.filter(|_| !with_objects));
+        let (scope, start) = (call.scope(&options), from_version.filter(|_| !with_objects));
         let stream = match self.shared_stream(call, &scope, start).await? {
             Some(shared) => shared,
             None => {
                 let own_stream = self.subscribe(&self.stream(&call.collection, &scope), start);
                 match own_stream.wait_for_sync().await {
                     Phase::Refused(error) if error.code == 413 && call.filters.is_empty() => {
-                        return self.relay(call, Body::empty(), None).await;
+                        return self.forward_streaming(call, Body::empty(), None).await;
                     }
                     Phase::Refused(error) => return Err(error),
                     Phase::Disconnected => self.seed_from_wider_stream(&own_stream),
@@ -125,14 +125,16 @@ impl Proxy {
                 own_stream
             }
         };
-        let encoding = view.accepted.encoding;
-        if let Some(from) = from
-            && (stream.state().may_predate_restore(from)
-                || stream.cursor().is_some_and(|cursor| cursor < from)
-                    && (with_objects || !self.cloud_has_reached(&stream, from).await))
+        let encoding = renderer.accepted.encoding;
+        if let Some(from_version) = from_version
+            && (stream.state().may_predate_restore(from_version)
+                || stream.cursor().is_some_and(|cursor| cursor < from_version)
+                    && (with_objects || !self.cloud_has_reached(&stream, from_version).await))
         {
-            let error = expired_error(&format!("resource version {from} is not known on this node"));
-            return Ok(respond::watch(encoding, view.error_event(&error).into()));
+            let error = expired_error(&format!(
+                "resource version {from_version} is not known on this node"
+            ));
+            return Ok(respond::watch(encoding, renderer.error_event(&error).into()));
         }
         let (now, minimum) = (Instant::now(), self.config.min_request_timeout);
         let timeout = match options.timeout.and_then(|seconds| u64::try_from(seconds).ok()) {
@@ -151,24 +153,24 @@ impl Proxy {
                 scope
             },
             changes: stream.changes(),
-            topology: view
+            topology: renderer
                 .filters
                 .contains(Filter::ServiceTopology)
                 .then(|| self.inputs.topology.subscribe()),
-            pool: view
+            pool: renderer
                 .filters
                 .contains(Filter::NodePortIsolation)
                 .then(|| (self.inputs.node.subscribe(), self.pool())),
-            position: start.map_or(Position::Now { with_objects }, Position::After),
+            position: start.map_or(Position::Now { with_objects }, Position::AfterVersion),
             is_follower: call.is_follower,
             is_streaming_list,
             bookmarks: options.bookmarks.then_some((period, now + period)),
             deadline: now + timeout.min(MAX_TIMEOUT),
             stream,
-            view,
+            renderer,
         };
         let chunks = futures::stream::unfold(watcher, |mut watcher| async move {
-            watcher.next().await.map(|chunk| (Ok(chunk), watcher))
+            watcher.next_chunk().await.map(|chunk| (Ok(chunk), watcher))
         });
         let mut response = respond::watch(encoding, Body::from_stream(chunks));
         if call.is_follower && options.bookmarks {
@@ -181,57 +183,57 @@ impl Proxy {
 
     /// Whether the cloud has reached a resourceVersion beyond a stream's cursor.
     async fn cloud_has_reached(&self, stream: &Subscription, version: u64) -> bool {
-        if stream.state().confirmed < version
+        if stream.state().cloud_version < version
             && let Ok(Ok(latest)) = tokio::time::timeout(CALL_TIMEOUT, self.latest_version(stream)).await
         {
-            stream.confirm(latest);
+            stream.record_cloud_version(latest);
         }
-        stream.state().confirmed >= version
+        stream.state().cloud_version >= version
     }
 }
 
 impl Watcher {
     /// Returns the next batch of encoded events; `None` at the end of the watch.
-    async fn next(&mut self) -> Option<Bytes> {
+    async fn next_chunk(&mut self) -> Option<Bytes> {
         loop {
             self.changes.mark_unchanged();
-            let should_end = Instant::now() >= self.deadline || self.view.proxy.stop.is_cancelled();
-            let frames: Vec<Bytes> = match self.step() {
-                Step::End(error) => {
+            let should_end = Instant::now() >= self.deadline || self.renderer.proxy.shutdown.is_cancelled();
+            let frames: Vec<Bytes> = match self.next_action() {
+                WatchAction::End(error) => {
                     self.position = Position::Ended;
-                    return error.map(|error| self.view.error_event(&error));
+                    return error.map(|error| self.renderer.error_event(&error));
                 }
                 // The client resumes after the last change that it got.
-                Step::Changes(_) if should_end => return None,
-                Step::Changes(changes) => changes
+                WatchAction::Changes(_) if should_end => return None,
+                WatchAction::Changes(changes) => changes
                     .iter()
-                    .filter_map(|change| self.view.change_event(&self.scope, change))
+                    .filter_map(|change| self.renderer.change_event(&self.scope, change))
                     .collect(),
-                Step::Initial(objects) => {
+                WatchAction::Initial(objects) => {
                     let visible = objects
                         .iter()
                         .filter(|object| self.selects(object))
-                        .filter_map(|object| self.view.filter(object));
-                    visible.map(|json| self.view.event("ADDED", &json)).collect()
+                        .filter_map(|object| self.renderer.filter(object));
+                    visible.map(|json| self.renderer.event("ADDED", &json)).collect()
                 }
-                Step::InitialEnd(version) if self.is_streaming_list => {
-                    vec![self.view.bookmark(version, true)]
+                WatchAction::InitialEnd(version) if self.is_streaming_list => {
+                    vec![self.renderer.bookmark(version, true)]
                 }
-                Step::InitialEnd(version) => {
-                    Vec::from_iter(self.bookmarks.map(|_| self.view.bookmark(version, false)))
+                WatchAction::InitialEnd(version) => {
+                    Vec::from_iter(self.bookmarks.map(|_| self.renderer.bookmark(version, false)))
                 }
-                Step::Refilter(objects, version) => self.refilter(&objects, version),
-                Step::Idle(version) if should_end => {
+                WatchAction::Refilter(objects, version) => self.refilter(&objects, version),
+                WatchAction::Idle(version) if should_end => {
                     self.position = Position::Ended;
                     return self
                         .bookmarks
                         .and(version)
-                        .map(|version| self.view.bookmark(version, false));
+                        .map(|version| self.renderer.bookmark(version, false));
                 }
-                Step::Idle(version) => match &mut self.bookmarks {
+                WatchAction::Idle(version) => match &mut self.bookmarks {
                     Some((period, due)) if *due <= Instant::now() => {
                         *due = Instant::now() + *period;
-                        Vec::from_iter(version.map(|version| self.view.bookmark(version, false)))
+                        Vec::from_iter(version.map(|version| self.renderer.bookmark(version, false)))
                     }
                     Some(_) | None => {
                         self.wait().await;
@@ -268,7 +270,7 @@ impl Watcher {
             () = pool => {}
             () = topology => {}
             () = sleep_until(due) => {}
-            () = self.view.proxy.stop.cancelled() => {}
+            () = self.renderer.proxy.shutdown.cancelled() => {}
         }
     }
 
@@ -277,41 +279,43 @@ impl Watcher {
     }
 
     /// Advances the position under the stream's lock. Encoding happens outside it.
-    fn step(&mut self) -> Step {
+    fn next_action(&mut self) -> WatchAction {
         if self.is_follower && !self.stream.serves_followers() {
-            return Step::End(None);
+            return WatchAction::End(None);
         }
         if self
             .pool
             .take_if(|(node, pool)| node.borrow().pool != *pool)
             .is_some()
         {
-            return Step::End(Some(expired_error("the node has moved to another pool")));
+            return WatchAction::End(Some(expired_error("the node has moved to another pool")));
         }
         let state = self.stream.state();
-        let next = match (&mut self.position, &state.phase) {
-            (Position::Ended, _) => return Step::End(None),
+        let next_sequence = match (&mut self.position, &state.phase) {
+            (Position::Ended, _) => return WatchAction::End(None),
             // The client connects again with its current token, and resumes.
-            (_, Phase::Refused(error)) => return Step::End((error.code != 401).then(|| error.clone())),
+            (_, Phase::Refused(error)) => {
+                return WatchAction::End((error.code != 401).then(|| error.clone()));
+            }
             (
                 Position::Initial {
                     objects,
                     version,
-                    next,
+                    next_sequence,
                 },
                 _,
             ) => {
-                let batch: Vec<_> = objects.take(BATCH).collect();
+                let batch: Vec<_> = objects.take(BATCH_SIZE).collect();
                 if !batch.is_empty() {
-                    return Step::Initial(batch);
+                    return WatchAction::Initial(batch);
                 }
                 let version = *version;
-                self.position = Position::At(*next);
-                return Step::InitialEnd(version);
+                self.position = Position::AtSequence(*next_sequence);
+                return WatchAction::InitialEnd(version);
             }
             (Position::Now { with_objects }, _) => {
                 let Some(contents) = self.stream.contents(&state) else {
-                    return Step::Idle(None);
+                    return WatchAction::Idle(None);
                 };
                 let objects = if *with_objects {
                     contents.objects
@@ -321,53 +325,56 @@ impl Watcher {
                 self.position = Position::Initial {
                     objects: objects.into_iter(),
                     version: contents.version,
-                    next: state.history.end(),
+                    next_sequence: state.history.next_sequence(),
                 };
-                return Step::Initial(Vec::new());
+                return WatchAction::Initial(Vec::new());
             }
-            (Position::After(version), _) => match state.history.position(*version) {
-                _ if state.cursor.is_none() => return Step::Idle(None),
-                Some(_) if state.cursor < Some(*version) => return Step::Idle(Some(*version)),
-                Some(next) => next,
-                None => return Step::End(Some(too_old_error(*version))),
+            (Position::AfterVersion(version), _) => match state.history.position(*version) {
+                _ if state.cursor.is_none() => return WatchAction::Idle(None),
+                Some(_) if state.cursor < Some(*version) => return WatchAction::Idle(Some(*version)),
+                Some(next_sequence) => next_sequence,
+                None => return WatchAction::End(Some(too_old_error(*version))),
             },
-            (Position::At(next), _) => *next,
+            (Position::AtSequence(next_sequence), _) => *next_sequence,
         };
-        let Some(changes) = state.history.since(next) else {
-            return Step::End(Some(expired_error("the watch has fallen too far behind")));
+        let Some(changes) = state.history.since(next_sequence) else {
+            return WatchAction::End(Some(expired_error("the watch has fallen too far behind")));
         };
-        let changes: Vec<_> = changes.take(BATCH).cloned().collect();
-        self.position = Position::At(next + changes.len() as u64);
+        let changes: Vec<_> = changes.take(BATCH_SIZE).cloned().collect();
+        self.position = Position::AtSequence(next_sequence + changes.len() as u64);
         if !changes.is_empty() {
-            return Step::Changes(changes);
+            return WatchAction::Changes(changes);
         }
         let is_outdated =
-            |topology: &watch::Receiver<_>| !Arc::ptr_eq(&*topology.borrow(), &self.view.topology);
+            |topology: &watch::Receiver<_>| !Arc::ptr_eq(&*topology.borrow(), &self.renderer.topology);
         match self
             .topology
             .as_ref()
             .is_some_and(is_outdated)
             .then(|| self.stream.contents(&state))
         {
-            Some(Some(contents)) => Step::Refilter(contents.objects, contents.version),
-            Some(None) | None => Step::Idle(state.cursor),
+            Some(Some(contents)) => WatchAction::Refilter(contents.objects, contents.version),
+            Some(None) | None => WatchAction::Idle(state.cursor),
         }
     }
 
     /// Resends the objects that the new topology filters differently. They carry the current resourceVersion, from
     /// which the client can resume.
     fn refilter(&mut self, objects: &[Arc<Object>], version: u64) -> Vec<Bytes> {
-        let new = self.view.proxy.inputs.topology.borrow().clone();
-        let old = std::mem::replace(&mut self.view.topology, new);
+        let new = self.renderer.proxy.inputs.topology.borrow().clone();
+        let old = std::mem::replace(&mut self.renderer.topology, new);
         let changed = objects
             .iter()
             .filter(|object| self.selects(object))
             .filter_map(|object| {
-                let json = self.view.filter(object)?;
-                (self.view.filter_with(&old, object).as_ref() != Some(&json)).then_some(json)
+                let json = self.renderer.filter(object)?;
+                (self.renderer.filter_with(&old, object).as_ref() != Some(&json)).then_some(json)
             });
         changed
-            .map(|json| self.view.event("MODIFIED", &wire::with_version(&json, version)))
+            .map(|json| {
+                self.renderer
+                    .event("MODIFIED", &wire::with_version(&json, version))
+            })
             .collect()
     }
 }

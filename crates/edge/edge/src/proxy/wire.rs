@@ -20,7 +20,7 @@ const EVENT_LIMIT: usize = 16 << 20;
 
 /// Why an exchange with the cloud or a leader gave no usable response.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum UpstreamError {
     /// The response did not arrive, or was truncated.
     #[error("{0}")]
     Unreachable(String),
@@ -31,18 +31,18 @@ pub(super) enum Failure {
     Status(ApiError),
 }
 
-impl Failure {
+impl UpstreamError {
     pub(super) fn unreachable(error: impl std::fmt::Display) -> Self {
         Self::Unreachable(error.to_string())
     }
 }
 
-impl From<Failure> for ApiError {
-    fn from(failure: Failure) -> Self {
+impl From<UpstreamError> for ApiError {
+    fn from(failure: UpstreamError) -> Self {
         match failure {
-            Failure::Unreachable(why) => unavailable(&format!("the API server is unreachable: {why}")),
-            Failure::TooLarge(_) => Self::new(Reason::RequestEntityTooLarge, failure.to_string()),
-            Failure::Status(error) => error,
+            UpstreamError::Unreachable(why) => unavailable(&format!("the API server is unreachable: {why}")),
+            UpstreamError::TooLarge(_) => Self::new(Reason::RequestEntityTooLarge, failure.to_string()),
+            UpstreamError::Status(error) => error,
         }
     }
 }
@@ -53,41 +53,41 @@ pub(super) fn unavailable(message: &str) -> ApiError {
 }
 
 /// A resourceVersion as a number; 0 if it is empty or opaque.
-pub(super) fn version(text: &str) -> u64 {
+pub(super) fn parse_version(text: &str) -> u64 {
     text.parse().unwrap_or(0)
 }
 
 /// Reads a whole response of at most `limit` bytes and decompresses it.
-pub(super) async fn buffer(response: Response<Body>, limit: usize) -> Result<Response<Bytes>, Failure> {
-    buffer_within(response, limit, None).await
+pub(super) async fn buffer(response: Response<Body>, limit: usize) -> Result<Response<Bytes>, UpstreamError> {
+    read_within_budget(response, limit, None).await
 }
 
 /// Like [`buffer`], but the bytes count against a budget until they are dropped. Fails as too large if the budget runs
 /// out.
-pub(super) async fn buffer_within(
+pub(super) async fn read_within_budget(
     response: Response<Body>,
     limit: usize,
     budget: Option<&Arc<Semaphore>>,
-) -> Result<Response<Bytes>, Failure> {
+) -> Result<Response<Bytes>, UpstreamError> {
     let (mut parts, mut body) = response.into_parts();
     let mut permits = Vec::new();
-    let mut charge = |bytes: usize| {
+    let mut charge_budget = |bytes: usize| {
         let take =
             |budget: &Arc<Semaphore>| budget.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok();
         permits.extend(
             budget
-                .map(|budget| take(budget).ok_or(Failure::TooLarge(limit)))
+                .map(|budget| take(budget).ok_or(UpstreamError::TooLarge(limit)))
                 .transpose()?,
         );
         Ok(())
     };
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
-        if let Some(data) = frame.map_err(Failure::unreachable)?.data_ref() {
+        if let Some(data) = frame.map_err(UpstreamError::unreachable)?.data_ref() {
             if bytes.len() + data.len() > limit {
-                return Err(Failure::TooLarge(limit));
+                return Err(UpstreamError::TooLarge(limit));
             }
-            charge(data.len())?;
+            charge_budget(data.len())?;
             bytes.extend_from_slice(data);
         }
     }
@@ -101,12 +101,12 @@ pub(super) async fn buffer_within(
         let mut decoder = flate2::read::MultiGzDecoder::new(&bytes[..]).take(limit as u64 + 1);
         if decoder
             .read_to_end(&mut decompressed)
-            .map_err(Failure::unreachable)?
+            .map_err(UpstreamError::unreachable)?
             > limit
         {
-            return Err(Failure::TooLarge(limit));
+            return Err(UpstreamError::TooLarge(limit));
         }
-        charge(decompressed.len().saturating_sub(bytes.len()))?;
+        charge_budget(decompressed.len().saturating_sub(bytes.len()))?;
         bytes = decompressed;
     }
     Ok(Response::from_parts(
@@ -116,26 +116,26 @@ pub(super) async fn buffer_within(
 }
 
 /// The response if it is a success, else its `Status`.
-pub(super) async fn error_for_status(response: Response<Body>) -> Result<Response<Body>, Failure> {
+pub(super) async fn error_for_status(response: Response<Body>) -> Result<Response<Body>, UpstreamError> {
     if response.status().is_success() {
         return Ok(response);
     }
     let response = buffer(response, 1 << 20).await?;
-    Err(Failure::Status(ApiError::from_body(
+    Err(UpstreamError::Status(ApiError::from_body(
         response.status().as_u16(),
         response.body(),
     )))
 }
 
 #[derive(Debug)]
-pub(super) struct Page {
+pub(super) struct ListPage {
     pub kind: String,
     /// The `ListMeta`.
     pub metadata: Value,
     pub items: Vec<Object>,
 }
 
-impl Page {
+impl ListPage {
     /// Reads a list, or a Table whose rows hold whole objects. Every item gets its `kind` and `apiVersion`, which
     /// kube-apiserver leaves out in lists but not in watch events.
     pub(super) fn parse(body: &[u8]) -> Result<Self, serde_json::Error> {
@@ -165,11 +165,11 @@ impl Page {
     }
 
     pub(super) fn version(&self) -> u64 {
-        version(self.metadata["resourceVersion"].as_str().unwrap_or_default())
+        parse_version(self.metadata["resourceVersion"].as_str().unwrap_or_default())
     }
 
     /// The token of the next page, empty on the last.
-    pub(super) fn next(&self) -> &str {
+    pub(super) fn continue_token(&self) -> &str {
         self.metadata["continue"].as_str().unwrap_or_default()
     }
 }
@@ -211,8 +211,8 @@ impl EventDecoder {
         self.buffer.extend_from_slice(chunk);
     }
 
-    /// The next whole event. An `ERROR` event is a [`Failure::Status`].
-    pub(super) fn next(&mut self) -> Result<Option<WatchEvent>, Failure> {
+    /// The next whole event. An `ERROR` event is a [`UpstreamError::Status`].
+    pub(super) fn next(&mut self) -> Result<Option<WatchEvent>, UpstreamError> {
         let Some(offset) = memchr::memchr(b'\n', &self.buffer[self.scanned..]) else {
             self.scanned = self.buffer.len();
             if self.buffer.is_empty() {
@@ -220,7 +220,7 @@ impl EventDecoder {
                 self.buffer = BytesMut::new();
             }
             return if self.scanned > EVENT_LIMIT {
-                Err(Failure::TooLarge(EVENT_LIMIT))
+                Err(UpstreamError::TooLarge(EVENT_LIMIT))
             } else {
                 Ok(None)
             };
@@ -232,9 +232,9 @@ impl EventDecoder {
     }
 }
 
-fn parse_event(line: &[u8]) -> Result<WatchEvent, Failure> {
+fn parse_event(line: &[u8]) -> Result<WatchEvent, UpstreamError> {
     let malformed =
-        |error: serde_json::Error| Failure::Unreachable(format!("malformed watch event: {error}"));
+        |error: serde_json::Error| UpstreamError::Unreachable(format!("malformed watch event: {error}"));
     let event = Fields::from_json(line).map_err(malformed)?;
     let json = event.text("object").as_bytes();
     let value = || serde_json::from_slice::<Value>(json).map_err(malformed);
@@ -243,13 +243,18 @@ fn parse_event(line: &[u8]) -> Result<WatchEvent, Failure> {
         "DELETED" => Object::from_json(json).map(WatchEvent::Delete).map_err(malformed),
         "BOOKMARK" => {
             let text = value()?["metadata"]["resourceVersion"].take();
-            Ok(WatchEvent::Bookmark(version(text.as_str().unwrap_or_default())))
+            Ok(WatchEvent::Bookmark(parse_version(
+                text.as_str().unwrap_or_default(),
+            )))
         }
         _ => {
             let code = value()?["code"]
                 .as_u64()
                 .and_then(|code| u16::try_from(code).ok());
-            Err(Failure::Status(ApiError::from_body(code.unwrap_or(500), json)))
+            Err(UpstreamError::Status(ApiError::from_body(
+                code.unwrap_or(500),
+                json,
+            )))
         }
     }
 }
@@ -262,13 +267,16 @@ mod tests {
     fn list_items_get_their_kind_and_keep_unknown_fields() {
         let body = br#"{"kind":"PodList","apiVersion":"v1","metadata":{"resourceVersion":"7","continue":"c"},
             "items":[{"metadata":{"name":"a","resourceVersion":"5"},"future":1.50}]}"#;
-        let page = Page::parse(body).unwrap();
-        assert_eq!((page.version(), page.next(), page.kind.as_str()), (7, "c", "Pod"));
+        let page = ListPage::parse(body).unwrap();
+        assert_eq!(
+            (page.version(), page.continue_token(), page.kind.as_str()),
+            (7, "c", "Pod")
+        );
         assert_eq!(
             page.items[0].bytes,
             r#"{"kind":"Pod","apiVersion":"v1","metadata":{"name":"a","resourceVersion":"5"},"future":1.50}"#
         );
-        assert!(Page::parse(br#"{"kind":"Status","apiVersion":"v1","metadata":{}}"#).is_err());
+        assert!(ListPage::parse(br#"{"kind":"Status","apiVersion":"v1","metadata":{}}"#).is_err());
     }
 
     #[test]

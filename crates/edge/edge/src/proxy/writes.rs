@@ -15,21 +15,21 @@ use kube_http::decode::{self, BodyFormat};
 use kube_http::negotiate::Form;
 use machinery::patch::{self, TypeInfo};
 use machinery::{ApiError, Gvk, meta};
-use mirror::{NODE_CLASS, Object, QueuedWrite};
+use mirror::{NODE_PRINCIPAL, Object, QueuedWrite};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::forward::{BUFFER_LIMIT, CALL_TIMEOUT, JSON, json_request, path_of, percent_encode};
+use super::forward::{BUFFER_LIMIT, CALL_TIMEOUT, JSON, collection_path, json_request, percent_encode};
 use super::leases::LEASE_TIMEOUT;
-use super::wire::{self, Failure, unavailable};
-use super::{Call, Proxy, ProxyResult};
+use super::wire::{self, UpstreamError, unavailable};
+use super::{ApiCall, Proxy, ProxyResult};
 use crate::config::Mode;
 
 const STRATEGIC_MERGE: &str = "application/strategic-merge-patch+json";
 const MERGE: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 /// The queue key prefix of a create, which must not replace the status of the same object.
-const CREATE: &str = "create/";
+const CREATE_KEY_PREFIX: &str = "create/";
 /// The interval between replay attempts while writes remain queued.
 const REPLAY_PERIOD: Duration = Duration::from_secs(2);
 /// The number of attempts for a forbidden write: the node authorizer of a restarted API server needs a moment.
@@ -41,17 +41,19 @@ const RECURRING_EVENT_FIELDS: [&str; 4] = ["count", "lastTimestamp", "message", 
 
 /// A queued write, as it is stored.
 #[derive(Serialize, Deserialize)]
-struct Entry {
-    class: String,
+struct StoredWrite {
+    /// The writer: the node, or one user.
+    #[serde(rename = "class")]
+    principal: String,
     /// The URL path of the object's collection.
     collection: String,
     name: String,
-    change: Change,
+    change: PendingChange,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum Change {
+pub(super) enum PendingChange {
     /// The whole Event.
     Event(Value),
     /// A strategic merge patch of the status subresource, with all changes since the cloud last saw the object.
@@ -62,7 +64,7 @@ pub(super) enum Change {
     Update(Value),
 }
 
-impl Call {
+impl ApiCall {
     pub(super) fn decode(&self, body: &[u8]) -> Result<Value, ApiError> {
         let (object, _) = decode::decode(BodyFormat::from_content_type(self.header(CONTENT_TYPE))?, body)?;
         validate_structure(object)
@@ -105,7 +107,7 @@ impl Call {
             key.resource,
             key.group,
             self.namespace(),
-            key.class
+            key.principal
         )
     }
 }
@@ -128,7 +130,7 @@ fn schema(object: &Value) -> Result<&'static TypeInfo, ApiError> {
         .ok_or_else(|| ApiError::bad_request(format!("the kind {gvk} is unknown")))
 }
 
-fn parse(write: &QueuedWrite) -> Option<Entry> {
+fn parse_stored_write(write: &QueuedWrite) -> Option<StoredWrite> {
     serde_json::from_slice(&write.value).ok()
 }
 
@@ -139,34 +141,34 @@ fn is_event(write: &QueuedWrite) -> bool {
 impl Proxy {
     pub(super) async fn write(
         self: &Arc<Self>,
-        call: &Call,
+        call: &ApiCall,
         body: Body,
-        offline: OfflineWrite,
+        offline_policy: OfflineWrite,
     ) -> ProxyResult {
         let key = &call.collection;
         // Do not store Events and Leases, to limit disk wear.
         let is_lease = key.group == "coordination.k8s.io" && key.resource == "leases";
         if is_lease && self.config.offline_leases.is_empty() {
-            return self.relay(call, body, None).await;
+            return self.forward_streaming(call, body, None).await;
         }
         // The writer has asked not to download the object, so there is nothing to store.
-        if offline == OfflineWrite::Unavailable
+        if offline_policy == OfflineWrite::Unavailable
             && call.info.subresource == "status"
             && call.query.get("includeObject") == Some("None")
             && self
-                .view(call, false)
-                .is_ok_and(|view| !view.can_render_locally())
+                .renderer(call, false)
+                .is_ok_and(|renderer| !renderer.can_render_locally())
         {
-            return self.relay(call, body, None).await;
+            return self.forward_streaming(call, body, None).await;
         }
-        let (view, body) = (
-            self.view(call, false)?,
-            kube_http::read_body(body, &key.class).await?,
+        let (renderer, body) = (
+            self.renderer(call, false)?,
+            kube_http::read_body(body, &key.principal).await?,
         );
-        let mut failure = Failure::unreachable("the node is offline");
-        if self.cloud.is_online() && self.flush(call).await {
+        let mut failure = UpstreamError::unreachable("the node is offline");
+        if self.cloud.is_online() && self.replay_pending_write(call).await {
             match self
-                .fetch(
+                .forward_buffered(
                     call,
                     call.outgoing_for_objects(body.clone(), Form::Object),
                     BUFFER_LIMIT,
@@ -174,7 +176,7 @@ impl Proxy {
                 .await
             {
                 Ok(response) => {
-                    if offline != OfflineWrite::Event
+                    if offline_policy != OfflineWrite::Event
                         && response.status().is_success()
                         && let Ok(object) = Object::from_json(response.body())
                         && (!is_lease || self.is_offline_lease(call, &object.name))
@@ -184,16 +186,16 @@ impl Proxy {
                             self.store_holder(call, &object.name, &object.bytes);
                         }
                     }
-                    return view.forwarded_object(response);
+                    return renderer.forwarded_object(response);
                 }
                 Err(other) => failure = other,
             }
         }
-        let object = match offline {
+        let object = match offline_policy {
             _ if matches!(self.config.mode, Mode::Cloud) => return Err(failure.into()),
             OfflineWrite::Event => self.queue_event(call, &body).await?,
             OfflineWrite::Status => self.queue_status(call, &body).await?,
-            OfflineWrite::Registration if key.class == NODE_CLASS => {
+            OfflineWrite::Registration if key.principal == NODE_PRINCIPAL => {
                 self.queue_create(call, &body).await?.ok_or(failure)?
             }
             OfflineWrite::Lease if self.is_offline_lease(call, &call.info.name) => {
@@ -208,12 +210,12 @@ impl Proxy {
         } else {
             StatusCode::OK
         };
-        view.object(status, object.to_string().into())
+        renderer.object(status, object.to_string().into())
     }
 
     /// Queues the create of this Node or of a mirror pod. The kubelet registers only once, so without the replay a Node
     /// that was deleted meanwhile would never return.
-    async fn queue_create(&self, call: &Call, body: &[u8]) -> Result<Option<Value>, ApiError> {
+    async fn queue_create(&self, call: &ApiCall, body: &[u8]) -> Result<Option<Value>, ApiError> {
         let mut object = call.decode(body)?;
         let name = meta::name(&object).to_owned();
         let (kind, is_own) = match call.collection.resource.as_str() {
@@ -227,20 +229,21 @@ impl Proxy {
             return Ok(None);
         }
         (object["apiVersion"], object["kind"]) = ("v1".into(), kind.into());
-        self.enqueue(call, &name, Change::Create(object.clone())).await?;
+        self.enqueue(call, &name, PendingChange::Create(object.clone()))
+            .await?;
         Ok(Some(object))
     }
 
-    async fn queue_event(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
-        let _guard = self.queue.lock().await;
+    async fn queue_event(&self, call: &ApiCall, body: &[u8]) -> Result<Value, ApiError> {
+        let _guard = self.write_queue_lock.lock().await;
         let (info, key) = (&call.info, &call.collection);
         let queued = self
             .mirror
             .queued_write(&call.queue_key(&info.name))
             .as_ref()
-            .and_then(parse);
+            .and_then(parse_stored_write);
         let mut event = match queued.map(|entry| entry.change) {
-            Some(Change::Event(event)) => call.applied_to(&event, body)?,
+            Some(PendingChange::Event(event)) => call.applied_to(&event, body)?,
             // client-go's recorder then creates the Event again, with all its fields.
             _ if call.method == Method::PATCH => {
                 return Err(ApiError::not_found(&key.group, &key.resource, &info.name));
@@ -272,12 +275,13 @@ impl Proxy {
         event["metadata"]["name"] = name.as_str().into();
         event["metadata"]["namespace"] = info.namespace.as_str().into();
         event["metadata"]["resourceVersion"] = "".into();
-        self.enqueue(call, &name, Change::Event(event.clone())).await?;
+        self.enqueue(call, &name, PendingChange::Event(event.clone()))
+            .await?;
         Ok(event)
     }
 
-    async fn queue_status(&self, call: &Call, body: &[u8]) -> Result<Value, ApiError> {
-        let _guard = self.queue.lock().await;
+    async fn queue_status(&self, call: &ApiCall, body: &[u8]) -> Result<Value, ApiError> {
+        let _guard = self.write_queue_lock.lock().await;
         let (key, name) = (&call.collection, call.info.name.as_str());
         let stored = self
             .stored_object(key, call.namespace(), name)
@@ -311,21 +315,26 @@ impl Proxy {
         let mut patch = patch::strategic_diff(&current, &desired, &current, schema(&current)?)?;
         // The UID keeps the patch from applying to another object of the same name.
         patch["metadata"]["uid"] = uid.clone();
-        self.enqueue(call, name, Change::Status(patch)).await?;
+        self.enqueue(call, name, PendingChange::Status(patch)).await?;
         self.notify_status_queued();
         Ok(desired)
     }
 
     /// Queues a write and waits until it is on disk. A full queue drops its oldest Events.
-    pub(super) async fn enqueue(&self, call: &Call, name: &str, change: Change) -> Result<(), ApiError> {
-        let prefix = if matches!(change, Change::Create(_)) {
-            CREATE
+    pub(super) async fn enqueue(
+        &self,
+        call: &ApiCall,
+        name: &str,
+        change: PendingChange,
+    ) -> Result<(), ApiError> {
+        let prefix = if matches!(change, PendingChange::Create(_)) {
+            CREATE_KEY_PREFIX
         } else {
             ""
         };
-        let entry = Entry {
-            class: call.collection.class.clone(),
-            collection: path_of(&call.collection, call.namespace()),
+        let entry = StoredWrite {
+            principal: call.collection.principal.clone(),
+            collection: collection_path(&call.collection, call.namespace()),
             name: name.to_owned(),
             change,
         };
@@ -333,11 +342,14 @@ impl Proxy {
             format!("{prefix}{}", call.queue_key(name)),
             json!(entry).to_string(),
         );
-        while let Err(full) = self.mirror.enqueue(&key, value.as_bytes()) {
-            let class_suffix = format!("/{}", entry.class);
+        while let Err(queue_full) = self.mirror.enqueue(&key, value.as_bytes()) {
+            let principal_suffix = format!("/{}", entry.principal);
             let mut events: Vec<_> = self.mirror.queued().into_iter().filter(is_event).collect();
-            events.retain(|write| entry.class == NODE_CLASS || write.key.ends_with(&class_suffix));
-            let oldest = events.first().ok_or_else(|| unavailable(&full.to_string()))?;
+            events
+                .retain(|write| entry.principal == NODE_PRINCIPAL || write.key.ends_with(&principal_suffix));
+            let oldest = events
+                .first()
+                .ok_or_else(|| unavailable(&queue_full.to_string()))?;
             self.mirror.dequeue(&oldest.key, oldest.sequence);
         }
         let synced = self.mirror.sync().await;
@@ -345,17 +357,18 @@ impl Proxy {
     }
 
     /// Overlays the caller's queued status or Lease update on an object.
-    pub(super) fn with_queued_status(&self, call: &Call, json: Bytes) -> Bytes {
+    pub(super) fn with_queued_status(&self, call: &ApiCall, json: Bytes) -> Bytes {
         let patched = || {
-            let change = parse(&self.mirror.queued_write(&call.queue_key(&call.info.name))?)?.change;
+            let change =
+                parse_stored_write(&self.mirror.queued_write(&call.queue_key(&call.info.name))?)?.change;
             let object: Value = serde_json::from_slice(&json).ok()?;
             let patch = match change {
-                Change::Status(patch) => patch,
-                Change::Update(mut lease) => {
+                PendingChange::Status(patch) => patch,
+                PendingChange::Update(mut lease) => {
                     lease["metadata"] = object["metadata"].clone();
                     return Some(lease);
                 }
-                Change::Event(_) | Change::Create(_) => return None,
+                PendingChange::Event(_) | PendingChange::Create(_) => return None,
             };
             let is_same = object["metadata"]["uid"] == patch["metadata"]["uid"];
             is_same.then(|| patch::strategic_merge(&object, &patch, schema(&object).ok()?).ok())?
@@ -364,7 +377,7 @@ impl Proxy {
     }
 
     /// Replays the write that the caller has queued for the requested object. Returns whether none remains.
-    pub(super) async fn flush(&self, call: &Call) -> bool {
+    pub(super) async fn replay_pending_write(&self, call: &ApiCall) -> bool {
         let key = call.queue_key(&call.info.name);
         if self.mirror.queued_write(&key).is_none() {
             return true;
@@ -378,27 +391,27 @@ impl Proxy {
     }
 
     /// Empties the queue whenever the cloud is reachable: creates first and Events last, each in the order of writing.
-    pub(super) async fn replay(&self) {
+    pub(super) async fn replay_queued_writes(&self) {
         let mut rejection_counts = BTreeMap::<String, u32>::new();
         loop {
             self.cloud.wait_until_online().await;
             let mut writes = self.mirror.queued();
-            writes.sort_by_key(|write| (is_event(write), !write.key.starts_with(CREATE)));
+            writes.sort_by_key(|write| (is_event(write), !write.key.starts_with(CREATE_KEY_PREFIX)));
             if writes.is_empty() {
                 rejection_counts.clear();
             }
             for write in writes {
                 let attempts = rejection_counts.get(&*write.key).copied().unwrap_or(0);
                 match self.replay_one(&write.key, attempts >= FORBIDDEN_ATTEMPTS).await {
-                    Err(Failure::Status(error)) if error.code == 403 => {
+                    Err(UpstreamError::Status(error)) if error.code == 403 => {
                         rejection_counts.insert(write.key.to_string(), attempts + 1);
                     }
                     // The other writes need not wait for this writer's token.
-                    Err(Failure::Status(error)) if error.code == 401 => {
+                    Err(UpstreamError::Status(error)) if error.code == 401 => {
                         rejection_counts.insert(write.key.to_string(), attempts + 1);
                         self.find_writer_credential(&write, attempts);
                     }
-                    Err(Failure::Status(error)) if error.code != 429 => {}
+                    Err(UpstreamError::Status(error)) if error.code != 429 => {}
                     Err(_) => break,
                     Ok(()) => {}
                 }
@@ -411,42 +424,44 @@ impl Proxy {
     /// pod with its writer's service account, or the writer's next request. The write is dropped if no token arrives
     /// soon, because a late replay would overwrite newer changes.
     fn find_writer_credential(&self, write: &QueuedWrite, attempts: u32) {
-        let Some(Entry {
-            class,
+        let Some(StoredWrite {
+            principal,
             collection,
             name,
             ..
-        }) = parse(write)
+        }) = parse_stored_write(write)
         else {
             return;
         };
         if attempts >= UNAUTHORIZED_ATTEMPTS {
             tracing::warn!(
-                user = class,
+                user = principal,
                 collection,
                 name,
                 "a queued write is dropped: its writer has presented no valid token"
             );
             self.mirror.dequeue(&write.key, write.sequence);
         } else if attempts.is_multiple_of(30)
-            && let Some(credential) = self.credential_of_pod(&class)
+            && let Some(credential) = self.credential_of_pod(&principal)
         {
-            self.identities.locked().record_credential(&class, &credential);
+            self.auth_cache
+                .locked()
+                .record_credential(&principal, &credential);
         }
     }
 
     /// Sends one queued write and removes it, unless another attempt may succeed.
-    async fn replay_one(&self, key: &str, is_last_attempt: bool) -> Result<(), Failure> {
-        let _guard = self.queue.lock().await;
+    async fn replay_one(&self, key: &str, is_last_attempt: bool) -> Result<(), UpstreamError> {
+        let _guard = self.write_queue_lock.lock().await;
         let Some(write) = self.mirror.queued_write(key) else {
             return Ok(());
         };
-        if let Some(entry) = parse(&write) {
+        if let Some(entry) = parse_stored_write(&write) {
             match tokio::time::timeout(CALL_TIMEOUT, self.send_entry(&entry))
                 .await
-                .map_err(Failure::unreachable)?
+                .map_err(UpstreamError::unreachable)?
             {
-                Err(Failure::Status(error))
+                Err(UpstreamError::Status(error))
                     if matches!(error.code, 400 | 404..=422) || (error.code == 403 && is_last_attempt) =>
                 {
                     tracing::warn!(collection = entry.collection, name = entry.name, %error, "the cloud rejected a queued write");
@@ -458,7 +473,7 @@ impl Proxy {
         Ok(())
     }
 
-    async fn send_entry(&self, entry: &Entry) -> Result<(), Failure> {
+    async fn send_entry(&self, entry: &StoredWrite) -> Result<(), UpstreamError> {
         let path = format!("{}/{}", entry.collection, percent_encode(&entry.name));
         let send = async |method: Method, path: &str, content_type: &'static str, body: &Value| {
             let body = Bytes::from(body.to_string());
@@ -469,21 +484,26 @@ impl Proxy {
                     .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
                 request
             };
-            wire::buffer(self.send_as_class(&entry.class, request).await?, BUFFER_LIMIT)
-                .await
-                .map(drop)
+            wire::buffer(
+                self.send_as_principal(&entry.principal, request).await?,
+                BUFFER_LIMIT,
+            )
+            .await
+            .map(drop)
         };
         match &entry.change {
-            Change::Status(patch) => {
+            PendingChange::Status(patch) => {
                 send(Method::PATCH, &format!("{path}/status"), STRATEGIC_MERGE, patch).await
             }
-            Change::Create(object) => match send(Method::POST, &entry.collection, JSON, object).await {
-                Err(Failure::Status(error)) if error.code == 409 => Ok(()),
-                result => result,
-            },
-            Change::Update(object) => send(Method::PUT, &path, JSON, object).await,
-            Change::Event(event) => match send(Method::POST, &entry.collection, JSON, event).await {
-                Err(Failure::Status(error)) if error.code == 409 => {
+            PendingChange::Create(object) => {
+                match send(Method::POST, &entry.collection, JSON, object).await {
+                    Err(UpstreamError::Status(error)) if error.code == 409 => Ok(()),
+                    result => result,
+                }
+            }
+            PendingChange::Update(object) => send(Method::PUT, &path, JSON, object).await,
+            PendingChange::Event(event) => match send(Method::POST, &entry.collection, JSON, event).await {
+                Err(UpstreamError::Status(error)) if error.code == 409 => {
                     let fields = RECURRING_EVENT_FIELDS
                         .iter()
                         .filter_map(|field| Some((*field, event.get(field)?.clone())));

@@ -6,9 +6,9 @@ use clock::SplitMix;
 use clock::disk::{Disk, SimDisk};
 use mirror::{Change, Integrity, Mirror};
 
-use crate::{LOG, Table, content, key, object, open};
+use crate::{LOG, Table, object, open, stream_key, tables_by_name};
 
-type Content = BTreeMap<String, Table>;
+type TablesByName = BTreeMap<String, Table>;
 
 /// Makes random changes. Streams often share versions.
 struct Workload {
@@ -26,10 +26,10 @@ impl Workload {
         }
     }
 
-    fn change(&mut self, mirror: &Mirror) {
+    fn apply_random_change(&mut self, mirror: &Mirror) {
         self.version += u64::from(self.random.coin());
-        let (version, text) = (self.version, self.version.to_string());
-        let stream = key(
+        let (version, version_text) = (self.version, self.version.to_string());
+        let stream = stream_key(
             ["node", "user"][self.random.below(2)],
             ["pods", "secrets"][self.random.below(2)],
         );
@@ -39,22 +39,22 @@ impl Workload {
             0..=2 => drop(mirror.replace(
                 &stream,
                 ["a", "b", name].map(|name| object(name, version, size)).into(),
-                &text,
+                &version_text,
             )),
-            3..=7 => drop(mirror.apply(&stream, Change::Put(object(name, version, size)), &text)),
+            3..=7 => drop(mirror.apply(&stream, Change::Put(object(name, version, size)), &version_text)),
             8 => drop(mirror.apply(
                 &stream,
                 Change::Delete {
                     namespace: "default".into(),
                     name: name.into(),
                 },
-                &text,
+                &version_text,
             )),
-            9 => mirror.bookmark(&stream, &text),
+            9 => mirror.bookmark(&stream, &version_text),
             10 => drop(mirror.remove_stream(&stream)),
-            11 | 12 => mirror.put_record(name, text.as_bytes()),
-            13 => drop(mirror.remove_record(name)),
-            14 => drop(mirror.enqueue(name, text.as_bytes())),
+            11 | 12 => mirror.cache_put(name, version_text.as_bytes()),
+            13 => drop(mirror.cache_remove(name)),
+            14 => drop(mirror.enqueue(name, version_text.as_bytes())),
             _ => drop(
                 mirror
                     .queued_write(name)
@@ -63,21 +63,23 @@ impl Workload {
         }
     }
 
-    fn changes(&mut self, mirror: &Mirror) {
+    fn apply_random_changes(&mut self, mirror: &Mirror) {
         for _ in 0..=self.random.below(6) {
-            self.change(mirror);
+            self.apply_random_change(mirror);
         }
     }
 }
 
 /// Each table must be as it was at the last successful flush or at one that was attempted since.
-fn assert_recovers(disk: &SimDisk, candidates: &[Content], seed: u64) -> Mirror {
+fn assert_recovers(disk: &SimDisk, acceptable_states: &[TablesByName], seed: u64) -> Mirror {
     let mirror = open(disk);
-    let recovered = content(&mirror);
-    for name in recovered.keys().chain(candidates[0].keys()) {
+    let recovered = tables_by_name(&mirror);
+    for name in recovered.keys().chain(acceptable_states[0].keys()) {
         let table = recovered.get(name);
         assert!(
-            candidates.iter().any(|candidate| candidate.get(name) == table),
+            acceptable_states
+                .iter()
+                .any(|candidate| candidate.get(name) == table),
             "seed {seed}: {name} is {table:?}"
         );
     }
@@ -99,7 +101,7 @@ fn crashes_and_disk_errors_lose_nothing_that_was_flushed() {
             SplitMix::named(seed, "faults"),
         );
         let mut mirror = open(&disk);
-        let mut candidates = vec![content(&mirror)];
+        let mut acceptable_states = vec![tables_by_name(&mirror)];
         for _ in 0..80 {
             let step = disk.steps() + 1 + random.below(10) as u64;
             match random.below(12) {
@@ -110,22 +112,22 @@ fn crashes_and_disk_errors_lose_nothing_that_was_flushed() {
                 5..=7 => disk.set_capacity(None),
                 _ => {}
             }
-            workload.changes(&mirror);
-            let (before, size) = (content(&mirror), mirror.stats().log_bytes);
+            workload.apply_random_changes(&mirror);
+            let (before, size) = (tables_by_name(&mirror), mirror.stats().log_bytes);
             let flushed = mirror.flush();
             assert_eq!(
-                content(&mirror),
+                tables_by_name(&mirror),
                 before,
                 "seed {seed}: a disk error changed the in-memory state"
             );
             assert_eq!(mirror.stats().write_error.is_some(), flushed.is_err());
             compactions += usize::from(mirror.stats().log_bytes < size);
             match flushed {
-                Ok(()) => candidates.clear(),
+                Ok(()) => acceptable_states.clear(),
                 Err(_) => failures += 1,
             }
-            candidates.push(before);
-            assert_recovers(&disk.after_crash(random.next()), &candidates, seed);
+            acceptable_states.push(before);
+            assert_recovers(&disk.after_crash(random.next()), &acceptable_states, seed);
             if disk.is_crashed() {
                 crashes += 1;
                 if random.coin() {
@@ -133,7 +135,7 @@ fn crashes_and_disk_errors_lose_nothing_that_was_flushed() {
                 } else {
                     disk.kill()
                 }
-                mirror = assert_recovers(&disk, &candidates, seed);
+                mirror = assert_recovers(&disk, &acceptable_states, seed);
             }
         }
     }
@@ -148,23 +150,23 @@ fn one_corrupt_byte_loses_at_most_one_object_and_is_reported() {
     let (disk, mut workload) = (SimDisk::new(1), Workload::new(3, 8));
     let mirror = open(&disk);
     for _ in 0..8 {
-        workload.changes(&mirror);
+        workload.apply_random_changes(&mirror);
         mirror.flush().unwrap();
     }
     // At least one object has an earlier version in the log, and one has none.
-    let nodes = key("node", "nodes");
+    let nodes = stream_key("node", "nodes");
     mirror.replace(&nodes, vec![object("a", 1000, 0), object("b", 1000, 0)], "1000");
     mirror.flush().unwrap();
     mirror.apply(&nodes, Change::Put(object("a", 1001, 0)), "1001");
     mirror.flush().unwrap();
-    let (expected, log) = (content(&mirror), disk.read(LOG).unwrap());
+    let (expected, log) = (tables_by_name(&mirror), disk.read(LOG).unwrap());
     let mut integrities = Vec::new();
     for position in 0..log.len() {
         let (disk, mut log) = (SimDisk::new(1), log.clone());
         log[position] ^= 1 << (position % 8);
         disk.insert_durable(LOG, &log);
         let mirror = open(&disk);
-        let recovered = content(&mirror);
+        let recovered = tables_by_name(&mirror);
         assert!(recovered.keys().eq(expected.keys()), "byte {position}");
         assert_eq!(
             mirror.stats().damaged_at_open > 0,
@@ -186,6 +188,7 @@ fn one_corrupt_byte_loses_at_most_one_object_and_is_reported() {
                 .iter()
                 .filter(|object| !expected.objects.contains(object))
                 .count();
+            // Only the name of a stream contains a slash.
             let integrity = match (name.contains('/'), lost, older) {
                 (true, 1, 1) => Integrity::Stale,
                 (true, 1, 0) => Integrity::Incomplete,
@@ -199,7 +202,7 @@ fn one_corrupt_byte_loses_at_most_one_object_and_is_reported() {
             mirror.flush().unwrap();
             let mirror = open(&disk);
             assert_eq!(
-                (content(&mirror), mirror.stats().damaged_at_open),
+                (tables_by_name(&mirror), mirror.stats().damaged_at_open),
                 (recovered, 0),
                 "byte {position}"
             );
@@ -219,9 +222,9 @@ fn after_corruption_a_synced_stream_matches_a_committed_state() {
         let mirror = open(&disk);
         let mut history = Vec::new();
         for _ in 0..15 {
-            workload.changes(&mirror);
+            workload.apply_random_changes(&mirror);
             mirror.flush().unwrap();
-            history.push(content(&mirror));
+            history.push(tables_by_name(&mirror));
         }
         let mut log = disk.read(LOG).unwrap();
         let start = if seed % 10 == 0 {
@@ -238,23 +241,27 @@ fn after_corruption_a_synced_stream_matches_a_committed_state() {
         disk.insert_durable(LOG, &log);
 
         let mirror = open(&disk);
-        for (name, table) in content(&mirror) {
-            let existed = history.iter().any(|content| content.get(&name) == Some(&table));
+        for (name, table) in tables_by_name(&mirror) {
+            let existed = history.iter().any(|tables| tables.get(&name) == Some(&table));
             assert!(
                 existed || table.integrity != Integrity::Synced || !name.contains('/'),
                 "seed {seed}: {name} is {table:?}"
             );
         }
-        workload.changes(&mirror);
+        workload.apply_random_changes(&mirror);
         mirror.flush().unwrap();
-        assert_eq!(content(&open(&disk)), content(&mirror), "seed {seed}");
+        assert_eq!(
+            tables_by_name(&open(&disk)),
+            tables_by_name(&mirror),
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
 fn the_log_stays_bounded_and_keeps_appending_while_compaction_lacks_space() {
     let disk = SimDisk::new(1);
-    let (mirror, pods) = (open(&disk), key("node", "pods"));
+    let (mirror, pods) = (open(&disk), stream_key("node", "pods"));
     mirror.replace(&pods, vec![object("large", 1, 500_000)], "1");
     let churn = |versions: std::ops::Range<u64>| {
         for version in versions {
@@ -272,5 +279,5 @@ fn the_log_stays_bounded_and_keeps_appending_while_compaction_lacks_space() {
     disk.set_capacity(Some(2_500_000));
     churn(100..600);
     assert!(disk.used() < 1_400_000);
-    assert_eq!(content(&open(&disk)), content(&mirror));
+    assert_eq!(tables_by_name(&open(&disk)), tables_by_name(&mirror));
 }

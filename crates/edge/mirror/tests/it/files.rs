@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clock::disk::{Disk, SimDisk};
 use mirror::{Change, Integrity, Mirror, OpenError, StreamKey};
 
-use crate::{LOG, content, env, key, object, open};
+use crate::{LOG, env, object, open, stream_key, tables_by_name};
 
 const FORMAT_1: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/v1/mirror.log");
 
@@ -18,12 +18,16 @@ fn write_sample(disk: &SimDisk) -> Mirror {
         namespace: "default".into(),
         label_selector: "app=web".into(),
         field_selector: "metadata.name!=x".into(),
-        ..key("user", "endpointslices")
+        ..stream_key("user", "endpointslices")
     };
     mirror.replace(&slices, vec![object("a", 1, 200), object("b", 2, 0)], "2");
-    mirror.replace(&key("node", "secrets"), vec![object("password", 3, 0)], "3");
-    mirror.replace(&key("node", "removed"), Vec::new(), "3");
-    mirror.put_record("verdict", b"allowed");
+    mirror.replace(
+        &stream_key("node", "secrets"),
+        vec![object("password", 3, 0)],
+        "3",
+    );
+    mirror.replace(&stream_key("node", "removed"), Vec::new(), "3");
+    mirror.cache_put("verdict", b"allowed");
     mirror.flush().unwrap();
     mirror.apply(&slices, Change::Put(object("a", 4, 0)), "4");
     mirror.apply(
@@ -34,7 +38,7 @@ fn write_sample(disk: &SimDisk) -> Mirror {
         },
         "5",
     );
-    mirror.remove_stream(&key("node", "removed"));
+    mirror.remove_stream(&stream_key("node", "removed"));
     mirror.enqueue("status", b"queued patch").unwrap();
     mirror.flush().unwrap();
     mirror
@@ -55,7 +59,7 @@ fn format_1_opens() {
     let disk = SimDisk::new(1);
     disk.insert_durable(LOG, &std::fs::read(FORMAT_1).unwrap());
     let fixture = open(&disk);
-    assert_eq!(content(&fixture), content(&expected));
+    assert_eq!(tables_by_name(&fixture), tables_by_name(&expected));
     assert_eq!(
         (fixture.streams(), fixture.queued()),
         (expected.streams(), expected.queued())
@@ -66,6 +70,7 @@ fn format_1_opens() {
 #[test]
 fn a_newer_format_is_rejected_and_not_modified() {
     let mut log = std::fs::read(FORMAT_1).unwrap();
+    // Set the header's format version, and recompute the frame's checksum.
     log[20] = 2;
     let checksum = crc32fast::hash(&[&[0; 4], &log[4..8], &log[12..28]].concat());
     log[8..12].copy_from_slice(&checksum.to_le_bytes());
@@ -77,7 +82,7 @@ fn a_newer_format_is_rejected_and_not_modified() {
 }
 
 #[test]
-fn secrets_records_and_writes_are_unreadable_without_the_key() {
+fn secrets_cache_entries_and_writes_are_unreadable_without_the_key() {
     let disk = SimDisk::new(1);
     let before = write_sample(&disk);
     let log = String::from_utf8_lossy(&disk.read(LOG).unwrap()).into_owned();
@@ -86,14 +91,14 @@ fn secrets_records_and_writes_are_unreadable_without_the_key() {
     assert_eq!(readable, [true, false, false, false]);
 
     let after = Mirror::open(Arc::new(disk), b"another key", &env()).unwrap();
-    let secrets = after.snapshot(&key("node", "secrets")).unwrap();
+    let secrets = after.snapshot(&stream_key("node", "secrets")).unwrap();
     assert_eq!(
         (secrets.integrity, secrets.objects.len()),
         (Integrity::Incomplete, 0)
     );
     assert_eq!(
-        content(&after)["user/endpointslices"],
-        content(&before)["user/endpointslices"]
+        tables_by_name(&after)["user/endpointslices"],
+        tables_by_name(&before)["user/endpointslices"]
     );
     assert_eq!(after.stats().damaged_at_open, 3);
     assert_ne!(after.derive_key("tokens"), before.derive_key("tokens"));
@@ -109,7 +114,7 @@ fn a_directory_is_private_locked_and_opens_again() {
     );
     let open = || Mirror::open_directory(&directory, &key_file, &clock::Env::system());
     let mirror = open().unwrap();
-    mirror.replace(&key("node", "secrets"), vec![object("../../a", 1, 0)], "1");
+    mirror.replace(&stream_key("node", "secrets"), vec![object("../../a", 1, 0)], "1");
     mirror.flush().unwrap();
     assert!(matches!(open(), Err(OpenError::Path { path, .. }) if path == directory));
     for (path, mode) in [
@@ -123,10 +128,10 @@ fn a_directory_is_private_locked_and_opens_again() {
             "{path:?}"
         );
     }
-    let before = (content(&mirror), mirror.derive_key("tokens"));
+    let before = (tables_by_name(&mirror), mirror.derive_key("tokens"));
     drop(mirror);
     let mirror = open().unwrap();
-    assert_eq!((content(&mirror), mirror.derive_key("tokens")), before);
+    assert_eq!((tables_by_name(&mirror), mirror.derive_key("tokens")), before);
 }
 
 #[test]
@@ -139,7 +144,7 @@ fn files_deleted_under_an_open_mirror_are_recreated() {
         );
         let open = || Mirror::open_directory(&directory, &key_file, &clock::Env::system());
         let mirror = open().unwrap();
-        mirror.replace(&key("node", "secrets"), vec![object("a", 1, 0)], "1");
+        mirror.replace(&stream_key("node", "secrets"), vec![object("a", 1, 0)], "1");
         mirror.flush().unwrap();
         let path = root.path().join(removed);
         std::fs::remove_file(&path)
@@ -147,8 +152,8 @@ fn files_deleted_under_an_open_mirror_are_recreated() {
             .unwrap();
         mirror.flush().unwrap();
         assert!(open().is_err(), "{removed}: the directory must be locked");
-        let before = content(&mirror);
+        let before = tables_by_name(&mirror);
         drop(mirror);
-        assert_eq!(content(&open().unwrap()), before, "{removed}");
+        assert_eq!(tables_by_name(&open().unwrap()), before, "{removed}");
     }
 }

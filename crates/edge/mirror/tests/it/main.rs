@@ -26,9 +26,9 @@ fn open(disk: &SimDisk) -> Mirror {
     Mirror::open(Arc::new(disk.clone()), b"secret", &env()).unwrap()
 }
 
-fn key(class: &str, resource: &str) -> StreamKey {
+fn stream_key(principal: &str, resource: &str) -> StreamKey {
     StreamKey {
-        class: class.into(),
+        principal: principal.into(),
         version: "v1".into(),
         resource: resource.into(),
         ..StreamKey::default()
@@ -55,8 +55,8 @@ struct Table {
     objects: Vec<Arc<Object>>,
 }
 
-/// Every table by name. Records and queued writes appear as objects.
-fn content(mirror: &Mirror) -> BTreeMap<String, Table> {
+/// Every table by name. Cache entries and queued writes appear as objects.
+fn tables_by_name(mirror: &Mirror) -> BTreeMap<String, Table> {
     let mut tables = BTreeMap::new();
     for info in mirror.streams() {
         let snapshot = mirror.snapshot(&info.key).unwrap();
@@ -65,10 +65,10 @@ fn content(mirror: &Mirror) -> BTreeMap<String, Table> {
             integrity: snapshot.integrity,
             objects: snapshot.objects,
         };
-        tables.insert(format!("{}/{}", info.key.class, info.key.resource), table);
+        tables.insert(format!("{}/{}", info.key.principal, info.key.resource), table);
     }
-    let records = mirror
-        .records("")
+    let cache_entries = mirror
+        .cache_entries("")
         .into_iter()
         .map(|(key, value)| Object::new("", &key, "", "", &value));
     let queue = mirror
@@ -76,7 +76,7 @@ fn content(mirror: &Mirror) -> BTreeMap<String, Table> {
         .into_iter()
         .map(|write| Object::new("", &write.key, "", "", &write.value));
     for (name, objects) in [
-        ("records", records.map(Arc::new).collect()),
+        ("cache", cache_entries.map(Arc::new).collect()),
         ("queue", queue.map(Arc::new).collect()),
     ] {
         tables.insert(

@@ -1,4 +1,4 @@
-//! Tests the in-memory behavior of streams, records and the queue.
+//! Tests the in-memory behavior of streams, the key-value cache and the queue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +7,10 @@ use clock::Env;
 use clock::disk::SimDisk;
 use mirror::{Change, Event, Mirror, Object, QueueFull};
 
-use crate::{content, env, key, object, open};
+use crate::{env, object, open, stream_key, tables_by_name};
 
 fn describe(events: impl IntoIterator<Item = Event>) -> Vec<String> {
+    // `+` marks an addition, `-` a deletion, and `OLD>NEW` a modification.
     let describe = |event| match event {
         Event::Added(object) => format!("+{object:?}"),
         Event::Modified { old, new } => format!("{old:?}>{}", new.resource_version),
@@ -20,7 +21,7 @@ fn describe(events: impl IntoIterator<Item = Event>) -> Vec<String> {
 
 #[test]
 fn a_relist_reports_only_the_difference() {
-    let (mirror, pods) = (Mirror::in_memory(&env()), key("node", "pods"));
+    let (mirror, pods) = (Mirror::in_memory(&env()), stream_key("node", "pods"));
     mirror.replace(
         &pods,
         ["same", "edited", "gone", "recreated"]
@@ -60,8 +61,8 @@ fn a_relist_reports_only_the_difference() {
 }
 
 #[test]
-fn events_update_objects_and_the_cursor() {
-    let (mirror, pods) = (Mirror::in_memory(&env()), key("node", "pods"));
+fn events_update_objects_and_the_resource_version() {
+    let (mirror, pods) = (Mirror::in_memory(&env()), stream_key("node", "pods"));
     let put = |version: u64| {
         describe(mirror.apply(&pods, Change::Put(object("a", version, 0)), &version.to_string()))
     };
@@ -91,13 +92,17 @@ fn events_update_objects_and_the_cursor() {
 fn a_version_is_stored_once_unless_its_bytes_differ() {
     let disk = SimDisk::new(1);
     let mirror = open(&disk);
-    let keys = ["node", "coredns", "kube-proxy"].map(|class| key(class, "services"));
+    let keys = ["node", "coredns", "kube-proxy"].map(|principal| stream_key(principal, "services"));
     for key in &keys {
         mirror.replace(key, vec![object("a", 1, 50_000)], "1");
         mirror.flush().unwrap();
     }
-    let other_form = Object::new("default", "a", "uid-a", "1", b"another API version");
-    mirror.replace(&key("other", "services"), vec![other_form.clone()], "1");
+    let other_api_version = Object::new("default", "a", "uid-a", "1", b"another API version");
+    mirror.replace(
+        &stream_key("other", "services"),
+        vec![other_api_version.clone()],
+        "1",
+    );
     mirror.flush().unwrap();
     assert!(disk.used() < 55_000, "{}", disk.used());
     for mirror in [mirror, open(&disk)] {
@@ -106,8 +111,10 @@ fn a_version_is_stored_once_unless_its_bytes_differ() {
             .map(|key| mirror.get(key, "default", "a").unwrap());
         assert!(Arc::ptr_eq(&a, &b) && Arc::ptr_eq(&a, &c));
         assert_eq!(
-            *mirror.get(&key("other", "services"), "default", "a").unwrap(),
-            other_form
+            *mirror
+                .get(&stream_key("other", "services"), "default", "a")
+                .unwrap(),
+            other_api_version
         );
     }
 }
@@ -162,16 +169,16 @@ fn a_full_queue_rejects_new_writes_but_accepts_replacements() {
 }
 
 #[test]
-fn the_least_recently_used_records_are_evicted() {
+fn the_least_recently_used_cache_entries_are_evicted() {
     for (limit, size) in [(20_000, 1), (32, 1 << 20)] {
         let (mirror, value) = (Mirror::in_memory(&env()), vec![0; size]);
         for index in 0..=limit {
-            mirror.put_record(&format!("r/{index}"), &value);
-            mirror.record("r/0").unwrap();
+            mirror.cache_put(&format!("r/{index}"), &value);
+            mirror.cache_get("r/0").unwrap();
         }
-        assert!((limit * 8 / 10..=limit).contains(&mirror.stats().records));
-        assert!(mirror.record("r/1").is_none() && mirror.record(&format!("r/{limit}")).is_some());
-        assert_eq!(mirror.records(&format!("r/{limit}")).len(), 1);
+        assert!((limit * 8 / 10..=limit).contains(&mirror.stats().cache_entries));
+        assert!(mirror.cache_get("r/1").is_none() && mirror.cache_get(&format!("r/{limit}")).is_some());
+        assert_eq!(mirror.cache_entries(&format!("r/{limit}")).len(), 1);
     }
 }
 
@@ -179,12 +186,12 @@ fn the_least_recently_used_records_are_evicted() {
 async fn unchanged_data_causes_no_disk_writes() {
     let (disk, (env, _)) = (SimDisk::new(1), Env::with_manual_clock(3600));
     let mirror = Mirror::open(Arc::new(disk.clone()), b"secret", &env).unwrap();
-    let pods = key("node", "pods");
+    let pods = stream_key("node", "pods");
     mirror.replace(&pods, Vec::new(), "1");
-    mirror.put_record("version", b"1.34");
+    mirror.cache_put("version", b"1.34");
     mirror.flush().unwrap();
     let steps = disk.steps();
-    mirror.put_record("version", b"1.34");
+    mirror.cache_put("version", b"1.34");
     mirror.touch(&pods);
     mirror.flush().unwrap();
     assert_eq!(disk.steps(), steps);
@@ -193,14 +200,17 @@ async fn unchanged_data_causes_no_disk_writes() {
     mirror.touch(&pods);
     mirror.flush().unwrap();
     let info = open(&disk).stream(&pods).unwrap();
-    assert_eq!((info.updated.as_second(), info.used.as_second()), (3600, 7200));
+    assert_eq!(
+        (info.last_updated.as_second(), info.last_used.as_second()),
+        (3600, 7200)
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_writer_persists_changes_and_bookmarks_and_retries() {
     let disk = SimDisk::new(1);
-    let (mirror, pods) = (open(&disk), key("node", "pods"));
-    let is_durable = || content(&open(&disk.after_crash(1))) == content(&mirror);
+    let (mirror, pods) = (open(&disk), stream_key("node", "pods"));
+    let is_durable = || tables_by_name(&open(&disk.after_crash(1))) == tables_by_name(&mirror);
     let sleep_seconds = |seconds| tokio::time::sleep(Duration::from_secs(seconds));
     let script = async {
         mirror.replace(&pods, vec![object("a", 1, 0)], "1");
@@ -211,7 +221,7 @@ async fn the_writer_persists_changes_and_bookmarks_and_retries() {
         assert!(is_durable());
 
         disk.set_capacity(Some(disk.used()));
-        mirror.put_record("version", b"1.34");
+        mirror.cache_put("version", b"1.34");
         sleep_seconds(1).await;
         assert!(!is_durable() && mirror.stats().write_error.is_some());
         disk.set_capacity(None);

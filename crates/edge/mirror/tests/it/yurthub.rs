@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use clock::disk::SimDisk;
-use mirror::{Imported, Integrity, Mirror};
+use mirror::{ImportCounts, Integrity, Mirror};
 use serde_json::json;
 
-use crate::{key, open};
+use crate::{open, stream_key};
 
 /// Writes files given as `path apiVersion resourceVersion`. A bare path is an empty file, or a directory if it ends in `/`.
 fn folder(lines: &[&str]) -> tempfile::TempDir {
@@ -37,11 +37,11 @@ fn folder(lines: &[&str]) -> tempfile::TempDir {
     root
 }
 
-fn streams(mirror: &Mirror) -> Vec<String> {
+fn describe_streams(mirror: &Mirror) -> Vec<String> {
     let describe = |info: mirror::StreamInfo| {
         assert_eq!(
-            (info.key.class.as_str(), info.integrity),
-            (mirror::NODE_CLASS, Integrity::Imported)
+            (info.key.principal.as_str(), info.integrity),
+            (mirror::NODE_PRINCIPAL, Integrity::Imported)
         );
         let (key, objects) = (&info.key, mirror.snapshot(&info.key).unwrap().objects);
         assert!(objects.iter().all(|object| object.bytes.ends_with(b"}")));
@@ -53,10 +53,10 @@ fn streams(mirror: &Mirror) -> Vec<String> {
     mirror.streams().into_iter().map(describe).collect()
 }
 
-fn import(folder: &Path) -> (Vec<String>, Imported) {
+fn import(folder: &Path) -> (Vec<String>, ImportCounts) {
     let disk = SimDisk::new(1);
     let imported = open(&disk).import_yurthub(folder).unwrap().unwrap();
-    (streams(&open(&disk.after_crash(1))), imported)
+    (describe_streams(&open(&disk.after_crash(1))), imported)
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn the_caches_of_components_with_the_node_identity_are_merged() {
     assert_eq!(streams, expected);
     assert_eq!(
         imported,
-        Imported {
+        ImportCounts {
             streams: 6,
             objects: 7,
             skipped: 1
@@ -130,7 +130,7 @@ fn the_old_layout_and_interrupted_writes_are_read() {
 fn an_empty_pods_directory_is_not_imported_as_an_empty_list() {
     let folder = folder(&["kubelet/pods.v1.core/default/truncated"]);
     assert!(import(folder.path()).0.is_empty());
-    assert_eq!(import(&folder.path().join("absent")).1, Imported::default());
+    assert_eq!(import(&folder.path().join("absent")).1, ImportCounts::default());
 }
 
 #[test]
@@ -146,8 +146,11 @@ fn the_import_is_atomic_and_runs_once_despite_crashes() {
         disk.restart();
         let mirror = open(&disk);
         mirror.import_yurthub(folder.path()).unwrap();
-        assert_eq!(streams(&mirror).len(), 2, "step {step}");
-        assert!(mirror.remove_stream(&key("node", "pods")) && mirror.remove_stream(&key("node", "nodes")));
+        assert_eq!(describe_streams(&mirror).len(), 2, "step {step}");
+        assert!(
+            mirror.remove_stream(&stream_key("node", "pods"))
+                && mirror.remove_stream(&stream_key("node", "nodes"))
+        );
         mirror.flush().unwrap();
         assert_eq!(open(&disk).import_yurthub(folder.path()).unwrap(), None);
     }

@@ -18,7 +18,7 @@ struct Informer {
     lists: usize,
 }
 
-fn index(list: &Value) -> BTreeMap<String, (Value, u64)> {
+fn uids_and_versions(list: &Value) -> BTreeMap<String, (Value, u64)> {
     let items = list["items"].as_array().unwrap().iter();
     items
         .map(|item| (name(item), (item["metadata"]["uid"].clone(), version(item))))
@@ -33,7 +33,7 @@ impl Informer {
             if reply.code != 200 {
                 return;
             }
-            (self.objects, self.version) = (index(&reply.value), Some(version(&reply.value)));
+            (self.objects, self.version) = (uids_and_versions(&reply.value), Some(version(&reply.value)));
             self.lists += 1;
         }
         if self.watch.is_none() {
@@ -71,8 +71,8 @@ impl Informer {
             "ADDED" => previous.is_none(),
             "MODIFIED" => previous
                 .as_ref()
-                .is_some_and(|previous| previous.0 == uid && previous.1 < version),
-            _ => previous.as_ref().is_some_and(|previous| previous.0 == uid),
+                .is_some_and(|(old_uid, old_version)| *old_uid == uid && *old_version < version),
+            _ => previous.as_ref().is_some_and(|(old_uid, _)| *old_uid == uid),
         };
         assert!(in_order, "{kind} {object} after {previous:?}");
     }
@@ -84,7 +84,7 @@ pub(super) fn seeds(default: u64) -> std::ops::Range<u64> {
 }
 
 /// Creates, changes or deletes one of a few objects. Returns the cloud's resourceVersion.
-async fn mutate(world: &World, path: &str, random: &mut SplitMix) -> u64 {
+async fn mutate(cluster: &TestCluster, path: &str, random: &mut SplitMix) -> u64 {
     let name = format!("o{}", random.below(6));
     let labels = json!({"labels": {"n": random.below(1 << 30).to_string()}});
     let request = match random.below(4) {
@@ -92,28 +92,28 @@ async fn mutate(world: &World, path: &str, random: &mut SplitMix) -> u64 {
         1 => req(format!("PATCH {path}/{name}")).json(&json!({"metadata": labels})),
         _ => req(format!("POST {path}")).json(&json!({"metadata": {"name": name}})),
     };
-    world.send(request).await;
-    version(&world.send(path).await.ok())
+    cluster.send(request).await;
+    version(&cluster.send(path).await.ok())
 }
 
 #[tokio::test(start_paused = true)]
 async fn watches_stay_open_and_ordered_through_resets_outages_and_leader_failures() {
     for seed in seeds(8) {
-        let (world, mut random) = (World::seeded(seed).await, SplitMix::new(seed));
+        let (cluster, mut random) = (TestCluster::seeded(seed).await, SplitMix::new(seed));
         let metadata =
             json!({"name": "leader-hub-site", "labels": {"openyurt.io/configmap-name": "leader-hub-site"}});
         let data = json!({"leaders": "edge-1/10.0.0.1", "pool-scoped-metadata": "/v1/secrets", "enable-leader-election": "true"});
-        world.system_config_map(metadata, data).await;
+        cluster.create_system_config_map(metadata, data).await;
         let (path, nodes) = (
             "/api/v1/namespaces/default/secrets",
-            [world.node(1).await, world.node(2).await],
+            [cluster.start_node(1).await, cluster.start_node(2).await],
         );
         let mut informers = [Informer::default(), Informer::default()];
         for _ in 0..80 {
             for (informer, node) in informers.iter_mut().zip(&nodes) {
                 informer.poll(node, path).await;
             }
-            let latest = mutate(&world, path, &mut random).await;
+            let latest = mutate(&cluster, path, &mut random).await;
             let node = &nodes[random.below(2)];
             let link = if random.coin() {
                 &node.link
@@ -124,13 +124,13 @@ async fn watches_stay_open_and_ordered_through_resets_outages_and_leader_failure
                 0 => node.set_online(false).await,
                 1 | 2 => node.set_online(true).await,
                 3 => link.reset(),
-                4 | 5 => link.state().cut_after = Some(random.below(1_500)),
-                6 => node.link.state().compacted = latest,
+                4 | 5 => link.state().break_after_bytes = Some(random.below(1_500)),
+                6 => node.link.state().compacted_version = latest,
                 7 => nodes[0].pool_link.state().is_down = random.coin(),
                 _ => sleep(Duration::from_millis(random.below(5_000) as u64)).await,
             }
         }
-        let expected = index(&world.send(path).await.ok());
+        let expected = uids_and_versions(&cluster.send(path).await.ok());
         for (informer, node) in informers.iter_mut().zip(&nodes) {
             node.set_online(true).await;
             eventually(async || {
@@ -146,10 +146,10 @@ async fn watches_stay_open_and_ordered_through_resets_outages_and_leader_failure
 #[tokio::test(start_paused = true)]
 async fn clients_converge_after_power_losses() {
     for seed in seeds(4) {
-        let (world, mut random) = (World::seeded(seed).await, SplitMix::new(seed));
-        let (mut node, mut informer) = (world.node(1).await, Informer::default());
+        let (cluster, mut random) = (TestCluster::seeded(seed).await, SplitMix::new(seed));
+        let (mut node, mut informer) = (cluster.start_node(1).await, Informer::default());
         for _ in 0..40 {
-            mutate(&world, CONFIG_MAPS, &mut random).await;
+            mutate(&cluster, CONFIG_MAPS, &mut random).await;
             informer.poll(&node, CONFIG_MAPS).await;
             match random.below(6) {
                 0 => node = node.crash_offline(random.next()).await,
@@ -158,7 +158,7 @@ async fn clients_converge_after_power_losses() {
             }
         }
         node.set_online(true).await;
-        let expected = index(&world.send(CONFIG_MAPS).await.ok());
+        let expected = uids_and_versions(&cluster.send(CONFIG_MAPS).await.ok());
         eventually(async || {
             informer.poll(&node, CONFIG_MAPS).await;
             informer.objects == expected
@@ -169,28 +169,28 @@ async fn clients_converge_after_power_losses() {
 
 #[tokio::test(start_paused = true)]
 async fn a_truncated_list_is_never_served_or_stored() {
-    let world = World::start().await;
-    world.config_map("a", "web").await;
-    let node = world.node(1).await;
-    node.link.state().cut_after = Some(100);
+    let cluster = TestCluster::start().await;
+    cluster.create_config_map("a", "web").await;
+    let node = cluster.start_node(1).await;
+    node.link.state().break_after_bytes = Some(100);
     assert_eq!(node.send(CONFIG_MAPS).await.code, 503);
     let size = node.send(CONFIG_MAPS).await.ok().to_string().len();
-    world.config_map("b", "web").await;
+    cluster.create_config_map("b", "web").await;
     for cut in (0..size).step_by(37) {
-        node.link.state().cut_after = Some(cut);
+        node.link.state().break_after_bytes = Some(cut);
         assert_eq!(node.send(CONFIG_MAPS).await.names(), ["a"]);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_fails_queued_writes_but_not_reads() {
-    let world = World::start().await;
-    world.pod("p", "edge-1").await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    cluster.create_pod("p", "edge-1").await;
+    let node = cluster.start_node(1).await;
     let mut watch = node.watch(format!("{PODS}?watch=true")).await;
     watch.expect("ADDED p").await;
     node.disk.set_capacity(Some(0));
-    world.pod("q", "edge-1").await;
+    cluster.create_pod("q", "edge-1").await;
     watch.expect("ADDED q").await;
     node.set_online(false).await;
     assert_eq!(node.send(PODS).await.names(), ["p", "q"]);
@@ -208,10 +208,10 @@ async fn a_full_disk_fails_queued_writes_but_not_reads() {
 
 #[tokio::test(start_paused = true)]
 async fn disconnected_watchers_leak_no_resources() {
-    let world = World::start().await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    let node = cluster.start_node(1).await;
     sleep(Duration::from_secs(1)).await;
-    let (references, connections) = (Arc::strong_count(&node.proxy), node.link.open_responses());
+    let (proxy_refcount, connections) = (Arc::strong_count(&node.proxy), node.link.open_responses());
     let mut watches = Vec::new();
     for number in 0..2_000 {
         watches.push(
@@ -223,26 +223,26 @@ async fn disconnected_watchers_leak_no_resources() {
         );
     }
     assert_eq!(node.link.open_responses(), connections + 20);
-    world.config_map("a", "web").await;
+    cluster.create_config_map("a", "web").await;
     watches[1_999].expect("ADDED a").await;
     drop(watches);
     eventually(async || {
-        (Arc::strong_count(&node.proxy), node.link.open_responses()) == (references, connections)
+        (Arc::strong_count(&node.proxy), node.link.open_responses()) == (proxy_refcount, connections)
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_watcher_gets_410_without_blocking_other_watchers() {
-    let world = World::start().await;
-    world.config_map("a", "web").await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    cluster.create_config_map("a", "web").await;
+    let node = cluster.start_node(1).await;
     let target = format!("{CONFIG_MAPS}?watch=true");
     let (mut stalled, mut reading) = (node.watch(&target).await, node.watch(&target).await);
     stalled.expect("ADDED a").await;
     reading.expect("ADDED a").await;
     for round in 0..5 {
-        world
+        cluster
             .patch(
                 &format!("{CONFIG_MAPS}/a"),
                 json!({"data": {"k": round.to_string().repeat(600_000)}}),
@@ -279,7 +279,7 @@ async fn an_endless_response_is_read_only_as_fast_as_its_client_reads() {
     );
     let supervisor = &mut runtime::Supervisor::new(CancellationToken::new());
     let proxy = Proxy::with_mirror(config, cloud, mirror, env, &mut Default::default(), supervisor).unwrap();
-    for (target, buffered) in [("", 33), ("/p", 33), ("/p/log", 0)] {
+    for (target, buffered_mib) in [("", 33), ("/p", 33), ("/p/log", 0)] {
         let request = req(format!("{PODS}{target}")).request.map(Body::from);
         let mut response = proxy
             .clone()
@@ -289,7 +289,7 @@ async fn an_endless_response_is_read_only_as_fast_as_its_client_reads() {
         sleep(Duration::from_secs(10)).await;
         assert_eq!(
             sent.swap(0, Ordering::Relaxed),
-            buffered + 1,
+            buffered_mib + 1,
             "MiB for {target:?}"
         );
     }
@@ -297,11 +297,11 @@ async fn an_endless_response_is_read_only_as_fast_as_its_client_reads() {
 
 #[tokio::test(start_paused = true)]
 async fn a_corrupt_byte_in_the_mirror_never_shortens_the_kubelets_pod_list() {
-    let world = World::start().await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    let node = cluster.start_node(1).await;
     let mut watch = node.watch(format!("{PODS}?watch=true")).await;
     for name in ["p", "q", "r"] {
-        world.pod(name, "edge-1").await;
+        cluster.create_pod(name, "edge-1").await;
         watch.expect(&format!("ADDED {name}")).await;
     }
     let Node { disk, config, .. } = node.restart_offline().await;
@@ -320,7 +320,7 @@ async fn a_corrupt_byte_in_the_mirror_never_shortens_the_kubelets_pod_list() {
             bytes[at] ^= 0x10;
             disk.insert_durable(&name, &bytes);
         }
-        let node = Node::start(world.clone(), config.clone(), disk, false).await;
+        let node = Node::start(cluster.clone(), config.clone(), disk, false).await;
         let reply = node.send(PODS).await;
         codes.insert(reply.code);
         assert!(reply.code == 503 || reply.names() == ["p", "q", "r"]);
@@ -336,24 +336,24 @@ async fn a_corrupt_byte_in_the_mirror_never_shortens_the_kubelets_pod_list() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_converted_offline_imports_the_yurthub_cache() {
-    let (world, folder) = (World::start().await, tempfile::tempdir().unwrap());
-    let gone = world.pod("gone", "edge-1").await;
+    let (cluster, folder) = (TestCluster::start().await, tempfile::tempdir().unwrap());
+    let gone = cluster.create_pod("gone", "edge-1").await;
     let cached = [
         ("pods", &gone),
-        ("pods", &world.pod("p", "edge-1").await),
-        ("configmaps", &world.config_map("a", "web").await),
+        ("pods", &cluster.create_pod("p", "edge-1").await),
+        ("configmaps", &cluster.create_config_map("a", "web").await),
     ];
     for (resource, object) in cached {
         let directory = folder.path().join(format!("kubelet/{resource}.v1.core/default"));
         std::fs::create_dir_all(&directory).unwrap();
         std::fs::write(directory.join(name(object)), object.to_string()).unwrap();
     }
-    world.delete(&format!("{PODS}/gone")).await;
+    cluster.delete(&format!("{PODS}/gone")).await;
     let disk = SimDisk::new(1);
-    let mirror = Mirror::open(Arc::new(disk.clone()), b"secret", &world.env).unwrap();
+    let mirror = Mirror::open(Arc::new(disk.clone()), b"secret", &cluster.env).unwrap();
     mirror.import_yurthub(folder.path()).unwrap().unwrap();
     let node = Node::start(
-        world.clone(),
+        cluster.clone(),
         Arc::new(Config::for_node("edge-1", "site")),
         disk,
         false,

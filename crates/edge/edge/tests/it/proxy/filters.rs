@@ -20,14 +20,16 @@ fn addresses(slice: &Value) -> Vec<&str> {
 
 #[tokio::test(start_paused = true)]
 async fn the_topology_follows_services_and_pool_members_on_an_open_watch() {
-    let world = World::start().await;
-    world
+    let cluster = TestCluster::start().await;
+    cluster
         .create_crd("apps.openyurt.io", "v1beta2", "NodePool", "nodepools", "Cluster")
         .await;
     let pool = json!({"apiVersion": "apps.openyurt.io/v1beta2", "kind": "NodePool", "metadata": {"name": "site"}, "status": {"nodes": ["edge-1", "edge-2"]}});
-    world.create(POOLS, pool).await;
+    cluster.create(POOLS, pool).await;
     let topology = |key: &str| json!({"openyurt.io/topologyKeys": key});
-    world.service("web", topology("kubernetes.io/hostname")).await;
+    cluster
+        .create_service("web", topology("kubernetes.io/hostname"))
+        .await;
     let endpoints = json!([
         {"addresses": ["10.1.0.1"], "nodeName": "edge-1"},
         {"addresses": ["10.1.0.2"], "nodeName": "edge-2"},
@@ -35,13 +37,13 @@ async fn the_topology_follows_services_and_pool_members_on_an_open_watch() {
         {"addresses": ["10.1.0.4"]},
     ]);
     let metadata = json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
-    world
+    cluster
         .create(
             SLICES,
             json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
         )
         .await;
-    let node = world.node(1).await;
+    let node = cluster.start_node(1).await;
     let mut watch = node
         .watch(request_from("kube-proxy", format!("{SLICES}?watch=true")).header("accept", PROTOBUF))
         .await;
@@ -52,18 +54,18 @@ async fn the_topology_follows_services_and_pool_members_on_an_open_watch() {
     );
 
     let annotate = json!({"metadata": {"annotations": topology("openyurt.io/nodepool")}});
-    world
+    cluster
         .patch("/api/v1/namespaces/default/services/web", annotate)
         .await;
     assert_eq!(
         addresses(&watch.expect("MODIFIED web-1").await),
         ["10.1.0.1", "10.1.0.2"]
     );
-    world
+    cluster
         .patch(&format!("{POOLS}/site"), json!({"status": {"nodes": ["edge-1"]}}))
         .await;
     assert_eq!(addresses(&watch.expect("MODIFIED web-1").await), ["10.1.0.1"]);
-    world
+    cluster
         .patch(&format!("{SLICES}/web-1"), json!({"endpoints": [endpoints[2]]}))
         .await;
     assert!(
@@ -82,34 +84,34 @@ async fn the_topology_follows_services_and_pool_members_on_an_open_watch() {
 
 #[tokio::test(start_paused = true)]
 async fn filters_update_when_the_node_changes_pool() {
-    let world = World::start().await;
-    world
+    let cluster = TestCluster::start().await;
+    cluster
         .create_crd("apps.openyurt.io", "v1beta2", "NodePool", "nodepools", "Cluster")
         .await;
     let mut endpoints = Vec::new();
     for (name, number) in [("site", 2), ("other", 3)] {
         let node = format!("edge-{number}");
         let pool = json!({"apiVersion": "apps.openyurt.io/v1beta2", "kind": "NodePool", "metadata": {"name": name}, "status": {"nodes": [node]}});
-        world.create(POOLS, pool).await;
+        cluster.create(POOLS, pool).await;
         endpoints.push(json!({"addresses": [format!("10.1.0.{number}")], "nodeName": node}));
     }
     let annotations =
         json!({"openyurt.io/topologyKeys": "openyurt.io/nodepool", "nodeport.openyurt.io/listen": "other"});
-    world.service("web", annotations).await;
-    world
+    cluster.create_service("web", annotations).await;
+    cluster
         .patch(
             "/api/v1/namespaces/default/services/web",
             json!({"spec": {"type": "NodePort"}}),
         )
         .await;
     let metadata = json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
-    world
+    cluster
         .create(
             SLICES,
             json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
         )
         .await;
-    let node = world.node(1).await;
+    let node = cluster.start_node(1).await;
     let mut slices = node
         .watch(request_from("kube-proxy", format!("{SLICES}?watch=true")))
         .await;
@@ -119,7 +121,9 @@ async fn filters_update_when_the_node_changes_pool() {
     assert_eq!(addresses(&slices.expect("ADDED web-1").await), ["10.1.0.2"]);
 
     let metadata = json!({"name": "edge-1", "labels": {"apps.openyurt.io/nodepool": "other"}});
-    world.create("/api/v1/nodes", json!({"metadata": metadata})).await;
+    cluster
+        .create("/api/v1/nodes", json!({"metadata": metadata}))
+        .await;
     assert_eq!(addresses(&slices.expect("MODIFIED web-1").await), ["10.1.0.3"]);
     let (kind, status) = services.event().await.unwrap();
     assert_eq!((kind.as_str(), &status["code"]), ("ERROR", &json!(410)));
@@ -139,8 +143,8 @@ async fn filters_update_when_the_node_changes_pool() {
 #[tokio::test(start_paused = true)]
 async fn the_pool_is_the_union_of_its_own_node_buckets() {
     const BUCKETS: &str = "/apis/apps.openyurt.io/v1alpha1/nodebuckets";
-    let world = World::start().await;
-    world
+    let cluster = TestCluster::start().await;
+    cluster
         .create_crd(
             "apps.openyurt.io",
             "v1alpha1",
@@ -154,14 +158,14 @@ async fn the_pool_is_the_union_of_its_own_node_buckets() {
         let node = format!("edge-{number}");
         let metadata = json!({"name": node, "labels": {"openyurt.io/pool-name": pool}});
         let bucket = json!({"apiVersion": "apps.openyurt.io/v1alpha1", "kind": "NodeBucket", "metadata": metadata, "nodes": [{"name": node}]});
-        world.create(BUCKETS, bucket).await;
+        cluster.create(BUCKETS, bucket).await;
         endpoints.push(json!({"addresses": [format!("10.1.0.{number}")], "nodeName": node}));
     }
-    world
-        .service("web", json!({"openyurt.io/topologyKeys": "openyurt.io/nodepool"}))
+    cluster
+        .create_service("web", json!({"openyurt.io/topologyKeys": "openyurt.io/nodepool"}))
         .await;
     let metadata = json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
-    world
+    cluster
         .create(
             SLICES,
             json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
@@ -169,7 +173,7 @@ async fn the_pool_is_the_union_of_its_own_node_buckets() {
         .await;
     let mut config = Config::for_node("edge-1", "site");
     config.node_bucket_topology = true;
-    let node = world.node_with(config).await;
+    let node = cluster.start_node_with(config).await;
     let mut watch = node
         .watch(request_from("kube-proxy", format!("{SLICES}?watch=true")))
         .await;
@@ -177,7 +181,7 @@ async fn the_pool_is_the_union_of_its_own_node_buckets() {
         addresses(&watch.expect("ADDED web-1").await),
         ["10.1.0.1", "10.1.0.2"]
     );
-    world.delete(&format!("{BUCKETS}/edge-2")).await;
+    cluster.delete(&format!("{BUCKETS}/edge-2")).await;
     assert_eq!(addresses(&watch.expect("MODIFIED web-1").await), ["10.1.0.1"]);
     let node = node.restart_offline().await;
     assert_eq!(
@@ -188,16 +192,16 @@ async fn the_pool_is_the_union_of_its_own_node_buckets() {
 
 #[tokio::test(start_paused = true)]
 async fn the_config_map_adds_clients_and_a_hidden_object_is_deleted() {
-    let world = World::start().await;
-    world
-        .service("a", json!({"svc.openyurt.io/discard": "true"}))
+    let cluster = TestCluster::start().await;
+    cluster
+        .create_service("a", json!({"svc.openyurt.io/discard": "true"}))
         .await;
-    let node = world.node(1).await;
+    let node = cluster.start_node(1).await;
     let mut watch = node
         .watch(request_from("kube-proxy", format!("{SERVICES}?watch=true")))
         .await;
     watch.expect("ADDED a").await;
-    world
+    cluster
         .patch(
             "/api/v1/namespaces/default/services/a",
             json!({"spec": {"type": "LoadBalancer"}}),
@@ -207,7 +211,7 @@ async fn the_config_map_adds_clients_and_a_hidden_object_is_deleted() {
     assert_eq!(node.send(request_from("cilium", SERVICES)).await.names(), ["a"]);
     let metadata = json!({"name": "yurt-hub-cfg", "labels": {"openyurt.io/configmap-name": "yurt-hub-cfg"}});
     let map = json!({"metadata": metadata, "data": {"discardcloudservice": "cilium"}});
-    world
+    cluster
         .create("/api/v1/namespaces/kube-system/configmaps", map)
         .await;
     eventually(async || {
@@ -228,9 +232,9 @@ async fn the_config_map_adds_clients_and_a_hidden_object_is_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn the_kubelets_pods_point_at_the_proxy_in_gets_and_patches() {
-    let world = World::start().await;
-    world.pod("p", "edge-1").await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    cluster.create_pod("p", "edge-1").await;
+    let node = cluster.start_node(1).await;
     let host = |pod: Value| pod["spec"]["containers"][0]["env"][0]["value"].clone();
     for online in [true, false] {
         node.set_online(online).await;
@@ -249,17 +253,17 @@ async fn the_kubelets_pods_point_at_the_proxy_in_gets_and_patches() {
 
 #[tokio::test(start_paused = true)]
 async fn cloud_mode_filters_and_shares_watches_but_has_no_offline_cache() {
-    let world = World::start().await;
-    world.service("kubernetes", json!({})).await;
+    let cluster = TestCluster::start().await;
+    cluster.create_service("kubernetes", json!({})).await;
     let mut config = Config::for_node("edge-1", "site");
     config.mode = Mode::Cloud;
-    let node = world.node_with(config).await;
+    let node = cluster.start_node_with(config).await;
     let services = node
         .send(request_from("kubelet", format!("{SERVICES}?resourceVersion=0")))
         .await
         .ok();
     assert_eq!(services["items"][0]["spec"]["clusterIP"], "169.254.2.1");
-    world.pod("p", "edge-1").await;
+    cluster.create_pod("p", "edge-1").await;
     let pod = node.send(request_from("kubelet", format!("{PODS}/p"))).await.ok();
     assert_eq!(
         pod["spec"]["containers"][0]["env"][0]["value"], "x",

@@ -5,13 +5,13 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 
 use super::*;
 
-const APP: &str = "system:serviceaccount:default:app";
+const APP_ACCOUNT: &str = "system:serviceaccount:default:app";
 
 #[tokio::test(start_paused = true)]
 async fn only_the_loopback_listener_grants_the_nodes_identity() {
-    let world = World::start().await;
-    let node = world.node(1).await;
-    let other_cluster_peer = World::seeded(1)
+    let cluster = TestCluster::start().await;
+    let node = cluster.start_node(1).await;
+    let other_cluster_peer = TestCluster::seeded(1)
         .await
         .certificate("system:node:edge-1", "system:nodes");
     for online in [true, false] {
@@ -34,7 +34,7 @@ async fn only_the_loopback_listener_grants_the_nodes_identity() {
                 );
             }
         }
-        let peer = world.certificate("system:node:edge-2", "system:nodes");
+        let peer = cluster.certificate("system:node:edge-2", "system:nodes");
         assert_eq!(
             node.send(TestRequest {
                 peer,
@@ -53,22 +53,29 @@ async fn only_the_loopback_listener_grants_the_nodes_identity() {
 
 #[tokio::test(start_paused = true)]
 async fn joining_another_cluster_purges_old_tokens_and_user_data() {
-    let (former, other) = (World::start().await, World::seeded(1).await);
-    former.config_map("a", "web").await;
-    former.service("s", json!({})).await;
-    former.user("old", "ann", &["configmaps", "services"]).await;
-    other.user("new", "ann", &["configmaps", "services"]).await;
+    let (old_cluster, other) = (TestCluster::start().await, TestCluster::seeded(1).await);
+    old_cluster.create_config_map("a", "web").await;
+    old_cluster.create_service("s", json!({})).await;
+    old_cluster
+        .create_user("old", "ann", &["configmaps", "services"])
+        .await;
+    other.create_user("new", "ann", &["configmaps", "services"]).await;
     let paths = [CONFIG_MAPS, "/api/v1/namespaces/default/services/s"];
     let codes = async |node: &Node, token: &str| {
         let [list, get] = paths.map(|path| req(path).token(token));
         [node.send(list).await.code, node.send(get).await.code]
     };
-    let node = former.node(1).await;
+    let node = old_cluster.start_node(1).await;
     assert_eq!(codes(&node, "old").await, [200; 2]);
     sleep(Duration::from_secs(1)).await;
 
     // A CA that no server has confirmed changes nothing.
-    let node = Node { world: other, ..node }.restart_offline().await;
+    let node = Node {
+        cluster: other,
+        ..node
+    }
+    .restart_offline()
+    .await;
     sleep(Duration::from_secs(70)).await;
     assert_eq!(codes(&node, "old").await, [200; 2]);
 
@@ -83,13 +90,17 @@ async fn joining_another_cluster_purges_old_tokens_and_user_data() {
 
 #[tokio::test(start_paused = true)]
 async fn offline_reads_are_limited_to_each_users_authorized_data() {
-    let world = World::start().await;
-    world.config_map("a", "web").await;
-    world.service("s", json!({})).await;
-    world.user("ann", "ann", &["configmaps", "services"]).await;
-    world.user("bob", "bob", &[]).await;
-    world.user("unseen", "ann", &["configmaps", "services"]).await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    cluster.create_config_map("a", "web").await;
+    cluster.create_service("s", json!({})).await;
+    cluster
+        .create_user("ann", "ann", &["configmaps", "services"])
+        .await;
+    cluster.create_user("bob", "bob", &[]).await;
+    cluster
+        .create_user("unseen", "ann", &["configmaps", "services"])
+        .await;
+    let node = cluster.start_node(1).await;
     for path in [CONFIG_MAPS, SERVICES] {
         for query in ["", "?resourceVersion=0"] {
             node.send(format!("{path}{query}")).await.ok();
@@ -130,17 +141,17 @@ async fn offline_reads_are_limited_to_each_users_authorized_data() {
 
 #[tokio::test(start_paused = true)]
 async fn without_self_subject_reviews_the_node_uses_a_token_review() {
-    let world = World::start().await;
+    let cluster = TestCluster::start().await;
     // kube-apiserver's default role, which allows self-reviews to everybody.
-    world
+    cluster
         .send("DELETE /apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:basic-user")
         .await;
-    world.grant("Group", "system:authenticated", json!([])).await;
-    world.config_map("a", "web").await;
+    cluster.grant("Group", "system:authenticated", json!([])).await;
+    cluster.create_config_map("a", "web").await;
     for (token, user) in [("ann", "ann"), ("ann-2", "ann"), ("bob", "bob")] {
-        world.user(token, user, &["configmaps", "pods"]).await;
+        cluster.create_user(token, user, &["configmaps", "pods"]).await;
     }
-    let node = world.node(1).await;
+    let node = cluster.start_node(1).await;
     for (token, path, code) in [
         ("ann", CONFIG_MAPS, 200),
         ("ann-2", PODS, 200),
@@ -149,7 +160,7 @@ async fn without_self_subject_reviews_the_node_uses_a_token_review() {
     ] {
         assert_eq!(node.send(req(path).token(token)).await.code, code, "{token}");
     }
-    assert_eq!(node.link.count(&["/tokenreviews"]), 3);
+    assert_eq!(node.link.count_requests(&["/tokenreviews"]), 3);
     let node = node.restart_offline().await;
     for (token, code) in [("ann", 200), ("ann-2", 200), ("bob", 503), ("forged", 503)] {
         assert_eq!(
@@ -162,17 +173,19 @@ async fn without_self_subject_reviews_the_node_uses_a_token_review() {
 
 #[tokio::test(start_paused = true)]
 async fn revoked_permissions_stay_revoked_offline() {
-    let world = World::start().await;
-    world.user("ann", "ann", &["configmaps", "services"]).await;
-    world.user("bob", "bob", &["configmaps"]).await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    cluster
+        .create_user("ann", "ann", &["configmaps", "services"])
+        .await;
+    cluster.create_user("bob", "bob", &["configmaps"]).await;
+    let node = cluster.start_node(1).await;
     let mut watch = node
         .watch(req(format!("{CONFIG_MAPS}?watch=true")).token("ann"))
         .await;
     node.send(req(SERVICES).token("ann")).await.ok();
     node.send(req(CONFIG_MAPS).token("bob")).await.ok();
-    world.user("ann", "ann", &[]).await;
-    world.tokens.lock().unwrap().remove("bob");
+    cluster.create_user("ann", "ann", &[]).await;
+    cluster.tokens.lock().unwrap().remove("bob");
     node.link.reset();
     assert_eq!(watch.expect("ERROR").await["code"], 403);
     sleep(Duration::from_secs(61)).await;
@@ -201,14 +214,14 @@ async fn revoked_permissions_stay_revoked_offline() {
 #[tokio::test(start_paused = true)]
 async fn a_running_stream_rejects_new_requests_a_minute_after_revocation() {
     for target in ["?resourceVersion=0", "?watch=true", "/a?resourceVersion=0"] {
-        let world = World::start().await;
-        world.config_map("a", "web").await;
-        world.user("ann", "ann", &["configmaps"]).await;
-        let node = world.node(1).await;
+        let cluster = TestCluster::start().await;
+        cluster.create_config_map("a", "web").await;
+        cluster.create_user("ann", "ann", &["configmaps"]).await;
+        let node = cluster.start_node(1).await;
         let _running = node
             .watch(req(format!("{CONFIG_MAPS}?watch=true")).token("ann"))
             .await;
-        world.user("ann", "ann", &[]).await;
+        cluster.create_user("ann", "ann", &[]).await;
         sleep(Duration::from_secs(60)).await;
         assert_eq!(
             node.respond(req(format!("{CONFIG_MAPS}{target}")).token("ann"))
@@ -221,19 +234,19 @@ async fn a_running_stream_rejects_new_requests_a_minute_after_revocation() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stream_switches_to_another_token_of_the_same_user() {
-    let world = World::start().await;
-    world.user("first", APP, &["configmaps"]).await;
-    world.user("second", APP, &["configmaps"]).await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    cluster.create_user("first", APP_ACCOUNT, &["configmaps"]).await;
+    cluster.create_user("second", APP_ACCOUNT, &["configmaps"]).await;
+    let node = cluster.start_node(1).await;
     let request = req(format!("{CONFIG_MAPS}?watch=true"));
     let mut watch = node.watch(request.clone().token("first")).await;
     drop(node.watch(request.token("second")).await);
-    assert_eq!(node.link.count(&[CONFIG_MAPS, "watch"]), 1);
-    world.tokens.lock().unwrap().remove("second");
+    assert_eq!(node.link.count_requests(&[CONFIG_MAPS, "watch"]), 1);
+    cluster.tokens.lock().unwrap().remove("second");
     node.link.reset();
-    world.config_map("a", "web").await;
+    cluster.create_config_map("a", "web").await;
     watch.expect("ADDED a").await;
-    world.tokens.lock().unwrap().clear();
+    cluster.tokens.lock().unwrap().clear();
     node.link.reset();
     assert_eq!(
         watch.event().await,
@@ -244,11 +257,11 @@ async fn a_stream_switches_to_another_token_of_the_same_user() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pool_scope_resource_forbidden_to_the_node_uses_a_per_user_stream() {
-    let world = World::start().await;
-    world.grant("Group", "system:nodes", json!([])).await;
-    world.user("ann", "ann", &["services"]).await;
-    world.service("s", json!({})).await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    cluster.grant("Group", "system:nodes", json!([])).await;
+    cluster.create_user("ann", "ann", &["services"]).await;
+    cluster.create_service("s", json!({})).await;
+    let node = cluster.start_node(1).await;
     node.watch(req(format!("{SERVICES}?watch=true")).token("ann"))
         .await
         .expect("ADDED s")
@@ -259,11 +272,11 @@ async fn a_pool_scope_resource_forbidden_to_the_node_uses_a_per_user_stream() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_starts_offline_gets_a_local_token_that_also_works_online() {
-    let world = World::start().await;
-    world.config_map("a", "web").await;
-    world.user("unused", APP, &["configmaps"]).await;
-    let pod = world.pod("p", "edge-1").await;
-    world.pod("elsewhere", "edge-2").await;
+    let cluster = TestCluster::start().await;
+    cluster.create_config_map("a", "web").await;
+    cluster.create_user("unused", APP_ACCOUNT, &["configmaps"]).await;
+    let pod = cluster.create_pod("p", "edge-1").await;
+    cluster.create_pod("elsewhere", "edge-2").await;
     let request = |account: &str, pod: &str| {
         let spec = json!({"boundObjectRef": {"kind": "Pod", "name": pod}});
         let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
@@ -278,19 +291,23 @@ async fn a_pod_that_starts_offline_gets_a_local_token_that_also_works_online() {
         let response = node.send(request("app", &name(&pod))).await.ok();
         response["status"]["token"].as_str().unwrap().to_owned()
     };
-    let (node, other) = (world.node(1).await, world.node(2).await);
+    let (node, other) = (cluster.start_node(1).await, cluster.start_node(2).await);
     node.send(PODS).await.ok();
     node.send(req(CONFIG_MAPS).token(&token(&node).await)).await.ok();
     let never_used = token(&node).await;
     let node = node.restart_offline().await;
-    let local = token(&node).await;
-    let claims: Value =
-        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(local.split('.').nth(1).unwrap()).unwrap()).unwrap();
+    let local_token = token(&node).await;
+    let claims: Value = serde_json::from_slice(
+        &URL_SAFE_NO_PAD
+            .decode(local_token.split('.').nth(1).unwrap())
+            .unwrap(),
+    )
+    .unwrap();
     assert_eq!(
         (&claims["iss"], &claims["sub"]),
-        (&json!("openyurt"), &json!(APP))
+        (&json!("openyurt"), &json!(APP_ACCOUNT))
     );
-    for token in [&never_used, &local] {
+    for token in [&never_used, &local_token] {
         assert_eq!(node.send(req(CONFIG_MAPS).token(token)).await.names(), ["a"]);
         assert_eq!(
             node.send(req(PODS).token(token)).await.code,
@@ -298,42 +315,42 @@ async fn a_pod_that_starts_offline_gets_a_local_token_that_also_works_online() {
             "a pod cannot read the node's cached data"
         );
     }
-    for refused in [
+    for rejected_request in [
         request("admin", "p"),
         request("app", "elsewhere"),
-        request("app", "p").token(&local),
+        request("app", "p").token(&local_token),
     ] {
-        assert_eq!(node.send(refused).await.code, 503);
+        assert_eq!(node.send(rejected_request).await.code, 503);
     }
     assert_eq!(
         other
-            .send(req(CONFIG_MAPS).token(&format!("{local}A")))
+            .send(req(CONFIG_MAPS).token(&format!("{local_token}A")))
             .await
             .code,
         401
     );
 
     let mut watch = node
-        .watch(req(format!("{CONFIG_MAPS}?watch=true")).token(&local))
+        .watch(req(format!("{CONFIG_MAPS}?watch=true")).token(&local_token))
         .await;
     watch.expect("ADDED a").await;
-    world.config_map("b", "web").await;
+    cluster.create_config_map("b", "web").await;
     node.set_online(true).await;
     watch.expect("ADDED b").await;
-    assert_eq!(node.send(req(PODS).token(&local)).await.code, 403);
+    assert_eq!(node.send(req(PODS).token(&local_token)).await.code, 403);
     node.set_online(false).await;
     for seconds in [3_601, 400 * 86_400] {
-        world.set_skew("edge-1", seconds);
-        node.send(req(CONFIG_MAPS).token(&local)).await.ok();
+        cluster.set_skew("edge-1", seconds);
+        node.send(req(CONFIG_MAPS).token(&local_token)).await.ok();
     }
-    world.set_skew("edge-1", 0);
+    cluster.set_skew("edge-1", 0);
     node.set_online(true).await;
-    world.delete(&format!("{PODS}/p")).await;
-    world.pod("p", "edge-1").await;
-    eventually(async || node.send(req(CONFIG_MAPS).token(&local)).await.code == 401).await;
+    cluster.delete(&format!("{PODS}/p")).await;
+    cluster.create_pod("p", "edge-1").await;
+    eventually(async || node.send(req(CONFIG_MAPS).token(&local_token)).await.code == 401).await;
     let node = node.restart_offline().await;
     assert_eq!(
-        node.send(req(CONFIG_MAPS).token(&local)).await.code,
+        node.send(req(CONFIG_MAPS).token(&local_token)).await.code,
         401,
         "the token of a deleted pod is rejected"
     );
@@ -341,11 +358,11 @@ async fn a_pod_that_starts_offline_gets_a_local_token_that_also_works_online() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_ca_takes_the_place_of_the_cluster_ca_for_followers() {
-    let (world, other) = (World::start().await, World::seeded(1).await);
+    let (cluster, other) = (TestCluster::start().await, TestCluster::seeded(1).await);
     let mut config = Config::for_node("edge-1", "site");
     config.client_ca_pem = Some(other.ca.certificate_pem().to_owned());
-    let node = world.node_with(config).await;
-    for (issuer, code) in [(&other, 200), (&world, 401)] {
+    let node = cluster.start_node_with(config).await;
+    for (issuer, code) in [(&other, 200), (&cluster, 401)] {
         let peer = issuer.certificate("system:node:edge-2", "system:nodes");
         assert_eq!(
             node.send(TestRequest {
@@ -361,20 +378,20 @@ async fn a_client_ca_takes_the_place_of_the_cluster_ca_for_followers() {
 
 #[tokio::test(start_paused = true)]
 async fn with_a_tenant_only_tokens_of_kube_system_are_replaced() {
-    let world = World::start().await;
-    world
-        .user("tenant", "system:serviceaccount:other:default", &["configmaps"])
+    let cluster = TestCluster::start().await;
+    cluster
+        .create_user("tenant", "system:serviceaccount:other:default", &["configmaps"])
         .await;
-    world
-        .user("system", "system:serviceaccount:kube-system:coredns", &["pods"])
+    cluster
+        .create_user("system", "system:serviceaccount:kube-system:coredns", &["pods"])
         .await;
-    world.user("app", APP, &["pods"]).await;
+    cluster.create_user("app", APP_ACCOUNT, &["pods"]).await;
     let metadata = json!({"name": "t", "annotations": {"kubernetes.io/service-account.name": "default"}});
     let secret = json!({"metadata": metadata, "type": "kubernetes.io/service-account-token", "data": {"token": STANDARD.encode("tenant")}});
-    world.create("/api/v1/namespaces/other/secrets", secret).await;
+    cluster.create("/api/v1/namespaces/other/secrets", secret).await;
     let mut config = Config::for_node("edge-1", "site");
     config.organizations.push("openyurt:tenant:other".to_owned());
-    let node = world.node_with(config).await;
+    let node = cluster.start_node_with(config).await;
     for (token, codes) in [
         ("system", [200, 403]),
         ("app", [403, 200]),

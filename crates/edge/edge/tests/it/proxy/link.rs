@@ -16,7 +16,7 @@ use machinery::{ApiError, Reason};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::World;
+use super::TestCluster;
 
 #[derive(Default)]
 pub(super) struct Link(Mutex<State>);
@@ -28,24 +28,24 @@ pub(super) struct State {
     /// The bytes of all responses.
     pub bytes: usize,
     /// Breaks the connection after this many more response bytes.
-    pub cut_after: Option<usize>,
+    pub break_after_bytes: Option<usize>,
     /// Watches from a lower resourceVersion get 410.
-    pub compacted: u64,
+    pub compacted_version: u64,
     /// Drops all traffic without an error.
-    pub is_silent: bool,
+    pub drops_traffic: bool,
     /// Leaders do not announce heartbeats, as with YurtHub.
     pub hides_heartbeat: bool,
     pub is_http2: bool,
     /// Connections are refused.
     pub is_down: bool,
     /// Requests whose target contains this text fail.
-    pub refused: Option<&'static str>,
+    pub failing_target: Option<&'static str>,
     /// The certificate that the node presents to its peers.
     pub certificate: kube_http::Peer,
     /// The time from which the cloud rejects the node's credential.
     pub expires: Option<jiff::Timestamp>,
     /// Each open response holds a clone.
-    open: Arc<()>,
+    open_response_counter: Arc<()>,
     reset: CancellationToken,
 }
 
@@ -60,11 +60,11 @@ impl Link {
     }
 
     pub(super) fn open_responses(&self) -> usize {
-        Arc::strong_count(&self.state().open) - 1
+        Arc::strong_count(&self.state().open_response_counter) - 1
     }
 
     /// How many requests contained all of these texts.
-    pub(super) fn count(&self, texts: &[&str]) -> usize {
+    pub(super) fn count_requests(&self, texts: &[&str]) -> usize {
         let state = self.state();
         state
             .requests
@@ -82,11 +82,11 @@ impl Link {
         let from = query
             .get("resourceVersion")
             .and_then(|text| text.parse::<u64>().ok());
-        let (is_silent, is_compacted, handles) = {
+        let (drops_traffic, is_compacted, handles) = {
             let mut state = self.state();
             if state.is_down
                 || state
-                    .refused
+                    .failing_target
                     .is_some_and(|text| request.uri().to_string().contains(text))
             {
                 return Err("connection refused".into());
@@ -94,14 +94,15 @@ impl Link {
             state
                 .requests
                 .push(format!("{} {}", request.method(), request.uri()));
-            let is_compacted = query.is_on("watch") && from.is_some_and(|from| from < state.compacted);
+            let is_compacted =
+                query.is_on("watch") && from.is_some_and(|from| from < state.compacted_version);
             (
-                state.is_silent,
+                state.drops_traffic,
                 is_compacted,
-                (state.open.clone(), state.reset.clone()),
+                (state.open_response_counter.clone(), state.reset.clone()),
             )
         };
-        if is_silent {
+        if drops_traffic {
             std::future::pending::<()>().await;
         }
         let version = if self.state().is_http2 {
@@ -124,23 +125,27 @@ impl Link {
         let chunks = futures::stream::unfold(
             (self, body, handles, false),
             async |(link, mut body, handles, is_cut)| {
+                let (_, reset) = &handles;
                 let frame = if is_cut {
                     None
                 } else {
-                    handles.1.run_until_cancelled(body.frame()).await
+                    reset.run_until_cancelled(body.frame()).await
                 };
                 let Some(frame) = frame else {
                     return Some((Err("connection reset".into()), (link, body, handles, true)));
                 };
                 let mut chunk = frame?.unwrap().into_data().unwrap();
-                if link.state().is_silent {
+                if link.state().drops_traffic {
                     std::future::pending::<()>().await;
                 }
                 let is_cut = {
                     let mut state = link.state();
-                    let cut = state.cut_after.take_if(|remaining| *remaining < chunk.len());
+                    let cut = state
+                        .break_after_bytes
+                        .take_if(|remaining| *remaining < chunk.len());
                     chunk.truncate(cut.unwrap_or(chunk.len()));
-                    state.cut_after = state.cut_after.map(|remaining| remaining - chunk.len());
+                    state.break_after_bytes =
+                        state.break_after_bytes.map(|remaining| remaining - chunk.len());
                     state.bytes += chunk.len();
                     cut.is_some()
                 };
@@ -152,15 +157,15 @@ impl Link {
 }
 
 /// Builds one node's client for the cloud and the leaders, routed through `link`.
-pub(super) fn cloud(world: &Arc<World>, node: &str, link: &Arc<Link>) -> Cloud {
+pub(super) fn cloud(cluster: &Arc<TestCluster>, node: &str, link: &Arc<Link>) -> Cloud {
     let user = UserInfo::new(format!("system:node:{node}"), &["system:nodes"]);
-    let (world, link) = (world.clone(), link.clone());
-    link.state().certificate = world.certificate(&user.name, "system:nodes");
-    let (env, ca) = (world.env.clone(), world.ca.certificate_pem().to_owned());
+    let (cluster, link) = (cluster.clone(), link.clone());
+    link.state().certificate = cluster.certificate(&user.name, "system:nodes");
+    let (env, ca) = (cluster.env.clone(), cluster.ca.certificate_pem().to_owned());
     Cloud::from_fn(env, ca, move |identity, request| {
         if let Some(host) = request.uri().host() {
             let certificate = link.state().certificate.clone();
-            let Some((leader, link)) = world.peers.lock().unwrap().get(host).cloned() else {
+            let Some((leader, link)) = cluster.peers.lock().unwrap().get(host).cloned() else {
                 return Box::pin(async { Err("no route to host".into()) });
             };
             return Box::pin(link.transmit(request, move |request| {
@@ -168,26 +173,26 @@ pub(super) fn cloud(world: &Arc<World>, node: &str, link: &Arc<Link>) -> Cloud {
             }));
         }
         let user = match (identity, request.headers().get("authorization")) {
-            (Identity::Node, _) if link.state().expires.is_some_and(|time| time < world.env.now()) => None,
+            (Identity::Node, _) if link.state().expires.is_some_and(|time| time < cluster.env.now()) => None,
             (Identity::Node, _) => Some(user.clone()),
             (Identity::Caller, None) => Some(UserInfo::anonymous()),
-            (Identity::Caller, Some(header)) => world
+            (Identity::Caller, Some(header)) => cluster
                 .tokens
                 .lock()
                 .unwrap()
                 .get(header.to_str().unwrap().trim_start_matches("Bearer "))
                 .cloned(),
         };
-        let world = world.clone();
+        let cluster = cluster.clone();
         Box::pin(
             link.clone()
-                .transmit(request, move |request| Box::pin(serve(world, user, request))),
+                .transmit(request, move |request| Box::pin(serve(cluster, user, request))),
         )
     })
 }
 
 /// Serves a request as the API server, with a table of tokens in place of an authenticator.
-async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>) -> Response<Body> {
+async fn serve(cluster: Arc<TestCluster>, user: Option<UserInfo>, request: Request<Body>) -> Response<Body> {
     let Some(user) = user else {
         return respond::error(
             &ApiError::new(Reason::Unauthorized, "Unauthorized"),
@@ -210,7 +215,7 @@ async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>
         let attributes = json!({"verb": "create", "resource": "serviceaccounts", "subresource": "token"});
         let review =
             json!({"spec": {"user": user.name, "groups": user.groups, "resourceAttributes": attributes}});
-        let review = world
+        let review = cluster
             .create("/apis/authorization.k8s.io/v1/subjectaccessreviews", review)
             .await;
         if review["status"]["allowed"] != true {
@@ -221,9 +226,9 @@ async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>
         let token = format!(
             "e30.{}.{}",
             URL_SAFE_NO_PAD.encode(claims.to_string()),
-            world.env.suffix(20)
+            cluster.env.suffix(20)
         );
-        world
+        cluster
             .tokens
             .lock()
             .unwrap()
@@ -233,7 +238,7 @@ async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>
     }
     if request.uri().path().ends_with("/tokenreviews") && user.is_in_group("system:nodes") {
         let mut review: serde_json::Value = serde_json::from_slice(request.body()).unwrap();
-        let owner = world
+        let owner = cluster
             .tokens
             .lock()
             .unwrap()
@@ -245,5 +250,5 @@ async fn serve(world: Arc<World>, user: Option<UserInfo>, request: Request<Body>
         );
         return respond::json(StatusCode::CREATED, &review);
     }
-    world.instance().handle(request.map(Body::from), user).await
+    cluster.instance().handle(request.map(Body::from), user).await
 }

@@ -52,19 +52,19 @@ const MERGE: &str = "application/merge-patch+json";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(200);
 
 /// A proxy, and the link that leads to it.
-type Leader = (Arc<Proxy>, Arc<Link>);
+type PeerProxy = (Arc<Proxy>, Arc<Link>);
 
 /// The cloud, and the network among the nodes.
-struct World {
+struct TestCluster {
     env: Env,
     instance: Mutex<restore::ServerInstance>,
     /// How many seconds each node's clock is ahead.
-    skews: Arc<Mutex<BTreeMap<String, i64>>>,
+    clock_skews: Arc<Mutex<BTreeMap<String, i64>>>,
     ca: CertificateAuthority,
     /// The user of each bearer token.
     tokens: Mutex<BTreeMap<String, UserInfo>>,
     /// The running proxies by address.
-    peers: Mutex<BTreeMap<String, Leader>>,
+    peers: Mutex<BTreeMap<String, PeerProxy>>,
 }
 
 /// A request under construction: `METHOD TARGET` or just the target of a GET.
@@ -170,7 +170,7 @@ fn version(object: &Value) -> u64 {
         .unwrap()
 }
 
-impl World {
+impl TestCluster {
     async fn start() -> Arc<Self> {
         Self::seeded(0).await
     }
@@ -180,27 +180,27 @@ impl World {
             random: Arc::new(clock::SeededRandom::named(seed, "edge")),
             ..testplane::paused_env()
         };
-        let world = Arc::new(Self {
+        let cluster = Arc::new(Self {
             instance: Mutex::new(restore::ServerInstance::start(SimDisk::new(1), &env).await),
-            skews: Arc::default(),
+            clock_skews: Arc::default(),
             ca: CertificateAuthority::create("ca", env.now(), &env).unwrap(),
             tokens: Mutex::default(),
             peers: Mutex::default(),
             env,
         });
         for namespace in ["default", "kube-system", "other"] {
-            world
+            cluster
                 .send(req("POST /api/v1/namespaces").json(&json!({"metadata": {"name": namespace}})))
                 .await;
         }
         let everything = json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]});
-        world.grant("Group", "system:nodes", json!([everything])).await;
+        cluster.grant("Group", "system:nodes", json!([everything])).await;
         let basics = json!([
             {"apiGroups": ["*"], "resources": ["selfsubjectreviews", "selfsubjectaccessreviews"], "verbs": ["create"]},
             {"nonResourceURLs": ["*"], "verbs": ["get"]},
         ]);
-        world.grant("Group", "system:authenticated", basics).await;
-        world
+        cluster.grant("Group", "system:authenticated", basics).await;
+        cluster
     }
 
     /// Sends a request directly to the cloud as administrator.
@@ -229,7 +229,7 @@ impl World {
             .ok();
     }
 
-    async fn config_map(&self, name: &str, app: &str) -> Value {
+    async fn create_config_map(&self, name: &str, app: &str) -> Value {
         self.create(
             CONFIG_MAPS,
             json!({"metadata": {"name": name, "labels": {"app": app}}}),
@@ -237,18 +237,18 @@ impl World {
         .await
     }
 
-    async fn system_config_map(&self, metadata: Value, data: Value) {
+    async fn create_system_config_map(&self, metadata: Value, data: Value) {
         let path = "/api/v1/namespaces/kube-system/configmaps";
         self.create(path, json!({"metadata": metadata, "data": data}))
             .await;
     }
 
-    async fn service(&self, name: &str, annotations: Value) -> Value {
+    async fn create_service(&self, name: &str, annotations: Value) -> Value {
         let service = json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"ports": [{"name": "https", "port": 443}]}});
         self.create("/api/v1/namespaces/default/services", service).await
     }
 
-    async fn pod(&self, name: &str, node: &str) -> Value {
+    async fn create_pod(&self, name: &str, node: &str) -> Value {
         self.send(
             req("POST /api/v1/namespaces/default/serviceaccounts")
                 .json(&json!({"metadata": {"name": "app"}})),
@@ -292,7 +292,7 @@ impl World {
     }
 
     /// Registers `token` for a user who may read `resources`.
-    async fn user(&self, token: &str, user: &str, resources: &[&str]) {
+    async fn create_user(&self, token: &str, user: &str, resources: &[&str]) {
         self.tokens
             .lock()
             .unwrap()
@@ -319,18 +319,18 @@ impl World {
     }
 
     /// Starts the proxy of the node `edge-N`, whose address is `10.0.0.N`.
-    async fn node(self: &Arc<Self>, number: u8) -> Node {
-        self.node_with(Config::for_node(&format!("edge-{number}"), "site"))
+    async fn start_node(self: &Arc<Self>, number: u8) -> Node {
+        self.start_node_with(Config::for_node(&format!("edge-{number}"), "site"))
             .await
     }
 
-    async fn node_with(self: &Arc<Self>, config: Config) -> Node {
+    async fn start_node_with(self: &Arc<Self>, config: Config) -> Node {
         Node::start(self.clone(), Arc::new(config), SimDisk::new(1), true).await
     }
 }
 
 struct Node {
-    world: Arc<World>,
+    cluster: Arc<TestCluster>,
     config: Arc<Config>,
     disk: SimDisk,
     proxy: Arc<Proxy>,
@@ -344,11 +344,11 @@ struct Node {
 }
 
 impl Node {
-    async fn start(world: Arc<World>, config: Arc<Config>, disk: SimDisk, online: bool) -> Self {
+    async fn start(cluster: Arc<TestCluster>, config: Arc<Config>, disk: SimDisk, online: bool) -> Self {
         let (link, pool_link) = (Arc::<Link>::default(), Arc::<Link>::default());
-        let cloud = link::cloud(&world, &config.node_name, &link);
+        let cloud = link::cloud(&cluster, &config.node_name, &link);
         cloud.set_online(online);
-        let (stop, env) = (CancellationToken::new(), world.env_of(&config.node_name));
+        let (stop, env) = (CancellationToken::new(), cluster.env_of(&config.node_name));
         let mirror = Mirror::open(Arc::new(disk.clone()), b"secret", &env).unwrap();
         let mut supervisor = runtime::Supervisor::new(stop.clone());
         let registry = &mut Default::default();
@@ -362,7 +362,7 @@ impl Node {
         )
         .unwrap();
         let address = config.node_name.replace("edge-", "10.0.0.");
-        world
+        cluster
             .peers
             .lock()
             .unwrap()
@@ -370,7 +370,7 @@ impl Node {
         let stopped = tokio::spawn(async { supervisor.run(WAIT_TIMEOUT).await.unwrap() });
         eventually(async || proxy.ready().is_ok()).await;
         Self {
-            world,
+            cluster,
             config,
             disk,
             proxy,
@@ -386,14 +386,14 @@ impl Node {
     async fn restart_offline(self) -> Self {
         self.stop.cancel();
         self.stopped.await.unwrap();
-        Self::start(self.world, self.config, self.disk, false).await
+        Self::start(self.cluster, self.config, self.disk, false).await
     }
 
     /// Simulates a power loss, and restarts the proxy without the cloud.
     async fn crash_offline(self, seed: u64) -> Self {
         let disk = self.disk.after_crash(seed);
         self.stop.cancel();
-        Self::start(self.world, self.config, disk, false).await
+        Self::start(self.cluster, self.config, disk, false).await
     }
 
     async fn set_online(&self, online: bool) {

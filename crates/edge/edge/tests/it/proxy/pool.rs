@@ -4,20 +4,24 @@ use tokio::time::Instant;
 
 use super::*;
 
+/// The query parameter that identifies a proxy's full list.
+const FULL_LIST_QUERY: &str = "limit=500";
+
 /// Starts a cloud in which the nodes `edge-1` to `edge-<leaders>` are the pool's leaders.
-async fn world_with_leaders(leaders: u8) -> Arc<World> {
-    let world = World::start().await;
+async fn cluster_with_leaders(leaders: u8) -> Arc<TestCluster> {
+    let cluster = TestCluster::start().await;
     let leaders: Vec<_> = (1..=leaders)
         .map(|number| format!("edge-{number}/10.0.0.{number}"))
         .collect();
     let metadata =
         json!({"name": "leader-hub-site", "labels": {"openyurt.io/configmap-name": "leader-hub-site"}});
     let data = json!({"leaders": leaders.join(","), "pool-scoped-metadata": "/v1/services", "enable-leader-election": "true"});
-    world.system_config_map(metadata, data).await;
-    world.service("first", json!({})).await;
-    world
+    cluster.create_system_config_map(metadata, data).await;
+    cluster.create_service("first", json!({})).await;
+    cluster
 }
 
+/// Opens a watch of Services and consumes its initial event.
 async fn watch_services(node: &Node) -> Watch {
     let mut watch = node.watch(format!("{SERVICES}?watch=true")).await;
     watch.expect("ADDED first").await;
@@ -26,27 +30,30 @@ async fn watch_services(node: &Node) -> Watch {
 
 #[tokio::test(start_paused = true)]
 async fn followers_read_pool_scope_resources_only_from_the_leader() {
-    let world = world_with_leaders(1).await;
-    let (leader, followers) = (world.node(1).await, [world.node(2).await, world.node(3).await]);
+    let cluster = cluster_with_leaders(1).await;
+    let (leader, followers) = (
+        cluster.start_node(1).await,
+        [cluster.start_node(2).await, cluster.start_node(3).await],
+    );
     let mut watches = [
         watch_services(&followers[0]).await,
         watch_services(&followers[1]).await,
     ];
     followers[1].set_online(false).await;
     sleep(Duration::from_secs(700)).await;
-    world.service("second", json!({})).await;
+    cluster.create_service("second", json!({})).await;
     for (follower, watch) in followers.iter().zip(&mut watches) {
         watch.expect("ADDED second").await;
-        assert_eq!(follower.link.count(&[SERVICES]), 0);
+        assert_eq!(follower.link.count_requests(&[SERVICES]), 0);
         assert_eq!(follower.proxy.status().leader.as_deref(), Some("edge-1"));
     }
-    assert_eq!(leader.link.count(&[SERVICES, "limit=500"]), 1);
+    assert_eq!(leader.link.count_requests(&[SERVICES, FULL_LIST_QUERY]), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_serves_only_authorized_callers() {
-    let world = world_with_leaders(1).await;
-    let leader = world.node(1).await;
+    let cluster = cluster_with_leaders(1).await;
+    let leader = cluster.start_node(1).await;
     for (user, group, target, code) in [
         ("system:node:edge-2", "system:nodes", SERVICES, 200),
         ("system:node:edge-2", "system:nodes", "/api/v1/secrets", 403),
@@ -59,7 +66,7 @@ async fn the_leader_serves_only_authorized_callers() {
         ),
         ("ann", "staff", SERVICES, 403),
     ] {
-        let peer = world.certificate(user, group);
+        let peer = cluster.certificate(user, group);
         assert_eq!(
             leader
                 .send(TestRequest {
@@ -82,18 +89,18 @@ async fn a_follower_fails_over_within_seconds_and_fails_back_without_a_relist() 
         ("silence", 6),
         ("silence of YurtHub", 10),
     ] {
-        let world = world_with_leaders(1).await;
-        let (leader, follower) = (world.node(1).await, world.node(2).await);
+        let cluster = cluster_with_leaders(1).await;
+        let (leader, follower) = (cluster.start_node(1).await, cluster.start_node(2).await);
         leader.pool_link.state().hides_heartbeat = failure.ends_with("YurtHub");
         let mut watch = watch_services(&follower).await;
         leader.pool_link.state().is_down = failure == "reset";
-        leader.pool_link.state().is_silent = failure.starts_with("silence");
+        leader.pool_link.state().drops_traffic = failure.starts_with("silence");
         leader.set_online(failure != "no cloud").await;
         if failure == "reset" {
             leader.pool_link.reset();
         }
         let began = Instant::now();
-        world.service("second", json!({})).await;
+        cluster.create_service("second", json!({})).await;
         watch.expect("ADDED second").await;
         assert!(
             began.elapsed().as_secs() <= seconds,
@@ -103,20 +110,31 @@ async fn a_follower_fails_over_within_seconds_and_fails_back_without_a_relist() 
         assert_eq!(follower.proxy.status().leader, None);
 
         leader.pool_link.state().is_down = false;
-        leader.pool_link.state().is_silent = false;
+        leader.pool_link.state().drops_traffic = false;
         leader.set_online(true).await;
         eventually(async || follower.proxy.status().leader.is_some()).await;
-        world.service("third", json!({})).await;
+        cluster.create_service("third", json!({})).await;
         watch.expect("ADDED third").await;
-        assert_eq!(follower.link.count(&[SERVICES, "limit=500"]), 0, "{failure}");
-        assert_eq!(leader.pool_link.count(&["limit=500"]), 1, "{failure}");
+        assert_eq!(
+            follower.link.count_requests(&[SERVICES, FULL_LIST_QUERY]),
+            0,
+            "{failure}"
+        );
+        assert_eq!(
+            leader.pool_link.count_requests(&[FULL_LIST_QUERY]),
+            1,
+            "{failure}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_prefers_another_leader_to_the_cloud() {
-    let world = world_with_leaders(2).await;
-    let (leaders, follower) = ([world.node(1).await, world.node(2).await], world.node(3).await);
+    let cluster = cluster_with_leaders(2).await;
+    let (leaders, follower) = (
+        [cluster.start_node(1).await, cluster.start_node(2).await],
+        cluster.start_node(3).await,
+    );
     let mut watch = watch_services(&follower).await;
     let first = follower.proxy.status().leader.unwrap();
     let failing_leader = leaders
@@ -125,7 +143,7 @@ async fn a_follower_prefers_another_leader_to_the_cloud() {
         .unwrap();
     failing_leader.pool_link.state().is_down = true;
     failing_leader.pool_link.reset();
-    world.service("second", json!({})).await;
+    cluster.create_service("second", json!({})).await;
     watch.expect("ADDED second").await;
     assert!(
         follower
@@ -134,20 +152,20 @@ async fn a_follower_prefers_another_leader_to_the_cloud() {
             .leader
             .is_some_and(|leader| leader != first)
     );
-    assert_eq!(follower.link.count(&[SERVICES]), 0);
+    assert_eq!(follower.link.count_requests(&[SERVICES]), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_was_ahead_misses_no_deletion_that_its_leader_found_by_relisting() {
-    let world = world_with_leaders(1).await;
-    let (leader, follower) = (world.node(1).await, world.node(2).await);
+    let cluster = cluster_with_leaders(1).await;
+    let (leader, follower) = (cluster.start_node(1).await, cluster.start_node(2).await);
     let mut watch = watch_services(&follower).await;
     leader.set_online(false).await;
-    world.service("second", json!({})).await;
+    cluster.create_service("second", json!({})).await;
     watch.expect("ADDED second").await;
     follower.set_online(false).await;
-    world.delete("/api/v1/namespaces/default/services/first").await;
-    leader.link.state().compacted = version(&world.send(SERVICES).await.ok());
+    cluster.delete("/api/v1/namespaces/default/services/first").await;
+    leader.link.state().compacted_version = version(&cluster.send(SERVICES).await.ok());
     leader.set_online(true).await;
     watch.expect("DELETED first").await;
 }

@@ -7,7 +7,7 @@ use k8s_client::{BoxError, Cache, CacheOptions, Client};
 
 use super::*;
 
-const PATH: &str = "/apis/iot.openyurt.io/v1alpha1/namespaces/default/devices";
+const DEVICES_PATH: &str = "/apis/iot.openyurt.io/v1alpha1/namespaces/default/devices";
 
 async fn connect(node: &Node) -> (Client, Cache) {
     let proxy = node.proxy.clone();
@@ -48,7 +48,7 @@ async fn write_readings(node: &Node, (client, cache): &(Client, Cache)) {
 #[tokio::test(start_paused = true)]
 async fn a_cache_restarts_offline_with_every_change_except_its_own_readings() {
     for is_selectable in [true, false] {
-        let world = World::start().await;
+        let cluster = TestCluster::start().await;
         let mut crd = edge_api::crds()
             .into_iter()
             .find(|crd| crd["spec"]["names"]["kind"] == "Device")
@@ -56,11 +56,11 @@ async fn a_cache_restarts_offline_with_every_change_except_its_own_readings() {
         if !is_selectable {
             crd["spec"]["versions"][0]["selectableFields"] = json!([]);
         }
-        world
+        cluster
             .create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
             .await;
-        world.user("dock", "dock", &[]).await;
-        world
+        cluster.create_user("dock", "dock", &[]).await;
+        cluster
             .grant(
                 "User",
                 "dock",
@@ -74,31 +74,33 @@ async fn a_cache_restarts_offline_with_every_change_except_its_own_readings() {
             let spec = json!({"nodePool": "a", "serviceName": "s", "profileName": "p", "notify": false, "description": "x".repeat(8_000)});
             json!({"apiVersion": DEVICES.api_version(), "kind": "Device", "metadata": {"name": name}, "spec": spec})
         };
-        world.create(PATH, device("meter")).await;
-        let mut node = world.node(1).await;
-        let mut dock = connect(&node).await;
+        cluster.create(DEVICES_PATH, device("meter")).await;
+        let mut node = cluster.start_node(1).await;
+        let mut iot_client = connect(&node).await;
         for change in [
-            req(format!("PATCH {PATH}/meter")).json(&json!({"spec": {"managed": true}})),
-            req(format!("POST {PATH}")).json(&device("valve")),
-            req(format!("DELETE {PATH}/valve")),
+            req(format!("PATCH {DEVICES_PATH}/meter")).json(&json!({"spec": {"managed": true}})),
+            req(format!("POST {DEVICES_PATH}")).json(&device("valve")),
+            req(format!("DELETE {DEVICES_PATH}/valve")),
         ] {
-            write_readings(&node, &dock).await;
+            write_readings(&node, &iot_client).await;
             // In one of the runs, the cursor of the proxy's stream has expired.
-            node.link.state().compacted = u64::from(is_selectable) * version(&world.send(PATH).await.ok());
-            world.send(change).await.ok();
+            node.link.state().compacted_version =
+                u64::from(is_selectable) * version(&cluster.send(DEVICES_PATH).await.ok());
+            cluster.send(change).await.ok();
             let is_current = async |cache: &Cache| {
                 Value::from_iter(cache.list().iter().map(|device| Value::clone(device)))
-                    == world.send(PATH).await.ok()["items"]
+                    == cluster.send(DEVICES_PATH).await.ok()["items"]
             };
             sleep(Duration::from_secs(3)).await;
-            write_readings(&node, &dock).await;
+            write_readings(&node, &iot_client).await;
 
-            drop(dock);
+            drop(iot_client);
             node = node.restart_offline().await;
-            dock = connect(&node).await;
-            let desired = world.send(PATH).await.ok();
+            iot_client = connect(&node).await;
+            let (_, cache) = &iot_client;
+            let desired = cluster.send(DEVICES_PATH).await.ok();
             assert_eq!(
-                Vec::from_iter(dock.1.list().iter().map(|device| &device["spec"])),
+                Vec::from_iter(cache.list().iter().map(|device| &device["spec"])),
                 Vec::from_iter(
                     desired["items"]
                         .as_array()
@@ -108,7 +110,7 @@ async fn a_cache_restarts_offline_with_every_change_except_its_own_readings() {
                 ),
             );
             node.set_online(true).await;
-            eventually(async || is_current(&dock.1).await).await;
+            eventually(async || is_current(cache).await).await;
         }
     }
 }

@@ -4,19 +4,19 @@ use super::*;
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
-async fn with_config_maps() -> (Arc<World>, Node) {
-    let world = World::start().await;
+async fn with_config_maps() -> (Arc<TestCluster>, Node) {
+    let cluster = TestCluster::start().await;
     for (name, app) in [("a", "web"), ("b", "db"), ("c", "web")] {
-        world.config_map(name, app).await;
+        cluster.create_config_map(name, app).await;
     }
-    let node = world.node(1).await;
-    (world, node)
+    let node = cluster.start_node(1).await;
+    (cluster, node)
 }
 
 #[tokio::test(start_paused = true)]
 async fn listed_objects_are_served_after_an_offline_restart_with_selectors_and_pages() {
-    let (world, node) = with_config_maps().await;
-    world
+    let (cluster, node) = with_config_maps().await;
+    cluster
         .create(
             "/api/v1/namespaces/other/configmaps",
             json!({"metadata": {"name": "x"}}),
@@ -44,7 +44,7 @@ async fn listed_objects_are_served_after_an_offline_restart_with_selectors_and_p
     );
     assert_eq!(
         node.send(format!("{CONFIG_MAPS}/b")).await.ok(),
-        world.send(format!("{CONFIG_MAPS}/b")).await.ok()
+        cluster.send(format!("{CONFIG_MAPS}/b")).await.ok()
     );
     assert_eq!(node.send(format!("{CONFIG_MAPS}/nothing")).await.code, 404);
 
@@ -70,7 +70,7 @@ async fn listed_objects_are_served_after_an_offline_restart_with_selectors_and_p
 
 #[tokio::test(start_paused = true)]
 async fn forwarded_and_offline_responses_match_in_every_format() {
-    let (world, node) = with_config_maps().await;
+    let (cluster, node) = with_config_maps().await;
     let metadata =
         |media: &str, list: &str| format!("{media};as=PartialObjectMetadata{list};g=meta.k8s.io;v=v1");
     let mut cases = Vec::new();
@@ -88,7 +88,7 @@ async fn forwarded_and_offline_responses_match_in_every_format() {
     for online in [true, false] {
         node.set_online(online).await;
         for case in &cases {
-            let (from_proxy, from_cloud) = (node.send(case.clone()).await, world.send(case.clone()).await);
+            let (from_proxy, from_cloud) = (node.send(case.clone()).await, cluster.send(case.clone()).await);
             let media = |reply: &Reply| {
                 reply.headers["content-type"]
                     .to_str()
@@ -133,9 +133,9 @@ async fn table_and_paged_reads_store_full_objects() {
 
 #[tokio::test(start_paused = true)]
 async fn narrower_and_older_lists_do_not_damage_a_stored_one() {
-    let (world, node) = with_config_maps().await;
-    let old = version(&world.send(CONFIG_MAPS).await.ok());
-    world.config_map("d", "db").await;
+    let (cluster, node) = with_config_maps().await;
+    let old = version(&cluster.send(CONFIG_MAPS).await.ok());
+    cluster.create_config_map("d", "db").await;
     node.send(CONFIG_MAPS).await.ok();
     assert!(
         node.send(format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Dnothing"))
@@ -160,7 +160,7 @@ async fn narrower_and_older_lists_do_not_damage_a_stored_one() {
 async fn online_only_reads_with_a_resource_version_are_served_locally() {
     let (_world, node) = with_config_maps().await;
     node.send(format!("{CONFIG_MAPS}?resourceVersion=0")).await.ok();
-    let before = node.link.count(&[CONFIG_MAPS]);
+    let before = node.link.count_requests(&[CONFIG_MAPS]);
     assert_eq!(
         node.send(format!("{CONFIG_MAPS}?resourceVersion=0&limit=1"))
             .await
@@ -168,20 +168,20 @@ async fn online_only_reads_with_a_resource_version_are_served_locally() {
         ["a", "b", "c"]
     );
     node.send(format!("{CONFIG_MAPS}/a?resourceVersion=0")).await.ok();
-    assert_eq!(node.link.count(&[CONFIG_MAPS]), before);
+    assert_eq!(node.link.count_requests(&[CONFIG_MAPS]), before);
     node.send(CONFIG_MAPS).await.ok();
     node.send(format!("{CONFIG_MAPS}/a")).await.ok();
-    assert_eq!(node.link.count(&[CONFIG_MAPS]), before + 2);
+    assert_eq!(node.link.count_requests(&[CONFIG_MAPS]), before + 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_offline_get_has_the_newest_state_that_was_read() {
-    let (world, node) = with_config_maps().await;
+    let (cluster, node) = with_config_maps().await;
     node.send(CONFIG_MAPS).await.ok();
-    world
+    cluster
         .patch(&format!("{CONFIG_MAPS}/a"), json!({"data": {"k": "new"}}))
         .await;
-    world.delete(&format!("{CONFIG_MAPS}/b")).await;
+    cluster.delete(&format!("{CONFIG_MAPS}/b")).await;
     for name in ["a", "b"] {
         node.send(format!("{CONFIG_MAPS}/{name}")).await;
     }
@@ -234,10 +234,10 @@ async fn uncached_objects_get_503_and_only_known_absent_ones_get_404() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cached_api_error_is_served_offline_until_a_read_succeeds() {
-    let (world, node) = with_config_maps().await;
+    let (cluster, node) = with_config_maps().await;
     let requests = [CONFIG_MAPS, &format!("{CONFIG_MAPS}/a")].map(|path| req(path).token("ann"));
     for (resources, code) in [(&[][..], 403), (&["configmaps"], 200), (&[], 403)] {
-        world.user("ann", "ann", resources).await;
+        cluster.create_user("ann", "ann", resources).await;
         for online in [true, false] {
             node.set_online(online).await;
             for request in &requests {
@@ -249,12 +249,15 @@ async fn a_cached_api_error_is_served_offline_until_a_read_succeeds() {
 
 #[tokio::test(start_paused = true)]
 async fn custom_resources_and_discovery_are_served_offline() {
-    let (world, node) = with_config_maps().await;
+    let (cluster, node) = with_config_maps().await;
     let path = "/apis/example.com/v1/namespaces/default/mice";
-    world
+    cluster
         .create_crd("example.com", "v1", "Mouse", "mice", "Namespaced")
         .await;
-    world.create(path, json!({"apiVersion": "example.com/v1", "kind": "Mouse", "metadata": {"name": "m"}, "schedule": "daily"})).await;
+    let mouse = json!({
+        "apiVersion": "example.com/v1", "kind": "Mouse", "metadata": {"name": "m"}, "schedule": "daily",
+    });
+    cluster.create(path, mouse).await;
     let aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
     let requests = [
         req(path).header("accept", &format!("{PROTOBUF},application/json")),
@@ -288,16 +291,16 @@ async fn custom_resources_and_discovery_are_served_offline() {
 #[tokio::test(start_paused = true)]
 async fn a_watched_custom_resource_is_stored_and_evicted_with_its_crd() {
     const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let (world, node) = with_config_maps().await;
+    let (cluster, node) = with_config_maps().await;
     let (mice, cats) = ("/apis/example.com/v1/mice", "/apis/example.com/v1/cats");
     for (kind, plural) in [("Mouse", "mice"), ("Cat", "cats")] {
-        world
+        cluster
             .create_crd("example.com", "v1", kind, plural, "Cluster")
             .await;
     }
     let mut watch = node.watch(format!("{mice}?watch=true")).await;
     for name in ["m1", "m2"] {
-        world
+        cluster
             .create(
                 mice,
                 json!({"apiVersion": "example.com/v1", "kind": "Mouse", "metadata": {"name": name}}),
@@ -305,14 +308,14 @@ async fn a_watched_custom_resource_is_stored_and_evicted_with_its_crd() {
             .await;
         watch.expect(&format!("ADDED {name}")).await;
     }
-    world.delete(&format!("{mice}/m1")).await;
-    let latest = world
+    cluster.delete(&format!("{mice}/m1")).await;
+    let latest = cluster
         .patch(&format!("{mice}/m2"), json!({"schedule": "daily"}))
         .await;
     watch.expect("DELETED m1").await;
     watch.expect("MODIFIED m2").await;
     node.send(cats).await.ok();
-    world.delete(&format!("{CRDS}/cats.example.com")).await;
+    cluster.delete(&format!("{CRDS}/cats.example.com")).await;
     eventually(async || node.send(cats).await.code == 404).await;
     let metadata = req(CRDS).header(
         "accept",
@@ -329,12 +332,12 @@ async fn a_watched_custom_resource_is_stored_and_evicted_with_its_crd() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pool_scope_resource_that_the_cloud_lacks_is_not_found() {
-    let world = World::start().await;
+    let cluster = TestCluster::start().await;
     let mut config = Config::for_node("edge-1", "site");
     config
         .pool_scope
         .push(("example.com".into(), "v1".into(), "mice".into()));
-    let node = world.node_with(config).await;
+    let node = cluster.start_node_with(config).await;
     for query in ["", "?resourceVersion=0", "?watch=true"] {
         assert_eq!(
             node.respond(format!("/apis/example.com/v1/mice{query}"))
@@ -350,7 +353,7 @@ async fn a_pool_scope_resource_that_the_cloud_lacks_is_not_found() {
 async fn a_read_falls_back_to_the_mirror_before_its_timeout() {
     let (_world, node) = with_config_maps().await;
     node.send(CONFIG_MAPS).await.ok();
-    node.link.state().is_silent = true;
+    node.link.state().drops_traffic = true;
     for target in ["?timeoutSeconds=5", "/a?timeout=5s"] {
         let began = tokio::time::Instant::now();
         node.send(format!("{CONFIG_MAPS}{target}")).await.ok();

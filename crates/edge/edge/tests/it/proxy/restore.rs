@@ -71,16 +71,21 @@ impl ServerInstance {
 
 /// A node's clock: the cloud's time plus the node's skew.
 #[derive(Debug)]
-struct NodeClock(Env, Arc<Mutex<BTreeMap<String, i64>>>, String);
+struct NodeClock {
+    cloud_env: Env,
+    /// The skew of each node, in seconds.
+    skews: Arc<Mutex<BTreeMap<String, i64>>>,
+    node: String,
+}
 
 impl Clock for NodeClock {
     fn now(&self) -> Timestamp {
-        let skew = self.1.lock().unwrap().get(&self.2).copied().unwrap_or(0);
-        self.0.now() + SignedDuration::from_secs(skew)
+        let skew = self.skews.lock().unwrap().get(&self.node).copied().unwrap_or(0);
+        self.cloud_env.now() + SignedDuration::from_secs(skew)
     }
 }
 
-impl World {
+impl TestCluster {
     pub(super) fn instance(&self) -> ServerInstance {
         self.instance.lock().unwrap().clone()
     }
@@ -114,12 +119,16 @@ impl World {
 
     /// Sets how far a node's clock is ahead of the cloud's.
     pub(super) fn set_skew(&self, node: &str, seconds: i64) {
-        self.skews.lock().unwrap().insert(node.to_owned(), seconds);
+        self.clock_skews.lock().unwrap().insert(node.to_owned(), seconds);
     }
 
     pub(super) fn env_of(&self, node: &str) -> Env {
         Env {
-            clock: Arc::new(NodeClock(self.env.clone(), self.skews.clone(), node.to_owned())),
+            clock: Arc::new(NodeClock {
+                cloud_env: self.env.clone(),
+                skews: self.clock_skews.clone(),
+                node: node.to_owned(),
+            }),
             ..self.env.clone()
         }
     }
@@ -136,7 +145,7 @@ impl World {
 }
 
 /// A list's objects by name, without the fields that only watches and gets have.
-pub(super) fn objects(list: &Value) -> BTreeMap<String, Value> {
+pub(super) fn objects_by_name(list: &Value) -> BTreeMap<String, Value> {
     let items = list["items"].as_array().unwrap().iter();
     items
         .map(|item| (name(item), comparable_fields(item.clone())))
@@ -178,7 +187,8 @@ impl Reflector {
                 let reply = node.send(target).await;
                 (self.is_listed, self.version) = (reply.code == 200, String::new());
                 if self.is_listed {
-                    (self.objects, self.version) = (objects(&reply.value), version(&reply.value).to_string());
+                    (self.objects, self.version) =
+                        (objects_by_name(&reply.value), version(&reply.value).to_string());
                 }
                 continue;
             }
@@ -215,6 +225,6 @@ impl Reflector {
 
     pub(super) async fn is_current(&mut self, node: &Node) -> bool {
         self.poll(node).await;
-        self.objects == objects(&node.world.send(&self.target).await.ok())
+        self.objects == objects_by_name(&node.cluster.send(&self.target).await.ok())
     }
 }

@@ -9,51 +9,59 @@ use clock::SplitMix;
 use jiff::SignedDuration;
 
 use super::faults::seeds;
-use super::restore::{Reflector, objects};
+use super::restore::{Reflector, objects_by_name};
 use super::*;
 
 const DAYS: u64 = 90;
 /// The poll interval plus a margin.
-const CONVERGENCE: Duration = Duration::from_secs(70);
+const CONVERGENCE_TIME: Duration = Duration::from_secs(70);
 const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(72);
-const DEFAULT: &str = "/api/v1/namespaces/default";
+const DEFAULT_NAMESPACE: &str = "/api/v1/namespaces/default";
 
-struct Member {
+struct PoolMember {
     node: Node,
     kubelet: Reflector,
     kube_proxy: Reflector,
-    /// The cloud's pods of this node and, by path, the objects that they reference, when the node was last connected.
-    expected: (BTreeMap<String, Value>, BTreeMap<String, Option<Value>>),
+    expected: ExpectedState,
 }
 
-impl Member {
+/// The cloud's state when a node was last connected.
+#[derive(Default)]
+struct ExpectedState {
+    /// The node's pods, by name.
+    pods: BTreeMap<String, Value>,
+    /// The objects that the pods reference, by path; `None` for one that does not exist.
+    references: BTreeMap<String, Option<Value>>,
+}
+
+impl PoolMember {
     fn new(node: Node) -> Self {
         let name = &node.config.node_name;
         Self {
             kubelet: Reflector::new(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}")),
             kube_proxy: Reflector::new(SERVICES),
-            expected: Default::default(),
+            expected: ExpectedState::default(),
             node,
         }
     }
 
-    fn has_expired(&self) -> bool {
+    fn has_expired_certificate(&self) -> bool {
         self.node
             .link
             .state()
             .expires
-            .is_some_and(|time| time < self.node.world.env.now())
+            .is_some_and(|time| time < self.node.cluster.env.now())
     }
 }
 
 struct Simulation {
-    world: Arc<World>,
+    cluster: Arc<TestCluster>,
     random: SplitMix,
     /// The pool's nodes, leader first.
-    members: Vec<Member>,
+    members: Vec<PoolMember>,
     backup: SimDisk,
     /// The paths that a pod with the claim needs.
-    claim: [String; 3],
+    claim_paths: [String; 3],
     /// How often each fault has happened.
     faults: BTreeMap<&'static str, usize>,
 }
@@ -69,20 +77,20 @@ fn optional_object(reply: Reply) -> Result<Option<Value>, String> {
 
 impl Simulation {
     async fn start(seed: u64) -> Self {
-        let world = World::seeded(seed).await;
-        world.elect_leader().await;
-        let claim = world.bound_claim("data", "o0").await;
+        let cluster = TestCluster::seeded(seed).await;
+        cluster.elect_leader().await;
+        let claim_paths = cluster.create_bound_claim("data", "o0").await;
         let mut members = Vec::new();
         for number in 1..=3 {
-            members.push(Member::new(world.node(number).await));
+            members.push(PoolMember::new(cluster.start_node(number).await));
         }
         Self {
-            backup: world.backup(),
+            backup: cluster.backup(),
             random: SplitMix::new(seed),
             faults: BTreeMap::new(),
-            world,
+            cluster,
             members,
-            claim,
+            claim_paths,
         }
     }
 
@@ -90,35 +98,37 @@ impl Simulation {
     async fn change_cloud(&mut self) {
         for _ in 0..self.random.below(8) {
             let resource = ["pods", "secrets", "configmaps", "services"][self.random.below(4)];
-            let [name, secret, map] = [(); 3].map(|()| format!("o{}", self.random.below(5)));
+            let [name, secret, config_map] = [(); 3].map(|()| format!("o{}", self.random.below(5)));
             let mut object =
                 json!({"metadata": {"name": name, "labels": {"n": self.random.below(1 << 30).to_string()}}});
             let request = match self.random.below(4) {
-                0 => req(format!("DELETE {DEFAULT}/{resource}/{name}?gracePeriodSeconds=0")),
-                1 => req(format!("PATCH {DEFAULT}/{resource}/{name}")).json(&object),
+                0 => req(format!(
+                    "DELETE {DEFAULT_NAMESPACE}/{resource}/{name}?gracePeriodSeconds=0"
+                )),
+                1 => req(format!("PATCH {DEFAULT_NAMESPACE}/{resource}/{name}")).json(&object),
                 _ => {
                     if resource == "services" {
                         object["spec"] = json!({"ports": [{"port": 80}]});
                     } else if resource == "pods" {
-                        self.add_pod_spec(&mut object, &secret, &map);
+                        self.add_pod_spec(&mut object, &secret, &config_map);
                     }
-                    req(format!("POST {DEFAULT}/{resource}")).json(&object)
+                    req(format!("POST {DEFAULT_NAMESPACE}/{resource}")).json(&object)
                 }
             };
-            let reply = self.world.send(request).await;
+            let reply = self.cluster.send(request).await;
             assert!(matches!(reply.code, 200..300 | 404 | 409), "{reply:?}");
         }
     }
 
-    fn add_pod_spec(&mut self, pod: &mut Value, secret: &str, map: &str) {
+    fn add_pod_spec(&mut self, pod: &mut Value, secret: &str, config_map: &str) {
         let mut referenced_paths = vec![
-            format!("{DEFAULT}/secrets/{secret}"),
-            format!("{DEFAULT}/configmaps/{map}"),
+            format!("{DEFAULT_NAMESPACE}/secrets/{secret}"),
+            format!("{DEFAULT_NAMESPACE}/configmaps/{config_map}"),
         ];
-        let mut volumes = vec![json!({"name": "m", "configMap": {"name": map}})];
+        let mut volumes = vec![json!({"name": "m", "configMap": {"name": config_map}})];
         if self.random.below(3) == 0 {
             volumes.push(json!({"name": "c", "persistentVolumeClaim": {"claimName": "data"}}));
-            referenced_paths.extend(self.claim.clone());
+            referenced_paths.extend(self.claim_paths.clone());
         }
         let container = json!({"name": "c", "image": "i", "envFrom": [{"secretRef": {"name": secret}}]});
         let node = format!("edge-{}", 1 + self.random.below(3));
@@ -132,15 +142,15 @@ impl Simulation {
         match self.random.below(12) {
             0 | 1 => {
                 node.set_online(false).await;
-                "cut"
+                "disconnect"
             }
             2..=5 => {
                 node.set_online(true).await;
-                node.link.state().cut_after = Some(self.random.below(2_000));
+                node.link.state().break_after_bytes = Some(self.random.below(2_000));
                 "reconnect"
             }
             6 | 7 => {
-                let Member { node, expected, .. } = self.members.remove(index);
+                let PoolMember { node, expected, .. } = self.members.remove(index);
                 let (is_online, old) = (node.cloud.is_online(), node.link.clone());
                 node.pool_link.reset();
                 let node = node.crash_offline(self.random.next()).await;
@@ -151,29 +161,29 @@ impl Simulation {
                 node.set_online(is_online).await;
                 self.members.insert(
                     index,
-                    Member {
+                    PoolMember {
                         expected,
-                        ..Member::new(node)
+                        ..PoolMember::new(node)
                     },
                 );
                 "power loss"
             }
             8 => {
                 let days = [0, 0, -2, 40, -54 * 365, 20 * 365][self.random.below(6)];
-                self.world.set_skew(&node.config.node_name, days * 86_400);
+                self.cluster.set_skew(&node.config.node_name, days * 86_400);
                 "clock step"
             }
             9 => {
-                self.backup = self.world.backup();
+                self.backup = self.cluster.backup();
                 "backup"
             }
             _ => {
-                let (old, _server) = (self.world.revision(), self.world.restore(&self.backup).await);
+                let (old, _server) = (self.cluster.revision(), self.cluster.restore(&self.backup).await);
                 self.change_cloud().await;
                 if self.random.coin() {
                     return "restore";
                 }
-                self.world.advance_past(old).await;
+                self.cluster.advance_past(old).await;
                 "restore that passes the old version"
             }
         }
@@ -187,18 +197,18 @@ impl Simulation {
             let Node {
                 link, config, cloud, ..
             } = &member.node;
-            if member.has_expired() {
+            if member.has_expired_certificate() {
                 *self.faults.entry("expired certificate").or_default() += 1;
             }
-            if cloud.is_online() && (!member.has_expired() || self.random.coin()) {
-                replaced_expired |= member.has_expired();
+            if cloud.is_online() && (!member.has_expired_certificate() || self.random.coin()) {
+                replaced_expired |= member.has_expired_certificate();
                 let user = format!("system:node:{}", config.node_name);
                 let mut state = link.state();
                 state.certificate = self
-                    .world
+                    .cluster
                     .certificate_for(&user, "system:nodes", CERTIFICATE_LIFETIME);
-                state.expires = Some(self.world.env.now() + CERTIFICATE_LIFETIME);
-            } else if member.has_expired() {
+                state.expires = Some(self.cluster.env.now() + CERTIFICATE_LIFETIME);
+            } else if member.has_expired_certificate() {
                 link.reset();
             }
         }
@@ -206,17 +216,20 @@ impl Simulation {
     }
 
     /// Checks a node's offline responses.
-    async fn check(&mut self, index: usize) -> Result<(), String> {
-        let (world, member) = (&self.world, &mut self.members[index]);
+    async fn check_node(&mut self, index: usize) -> Result<(), String> {
+        let (cluster, member) = (&self.cluster, &mut self.members[index]);
         let is_online = member.node.cloud.is_online();
-        if is_online && !member.has_expired() {
+        if is_online && !member.has_expired_certificate() {
             for client in [&mut member.kubelet, &mut member.kube_proxy] {
                 if !client.is_current(&member.node).await {
                     return Err(format!("a client of {} differs from the cloud", client.target));
                 }
             }
-            member.expected = (member.kubelet.objects.clone(), BTreeMap::new());
-            for pod in member.expected.0.values() {
+            member.expected = ExpectedState {
+                pods: member.kubelet.objects.clone(),
+                references: BTreeMap::new(),
+            };
+            for pod in member.expected.pods.values() {
                 for path in pod["metadata"]["annotations"]["needs"]
                     .as_str()
                     .unwrap()
@@ -224,15 +237,15 @@ impl Simulation {
                 {
                     member
                         .expected
-                        .1
-                        .insert(path.to_owned(), optional_object(world.send(path).await)?);
+                        .references
+                        .insert(path.to_owned(), optional_object(cluster.send(path).await)?);
                 }
             }
         }
-        let (node, (pods, references)) = (&member.node, &member.expected);
+        let (node, ExpectedState { pods, references }) = (&member.node, &member.expected);
         node.set_online(false).await;
         let served = optional_object(node.send(&member.kubelet.target).await)?;
-        let served = served.as_ref().map(objects);
+        let served = served.as_ref().map(objects_by_name);
         if served.as_ref() != Some(pods) {
             return Err(format!(
                 "the node's pods are {served:?} offline instead of {pods:?}"
@@ -250,29 +263,29 @@ impl Simulation {
 
     /// Gives the proxies the time in which they must converge, and checks them.
     async fn converge(&mut self, began: tokio::time::Instant, cause: &str) -> Result<(), String> {
-        sleep(CONVERGENCE).await;
+        sleep(CONVERGENCE_TIME).await;
         for index in 0..self.members.len() {
             let day = began.elapsed().as_secs() / 86_400;
-            let checked = self.check(index).await;
+            let checked = self.check_node(index).await;
             checked.map_err(|why| format!("day {day}, after {cause}, edge-{}: {why}", index + 1))?;
         }
         Ok(())
     }
 
-    /// Runs the simulation, and returns the first invariant violation. Requests that match `refused` fail.
-    async fn run(&mut self, refused: Option<&'static str>) -> Result<(), String> {
+    /// Runs the simulation, and returns the first invariant violation. Requests that match `failing_target` fail.
+    async fn run(&mut self, failing_target: Option<&'static str>) -> Result<(), String> {
         let (began, mut fault) = (tokio::time::Instant::now(), "start");
         while began.elapsed().as_secs() < DAYS * 86_400 {
             self.change_cloud().await;
             for member in &mut self.members {
-                member.node.link.state().refused = refused;
+                member.node.link.state().failing_target = failing_target;
                 member.kubelet.poll(&member.node).await;
                 member.kube_proxy.poll(&member.node).await;
             }
             // The last connection reset may happen late and add a backoff delay.
-            sleep(CONVERGENCE / 7).await;
+            sleep(CONVERGENCE_TIME / 7).await;
             for member in &self.members {
-                member.node.link.state().cut_after = None;
+                member.node.link.state().break_after_bytes = None;
             }
             self.converge(began, fault).await?;
             tokio::time::advance(Duration::from_hours(self.random.below(40) as u64)).await;
@@ -301,13 +314,14 @@ async fn a_pool_serves_pods_offline_and_converges_online_for_90_days() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_simulation_fails_if_proxies_cannot_read_references_or_audit() {
-    for (refused, symptom) in [
+async fn the_simulation_fails_if_proxies_cannot_read_references_or_list_metadata() {
+    for (failing_target, symptom) in [
         ("/secrets/", "is not stored on this node"),
+        // The page size of the metadata lists with which a proxy verifies its stored objects.
         ("limit=2000", "differs from the cloud"),
     ] {
         let mut simulation = Simulation::start(0).await;
-        let violation = simulation.run(Some(refused)).await.unwrap_err();
+        let violation = simulation.run(Some(failing_target)).await.unwrap_err();
         assert!(violation.contains(symptom), "{violation}");
         for member in simulation.members {
             member.node.stop.cancel();

@@ -2,8 +2,8 @@
 
 use super::*;
 
-const APP: &str = "system:serviceaccount:default:app";
-const CNI: &str = "system:serviceaccount:default:cni";
+const APP_ACCOUNT: &str = "system:serviceaccount:default:app";
+const CNI_ACCOUNT: &str = "system:serviceaccount:default:cni";
 
 fn token_request(account: &str, spec: &Value) -> TestRequest {
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
@@ -19,83 +19,83 @@ fn projected_token_request(pod: &Value, audiences: &[&str]) -> TestRequest {
     token_request("app", &json!({"boundObjectRef": bound, "audiences": audiences}))
 }
 
-async fn token(node: &Node, request: TestRequest) -> String {
+async fn request_token(node: &Node, request: TestRequest) -> String {
     node.send(request).await.ok()["status"]["token"]
         .as_str()
         .unwrap()
         .to_owned()
 }
 
-async fn start() -> (Arc<World>, Node, Value) {
-    let world = World::start().await;
-    let pod = world.pod("p", "edge-1").await;
-    let node = world.node(1).await;
+async fn start() -> (Arc<TestCluster>, Node, Value) {
+    let cluster = TestCluster::start().await;
+    let pod = cluster.create_pod("p", "edge-1").await;
+    let node = cluster.start_node(1).await;
     eventually(async || node.proxy.node_pods().is_some()).await;
-    (world, node, pod)
+    (cluster, node, pod)
 }
 
 #[tokio::test(start_paused = true)]
 async fn previously_authorized_token_requests_succeed_offline() {
-    let (world, node, pod) = start().await;
-    world.config_map("a", "web").await;
-    world.user("unused", CNI, &["configmaps"]).await;
+    let (cluster, node, pod) = start().await;
+    cluster.create_config_map("a", "web").await;
+    cluster.create_user("unused", CNI_ACCOUNT, &["configmaps"]).await;
     let rule = json!({"apiGroups": [""], "resources": ["serviceaccounts/token"], "verbs": ["create"]});
-    world.grant("User", APP, json!([rule])).await;
+    cluster.grant("User", APP_ACCOUNT, json!([rule])).await;
     // The request that Calico's install-cni sends.
-    let install = |account: &str, caller: &str| {
+    let installer_request = |account: &str, caller: &str| {
         token_request(account, &json!({"audiences": [], "expirationSeconds": 86_400})).token(caller)
     };
-    let cloud_token = token(&node, projected_token_request(&pod, &[])).await;
-    let cni = token(&node, install("cni", &cloud_token)).await;
+    let cloud_token = request_token(&node, projected_token_request(&pod, &[])).await;
+    let cni = request_token(&node, installer_request("cni", &cloud_token)).await;
     node.send(req(CONFIG_MAPS).token(&cni)).await.ok();
 
     let node = node.restart_offline().await;
-    let local_token = token(&node, projected_token_request(&pod, &[])).await;
+    let local_token = request_token(&node, projected_token_request(&pod, &[])).await;
     let mut issued = String::new();
     for caller in [&cloud_token, &local_token] {
-        issued = token(&node, install("cni", caller)).await;
+        issued = request_token(&node, installer_request("cni", caller)).await;
         assert_eq!(node.send(req(CONFIG_MAPS).token(&issued)).await.names(), ["a"]);
     }
-    for refused in [
-        install("admin", &local_token),
-        install("cni", &issued),
+    for rejected_request in [
+        installer_request("admin", &local_token),
+        installer_request("cni", &issued),
         token_request("cni", &json!({"audiences": ["vault"]})).token(&local_token),
     ] {
-        assert_eq!(node.send(refused).await.code, 503);
+        assert_eq!(node.send(rejected_request).await.code, 503);
     }
 
     node.set_online(true).await;
-    world.config_map("b", "web").await;
+    cluster.create_config_map("b", "web").await;
     assert_eq!(
         node.send(req(CONFIG_MAPS).token(&issued)).await.names(),
         ["a", "b"]
     );
-    world.grant("User", APP, json!([])).await;
-    eventually(async || node.send(install("cni", &cloud_token)).await.code == 403).await;
+    cluster.grant("User", APP_ACCOUNT, json!([])).await;
+    eventually(async || node.send(installer_request("cni", &cloud_token)).await.code == 403).await;
     sleep(Duration::from_secs(301)).await;
     assert_eq!(node.send(req(CONFIG_MAPS).token(&issued)).await.code, 401);
     node.set_online(false).await;
-    assert_eq!(node.send(install("cni", &cloud_token)).await.code, 503);
+    assert_eq!(node.send(installer_request("cni", &cloud_token)).await.code, 503);
 }
 
 #[tokio::test(start_paused = true)]
 async fn another_audience_gets_the_clouds_last_token_and_never_a_local_one() {
-    let (world, node, plain_pod) = start().await;
+    let (cluster, node, plain_pod) = start().await;
     let mut spec = plain_pod["spec"].clone();
     let source = json!({"serviceAccountToken": {"audience": "vault", "path": "t"}});
     spec["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
     spec["containers"][0]["volumeMounts"] = json!([]);
-    let pod = world
+    let pod = cluster
         .create(PODS, json!({"metadata": {"name": "q"}, "spec": spec}))
         .await;
     eventually(async || node.proxy.missing_tokens().len() == 1).await;
-    token(&node, projected_token_request(&pod, &[])).await;
-    let cloud_token = token(&node, projected_token_request(&pod, &["vault"])).await;
+    request_token(&node, projected_token_request(&pod, &[])).await;
+    let cloud_token = request_token(&node, projected_token_request(&pod, &["vault"])).await;
     assert_eq!(node.proxy.missing_tokens(), []);
 
     let node = node.restart_offline().await;
     assert_eq!(
-        token(&node, projected_token_request(&pod, &["vault"])).await,
+        request_token(&node, projected_token_request(&pod, &["vault"])).await,
         cloud_token
     );
     assert_eq!(
@@ -103,22 +103,24 @@ async fn another_audience_gets_the_clouds_last_token_and_never_a_local_one() {
         503,
         "the token is not for the API server"
     );
-    for refused in [
+    for rejected_request in [
         projected_token_request(&pod, &["other"]),
         projected_token_request(&pod, &["api", "vault"]),
         projected_token_request(&plain_pod, &["vault"]),
     ] {
-        assert_eq!(node.send(refused).await.code, 503);
+        assert_eq!(node.send(rejected_request).await.code, 503);
     }
-    token(&node, projected_token_request(&pod, &["api"])).await;
+    request_token(&node, projected_token_request(&pod, &["api"])).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_kubelet_authenticates_and_authorizes_a_scrape_after_an_offline_reboot() {
-    let (world, node, pod) = start().await;
-    world.user("ann", "ann", &[]).await;
-    world.user("revoked", "bob", &[]).await;
-    world.user("unseen", APP, &["nodes/metrics"]).await;
+    let (cluster, node, pod) = start().await;
+    cluster.create_user("ann", "ann", &[]).await;
+    cluster.create_user("revoked", "bob", &[]).await;
+    cluster
+        .create_user("unseen", APP_ACCOUNT, &["nodes/metrics"])
+        .await;
     let authenticate = |token: &str| {
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
         req("POST /apis/authentication.k8s.io/v1/tokenreviews")
@@ -134,8 +136,8 @@ async fn the_kubelet_authenticates_and_authorizes_a_scrape_after_an_offline_rebo
         }
         let attributes =
             json!({"verb": "get", "resource": "nodes", "subresource": subresource, "name": "edge-1"});
-        let extra =
-            (user["username"] == APP).then(|| json!({"authentication.kubernetes.io/credential-id": [token]}));
+        let extra = (user["username"] == APP_ACCOUNT)
+            .then(|| json!({"authentication.kubernetes.io/credential-id": [token]}));
         let spec = json!({"user": user["username"], "groups": user["groups"], "extra": extra, "resourceAttributes": attributes});
         let review = node
             .send(req("POST /apis/authorization.k8s.io/v1/subjectaccessreviews").json(&json!({"spec": spec})))
@@ -146,15 +148,15 @@ async fn the_kubelet_authenticates_and_authorizes_a_scrape_after_an_offline_rebo
             review.code.max(403)
         }
     };
-    let (used, unused) = (
-        token(&node, projected_token_request(&pod, &[])).await,
-        token(&node, projected_token_request(&pod, &[])).await,
+    let (used_token, unused_token) = (
+        request_token(&node, projected_token_request(&pod, &[])).await,
+        request_token(&node, projected_token_request(&pod, &[])).await,
     );
     assert_eq!(scrape(&node, "revoked", "metrics").await, 403);
-    world.tokens.lock().unwrap().remove("revoked");
+    cluster.tokens.lock().unwrap().remove("revoked");
     for (token, subresource, code) in [
-        (&*used, "metrics", 200),
-        (&used, "proxy", 403),
+        (&*used_token, "metrics", 200),
+        (&used_token, "proxy", 403),
         ("ann", "metrics", 403),
         ("revoked", "metrics", 401),
     ] {
@@ -164,16 +166,16 @@ async fn the_kubelet_authenticates_and_authorizes_a_scrape_after_an_offline_rebo
             "{token} {subresource}"
         );
     }
-    assert_eq!(node.send(authenticate(&used).token("ann")).await.code, 403);
+    assert_eq!(node.send(authenticate(&used_token).token("ann")).await.code, 403);
 
     let node = node.restart_offline().await;
-    let local = token(&node, projected_token_request(&pod, &[])).await;
+    let local_token = request_token(&node, projected_token_request(&pod, &[])).await;
     for (token, subresource, code) in [
-        (&*used, "metrics", 200),
-        (&unused, "metrics", 200),
-        (&local, "metrics", 200),
-        (&local, "proxy", 403),
-        (&local, "log", 503),
+        (&*used_token, "metrics", 200),
+        (&unused_token, "metrics", 200),
+        (&local_token, "metrics", 200),
+        (&local_token, "proxy", 403),
+        (&local_token, "log", 503),
         ("ann", "metrics", 403),
         ("revoked", "metrics", 503),
         ("unseen", "metrics", 503),
@@ -185,28 +187,32 @@ async fn the_kubelet_authenticates_and_authorizes_a_scrape_after_an_offline_rebo
         );
     }
     assert_eq!(
-        node.send(authenticate(&used).token("ann")).await.code,
+        node.send(authenticate(&used_token).token("ann")).await.code,
         503,
         "ann may not create reviews"
     );
     node.set_online(true).await;
-    assert_eq!(scrape(&node, &local, "metrics").await, 200);
-    world.delete(&format!("{PODS}/p")).await;
-    eventually(async || scrape(&node, &local, "metrics").await == 401).await;
+    assert_eq!(scrape(&node, &local_token, "metrics").await, 200);
+    cluster.delete(&format!("{PODS}/p")).await;
+    eventually(async || scrape(&node, &local_token, "metrics").await == 401).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn after_a_restart_a_write_is_replayed_with_a_pod_token_or_eventually_dropped() {
     const EVENTS: &str = "/api/v1/namespaces/default/events";
-    let (world, node, pod) = start().await;
-    world.user("ann", "ann", &[]).await;
+    let (cluster, node, pod) = start().await;
+    cluster.create_user("ann", "ann", &[]).await;
     let rule = json!({"apiGroups": [""], "resources": ["events"], "verbs": ["*"]});
     let writers = [
-        ("app", APP, token(&node, projected_token_request(&pod, &[])).await),
+        (
+            "app",
+            APP_ACCOUNT,
+            request_token(&node, projected_token_request(&pod, &[])).await,
+        ),
         ("ann", "ann", "ann".to_owned()),
     ];
     for (_, user, token) in &writers {
-        world.grant("User", user, json!([rule])).await;
+        cluster.grant("User", user, json!([rule])).await;
         node.send(req(EVENTS).token(token)).await.ok();
     }
     node.set_online(false).await;
@@ -225,5 +231,5 @@ async fn after_a_restart_a_write_is_replayed_with_a_pod_token_or_eventually_drop
     assert_eq!(node.proxy.status().queued_writes, 1);
     sleep(Duration::from_mins(2)).await;
     assert_eq!(node.proxy.status().queued_writes, 0);
-    assert_eq!(world.send(EVENTS).await.names(), ["app"]);
+    assert_eq!(cluster.send(EVENTS).await.names(), ["app"]);
 }

@@ -4,23 +4,23 @@ use tokio::time::Instant;
 
 use super::*;
 
-const STREAMING: &str =
+const STREAMING_LIST_QUERY: &str =
     "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_outlives_an_outage_and_the_stream_resumes_without_a_list() {
-    let world = World::start().await;
-    world.config_map("a", "web").await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    cluster.create_config_map("a", "web").await;
+    let node = cluster.start_node(1).await;
     let from = version(&node.send(CONFIG_MAPS).await.ok());
-    world.config_map("b", "web").await;
+    cluster.create_config_map("b", "web").await;
     let target = format!("{CONFIG_MAPS}?watch=true&resourceVersion={from}");
     let mut watches = [
         node.watch(&target).await,
         node.watch(req(&target).header("accept", PROTOBUF)).await,
     ];
     node.set_online(false).await;
-    world.delete(&format!("{CONFIG_MAPS}/a")).await;
+    cluster.delete(&format!("{CONFIG_MAPS}/a")).await;
     for watch in &mut watches {
         watch.expect("ADDED b").await;
         watch.expect_silence().await;
@@ -31,30 +31,30 @@ async fn a_watch_outlives_an_outage_and_the_stream_resumes_without_a_list() {
     }
     assert!(watches[1].is_protobuf);
     assert_eq!(
-        node.link.count(&[CONFIG_MAPS, "watch=true"]),
+        node.link.count_requests(&[CONFIG_MAPS, "watch=true"]),
         2,
         "clients share one watch before and after the outage"
     );
-    assert_eq!(node.link.count(&[CONFIG_MAPS]), 3);
+    assert_eq!(node.link.count_requests(&[CONFIG_MAPS]), 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_relist_sends_watchers_only_the_diff() {
-    let world = World::start().await;
+    let cluster = TestCluster::start().await;
     for name in ["changed", "deleted", "recreated", "same"] {
-        world.config_map(name, "web").await;
+        cluster.create_config_map(name, "web").await;
     }
-    let node = world.node(1).await;
+    let node = cluster.start_node(1).await;
     let from = version(&node.send(CONFIG_MAPS).await.ok());
     let resume = |from: u64| format!("{CONFIG_MAPS}?watch=true&resourceVersion={from}");
     let mut watch = node.watch(resume(from)).await;
     node.set_online(false).await;
-    world.delete(&format!("{CONFIG_MAPS}/deleted")).await;
-    world.delete(&format!("{CONFIG_MAPS}/recreated")).await;
-    let version_in_gap = version(&world.send(CONFIG_MAPS).await.ok());
-    world.config_map("recreated", "web").await;
-    node.link.state().compacted = version(
-        &world
+    cluster.delete(&format!("{CONFIG_MAPS}/deleted")).await;
+    cluster.delete(&format!("{CONFIG_MAPS}/recreated")).await;
+    let version_in_gap = version(&cluster.send(CONFIG_MAPS).await.ok());
+    cluster.create_config_map("recreated", "web").await;
+    node.link.state().compacted_version = version(
+        &cluster
             .patch(&format!("{CONFIG_MAPS}/changed"), json!({"data": {"k": "v"}}))
             .await,
     );
@@ -79,21 +79,23 @@ async fn a_relist_sends_watchers_only_the_diff() {
 
 #[tokio::test(start_paused = true)]
 async fn a_streaming_list_works_after_an_offline_restart_and_continues_online() {
-    let world = World::start().await;
-    world.config_map("a", "web").await;
-    world.config_map("b", "db").await;
-    let node = world.node(1).await;
-    node.watch(format!("{CONFIG_MAPS}?{STREAMING}"))
+    let cluster = TestCluster::start().await;
+    cluster.create_config_map("a", "web").await;
+    cluster.create_config_map("b", "db").await;
+    let node = cluster.start_node(1).await;
+    node.watch(format!("{CONFIG_MAPS}?{STREAMING_LIST_QUERY}"))
         .await
         .expect("ADDED a")
         .await;
     let node = node.restart_offline().await;
     assert_eq!(
-        node.send(format!("{PODS}?{STREAMING}")).await.code,
+        node.send(format!("{PODS}?{STREAMING_LIST_QUERY}")).await.code,
         503,
         "the client must not hang"
     );
-    let narrower = req(format!("{CONFIG_MAPS}?{STREAMING}&labelSelector=app%3Ddb"));
+    let narrower = req(format!(
+        "{CONFIG_MAPS}?{STREAMING_LIST_QUERY}&labelSelector=app%3Ddb"
+    ));
     let mut watch = node.watch(narrower.header("accept", PROTOBUF)).await;
     watch.expect("ADDED b").await;
     let end = watch.expect("BOOKMARK").await;
@@ -104,17 +106,17 @@ async fn a_streaming_list_works_after_an_offline_restart_and_continues_online() 
         ),
         (&json!("ConfigMap"), &json!("true"))
     );
-    world.config_map("c", "db").await;
+    cluster.create_config_map("c", "db").await;
     node.set_online(true).await;
     watch.expect("ADDED c").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_starts_offline_without_data_waits_for_the_cloud() {
-    let world = World::start().await;
-    let from = version(&world.config_map("a", "web").await);
-    world.config_map("b", "web").await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    let from = version(&cluster.create_config_map("a", "web").await);
+    cluster.create_config_map("b", "web").await;
+    let node = cluster.start_node(1).await;
     node.set_online(false).await;
     let mut watch = node
         .watch(format!("{CONFIG_MAPS}?watch=true&resourceVersion={from}"))
@@ -126,12 +128,12 @@ async fn a_watch_that_starts_offline_without_data_waits_for_the_cloud() {
 
 #[tokio::test(start_paused = true)]
 async fn too_old_and_unknown_resource_versions_get_410() {
-    let world = World::start().await;
-    let old = version(&world.config_map("a", "web").await);
-    world.config_map("b", "web").await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    let old = version(&cluster.create_config_map("a", "web").await);
+    cluster.create_config_map("b", "web").await;
+    let node = cluster.start_node(1).await;
     let _running = node.watch(format!("{CONFIG_MAPS}?watch=true")).await;
-    let ahead = version(&world.service("elsewhere", json!({})).await);
+    let ahead = version(&cluster.create_service("elsewhere", json!({})).await);
     let target = |from: u64| format!("{CONFIG_MAPS}?watch=true&resourceVersion={from}");
     let mut watch = node.watch(target(ahead)).await;
     for online in [true, false] {
@@ -140,7 +142,7 @@ async fn too_old_and_unknown_resource_versions_get_410() {
             assert_eq!(node.watch(target(from)).await.expect("ERROR").await["code"], 410);
         }
     }
-    world.config_map("c", "web").await;
+    cluster.create_config_map("c", "web").await;
     node.set_online(true).await;
     watch.expect("ADDED c").await;
     assert_eq!(
@@ -153,8 +155,8 @@ async fn too_old_and_unknown_resource_versions_get_410() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_ends_at_its_timeout_with_a_bookmark() {
-    let world = World::start().await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    let node = cluster.start_node(1).await;
     let from = version(&node.send(CONFIG_MAPS).await.ok());
     node.set_online(false).await;
     let target = format!("{CONFIG_MAPS}?watch=true&resourceVersion={from}");
@@ -172,9 +174,9 @@ async fn a_watch_ends_at_its_timeout_with_a_bookmark() {
 
 #[tokio::test(start_paused = true)]
 async fn selectors_on_a_pool_scope_stream_turn_changes_into_additions_and_deletions() {
-    let world = World::start().await;
-    world.service("a", json!({})).await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    cluster.create_service("a", json!({})).await;
+    let node = cluster.start_node(1).await;
     let mut watch = node
         .watch(format!(
             "{SERVICES}?watch=true&labelSelector=app&fieldSelector=spec.clusterIP!%3DNone"
@@ -185,7 +187,7 @@ async fn selectors_on_a_pool_scope_stream_turn_changes_into_additions_and_deleti
         (json!("y"), "MODIFIED a"),
         (Value::Null, "DELETED a"),
     ] {
-        world
+        cluster
             .patch(
                 "/api/v1/namespaces/default/services/a",
                 json!({"metadata": {"labels": {"app": label}}}),
@@ -193,14 +195,14 @@ async fn selectors_on_a_pool_scope_stream_turn_changes_into_additions_and_deleti
             .await;
         watch.expect(event).await;
     }
-    assert_eq!(node.link.count(&[SERVICES, "Selector"]), 0);
+    assert_eq!(node.link.count_requests(&[SERVICES, "Selector"]), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_stream_has_no_idle_traffic_and_recovers_from_an_expired_cursor() {
-    let world = World::start().await;
-    world.config_map("a", "web").await;
-    let node = world.node(1).await;
+async fn a_small_stream_has_no_idle_traffic_and_recovers_from_an_expired_resource_version() {
+    let cluster = TestCluster::start().await;
+    cluster.create_config_map("a", "web").await;
+    let node = cluster.start_node(1).await;
     node.link.state().is_http2 = true;
     let from = version(&node.send(CONFIG_MAPS).await.ok());
     let mut watch = node
@@ -209,8 +211,16 @@ async fn a_small_stream_has_no_idle_traffic_and_recovers_from_an_expired_cursor(
         ))
         .await;
     tokio::time::sleep(Duration::from_mins(25)).await;
-    assert_eq!(node.link.count(&[CONFIG_MAPS]), 2, "one list and one watch");
-    assert_eq!(node.link.count(&[CONFIG_MAPS, "allowWatchBookmarks=false"]), 1);
+    assert_eq!(
+        node.link.count_requests(&[CONFIG_MAPS]),
+        2,
+        "one list and one watch"
+    );
+    assert_eq!(
+        node.link
+            .count_requests(&[CONFIG_MAPS, "allowWatchBookmarks=false"]),
+        1
+    );
     assert!(
         node.proxy
             .status()
@@ -221,9 +231,14 @@ async fn a_small_stream_has_no_idle_traffic_and_recovers_from_an_expired_cursor(
 
     node.set_online(false).await;
     let large = json!({"data": {"large": "x".repeat(20_000)}});
-    let changed = version(&world.patch(&format!("{CONFIG_MAPS}/a"), large).await);
-    node.link.state().compacted = changed;
+    let changed = version(&cluster.patch(&format!("{CONFIG_MAPS}/a"), large).await);
+    node.link.state().compacted_version = changed;
     node.set_online(true).await;
     watch.expect("MODIFIED a").await;
-    eventually(async || node.link.count(&[CONFIG_MAPS, "allowWatchBookmarks=true"]) == 1).await;
+    eventually(async || {
+        node.link
+            .count_requests(&[CONFIG_MAPS, "allowWatchBookmarks=true"])
+            == 1
+    })
+    .await;
 }

@@ -2,12 +2,12 @@
 
 use super::*;
 
-const STRATEGIC: &str = "application/strategic-merge-patch+json";
+const STRATEGIC_MERGE: &str = "application/strategic-merge-patch+json";
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 
-fn condition(kind: &str, status: &str) -> TestRequest {
+fn condition_patch(kind: &str, status: &str) -> TestRequest {
     let patch = json!({"status": {"conditions": [{"type": kind, "status": status}]}});
-    req(format!("PATCH {PODS}/p/status")).body(STRATEGIC, patch.to_string())
+    req(format!("PATCH {PODS}/p/status")).body(STRATEGIC_MERGE, patch.to_string())
 }
 
 /// `TYPE=STATUS` of each condition, sorted.
@@ -20,31 +20,31 @@ fn conditions(pod: &Value) -> Vec<String> {
     all
 }
 
-async fn offline_with_pod() -> (Arc<World>, Node) {
-    let world = World::start().await;
-    world.pod("p", "edge-1").await;
-    let node = world.node(1).await;
+async fn offline_with_pod() -> (Arc<TestCluster>, Node) {
+    let cluster = TestCluster::start().await;
+    cluster.create_pod("p", "edge-1").await;
+    let node = cluster.start_node(1).await;
     node.send(format!("{PODS}?resourceVersion=0")).await.ok();
     node.set_online(false).await;
-    (world, node)
+    (cluster, node)
 }
 
-async fn drain(node: &Node) {
+async fn reconnect_and_replay(node: &Node) {
     node.set_online(true).await;
     eventually(async || node.proxy.status().queued_writes == 0).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_queued_status_shows_in_gets_survives_a_crash_and_reaches_watches_only_through_the_cloud() {
-    let (world, node) = offline_with_pod().await;
+    let (cluster, node) = offline_with_pod().await;
     for (kind, status) in [("Ready", "False"), ("Initialized", "True"), ("Ready", "True")] {
         let response = node
-            .send(condition(kind, status).header("accept", PROTOBUF))
+            .send(condition_patch(kind, status).header("accept", PROTOBUF))
             .await
             .ok();
         assert!(conditions(&response).contains(&format!("{kind}={status}")));
     }
-    world.send(condition("Gate", "True")).await.ok();
+    cluster.send(condition_patch("Gate", "True")).await.ok();
     let node = node.crash_offline(1).await;
     assert_eq!(node.proxy.status().queued_writes, 1);
     assert_eq!(
@@ -57,48 +57,49 @@ async fn a_queued_status_shows_in_gets_survives_a_crash_and_reaches_watches_only
     let mut watch = node.watch(format!("{PODS}?watch=true")).await;
     assert!(conditions(&watch.expect("ADDED p").await).is_empty());
     watch.expect_silence().await;
-    drain(&node).await;
+    reconnect_and_replay(&node).await;
     watch.expect("MODIFIED p").await;
     assert_eq!(
         conditions(&watch.expect("MODIFIED p").await),
         ["Gate=True", "Initialized=True", "Ready=True"]
     );
-    assert_eq!(node.link.count(&["PATCH"]), 1);
+    assert_eq!(node.link.count_requests(&["PATCH"]), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_later_write_is_not_overtaken_by_a_queued_one() {
-    let (world, node) = offline_with_pod().await;
-    node.send(condition("Ready", "False")).await.ok();
+    let (cluster, node) = offline_with_pod().await;
+    node.send(condition_patch("Ready", "False")).await.ok();
     node.cloud.set_online(true);
-    node.send(condition("Ready", "True")).await.ok();
-    drain(&node).await;
+    node.send(condition_patch("Ready", "True")).await.ok();
+    reconnect_and_replay(&node).await;
     assert_eq!(
-        conditions(&world.send(format!("{PODS}/p")).await.ok()),
+        conditions(&cluster.send(format!("{PODS}/p")).await.ok()),
         ["Ready=True"]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_queued_status_never_reaches_another_pod_of_the_same_name() {
-    let (world, node) = offline_with_pod().await;
-    node.send(condition("Ready", "True")).await.ok();
-    world.delete(&format!("{PODS}/p")).await;
-    world.pod("p", "edge-1").await;
-    drain(&node).await;
-    assert!(conditions(&world.send(format!("{PODS}/p")).await.ok()).is_empty());
+    let (cluster, node) = offline_with_pod().await;
+    node.send(condition_patch("Ready", "True")).await.ok();
+    cluster.delete(&format!("{PODS}/p")).await;
+    cluster.create_pod("p", "edge-1").await;
+    reconnect_and_replay(&node).await;
+    assert!(conditions(&cluster.send(format!("{PODS}/p")).await.ok()).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn events_are_replayed_with_their_latest_count() {
-    let world = World::start().await;
-    let node = world.node(1).await;
+    let cluster = TestCluster::start().await;
+    let node = cluster.start_node(1).await;
     let create = |name: &str, count: u32| {
         let involved = json!({"namespace": "default", "name": "p"});
         let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name}, "involvedObject": involved, "count": count});
         req(format!("POST {EVENTS}")).body(PROTOBUF, codec::protobuf::encode(&event).unwrap())
     };
-    let patch_count = |name: &str| req(format!("PATCH {EVENTS}/{name}")).body(STRATEGIC, r#"{"count":2}"#);
+    let patch_count =
+        |name: &str| req(format!("PATCH {EVENTS}/{name}")).body(STRATEGIC_MERGE, r#"{"count":2}"#);
     node.send(create("old", 1)).await.ok();
     node.set_online(false).await;
     assert_eq!(node.send(create("new", 1)).await.code, 201);
@@ -109,16 +110,16 @@ async fn events_are_replayed_with_their_latest_count() {
         "a 404 makes the recorder recreate the Event"
     );
     node.send(create("old", 2)).await.ok();
-    drain(&node).await;
+    reconnect_and_replay(&node).await;
     for name in ["new", "old"] {
-        assert_eq!(world.send(format!("{EVENTS}/{name}")).await.ok()["count"], 2);
+        assert_eq!(cluster.send(format!("{EVENTS}/{name}")).await.ok()["count"], 2);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn other_offline_writes_get_the_responses_that_a_kubelet_expects() {
-    let (world, node) = offline_with_pod().await;
-    world
+    let (cluster, node) = offline_with_pod().await;
+    cluster
         .create("/api/v1/nodes", json!({"metadata": {"name": "edge-1"}}))
         .await;
     node.set_online(true).await;
@@ -176,16 +177,16 @@ async fn other_offline_writes_get_the_responses_that_a_kubelet_expects() {
     );
     let phase = req("PATCH /api/v1/nodes/edge-1/status").json(&json!({"status": {"phase": "Running"}}));
     assert_eq!(node.send(phase).await.ok()["status"]["phase"], "Running");
-    drain(&node).await;
+    reconnect_and_replay(&node).await;
     assert_eq!(
-        world.send("/api/v1/nodes/edge-1").await.ok()["status"]["phase"],
+        cluster.send("/api/v1/nodes/edge-1").await.ok()["status"]["phase"],
         "Running"
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn creates_acknowledged_offline_are_replayed() {
-    let (world, node) = offline_with_pod().await;
+    let (cluster, node) = offline_with_pod().await;
     let metadata = json!({"name": "m", "annotations": {"kubernetes.io/config.mirror": "x"}});
     let spec = json!({"nodeName": "edge-1", "containers": [{"name": "c", "image": "i"}]});
     let objects = [
@@ -202,34 +203,34 @@ async fn creates_acknowledged_offline_are_replayed() {
         let create = req(format!("POST {path}")).body(PROTOBUF, codec::protobuf::encode(object).unwrap());
         assert_eq!(node.send(create.header("accept", PROTOBUF)).await.code, 201);
     }
-    drain(&node.crash_offline(1).await).await;
+    reconnect_and_replay(&node.crash_offline(1).await).await;
     for (path, object) in &objects {
-        world.send(format!("{path}/{}", name(object))).await.ok();
+        cluster.send(format!("{path}/{}", name(object))).await.ok();
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn offline_a_client_reads_its_own_confirmed_writes() {
-    let world = World::start().await;
+    let cluster = TestCluster::start().await;
     for name in ["patched", "deleted", "dry-run", "with-finalizer", "replaced"] {
-        world.config_map(name, "old").await;
+        cluster.create_config_map(name, "old").await;
     }
-    world.config_map("collected", "batch").await;
-    world
+    cluster.create_config_map("collected", "batch").await;
+    cluster
         .patch(
             &format!("{CONFIG_MAPS}/with-finalizer"),
             json!({"metadata": {"finalizers": ["example.com/hold"]}}),
         )
         .await;
-    world.user("ann", "ann", &[]).await;
-    world
+    cluster.create_user("ann", "ann", &[]).await;
+    cluster
         .grant(
             "User",
             "ann",
             json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["*"]}]),
         )
         .await;
-    let node = world.node(1).await;
+    let node = cluster.start_node(1).await;
     let new = |name: &str| json!({"metadata": {"name": name, "labels": {"app": "new"}}});
     for request in [
         req(CONFIG_MAPS),
@@ -257,7 +258,10 @@ async fn offline_a_client_reads_its_own_confirmed_writes() {
         "collected",
     ] {
         let path = format!("{CONFIG_MAPS}/{name}");
-        let (local, cloud) = (node.send(req(&path).token("ann")).await, world.send(&path).await);
+        let (local, cloud) = (
+            node.send(req(&path).token("ann")).await,
+            cluster.send(&path).await,
+        );
         assert_eq!(
             (local.code, &local.value["metadata"]),
             (cloud.code, &cloud.value["metadata"]),
@@ -266,6 +270,6 @@ async fn offline_a_client_reads_its_own_confirmed_writes() {
     }
     assert_eq!(
         node.send(req(CONFIG_MAPS).token("ann")).await.names(),
-        world.send(CONFIG_MAPS).await.names()
+        cluster.send(CONFIG_MAPS).await.names()
     );
 }

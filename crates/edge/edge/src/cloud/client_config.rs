@@ -15,7 +15,7 @@ const CERTIFICATE_FIELDS: [&str; 2] = ["client-certificate", "client-key"];
 
 /// The CA, connection settings and node credential for the API servers.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Access {
+pub(crate) struct ClientConfig {
     /// The cluster CA, PEM.
     pub(crate) ca_pem: String,
     /// A kubeconfig's user, with its certificate and key inline.
@@ -24,13 +24,13 @@ pub(crate) struct Access {
     proxy_url: Option<String>,
 }
 
-impl fmt::Debug for Access {
+impl fmt::Debug for ClientConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Access")
+        f.write_str("ClientConfig")
     }
 }
 
-impl Access {
+impl ClientConfig {
     /// Authenticates with PEM data that holds both a client certificate and its key.
     pub(crate) fn with_certificate(ca_pem: &str, pem: &str) -> Self {
         let data = STANDARD.encode(pem);
@@ -67,13 +67,13 @@ impl Access {
         let ca = text("certificate-authority-data").unwrap_or_default();
         let ca = STANDARD.decode(ca.replace(['\r', '\n'], ""));
         let ca = ca.map_err(|_| "certificate-authority-data is not base64")?;
-        let access = Self {
+        let client_config = Self {
             ca_pem: String::from_utf8_lossy(&ca).into_owned(),
             user,
             tls_server_name: text("tls-server-name"),
             proxy_url: text("proxy-url"),
         };
-        Ok((access, text("server").unwrap_or_default()))
+        Ok((client_config, text("server").unwrap_or_default()))
     }
 
     /// A client of an API server with the node's credential.
