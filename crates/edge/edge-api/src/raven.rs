@@ -1,4 +1,5 @@
-//! Raven's well-known names and ports. Manifests, CoreDNS and dashboards depend on their spelling.
+//! The well-known names and ports of Raven, OpenYurt's network between regions. Manifests, CoreDNS and dashboards
+//! depend on their spelling.
 
 use machinery::ApiResource;
 use serde_json::Value;

@@ -48,7 +48,7 @@ impl Cluster {
     }
 
     /// Whether the API server would accept [`Cluster::set_pool`].
-    pub(crate) async fn check_pool(&self, pool: Option<&str>) -> Result<(), Error> {
+    pub(crate) async fn dry_run_set_pool(&self, pool: Option<&str>) -> Result<(), Error> {
         let patch = labels(pool);
         let dry_run_result = self
             .client
@@ -97,7 +97,7 @@ async fn node_name_from_credential(client: &Client) -> Result<String, Error> {
     let user = text(&review["status"]["userInfo"]["username"]);
     let name = user.strip_prefix("system:node:").map(str::to_owned);
     name.ok_or_else(|| {
-        Error::Refused(format!(
+        Error::PreconditionFailed(format!(
             "the kubelet's user {user:?} is not a node; pass --node-name"
         ))
     })

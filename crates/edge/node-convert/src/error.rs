@@ -9,7 +9,7 @@ use std::time::Duration;
 pub enum Error {
     /// A flag or the state of the node prevents the operation. Nothing was changed.
     #[error("{0}")]
-    Refused(String),
+    PreconditionFailed(String),
     /// A file could not be read or written.
     #[error("cannot {action} {}", path.display())]
     File {
@@ -32,13 +32,13 @@ pub enum Error {
         source: Box<k8s_client::Error>,
     },
     /// A service did not become healthy.
-    #[error("{service} is not healthy after {timeout:?}: {last}; see `journalctl -u {service}`")]
+    #[error("{service} is not healthy after {timeout:?}: {last_error}; see `journalctl -u {service}`")]
     Unhealthy {
         /// The systemd unit.
         service: &'static str,
         /// How long the health check was retried.
         timeout: Duration,
-        last: String,
+        last_error: String,
     },
 }
 

@@ -3,18 +3,18 @@
 /// The first line of a [`unit()`].
 pub(crate) const UNIT_HEADER: &str = "# Written by `tombolo join --edge`";
 const KUBEADM_ARGS: &str = "KUBELET_KUBEADM_ARGS=";
-const NO_BOOTSTRAP: &str = "--bootstrap-kubeconfig=";
+const EMPTY_BOOTSTRAP_FLAG: &str = "--bootstrap-kubeconfig=";
 const QUOTES: [char; 2] = ['"', '\''];
 
 /// Returns the kubelet flags that point it at the proxy. kubeadm's unit passes them after its own `--kubeconfig`, so
 /// they take precedence.
 fn redirect_flags(kubeconfig: &str) -> String {
-    format!(" --kubeconfig={kubeconfig} {NO_BOOTSTRAP}")
+    format!(" --kubeconfig={kubeconfig} {EMPTY_BOOTSTRAP_FLAG}")
 }
 
 /// Returns `kubeadm-flags.env` with the kubelet pointed at another kubeconfig. All other bytes are unchanged.
-pub(crate) fn redirect(flags: &str, kubeconfig: &str) -> Result<String, &'static str> {
-    let mut text = restore(flags, kubeconfig)?;
+pub(crate) fn redirect_to_proxy(flags: &str, kubeconfig: &str) -> Result<String, &'static str> {
+    let mut text = remove_redirect(flags, kubeconfig)?;
     let (mut offset, mut last_assignment) = (0, None);
     for line in text.split_inclusive('\n') {
         if let Some(value) = line.trim_start().strip_prefix(KUBEADM_ARGS) {
@@ -34,15 +34,15 @@ pub(crate) fn redirect(flags: &str, kubeconfig: &str) -> Result<String, &'static
     Ok(text)
 }
 
-/// Returns `kubeadm-flags.env` without the flags that [`redirect`] added. Later edits are preserved. Each flag is
-/// matched separately, because `kubeadm upgrade` sorts them.
-pub(crate) fn restore(flags: &str, kubeconfig: &str) -> Result<String, &'static str> {
+/// Returns `kubeadm-flags.env` without the flags that [`redirect_to_proxy`] added. Later edits are preserved. Each flag
+/// is matched separately, because `kubeadm upgrade` sorts them.
+pub(crate) fn remove_redirect(flags: &str, kubeconfig: &str) -> Result<String, &'static str> {
     let (mut text, flag) = (String::new(), format!("--kubeconfig={kubeconfig}"));
     for line in flags.split_inclusive('\n') {
         let mut line = line.to_owned();
         if !line.trim_start().starts_with(['#', ';']) {
             while remove_flag(&mut line, &flag) {
-                remove_flag(&mut line, NO_BOOTSTRAP);
+                remove_flag(&mut line, EMPTY_BOOTSTRAP_FLAG);
             }
             if line.contains(kubeconfig) {
                 return Err("its --kubeconfig flag for the edge proxy was edited; remove that flag");
@@ -123,6 +123,7 @@ mod tests {
 
     #[test]
     fn redirecting_is_idempotent_and_restoring_gives_the_same_bytes() {
+        // `^` marks where the flags are inserted.
         for marked in [
             "KUBELET_KUBEADM_ARGS=\"--a=1 --b=2^\"\n",
             "KUBELET_KUBEADM_ARGS=\"^\"",
@@ -132,19 +133,20 @@ mod tests {
             "KUBELET_KUBEADM_ARGS=\"--a=1\"\nKUBELET_KUBEADM_ARGS=\"--a=ü^\"\n",
         ] {
             let original = marked.replace('^', "");
-            let redirected = redirect(&original, "/k.conf").unwrap();
+            let redirected = redirect_to_proxy(&original, "/k.conf").unwrap();
             assert_eq!(
                 redirected,
                 marked.replace('^', " --kubeconfig=/k.conf --bootstrap-kubeconfig=")
             );
-            assert_eq!(redirect(&redirected, "/k.conf").unwrap(), redirected);
-            assert_eq!(restore(&redirected, "/k.conf").unwrap(), original);
+            assert_eq!(redirect_to_proxy(&redirected, "/k.conf").unwrap(), redirected);
+            assert_eq!(remove_redirect(&redirected, "/k.conf").unwrap(), original);
         }
     }
 
     #[test]
     fn flags_are_found_after_kubeadm_upgrade_reorders_them() {
-        for (edited, rest) in [
+        // `B` stands for the empty `--bootstrap-kubeconfig=` flag, and `K` for the proxy's `--kubeconfig` flag.
+        for (edited, restored) in [
             ("B K", ""),
             (
                 "B --cloud-provider= K --node-ip=::1",
@@ -158,14 +160,17 @@ mod tests {
             ("B B/own K", "B/own"),
             ("B'/own' K", "B'/own'"),
         ] {
-            let [edited, rest] = [edited, rest].map(|args| {
+            let [edited, restored] = [edited, restored].map(|args| {
                 let args = args
-                    .replace('B', NO_BOOTSTRAP)
+                    .replace('B', EMPTY_BOOTSTRAP_FLAG)
                     .replace('K', "--kubeconfig=/k.conf");
                 format!("{KUBEADM_ARGS}\"{args}\"\n")
             });
-            assert_eq!(restore(&edited, "/k.conf").unwrap(), rest);
-            assert_eq!(redirect(&edited, "/k.conf"), redirect(&rest, "/k.conf"));
+            assert_eq!(remove_redirect(&edited, "/k.conf").unwrap(), restored);
+            assert_eq!(
+                redirect_to_proxy(&edited, "/k.conf"),
+                redirect_to_proxy(&restored, "/k.conf")
+            );
         }
     }
 
@@ -180,7 +185,7 @@ mod tests {
             "KUBELET_KUBEADM_ARGS=\"--kubeconfig /k.conf\"\n",
             "KUBELET_KUBEADM_ARGS=\"--kubeconfig=/k.conf.old\"\n",
         ] {
-            assert!(redirect(text, "/k.conf").is_err(), "{text:?}");
+            assert!(redirect_to_proxy(text, "/k.conf").is_err(), "{text:?}");
         }
     }
 

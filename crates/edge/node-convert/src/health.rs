@@ -10,14 +10,14 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Error;
 use crate::args::LOOPBACK;
 
-const PERIOD: Duration = Duration::from_millis(200);
+const PROBE_PERIOD: Duration = Duration::from_millis(200);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until `path` returns 200.
 pub(crate) async fn wait(service: &'static str, port: u16, path: &str, limit: Duration) -> Result<(), Error> {
     let started = Instant::now();
     loop {
-        let last = match timeout(PROBE_TIMEOUT, get(port, path)).await {
+        let last_error = match timeout(PROBE_TIMEOUT, get(port, path)).await {
             Ok(Ok(response)) => {
                 let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
                 match head.split(' ').nth(1) {
@@ -32,10 +32,10 @@ pub(crate) async fn wait(service: &'static str, port: u16, path: &str, limit: Du
             return Err(Error::Unhealthy {
                 service,
                 timeout: limit,
-                last: format!("http://{LOOPBACK}:{port}{path}: {last}"),
+                last_error: format!("http://{LOOPBACK}:{port}{path}: {last_error}"),
             });
         }
-        sleep(PERIOD).await;
+        sleep(PROBE_PERIOD).await;
     }
 }
 

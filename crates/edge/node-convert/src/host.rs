@@ -31,7 +31,7 @@ impl Host {
         let root = root.to_string_lossy().trim_end_matches('/').to_owned();
         // systemd splits the kubelet's flags at white space.
         if !root.chars().all(|c| c.is_alphanumeric() || "/._-+@".contains(c)) {
-            return Err(Error::Refused(format!(
+            return Err(Error::PreconditionFailed(format!(
                 "--root {root:?} may contain only letters, digits and /._-+@"
             )));
         }
@@ -117,7 +117,7 @@ impl Host {
     }
 
     pub(crate) fn crictl(&self, args: &[&str]) -> Result<Vec<u8>, Error> {
-        let missing = || Error::Refused("--root needs --crictl to restart containers".to_owned());
+        let missing = || Error::PreconditionFailed("--root needs --crictl to restart containers".to_owned());
         run(self.crictl.as_ref().ok_or_else(missing)?, args)
     }
 }

@@ -17,13 +17,13 @@ use crate::cluster::Cluster;
 use crate::host::{self, Host};
 use crate::{Error, HostArgs, JoinArgs, files, health};
 
-const KUBELET: &str = "kubelet.service";
+const KUBELET_SERVICE: &str = "kubelet.service";
 const KUBELET_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const KUBELET_HEALTH_PORT: u16 = 10248;
 
-const PROXY: &str = "tombolo-edge.service";
+const PROXY_SERVICE: &str = "tombolo-edge.service";
 const PROXY_UNIT: &str = "/etc/systemd/system/tombolo-edge.service";
 const PROXY_PROGRAM: &str = "/usr/local/bin/tombolo-edge";
 const PROXY_DATA: &str = "/var/lib/yurthub";
@@ -40,7 +40,7 @@ const CREATED_PATHS: [&str; 5] = [
     PROXY_UNIT,
 ];
 
-const YURTHUB: &str = "yurthub.service";
+const YURTHUB_SERVICE: &str = "yurthub.service";
 const YURTHUB_UNIT: &str = "/etc/systemd/system/yurthub.service";
 const YURTHUB_FILES: [&str; 3] = [
     "/usr/local/bin/yurthub",
@@ -54,34 +54,34 @@ const YURTHUB_FILES: [&str; 3] = [
 /// If a step fails on a node that was not converted before, the earlier steps are undone.
 pub async fn join(args: &JoinArgs, program: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let pool = args.nodepool_name.as_deref().unwrap_or_default();
-    let invalid = |problem| Error::Refused(format!("--nodepool-name {pool:?}: {problem}"));
+    let invalid = |problem| Error::PreconditionFailed(format!("--nodepool-name {pool:?}: {problem}"));
     names::is_dns1123_subdomain(pool)
         .and(names::validate_label_value(pool))
         .map_err(invalid)?;
     // Open the program first, because it is not visible after a chroot.
     let program = File::open(program).map_err(Error::file("read", program))?;
-    let node = Node::open(&args.host, out).await?;
-    let redirected = node.edited_flags(files::redirect)?;
-    node.check_join(pool).await?;
+    let converter = Converter::open(&args.host, out).await?;
+    let redirected = converter.edited_flags(files::redirect_to_proxy)?;
+    converter.check_join(pool).await?;
 
-    let was_converted = node.is_redirected()?;
-    let created: Vec<&str> = CREATED_PATHS
+    let was_converted = converter.is_redirected()?;
+    let created_paths: Vec<&str> = CREATED_PATHS
         .into_iter()
-        .filter(|path| !node.host.exists(path))
+        .filter(|path| !converter.host.exists(path))
         .collect();
-    if let Err(error) = node.convert(args, pool, program, &redirected).await {
+    if let Err(error) = converter.convert(args, pool, program, &redirected).await {
         if !was_converted {
-            node.print_progress("The conversion failed; undoing it");
-            if let Err(error) = node.undo(&created).await {
-                node.print_progress(format!("Warning: {}; run `tombolo leave --edge`", Chain(&error)));
+            converter.print_progress("The conversion failed; undoing it");
+            if let Err(error) = converter.undo(&created_paths).await {
+                converter.print_progress(format!("Warning: {}; run `tombolo leave --edge`", Chain(&error)));
             }
         }
         return Err(error);
     }
-    node.restart_containers().await;
-    node.print_progress(format!(
+    converter.restart_containers().await;
+    converter.print_progress(format!(
         "Node {:?} is an edge node of pool {pool:?}",
-        node.cluster.name()
+        converter.cluster.name()
     ));
     Ok(())
 }
@@ -91,25 +91,28 @@ pub async fn join(args: &JoinArgs, program: &Path, out: &mut (dyn Write + Send))
 /// # Errors
 /// The proxy is removed only after the kubelet is healthy without it.
 pub async fn leave(args: &HostArgs, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let node = Node::open(args, out).await?;
+    let converter = Converter::open(args, out).await?;
     if !args.keep_labels {
-        node.cluster.check_pool(None).await?;
+        converter.cluster.dry_run_set_pool(None).await?;
     }
-    if node.is_redirected()? || node.host.exists(PROXY_UNIT) || node.host.exists(YURTHUB_UNIT) {
-        node.restart_kubelet(&node.edited_flags(files::restore)?).await?;
-        node.print_progress("The kubelet uses the API server directly");
-        node.restart_containers().await;
-        node.stop_proxy()?;
-        node.uninstall(&[&YURTHUB_FILES[..], &CREATED_PATHS].concat())?;
+    if converter.is_redirected()? || converter.host.exists(PROXY_UNIT) || converter.host.exists(YURTHUB_UNIT)
+    {
+        converter
+            .restart_kubelet(&converter.edited_flags(files::remove_redirect)?)
+            .await?;
+        converter.print_progress("The kubelet uses the API server directly");
+        converter.restart_containers().await;
+        converter.stop_proxy()?;
+        converter.uninstall(&[&YURTHUB_FILES[..], &CREATED_PATHS].concat())?;
     }
     if !args.keep_labels {
-        node.cluster.set_pool(None).await?;
+        converter.cluster.set_pool(None).await?;
     }
-    node.print_progress(format!("Node {:?} is not an edge node", node.cluster.name()));
+    converter.print_progress(format!("Node {:?} is not an edge node", converter.cluster.name()));
     Ok(())
 }
 
-struct Node<'a> {
+struct Converter<'a> {
     args: &'a HostArgs,
     host: Host,
     cluster: Cluster,
@@ -117,14 +120,14 @@ struct Node<'a> {
     out: Mutex<&'a mut (dyn Write + Send)>,
 }
 
-impl<'a> Node<'a> {
+impl<'a> Converter<'a> {
     async fn open(args: &'a HostArgs, out: &'a mut (dyn Write + Send)) -> Result<Self, Error> {
         let host = Host::enter(args)?;
         if let Some(missing) = [KUBELET_FLAGS, KUBELET_KUBECONFIG]
             .iter()
             .find(|path| !host.exists(path))
         {
-            return Err(Error::Refused(format!(
+            return Err(Error::PreconditionFailed(format!(
                 "{} does not exist: run this as root on a node that `kubeadm join` has set up",
                 host.path(missing)
             )));
@@ -133,7 +136,7 @@ impl<'a> Node<'a> {
         // proxy.
         let unit = host.read(PROXY_UNIT)?;
         if unit.is_some_and(|unit| !unit.contains(files::UNIT_HEADER)) {
-            return Err(Error::Refused(format!(
+            return Err(Error::PreconditionFailed(format!(
                 "{} was installed by hand; change or remove it by hand",
                 host.path(PROXY_UNIT)
             )));
@@ -153,13 +156,13 @@ impl<'a> Node<'a> {
         let _best_effort = writeln!(out, "{line}").and_then(|()| out.flush());
     }
 
-    fn flags(&self) -> Result<String, Error> {
+    fn kubelet_flags(&self) -> Result<String, Error> {
         Ok(self.host.read(KUBELET_FLAGS)?.unwrap_or_default())
     }
 
     fn edited_flags(&self, edit: fn(&str, &str) -> Result<String, &'static str>) -> Result<String, Error> {
-        edit(&self.flags()?, &self.host.path(REDIRECT_KUBECONFIG)).map_err(|problem| {
-            Error::Refused(format!(
+        edit(&self.kubelet_flags()?, &self.host.path(REDIRECT_KUBECONFIG)).map_err(|problem| {
+            Error::PreconditionFailed(format!(
                 "cannot edit {}: {problem}",
                 self.host.path(KUBELET_FLAGS)
             ))
@@ -167,28 +170,34 @@ impl<'a> Node<'a> {
     }
 
     fn is_redirected(&self) -> Result<bool, Error> {
-        Ok(self.edited_flags(files::restore)? != self.flags()?)
+        Ok(self.edited_flags(files::remove_redirect)? != self.kubelet_flags()?)
     }
 
     async fn check_join(&self, pool: &str) -> Result<(), Error> {
         let name = self.cluster.name();
         if self.host.exists(YURTHUB_UNIT) {
-            return Err(Error::Refused(format!(
-                "{YURTHUB} is installed on Node {name:?}; remove it first with `tombolo leave --edge`"
+            return Err(Error::PreconditionFailed(format!(
+                "{YURTHUB_SERVICE} is installed on Node {name:?}; remove it first with `tombolo leave --edge`"
             )));
         }
         if let Some(other) = meta::label(&self.cluster.node, NODE_POOL_LABEL).filter(|other| *other != pool) {
-            return Err(Error::Refused(format!(
+            return Err(Error::PreconditionFailed(format!(
                 "Node {name:?} is in pool {other:?}, not {pool:?}; run `tombolo leave --edge` first"
             )));
         }
         if !self.args.keep_labels {
-            self.cluster.check_pool(Some(pool)).await?;
+            self.cluster.dry_run_set_pool(Some(pool)).await?;
         }
         Ok(())
     }
 
-    async fn convert(&self, args: &JoinArgs, pool: &str, program: File, flags: &str) -> Result<(), Error> {
+    async fn convert(
+        &self,
+        args: &JoinArgs,
+        pool: &str,
+        program: File,
+        kubelet_flags: &str,
+    ) -> Result<(), Error> {
         let host = &self.host;
         host.write(PROXY_PROGRAM, 0o755, program)?;
         // A program from a container image may not run with the libraries of the host.
@@ -199,15 +208,15 @@ impl<'a> Node<'a> {
             files::unit(&self.proxy_command(args, pool)).as_bytes(),
         )?;
         host.systemctl(&["daemon-reload"])?;
-        host.systemctl(&["enable", PROXY])?;
-        host.systemctl(&["restart", PROXY])?;
-        self.print_progress(format!("Started {PROXY}; waiting until it is ready"));
-        health::wait(PROXY, args.serve_port, "/v1/readyz", self.args.timeout).await?;
+        host.systemctl(&["enable", PROXY_SERVICE])?;
+        host.systemctl(&["restart", PROXY_SERVICE])?;
+        self.print_progress(format!("Started {PROXY_SERVICE}; waiting until it is ready"));
+        health::wait(PROXY_SERVICE, args.serve_port, "/v1/readyz", self.args.timeout).await?;
 
         let kubeconfig = files::kubelet_kubeconfig(args.proxy_port);
         self.host
             .write(REDIRECT_KUBECONFIG, 0o600, kubeconfig.as_bytes())?;
-        self.restart_kubelet(flags).await?;
+        self.restart_kubelet(kubelet_flags).await?;
         self.print_progress("The kubelet uses the edge proxy");
         if !self.args.keep_labels {
             self.cluster.set_pool(Some(pool)).await?;
@@ -245,30 +254,31 @@ impl<'a> Node<'a> {
         command
     }
 
-    async fn restart_kubelet(&self, flags: &str) -> Result<(), Error> {
+    async fn restart_kubelet(&self, kubelet_flags: &str) -> Result<(), Error> {
         let config = self.host.read(KUBELET_CONFIG)?.unwrap_or_default();
         let port = codec::yaml::parse_one(&config).unwrap_or_default()["healthzPort"].as_u64();
         let port = port
             .and_then(|port| u16::try_from(port).ok())
             .unwrap_or(KUBELET_HEALTH_PORT);
-        self.host.write(KUBELET_FLAGS, 0o644, flags.as_bytes())?;
-        self.host.systemctl(&["restart", KUBELET])?;
+        self.host.write(KUBELET_FLAGS, 0o644, kubelet_flags.as_bytes())?;
+        self.host.systemctl(&["restart", KUBELET_SERVICE])?;
         if port != 0 {
-            health::wait(KUBELET, port, "/healthz", self.args.timeout).await?;
+            health::wait(KUBELET_SERVICE, port, "/healthz", self.args.timeout).await?;
         }
-        self.host.systemctl(&["is-active", KUBELET])
+        self.host.systemctl(&["is-active", KUBELET_SERVICE])
     }
 
-    async fn undo(&self, created: &[&str]) -> Result<(), Error> {
+    async fn undo(&self, created_paths: &[&str]) -> Result<(), Error> {
         if self.is_redirected()? {
-            self.restart_kubelet(&self.edited_flags(files::restore)?).await?;
+            self.restart_kubelet(&self.edited_flags(files::remove_redirect)?)
+                .await?;
         }
         // Remove the files even if systemctl does not work at all.
-        self.stop_proxy().and(self.uninstall(created))
+        self.stop_proxy().and(self.uninstall(created_paths))
     }
 
     fn stop_proxy(&self) -> Result<(), Error> {
-        let services = [(PROXY, PROXY_UNIT), (YURTHUB, YURTHUB_UNIT)].into_iter();
+        let services = [(PROXY_SERVICE, PROXY_UNIT), (YURTHUB_SERVICE, YURTHUB_UNIT)].into_iter();
         let mut installed = services.filter(|(_, unit)| self.host.exists(unit));
         installed.try_for_each(|(service, _)| self.host.systemctl(&["disable", "--now", service]))
     }

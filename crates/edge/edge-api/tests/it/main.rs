@@ -38,15 +38,15 @@ fn tables_are_current() {
             let versions = openyurt_crd["spec"]["versions"].as_array_mut().unwrap();
             versions.retain(|version| version["served"] == true);
         }
-        let table = crd::facts::derive(&openyurt_crd);
+        let derived_facts = crd::facts::derive(&openyurt_crd);
         let path = facts_file(&crd);
         if std::env::var_os("UPDATE_FACTS").is_some() {
-            std::fs::write(&path, &table).unwrap();
+            std::fs::write(&path, &derived_facts).unwrap();
         }
         let committed = std::fs::read_to_string(&path).unwrap();
         assert_eq!(
             committed,
-            table,
+            derived_facts,
             "{} is stale: run `cargo xtask codegen edge-crds`",
             path.display()
         );

@@ -18,7 +18,7 @@ use testplane::TestPlane;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, MutexGuard};
 
-pub(crate) const FLAGS: &str = "var/lib/kubelet/kubeadm-flags.env";
+pub(crate) const KUBELET_FLAGS_FILE: &str = "var/lib/kubelet/kubeadm-flags.env";
 
 /// Serializes the tests: a file that was open for writing while another thread forked cannot be executed.
 static SERIAL: Mutex<()> = Mutex::const_new(());
@@ -95,8 +95,15 @@ impl Machine {
             "var/lib/kubelet/config.yaml",
             &format!("healthzPort: {health_port}\n"),
         );
-        machine.write(FLAGS, "KUBELET_KUBEADM_ARGS=\"--node-ip=10.0.0.1\"\n");
-        fs::set_permissions(machine.root().join(FLAGS), fs::Permissions::from_mode(0o640)).unwrap();
+        machine.write(
+            KUBELET_FLAGS_FILE,
+            "KUBELET_KUBEADM_ARGS=\"--node-ip=10.0.0.1\"\n",
+        );
+        fs::set_permissions(
+            machine.root().join(KUBELET_FLAGS_FILE),
+            fs::Permissions::from_mode(0o640),
+        )
+        .unwrap();
         machine.write("etc/systemd/system/other.service", "");
         machine.write("usr/local/bin/other", "");
         machine.script("program", "");
@@ -104,7 +111,7 @@ impl Machine {
             "systemctl",
             r#"echo "$*" >>calls; [ "$(wc -l <calls)" != "$(cat fail)" ] || { echo injected >&2; exit 1; }"#,
         );
-        machine.fail_call(0);
+        machine.fail_systemctl_call(0);
         machine
     }
 
@@ -142,8 +149,8 @@ impl Machine {
         format!("--crictl={}", self.path_outside_root("crictl").display())
     }
 
-    /// Makes the systemctl call with this number fail, counting from the last [`Machine::calls`].
-    pub(crate) fn fail_call(&self, number: usize) {
+    /// Makes the systemctl call with this number fail, counting from the last [`Machine::take_calls`].
+    pub(crate) fn fail_systemctl_call(&self, number: usize) {
         fs::write(self.path_outside_root("fail"), number.to_string()).unwrap();
     }
 
@@ -152,7 +159,7 @@ impl Machine {
     }
 
     /// Returns the arguments of each systemctl and crictl call, and clears the call log.
-    pub(crate) fn calls(&self) -> Vec<String> {
+    pub(crate) fn take_calls(&self) -> Vec<String> {
         let text = fs::read_to_string(self.path_outside_root("calls")).unwrap_or_default();
         fs::write(self.path_outside_root("calls"), "").unwrap();
         text.lines().map(str::to_owned).collect()
@@ -164,7 +171,7 @@ impl Machine {
     }
 
     /// The mode and the text of every file and directory.
-    pub(crate) fn tree(&self) -> BTreeMap<PathBuf, (u32, String)> {
+    pub(crate) fn file_tree(&self) -> BTreeMap<PathBuf, (u32, String)> {
         fn walk(path: &Path, all: &mut BTreeMap<PathBuf, (u32, String)>) {
             let mode = fs::metadata(path).unwrap().permissions().mode();
             all.insert(

@@ -10,18 +10,18 @@ use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
 use machinery::meta;
 use serde_json::json;
 
-use machine::{FLAGS, Machine};
+use machine::{KUBELET_FLAGS_FILE, Machine};
 
 #[tokio::test]
 async fn leaving_restores_the_files_and_the_labels() {
     let machine = Machine::start().await;
-    let before = machine.tree();
+    let before = machine.file_tree();
     machine
         .join("site", &["--edge-arg=--static-pod-path=/pods"])
         .await
         .unwrap();
     assert_eq!(
-        machine.calls(),
+        machine.take_calls(),
         [
             "daemon-reload",
             "enable tombolo-edge.service",
@@ -36,7 +36,7 @@ async fn leaving_restores_the_files_and_the_labels() {
     );
     assert!(
         machine
-            .read(FLAGS)
+            .read(KUBELET_FLAGS_FILE)
             .contains("/var/lib/openyurt/kubelet.conf --bootstrap-kubeconfig=\"")
     );
     assert!(
@@ -48,12 +48,12 @@ async fn leaving_restores_the_files_and_the_labels() {
     assert!(unit.contains(" --node-name=n1 --nodepool-name=site "), "{unit}");
     assert_eq!(unit.matches("--static-pod-path").count(), 1, "{unit}");
 
-    let joined = machine.tree();
+    let joined = machine.file_tree();
     machine
         .join("site", &["--edge-arg=--static-pod-path=/pods"])
         .await
         .unwrap();
-    assert_eq!(machine.tree(), joined);
+    assert_eq!(machine.file_tree(), joined);
     let error = machine.join("other", &[]).await.unwrap_err();
     assert!(
         error.contains("Node \"n1\" is in pool \"site\", not \"other\""),
@@ -62,10 +62,10 @@ async fn leaving_restores_the_files_and_the_labels() {
 
     machine.write("var/lib/yurthub/pki/key", "secret");
     machine.write("etc/kubernetes/cache/pods", "pods");
-    machine.calls();
+    machine.take_calls();
     machine.leave(&[]).await.unwrap();
     assert_eq!(
-        machine.calls(),
+        machine.take_calls(),
         [
             "restart kubelet.service",
             "is-active kubelet.service",
@@ -73,10 +73,10 @@ async fn leaving_restores_the_files_and_the_labels() {
             "daemon-reload",
         ]
     );
-    assert_eq!(machine.tree(), before);
+    assert_eq!(machine.file_tree(), before);
     assert_eq!(machine.labels().await, json!({}));
     machine.leave(&[]).await.unwrap();
-    assert_eq!(machine.calls(), [""; 0]);
+    assert_eq!(machine.take_calls(), [""; 0]);
 }
 
 #[tokio::test]
@@ -84,11 +84,11 @@ async fn a_failure_at_any_step_is_undone() {
     for step in 1..=5 {
         let machine = Machine::start().await;
         machine.write("etc/kubernetes/cache/from-before", "kept");
-        let before = machine.tree();
-        machine.fail_call(step);
+        let before = machine.file_tree();
+        machine.fail_systemctl_call(step);
         let error = machine.join("site", &[]).await.unwrap_err();
         assert!(error.contains("failed: injected"), "{error}");
-        assert_eq!(machine.tree(), before, "step {step}");
+        assert_eq!(machine.file_tree(), before, "step {step}");
         assert_eq!(machine.labels().await, json!({}));
     }
 }
@@ -97,32 +97,32 @@ async fn a_failure_at_any_step_is_undone() {
 async fn an_interrupted_leave_can_be_repeated() {
     for step in 1..=4 {
         let machine = Machine::start().await;
-        let before = machine.tree();
+        let before = machine.file_tree();
         machine.join("site", &[]).await.unwrap();
-        machine.calls();
-        machine.fail_call(step);
+        machine.take_calls();
+        machine.fail_systemctl_call(step);
         machine.leave(&[]).await.unwrap_err();
         machine.leave(&[]).await.unwrap();
         assert!(
-            machine.calls()[step - 1..].len() > 1 || step == 4,
+            machine.take_calls()[step - 1..].len() > 1 || step == 4,
             "step {step} is not repeated"
         );
-        assert_eq!(machine.tree(), before, "step {step}");
+        assert_eq!(machine.file_tree(), before, "step {step}");
     }
 }
 
 #[tokio::test]
 async fn the_kubelet_is_not_touched_unless_the_proxy_becomes_ready() {
     let machine = Machine::start().await;
-    let before = machine.tree();
+    let before = machine.file_tree();
     machine.set_proxy_unready();
     let error = machine.join("site", &["--timeout=0s"]).await.unwrap_err();
     assert!(
         error.contains("status 500: no certificate; see `journalctl -u tombolo-edge.service`"),
         "{error}"
     );
-    assert!(!machine.calls().iter().any(|call| call.contains("kubelet")));
-    assert_eq!(machine.tree(), before);
+    assert!(!machine.take_calls().iter().any(|call| call.contains("kubelet")));
+    assert_eq!(machine.file_tree(), before);
 }
 
 #[tokio::test]
@@ -133,7 +133,7 @@ async fn bad_input_changes_nothing() {
         (
             "site",
             "--keep-containers",
-            Some(FLAGS),
+            Some(KUBELET_FLAGS_FILE),
             "does not set KUBELET_KUBEADM_ARGS",
         ),
         (
@@ -147,10 +147,10 @@ async fn bad_input_changes_nothing() {
         if let Some(file) = file {
             machine.write(file, "");
         }
-        let before = machine.tree();
+        let before = machine.file_tree();
         let error = machine.join(pool, &[flag]).await.unwrap_err();
         assert!(error.contains(expected), "{error}");
-        assert_eq!((machine.tree(), machine.calls()), (before, Vec::new()));
+        assert_eq!((machine.file_tree(), machine.take_calls()), (before, Vec::new()));
     }
 }
 
@@ -158,22 +158,25 @@ async fn bad_input_changes_nothing() {
 async fn a_proxy_that_was_installed_by_hand_is_left_alone() {
     let machine = Machine::start().await;
     machine.write("etc/systemd/system/tombolo-edge.service", "[Unit]\n");
-    let before = machine.tree();
+    let before = machine.file_tree();
     for result in [machine.join("site", &[]).await, machine.leave(&[]).await] {
         assert!(result.unwrap_err().contains("was installed by hand"));
     }
-    assert_eq!((machine.tree(), machine.calls()), (before, Vec::new()));
+    assert_eq!((machine.file_tree(), machine.take_calls()), (before, Vec::new()));
 }
 
 #[tokio::test]
 async fn leaving_removes_yurthub() {
     let machine = Machine::start().await;
-    let before = machine.tree();
+    let before = machine.file_tree();
     let redirected = format!(
         " --kubeconfig={}/var/lib/openyurt/kubelet.conf --bootstrap-kubeconfig=\"\n",
         machine.root().display()
     );
-    machine.write(FLAGS, &machine.read(FLAGS).replace("\"\n", &redirected));
+    machine.write(
+        KUBELET_FLAGS_FILE,
+        &machine.read(KUBELET_FLAGS_FILE).replace("\"\n", &redirected),
+    );
     for file in [
         "var/lib/openyurt/kubelet.conf",
         "usr/local/bin/yurthub",
@@ -190,10 +193,10 @@ async fn leaving_removes_yurthub() {
     machine.leave(&["--keep-labels"]).await.unwrap();
     assert!(
         machine
-            .calls()
+            .take_calls()
             .contains(&"disable --now yurthub.service".to_owned())
     );
-    assert_eq!((machine.tree(), machine.labels().await), (before, labels));
+    assert_eq!((machine.file_tree(), machine.labels().await), (before, labels));
 }
 
 #[tokio::test]
@@ -215,5 +218,9 @@ async fn only_containers_that_always_restart_are_stopped() {
     let crictl = machine.crictl(&json!({"containers": containers}));
     let output = machine.leave(&[&crictl]).await.unwrap();
     assert!(output.contains("Containers restarted: 1"), "{output}");
-    assert!(machine.calls().contains(&"stop --timeout=30 Always".to_owned()));
+    assert!(
+        machine
+            .take_calls()
+            .contains(&"stop --timeout=30 Always".to_owned())
+    );
 }
