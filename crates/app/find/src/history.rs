@@ -67,7 +67,7 @@ impl Change {
             object => object.map(Value::take).unwrap_or_default(),
         });
         for object in [&mut old, &mut new] {
-            query::remove_noise(object, with_status);
+            query::remove_volatile_fields(object, with_status);
         }
         let fields = old.is_object().then(|| changed_fields(&mut old, &mut new));
         let cluster = item["cluster"].as_str().unwrap_or_default();

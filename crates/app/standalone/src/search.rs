@@ -185,7 +185,7 @@ pub(crate) async fn start(
         let is_up = database
             .get()
             .and_then(Weak::upgrade)
-            .is_some_and(|it| it.check().is_ok());
+            .is_some_and(|it| it.check_health().is_ok());
         let mut gauges = kube_http::metrics::Gauges::default();
         gauges.add(
             [
@@ -312,7 +312,7 @@ pub async fn serve_search(
     server
         .health()
         .add("database", kube_http::health::Kind::Ready, move || {
-            let result = match catalog.check() {
+            let result = match catalog.check_health() {
                 Err(catalog::Error::ReadOnly) if !is_writer => Ok(()),
                 result => result.map_err(|error| error.to_string()),
             };
@@ -323,7 +323,7 @@ pub async fn serve_search(
     server
         .health()
         .add("storage-config", kube_http::health::Kind::Live, move || {
-            let is_outdated = catalog.check().is_err() && read_file() != loaded;
+            let is_outdated = catalog.check_health().is_err() && read_file() != loaded;
             Box::pin(std::future::ready(if is_outdated {
                 Err("the database fails, and --storage-config has changed".to_owned())
             } else {

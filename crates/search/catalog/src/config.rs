@@ -12,7 +12,7 @@ use crate::{Error, mysql, postgres};
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_CONNECTIONS: u64 = 40;
 /// Keys of the file, their environment variables, and their names in a PostgreSQL connection string.
-const FIELDS: [(&str, Option<&str>, &str); 9] = [
+const CONNECTION_KEYS: [(&str, Option<&str>, &str); 9] = [
     ("host", Some("DB_HOST"), "host"),
     ("port", Some("DB_PORT"), "port"),
     ("user", Some("DB_USER"), "user"),
@@ -107,12 +107,14 @@ impl StorageConfig {
         let documents = codec::yaml::parse(yaml)
             .map_err(|error| format!("malformed YAML at line {}, column {}", error.line, error.column))?;
         let file = documents.into_iter().next().unwrap_or_default();
-        let is_damaged = |value: &Value| value.to_string().contains(char::REPLACEMENT_CHARACTER);
-        if let Some((key, _)) = parse_mapping(&file, "the file")?.find(|(_, value)| is_damaged(value)) {
+        let has_invalid_utf8 = |value: &Value| value.to_string().contains(char::REPLACEMENT_CHARACTER);
+        if let Some((key, _)) = parse_mapping(&file, "the file")?.find(|(_, value)| has_invalid_utf8(value)) {
             return Err(format!("{key} is not valid UTF-8: save the file as UTF-8"));
         }
         for key in parse_mapping(&file, "the file")?.map(|(key, _)| key.as_str()) {
-            let mut known_keys = OTHER_KEYS.into_iter().chain(FIELDS.map(|(name, ..)| name));
+            let mut known_keys = OTHER_KEYS
+                .into_iter()
+                .chain(CONNECTION_KEYS.map(|(name, ..)| name));
             match known_keys.find(|name| name.eq_ignore_ascii_case(key)) {
                 Some(spelling) if spelling == key => {}
                 // Ignoring `sslmode` would connect without TLS.
@@ -136,7 +138,7 @@ impl StorageConfig {
             }
             // A DSN replaces the address and the account, but may leave the password and TLS to the other keys.
             let applies = |name: &str| dsn.is_none() || name == "password" || name.starts_with("ssl");
-            for (key, variable, name) in FIELDS.into_iter().filter(|(.., name)| applies(name)) {
+            for (key, variable, name) in CONNECTION_KEYS.into_iter().filter(|(.., name)| applies(name)) {
                 fields.extend(get(key, variable)?.map(|value| (name.to_owned(), value)));
             }
             if dsn.is_none() && !fields.contains_key("dbname") {

@@ -8,7 +8,7 @@ use query::{Attribute, Query, normalized_image, text_of};
 use serde_json::Value;
 
 use crate::Error;
-use crate::page::MAX_BYTES;
+use crate::page::MAX_PAGE_BYTES;
 
 /// The maximum number of groups in a result.
 const MAX_GROUPS: usize = 50_000;
@@ -64,10 +64,10 @@ impl<'a> CountsBuilder<'a> {
                 self.bytes += group.iter().flatten().map(String::len).sum::<usize>();
                 0
             }) += count.cast_unsigned();
-            if self.counts.groups.len() > MAX_GROUPS || self.bytes > MAX_BYTES {
+            if self.counts.groups.len() > MAX_GROUPS || self.bytes > MAX_PAGE_BYTES {
                 return Err(Error::Query(ApiError::bad_request(format!(
                     "countBy gives more than {MAX_GROUPS} groups or {} MiB of values: count by fewer fields, or narrow the query",
-                    MAX_BYTES >> 20
+                    MAX_PAGE_BYTES >> 20
                 ))));
             }
         }

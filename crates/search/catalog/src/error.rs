@@ -25,7 +25,7 @@ pub enum Error {
     Timeout(Duration),
     /// An object or a stream cannot be stored: skip it.
     #[error("cannot store {0}")]
-    Object(String),
+    Unstorable(String),
     /// The stored cursor is not the one that a batch continues from: list again.
     #[error("the search database no longer holds the last write; it may have been restored or replaced")]
     Diverged,
@@ -42,7 +42,7 @@ pub enum Error {
     #[error(
         "the search database has schema version {found}, and this release supports up to {supported}: upgrade Tombolo or use an empty database"
     )]
-    Version {
+    UnsupportedSchema {
         /// The database's version.
         found: i64,
         /// The newest version that this release supports.
@@ -57,7 +57,7 @@ impl Error {
 }
 
 /// Formats an error with its source chain.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn format_with_sources(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     for source in std::iter::successors(error.source(), |error| error.source()).map(ToString::to_string) {
         if !text.contains(&source) {

@@ -5,14 +5,14 @@
 use bytes::Bytes;
 use query::ResourceFilter;
 
-use crate::page::{MAX_BYTES, Snapshot};
+use crate::page::{MAX_PAGE_BYTES, Snapshot};
 use crate::sql::{Builder, Dialect, Param, Statement};
 use crate::{Error, Event, Events, to_signed};
 
 const MAX_CHANGES: usize = 10_000;
 
 /// One side of a change: a row of [`EventsBuilder::statement`].
-pub(crate) struct Version<'a> {
+pub(crate) struct JournalRow<'a> {
     pub(crate) sequence: i64,
     pub(crate) is_new: bool,
     pub(crate) cluster: &'a str,
@@ -64,7 +64,8 @@ impl<'a> EventsBuilder<'a> {
         // The addition stops the query planner from using the index on the type.
         let types = sql.integer_in(
             "type + 0",
-            self.snapshot.type_ids(|gvr| ResourceFilter::any(resources, gvr)),
+            self.snapshot
+                .type_ids(|gvr| ResourceFilter::any_matches(resources, gvr)),
         );
         let part = |table: &str, column: &str, is_new: bool| {
             format!(
@@ -80,11 +81,11 @@ impl<'a> EventsBuilder<'a> {
     }
 
     /// Adds a row. Returns false if the result is full.
-    pub(crate) fn push(&mut self, version: &Version<'_>) -> Result<bool, Error> {
+    pub(crate) fn push(&mut self, version: &JournalRow<'_>) -> Result<bool, Error> {
         let sequence = version.sequence.cast_unsigned();
         let last = self.events.last();
         if last.is_none_or(|last| last.sequence != sequence) {
-            if self.bytes >= MAX_BYTES {
+            if self.bytes >= MAX_PAGE_BYTES {
                 self.until = version.sequence - 1;
                 return Ok(false);
             }

@@ -28,11 +28,11 @@ use tokio::sync::watch;
 pub use config::StorageConfig;
 pub use count::Counts;
 pub use error::Error;
-pub use history::{Entry, History, Observed, Phase, Retention};
-pub use record::Record;
+pub use history::{History, HistoryContext, HistoryEntry, Retention, SyncPhase};
+pub use record::ObjectRecord;
 
 use config::Database;
-use remote::{Pool, Remote};
+use remote::{Pool, ServerCatalog};
 
 /// The newest schema: the number of migrations of each database. Each sets `search_state.version` to its own number.
 ///
@@ -40,11 +40,11 @@ use remote::{Pool, Remote};
 /// them needs a migration that starts the backfill again, as `schema-2.sql` does.
 pub const SCHEMA_VERSION: usize = 2;
 /// The maximum number of changes in a group commit, and of rows deleted per transaction when removing a stream.
-const TRANSACTION_ROWS: usize = 2_000;
+const MAX_TRANSACTION_ROWS: usize = 2_000;
 
 /// The objects of one resource in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Stream {
+pub struct ResourceStream {
     pub cluster: String,
     pub gvr: Gvr,
 }
@@ -62,7 +62,7 @@ pub struct Cursor {
 #[derive(Debug, Clone)]
 pub enum Change {
     /// Creates or replaces an object.
-    Put(Record),
+    Put(ObjectRecord),
     Delete {
         /// Empty for a cluster-scoped object.
         namespace: String,
@@ -73,7 +73,7 @@ pub enum Change {
 /// Changes that are committed together, in order.
 #[derive(Debug, Clone)]
 pub struct Batch {
-    pub stream: Stream,
+    pub stream: ResourceStream,
     pub kind: String,
     /// The changes; an object may occur several times.
     pub changes: Vec<Change>,
@@ -81,14 +81,14 @@ pub struct Batch {
     pub cursor: Option<Cursor>,
     /// The cursor that the changes continue from. If the stored cursor differs, the batch fails with
     /// [`Error::Diverged`].
-    pub after: Option<Cursor>,
+    pub expected_cursor: Option<Cursor>,
     /// How the changes were observed; `None` ends the stream's history.
-    pub history: Option<Observed>,
+    pub history: Option<HistoryContext>,
 }
 
 /// How many of a batch's changes had an effect.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteCounts {
     pub added: u64,
     /// Objects with new content.
     pub updated: u64,
@@ -97,13 +97,13 @@ pub struct Written {
 
 /// A stored object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Row {
+pub struct ObjectRow {
     /// The object's cluster and resource.
-    pub stream: Arc<Stream>,
+    pub stream: Arc<ResourceStream>,
     pub kind: Arc<str>,
     /// The sequence number of its last change.
     pub sequence: u64,
-    /// The bytes that [`Record::new`] serialized.
+    /// The bytes that [`ObjectRecord::new`] serialized.
     pub json: Bytes,
 }
 
@@ -111,7 +111,7 @@ pub struct Row {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
     /// The objects, in the query's order.
-    pub rows: Vec<Row>,
+    pub rows: Vec<ObjectRow>,
     /// Where a watch starts: the sequence number at the list's first page.
     pub sequence: u64,
     /// Set if more objects follow; for [`Query::resume`].
@@ -124,7 +124,7 @@ pub struct Page {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     /// The object's cluster and resource.
-    pub stream: Arc<Stream>,
+    pub stream: Arc<ResourceStream>,
     pub sequence: u64,
     /// The object before; `None` if it was added.
     pub old: Option<Bytes>,
@@ -146,30 +146,35 @@ pub trait Catalog: Send + Sync + Debug {
     /// Commits rows, journal and cursor in one transaction, and creates the stream. A put of identical content and a
     /// delete of a missing object have no effect. A batch whose future is dropped or fails may still have been
     /// committed.
-    fn write(&self, batch: Batch) -> BoxFuture<'_, Result<Written, Error>>;
+    fn write(&self, batch: Batch) -> BoxFuture<'_, Result<WriteCounts, Error>>;
 
-    /// The maximum size of a [`Record`].
+    /// The maximum size of an [`ObjectRecord`].
     fn max_object_bytes(&self) -> usize {
         usize::MAX
     }
 
     /// The streams of one cluster or of all, sorted.
-    fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(Stream, Cursor)>, Error>>;
+    fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(ResourceStream, Cursor)>, Error>>;
 
     /// A stream's namespaces and names in byte order, starting after a key.
     fn keys(
         &self,
-        stream: &Stream,
+        stream: &ResourceStream,
         after: Option<&(String, String)>,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<(String, String)>, Error>>;
 
     /// Deletes a stream and, with journal entries and in bounded transactions, its objects. The first transaction
     /// resets the cursor, so an interrupted removal is never taken for a complete stream.
-    fn remove(&self, stream: &Stream) -> BoxFuture<'_, Result<(), Error>>;
+    fn remove_stream(&self, stream: &ResourceStream) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Returns one object.
-    fn get(&self, stream: &Stream, namespace: &str, name: &str) -> BoxFuture<'_, Result<Option<Row>, Error>>;
+    fn get(
+        &self,
+        stream: &ResourceStream,
+        namespace: &str,
+        name: &str,
+    ) -> BoxFuture<'_, Result<Option<ObjectRow>, Error>>;
 
     /// One page from one snapshot. Whatever the limit, a page ends at 10,000 objects or about 16 MiB, with a token.
     fn list(&self, query: &Query) -> BoxFuture<'_, Result<Page, Error>>;
@@ -205,33 +210,34 @@ pub trait Catalog: Send + Sync + Debug {
     ///
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::ReadOnly`].
-    fn check(&self) -> Result<(), Error>;
+    fn check_health(&self) -> Result<(), Error>;
 }
 
 /// Opens a database, and creates or migrates its schema.
 ///
 /// # Errors
-/// [`Error::Version`] for a newer schema, [`Error::Config`] for a misconfiguration, else [`Error::Unavailable`].
+/// [`Error::UnsupportedSchema`] for a newer schema, [`Error::Config`] for a misconfiguration, else
+/// [`Error::Unavailable`].
 pub async fn open(config: &StorageConfig, env: clock::Env) -> Result<Arc<dyn Catalog>, Error> {
     let timeout = config.query_timeout;
     Ok(match &config.database {
         Database::Sqlite(path) => Arc::new(sqlite::Sqlite::open(path, timeout, env).await?),
         Database::Postgres(server) => {
             let pool = |size| postgres::Pool::new(server, size).map(Pool::Postgres);
-            Arc::new(Box::pin(Remote::open(pool, server.max_connections, timeout, env)).await?)
+            Arc::new(Box::pin(ServerCatalog::open(pool, server.max_connections, timeout, env)).await?)
         }
         Database::Mysql(server) => {
             let pool = |size| mysql::Pool::new(server, size).map(Pool::Mysql);
-            Arc::new(Box::pin(Remote::open(pool, server.max_connections, timeout, env)).await?)
+            Arc::new(Box::pin(ServerCatalog::open(pool, server.max_connections, timeout, env)).await?)
         }
     })
 }
 
 /// Deletes every object of a stream and resets its cursor.
-async fn clear_stream(catalog: &dyn Catalog, stream: &Stream) -> Result<(), Error> {
+async fn clear_stream(catalog: &dyn Catalog, stream: &ResourceStream) -> Result<(), Error> {
     let mut after = None;
     loop {
-        let keys = catalog.keys(stream, after.as_ref(), TRANSACTION_ROWS).await?;
+        let keys = catalog.keys(stream, after.as_ref(), MAX_TRANSACTION_ROWS).await?;
         after = keys.last().cloned();
         if after.is_none() {
             return Ok(());
@@ -247,7 +253,7 @@ async fn clear_stream(catalog: &dyn Catalog, stream: &Stream) -> Result<(), Erro
                 kind: String::new(),
                 changes,
                 cursor,
-                after: None,
+                expected_cursor: None,
                 history: None,
             })
             .await?;
@@ -262,7 +268,7 @@ fn pending_migrations(
     let pending = usize::try_from(found)
         .ok()
         .and_then(|found| migrations.get(found..));
-    pending.ok_or(Error::Version {
+    pending.ok_or(Error::UnsupportedSchema {
         found,
         supported: SCHEMA_VERSION,
     })
@@ -270,13 +276,13 @@ fn pending_migrations(
 
 /// Logs the progress of a backfill, which delays the start.
 #[derive(Default)]
-struct Backfill {
+struct BackfillProgress {
     objects: usize,
 }
 
-impl Backfill {
+impl BackfillProgress {
     fn add(&mut self, objects: usize) {
-        if objects > 0 && self.objects.is_multiple_of(50 * TRANSACTION_ROWS) {
+        if objects > 0 && self.objects.is_multiple_of(50 * MAX_TRANSACTION_ROWS) {
             tracing::info!(objects_done = self.objects, "migrating the search database");
         }
         self.objects += objects;
@@ -289,7 +295,7 @@ fn first_sequence(env: &clock::Env) -> i64 {
     env.now().as_microsecond().max(2)
 }
 
-fn start_sequence(env: &clock::Env) -> String {
+fn initial_sequence_sql(env: &clock::Env) -> String {
     let first = first_sequence(env);
     format!("UPDATE search_state SET sequence = {first}, compacted = {first}")
 }

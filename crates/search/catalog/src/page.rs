@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use query::{Gvr, Key, Query};
+use query::{Gvr, PageKey, Query};
 
-use crate::{Error, Page, Row, Stream, to_signed};
+use crate::{Error, ObjectRow, Page, ResourceStream, to_signed};
 
 /// The limit on JSON bytes in a page or a journal range.
-pub(crate) const MAX_BYTES: usize = 16 << 20;
+pub(crate) const MAX_PAGE_BYTES: usize = 16 << 20;
 const MAX_ROWS: usize = 10_000;
 
 /// The catalog's state at the start of a read transaction.
@@ -39,16 +39,16 @@ impl Snapshot {
     /// Returns a row's stream, reusing the previous row's if they are equal.
     pub(crate) fn stream(
         &self,
-        previous: Option<&Arc<Stream>>,
+        previous: Option<&Arc<ResourceStream>>,
         cluster: &str,
         type_id: i64,
-    ) -> Result<Arc<Stream>, Error> {
+    ) -> Result<Arc<ResourceStream>, Error> {
         let gvr = self.gvr(type_id)?;
-        let same = previous
+        let reused = previous
             .filter(|stream| stream.cluster == cluster && stream.gvr == *gvr)
             .cloned();
-        Ok(same.unwrap_or_else(|| {
-            Arc::new(Stream {
+        Ok(reused.unwrap_or_else(|| {
+            Arc::new(ResourceStream {
                 cluster: cluster.to_owned(),
                 gvr: gvr.clone(),
             })
@@ -56,10 +56,11 @@ impl Snapshot {
     }
 }
 
-/// The columns of a [`Stored`], in order.
-pub(crate) const COLUMNS: &str = "o.cluster, o.namespace, o.name, o.type, o.kind, o.sequence, o.object";
+/// The columns of a [`BorrowedRow`], in order.
+pub(crate) const OBJECT_COLUMNS: &str =
+    "o.cluster, o.namespace, o.name, o.type, o.kind, o.sequence, o.object";
 
-pub(crate) struct Stored<'a> {
+pub(crate) struct BorrowedRow<'a> {
     pub(crate) cluster: &'a str,
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
@@ -77,10 +78,10 @@ pub(crate) fn rows_to_select(query: &Query) -> usize {
 pub(crate) struct PageBuilder<'a> {
     query: &'a Query,
     snapshot: &'a Snapshot,
-    rows: Vec<Row>,
+    rows: Vec<ObjectRow>,
     bytes: usize,
     /// The key of the last row that fits.
-    end: Option<Key>,
+    last_key: Option<PageKey>,
     has_more: bool,
 }
 
@@ -91,14 +92,14 @@ impl<'a> PageBuilder<'a> {
             snapshot,
             rows: Vec::new(),
             bytes: 0,
-            end: None,
+            last_key: None,
             has_more: false,
         }
     }
 
     /// Adds a row. Returns false if the page was full.
-    pub(crate) fn push(&mut self, stored: &Stored<'_>) -> Result<bool, Error> {
-        if self.end.is_some() {
+    pub(crate) fn push(&mut self, stored: &BorrowedRow<'_>) -> Result<bool, Error> {
+        if self.last_key.is_some() {
             self.has_more = true;
             return Ok(false);
         }
@@ -111,19 +112,19 @@ impl<'a> PageBuilder<'a> {
             .filter(|kind| ***kind == *stored.kind)
             .cloned();
         let kind = kind.unwrap_or_else(|| stored.kind.into());
-        self.rows.push(Row {
+        self.rows.push(ObjectRow {
             stream,
             kind,
             sequence: stored.sequence.cast_unsigned(),
             json: Bytes::copy_from_slice(stored.json),
         });
         self.bytes += stored.json.len();
-        if self.bytes >= MAX_BYTES || self.rows.len() + 1 >= rows_to_select(self.query) {
-            self.end = Some(Key {
+        if self.bytes >= MAX_PAGE_BYTES || self.rows.len() + 1 >= rows_to_select(self.query) {
+            self.last_key = Some(PageKey {
                 cluster: stored.cluster.to_owned(),
                 namespace: stored.namespace.to_owned(),
                 name: stored.name.to_owned(),
-                resource: stored.type_id,
+                type_id: stored.type_id,
             });
         }
         Ok(true)
@@ -144,9 +145,9 @@ impl<'a> PageBuilder<'a> {
         let remaining = count.map_or(0, |count| count - to_signed(self.rows.len()) - sql_offset(query));
         Page {
             continue_token: self
-                .end
+                .last_key
                 .filter(|_| self.has_more)
-                .map(|end| query.continue_token(self.rows.len(), &end, sequence)),
+                .map(|last_key| query.continue_token(self.rows.len(), &last_key, sequence)),
             remaining: query.with_remaining_count.then_some(remaining),
             rows: self.rows,
             sequence,

@@ -6,17 +6,19 @@ use aws_lc_rs::digest::{SHA256, digest};
 use query::{timestamp_micros, without_nul};
 use serde_json::Value;
 
-use crate::{Batch, Change, Error, Stream};
+use crate::{Batch, Change, Error, ResourceStream};
 
 /// The size limit of a key column. Three of them fit in one PostgreSQL or MySQL index entry.
 const MAX_KEY_BYTES: usize = 800;
 
 /// An object, ready to be stored.
 #[derive(Clone)]
-pub struct Record(pub(crate) Box<Columns>);
+pub struct ObjectRecord {
+    pub(crate) columns: Box<ObjectColumns>,
+}
 
 #[derive(Clone)]
-pub(crate) struct Columns {
+pub(crate) struct ObjectColumns {
     pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) uid: Option<String>,
@@ -25,7 +27,7 @@ pub(crate) struct Columns {
     pub(crate) created_at: Option<i64>,
     pub(crate) deleted_at: Option<i64>,
     /// The [`label_term`] of each label.
-    pub(crate) labels: Vec<i64>,
+    pub(crate) label_terms: Vec<i64>,
     /// The images, one per line.
     pub(crate) images: Option<String>,
     pub(crate) status: Option<String>,
@@ -36,15 +38,15 @@ pub(crate) struct Columns {
     pub(crate) searchable: Option<String>,
 }
 
-impl Record {
+impl ObjectRecord {
     /// Serializes an object and extracts its indexed columns.
     ///
     /// # Errors
-    /// [`Error::Object`] without a name, or if the name, the namespace or a UID holds a NUL or exceeds 800 bytes.
+    /// [`Error::Unstorable`] without a name, or if the name, the namespace or a UID holds a NUL or exceeds 800 bytes.
     pub fn new(object: &Value) -> Result<Self, Error> {
         let metadata = &object["metadata"];
         let name = metadata["name"].as_str().filter(|name| !name.is_empty());
-        let name = name.ok_or_else(|| Error::Object("an object without metadata.name".into()))?;
+        let name = name.ok_or_else(|| Error::Unstorable("an object without metadata.name".into()))?;
         let key = |field: &str, value: &Value| {
             let text = value.as_str().filter(|text| !text.is_empty());
             let checked = text.map(|text| check_key(name, field, text).map(|()| text.to_owned()));
@@ -56,9 +58,9 @@ impl Record {
             .unwrap_or(&Value::Null);
         let labels = metadata["labels"].as_object().into_iter().flatten();
         let mut json =
-            serde_json::to_string(object).map_err(|error| Error::Object(format!("{name:?}: {error}")))?;
+            serde_json::to_string(object).map_err(|error| Error::Unstorable(format!("{name:?}: {error}")))?;
         json.shrink_to_fit();
-        Ok(Self(Box::new(Columns {
+        let columns = Box::new(ObjectColumns {
             name: key("metadata.name", &metadata["name"])?.unwrap_or_default(),
             namespace: key("metadata.namespace", &metadata["namespace"])?.unwrap_or_default(),
             uid: key("metadata.uid", &metadata["uid"])?,
@@ -66,7 +68,7 @@ impl Record {
             resource_version: without_nul(metadata["resourceVersion"].as_str().unwrap_or_default()).into(),
             created_at: timestamp_micros(&metadata["creationTimestamp"]),
             deleted_at: timestamp_micros(&metadata["deletionTimestamp"]),
-            labels: labels
+            label_terms: labels
                 .filter_map(|(key, value)| Some(label_term(key, value.as_str()?)))
                 .collect(),
             images: Some(query::images(object).join("\n")).filter(|images| !images.is_empty()),
@@ -75,20 +77,21 @@ impl Record {
             digest: hash(&json),
             searchable: searchable_copy(&json),
             json,
-        })))
+        });
+        Ok(Self { columns })
     }
 
     /// The length of the JSON in bytes.
     #[expect(clippy::len_without_is_empty, reason = "JSON is never empty")]
     pub fn len(&self) -> usize {
-        self.0.json.len()
+        self.columns.json.len()
     }
 }
 
-impl Columns {
+impl ObjectColumns {
     /// The columns of a stored object, for a backfill; `None` if this release cannot read it.
     pub(crate) fn from_stored(json: &str) -> Option<Self> {
-        Some(*Record::new(&serde_json::from_str(json).ok()?).ok()?.0)
+        Some(*ObjectRecord::new(&serde_json::from_str(json).ok()?).ok()?.columns)
     }
 
     /// The terms that a database server indexes in `labels`: the labels' terms, and the [`status_term`] of each word of
@@ -97,7 +100,7 @@ impl Columns {
         let words = self.status.iter().flat_map(|status| query::status_words(status));
         let mut terms: Vec<i64> = words
             .map(status_term)
-            .chain(self.labels.iter().copied())
+            .chain(self.label_terms.iter().copied())
             .collect();
         terms.sort_unstable();
         terms.dedup();
@@ -106,13 +109,13 @@ impl Columns {
 }
 
 /// Shows no content: the object may be a Secret.
-impl fmt::Debug for Record {
+impl fmt::Debug for ObjectRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "Record({}/{}, {} bytes)",
-            self.0.namespace,
-            self.0.name,
+            self.columns.namespace,
+            self.columns.name,
             self.len()
         )
     }
@@ -121,14 +124,14 @@ impl fmt::Debug for Record {
 impl Change {
     pub(crate) fn key(&self) -> (&str, &str) {
         match self {
-            Self::Put(record) => (&record.0.namespace, &record.0.name),
+            Self::Put(record) => (&record.columns.namespace, &record.columns.name),
             Self::Delete { namespace, name } => (namespace, name),
         }
     }
 }
 
-impl Stream {
-    fn check(&self) -> Result<(), Error> {
+impl ResourceStream {
+    fn check_keys(&self) -> Result<(), Error> {
         let gvr = &self.gvr;
         let parts = [
             ("cluster", &self.cluster),
@@ -145,10 +148,12 @@ impl Stream {
 impl Batch {
     /// Validates the batch up front, since a database error would fail every batch that shares its commit.
     pub(crate) fn validate(mut self) -> Result<Self, Error> {
-        self.stream.check()?;
+        self.stream.check_keys()?;
         self.kind = without_nul(&self.kind).into();
-        self.changes
-            .retain(|change| !change.key().0.contains('\0') && !change.key().1.contains('\0'));
+        self.changes.retain(|change| {
+            let (namespace, name) = change.key();
+            !namespace.contains('\0') && !name.contains('\0')
+        });
         Ok(self)
     }
 }
@@ -159,7 +164,7 @@ fn check_key(object: &str, field: &str, text: &str) -> Result<(), Error> {
         _ if text.contains('\0') => "holds a NUL character".into(),
         _ => return Ok(()),
     };
-    Err(Error::Object(format!(
+    Err(Error::Unstorable(format!(
         "{:?}: {field} {problem}",
         &object[..object.floor_char_boundary(253)]
     )))

@@ -20,9 +20,9 @@ pub(crate) const NAMESPACE: &str = "tombolo-search";
 /// The lifetime that a token is requested with. It is renewed at half of the granted lifetime.
 pub(crate) const TOKEN_SECONDS: i64 = 24 * 3_600;
 /// The PediaCluster annotation with the token's renewal time.
-const RENEW_AT: &str = "search.tombolo.io/renew-token-at";
+const RENEW_AT_ANNOTATION: &str = "search.tombolo.io/renew-token-at";
 /// The PediaCluster annotation with a hash of its kubeconfig and the account request.
-const ACCOUNT_HASH: &str = "search.tombolo.io/account-hash";
+const ACCOUNT_HASH_ANNOTATION: &str = "search.tombolo.io/account-hash";
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 pub(crate) const SERVICE_ACCOUNTS: ApiResource =
@@ -42,7 +42,7 @@ const ENDPOINT_FIELDS: [&str; 6] = [
 ];
 
 /// A ServiceAccount to provision in a member.
-pub(crate) struct Request {
+pub(crate) struct AccountRequest {
     pub(crate) kubeconfig: Value,
     /// The name of the ServiceAccount, the ClusterRole and the ClusterRoleBinding.
     pub(crate) name: String,
@@ -60,7 +60,7 @@ pub(crate) struct Token {
 
 /// When a PediaCluster's token is due for renewal.
 pub(crate) fn renew_at(cluster: &Value) -> Option<Timestamp> {
-    meta::annotation(cluster, RENEW_AT)?.parse().ok()
+    meta::annotation(cluster, RENEW_AT_ANNOTATION)?.parse().ok()
 }
 
 /// Reduces a PediaCluster's status to the member's authentication and authorization errors, and removes it if there are
@@ -90,12 +90,12 @@ pub(crate) fn has_auth_errors(cluster: &Value) -> bool {
     cluster["status"]["refusals"].is_array()
 }
 
-impl Request {
+impl AccountRequest {
     /// The account for a PediaCluster and its ClusterSyncResources, from the rendered `adminKubeConfig`.
     pub(crate) fn new(
         rendered: &str,
         cluster: &Value,
-        shared: Option<&Value>,
+        cluster_sync_resources: Option<&Value>,
         config: Config,
     ) -> Result<Self, String> {
         let in_field = |problem: String| format!("spec.adminKubeConfig: {problem}");
@@ -108,8 +108,12 @@ impl Request {
         }
         let endpoint = endpoint(&kubeconfig).map_err(|problem| in_field(problem.to_owned()))?;
         let spec = PediaCluster::view(cluster).spec();
-        let shared = ClusterSyncResources::view(shared.unwrap_or(&Value::Null)).spec();
-        let items = spec.sync_resources().iter().chain(shared.sync_resources());
+        let cluster_sync_resources =
+            ClusterSyncResources::view(cluster_sync_resources.unwrap_or(&Value::Null)).spec();
+        let items = spec
+            .sync_resources()
+            .iter()
+            .chain(cluster_sync_resources.sync_resources());
         let resources: Vec<SyncResources> = items
             .filter_map(|it| serde_json::from_value(it.json().clone()).ok())
             .collect();
@@ -141,14 +145,14 @@ impl Request {
             (ROLES, json!({"rules": self.rules(discovery)})),
             (BINDINGS, json!({"subjects": [subject], "roleRef": role})),
         ];
-        let complete = |(resource, object): (ApiResource, Value)| {
+        let with_common_fields = |(resource, object): (ApiResource, Value)| {
             let common = json!({
                 "apiVersion": resource.api_version(), "kind": resource.kind,
                 "metadata": {"name": self.name, "labels": {"app.kubernetes.io/managed-by": NAMESPACE}},
             });
             (resource, decode::with_merge_patch(&common, &object))
         };
-        objects.into_iter().map(complete).collect()
+        objects.into_iter().map(with_common_fields).collect()
     }
 
     /// RBAC rules for reading the synchronized resources and discovering new ones. Each resource is named, because
@@ -199,8 +203,10 @@ impl Request {
     /// settings.
     pub(crate) fn credential_patch(&self, token: &Token) -> Value {
         let kubeconfig = STANDARD.encode(self.account_kubeconfig(token).to_string());
-        let annotations =
-            json!({RENEW_AT: conditions::time(token.renew_at), ACCOUNT_HASH: self.hash(&kubeconfig)});
+        let annotations = json!({
+            RENEW_AT_ANNOTATION: conditions::time(token.renew_at),
+            ACCOUNT_HASH_ANNOTATION: self.hash(&kubeconfig),
+        });
         json!({"metadata": {"annotations": annotations}, "spec": {"kubeconfig": kubeconfig}})
     }
 
@@ -208,7 +214,8 @@ impl Request {
     pub(crate) fn current_token(&self, cluster: &Value, now: Timestamp) -> Option<Token> {
         let renew_at = renew_at(cluster).filter(|due| now < *due)?;
         let encoded = Some(PediaCluster::view(cluster).spec().kubeconfig());
-        let encoded = encoded.filter(|it| meta::annotation(cluster, ACCOUNT_HASH) == Some(&self.hash(it)))?;
+        let encoded = encoded
+            .filter(|it| meta::annotation(cluster, ACCOUNT_HASH_ANNOTATION) == Some(&self.hash(it)))?;
         let kubeconfig: Value = serde_json::from_slice(&STANDARD.decode(encoded).ok()?).ok()?;
         let token = kubeconfig["users"][0]["user"]["token"].as_str()?.to_owned();
         Some(Token { token, renew_at })

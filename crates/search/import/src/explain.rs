@@ -12,7 +12,7 @@ use search_api::{IMPORT_POLICIES, LifecycleSpec, ObjectRef, PediaCluster};
 use serde_json::{Value, json};
 
 use crate::account::{self, Token};
-use crate::lifecycle::{self, CREDENTIALS, Snapshot, Step};
+use crate::lifecycle::{self, CREDENTIAL_FIELDS, LifecycleStep, PlanInputs};
 use crate::policy::{self, Policy, SourceOutcome};
 use crate::problem::Problem;
 use crate::{Config, decode};
@@ -44,37 +44,37 @@ pub fn explain(
     references: &[Value],
     options: ExplainOptions,
 ) -> Explanation {
-    let mut out = Explanation {
+    let mut explanation = Explanation {
         text: String::new(),
         valid: true,
     };
     if meta::kind(policy) != IMPORT_POLICIES.kind {
-        out.fail(&format!(
+        explanation.fail(&format!(
             "{} {:?} is not a ClusterImportPolicy",
             meta::kind(policy),
             meta::name(policy)
         ));
-        return out;
+        return explanation;
     }
     let spec = match policy::validate(policy) {
         Ok(spec) => spec,
         Err(problems) => {
-            out.fail(&format!("Policy {} is invalid:", meta::name(policy)));
+            explanation.fail(&format!("Policy {} is invalid:", meta::name(policy)));
             problems
                 .iter()
-                .for_each(|it| out.write_line(&format!("  {}", describe(it))));
-            return out;
+                .for_each(|it| explanation.write_line(&format!("  {}", describe(it))));
+            return explanation;
         }
     };
     let unknown = decode::unknown_fields(&policy["spec"], &decode::spec_schema(&IMPORT_POLICIES), "spec");
     if !unknown.is_empty() {
         let (name, fields) = (meta::name(policy), unknown.join(", "));
-        out.fail(&format!(
+        explanation.fail(&format!(
             "Policy {name} is invalid: it has unknown fields: {fields}"
         ));
-        return out;
+        return explanation;
     }
-    out.write_line(&format!("Policy {} is valid.", meta::name(policy)));
+    explanation.write_line(&format!("Policy {} is valid.", meta::name(policy)));
     let objects: Vec<Arc<Value>> = sources.iter().chain(references).map(as_stored).collect();
     let (group, name) = (&spec.source.group, &spec.source.resource);
     let (sources, others): (Vec<_>, Vec<_>) = objects[..sources.len()]
@@ -87,7 +87,7 @@ pub fn explain(
             ObjectKey::from_object(&other),
             policy::qualified_name(group, name),
         );
-        out.fail(&format!(
+        explanation.fail(&format!(
             "\n{kind} {key} of {} is not one of the policy's {source_resource}.",
             meta::api_version(&other)
         ));
@@ -105,23 +105,23 @@ pub fn explain(
     };
     let plan = policy::plan(&policy, &sources, &[], options.now);
     for (key, outcome) in &plan.outcomes {
-        out.write_line(&format!("\nSource {key}"));
+        explanation.write_line(&format!("\nSource {key}"));
         match outcome {
-            SourceOutcome::Skipped(reason) => out.write_line(&format!("  Not selected: {reason}")),
-            SourceOutcome::Failed(problem) => out.fail(&format!("  Failed: {}", describe(problem))),
+            SourceOutcome::Skipped(reason) => explanation.write_line(&format!("  Not selected: {reason}")),
+            SourceOutcome::Failed(problem) => explanation.fail(&format!("  Failed: {}", describe(problem))),
             SourceOutcome::Selected(name) => {
-                out.write_line(&format!("  Selected: lifecycle {name}"));
+                explanation.write_line(&format!("  Selected: lifecycle {name}"));
                 for action in plan.writes.iter().flatten() {
                     if let Action::Create { object, .. } = action
                         && meta::name(object) == name
                     {
-                        out.explain_lifecycle(object, &objects, options);
+                        explanation.explain_lifecycle(object, &objects, options);
                     }
                 }
             }
         }
     }
-    out
+    explanation
 }
 
 impl Explanation {
@@ -151,18 +151,18 @@ impl Explanation {
             token: "issued-by-the-cluster".to_owned(),
             renew_at: options.now,
         };
-        let snapshot = Snapshot {
+        let inputs = PlanInputs {
             lifecycle,
             spec: &spec,
             cluster: None,
             find: &find,
-            shared_resources: &|_| None,
+            cluster_sync_resources: &|_| None,
             token: Some(&token),
             config: options.config,
             now: options.now,
         };
-        let plan = lifecycle::plan(&snapshot);
-        for field in lifecycle::ignored_fields(&snapshot) {
+        let plan = lifecycle::plan(&inputs);
+        for field in lifecycle::ignored_fields(&inputs) {
             self.fail(&format!(
                 "  Failed: the template sets {field}, which a PediaCluster does not have"
             ));
@@ -183,7 +183,7 @@ impl Explanation {
             self.fail(&format!("  Failed: {}", describe(problem)));
         }
         match plan.step {
-            Step::Create(cluster) => {
+            LifecycleStep::Create(cluster) => {
                 if !spec.rules.admin_kube_config.is_empty() {
                     let namespace = account::NAMESPACE;
                     self.write_line(&format!(
@@ -199,10 +199,12 @@ impl Explanation {
                 yaml.lines()
                     .for_each(|line| self.write_line(&format!("    {line}")));
             }
-            Step::Wait(problem) => self.write_line(&format!("  Not imported: {}", describe(&problem))),
-            Step::Stop(problem) => self.fail(&format!("  Failed: {}", describe(&problem))),
+            LifecycleStep::Wait(problem) => {
+                self.write_line(&format!("  Not imported: {}", describe(&problem)))
+            }
+            LifecycleStep::Fail(problem) => self.fail(&format!("  Failed: {}", describe(&problem))),
             // Unreachable: the dry run has no existing PediaCluster and always supplies a token.
-            Step::Update(_) | Step::Delete | Step::NeedsToken(..) => {}
+            LifecycleStep::Update(_) | LifecycleStep::Delete | LifecycleStep::NeedsToken(..) => {}
         }
     }
 }
@@ -245,7 +247,7 @@ fn to_printable(mut cluster: Value, options: ExplainOptions) -> Value {
     meta::ensure_metadata(&mut cluster).remove("ownerReferences");
     for (field, value) in meta::ensure_map(&mut cluster, "spec") {
         let has_password = field == "apiserver" && value.as_str().is_some_and(|url| url.contains('@'));
-        if (has_password || CREDENTIALS.contains(&field.as_str())) && !options.show_credentials {
+        if (has_password || CREDENTIAL_FIELDS.contains(&field.as_str())) && !options.show_credentials {
             *value = json!("<redacted>");
         }
     }

@@ -7,13 +7,13 @@
 mod account;
 mod decode;
 mod explain;
-mod follow;
 mod lifecycle;
 mod members;
 mod policy;
 mod problem;
 mod render;
 mod shell;
+mod template_updates;
 
 use futures::future::BoxFuture;
 use k8s_client::controller::Context;

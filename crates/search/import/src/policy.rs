@@ -16,19 +16,19 @@ use search_api::{
 use serde_json::{Value, json};
 
 use crate::problem::Problem;
-use crate::render::{self, Field, Scope};
+use crate::render::{self, TemplateData, TemplateField};
 
 /// Misspelled as in Clusterpedia.
-const INVALID: &str = "InvalaidPolicy";
+const INVALID_POLICY: &str = "InvalaidPolicy";
 pub(crate) const FAILED_RECONCILE: &str = "FailedReconcile";
 
 /// Returns the policy's spec if all its templates parse, or else all validation errors.
 pub(crate) fn validate(policy: &Value) -> Result<PolicySpec, Vec<Problem>> {
     let spec: PolicySpec = serde_json::from_value(policy["spec"].clone())
-        .map_err(|error| vec![Problem::new(INVALID, format!("spec: {error}"))])?;
+        .map_err(|error| vec![Problem::new(INVALID_POLICY, format!("spec: {error}"))])?;
     let mut problems = Vec::new();
     let mut check = |reason, path: &str, text: &str| {
-        if let Err(message) = Field::parse(path, text) {
+        if let Err(message) = TemplateField::parse(path, text) {
             problems.push(Problem::new(reason, message));
         }
         let required = ["template", "creationCondition"].contains(&path) || path.ends_with("nameTemplate");
@@ -43,20 +43,20 @@ pub(crate) fn validate(policy: &Value) -> Result<PolicySpec, Vec<Problem>> {
         "source.selectorTemplate",
         &spec.source.selector_template,
     );
-    check(INVALID, "template", &rules.template);
-    check(INVALID, "creationCondition", &rules.creation_condition);
-    check(INVALID, "updationTemplate", &rules.updation_template);
-    check(INVALID, "deletionCondition", &rules.deletion_condition);
-    check(INVALID, "adminKubeConfig", &rules.admin_kube_config);
+    check(INVALID_POLICY, "template", &rules.template);
+    check(INVALID_POLICY, "creationCondition", &rules.creation_condition);
+    check(INVALID_POLICY, "updationTemplate", &rules.updation_template);
+    check(INVALID_POLICY, "deletionCondition", &rules.deletion_condition);
+    check(INVALID_POLICY, "adminKubeConfig", &rules.admin_kube_config);
     let targets = || spec.references.iter().map(|it| &it.target).enumerate();
     for (index, target) in targets() {
         check(
-            INVALID,
+            INVALID_POLICY,
             &format!("references[{index}].namespaceTemplate"),
             &target.namespace_template,
         );
         check(
-            INVALID,
+            INVALID_POLICY,
             &format!("references[{index}].nameTemplate"),
             &target.name_template,
         );
@@ -68,12 +68,12 @@ pub(crate) fn validate(policy: &Value) -> Result<PolicySpec, Vec<Problem>> {
                 "spec.references[{index}].key {:?} must be unique and not empty",
                 target.key
             );
-            problems.push(Problem::new(INVALID, message));
+            problems.push(Problem::new(INVALID_POLICY, message));
         }
     }
     if rules.update_with_template && !rules.updation_template.is_empty() {
         let message = "spec.updateWithTemplate and spec.updationTemplate must not both be set";
-        problems.push(Problem::new(INVALID, message));
+        problems.push(Problem::new(INVALID_POLICY, message));
     }
     if problems.is_empty() {
         Ok(spec)
@@ -230,17 +230,17 @@ pub(crate) fn plan(
 impl Policy<'_> {
     fn select(&self, sources: &[Arc<Value>], now: Timestamp) -> Vec<(ObjectKey, SourceOutcome)> {
         const SELECTOR: &str = "source.selectorTemplate";
-        let selector = Field::parse(SELECTOR, &self.spec.source.selector_template);
-        let name = Field::parse("nameTemplate", &self.spec.name_template);
+        let selector = TemplateField::parse(SELECTOR, &self.spec.source.selector_template);
+        let name = TemplateField::parse("nameTemplate", &self.spec.name_template);
         let evaluate_source = |source: &Value| -> Result<SourceOutcome, String> {
-            let scope = Scope::new(source, now);
+            let template_data = TemplateData::new(source, now);
             if !self.spec.source.selector_template.is_empty() {
-                let rendered = selector.as_ref().map_err(String::clone)?.render(&scope)?;
+                let rendered = selector.as_ref().map_err(String::clone)?.render(&template_data)?;
                 if !render::is_true(&rendered) {
                     return Ok(SourceOutcome::Skipped(render::why_not_true(SELECTOR, &rendered)));
                 }
             }
-            let name = name.as_ref().map_err(String::clone)?.render(&scope)?;
+            let name = name.as_ref().map_err(String::clone)?.render(&template_data)?;
             Ok(match names::is_dns1123_subdomain(name.trim()) {
                 Ok(()) => SourceOutcome::Selected(name.trim().to_owned()),
                 Err(error) => {

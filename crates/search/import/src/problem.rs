@@ -26,7 +26,7 @@ impl Problem {
     }
 
     /// Returns a constructor for use with `map_err`.
-    pub(crate) fn of(reason: &'static str) -> impl Fn(String) -> Self {
+    pub(crate) fn with_reason(reason: &'static str) -> impl Fn(String) -> Self {
         move |message| Self { reason, message }
     }
 

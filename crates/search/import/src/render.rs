@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 
 /// The data available to templates.
 #[derive(Clone)]
-pub(crate) struct Scope {
+pub(crate) struct TemplateData {
     data: Value,
     now: Timestamp,
 }
 
-impl Scope {
+impl TemplateData {
     pub(crate) fn new(source: &Value, now: Timestamp) -> Self {
         // Truncate to whole seconds. Otherwise a template that prints the time would cause another patch after each
         // patch.
@@ -33,7 +33,12 @@ impl Scope {
     /// A missing key renders as an empty string, which a condition could mistake for a real value. So the field is
     /// rendered a second time with a scalar in place of each missing reference. If the field depends on the reference,
     /// reading a key below the scalar fails, or testing for its presence gives a different result.
-    pub(crate) fn render_without(&self, missing: &[&str], path: &str, text: &str) -> Option<String> {
+    pub(crate) fn render_if_independent_of(
+        &self,
+        missing: &[&str],
+        path: &str,
+        text: &str,
+    ) -> Option<String> {
         let mut probe = self.clone();
         for key in missing {
             probe.add_reference(key, &json!(1));
@@ -43,28 +48,28 @@ impl Scope {
     }
 }
 
-pub(crate) struct Field<'a> {
+pub(crate) struct TemplateField<'a> {
     path: &'a str,
     text: &'a str,
     template: Template,
 }
 
-impl<'a> Field<'a> {
+impl<'a> TemplateField<'a> {
     /// `path` is below `spec`.
     pub(crate) fn parse(path: &'a str, text: &'a str) -> Result<Self, String> {
         let template = Template::parse(text).map_err(|error| format!("spec.{path}: {error}"))?;
         Ok(Self { path, text, template })
     }
 
-    pub(crate) fn render(&self, scope: &Scope) -> Result<String, String> {
+    pub(crate) fn render(&self, template_data: &TemplateData) -> Result<String, String> {
         // The same source gets the same random values at every reconcile, or names and patches would never converge.
-        let random = SeededRandom::named(0, meta::uid(&scope.data["source"]));
+        let random = SeededRandom::named(0, meta::uid(&template_data.data["source"]));
         let inputs = Inputs {
-            now: scope.now,
+            now: template_data.now,
             random: &|bytes| random.fill(bytes),
         };
         self.template
-            .render_missing_as_empty(&scope.data, inputs)
+            .render_missing_as_empty(&template_data.data, inputs)
             .map_err(|mut error| {
                 // Only the template function `fail` can put object data, which may be a credential, into an error.
                 if error
@@ -80,8 +85,8 @@ impl<'a> Field<'a> {
     }
 }
 
-pub(crate) fn render(path: &str, text: &str, scope: &Scope) -> Result<String, String> {
-    Field::parse(path, text)?.render(scope)
+pub(crate) fn render(path: &str, text: &str, template_data: &TemplateData) -> Result<String, String> {
+    TemplateField::parse(path, text)?.render(template_data)
 }
 
 /// Clusterpedia's rule for selectors and conditions.

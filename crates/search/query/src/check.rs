@@ -1,6 +1,6 @@
 //! Finds the fields and values of a query that look mistaken, and suggests corrections. A cluster may be newer than
 //! the schemas, so a stored object can prove a term valid: the server searches for such an object with
-//! [`SuspectTerm::evidence`].
+//! [`SuspectTerm::evidence_filter`].
 
 use std::collections::BTreeSet;
 
@@ -11,12 +11,12 @@ use serde_json::Value;
 use crate::{Clause, Condition, FieldPath, Filter, Pattern, Query, Step, Test, invalid_parameter};
 
 /// Values of STATUS, and of reasons, that Kubernetes sets.
-const STATUSES: &str = "Active Available Bound Complete Completed ContainerCannotRun ContainerCreating \
+const KNOWN_STATUSES: &str = "Active Available Bound Complete Completed ContainerCannotRun ContainerCreating \
     ContainerStatusUnknown CrashLoopBackOff CreateContainerConfigError CreateContainerError DeadlineExceeded ErrImagePull \
     Error Evicted Failed FailureTarget ImagePullBackOff InvalidImageName Lost NotReady OOMKilled Pending PodInitializing \
     Ready Released RunContainerError Running SchedulingDisabled SchedulingGated Succeeded Suspended Terminating Unknown \
     Unschedulable";
-const CONDITIONS: &str = "Available Complete ContainersReady DiskPressure Failed Initialized MemoryPressure \
+const KNOWN_CONDITION_TYPES: &str = "Available Complete ContainersReady DiskPressure Failed Initialized MemoryPressure \
     NetworkUnavailable PIDPressure PodScheduled Progressing Ready ReplicaFailure";
 /// Boolean fields that Kubernetes omits when they are false.
 const OMITTED_IF_FALSE: &str =
@@ -30,7 +30,7 @@ const MAX_DEPTH: usize = 10;
 #[derive(Debug)]
 pub struct SuspectTerm {
     /// A filter that matches an object that proves the query valid.
-    pub evidence: Filter,
+    pub evidence_filter: Filter,
     /// No schema rules the field out, so it can be checked only against stored objects.
     pub lacks_schema: bool,
     path: FieldPath,
@@ -43,7 +43,7 @@ impl Query {
     /// known schema.
     pub fn suspect_terms(&self, schemas: &[Option<&Schema>]) -> Vec<SuspectTerm> {
         let mut suspect_terms = Vec::new();
-        for Clause { path, condition, .. } in &self.fields {
+        for Clause { path, condition, .. } in &self.fields_to_check {
             let any_element = |step: &Step| {
                 if matches!(step, Step::Index(_)) {
                     Step::Each
@@ -51,47 +51,48 @@ impl Query {
                     step.clone()
                 }
             };
-            let path = FieldPath::root().below(&path.steps().iter().map(any_element).collect::<Vec<_>>());
-            let keys = keys(&path);
+            let path =
+                FieldPath::root().prefixed_with(&path.steps().iter().map(any_element).collect::<Vec<_>>());
+            let keys = path_keys(&path);
             // Every kind has the same metadata, which a CRD does not describe.
-            let common = [machinery::builtin::schema(&Gvk::new("v1", "ConfigMap"))];
+            let metadata_schemas = [machinery::builtin::schema(&Gvk::new("v1", "ConfigMap"))];
             let schemas = if keys.first() == Some(&"metadata") {
-                &common[..]
+                &metadata_schemas[..]
             } else {
                 schemas
             };
-            let (free_form, nodes): (Vec<&Schema>, Vec<&Schema>) = schemas
+            let (free_form, field_schemas): (Vec<&Schema>, Vec<&Schema>) = schemas
                 .iter()
                 .flatten()
                 .filter_map(|schema| field_schema(schema, &keys))
-                .partition(|node| is_free_form(node));
+                .partition(|schema| is_free_form(schema));
             let lacks_schema = !free_form.is_empty() || schemas.iter().all(Option::is_none);
             let mut suspect = |test: Test, problem| {
                 suspect_terms.push(SuspectTerm {
-                    evidence: test.into(),
+                    evidence_filter: test.into(),
                     lacks_schema,
                     path: path.clone(),
                     problem,
                 })
             };
             let field = |condition| Test::Field(path.clone(), condition);
-            let is_closed = !keys.is_empty()
-                && !nodes.is_empty()
+            let is_fully_described = !keys.is_empty()
+                && !field_schemas.is_empty()
                 && free_form.is_empty()
                 && schemas.iter().all(Option::is_some);
-            if nodes.is_empty() && !keys.is_empty() {
+            if field_schemas.is_empty() && !keys.is_empty() {
                 suspect(field(Condition::Exists), None);
-            } else if let Some(problem) = type_problem(&nodes, condition)
-                .filter(|_| is_closed)
+            } else if let Some(problem) = type_problem(&field_schemas, condition)
+                .filter(|_| is_fully_described)
                 .or_else(|| omitted_false_problem(&keys, condition))
             {
                 suspect(field(condition.clone()), Some(problem));
             }
-            let (Condition::OneOf(patterns) | Condition::Other(patterns)) = condition else {
+            let (Condition::OneOf(patterns) | Condition::NoneOf(patterns)) = condition else {
                 continue;
             };
             for pattern in patterns {
-                let Some(problem) = value_problem(&keys, &nodes, pattern, is_closed) else {
+                let Some(problem) = value_problem(&keys, &field_schemas, pattern, is_fully_described) else {
                     continue;
                 };
                 let patterns = vec![pattern.clone()];
@@ -124,9 +125,12 @@ impl SuspectTerm {
                 samples
                     .iter()
                     .for_each(|object| object_paths(object, &mut Vec::new(), &mut known_paths));
-                let hint = match suggest_path(&keys(&self.path), &known_paths) {
+                let hint = match suggest_path(&path_keys(&self.path), &known_paths) {
                     Some(suggestion) => format!("; did you mean {suggestion}?"),
-                    None => format!("; for a label write label:{}=VALUE.", keys(&self.path).join(".")),
+                    None => format!(
+                        "; for a label write label:{}=VALUE.",
+                        path_keys(&self.path).join(".")
+                    ),
                 };
                 format!("neither the schema nor any stored object of the searched kinds has this field{hint}")
             }
@@ -139,7 +143,7 @@ impl SuspectTerm {
     }
 }
 
-pub(crate) fn keys(path: &FieldPath) -> Vec<&str> {
+pub(crate) fn path_keys(path: &FieldPath) -> Vec<&str> {
     let steps = path.steps().iter();
     steps
         .filter_map(|step| {
@@ -183,14 +187,15 @@ fn omitted_false_problem(keys: &[&str], condition: &Condition) -> Option<String>
     })
 }
 
-fn type_problem(nodes: &[&Schema], condition: &Condition) -> Option<String> {
-    let is_time = |node: &&Schema| {
-        node.rules
+fn type_problem(field_schemas: &[&Schema], condition: &Condition) -> Option<String> {
+    let is_time = |schema: &&Schema| {
+        schema
+            .rules
             .as_ref()
             .is_some_and(|rules| rules.format == "date-time")
     };
-    if *condition != Condition::Exists && nodes.iter().all(|node| node.is_object()) {
-        let fields: Vec<&str> = nodes[0]
+    if *condition != Condition::Exists && field_schemas.iter().all(|schema| schema.is_object()) {
+        let fields: Vec<&str> = field_schemas[0]
             .properties
             .keys()
             .take(12)
@@ -203,11 +208,11 @@ fn type_problem(nodes: &[&Schema], condition: &Condition) -> Option<String> {
         };
         Some(format!("it is not a single value; name a field in it{examples}."))
     } else if matches!(condition, Condition::Compare(comparisons) if comparisons.iter().any(|it| it.time.is_none()))
-        && nodes.iter().all(is_time)
+        && field_schemas.iter().all(is_time)
     {
         Some("it is a time; compare it with one such as 2026-01-31T12:00:00Z, or use age:.".into())
-    } else if matches!(condition, Condition::OneOf(patterns) if patterns.iter().filter_map(Pattern::as_exact).any(|it| crate::number(it).is_none()))
-        && nodes.iter().all(|node| node.kind == Kind::Integer)
+    } else if matches!(condition, Condition::OneOf(patterns) if patterns.iter().filter_map(Pattern::as_exact).any(|it| crate::parse_number(it).is_none()))
+        && field_schemas.iter().all(|schema| schema.kind == Kind::Integer)
     {
         Some("it is a number; for a range, use two terms such as :>=1 and :<=3.".into())
     } else {
@@ -215,12 +220,17 @@ fn type_problem(nodes: &[&Schema], condition: &Condition) -> Option<String> {
     }
 }
 
-/// Checks a value against the field's schemas, `nodes`. `is_closed` is true if they describe the field in every
+/// Checks a value against the field's schemas. `is_fully_described` is true if they describe the field in every
 /// searched kind that has it.
-fn value_problem(keys: &[&str], nodes: &[&Schema], pattern: &Pattern, is_closed: bool) -> Option<String> {
-    let allowed = |node: &&Schema| match (
-        node.kind,
-        node.rules.as_ref().and_then(|rules| rules.allowed.as_ref()),
+fn value_problem(
+    keys: &[&str],
+    field_schemas: &[&Schema],
+    pattern: &Pattern,
+    is_fully_described: bool,
+) -> Option<String> {
+    let allowed = |schema: &&Schema| match (
+        schema.kind,
+        schema.rules.as_ref().and_then(|rules| rules.allowed.as_ref()),
     ) {
         (Kind::Boolean, _) => Some(vec!["false".to_owned(), "true".to_owned()]),
         (_, values) => Some(
@@ -231,10 +241,10 @@ fn value_problem(keys: &[&str], nodes: &[&Schema], pattern: &Pattern, is_closed:
                 .collect(),
         ),
     };
-    let enums: Vec<Vec<String>> = nodes.iter().filter_map(allowed).collect();
+    let enums: Vec<Vec<String>> = field_schemas.iter().filter_map(allowed).collect();
     let known_values = match keys {
-        [] | [.., "reason" | "phase"] if enums.is_empty() => STATUSES,
-        [.., "conditions", "type"] => CONDITIONS,
+        [] | [.., "reason" | "phase"] if enums.is_empty() => KNOWN_STATUSES,
+        [.., "conditions", "type"] => KNOWN_CONDITION_TYPES,
         [.., "conditions", "status"] => "True False Unknown",
         _ => "",
     };
@@ -244,7 +254,7 @@ fn value_problem(keys: &[&str], nodes: &[&Schema], pattern: &Pattern, is_closed:
         return None;
     }
     let text = pattern.parts().join("*");
-    let lower = Pattern(pattern.parts().iter().map(|part| part.to_lowercase()).collect());
+    let lower = Pattern::from_parts(pattern.parts().iter().map(|part| part.to_lowercase()).collect());
     let is_likely_typo = |value: &str| {
         keys.is_empty() && text.len() > 3 && (is_similar(&text, value) || value.starts_with(&text))
     };
@@ -254,11 +264,13 @@ fn value_problem(keys: &[&str], nodes: &[&Schema], pattern: &Pattern, is_closed:
     {
         return Some(format!("no object has the value {text:?}; did you mean {value}?"));
     }
-    let hint = STATUSES.split_whitespace().find(|status| pattern.matches(status));
+    let hint = KNOWN_STATUSES
+        .split_whitespace()
+        .find(|status| pattern.matches(status));
     let hint = hint.map_or(".".to_owned(), |status| {
         format!("; did you mean status:{status}?")
     });
-    (is_closed && enums.len() == nodes.len()).then(|| {
+    (is_fully_described && enums.len() == field_schemas.len()).then(|| {
         format!(
             "{text:?} is not one of {}{hint}",
             Vec::from_iter(values).join(", ")
@@ -308,17 +320,17 @@ fn object_paths<'a>(value: &'a Value, path: &mut Vec<&'a str>, paths: &mut BTree
 
 /// Suggests the known path that ends like the written one and lacks the fewest of its keys. Ties go to the shortest
 /// path.
-fn suggest_path(written: &[&str], known_paths: &BTreeSet<Vec<&str>>) -> Option<FieldPath> {
+fn suggest_path(written_keys: &[&str], known_paths: &BTreeSet<Vec<&str>>) -> Option<FieldPath> {
     let candidates = known_paths.iter().filter_map(|path| {
         let (last, parents) = path.split_last()?;
         let (key, before) = if *last == ANY_KEY {
             // Treat everything after the name of a map as one key, whose dots the user did not quote.
-            let map = written
+            let map = written_keys
                 .iter()
                 .position(|key| parents.last().is_some_and(|map| is_similar(key, map)))?;
-            (written[map + 1..].join("."), &written[..map])
+            (written_keys[map + 1..].join("."), &written_keys[..map])
         } else {
-            let (key, before) = written.split_last()?;
+            let (key, before) = written_keys.split_last()?;
             (is_similar(key, last).then(|| (*last).to_owned())?, before)
         };
         let missing_keys = before
@@ -330,23 +342,26 @@ fn suggest_path(written: &[&str], known_paths: &BTreeSet<Vec<&str>>) -> Option<F
             .map(|key| (*key).to_owned())
             .chain([key.clone()])
             .map(Step::Key);
-        let is_related =
-            !key.is_empty() && (before.is_empty() || missing_keys < before.len() || *written.last()? == key);
+        let is_related = !key.is_empty()
+            && (before.is_empty() || missing_keys < before.len() || *written_keys.last()? == key);
         is_related.then(|| {
             (
-                (missing_keys, path.len(), written.last() != Some(last)),
+                (missing_keys, path.len(), written_keys.last() != Some(last)),
                 steps.collect::<Vec<_>>(),
             )
         })
     });
-    Some(FieldPath::root().below(&candidates.min_by_key(|(rank, _)| *rank)?.1))
+    Some(FieldPath::root().prefixed_with(&candidates.min_by_key(|(rank, _)| *rank)?.1))
 }
 
 /// Whether two words differ, apart from case, by at most one added, missing or wrong letter, or by two swapped ones.
 pub(crate) fn is_similar(a: &str, b: &str) -> bool {
     let (a, b) = (a.to_lowercase(), b.to_lowercase());
-    let same = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count();
-    match (&a.as_bytes()[same..], &b.as_bytes()[same..]) {
+    let common_prefix_len = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count();
+    match (
+        &a.as_bytes()[common_prefix_len..],
+        &b.as_bytes()[common_prefix_len..],
+    ) {
         ([], rest) | (rest, []) => rest.len() <= 1,
         ([a0, a1, a @ ..], [b0, b1, b @ ..]) if (a0, a1, a) == (b1, b0, b) => true,
         (a, b) => a[1..] == b[1..] || a[1..] == *b || *a == b[1..],

@@ -38,11 +38,11 @@ impl Comparison {
             .find(|it| text.starts_with(it))?;
         Some(Self::new(operator, &text[operator.len()..]).ok_or_else(|| {
             format!("expected a number, a quantity (500m, 2Gi), a version (v1.26) or a time (2026-01-31) after {operator}")
-        }).and_then(Self::checked))
+        }).and_then(Self::check_exact_quantity))
     }
 
     /// Checks the quantity with [`check_exact_bound`].
-    pub(crate) fn checked(self) -> Result<Self, String> {
+    pub(crate) fn check_exact_quantity(self) -> Result<Self, String> {
         self.quantity.map(check_exact_bound).transpose().map(|_| self)
     }
 
@@ -55,8 +55,8 @@ impl Comparison {
             .all(|c| c.is_ascii_digit() || c == '.');
         let comparison = Self {
             operator,
-            quantity: quantity(bound),
-            version: version(bound).filter(|_| is_bare),
+            quantity: parse_quantity(bound),
+            version: parse_version(bound).filter(|_| is_bare),
             time: time::parse_instant(bound).ok(),
         };
         (comparison.quantity.is_some() || comparison.version.is_some() || comparison.time.is_some())
@@ -65,15 +65,18 @@ impl Comparison {
 
     pub(crate) fn holds(&self, text: &str) -> bool {
         let as_version = |bound: &Vec<i64>| {
-            let mut components = version(text)?;
+            let mut components = parse_version(text)?;
             components.resize(bound.len(), 0);
             Some(components.cmp(bound))
         };
         let ordering = (self
             .quantity
-            .and_then(|bound| quantity(text)?.partial_cmp(&bound)))
+            .and_then(|bound| parse_quantity(text)?.partial_cmp(&bound)))
         .or_else(|| self.version.as_ref().and_then(as_version))
-        .or_else(|| self.time.and_then(|bound| Some(timestamp(text)?.cmp(&bound))));
+        .or_else(|| {
+            self.time
+                .and_then(|bound| Some(parse_timestamp(text)?.cmp(&bound)))
+        });
         ordering.is_some_and(|ordering| {
             self.operator.contains(match ordering {
                 Ordering::Less => '<',
@@ -98,9 +101,10 @@ pub(crate) fn compile_regex(pattern: &str) -> Regex {
 }
 
 /// Parses a quantity. It rounds only once, so that equal amounts give equal floats however they are written.
-pub(crate) fn quantity(text: &str) -> Option<f64> {
+pub(crate) fn parse_quantity(text: &str) -> Option<f64> {
     static REGEX: LazyLock<Regex> = LazyLock::new(|| compile_regex(QUANTITY));
     let captures = REGEX.captures(text)?;
+    // The suffixes are listed by ascending power of 1000 or 1024, with `_` standing for no suffix.
     let position = |group, letters: &str| i32::try_from(letters.find(captures.get(group)?.as_str())?).ok();
     let number = match (captures.get(2), position(3, "num_kMGTPE")) {
         (None, Some(position)) => format!("{}e{}", &captures[1], 3 * (position - 3)),
@@ -109,7 +113,7 @@ pub(crate) fn quantity(text: &str) -> Option<f64> {
     Some(number.parse::<f64>().ok()? * 1024_f64.powi(position(4, "_KMGTPE").unwrap_or(0)))
 }
 
-pub(crate) fn version(text: &str) -> Option<Vec<i64>> {
+pub(crate) fn parse_version(text: &str) -> Option<Vec<i64>> {
     static REGEX: LazyLock<Regex> = LazyLock::new(|| compile_regex(VERSION));
     let captures = REGEX.captures(text)?;
     let numbers = captures.get(1).or(captures.get(2))?.as_str();
@@ -118,7 +122,7 @@ pub(crate) fn version(text: &str) -> Option<Vec<i64>> {
 
 /// Parses a timestamp into microseconds. Like the SQL version, it adds the days to the first of the month, because
 /// casting a nonexistent date would fail the whole SQL query.
-pub(crate) fn timestamp(text: &str) -> Option<i64> {
+pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
     static REGEX: LazyLock<Regex> = LazyLock::new(|| compile_regex(TIMESTAMP));
     let (_, [month, day, clock, offset]) = REGEX.captures(text)?.extract();
     let first: jiff::Timestamp = format!("{month}-01{clock}{offset}").parse().ok()?;

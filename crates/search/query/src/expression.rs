@@ -67,7 +67,7 @@ pub enum Operand {
     Time(i64),
     /// NULL, as a text.
     Null,
-    /// The [`crate::number`] in a text.
+    /// The [`crate::parse_number`] in a text.
     ToNumber(Box<Operand>),
     /// The [`crate::sort_text`] of a text.
     SortText(Box<Operand>),
@@ -130,7 +130,7 @@ impl Operand {
             (from, to, same) if from == to => Ok(same),
             (Type::Text, Type::Number, text) => {
                 if let Self::Text(literal) = &text {
-                    crate::number(literal)
+                    crate::parse_number(literal)
                         .map(crate::compare::check_exact_bound)
                         .transpose()?;
                 }

@@ -6,39 +6,45 @@ use serde_json::Value;
 
 use crate::path::{FieldPath, Step, elements, select};
 use crate::status::status_words;
-use crate::{Comparison, Gvr, Images, ResourceFilter, images, is_unhealthy, status, timestamp_micros};
+use crate::{Comparison, Gvr, ImageFilter, ResourceFilter, images, is_unhealthy, status, timestamp_micros};
 
 /// A glob: literal parts with any text between them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pattern(pub(crate) Vec<String>);
+pub struct Pattern {
+    pub(crate) parts: Vec<String>,
+}
 
 impl Pattern {
+    pub(crate) fn from_parts(parts: Vec<String>) -> Self {
+        Self { parts }
+    }
+
     /// Matches this text only.
     pub fn exact(text: &str) -> Self {
-        Self(vec![text.to_owned()])
+        Self::from_parts(vec![text.to_owned()])
     }
 
     /// Reads each `*` as any text.
     pub fn glob(text: &str) -> Self {
-        Self(text.split('*').map(str::to_owned).collect())
+        Self::from_parts(text.split('*').map(str::to_owned).collect())
     }
 
     /// Returns the pattern with a wildcard at both ends.
     pub(crate) fn as_substring(&self) -> Self {
-        Self([&[String::new()], self.parts(), &[String::new()]].concat())
+        Self::from_parts([&[String::new()], self.parts(), &[String::new()]].concat())
     }
 
     /// Returns the pattern followed by `text` and a wildcard.
     pub(crate) fn followed_by(&self, text: &str) -> Self {
-        let mut parts = self.0.clone();
+        let mut parts = self.parts.clone();
         parts.last_mut().into_iter().for_each(|last| last.push_str(text));
         parts.push(String::new());
-        Self(parts)
+        Self::from_parts(parts)
     }
 
     /// The literal parts; there is at least one.
     pub fn parts(&self) -> &[String] {
-        &self.0
+        &self.parts
     }
 
     /// The text, if there is no wildcard.
@@ -48,12 +54,12 @@ impl Pattern {
     }
 
     /// The texts, if none of the patterns has a wildcard.
-    pub fn all_exact(patterns: &[Self]) -> Option<Vec<&str>> {
+    pub fn exact_texts(patterns: &[Self]) -> Option<Vec<&str>> {
         patterns.iter().map(Self::as_exact).collect()
     }
 
     /// Whether one of the patterns matches the whole text.
-    pub fn any(patterns: &[Self], text: &str) -> bool {
+    pub fn any_matches(patterns: &[Self], text: &str) -> bool {
         patterns.iter().any(|pattern| pattern.matches(text))
     }
 
@@ -91,12 +97,12 @@ pub enum Condition {
     Exists,
     /// A scalar, or a list with a scalar, whose [`text_of`] matches a pattern.
     OneOf(Vec<Pattern>),
-    /// A scalar or list element whose text is a greater [`number`].
+    /// A scalar or list element whose text is a greater [`parse_number`].
     Greater(f64),
-    /// A scalar or list element whose text is a smaller [`number`].
+    /// A scalar or list element whose text is a smaller [`parse_number`].
     Less(f64),
     /// A scalar or list element whose text matches none of the patterns.
-    Other(Vec<Pattern>),
+    NoneOf(Vec<Pattern>),
     /// A scalar or list element whose text passes one of the comparisons.
     Compare(Vec<Comparison>),
     /// A value, or a list with an element, for which all of these hold.
@@ -123,9 +129,9 @@ impl Clause {
     }
 
     /// Prefixes the clause's path with `steps`.
-    pub(crate) fn below(self, steps: &[Step]) -> Self {
+    pub(crate) fn prefixed_with(self, steps: &[Step]) -> Self {
         Self {
-            path: self.path.below(steps),
+            path: self.path.prefixed_with(steps),
             ..self
         }
     }
@@ -141,10 +147,12 @@ impl Condition {
             .filter_map(text_of);
         match self {
             Self::Exists => values.iter().any(|value| !value.is_null()),
-            Self::OneOf(patterns) => texts.any(|text| Pattern::any(patterns, &text)),
-            Self::Greater(bound) => texts.any(|text| number(&text).is_some_and(|number| number > *bound)),
-            Self::Less(bound) => texts.any(|text| number(&text).is_some_and(|number| number < *bound)),
-            Self::Other(patterns) => texts.any(|text| !Pattern::any(patterns, &text)),
+            Self::OneOf(patterns) => texts.any(|text| Pattern::any_matches(patterns, &text)),
+            Self::Greater(bound) => {
+                texts.any(|text| parse_number(&text).is_some_and(|number| number > *bound))
+            }
+            Self::Less(bound) => texts.any(|text| parse_number(&text).is_some_and(|number| number < *bound)),
+            Self::NoneOf(patterns) => texts.any(|text| !Pattern::any_matches(patterns, &text)),
             Self::Compare(comparisons) => {
                 texts.any(|text| comparisons.iter().any(|comparison| comparison.holds(&text)))
             }
@@ -160,14 +168,22 @@ impl Condition {
     pub(crate) fn size(&self) -> (usize, usize) {
         match self {
             Self::Exists | Self::Greater(_) | Self::Less(_) => (1, 0),
-            Self::OneOf(patterns) | Self::Other(patterns) => (1, patterns.len()),
+            Self::OneOf(patterns) | Self::NoneOf(patterns) => (1, patterns.len()),
             Self::Compare(comparisons) => (comparisons.len(), 0),
             Self::Element(clauses) => clauses
                 .iter()
                 .map(|it| it.condition.size())
-                .fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1)),
+                .fold((0, 0), add_sizes),
         }
     }
+}
+
+/// Adds two results of [`Condition::size`].
+pub(crate) fn add_sizes(
+    (conditions, values): (usize, usize),
+    (more_conditions, more_values): (usize, usize),
+) -> (usize, usize) {
+    (conditions + more_conditions, values + more_values)
 }
 
 /// A predicate on an object. A list matches if any of its entries does.
@@ -185,7 +201,7 @@ pub enum Test {
     /// The label of this key has one of these values. Other tests of labels are tests of fields.
     Label(String, Vec<String>),
     /// One of the object's [`images`].
-    Image(Images),
+    Image(ImageFilter),
     /// Any field.
     Field(FieldPath, Condition),
     /// The object's [`status()`], or one of its comma-separated parts.
@@ -206,10 +222,10 @@ impl Test {
         let created = || timestamp_micros(&metadata["creationTimestamp"]);
         let passes = |filter: &Filter| filter.test.holds(cluster, gvr, object) != filter.negated;
         match self {
-            Self::Cluster(patterns) => Pattern::any(patterns, cluster),
-            Self::Resource(resources) => gvr.is_some_and(|gvr| ResourceFilter::any(resources, gvr)),
-            Self::Namespace(patterns) => Pattern::any(patterns, text("namespace")),
-            Self::Name(patterns) => Pattern::any(patterns, text("name")),
+            Self::Cluster(patterns) => Pattern::any_matches(patterns, cluster),
+            Self::Resource(resources) => gvr.is_some_and(|gvr| ResourceFilter::any_matches(resources, gvr)),
+            Self::Namespace(patterns) => Pattern::any_matches(patterns, text("namespace")),
+            Self::Name(patterns) => Pattern::any_matches(patterns, text("name")),
             Self::Since(bound) => created().is_some_and(|created| created >= *bound),
             Self::Before(bound) => created().is_some_and(|created| created < *bound),
             Self::Label(key, values) => metadata["labels"][key]
@@ -218,7 +234,7 @@ impl Test {
             Self::Image(filter) => images(object).iter().any(|image| filter.matches(image)),
             Self::Field(path, condition) => condition.holds(path.steps(), object),
             Self::Status(patterns) => status(object).is_some_and(|status| {
-                status_words(&without_nul(&status)).any(|word| Pattern::any(patterns, word))
+                status_words(&without_nul(&status)).any(|word| Pattern::any_matches(patterns, word))
             }),
             Self::Unhealthy => is_unhealthy(object),
             Self::Any(filters) => filters.iter().any(passes),
@@ -237,7 +253,7 @@ impl Test {
     /// A test of a label, in an indexable form if possible.
     pub(crate) fn label(key: &str, condition: Condition) -> Self {
         if let Condition::OneOf(patterns) = &condition
-            && let Some(values) = Pattern::all_exact(patterns)
+            && let Some(values) = Pattern::exact_texts(patterns)
         {
             return Self::Label(key.to_owned(), values.into_iter().map(str::to_owned).collect());
         }
@@ -298,7 +314,7 @@ impl Filter {
     }
 
     /// The test, unless it is negated.
-    pub(crate) fn required(&self) -> Option<&Test> {
+    pub(crate) fn required_test(&self) -> Option<&Test> {
         (!self.negated).then_some(&self.test)
     }
 
@@ -364,7 +380,7 @@ pub fn text_of(value: &Value) -> Option<Cow<'_, str>> {
 }
 
 /// The value of a decimal number with at most 30 digits on each side of the point.
-pub fn number(text: &str) -> Option<f64> {
+pub fn parse_number(text: &str) -> Option<f64> {
     let digits =
         |part: &str| (1..=30).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
     let unsigned = text.strip_prefix('-').unwrap_or(text);

@@ -18,7 +18,7 @@ pub fn parse_lines(bytes: &[u8]) -> Option<Query> {
         raw_sql: true,
         parameterized_sql: true,
         remaining_count_by_default: false,
-        kinds: &|word| vec![ResourceFilter::of("", "", word)],
+        resolve_kind: &|word| vec![ResourceFilter::from_parts("", "", word)],
         cluster_labels: &[("a".into(), json!({"env": "prod"}))],
     };
     let check = |error: &machinery::ApiError| assert!(matches!(error.code, 400 | 422), "{error:?}");

@@ -8,7 +8,7 @@ use crate::parameters::{first_value, is_true};
 use crate::{Gvr, Query, ResourceFilter, Test, invalid_parameter, time};
 
 /// The prefix of every continue token of history; a new format takes a new prefix.
-const PREFIX: &str = "h1.";
+const TOKEN_PREFIX: &str = "h1.";
 /// The lock of a leader election from before Leases.
 const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 
@@ -50,7 +50,7 @@ impl Period {
         // Later pages take the period from the token, so that a relative period such as `2h` does not move between
         // pages.
         if let Some(token) = first_value(parameters, "continue").filter(|token| !token.is_empty()) {
-            let numbers = token.strip_prefix(PREFIX).unwrap_or_default().split('.');
+            let numbers = token.strip_prefix(TOKEN_PREFIX).unwrap_or_default().split('.');
             let numbers: Result<Vec<i64>, _> = numbers.map(str::parse).collect();
             let Ok(&[since, before, time, sequence]) = numbers.as_deref() else {
                 return Err(invalid_parameter(
@@ -71,7 +71,7 @@ impl Period {
 
     /// Returns the continue token that resumes after this time and sequence number.
     pub fn continue_token(&self, (time, sequence): (i64, i64)) -> String {
-        format!("{PREFIX}{}.{}.{time}.{sequence}", self.since, self.before)
+        format!("{TOKEN_PREFIX}{}.{}.{time}.{sequence}", self.since, self.before)
     }
 }
 
@@ -96,7 +96,7 @@ impl Gvr {
 impl Query {
     /// Whether changes of this resource could be in the result. Events are included only if the query names them.
     pub fn includes_history_of(&self, gvr: &Gvr) -> bool {
-        let names = |resources: &[ResourceFilter]| {
+        let names_resource = |resources: &[ResourceFilter]| {
             resources
                 .iter()
                 .any(|it| it.resource.is_some() && it.matches(gvr))
@@ -104,13 +104,13 @@ impl Query {
         let mut tests = self.filters.iter().flat_map(|filter| filter.test.leaves());
         self.includes_resource(gvr)
             && (!gvr.is_events()
-                || names(&self.resources)
-                || tests.any(|test| matches!(test, Test::Resource(kinds) if names(kinds))))
+                || names_resource(&self.resources)
+                || tests.any(|test| matches!(test, Test::Resource(kinds) if names_resource(kinds))))
     }
 }
 
 /// Removes the fields that change with every write or heartbeat, and also the status unless `with_status` is set.
-pub fn remove_noise(object: &mut Value, with_status: bool) {
+pub fn remove_volatile_fields(object: &mut Value, with_status: bool) {
     let is_lease =
         meta::kind(object) == "Lease" && meta::api_version(object).starts_with("coordination.k8s.io/");
     let remove = |parent: Option<&mut Value>, keys: &[&str]| {

@@ -3,26 +3,26 @@
 use serde_json::Value;
 
 use crate::path::elements;
-use crate::{Comparison, Filter, Pattern, Position, Query, Test, compare};
+use crate::{Comparison, Filter, PagePosition, Pattern, Query, Test, compare};
 
 /// `docker.io` and its aliases.
 const DOCKER_HUB: [&str; 3] = ["docker.io/", "index.docker.io/", "registry-1.docker.io/"];
 const CONTAINERS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
 
-/// A test of one image.
+/// The `image:` filter, applied to one image reference.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Images {
+pub struct ImageFilter {
     /// The patterns, of which any may match.
     pub patterns: Vec<ImagePattern>,
     /// The image must match none of the patterns.
-    pub is_other: bool,
+    pub is_inverted: bool,
 }
 
 /// One alternative of `image:`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ImagePattern {
     /// Alternative patterns for the image; one must match.
-    pub forms: Vec<Pattern>,
+    pub name_patterns: Vec<Pattern>,
     /// Whether the patterns are matched against the [`normalized_image`]. True only if they spell out a default such
     /// as `docker.io` or `:latest`; otherwise `*test*` would match every image without a tag.
     pub is_normalized: bool,
@@ -38,7 +38,7 @@ impl Query {
     pub fn unversioned_tag_query(&self) -> Option<Self> {
         let mut filters = self.filters.clone();
         admit_unversioned(&mut filters, false);
-        if filters == self.filters || self.position != Position::default() {
+        if filters == self.filters || self.position != PagePosition::default() {
             return None;
         }
         let strict = self
@@ -66,15 +66,15 @@ fn admit_unversioned(filters: &mut [Filter], is_negated: bool) {
             admit_unversioned(inner, is_negated);
         } else if let Test::Image(images) = &mut filter.test {
             for pattern in &mut images.patterns {
-                pattern.admits_unversioned = pattern.tag.is_some() && is_negated == images.is_other;
+                pattern.admits_unversioned = pattern.tag.is_some() && is_negated == images.is_inverted;
             }
         }
     }
 }
 
-impl Images {
+impl ImageFilter {
     pub fn matches(&self, image: &str) -> bool {
-        self.patterns.iter().any(|pattern| pattern.matches(image)) != self.is_other
+        self.patterns.iter().any(|pattern| pattern.matches(image)) != self.is_inverted
     }
 }
 
@@ -83,30 +83,32 @@ impl ImagePattern {
     pub(crate) fn new(written: &Pattern, tag: Option<Comparison>) -> Self {
         let mut name = written.clone();
         let mut names = Vec::new();
-        let hub_path = DOCKER_HUB.iter().find_map(|hub| written.0[0].strip_prefix(hub));
+        let hub_path = DOCKER_HUB
+            .iter()
+            .find_map(|hub| written.parts[0].strip_prefix(hub));
         if let Some(path) = hub_path {
-            name.0[0] = format!("docker.io/library/{path}");
+            name.parts[0] = format!("docker.io/library/{path}");
             names.push(name.clone());
-            name.0[0] = format!("docker.io/{path}");
-        } else if !has_registry(&name.0[0]) {
-            let mut any_registry = name.0.clone();
+            name.parts[0] = format!("docker.io/{path}");
+        } else if !has_registry(&name.parts[0]) {
+            let mut any_registry = name.parts.clone();
             any_registry[0].insert(0, '/');
             any_registry.insert(0, String::new());
-            names.push(Pattern(any_registry));
+            names.push(Pattern::from_parts(any_registry));
         }
         let is_normalized = hub_path.is_some()
-            || name.0[0].starts_with("library/")
-            || name.0.last().is_some_and(|last| last.ends_with(":latest"));
+            || name.parts[0].starts_with("library/")
+            || name.parts.last().is_some_and(|last| last.ends_with(":latest"));
         names.push(name);
-        let mut forms = Vec::new();
+        let mut name_patterns = Vec::new();
         for name in names {
-            if name.0.last().is_some_and(|last| !last.is_empty()) {
-                forms.extend([":", "@"].map(|separator| name.followed_by(separator)));
+            if name.parts.last().is_some_and(|last| !last.is_empty()) {
+                name_patterns.extend([":", "@"].map(|separator| name.followed_by(separator)));
             }
-            forms.push(name);
+            name_patterns.push(name);
         }
         Self {
-            forms,
+            name_patterns,
             is_normalized,
             tag,
             admits_unversioned: false,
@@ -116,21 +118,25 @@ impl ImagePattern {
     /// Also requires the digest to start with `digest`.
     pub(crate) fn with_digest(mut self, digest: &str) -> Self {
         let suffix = format!("@{digest}");
-        self.forms = self.forms.iter().map(|form| form.followed_by(&suffix)).collect();
+        self.name_patterns = self
+            .name_patterns
+            .iter()
+            .map(|pattern| pattern.followed_by(&suffix))
+            .collect();
         self
     }
 
     fn matches(&self, image: &str) -> bool {
         let is_named = if self.is_normalized {
-            Pattern::any(&self.forms, &normalized_image(image))
+            Pattern::any_matches(&self.name_patterns, &normalized_image(image))
         } else {
-            Pattern::any(&self.forms, image)
+            Pattern::any_matches(&self.name_patterns, image)
         };
         let tag = || Some(image.split('@').next()?.rsplit('/').next()?.rsplit_once(':')?.1);
         is_named
             && self.tag.as_slice().iter().all(|bound| {
                 tag().is_some_and(|tag| bound.holds(tag))
-                    || self.admits_unversioned && tag().and_then(compare::version).is_none()
+                    || self.admits_unversioned && tag().and_then(compare::parse_version).is_none()
             })
     }
 }

@@ -29,12 +29,12 @@ use serde_json::Value;
 pub use check::SuspectTerm;
 pub use compare::{Comparison, QUANTITY, TIMESTAMP, VERSION};
 pub use expression::{Column, Operand, Predicate};
-pub use filter::{Clause, Condition, Filter, Pattern, Test, number, text_of, without_nul};
-pub use find::{Attribute, Hop, find_query, needs_cluster_labels};
-pub use history::{Period, duration_micros, remove_noise};
-pub use image::{ImagePattern, Images, images, normalized_image};
+pub use filter::{Clause, Condition, Filter, Pattern, Test, parse_number, text_of, without_nul};
+pub use find::{Attribute, PathSegment, find_query, needs_cluster_labels};
+pub use history::{Period, duration_micros, remove_volatile_fields};
+pub use image::{ImageFilter, ImagePattern, images, normalized_image};
 pub use order::{Order, sort_text};
-pub use page::{Key, Position};
+pub use page::{PageKey, PagePosition};
 pub use parameters::Context;
 pub use path::{FieldPath, Step, select};
 pub use resource::{Grant, Gvr, ResourceFilter, any_collection};
@@ -64,13 +64,13 @@ pub struct Query {
     pub filters: Vec<Filter>,
     /// The fields that `q`, `countBy` and `uses` name, for [`Query::suspect_terms`]; empty where a request continues an
     /// earlier one.
-    pub fields: Vec<Clause>,
+    pub fields_to_check: Vec<Clause>,
     /// The response is the number of objects for each combination of these attributes.
     pub count_by: Vec<Attribute>,
     /// The attributes that the client reads from the returned objects, for example to sort them.
-    pub uses: Vec<Attribute>,
+    pub client_attributes: Vec<Attribute>,
     /// The client compares whole objects between clusters.
-    pub compare: bool,
+    pub is_comparison: bool,
     /// A search along controller owner references.
     pub owner: Option<OwnerSearch>,
     /// `whereSQL`, parsed and type-checked.
@@ -78,7 +78,7 @@ pub struct Query {
     /// Sort keys applied before the default order, which is cluster, namespace, name and resource.
     pub order: Vec<Order>,
     /// Where the page starts.
-    pub position: Position,
+    pub position: PagePosition,
     /// Warnings about parts of the request that are ignored or look mistaken.
     pub warnings: Vec<String>,
 }
@@ -89,7 +89,7 @@ pub struct OwnerSearch {
     pub cluster: String,
     /// Where the walk starts.
     pub start: OwnerStart,
-    pub direction: Direction,
+    pub direction: OwnerDirection,
     /// How many generations it skips: 0 finds children or the owner.
     pub seniority: u8,
 }
@@ -105,11 +105,11 @@ pub enum OwnerStart {
 
 /// The direction of an owner search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
+pub enum OwnerDirection {
     /// Towards dependents.
-    Down,
+    ToDependents,
     /// Towards owners.
-    Up,
+    ToOwners,
 }
 
 impl Query {
@@ -137,8 +137,8 @@ impl Query {
     }
 
     /// The namespaces, sorted, if the request is confined to exact names.
-    pub fn named_namespaces(&self) -> Option<Vec<&str>> {
-        intersection(self.required().filter_map(|test| {
+    pub fn confined_namespaces(&self) -> Option<Vec<&str>> {
+        intersection(self.required_tests().filter_map(|test| {
             let Test::Namespace(patterns) = test else {
                 return None;
             };
@@ -164,7 +164,7 @@ impl Query {
             let Test::Cluster(patterns) = test else {
                 return None;
             };
-            Some(Pattern::any(patterns, name))
+            Some(Pattern::any_matches(patterns, name))
         };
         self.may_match(&known_result) && self.is_granted(|grant| grant.clusters.iter().any(|c| c == name))
     }
@@ -175,11 +175,11 @@ impl Query {
             let Test::Resource(resources) = test else {
                 return None;
             };
-            Some(ResourceFilter::any(resources, gvr))
+            Some(ResourceFilter::any_matches(resources, gvr))
         };
-        ResourceFilter::any(&self.resources, gvr)
+        ResourceFilter::any_matches(&self.resources, gvr)
             && self.may_match(&known_result)
-            && self.is_granted(|grant| ResourceFilter::any(&grant.resources, gvr))
+            && self.is_granted(|grant| ResourceFilter::any_matches(&grant.resources, gvr))
     }
 
     /// Checks that [`Query::matches`] can evaluate the whole query.
@@ -200,7 +200,7 @@ impl Query {
     /// Whether a list would hold this object, for a query that passes [`Query::check_watchable`].
     pub fn matches(&self, cluster: &str, gvr: &Gvr, object: &Value) -> bool {
         let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
-        ResourceFilter::any(&self.resources, gvr)
+        ResourceFilter::any_matches(&self.resources, gvr)
             && self
                 .filters
                 .iter()
@@ -214,8 +214,8 @@ impl Query {
             .is_none_or(|grants| grants.iter().any(allows))
     }
 
-    fn required(&self) -> impl Iterator<Item = &Test> {
-        self.filters.iter().filter_map(Filter::required)
+    fn required_tests(&self) -> impl Iterator<Item = &Test> {
+        self.filters.iter().filter_map(Filter::required_test)
     }
 
     /// The tests that select objects, at any depth, without those that exclude objects.
@@ -232,7 +232,7 @@ impl Query {
     }
 
     fn cluster_lists(&self) -> impl Iterator<Item = &[Pattern]> {
-        self.required().filter_map(|test| {
+        self.required_tests().filter_map(|test| {
             let Test::Cluster(patterns) = test else {
                 return None;
             };
@@ -244,7 +244,7 @@ impl Query {
 /// The names that are in every list without globs; `None` if there is no such list.
 fn intersection<'a>(lists: impl Iterator<Item = &'a [Pattern]>) -> Option<Vec<&'a str>> {
     let sets = lists
-        .filter_map(Pattern::all_exact)
+        .filter_map(Pattern::exact_texts)
         .map(std::collections::BTreeSet::from_iter);
     Some(sets.reduce(|a, b| &a & &b)?.into_iter().collect())
 }

@@ -8,25 +8,25 @@ use serde_json::json;
 use crate::{Query, invalid_parameter};
 
 /// The prefix of every opaque token; a new format takes a new prefix.
-const PREFIX: &str = "v1.";
+const TOKEN_PREFIX: &str = "v1.";
 
 /// An object's position in the default order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Key {
+pub struct PageKey {
     pub cluster: String,
     pub namespace: String,
     pub name: String,
     /// The database's type ID of the object's resource.
-    pub resource: i64,
+    pub type_id: i64,
 }
 
 /// The start of a page.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Position {
+pub struct PagePosition {
     /// How many objects come before it. They are skipped unless `after` is set.
     pub offset: i64,
     /// The last object of the page before, in the default order.
-    pub after: Option<Key>,
+    pub after: Option<PageKey>,
     /// The sequence number of the first page.
     pub sequence: Option<u64>,
 }
@@ -38,11 +38,11 @@ impl Query {
     /// # Errors
     /// 400 for a damaged token, or one from a list in another order.
     pub fn resume(&mut self, token: &str) -> Result<(), ApiError> {
-        let Some(encoded) = token.strip_prefix(PREFIX) else {
+        let Some(encoded) = token.strip_prefix(TOKEN_PREFIX) else {
             let offset = token.parse().unwrap_or(0).max(0);
-            self.position = Position {
+            self.position = PagePosition {
                 offset,
-                ..Position::default()
+                ..PagePosition::default()
             };
             return Ok(());
         };
@@ -53,7 +53,7 @@ impl Query {
     }
 
     /// The continue token after a page of `count` objects that ends with `last`, in a list that began at `sequence`.
-    pub fn continue_token(&self, count: usize, last: &Key, sequence: u64) -> String {
+    pub fn continue_token(&self, count: usize, last: &PageKey, sequence: u64) -> String {
         let offset = self
             .position
             .offset
@@ -64,30 +64,30 @@ impl Query {
         let after =
             self.order
                 .is_empty()
-                .then_some((&last.cluster, &last.namespace, &last.name, last.resource));
+                .then_some((&last.cluster, &last.namespace, &last.name, last.type_id));
         format!(
-            "{PREFIX}{}",
+            "{TOKEN_PREFIX}{}",
             URL_SAFE_NO_PAD.encode(json!([sequence, offset, after]).to_string())
         )
     }
 }
 
-fn decode(encoded: &str) -> Option<Position> {
+fn decode(encoded: &str) -> Option<PagePosition> {
     type Token = (u64, i64, Option<(String, String, String, i64)>);
     let (sequence, offset, after): Token =
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?;
-    let after = after.map(|(cluster, namespace, name, resource)| Key {
+    let after = after.map(|(cluster, namespace, name, type_id)| PageKey {
         cluster,
         namespace,
         name,
-        resource,
+        type_id,
     });
-    let has_nul = |key: &Key| {
+    let has_nul = |key: &PageKey| {
         [&key.cluster, &key.namespace, &key.name]
             .iter()
             .any(|part| part.contains('\0'))
     };
-    (offset >= 0 && !after.as_ref().is_some_and(has_nul)).then_some(Position {
+    (offset >= 0 && !after.as_ref().is_some_and(has_nul)).then_some(PagePosition {
         offset,
         after,
         sequence: Some(sequence),

@@ -5,13 +5,13 @@ use machinery::selector::{LabelOp, LabelRequirement};
 
 use crate::selector::{self, Requirement};
 use crate::{
-    Attribute, Direction, Filter, Order, OwnerSearch, OwnerStart, Pattern, Query, ResourceFilter, Test, find,
-    invalid_parameter, order, time, where_sql,
+    Attribute, Filter, Order, OwnerDirection, OwnerSearch, OwnerStart, Pattern, Query, ResourceFilter, Test,
+    find, invalid_parameter, order, time, where_sql,
 };
 
-const SEARCH_LABEL: &str = "search.clusterpedia.io/";
-const FUZZY_NAME: &str = "internalstorage.clusterpedia.io/fuzzy-name";
-/// The recognized label names after the [`SEARCH_LABEL`] prefix.
+const SEARCH_LABEL_PREFIX: &str = "search.clusterpedia.io/";
+const FUZZY_NAME_LABEL: &str = "internalstorage.clusterpedia.io/fuzzy-name";
+/// The recognized label names after the [`SEARCH_LABEL_PREFIX`] prefix.
 const SEARCH_LABELS: &str = "clusters namespaces names since before orderby limit size offset with-continue with-remaining-count \
     inject-events owner-uid owner-name owner-gr owner-of-uid owner-of-name owner-of-gr owner-seniority forward";
 const MAX_FILTERS: usize = 100;
@@ -34,7 +34,7 @@ pub struct Context<'a> {
     /// The feature gate `RemainingItemCount`.
     pub remaining_count_by_default: bool,
     /// The resources that the word after `kind:` stands for; none for an unknown word.
-    pub kinds: &'a dyn Fn(&str) -> Vec<ResourceFilter>,
+    pub resolve_kind: &'a dyn Fn(&str) -> Vec<ResourceFilter>,
     /// The names and labels of the clusters, if the request [`crate::needs_cluster_labels`].
     pub cluster_labels: &'a [(String, serde_json::Value)],
 }
@@ -77,7 +77,7 @@ impl Query {
             }
             None => Ok(Vec::new()),
         };
-        let (count_by, uses) = (attributes("countBy")?, attributes("uses")?);
+        let (count_by, client_attributes) = (attributes("countBy")?, attributes("uses")?);
         let is_resumed = options.parameter("continue").is_some()
             || options
                 .parameter("watch")
@@ -90,10 +90,10 @@ impl Query {
             inject_events: options.flag("injectEvents", "inject-events")?.unwrap_or(false),
             limit: options.limit()?,
             filters: options.filters(context, terms)?,
-            fields: if is_resumed { Vec::new() } else { fields },
+            fields_to_check: if is_resumed { Vec::new() } else { fields },
             count_by,
-            uses,
-            compare: first_value(parameters, "compare").is_some_and(is_true),
+            client_attributes,
+            is_comparison: first_value(parameters, "compare").is_some_and(is_true),
             where_sql: where_sql::parse(parameters, context)?,
             order: options.order()?,
             ..Self::default()
@@ -151,8 +151,8 @@ impl<'a> Options<'a> {
     /// select everything.
     fn unknown_labels(&self) -> Vec<String> {
         let is_known = |key: &str| {
-            let name = key.strip_prefix(SEARCH_LABEL);
-            key == FUZZY_NAME || SEARCH_LABELS.split(' ').any(|label| Some(label) == name)
+            let name = key.strip_prefix(SEARCH_LABEL_PREFIX);
+            key == FUZZY_NAME_LABEL || SEARCH_LABELS.split(' ').any(|label| Some(label) == name)
         };
         let keys = self.labels.iter().map(|label| label.key);
         keys.filter(|key| key.contains("clusterpedia.io") && !is_known(key))
@@ -184,7 +184,7 @@ impl<'a> Options<'a> {
     /// The values of a search label that cannot be negated.
     fn label_values(&self, label: &str) -> Result<Vec<OptionValue<'a>>, ApiError> {
         let mut values = Vec::new();
-        for requirement in self.label_requirements(&format!("{SEARCH_LABEL}{label}"))? {
+        for requirement in self.label_requirements(&format!("{SEARCH_LABEL_PREFIX}{label}"))? {
             if requirement.is_negated() {
                 return Err(invalid_parameter(
                     "labelSelector",
@@ -253,7 +253,7 @@ impl<'a> Options<'a> {
         let mut filters = self.name_filters("clusters", context.cluster, Test::Cluster)?;
         filters.extend(self.name_filters("namespaces", context.namespace, Test::Namespace)?);
         filters.extend(self.name_filters("names", None, Test::Name)?);
-        for label in self.label_requirements(FUZZY_NAME)? {
+        for label in self.label_requirements(FUZZY_NAME_LABEL)? {
             let test = |pattern: &Pattern| Test::Name(vec![pattern.as_substring()]);
             filters.extend(label.patterns().iter().map(|pattern| Filter {
                 negated: label.is_negated(),
@@ -288,7 +288,7 @@ impl<'a> Options<'a> {
         path: Option<&str>,
         test: fn(Vec<Pattern>) -> Test,
     ) -> Result<Vec<Filter>, ApiError> {
-        let listed = self.parameter(name).map(|option| {
+        let parameter_names = self.parameter(name).map(|option| {
             option
                 .value
                 .split(',')
@@ -296,21 +296,21 @@ impl<'a> Options<'a> {
                 .map(Pattern::exact)
                 .collect()
         });
-        let chosen = path
+        let explicit_names = path
             .filter(|value| !value.is_empty())
             .map(|value| vec![Pattern::exact(value)])
-            .or(listed);
-        let labels = self.label_requirements(&format!("{SEARCH_LABEL}{name}"))?;
+            .or(parameter_names);
+        let labels = self.label_requirements(&format!("{SEARCH_LABEL_PREFIX}{name}"))?;
         let labels = labels
             .into_iter()
-            .filter(|label| label.is_negated() || chosen.is_none());
+            .filter(|label| label.is_negated() || explicit_names.is_none());
         let mut filters: Vec<_> = labels
             .map(|label| Filter {
                 negated: label.is_negated(),
                 test: test(label.patterns()),
             })
             .collect();
-        filters.extend(chosen.map(test).map(Filter::from));
+        filters.extend(explicit_names.map(test).map(Filter::from));
         Ok(filters)
     }
 
@@ -348,8 +348,8 @@ impl<'a> Options<'a> {
         let seniority = seniority.transpose()?.unwrap_or(0);
         let ((option, start), direction) = match (down, up) {
             (None, None) => return Ok(None),
-            (Some(down), None) => (down, Direction::Down),
-            (None, Some(up)) => (up, Direction::Up),
+            (Some(down), None) => (down, OwnerDirection::ToDependents),
+            (None, Some(up)) => (up, OwnerDirection::ToOwners),
             (Some((down, _)), Some((up, _))) => {
                 return Err(up.invalid_value(format!("it cannot be combined with {}", down.name)));
             }
@@ -377,7 +377,7 @@ impl<'a> Options<'a> {
             .single_value(group_resource, &format!("{label}-gr"))?
             .map(|option| {
                 let (resource, group) = option.value.split_once('.').unwrap_or((option.value, ""));
-                ResourceFilter::of(group, "", resource)
+                ResourceFilter::from_parts(group, "", resource)
             });
         let start = |option: OptionValue<'_>| OwnerStart::Name {
             name: option.value.to_owned(),
@@ -421,7 +421,7 @@ fn check_size(filters: &[Filter]) -> Result<(), String> {
         }
     };
     let sizes = filters.iter().flat_map(|filter| filter.test.leaves()).map(size);
-    match sizes.fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1)) {
+    match sizes.fold((0, 0), crate::filter::add_sizes) {
         (count, _) if count > MAX_FILTERS => {
             Err(format!("hold {count} conditions, the limit is {MAX_FILTERS}"))
         }

@@ -34,10 +34,10 @@ impl FieldPath {
     }
 
     pub(crate) fn read(text: &str) -> Result<Self, String> {
-        Self::checked(steps(text)?)
+        Self::validate_steps(steps(text)?)
     }
 
-    pub(crate) fn checked(steps: Vec<Step>) -> Result<Self, String> {
+    pub(crate) fn validate_steps(steps: Vec<Step>) -> Result<Self, String> {
         for step in &steps {
             if let Step::Key(key) = step {
                 machinery::names::is_qualified_name(key)
@@ -45,12 +45,12 @@ impl FieldPath {
             }
         }
         match (steps.first(), steps.last()) {
-            (Some(Step::Key(_)), Some(Step::Key(_))) => Self::of(steps),
+            (Some(Step::Key(_)), Some(Step::Key(_))) => Self::from_steps(steps),
             _ => Err("a path starts and ends with a field name".into()),
         }
     }
 
-    pub(crate) fn of(steps: Vec<Step>) -> Result<Self, String> {
+    pub(crate) fn from_steps(steps: Vec<Step>) -> Result<Self, String> {
         if steps.len() > MAX_STEPS {
             return Err(format!(
                 "the path has {} parts, the limit is {MAX_STEPS}",
@@ -66,7 +66,7 @@ impl FieldPath {
     }
 
     /// Prefixes the path with `steps`.
-    pub(crate) fn below(self, steps: &[Step]) -> Self {
+    pub(crate) fn prefixed_with(self, steps: &[Step]) -> Self {
         Self([steps, &self.0].concat())
     }
 

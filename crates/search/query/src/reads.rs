@@ -1,36 +1,40 @@
 //! The fields that a query's result depends on.
 
-use crate::check::keys;
+use crate::check::path_keys;
 use crate::image::image_fields;
 use crate::status::{health_fields, status_fields};
 use crate::{Attribute, Clause, Condition, FieldPath, Query, Test};
 
 impl Query {
     /// The key path of each field that is tested, counted or used in objects of a kind.
-    pub fn read_fields(&self, kind: &str) -> Vec<Vec<String>> {
-        self.fields_with(&status_fields(kind), &health_fields(kind))
+    pub fn fields_read_in(&self, kind: &str) -> Vec<Vec<String>> {
+        self.fields_including(&status_fields(kind), &health_fields(kind))
     }
 
-    /// The [`Query::read_fields`] that do not come from `status:` and `is:`, which read every version of a kind.
-    pub fn named_fields(&self) -> Vec<Vec<String>> {
-        self.fields_with(&[], &[])
+    /// The [`Query::fields_read_in`] that do not come from `status:` and `is:`, which read every version of a kind.
+    pub fn explicit_fields(&self) -> Vec<Vec<String>> {
+        self.fields_including(&[], &[])
     }
 
-    fn fields_with(&self, status: &[String], health: &[String]) -> Vec<Vec<String>> {
+    fn fields_including(&self, status: &[String], health: &[String]) -> Vec<Vec<String>> {
         let mut fields = Vec::new();
-        let mut dotted = Vec::from_iter(
+        let mut dotted_paths = Vec::from_iter(
             self.owner
                 .as_ref()
                 .map(|_| "metadata.ownerReferences.uid".to_owned()),
         );
         for test in self.filters.iter().flat_map(|filter| filter.test.leaves()) {
             match test {
-                Test::Field(path, condition) => collect(&join_path(&[], path), condition, &mut fields),
+                Test::Field(path, condition) => {
+                    collect_condition_paths(&join_path(&[], path), condition, &mut fields)
+                }
                 Test::Label(key, _) => fields.push(join_path(&[], &FieldPath::label(key))),
-                Test::Since(_) | Test::Before(_) => dotted.push("metadata.creationTimestamp".to_owned()),
-                Test::Image(_) => dotted.extend(image_fields()),
-                Test::Status(_) => dotted.extend_from_slice(status),
-                Test::Unhealthy => dotted.extend_from_slice(health),
+                Test::Since(_) | Test::Before(_) => {
+                    dotted_paths.push("metadata.creationTimestamp".to_owned())
+                }
+                Test::Image(_) => dotted_paths.extend(image_fields()),
+                Test::Status(_) => dotted_paths.extend_from_slice(status),
+                Test::Unhealthy => dotted_paths.extend_from_slice(health),
                 Test::Cluster(_)
                 | Test::Resource(_)
                 | Test::Namespace(_)
@@ -39,23 +43,23 @@ impl Query {
                 | Test::All(_) => {}
             }
         }
-        for attribute in self.count_by.iter().chain(&self.uses) {
+        for attribute in self.count_by.iter().chain(&self.client_attributes) {
             match attribute {
-                Attribute::Field(hops) => {
+                Attribute::Field(segments) => {
                     let mut path = Vec::new();
-                    for hop in hops {
-                        path = join_path(&path, &hop.path);
-                        collect_all(&path, &hop.selector, &mut fields);
+                    for segment in segments {
+                        path = join_path(&path, &segment.path);
+                        collect_clause_paths(&path, &segment.selector, &mut fields);
                     }
                     fields.push(path);
                 }
-                Attribute::Image => dotted.extend(image_fields()),
-                Attribute::Status => dotted.extend_from_slice(status),
+                Attribute::Image => dotted_paths.extend(image_fields()),
+                Attribute::Status => dotted_paths.extend_from_slice(status),
                 Attribute::Cluster | Attribute::Namespace | Attribute::Kind | Attribute::Name => {}
             }
         }
         fields.extend(
-            dotted
+            dotted_paths
                 .iter()
                 .map(|path| path.split('.').map(str::to_owned).collect()),
         );
@@ -64,26 +68,26 @@ impl Query {
 }
 
 impl FieldPath {
-    /// Whether this path is `field`, one of [`Query::read_fields`], or an ancestor of it.
+    /// Whether this path is `field`, one of [`Query::fields_read_in`], or an ancestor of it.
     pub fn contains(&self, field: &[String]) -> bool {
         field.starts_with(&join_path(&[], self))
     }
 }
 
 fn join_path(parents: &[String], path: &FieldPath) -> Vec<String> {
-    let keys = keys(path).into_iter().map(str::to_owned);
+    let keys = path_keys(path).into_iter().map(str::to_owned);
     parents.iter().cloned().chain(keys).collect()
 }
 
-fn collect(path: &[String], condition: &Condition, fields: &mut Vec<Vec<String>>) {
+fn collect_condition_paths(path: &[String], condition: &Condition, fields: &mut Vec<Vec<String>>) {
     fields.push(path.to_vec());
     if let Condition::Element(clauses) = condition {
-        collect_all(path, clauses, fields);
+        collect_clause_paths(path, clauses, fields);
     }
 }
 
-fn collect_all(list: &[String], clauses: &[Clause], fields: &mut Vec<Vec<String>>) {
+fn collect_clause_paths(list: &[String], clauses: &[Clause], fields: &mut Vec<Vec<String>>) {
     for clause in clauses {
-        collect(&join_path(list, &clause.path), &clause.condition, fields);
+        collect_condition_paths(&join_path(list, &clause.path), &clause.condition, fields);
     }
 }

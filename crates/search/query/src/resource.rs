@@ -46,11 +46,11 @@ impl ResourceFilter {
     }
 
     /// Whether any filter matches the resource. An empty list matches everything.
-    pub fn any(filters: &[Self], gvr: &Gvr) -> bool {
+    pub fn any_matches(filters: &[Self], gvr: &Gvr) -> bool {
         filters.is_empty() || filters.iter().any(|filter| filter.matches(gvr))
     }
 
-    pub(crate) fn of(group: &str, version: &str, resource: &str) -> Self {
+    pub(crate) fn from_parts(group: &str, version: &str, resource: &str) -> Self {
         let part = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         Self {
             group: Some(group.to_owned()),
@@ -84,7 +84,7 @@ pub struct Grant {
 impl Grant {
     /// Whether the grant covers the objects of a resource in a cluster's namespace.
     pub fn allows(&self, cluster: &str, gvr: &Gvr, namespace: &str) -> bool {
-        ResourceFilter::any(&self.resources, gvr)
+        ResourceFilter::any_matches(&self.resources, gvr)
             && self
                 .namespaces
                 .as_ref()
@@ -109,8 +109,8 @@ pub fn any_collection(parameters: &[(String, String)]) -> Result<Vec<ResourceFil
     for entry in entries("groups") {
         filters.push(match entry.split('/').collect::<Vec<_>>()[..] {
             ["*"] => ResourceFilter::default(),
-            [group] => ResourceFilter::of(group, "", ""),
-            [group, version] => ResourceFilter::of(group, version, ""),
+            [group] => ResourceFilter::from_parts(group, "", ""),
+            [group, version] => ResourceFilter::from_parts(group, version, ""),
             _ => {
                 return Err(invalid_parameter(
                     "groups",
@@ -122,9 +122,9 @@ pub fn any_collection(parameters: &[(String, String)]) -> Result<Vec<ResourceFil
     }
     for entry in entries("resources") {
         filters.push(match entry.split('/').collect::<Vec<_>>()[..] {
-            [group, resource] if !resource.is_empty() => ResourceFilter::of(group, "", resource),
+            [group, resource] if !resource.is_empty() => ResourceFilter::from_parts(group, "", resource),
             [group, version, resource] if !resource.is_empty() => {
-                ResourceFilter::of(group, version, resource)
+                ResourceFilter::from_parts(group, version, resource)
             }
             _ => {
                 return Err(invalid_parameter(

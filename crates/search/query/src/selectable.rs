@@ -17,10 +17,10 @@ const ZERO_VALUES: [(&str, &str); 3] = [
 ];
 
 pub(crate) fn to_test(key: &str, condition: Condition) -> Result<Test, String> {
-    let zero = ZERO_VALUES
+    let zero_value = ZERO_VALUES
         .iter()
         .find(|(_, keys)| keys.split(' ').any(|it| it == key));
-    let (Some((zero, _)), Condition::OneOf(values)) = (zero, &condition) else {
+    let (Some((zero_value, _)), Condition::OneOf(values)) = (zero_value, &condition) else {
         return Ok(Test::field(FieldPath::read(key)?, condition));
     };
     // The first of these paths that an object has is compared.
@@ -30,15 +30,15 @@ pub(crate) fn to_test(key: &str, condition: Condition) -> Result<Test, String> {
         "status.successful" => &[key, "status.succeeded"],
         _ => &[key],
     };
-    let (mut absent, mut any) = (Vec::new(), Vec::new());
+    let (mut earlier_paths_absent, mut alternatives) = (Vec::new(), Vec::new());
     for path in paths {
         let path = FieldPath::read(path)?;
         let matches = Test::Field(path.clone(), condition.clone()).into();
-        any.push(Filter::all([&absent[..], &[matches]].concat()));
-        absent.push(!Filter::from(Test::Field(path, Condition::Exists)));
+        alternatives.push(Filter::all([&earlier_paths_absent[..], &[matches]].concat()));
+        earlier_paths_absent.push(!Filter::from(Test::Field(path, Condition::Exists)));
     }
-    if Pattern::any(values, zero) {
-        any.push(Filter::all(absent));
+    if Pattern::any_matches(values, zero_value) {
+        alternatives.push(Filter::all(earlier_paths_absent));
     }
-    Ok(<[Filter; 1]>::try_from(any).map_or_else(Test::Any, |[only]| only.test))
+    Ok(<[Filter; 1]>::try_from(alternatives).map_or_else(Test::Any, |[only]| only.test))
 }

@@ -3,7 +3,7 @@
 
 use machinery::selector::LabelOp;
 
-use crate::{Condition, Pattern, number};
+use crate::{Condition, Pattern, parse_number};
 
 pub(crate) struct Requirement<'a> {
     pub(crate) key: &'a str,
@@ -27,7 +27,7 @@ impl Requirement<'_> {
     pub(crate) fn condition(&self) -> Result<Condition, String> {
         let bound = || {
             let text = self.values.first().copied().unwrap_or_default();
-            number(text)
+            parse_number(text)
                 .ok_or_else(|| format!("{} is compared with {text:?}, which is not a number", self.key))
                 .and_then(crate::compare::check_exact_bound)
         };
@@ -53,9 +53,11 @@ const OPERATORS: [(&str, LabelOp); 7] = [
 ];
 
 pub(crate) fn parse(text: &str) -> Result<Vec<Requirement<'_>>, String> {
-    let mut input = Input(text.trim());
+    let mut input = Input {
+        remaining: text.trim(),
+    };
     let mut requirements = Vec::new();
-    while !input.0.is_empty() {
+    while !input.remaining.is_empty() {
         if !requirements.is_empty() {
             input.expect(",")?;
         }
@@ -65,17 +67,19 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Requirement<'_>>, String> {
 }
 
 /// The remaining input, without leading whitespace.
-struct Input<'a>(&'a str);
+struct Input<'a> {
+    remaining: &'a str,
+}
 
 impl<'a> Input<'a> {
     fn requirement(&mut self) -> Result<Requirement<'a>, String> {
-        let absent = self.take("!");
+        let requires_absence = self.consume("!");
         let key = self.word();
         if key.is_empty() {
             return Err(self.expected_error("a key"));
         }
-        if absent || self.0.is_empty() || self.0.starts_with(',') {
-            let op = if absent {
+        if requires_absence || self.remaining.is_empty() || self.remaining.starts_with(',') {
+            let op = if requires_absence {
                 LabelOp::DoesNotExist
             } else {
                 LabelOp::Exists
@@ -86,7 +90,7 @@ impl<'a> Input<'a> {
                 values: Vec::new(),
             });
         }
-        let Some((_, op)) = OPERATORS.into_iter().find(|(token, _)| self.take(token)) else {
+        let Some((_, op)) = OPERATORS.into_iter().find(|(token, _)| self.consume(token)) else {
             return Err(self.expected_error("one of =, ==, !=, >, <, in, notin"));
         };
         let is_list = matches!(op, LabelOp::In | LabelOp::NotIn);
@@ -94,7 +98,7 @@ impl<'a> Input<'a> {
             self.expect("(")?;
         }
         let mut values = vec![self.word()];
-        while is_list && !self.take(")") {
+        while is_list && !self.consume(")") {
             self.expect(",")?;
             values.push(self.word());
         }
@@ -102,21 +106,23 @@ impl<'a> Input<'a> {
     }
 
     fn word(&mut self) -> &'a str {
-        let end = self.0.find(|c: char| c.is_whitespace() || "=!(),<>".contains(c));
-        let (word, rest) = self.0.split_at(end.unwrap_or(self.0.len()));
-        self.0 = rest.trim_start();
+        let end = self
+            .remaining
+            .find(|c: char| c.is_whitespace() || "=!(),<>".contains(c));
+        let (word, rest) = self.remaining.split_at(end.unwrap_or(self.remaining.len()));
+        self.remaining = rest.trim_start();
         word
     }
 
-    fn take(&mut self, token: &str) -> bool {
-        self.0
+    fn consume(&mut self, token: &str) -> bool {
+        self.remaining
             .strip_prefix(token)
-            .map(|rest| self.0 = rest.trim_start())
+            .map(|rest| self.remaining = rest.trim_start())
             .is_some()
     }
 
     fn expect(&mut self, token: &str) -> Result<(), String> {
-        if self.take(token) {
+        if self.consume(token) {
             Ok(())
         } else {
             Err(self.expected_error(&format!("{token:?}")))
@@ -124,7 +130,7 @@ impl<'a> Input<'a> {
     }
 
     fn expected_error(&self, what: &str) -> String {
-        match &self.0[..self.0.floor_char_boundary(40)] {
+        match &self.remaining[..self.remaining.floor_char_boundary(40)] {
             "" => format!("expected {what} at the end"),
             rest => format!("expected {what} before {rest:?}"),
         }

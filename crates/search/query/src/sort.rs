@@ -1,12 +1,12 @@
 //! The order of `find --sort-by`.
 
-use crate::compare::{quantity, timestamp, version};
+use crate::compare::{parse_quantity, parse_timestamp, parse_version};
 
 /// The sort key of one value in a column.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SortKey {
     /// The value does not parse as the column's type.
-    is_other: bool,
+    is_unparsed: bool,
     numbers: Vec<i64>,
     /// Runs of digits compare by value, as in kubectl, so `web-2` comes before `web-10`.
     text: Vec<u8>,
@@ -18,12 +18,12 @@ type KeyParser = fn(&str) -> Option<Vec<i64>>;
 /// the column's most common type: quantities, versions or timestamps, else text. The column's name decides whether
 /// `1.30` is a number or a version.
 pub fn sort_keys(name: &str, column: &[Vec<String>]) -> Vec<Option<SortKey>> {
-    let mut forms: [KeyParser; 3] = [
-        |text| Some(vec![timestamp(text)?]),
-        version,
+    let mut parsers: [KeyParser; 3] = [
+        |text| Some(vec![parse_timestamp(text)?]),
+        parse_version,
         |text| {
             // The bits of floats of one sign are in the order of their magnitudes.
-            let amount = quantity(text)?;
+            let amount = parse_quantity(text)?;
             let magnitude = amount.abs().to_bits().cast_signed();
             let rounded_off = text.parse::<i128>().map_or(0, |exact| exact - amount as i128);
             Some(vec![
@@ -33,17 +33,17 @@ pub fn sort_keys(name: &str, column: &[Vec<String>]) -> Vec<Option<SortKey>> {
         },
     ];
     if name.to_ascii_lowercase().contains("version") {
-        forms.swap(1, 2);
+        parsers.swap(1, 2);
     }
     let values = || column.iter().flatten();
-    let counted = forms.map(|form| (values().filter(|text| form(text).is_some()).count(), form));
+    let counted = parsers.map(|parser| (values().filter(|text| parser(text).is_some()).count(), parser));
     // Ties go to the last type.
     let best = counted.into_iter().max_by_key(|(count, _)| *count);
-    let form = best.filter(|(count, _)| 2 * count >= values().count());
+    let parser = best.filter(|(count, _)| 2 * count >= values().count());
     let key = |text: &String| {
-        let numbers = form.and_then(|(_, form)| form(text));
+        let numbers = parser.and_then(|(_, parser)| parser(text));
         SortKey {
-            is_other: numbers.is_none(),
+            is_unparsed: numbers.is_none(),
             numbers: numbers.unwrap_or_default(),
             text: natural_sort_key(text),
         }

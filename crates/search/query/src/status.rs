@@ -37,8 +37,8 @@ fn replicas(object: &Value) -> Option<(i64, i64)> {
     if let Some(desired) = daemon_set.total {
         return Some((daemon_set.or_zero().ready, desired));
     }
-    let omitted = (!built_in_kind(object).is_empty()).then_some(0);
-    let ready = Counts::from_status(status).ready.or(omitted);
+    let default_ready = (!built_in_kind(object).is_empty()).then_some(0);
+    let ready = Counts::from_status(status).ready.or(default_ready);
     ready.zip(desired_replicas(object))
 }
 
@@ -128,10 +128,10 @@ pub fn is_unhealthy(object: &Value) -> bool {
             (Some(kind), Some("True")) => is_one_of(NEGATIVE_CONDITIONS, kind),
             _ => false,
         };
-    let annotated =
+    let annotated_conditions =
         meta::annotation(object, AUTOSCALER_CONDITIONS).and_then(|text| text.parse::<Value>().ok());
     is_one_of("Failed Error Lost Degraded", phase)
-        || annotated.is_some_and(|conditions| list(&conditions).iter().any(indicates_failure))
+        || annotated_conditions.is_some_and(|conditions| list(&conditions).iter().any(indicates_failure))
         || replicas(object).is_some_and(|(ready, desired)| ready < desired)
         || list(&object["status"]["conditions"])
             .iter()

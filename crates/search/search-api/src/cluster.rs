@@ -244,13 +244,13 @@ pub struct SyncCondition {
     pub initial_list_phase: bool,
     /// The scope of the stored objects.
     #[serde(flatten)]
-    pub extent: Extent,
+    pub details: SyncDetails,
 }
 
 /// The scope of the objects stored for one version of a resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
-pub struct Extent {
+pub struct SyncDetails {
     /// The versions that the cluster serves and that search can convert the stored objects to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub served_versions: Vec<String>,

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 /// The refused fields, in lower case and without separators, and what each would do.
-const REFUSED: [(&str, &str); 6] = [
+const UNSAFE_FIELDS: [(&str, &str); 6] = [
     ("exec", "runs a program"),
     ("authprovider", "runs an authentication plugin"),
     (
@@ -46,9 +46,12 @@ fn check(value: &Value, path: &str) -> Result<(), UnsafeKubeconfig> {
         } else {
             format!("{path}.{name}")
         };
-        let plain = name.to_lowercase().replace(['-', '_'], "");
+        let normalized_name = name.to_lowercase().replace(['-', '_'], "");
         let is_set = !inner.is_null() && inner != "";
-        if let Some(&(_, effect)) = REFUSED.iter().find(|(refused, _)| is_set && *refused == plain) {
+        if let Some(&(_, effect)) = UNSAFE_FIELDS
+            .iter()
+            .find(|(unsafe_name, _)| is_set && *unsafe_name == normalized_name)
+        {
             return Err(UnsafeKubeconfig { field, effect });
         }
         check(inner, &field)?;

@@ -61,17 +61,17 @@ impl Config {
     /// Checks that the settings are consistent.
     ///
     /// # Errors
-    /// [`FlagError::Needed`] for forwarding without its gate.
+    /// [`FlagError::ForwardingGateRequired`] for forwarding without its gate.
     pub fn check(self) -> Result<Self, FlagError> {
         let Forwarding {
             subresources,
-            proxy_path,
-            unsynced,
-            cluster_credential: _,
+            enable_proxy_path,
+            allow_unsynced_resources,
+            use_cluster_credential: _,
         } = &self.forwarding;
-        let forwards = !subresources.is_empty() || *proxy_path || *unsynced;
+        let forwards = !subresources.is_empty() || *enable_proxy_path || *allow_unsynced_resources;
         if forwards && !self.gates.allow_proxy_request_to_clusters {
-            return Err(FlagError::Needed);
+            return Err(FlagError::ForwardingGateRequired);
         }
         Ok(self)
     }
@@ -116,18 +116,18 @@ pub struct Forwarding {
     /// Subresources that are always forwarded, such as `pods/log`.
     pub subresources: Vec<&'static str>,
     /// Whether `/clusters/NAME/proxy/…` forwards.
-    pub proxy_path: bool,
+    pub enable_proxy_path: bool,
     /// Whether requests about resources that are not synchronized are forwarded.
-    pub unsynced: bool,
+    pub allow_unsynced_resources: bool,
     /// Whether a request without a credential gets the PediaCluster's.
-    pub cluster_credential: bool,
+    pub use_cluster_credential: bool,
 }
 
 impl Forwarding {
     /// Sets the forwarded subresources, each `RESOURCE/SUBRESOURCE` or `SUBRESOURCE`.
     ///
     /// # Errors
-    /// [`FlagError::Subresource`].
+    /// [`FlagError::UnknownSubresource`].
     pub fn with_subresources(mut self, words: &[String]) -> Result<Self, FlagError> {
         for word in words {
             // Accept Clusterpedia's former misspelling.
@@ -142,13 +142,13 @@ impl Forwarding {
             self.subresources
                 .extend(SUBRESOURCES.into_iter().filter(is_named));
             if self.subresources.len() == before {
-                return Err(FlagError::Subresource(word.clone()));
+                return Err(FlagError::UnknownSubresource(word.clone()));
             }
         }
         Ok(self)
     }
 
-    pub(crate) fn allows(&self, info: &kube_http::RequestInfo) -> bool {
+    pub(crate) fn forwards_subresource(&self, info: &kube_http::RequestInfo) -> bool {
         info.group.is_empty() && self.subresources.contains(&info.qualified_resource().as_str())
     }
 }
@@ -198,16 +198,16 @@ const IGNORED_GATES: [&str; 4] = [
 pub enum FlagError {
     /// The value is not `NAME=true` or `NAME=false`.
     #[error("--feature-gates: {0:?} is not NAME=true or NAME=false")]
-    Syntax(String),
+    GateSyntax(String),
     /// There is no such gate.
     #[error("--feature-gates: unknown gate {0:?}; the gates are {known}", known = Gates::default().by_name().map(|(name, _)| name).join(", "))]
-    Unknown(String),
+    UnknownGate(String),
     /// A forwarding flag is set without its feature gate.
     #[error("the forwarding flags need --feature-gates=AllowProxyRequestToClusters=true")]
-    Needed,
+    ForwardingGateRequired,
     /// There is no such subresource.
     #[error("--allowed-proxy-subresources: {0:?} is not one of {known}", known = SUBRESOURCES.join(", "))]
-    Subresource(String),
+    UnknownSubresource(String),
     /// The value is not a duration.
     #[error("--history-retention: {0:?} is not a duration such as 7d or 36h, nor 0 for no history")]
     HistoryRetention(String),
@@ -224,7 +224,7 @@ impl Gates {
     pub fn parse(text: &str) -> Result<Self, FlagError> {
         let mut gates = Self::default();
         for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
-            let syntax = || FlagError::Syntax(pair.to_owned());
+            let syntax = || FlagError::GateSyntax(pair.to_owned());
             let (name, value) = pair.split_once('=').ok_or_else(syntax)?;
             let value = value.trim().to_ascii_lowercase().parse().map_err(|_| syntax())?;
             let name = name.trim();
@@ -235,7 +235,7 @@ impl Gates {
             {
                 Some((_, gate)) => *gate = value,
                 None if IGNORED_GATES.contains(&name) => {}
-                None => return Err(FlagError::Unknown(name.to_owned())),
+                None => return Err(FlagError::UnknownGate(name.to_owned())),
             }
         }
         Ok(gates)
@@ -287,7 +287,7 @@ mod tests {
             assert_eq!(read(word), Ok(vec!["pods/portforward"]));
         }
         for word in ["pods/trace", "foo/portforward", "pods/log/extra"] {
-            assert_eq!(read(word), Err(FlagError::Subresource(word.to_owned())));
+            assert_eq!(read(word), Err(FlagError::UnknownSubresource(word.to_owned())));
         }
     }
 
@@ -317,12 +317,15 @@ mod tests {
             ..Gates::default()
         };
         assert_eq!(gates, Ok(expected));
-        assert_eq!(Gates::parse("Nope=true"), Err(FlagError::Unknown("Nope".into())));
-        let message = FlagError::Unknown("Nope".into()).to_string();
+        assert_eq!(
+            Gates::parse("Nope=true"),
+            Err(FlagError::UnknownGate("Nope".into()))
+        );
+        let message = FlagError::UnknownGate("Nope".into()).to_string();
         assert!(message.contains("are PruneManagedFields, Prune"), "{message}");
         assert_eq!(
             Gates::parse("IgnoreSyncLease"),
-            Err(FlagError::Syntax("IgnoreSyncLease".into()))
+            Err(FlagError::GateSyntax("IgnoreSyncLease".into()))
         );
     }
 }

@@ -26,7 +26,7 @@ pub fn check_syntax(text: &str) -> Result<(), String> {
         raw_sql: false,
         parameterized_sql: false,
         remaining_count_by_default: false,
-        kinds: &|_| vec![query::ResourceFilter::default()],
+        resolve_kind: &|_| vec![query::ResourceFilter::default()],
         cluster_labels: &[],
     };
     let parameters = [("q".to_owned(), text.to_owned())];

@@ -118,9 +118,9 @@ impl SearchArgs {
         };
         let forwarding = search::Forwarding {
             subresources: Vec::new(),
-            proxy_path: self.enable_proxy_path_for_forward_request,
-            unsynced: self.allow_forward_unsync_resource_request,
-            cluster_credential: self.allow_pediacluster_config_for_proxy_request,
+            enable_proxy_path: self.enable_proxy_path_for_forward_request,
+            allow_unsynced_resources: self.allow_forward_unsync_resource_request,
+            use_cluster_credential: self.allow_pediacluster_config_for_proxy_request,
         };
         Ok(SearchConfig {
             storage_file: self.storage_config.clone(),

@@ -22,22 +22,22 @@ pub(crate) use trim::trim;
 
 use crate::page::Snapshot;
 use crate::sql::{self, Builder, Dialect, Param, Statement};
-use crate::{Error, Stream};
+use crate::{Error, ResourceStream};
 
 /// How the changes of a batch were observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Observed {
+pub struct HistoryContext {
     /// Identifies the rules that select and prune the stream's objects.
-    pub rules: String,
+    pub rules_fingerprint: String,
     /// The sync phase that produced the batch.
-    pub phase: Phase,
+    pub phase: SyncPhase,
     /// Objects may enter or leave the stream without being created or deleted.
     pub is_partial: bool,
 }
 
 /// The sync phase of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
+pub enum SyncPhase {
     /// A list is in progress.
     Listing,
     /// The batch completes a list.
@@ -58,9 +58,9 @@ pub struct Retention {
 
 /// One change of an object. Times are microseconds since the epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct HistoryEntry {
     /// The object's cluster and resource.
-    pub stream: Arc<Stream>,
+    pub stream: Arc<ResourceStream>,
     /// `Created`, `Changed`, `Deleted` or `Recreated`; in a partial stream also `Appeared` and `Disappeared`.
     pub action: String,
     /// When the change was stored.
@@ -79,13 +79,13 @@ pub struct Entry {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
     /// Oldest first. A page may have fewer than the limit, or none, and still a continue token.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<HistoryEntry>,
     /// Set if more changes may follow.
     pub continue_token: Option<String>,
     /// When the history of each stream in the query's scope starts. A stream that is absent has none.
-    pub started_at: BTreeMap<Stream, i64>,
+    pub started_at: BTreeMap<ResourceStream, i64>,
     /// The streams in the query's scope whose history was dropped during or after the period, and when.
-    pub dropped_at: BTreeMap<Stream, i64>,
+    pub dropped_at: BTreeMap<ResourceStream, i64>,
     /// Retention has removed changes of the requested classes from before this time; 0 if it has removed none.
     pub trimmed_at: i64,
 }
@@ -93,14 +93,14 @@ pub struct History {
 /// The retention class of a change. Each has its own size quota, so that none evicts another. The discriminants are
 /// stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Class {
+enum RetentionClass {
     Content = 0,
     Status = 1,
     Event = 2,
 }
 
 /// The columns of a row.
-pub(crate) trait Cells {
+pub(crate) trait SqlRow {
     /// An integer, or a boolean as 0 or 1.
     fn integer(&self, column: usize) -> Result<i64, Error>;
     fn text(&self, column: usize) -> Result<&str, Error>;
@@ -114,7 +114,7 @@ pub(crate) trait Session {
     async fn each_row(
         &mut self,
         statement: Statement,
-        on_row: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+        on_row: impl FnMut(&dyn SqlRow) -> Result<bool, Error> + Send,
     ) -> Result<(), Error>;
 
     async fn execute(&mut self, statement: Statement) -> Result<(), Error>;
@@ -139,7 +139,7 @@ async fn query_integers<const N: usize>(
     text: String,
 ) -> Result<Vec<[i64; N]>, Error> {
     let mut rows = Vec::new();
-    let on_row = |row: &dyn Cells| {
+    let on_row = |row: &dyn SqlRow| {
         let mut cells = [0; N];
         for (column, cell) in cells.iter_mut().enumerate() {
             *cell = row.integer(column)?;
@@ -154,7 +154,7 @@ async fn query_integers<const N: usize>(
 /// Builds a [`Snapshot`] whose journal holds the changes after `compacted`, up to `sequence`.
 async fn snapshot(session: &mut impl Session, compacted: i64, sequence: i64) -> Result<Snapshot, Error> {
     let mut types = BTreeMap::new();
-    let on_row = |row: &dyn Cells| {
+    let on_row = |row: &dyn SqlRow| {
         let gvr = Gvr {
             group: row.text(1)?.to_owned(),
             version: row.text(2)?.to_owned(),
@@ -164,7 +164,7 @@ async fn snapshot(session: &mut impl Session, compacted: i64, sequence: i64) -> 
         Ok(true)
     };
     session
-        .each_row(plain_statement(sql::TYPES.to_owned()), on_row)
+        .each_row(plain_statement(sql::SELECT_TYPES.to_owned()), on_row)
         .await?;
     Ok(Snapshot {
         sequence,
@@ -189,7 +189,7 @@ async fn active_recordings<S: Session>(
     session: &mut S,
     snapshot: &Snapshot,
     clusters: Vec<String>,
-) -> Result<BTreeMap<Stream, Recording>, Error> {
+) -> Result<BTreeMap<ResourceStream, Recording>, Error> {
     let mut sql = Builder::new(S::DIALECT, snapshot);
     let mut text =
         "SELECT cluster, type, id, rules, started_at, seen_at FROM search_history_streams WHERE rules <> ''"
@@ -199,7 +199,7 @@ async fn active_recordings<S: Session>(
         text += &format!(" AND cluster IN ({})", names.join(", "));
     }
     let mut recordings = BTreeMap::new();
-    let on_row = |row: &dyn Cells| {
+    let on_row = |row: &dyn SqlRow| {
         let recording = Recording {
             id: row.integer(2)?,
             rules: row.text(3)?.to_owned(),

@@ -1,21 +1,23 @@
 //! Selects and classifies the changes of a commit, and records them in history.
+//!
+//! A stream holds the objects of one resource in one cluster. A type is the numeric ID of a GVR.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use machinery::meta;
-use query::{ResourceFilter, remove_noise};
+use query::{ResourceFilter, remove_volatile_fields};
 use serde_json::Value;
 
 use super::{
-    Cells, Class, Observed, Phase, Recording, Session, active_recordings, join_numbers, plain_statement,
-    snapshot,
+    HistoryContext, Recording, RetentionClass, Session, SqlRow, SyncPhase, active_recordings, join_numbers,
+    plain_statement, snapshot,
 };
-use crate::journal::{EventsBuilder, Version};
+use crate::journal::{EventsBuilder, JournalRow};
 use crate::page::Snapshot;
 use crate::record::hash;
 use crate::sql::{Builder, Param};
-use crate::{Batch, Error, Event, Stream, Written, to_signed};
+use crate::{Batch, Error, Event, ResourceStream, WriteCounts, to_signed};
 
 /// Changes that are read from the journal at once.
 const CHANGES_PER_READ: usize = 100;
@@ -24,10 +26,10 @@ const INSERT_BYTES: usize = 1 << 20;
 /// The size charged for each entry in addition to its JSON.
 const OVERHEAD_BYTES: usize = 256;
 /// How far a recording's `seen_at` may lag, in microseconds, so that most commits need not write it.
-const SEEN_LAG: i64 = 10_000_000;
+const MAX_SEEN_AT_LAG_MICROS: i64 = 10_000_000;
 
 /// The changes of one batch that are recorded.
-struct Span {
+struct RecordedRange {
     sequences: RangeInclusive<i64>,
     resource: ResourceFilter,
     recording: i64,
@@ -35,27 +37,27 @@ struct Span {
     is_partial: bool,
 }
 
-/// Adds the changes of a commit to history. `batches` are the written batches, in order, and `before` is the sequence
-/// number before the commit.
+/// Adds the changes of a commit to history. `batches` are the written batches, in order, and `previous_sequence` is the
+/// sequence number before the commit.
 pub(crate) async fn record<S: Session>(
     session: &mut S,
-    batches: &[(&Batch, Written)],
-    before: i64,
+    batches: &[(&Batch, WriteCounts)],
+    previous_sequence: i64,
     now: i64,
 ) -> Result<(), Error> {
     if batches.is_empty() {
         return Ok(());
     }
-    let mut snapshot = snapshot(session, before, before).await?;
+    let mut snapshot = snapshot(session, previous_sequence, previous_sequence).await?;
     let clusters = BTreeSet::from_iter(batches.iter().map(|(batch, _)| batch.stream.cluster.clone()));
     let mut recordings = active_recordings(session, &snapshot, Vec::from_iter(clusters)).await?;
-    let (mut spans, mut up_to_date) = (Vec::new(), Vec::new());
+    let (mut ranges, mut up_to_date) = (Vec::new(), Vec::new());
     for (batch, written) in batches {
         let first = snapshot.sequence + 1;
         snapshot.sequence += to_signed(written.added + written.updated + written.deleted);
-        let (stream, observed) = (&batch.stream, batch.history.as_ref());
+        let (stream, context) = (&batch.stream, batch.history.as_ref());
         if let Some(current) = recordings.get(stream)
-            && observed.is_none_or(|observed| observed.rules != current.rules)
+            && context.is_none_or(|context| context.rules_fingerprint != current.rules)
         {
             let end = format!(
                 "UPDATE search_history_streams SET rules = '', seen_at = {now} WHERE id = {}",
@@ -63,7 +65,7 @@ pub(crate) async fn record<S: Session>(
             );
             session.execute(plain_statement(end)).await?;
             if let Some(successor) =
-                recording_in_other_version(&recordings, stream, current).filter(|_| observed.is_none())
+                recording_in_other_version(&recordings, stream, current).filter(|_| context.is_none())
             {
                 let inherit = format!(
                     "UPDATE search_history SET stream = {} WHERE stream = {} AND noticed_at < {}",
@@ -73,28 +75,30 @@ pub(crate) async fn record<S: Session>(
             }
             recordings.remove(stream);
         }
-        let Some(observed) = observed else { continue };
+        let Some(context) = context else { continue };
         let Some(recording) = recordings.get(stream) else {
-            if observed.phase != Phase::Listing {
-                let started = start_recording(session, &snapshot, stream, observed, now).await?;
+            if context.phase != SyncPhase::Listing {
+                let started = start_recording(session, &snapshot, stream, context, now).await?;
                 recordings.insert(stream.clone(), started);
             }
             continue;
         };
-        if matches!(observed.phase, Phase::Listed | Phase::Watching)
-            && now.abs_diff(recording.seen_at) > SEEN_LAG.cast_unsigned()
+        if matches!(context.phase, SyncPhase::Listed | SyncPhase::Watching)
+            && now.abs_diff(recording.seen_at) > MAX_SEEN_AT_LAG_MICROS.cast_unsigned()
         {
             up_to_date.push(recording.id);
         }
-        spans.extend((first <= snapshot.sequence).then(|| Span {
+        ranges.extend((first <= snapshot.sequence).then(|| RecordedRange {
             sequences: first..=snapshot.sequence,
             resource: ResourceFilter::from(&stream.gvr),
             recording: recording.id,
-            earliest_at: match observed.phase {
-                Phase::Watching => now,
-                Phase::Listing | Phase::Listed | Phase::Replaying => recording.seen_at.min(now - 1),
+            earliest_at: match context.phase {
+                SyncPhase::Watching => now,
+                SyncPhase::Listing | SyncPhase::Listed | SyncPhase::Replaying => {
+                    recording.seen_at.min(now - 1)
+                }
             },
-            is_partial: observed.is_partial,
+            is_partial: context.is_partial,
         }));
     }
     if !up_to_date.is_empty() {
@@ -104,16 +108,16 @@ pub(crate) async fn record<S: Session>(
         );
         session.execute(plain_statement(text)).await?;
     }
-    copy_from_journal(session, snapshot, &spans, now).await
+    copy_from_journal(session, snapshot, &ranges, now).await
 }
 
 /// The recording of the same objects in another version, as after an upgrade of their cluster.
 fn recording_in_other_version<'a>(
-    recordings: &'a BTreeMap<Stream, Recording>,
-    stream: &Stream,
+    recordings: &'a BTreeMap<ResourceStream, Recording>,
+    stream: &ResourceStream,
     ended: &Recording,
 ) -> Option<&'a Recording> {
-    let key = |it: &Stream| [it.cluster.clone(), it.gvr.group.clone(), it.gvr.resource.clone()];
+    let key = |it: &ResourceStream| [it.cluster.clone(), it.gvr.group.clone(), it.gvr.resource.clone()];
     let mut others = recordings.iter().filter(|(other, recording)| {
         recording.id != ended.id && recording.rules == ended.rules && key(other) == key(stream)
     });
@@ -123,17 +127,17 @@ fn recording_in_other_version<'a>(
 async fn start_recording<S: Session>(
     session: &mut S,
     snapshot: &Snapshot,
-    stream: &Stream,
-    observed: &Observed,
+    stream: &ResourceStream,
+    context: &HistoryContext,
     now: i64,
 ) -> Result<Recording, Error> {
     let type_id = join_numbers(snapshot.type_ids(|gvr| *gvr == stream.gvr));
-    let (cluster, rules) = (stream.cluster.clone(), observed.rules.clone());
+    let (cluster, rules) = (stream.cluster.clone(), context.rules_fingerprint.clone());
     let id = hash(&format!(
         "{now} {} {type_id} {rules} {cluster}",
         snapshot.sequence
     ));
-    let seen_at = if observed.phase == Phase::Replaying {
+    let seen_at = if context.phase == SyncPhase::Replaying {
         0
     } else {
         now
@@ -154,24 +158,27 @@ async fn start_recording<S: Session>(
     })
 }
 
-/// Copies the changes of the spans from the journal.
+/// Copies the changes in these ranges from the journal.
 async fn copy_from_journal<S: Session>(
     session: &mut S,
     mut snapshot: Snapshot,
-    spans: &[Span],
+    ranges: &[RecordedRange],
     now: i64,
 ) -> Result<(), Error> {
-    let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
+    let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
         return Ok(());
     };
     snapshot.sequence = *last.sequences.end();
-    let resources = Vec::from_iter(spans.iter().map(|span| span.resource.clone()));
-    let (mut after, mut added) = (first.sequences.start() - 1, BTreeMap::<Class, usize>::new());
+    let resources = Vec::from_iter(ranges.iter().map(|range| range.resource.clone()));
+    let (mut after, mut added) = (
+        first.sequences.start() - 1,
+        BTreeMap::<RetentionClass, usize>::new(),
+    );
     while after < snapshot.sequence {
         let mut events = EventsBuilder::new(&snapshot, after.cast_unsigned(), CHANGES_PER_READ)?;
         let statement = events.statement(S::DIALECT, &resources);
-        let push = |row: &dyn Cells| {
-            events.push(&Version {
+        let push = |row: &dyn SqlRow| {
+            events.push(&JournalRow {
                 sequence: row.integer(0)?,
                 is_new: row.integer(1)? != 0,
                 cluster: row.text(2)?,
@@ -189,10 +196,10 @@ async fn copy_from_journal<S: Session>(
                 && let Some(event) = events.next()
             {
                 let sequence = to_signed(event.sequence);
-                let span = &spans[spans.partition_point(|span| *span.sequences.end() < sequence)];
-                let is_recorded = span.sequences.contains(&sequence);
+                let range = &ranges[ranges.partition_point(|range| *range.sequences.end() < sequence)];
+                let is_recorded = range.sequences.contains(&sequence);
                 let Some((class, texts)) = is_recorded
-                    .then(|| classify_change(&event, span.is_partial))
+                    .then(|| classify_change(&event, range.is_partial))
                     .flatten()
                 else {
                     continue;
@@ -202,10 +209,10 @@ async fn copy_from_journal<S: Session>(
                 *added.entry(class).or_default() += bytes;
                 let numbers = join_numbers([
                     sequence,
-                    span.recording,
+                    range.recording,
                     class as i64,
                     now,
-                    span.earliest_at,
+                    range.earliest_at,
                     to_signed(bytes),
                 ]);
                 let texts = texts.map(|text| sql.bind(Param::Text(text))).join(", ");
@@ -232,21 +239,23 @@ async fn copy_from_journal<S: Session>(
 }
 
 /// The class of a change, with its action, namespace, name and two versions; `None` for a heartbeat.
-fn classify_change(event: &Event, is_partial: bool) -> Option<(Class, [String; 5])> {
+fn classify_change(event: &Event, is_partial: bool) -> Option<(RetentionClass, [String; 5])> {
     let versions = [&event.old, &event.new];
     let [old, new] = versions.map(|json| serde_json::from_slice::<Value>(json.as_ref()?).ok());
     let object = new.as_ref().or(old.as_ref())?;
     let (namespace, name) = (meta::namespace(object).to_owned(), meta::name(object).to_owned());
     let (action, class) = match (old, new) {
-        (None, _) if is_partial => ("Appeared", Class::Content),
-        (_, None) if is_partial => ("Disappeared", Class::Content),
-        (None, _) => ("Created", Class::Content),
-        (_, None) => ("Deleted", Class::Content),
-        (Some(old), Some(new)) if meta::uid(&old) != meta::uid(&new) => ("Recreated", Class::Content),
+        (None, _) if is_partial => ("Appeared", RetentionClass::Content),
+        (_, None) if is_partial => ("Disappeared", RetentionClass::Content),
+        (None, _) => ("Created", RetentionClass::Content),
+        (_, None) => ("Deleted", RetentionClass::Content),
+        (Some(old), Some(new)) if meta::uid(&old) != meta::uid(&new) => {
+            ("Recreated", RetentionClass::Content)
+        }
         (Some(old), Some(new)) => ("Changed", class_of_update(old, new)?),
     };
     let class = if event.stream.gvr.is_events() {
-        Class::Event
+        RetentionClass::Event
     } else {
         class
     };
@@ -255,20 +264,20 @@ fn classify_change(event: &Event, is_partial: bool) -> Option<(Class, [String; 5
     Some((class, [action.to_owned(), namespace, name, old, new]))
 }
 
-fn class_of_update(mut old: Value, mut new: Value) -> Option<Class> {
+fn class_of_update(mut old: Value, mut new: Value) -> Option<RetentionClass> {
     // A Secret's values and pruned fields are not stored, so their change may leave no other trace.
     let is_secret = meta::kind(&new) == "Secret" && meta::api_version(&new) == "v1";
     let has_hidden_change = is_secret || meta::generation(&old) != meta::generation(&new);
     let [old_status, new_status] = [&mut old, &mut new].map(|object| {
-        remove_noise(object, true);
+        remove_volatile_fields(object, true);
         object.as_object_mut()?.remove("status")
     });
     if old != new {
-        Some(Class::Content)
+        Some(RetentionClass::Content)
     } else if old_status != new_status {
         // Without a status subresource this also raises the generation.
-        Some(Class::Status)
+        Some(RetentionClass::Status)
     } else {
-        has_hidden_change.then_some(Class::Content)
+        has_hidden_change.then_some(RetentionClass::Content)
     }
 }

@@ -9,10 +9,10 @@ use serde_json::Value;
 
 use super::wire::Row;
 use crate::Error;
-use crate::page::Stored;
+use crate::page::BorrowedRow;
 
-/// The columns that a [`Candidate`] reads after [`crate::page::COLUMNS`].
-pub(crate) const MORE_COLUMNS: &str =
+/// The columns that a [`Candidate`] reads after [`crate::page::OBJECT_COLUMNS`].
+pub(crate) const CANDIDATE_COLUMNS: &str =
     "o.uid, o.owner_uid, o.resource_version, o.created_at, o.synced_at, o.deleted_at";
 
 /// A value other than NULL. Only values of one type are ever compared.
@@ -25,26 +25,32 @@ pub(super) enum Scalar {
 
 /// A row that passed the SQL prefilter.
 pub(super) struct Candidate<'a> {
-    pub(super) stored: Stored<'a>,
+    pub(super) stored: BorrowedRow<'a>,
     pub(super) gvr: &'a Gvr,
-    /// The UID, the owner's UID and the resourceVersion.
-    texts: [&'a str; 3],
-    /// The creation, sync and deletion times.
-    times: [Option<i64>; 3],
+    uid: &'a str,
+    owner_uid: &'a str,
+    resource_version: &'a str,
+    created_at: Option<i64>,
+    synced_at: Option<i64>,
+    deleted_at: Option<i64>,
     document: Cow<'a, str>,
     object: OnceCell<Value>,
 }
 
 impl<'a> Candidate<'a> {
-    pub(super) fn new(row: &Row<'a>, stored: Stored<'a>, gvr: &'a Gvr) -> Result<Self, Error> {
+    pub(super) fn new(row: &Row<'a>, stored: BorrowedRow<'a>, gvr: &'a Gvr) -> Result<Self, Error> {
         let text = |column| row.optional_text(column).map(Option::unwrap_or_default);
         let time = |column| row.optional_integer(column);
         let json = row.text(6)?;
         Ok(Self {
             stored,
             gvr,
-            texts: [text(7)?, text(8)?, text(9)?],
-            times: [time(10)?, time(11)?, time(12)?],
+            uid: text(7)?,
+            owner_uid: text(8)?,
+            resource_version: text(9)?,
+            created_at: time(10)?,
+            synced_at: time(11)?,
+            deleted_at: time(12)?,
             document: crate::record::searchable_copy(json).map_or(json.into(), Into::into),
             object: OnceCell::new(),
         })
@@ -87,7 +93,7 @@ impl<'a> Candidate<'a> {
             Operand::Number(number) => Scalar::Number(*number),
             Operand::Time(micros) => Scalar::Time(*micros),
             Operand::Null => return None,
-            Operand::ToNumber(text) => Scalar::Number(query::number(&self.text(text)?)?),
+            Operand::ToNumber(text) => Scalar::Number(query::parse_number(&self.text(text)?)?),
             Operand::SortText(text) => Scalar::Text(query::sort_text(&self.text(text)?)),
             Operand::Lower(text) => Scalar::Text(self.text(text)?.to_ascii_lowercase()),
             Operand::Upper(text) => Scalar::Text(self.text(text)?.to_ascii_uppercase()),
@@ -106,9 +112,9 @@ impl<'a> Candidate<'a> {
     fn column(&self, column: Column) -> Option<Scalar> {
         let text = match column {
             Column::Id => return Some(Scalar::Number(self.stored.sequence as f64)),
-            Column::CreatedAt => return self.times[0].map(Scalar::Time),
-            Column::SyncedAt => return self.times[1].map(Scalar::Time),
-            Column::DeletedAt => return self.times[2].map(Scalar::Time),
+            Column::CreatedAt => return self.created_at.map(Scalar::Time),
+            Column::SyncedAt => return self.synced_at.map(Scalar::Time),
+            Column::DeletedAt => return self.deleted_at.map(Scalar::Time),
             Column::Group => &self.gvr.group,
             Column::Version => &self.gvr.version,
             Column::Resource => &self.gvr.resource,
@@ -116,9 +122,9 @@ impl<'a> Candidate<'a> {
             Column::Cluster => self.stored.cluster,
             Column::Namespace => self.stored.namespace,
             Column::Name => self.stored.name,
-            Column::Uid => self.texts[0],
-            Column::OwnerUid => self.texts[1],
-            Column::ResourceVersion => self.texts[2],
+            Column::Uid => self.uid,
+            Column::OwnerUid => self.owner_uid,
+            Column::ResourceVersion => self.resource_version,
             Column::Object => &self.document,
         };
         Some(Scalar::Text(text.to_owned()))
@@ -196,11 +202,13 @@ fn matches_like(text: &str, pattern: &str) -> bool {
             literal => text.next() == literal,
         };
         if !matches {
-            let Some(retry) = &mut retry else { return false };
-            if retry.0.next().is_none() {
+            let Some((retry_text, retry_pattern)) = &mut retry else {
+                return false;
+            };
+            if retry_text.next().is_none() {
                 return false;
             }
-            (text, pattern) = retry.clone();
+            (text, pattern) = (retry_text.clone(), retry_pattern.clone());
         }
     }
 }

@@ -6,7 +6,7 @@ use query::{Period, Query};
 
 use super::wire::Row;
 use super::{Client, write};
-use crate::history::{Cells, Session};
+use crate::history::{Session, SqlRow};
 use crate::sql::{Dialect, Statement};
 use crate::{Error, History, Retention};
 
@@ -31,7 +31,7 @@ pub(crate) async fn trim(
     client.commit().await.map(|()| has_more)
 }
 
-impl Cells for Row<'_> {
+impl SqlRow for Row<'_> {
     fn integer(&self, column: usize) -> Result<i64, Error> {
         Row::integer(self, column)
     }
@@ -47,7 +47,7 @@ impl Session for Client {
     async fn each_row(
         &mut self,
         statement: Statement,
-        mut on_row: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+        mut on_row: impl FnMut(&dyn SqlRow) -> Result<bool, Error> + Send,
     ) -> Result<(), Error> {
         Client::each_row(self, &statement.text, &statement.params, |row| on_row(row)).await
     }

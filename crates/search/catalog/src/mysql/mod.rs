@@ -11,12 +11,12 @@ mod session;
 mod wire;
 pub(crate) mod write;
 
-pub(crate) use evaluate::MORE_COLUMNS;
+pub(crate) use evaluate::CANDIDATE_COLUMNS;
 pub(crate) use server::Server;
 pub(crate) use session::{Client, Pool};
 
 use crate::sql::Param;
-use crate::{Batch, Change, Error, SCHEMA_VERSION, Stream, to_signed};
+use crate::{Batch, Change, Error, ResourceStream, SCHEMA_VERSION, to_signed};
 
 /// MySQL starts at version 2. DDL commits implicitly, so each statement must be idempotent: creating an existing table
 /// is skipped.
@@ -32,16 +32,16 @@ const NO_SUCH_TABLE: u16 = 1146;
 
 /// Creates or migrates the schema, one process at a time; returns the newest sequence number.
 pub(crate) async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64, Error> {
-    client.is_dirty = true;
+    client.holds_transaction_or_lock = true;
     let lock = format!("SELECT get_lock({MIGRATION_LOCK}, 50), {IS_READ_ONLY}");
     let (is_locked, is_read_only) = client
-        .one(&lock, |row| Ok((row.integer(0)? == 1, row.integer(1)? == 1)))
+        .query_one(&lock, |row| Ok((row.integer(0)? == 1, row.integer(1)? == 1)))
         .await?;
     if !is_locked {
         return Err(Error::Unavailable("another process is migrating it".into()));
     }
     let version = match client
-        .all("SELECT version FROM search_state", &[], |row| row.integer(0))
+        .query_all("SELECT version FROM search_state", &[], |row| row.integer(0))
         .await
     {
         Err(_) if client.last_error() == NO_SUCH_TABLE => 0,
@@ -70,15 +70,16 @@ pub(crate) async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64
     client
         .run(&format!("DO release_lock({MIGRATION_LOCK})"), &[])
         .await?;
-    client.is_dirty = false;
-    Ok(state(client).await?.0)
+    client.holds_transaction_or_lock = false;
+    let (sequence, _) = poll_state(client).await?;
+    Ok(sequence)
 }
 
 /// The newest sequence number, and whether the server is read-only.
-pub(crate) async fn state(client: &mut Client) -> Result<(u64, bool), Error> {
+pub(crate) async fn poll_state(client: &mut Client) -> Result<(u64, bool), Error> {
     let text = format!("SELECT sequence, {IS_READ_ONLY} FROM search_state");
     client
-        .one(&text, |row| {
+        .query_one(&text, |row| {
             Ok((row.integer(0)?.cast_unsigned(), row.integer(1)? == 1))
         })
         .await
@@ -87,7 +88,7 @@ pub(crate) async fn state(client: &mut Client) -> Result<(u64, bool), Error> {
 /// Rejects an oversized object up front, because it would fail every batch in the same commit.
 pub(crate) fn check_object_sizes(batch: &Batch) -> Result<(), Error> {
     batch.changes.iter().try_for_each(|change| match change {
-        Change::Put(record) if record.len() > MAX_OBJECT_BYTES => Err(Error::Object(format!(
+        Change::Put(record) if record.len() > MAX_OBJECT_BYTES => Err(Error::Unstorable(format!(
             "{record:?}: the limit on MySQL is {MAX_OBJECT_BYTES} bytes"
         ))),
         Change::Put(_) | Change::Delete { .. } => Ok(()),
@@ -95,8 +96,8 @@ pub(crate) fn check_object_sizes(batch: &Batch) -> Result<(), Error> {
 }
 
 /// The parameters of the statements that address a stream: its four key parts, then any extra strings.
-fn stream_params(stream: &Stream, extra: &[&str]) -> Vec<Param> {
-    let Stream { cluster, gvr } = stream;
+fn stream_params(stream: &ResourceStream, extra: &[&str]) -> Vec<Param> {
+    let ResourceStream { cluster, gvr } = stream;
     let key_parts = [&*gvr.group, &gvr.version, &gvr.resource, cluster];
     key_parts
         .iter()

@@ -9,15 +9,15 @@ use query::{Gvr, Query, ResourceFilter};
 
 use super::{Client, scan, stream_params, wire};
 use crate::count::CountsBuilder;
-use crate::journal::{EventsBuilder, Version};
-use crate::page::{PageBuilder, Snapshot, Stored};
-use crate::sql::{self, Dialect, Param, TYPE_ID};
-use crate::{Counts, Cursor, Error, Events, Page, Row, Stream, to_signed};
+use crate::journal::{EventsBuilder, JournalRow};
+use crate::page::{BorrowedRow, PageBuilder, Snapshot};
+use crate::sql::{self, Dialect, Param, SELECT_TYPE_ID};
+use crate::{Counts, Cursor, Error, Events, ObjectRow, Page, ResourceStream, to_signed};
 
 pub(crate) async fn streams(
     client: &mut Client,
     cluster: Option<String>,
-) -> Result<Vec<(Stream, Cursor)>, Error> {
+) -> Result<Vec<(ResourceStream, Cursor)>, Error> {
     streams_of(client, cluster.into_iter().collect()).await
 }
 
@@ -25,15 +25,15 @@ pub(crate) async fn streams(
 pub(super) async fn streams_of(
     client: &mut Client,
     clusters: Vec<String>,
-) -> Result<Vec<(Stream, Cursor)>, Error> {
+) -> Result<Vec<(ResourceStream, Cursor)>, Error> {
     let condition = if clusters.is_empty() {
         ""
     } else {
         "WHERE s.cluster IN ($1)"
     };
-    let text = format!("{} {condition} ORDER BY 1, 2, 3, 4", sql::STREAMS);
+    let text = format!("{} {condition} ORDER BY 1, 2, 3, 4", sql::SELECT_STREAMS);
     let read = |row: &wire::Row<'_>| {
-        let stream = Stream {
+        let stream = ResourceStream {
             cluster: row.text(0)?.into(),
             gvr: gvr(row)?,
         };
@@ -43,7 +43,7 @@ pub(super) async fn streams_of(
         };
         Ok((stream, cursor))
     };
-    client.all(&text, &[Param::Texts(clusters)], read).await
+    client.query_all(&text, &[Param::Texts(clusters)], read).await
 }
 
 fn gvr(row: &wire::Row<'_>) -> Result<Gvr, Error> {
@@ -55,36 +55,36 @@ fn gvr(row: &wire::Row<'_>) -> Result<Gvr, Error> {
 }
 
 pub(super) async fn types(client: &mut Client) -> Result<BTreeMap<i64, Gvr>, Error> {
-    let rows = client.all(sql::TYPES, &[], |row| Ok((row.integer(0)?, gvr(row)?)));
+    let rows = client.query_all(sql::SELECT_TYPES, &[], |row| Ok((row.integer(0)?, gvr(row)?)));
     Ok(rows.await?.into_iter().collect())
 }
 
 pub(crate) async fn keys(
     client: &mut Client,
-    stream: Stream,
+    stream: ResourceStream,
     after: (String, String),
     limit: usize,
 ) -> Result<Vec<(String, String)>, Error> {
     // MySQL cannot use an index for a row-value comparison.
     let text = format!(
-        "SELECT namespace, name FROM search_objects FORCE INDEX (search_objects_key) WHERE type = {TYPE_ID} AND cluster = $4
+        "SELECT namespace, name FROM search_objects FORCE INDEX (search_objects_key) WHERE type = {SELECT_TYPE_ID} AND cluster = $4
          AND (namespace > $5 OR namespace = $5 AND name > $6) ORDER BY namespace, name LIMIT {}",
         to_signed(limit)
     );
     let read = |row: &wire::Row<'_>| Ok((row.text(0)?.into(), row.text(1)?.into()));
     client
-        .all(&text, &stream_params(&stream, &[&after.0, &after.1]), read)
+        .query_all(&text, &stream_params(&stream, &[&after.0, &after.1]), read)
         .await
 }
 
 pub(crate) async fn get(
     client: &mut Client,
-    stream: Arc<Stream>,
+    stream: Arc<ResourceStream>,
     namespace: String,
     name: String,
-) -> Result<Option<Row>, Error> {
+) -> Result<Option<ObjectRow>, Error> {
     let read = |row: &wire::Row<'_>| {
-        Ok(Row {
+        Ok(ObjectRow {
             stream: stream.clone(),
             kind: row.text(0)?.into(),
             sequence: row.integer(1)?.cast_unsigned(),
@@ -92,14 +92,17 @@ pub(crate) async fn get(
         })
     };
     let params = stream_params(&stream, &[&namespace, &name]);
-    Ok(client.all(&sql::get(), &params, read).await?.pop())
+    Ok(client
+        .query_all(&sql::select_object(), &params, read)
+        .await?
+        .pop())
 }
 
 /// Starts a read transaction.
 pub(super) async fn begin(client: &mut Client, timeout: Duration) -> Result<Snapshot, Error> {
     client.begin_read(timeout).await?;
     let (sequence, compacted) = client
-        .one(sql::STATE, |row| Ok((row.integer(0)?, row.integer(1)?)))
+        .query_one(sql::SELECT_STATE, |row| Ok((row.integer(0)?, row.integer(1)?)))
         .await?;
     Ok(Snapshot {
         sequence,
@@ -124,7 +127,7 @@ pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -
         if page.needs_count() {
             let select = sql::count(Dialect::Mysql, &snapshot, &query, None);
             count = client
-                .all(&select.text, &select.params, |row| row.integer(0))
+                .query_all(&select.text, &select.params, |row| row.integer(0))
                 .await?
                 .pop();
         }
@@ -152,8 +155,8 @@ pub(crate) async fn count(client: &mut Client, query: Query, timeout: Duration) 
     Ok(counts.finish())
 }
 
-pub(super) fn decode_row<'a>(row: &wire::Row<'a>) -> Result<Stored<'a>, Error> {
-    Ok(Stored {
+pub(super) fn decode_row<'a>(row: &wire::Row<'a>) -> Result<BorrowedRow<'a>, Error> {
+    Ok(BorrowedRow {
         cluster: row.text(0)?,
         namespace: row.text(1)?,
         name: row.text(2)?,
@@ -175,7 +178,7 @@ pub(crate) async fn events(
     let mut events = EventsBuilder::new(&snapshot, after, limit)?;
     let select = events.statement(Dialect::Mysql, &resources);
     let push = |row: &wire::Row<'_>| {
-        events.push(&Version {
+        events.push(&JournalRow {
             sequence: row.integer(0)?,
             is_new: row.integer(1)? == 1,
             cluster: row.text(2)?,

@@ -8,28 +8,29 @@ use super::evaluate::{Candidate, Scalar, compare, predicate_reads_object, reads_
 use super::read::decode_row;
 use super::wire::Row;
 use crate::count::CountsBuilder;
-use crate::page::{self, COLUMNS, PageBuilder, Snapshot};
-use crate::sql::mysql::{Scan, is_exact_in_sql};
+use crate::page::{self, OBJECT_COLUMNS, PageBuilder, Snapshot};
+use crate::sql::mysql::{ScanOptions, is_exact_in_sql};
 use crate::sql::{self, Param};
 use crate::{Error, to_signed};
 
 /// How many objects of a sorted page one statement fetches.
-const FETCH_ROWS: usize = 500;
+const ROWS_PER_FETCH: usize = 500;
 
 /// Passes each matching object to `on_match` until it returns false.
 async fn each_match(
     client: &mut Client,
     snapshot: &Snapshot,
     query: &Query,
-    mut scan: Scan,
+    mut scan: ScanOptions,
     mut on_match: impl FnMut(&Candidate<'_>) -> Result<bool, Error>,
 ) -> Result<(), Error> {
-    let residual: Vec<_> = query
+    let residual_filters: Vec<_> = query
         .filters
         .iter()
         .filter(|filter| !is_exact_in_sql(filter))
         .collect();
-    scan.needs_object |= !residual.is_empty() || query.where_sql.as_ref().is_some_and(predicate_reads_object);
+    scan.needs_object |=
+        !residual_filters.is_empty() || query.where_sql.as_ref().is_some_and(predicate_reads_object);
     let select = sql::mysql::scan(snapshot, query, &scan);
     let check = |row: &Row<'_>| {
         let stored = decode_row(row)?;
@@ -39,7 +40,7 @@ async fn each_match(
             .where_sql
             .as_ref()
             .is_none_or(|it| candidate.evaluate_predicate(it) == Some(true))
-            && residual
+            && residual_filters
                 .iter()
                 .all(|it| it.matches(candidate.stored.cluster, gvr, candidate.object()));
         Ok(!passes || on_match(&candidate)?)
@@ -55,7 +56,7 @@ pub(super) async fn fill_page(
     page: &mut PageBuilder<'_>,
 ) -> Result<i64, Error> {
     let mut count = 0;
-    let scan = Scan {
+    let scan = ScanOptions {
         needs_object: true,
         is_ordered: true,
     };
@@ -74,15 +75,23 @@ pub(super) async fn fill_sorted_page(
     query: &Query,
     page: &mut PageBuilder<'_>,
 ) -> Result<i64, Error> {
-    type Entry = (Vec<Option<Scalar>>, [String; 3], i64, i64);
+    struct SortEntry {
+        sort_values: Vec<Option<Scalar>>,
+        /// Cluster, namespace, name and type ID.
+        default_order: ([String; 3], i64),
+        sequence: i64,
+    }
     let skipped = usize::try_from(page::sql_offset(query)).unwrap_or(0);
     let row_limit = skipped.saturating_add(page::rows_to_select(query));
-    let sort_and_truncate = |entries: &mut Vec<Entry>| {
-        entries.sort_by(|a, b| compare(&query.order, &a.0, &b.0).then_with(|| (&a.1, a.2).cmp(&(&b.1, b.2))));
+    let sort_and_truncate = |entries: &mut Vec<SortEntry>| {
+        entries.sort_by(|a, b| {
+            compare(&query.order, &a.sort_values, &b.sort_values)
+                .then_with(|| a.default_order.cmp(&b.default_order))
+        });
         entries.truncate(row_limit);
     };
-    let (mut entries, mut count) = (Vec::new(), 0_usize);
-    let scan = Scan {
+    let (mut entries, mut count) = (Vec::<SortEntry>::new(), 0_usize);
+    let scan = ScanOptions {
         needs_object: query.order.iter().any(|key| reads_object(&key.by)),
         is_ordered: false,
     };
@@ -92,7 +101,11 @@ pub(super) async fn fill_sorted_page(
             &candidate.stored,
         );
         let key = [stored.cluster, stored.namespace, stored.name].map(str::to_owned);
-        entries.push((values.collect(), key, stored.type_id, stored.sequence));
+        entries.push(SortEntry {
+            sort_values: values.collect(),
+            default_order: (key, stored.type_id),
+            sequence: stored.sequence,
+        });
         if entries.len() / 2 > row_limit {
             sort_and_truncate(&mut entries);
         }
@@ -102,11 +115,11 @@ pub(super) async fn fill_sorted_page(
     each_match(client, snapshot, query, scan, on_match).await?;
     sort_and_truncate(&mut entries);
     let text = format!(
-        "SELECT {COLUMNS} FROM search_objects o WHERE o.sequence IN ($1) ORDER BY field(o.sequence, $1)"
+        "SELECT {OBJECT_COLUMNS} FROM search_objects o WHERE o.sequence IN ($1) ORDER BY field(o.sequence, $1)"
     );
     let mut accepts_more = true;
-    for chunk in entries.get(skipped..).unwrap_or_default().chunks(FETCH_ROWS) {
-        let sequences = Param::Integers(chunk.iter().map(|entry| entry.3).collect());
+    for chunk in entries.get(skipped..).unwrap_or_default().chunks(ROWS_PER_FETCH) {
+        let sequences = Param::Integers(chunk.iter().map(|entry| entry.sequence).collect());
         let push = |row: &Row<'_>| page.push(&decode_row(row)?).inspect(|more| accepts_more = *more);
         client.each_row(&text, &[sequences], push).await?;
         if !accepts_more {
@@ -122,7 +135,7 @@ pub(super) async fn count_matches(
     query: &Query,
     counts: &mut CountsBuilder<'_>,
 ) -> Result<(), Error> {
-    let scan = Scan {
+    let scan = ScanOptions {
         needs_object: true,
         is_ordered: false,
     };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 
 use crate::config::parse_duration;
-use crate::remote::tls::{Tls, Verify};
+use crate::remote::tls::{Tls, TlsVerification};
 
 /// Ignored parameters of Go's driver. As in that driver, any unknown parameter is a system variable.
 const IGNORED_PARAMETERS: [&str; 20] = [
@@ -33,9 +33,9 @@ const IGNORED_PARAMETERS: [&str; 20] = [
     "writeTimeout",
 ];
 /// This error omits the DSN, because a misplaced part may be the password.
-const MALFORMED: &str = "dsn must be USER:PASSWORD@tcp(HOST:PORT)/DATABASE?KEY=VALUE, or the same with unix(PATH), for type mysql";
+const MALFORMED_DSN: &str = "dsn must be USER:PASSWORD@tcp(HOST:PORT)/DATABASE?KEY=VALUE, or the same with unix(PATH), for type mysql";
 
-type Fields = BTreeMap<String, String>;
+type ConnectionParams = BTreeMap<String, String>;
 
 #[derive(Clone)]
 pub(super) enum Address {
@@ -55,7 +55,7 @@ pub(crate) struct Server {
     pub(super) allows_cleartext_password: bool,
     pub(super) connect_timeout: Duration,
     /// System variables, and their values as SQL.
-    pub(super) variables: Fields,
+    pub(super) variables: ConnectionParams,
     pub(crate) max_connections: usize,
 }
 
@@ -75,9 +75,13 @@ impl Server {
     }
 
     /// The DSN takes precedence over `fields`.
-    pub(crate) fn new(dsn: Option<&str>, mut fields: Fields, max_connections: usize) -> Result<Self, String> {
+    pub(crate) fn new(
+        dsn: Option<&str>,
+        mut fields: ConnectionParams,
+        max_connections: usize,
+    ) -> Result<Self, String> {
         if let Some(dsn) = dsn {
-            fields.extend(dsn_fields(dsn).ok_or(MALFORMED)?);
+            fields.extend(dsn_fields(dsn).ok_or(MALFORMED_DSN)?);
         }
         fields.retain(|key, _| !IGNORED_PARAMETERS.contains(&key.as_str()));
         let mut take = |key: &str| fields.remove(key);
@@ -95,8 +99,13 @@ impl Server {
         }
         let (tls, mode) = (take("tls").map(|value| value.to_lowercase()), take("sslmode"));
         let verify = verify_mode(tls.as_deref(), mode.as_deref())?;
-        let (root, certificate, key) = (take("sslrootcert"), take("sslcert"), take("sslkey"));
-        let settings = Tls::new(verify.unwrap_or(Verify::Nothing), root, certificate, key)?;
+        let (ca_file, certificate, key) = (take("sslrootcert"), take("sslcert"), take("sslkey"));
+        let settings = Tls::new(
+            verify.unwrap_or(TlsVerification::Nothing),
+            ca_file,
+            certificate,
+            key,
+        )?;
         let host = take("host").unwrap_or_else(|| "127.0.0.1".into());
         let port = take("port").unwrap_or_else(|| "3306".into());
         let port = port.parse().map_err(|_| "port must be a number up to 65535")?;
@@ -125,14 +134,14 @@ impl Server {
 }
 
 /// The TLS verification mode, from the DSN's `tls` or else `sslMode`; `None` is no TLS.
-fn verify_mode(tls: Option<&str>, mode: Option<&str>) -> Result<Option<Verify>, String> {
+fn verify_mode(tls: Option<&str>, mode: Option<&str>) -> Result<Option<TlsVerification>, String> {
     match (tls, mode.unwrap_or("disable")) {
         (Some("false" | "0"), _) | (None, "disable" | "false") => Ok(None),
         (Some("skip-verify" | "preferred"), _) | (None, "skip-verify" | "allow" | "prefer") => {
-            Ok(Some(Verify::Nothing))
+            Ok(Some(TlsVerification::Nothing))
         }
-        (None, "require" | "verify-ca") => Ok(Some(Verify::Chain)),
-        (Some("true" | "1"), _) | (None, "verify-full") => Ok(Some(Verify::ChainAndName)),
+        (None, "require" | "verify-ca") => Ok(Some(TlsVerification::Chain)),
+        (Some("true" | "1"), _) | (None, "verify-full") => Ok(Some(TlsVerification::ChainAndName)),
         (Some(other), _) => Err(format!(
             "tls {other:?} must be true, false, skip-verify or preferred"
         )),
@@ -143,7 +152,7 @@ fn verify_mode(tls: Option<&str>, mode: Option<&str>) -> Result<Option<Verify>, 
 }
 
 /// Parses `user:password@tcp(host:3306)/database?tls=true`. The password is not escaped, and may hold any character.
-fn dsn_fields(dsn: &str) -> Option<Fields> {
+fn dsn_fields(dsn: &str) -> Option<ConnectionParams> {
     let decode = |text: &str| Some(percent_decode_str(text).decode_utf8().ok()?.into_owned());
     let (server, rest) = dsn.trim().rsplit_once('/')?;
     let (account, endpoint) = server.rsplit_once('@').unwrap_or(("", server));
@@ -163,7 +172,7 @@ fn dsn_fields(dsn: &str) -> Option<Fields> {
         }
         _ => return None,
     }
-    let mut fields: Fields = pairs
+    let mut fields: ConnectionParams = pairs
         .into_iter()
         .map(|(key, value)| (key.into(), value.into()))
         .collect();

@@ -15,13 +15,13 @@ use crate::sql::Param;
 
 /// Session settings that override the server's defaults. Backslashes must escape in `LIKE`, and the shared SQL quotes
 /// names with `"`. By default MariaDB converts a long `IN` list into a temporary table without an index.
-const SETTINGS: &str = "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,ANSI_QUOTES,NO_ENGINE_SUBSTITUTION', autocommit = 1,
+const SESSION_SETTINGS: &str = "SET NAMES utf8mb4, sql_mode = 'STRICT_ALL_TABLES,ANSI_QUOTES,NO_ENGINE_SUBSTITUTION', autocommit = 1,
     completion_type = 0, max_sort_length = 1024, sql_safe_updates = 0, sql_big_selects = 1, sql_select_limit = 18446744073709551615
     /*M! , in_predicate_conversion_threshold = 0 */";
 /// The approximate size limit of a statement, which keeps it well below `max_allowed_packet`.
 pub(super) const STATEMENT_BYTES: usize = 1 << 20;
 /// MariaDB's and MySQL's error codes for a statement timeout.
-const TIMED_OUT: [u16; 2] = [1969, 3024];
+const TIMEOUT_ERROR_CODES: [u16; 2] = [1969, 3024];
 
 #[derive(Clone)]
 pub(crate) struct Pool(Arc<Shared>);
@@ -64,8 +64,8 @@ impl Pool {
             connection,
             pool: self.clone(),
             _permit: permit,
-            is_dirty: false,
-            limit: None,
+            holds_transaction_or_lock: false,
+            read_timeout: None,
         };
         if let Some(idle) =
             std::iter::from_fn(|| self.idle().pop()).find_map(|mut it| it.is_idle().then_some(it))
@@ -77,15 +77,18 @@ impl Pool {
         let mut client =
             client(opened.map_err(|_| crate::remote::unresponsive_error(server.connect_timeout))??);
         for (name, value) in &server.variables {
-            client.connection.start(&format!("SET {name} = {value}")).await?;
+            client
+                .connection
+                .send_statement(&format!("SET {name} = {value}"))
+                .await?;
         }
-        client.run(SETTINGS, &[]).await?;
-        let packet = client
-            .one("SELECT @@max_allowed_packet", |row| row.integer(0))
+        client.run(SESSION_SETTINGS, &[]).await?;
+        let max_packet_bytes = client
+            .query_one("SELECT @@max_allowed_packet", |row| row.integer(0))
             .await?;
-        if packet < crate::to_signed(MAX_OBJECT_BYTES) {
+        if max_packet_bytes < crate::to_signed(MAX_OBJECT_BYTES) {
             return Err(Error::Config(format!(
-                "MySQL's max_allowed_packet is {packet}: set it to at least 16M"
+                "MySQL's max_allowed_packet is {max_packet_bytes}: set it to at least 16M"
             )));
         }
         Ok(client)
@@ -102,15 +105,15 @@ pub(crate) struct Client {
     pool: Pool,
     _permit: OwnedSemaphorePermit,
     /// Whether the connection holds a transaction or a lock.
-    pub(super) is_dirty: bool,
+    pub(super) holds_transaction_or_lock: bool,
     /// The timeout and deadline of the current read.
-    limit: Option<(Duration, Instant)>,
+    read_timeout: Option<(Duration, Instant)>,
 }
 
 impl Client {
     /// Returns the connection to its pool if it is reusable.
     pub(crate) fn release(self) {
-        if !self.is_dirty {
+        if !self.holds_transaction_or_lock {
             self.pool.idle().push(self.connection);
         }
     }
@@ -118,16 +121,16 @@ impl Client {
     /// Starts a transaction that reads one snapshot.
     pub(super) async fn begin_read(&mut self, timeout: Duration) -> Result<(), Error> {
         self.begin("REPEATABLE READ, READ ONLY").await?;
-        self.limit = Some((timeout, Instant::now() + timeout));
+        self.read_timeout = Some((timeout, Instant::now() + timeout));
         Ok(())
     }
 
     pub(super) async fn end_read(&mut self) -> Result<(), Error> {
-        self.limit = None;
+        self.read_timeout = None;
         // The only way to cancel a result set is to close the connection.
-        if self.connection.skip(STATEMENT_BYTES).await? {
+        if self.connection.drain_result(STATEMENT_BYTES).await? {
             self.run("COMMIT", &[]).await?;
-            self.is_dirty = false;
+            self.holds_transaction_or_lock = false;
         }
         Ok(())
     }
@@ -142,12 +145,12 @@ impl Client {
     pub(super) async fn commit(&mut self) -> Result<(), Error> {
         self.run("COMMIT", &[]).await?;
         self.run("SET wait_timeout = DEFAULT", &[]).await?;
-        self.is_dirty = false;
+        self.holds_transaction_or_lock = false;
         Ok(())
     }
 
     async fn begin(&mut self, isolation: &str) -> Result<(), Error> {
-        self.is_dirty = true;
+        self.holds_transaction_or_lock = true;
         self.run(&format!("SET TRANSACTION ISOLATION LEVEL {isolation}"), &[])
             .await?;
         self.run("START TRANSACTION", &[]).await.map(drop)
@@ -157,7 +160,7 @@ impl Client {
     /// are sent as hexadecimal literals, so that no server setting allows SQL injection. An empty list is sent as
     /// NULL.
     pub(super) async fn run(&mut self, text: &str, params: &[Param]) -> Result<u64, Error> {
-        let (mut literals, mut inline, mut variables) = (Vec::new(), 0, Vec::new());
+        let (mut literals, mut inline_bytes, mut variables) = (Vec::new(), 0, Vec::new());
         for param in params {
             let list = |values: Vec<String>| {
                 if values.is_empty() {
@@ -167,14 +170,16 @@ impl Client {
                 }
             };
             literals.push(match param {
-                Param::Text(text) if text.len() > 1_000 && inline + text.len() > 2 * STATEMENT_BYTES => {
+                Param::Text(text)
+                    if text.len() > 1_000 && inline_bytes + text.len() > 2 * STATEMENT_BYTES =>
+                {
                     let name = format!("@p{}", variables.len());
-                    self.upload(&name, text).await?;
+                    self.upload_to_variable(&name, text).await?;
                     variables.push(format!("{name} = NULL"));
                     name
                 }
                 Param::Text(text) => {
-                    inline += text.len();
+                    inline_bytes += text.len();
                     hex(text.as_bytes())
                 }
                 Param::Integer(number) => number.to_string(),
@@ -190,21 +195,21 @@ impl Client {
             let position: usize = number.parse().expect("$ only starts a parameter");
             statement.extend([&literals[position - 1], rest]);
         }
-        let changed = self.connection.start(&statement).await?;
+        let changed = self.connection.send_statement(&statement).await?;
         if !variables.is_empty() && !self.connection.is_busy {
             self.connection
-                .start(&format!("SET {}", variables.join(", ")))
+                .send_statement(&format!("SET {}", variables.join(", ")))
                 .await?;
         }
         Ok(changed)
     }
 
     /// Stores a long text in a user variable, in several statements.
-    async fn upload(&mut self, name: &str, text: &str) -> Result<(), Error> {
+    async fn upload_to_variable(&mut self, name: &str, text: &str) -> Result<(), Error> {
         let mut start = "_binary''";
         for piece in text.as_bytes().chunks(2 * STATEMENT_BYTES) {
             self.connection
-                .start(&format!("SET {name} = CONCAT({start}, {})", hex(piece)))
+                .send_statement(&format!("SET {name} = CONCAT({start}, {})", hex(piece)))
                 .await?;
             start = name;
         }
@@ -218,8 +223,8 @@ impl Client {
         params: &[Param],
         mut on_row: impl FnMut(&Row<'_>) -> Result<bool, Error>,
     ) -> Result<(), Error> {
-        let limit = self.limit;
-        let text = match limit {
+        let read_timeout = self.read_timeout;
+        let text = match read_timeout {
             None => text.to_owned(),
             Some((timeout, _)) if self.connection.is_mariadb => {
                 format!(
@@ -235,23 +240,23 @@ impl Client {
         };
         let read = async {
             self.run(&text, params).await?;
-            while let Some(row) = self.connection.next().await?
+            while let Some(row) = self.connection.next_row().await?
                 && on_row(&row)?
             {
-                if let Some((timeout, _)) = limit.filter(|(_, end)| *end < Instant::now()) {
+                if let Some((timeout, _)) = read_timeout.filter(|(_, end)| *end < Instant::now()) {
                     return Err(Error::Timeout(timeout));
                 }
             }
             Ok(())
         };
-        read.await.map_err(|error| match limit {
-            Some((timeout, _)) if TIMED_OUT.contains(&self.last_error()) => Error::Timeout(timeout),
+        read.await.map_err(|error| match read_timeout {
+            Some((timeout, _)) if TIMEOUT_ERROR_CODES.contains(&self.last_error()) => Error::Timeout(timeout),
             Some(_) | None => error,
         })
     }
 
     /// Runs a query and maps each row with `read`.
-    pub(super) async fn all<T>(
+    pub(super) async fn query_all<T>(
         &mut self,
         text: &str,
         params: &[Param],
@@ -264,12 +269,12 @@ impl Client {
     }
 
     /// Runs a query that must return a row, and maps that row with `read`.
-    pub(super) async fn one<T>(
+    pub(super) async fn query_one<T>(
         &mut self,
         text: &str,
         read: impl FnMut(&Row<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let row = self.all(text, &[], read).await?.pop();
+        let row = self.query_all(text, &[], read).await?.pop();
         row.ok_or_else(|| Error::Unavailable("its schema is incomplete".into()))
     }
 

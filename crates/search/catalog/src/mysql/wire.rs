@@ -17,7 +17,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use super::server::{Address, Server};
 use crate::Error;
-use crate::error::chain;
+use crate::error::format_with_sources;
 
 /// The protocol's maximum packet size.
 const MAX_PACKET: u32 = 1 << 30;
@@ -27,7 +27,7 @@ const UTF8MB4: u8 = 45;
 const OK: u8 = 0;
 const MORE_DATA: u8 = 1;
 const NULL: u8 = 0xfb;
-const END: u8 = 0xfe;
+const EOF: u8 = 0xfe;
 const ERROR: u8 = 0xff;
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -89,7 +89,7 @@ fn malformed_packet() -> Error {
 }
 
 fn connection_error(error: impl std::error::Error) -> Error {
-    Error::Unavailable(chain(&error))
+    Error::Unavailable(format_with_sources(&error))
 }
 
 impl Connection {
@@ -157,7 +157,7 @@ impl Connection {
     ) -> Result<(), Error> {
         let login_error =
             |error: &dyn std::error::Error| Error::Config(format!("cannot log in to MySQL: {error}"));
-        let start = |plugin: &AuthPlugin<'_>, login: &Login<'_>| {
+        let start_auth = |plugin: &AuthPlugin<'_>, login: &Login<'_>| {
             let is_weak = *plugin == AuthPlugin::MysqlOldPassword
                 || (*plugin == AuthPlugin::MysqlClearPassword && !server.allows_cleartext_password);
             if is_weak {
@@ -182,7 +182,7 @@ impl Connection {
             .auth_plugin()
             .filter(|it| *it == AuthPlugin::CachingSha2Password);
         let plugin = plugin.unwrap_or(AuthPlugin::MysqlNativePassword);
-        let (mut method, mut response) = start(&plugin, &login)?;
+        let (mut method, mut response) = start_auth(&plugin, &login)?;
         let (user, database) = (Some(server.user.as_bytes()), Some(server.database.as_bytes()));
         let first = HandshakeResponse::new(
             response.data(),
@@ -198,11 +198,11 @@ impl Connection {
         loop {
             match self.read().await? {
                 OK => return Ok(()),
-                END => {
+                EOF => {
                     let switch: AuthSwitchRequest<'_> =
                         ParseBuf(&self.packet).parse(()).map_err(|_| malformed_packet())?;
                     login.nonce = switch.plugin_data().to_vec();
-                    (method, response) = start(&switch.auth_plugin(), &login)?;
+                    (method, response) = start_auth(&switch.auth_plugin(), &login)?;
                 }
                 MORE_DATA => {
                     response = method
@@ -222,9 +222,9 @@ impl Connection {
         !self.is_busy && self.socket.read_u8().now_or_never().is_none()
     }
 
-    /// Sends a statement, and returns the number of rows that it changed. [`Self::next`] returns the selected rows.
-    pub(super) async fn start(&mut self, statement: &str) -> Result<u64, Error> {
-        while self.next().await?.is_some() {}
+    /// Sends a statement, and returns the number of rows that it changed. [`Self::next_row`] returns the selected rows.
+    pub(super) async fn send_statement(&mut self, statement: &str) -> Result<u64, Error> {
+        while self.next_row().await?.is_some() {}
         (self.is_busy, self.last_error) = (true, 0);
         self.codec.reset_seq_id();
         self.write(&[&[COM_QUERY], statement.as_bytes()].concat()).await?;
@@ -235,21 +235,21 @@ impl Connection {
                 .ok_or_else(malformed_packet);
         }
         // Skip the column definitions.
-        while self.read().await? != END {}
+        while self.read().await? != EOF {}
         Ok(0)
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Row<'_>>, Error> {
-        // A row also starts with the `END` byte if its first cell is 16 MiB or longer, so check the packet length.
-        if self.is_busy && self.read().await? == END && self.packet.len() < 9 {
+    pub(super) async fn next_row(&mut self) -> Result<Option<Row<'_>>, Error> {
+        // A row also starts with the `EOF` byte if its first cell is 16 MiB or longer, so check the packet length.
+        if self.is_busy && self.read().await? == EOF && self.packet.len() < 9 {
             self.is_busy = false;
         }
         self.is_busy.then(|| Row::parse(&self.packet)).transpose()
     }
 
     /// Reads the rest of a result, up to `bytes`. A longer result leaves the connection unusable.
-    pub(super) async fn skip(&mut self, mut bytes: usize) -> Result<bool, Error> {
-        while bytes > 0 && self.next().await?.is_some() {
+    pub(super) async fn drain_result(&mut self, mut bytes: usize) -> Result<bool, Error> {
+        while bytes > 0 && self.next_row().await?.is_some() {
             bytes = bytes.saturating_sub(self.packet.len());
         }
         Ok(!self.is_busy)
@@ -300,6 +300,7 @@ impl Connection {
 
 fn server_error(number: u16, message: &str) -> Error {
     match number {
+        // A read-only table, server or transaction.
         1036 | 1290 | 1792 | 1836 => Error::ReadOnly,
         // A refused login or privilege, an unknown database, a bad system variable, or a server that needs TLS.
         1044 | 1045 | 1049 | 1130 | 1142 | 1193 | 1227..=1232 | 1238 | 1698 | 3159 => {

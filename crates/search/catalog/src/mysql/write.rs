@@ -1,29 +1,31 @@
 //! Write transactions. Each locks the row of `search_state`.
+//!
+//! A stream holds the objects of one resource in one cluster. A type is the numeric ID of a GVR.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::session::STATEMENT_BYTES;
 use super::wire::Row;
 use super::{Client, IS_READ_ONLY, read, stream_params};
-use crate::remote::plan::{self, Key, Plan, Version};
+use crate::remote::plan::{self, ObjectVersion, Plan, RowKey};
 use crate::sql::{self, Param};
-use crate::{Batch, Cursor, Error, Stream, TRANSACTION_ROWS, Written};
+use crate::{Batch, Cursor, Error, MAX_TRANSACTION_ROWS, ResourceStream, WriteCounts};
 
 /// The maximum number of keys in an `IN` list. The servers plan longer ones without their indexes.
-const LIST_KEYS: usize = 500;
+const MAX_IN_LIST_KEYS: usize = 500;
 
 /// Starts a transaction that holds the writers' lock; returns the newest sequence number.
 pub(super) async fn lock(client: &mut Client) -> Result<i64, Error> {
     client.begin_write().await?;
     let text = format!("SELECT sequence, version, {IS_READ_ONLY} FROM search_state FOR UPDATE");
     let check = |row: &Row<'_>| {
-        plan::check_version(row.integer(1)?)?;
+        plan::check_schema_version(row.integer(1)?)?;
         if row.integer(2)? == 1 {
             return Err(Error::ReadOnly);
         }
         row.integer(0)
     };
-    client.one(&text, check).await
+    client.query_one(&text, check).await
 }
 
 /// Runs one statement, and counts the rows that it changed.
@@ -33,20 +35,20 @@ async fn execute(client: &mut Client, text: &str, params: &[Param]) -> Result<u6
     client.commit().await.map(|()| count)
 }
 
-pub(crate) async fn raise_compacted(client: &mut Client, keep: i64) -> Result<u64, Error> {
-    execute(client, sql::RAISE_COMPACTED, &[Param::Integer(keep)]).await
+pub(crate) async fn advance_compaction_point(client: &mut Client, keep: i64) -> Result<u64, Error> {
+    execute(client, sql::ADVANCE_COMPACTION_POINT, &[Param::Integer(keep)]).await
 }
 
 /// Deletes a batch of compacted journal entries and returns their count.
 pub(crate) async fn trim_journal(client: &mut Client) -> Result<u64, Error> {
     let text = format!(
         "DELETE FROM search_journal WHERE sequence <= (SELECT compacted FROM search_state WHERE id = 1)
-         ORDER BY sequence LIMIT {TRANSACTION_ROWS}"
+         ORDER BY sequence LIMIT {MAX_TRANSACTION_ROWS}"
     );
     execute(client, &text, &[]).await
 }
 
-pub(crate) async fn delete_stream(client: &mut Client, stream: Stream) -> Result<(), Error> {
+pub(crate) async fn delete_stream(client: &mut Client, stream: ResourceStream) -> Result<(), Error> {
     execute(client, &sql::delete_empty_stream(), &stream_params(&stream, &[]))
         .await
         .map(drop)
@@ -58,16 +60,16 @@ pub(crate) async fn commit(
     batches: Vec<Batch>,
     last_commit: u64,
     now: i64,
-) -> Result<(Vec<Option<Written>>, u64), Error> {
+) -> Result<(Vec<Option<WriteCounts>>, u64), Error> {
     let sequence = lock(client).await?;
     let cursors = read::streams_of(client, plan::clusters(&batches)).await?;
-    let (batches, continues) = plan::drop_diverged(cursors.into_iter().collect(), batches);
+    let (batches, is_kept) = plan::drop_diverged(cursors.into_iter().collect(), batches);
     let types = write_streams(client, &batches).await?;
     let mut plan = Plan::new(
         sequence,
         read_stored_versions(client, plan::keys(&batches, &types)).await?,
     );
-    let written = plan.add_all(&batches, &types, &continues);
+    let written = plan.add_all(&batches, &types, &is_kept);
     if written.contains(&None) || sequence < crate::to_signed(last_commit) {
         plan.sequence = crate::restart_sequence(plan.sequence, now);
         client
@@ -87,8 +89,8 @@ pub(crate) async fn commit(
             )
             .await?;
     }
-    let pairs = Vec::from_iter(batches.iter().zip(written.iter().flatten().copied()));
-    crate::history::record(client, &pairs, sequence, now).await?;
+    let written_batches = Vec::from_iter(batches.iter().zip(written.iter().flatten().copied()));
+    crate::history::record(client, &written_batches, sequence, now).await?;
     client.commit().await?;
     Ok((written, plan.sequence.cast_unsigned()))
 }
@@ -108,16 +110,16 @@ fn placeholder_tuples(rows: usize, width: usize) -> String {
 struct Inserter<'a, const N: usize> {
     client: &'a mut Client,
     /// The statement up to `VALUES`.
-    head: &'a str,
+    insert_prefix: &'a str,
     params: Vec<Param>,
     bytes: usize,
 }
 
 impl<'a, const N: usize> Inserter<'a, N> {
-    fn new(client: &'a mut Client, head: &'a str) -> Self {
+    fn new(client: &'a mut Client, insert_prefix: &'a str) -> Self {
         Self {
             client,
-            head,
+            insert_prefix,
             params: Vec::new(),
             bytes: 0,
         }
@@ -139,7 +141,7 @@ impl<'a, const N: usize> Inserter<'a, N> {
         if std::mem::take(&mut self.bytes) > 0 {
             let text = format!(
                 "{} VALUES {}",
-                self.head,
+                self.insert_prefix,
                 placeholder_tuples(self.params.len() / N, N)
             );
             self.client.run(&text, &std::mem::take(&mut self.params)).await?;
@@ -166,11 +168,11 @@ async fn write_streams(client: &mut Client, batches: &[Batch]) -> Result<Vec<i64
         types.push(type_ids[&stream.gvr]);
     }
     let (cursors, empty) = (plan::cursors(batches, &types), Cursor::default());
-    for (head, has_cursor) in [
+    for (insert_prefix, has_cursor) in [
         ("REPLACE search_streams", true),
         ("INSERT IGNORE search_streams", false),
     ] {
-        let mut streams = Inserter::new(client, head);
+        let mut streams = Inserter::new(client, insert_prefix);
         for ((cluster, type_id), cursor) in &cursors {
             if cursor.is_some() == has_cursor {
                 let Cursor {
@@ -195,20 +197,27 @@ async fn write_streams(client: &mut Client, batches: &[Batch]) -> Result<Vec<i64
 /// The stored versions of these objects.
 async fn read_stored_versions<'a>(
     client: &mut Client,
-    keys: Vec<Key<'a>>,
-) -> Result<HashMap<Key<'a>, Version<'a>>, Error> {
+    keys: Vec<RowKey<'a>>,
+) -> Result<HashMap<RowKey<'a>, ObjectVersion<'a>>, Error> {
     let mut versions = HashMap::new();
-    for chunk in Vec::from_iter(BTreeSet::from_iter(keys)).chunks(LIST_KEYS) {
+    for chunk in Vec::from_iter(BTreeSet::from_iter(keys)).chunks(MAX_IN_LIST_KEYS) {
         let select = format!(
             "SELECT type, cluster, namespace, name, sequence, digest FROM search_objects FORCE INDEX (search_objects_key)
              WHERE (type, cluster, namespace, name) IN ({})",
             placeholder_tuples(chunk.len(), 4)
         );
-        let params = |key: &Key<'_>| [Param::Integer(key.0), text(key.1), text(key.2), text(key.3)];
+        let params = |&(type_id, cluster, namespace, name): &RowKey<'_>| {
+            [
+                Param::Integer(type_id),
+                text(cluster),
+                text(namespace),
+                text(name),
+            ]
+        };
         let params = Vec::from_iter(chunk.iter().flat_map(params));
         let on_row = |row: &Row<'_>| {
             let key = (row.integer(0)?, row.text(1)?, row.text(2)?, row.text(3)?);
-            let version = Version {
+            let version = ObjectVersion {
                 sequence: row.integer(4)?,
                 digest: row.integer(5)?,
                 content: None,
@@ -224,18 +233,18 @@ async fn read_stored_versions<'a>(
 /// Moves replaced rows to the journal, and adds the versions superseded within this commit.
 async fn move_to_journal(client: &mut Client, plan: &Plan<'_>) -> Result<(), Error> {
     let (mut journal, mut moved) = (Inserter::new(client, "INSERT search_journal"), Vec::new());
-    for (sequence, key, old) in &plan.replaced {
+    for (sequence, (type_id, cluster, ..), old) in &plan.replaced {
         let Some((_, columns)) = old.content else {
             moved.push((old.sequence, *sequence));
             continue;
         };
-        let [sequence, previous, type_id] = [*sequence, old.sequence, key.0].map(Param::Integer);
+        let [sequence, previous, type_id] = [*sequence, old.sequence, *type_id].map(Param::Integer);
         journal
-            .add([sequence, previous, type_id, text(key.1), text(&columns.json)])
+            .add([sequence, previous, type_id, text(cluster), text(&columns.json)])
             .await?;
     }
     journal.flush().await?;
-    for chunk in moved.chunks(LIST_KEYS) {
+    for chunk in moved.chunks(MAX_IN_LIST_KEYS) {
         let (previous, sequences) = chunk.iter().copied().unzip();
         let params = [previous, sequences].map(Param::Integers);
         for statement in [
@@ -254,9 +263,9 @@ async fn insert(client: &mut Client, plan: &Plan<'_>, now: i64) -> Result<(), Er
     let null = || Param::Integers(Vec::new());
     let time = |time: Option<i64>| time.map_or_else(null, Param::Integer);
     let optional = |value: &Option<String>| value.clone().map_or_else(null, Param::Text);
-    let head = "INSERT search_objects (sequence, type, digest, created_at, deleted_at, synced_at, unhealthy, cluster, namespace,
+    let insert_prefix = "INSERT search_objects (sequence, type, digest, created_at, deleted_at, synced_at, unhealthy, cluster, namespace,
         name, kind, uid, owner_uid, resource_version, status, images, searchable, object)";
-    let (rows, mut objects) = (plan.rows(), Inserter::new(client, head));
+    let (rows, mut objects) = (plan.rows(), Inserter::new(client, insert_prefix));
     for (sequence, (type_id, cluster, namespace, name), (kind, new)) in &rows {
         let row = [
             Param::Integer(*sequence),

@@ -5,14 +5,14 @@ use tokio_postgres::Transaction;
 use tokio_postgres::types::Type;
 
 use super::{Client, Params, write};
-use crate::record::Columns;
-use crate::{Error, TRANSACTION_ROWS, to_signed};
+use crate::record::ObjectColumns;
+use crate::{Error, MAX_TRANSACTION_ROWS, to_signed};
 
 /// How many objects are in memory at once.
-const ROWS: usize = TRANSACTION_ROWS / 10;
+const ROWS_PER_BATCH: usize = MAX_TRANSACTION_ROWS / 10;
 
 pub(super) async fn run(client: &mut Client) -> Result<(), Error> {
-    let mut progress = crate::Backfill::default();
+    let mut progress = crate::BackfillProgress::default();
     loop {
         let (transaction, _) = write::lock(client).await?;
         let state = transaction
@@ -37,13 +37,16 @@ pub(super) async fn run(client: &mut Client) -> Result<(), Error> {
 async fn backfill_batch(transaction: &Transaction<'_>, after: i64) -> Result<Vec<i64>, Error> {
     let select = "SELECT sequence, object FROM search_objects WHERE sequence > $1 ORDER BY sequence LIMIT $2";
     let rows = transaction
-        .query_typed(select, &[(&after, Type::INT8), (&to_signed(ROWS), Type::INT8)])
+        .query_typed(
+            select,
+            &[(&after, Type::INT8), (&to_signed(ROWS_PER_BATCH), Type::INT8)],
+        )
         .await?;
     let (mut processed, mut derived) = (Vec::new(), Vec::new());
     for row in rows {
         let sequence: i64 = row.try_get(0)?;
         processed.push(sequence);
-        if let Some(new) = Columns::from_stored(row.try_get(1)?) {
+        if let Some(new) = ObjectColumns::from_stored(row.try_get(1)?) {
             let terms: Vec<String> = new.terms().iter().map(i64::to_string).collect();
             derived.push((
                 sequence,

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use query::{Period, Query};
 
-use super::read::Reader;
+use super::read::TimedTransaction;
 use super::{Client, SERVER_TIMEOUT, write};
-use crate::history::{Cells, Session};
+use crate::history::{Session, SqlRow};
 use crate::sql::{Dialect, Statement};
 use crate::{Error, History, Retention};
 
@@ -16,7 +16,7 @@ pub(crate) async fn read(
     period: Period,
     timeout: Duration,
 ) -> Result<History, Error> {
-    let (mut session, _) = Reader::begin(client, timeout, "SET LOCAL enable_sort = off").await?;
+    let (mut session, _) = TimedTransaction::begin(client, timeout, "SET LOCAL enable_sort = off").await?;
     crate::history::read(&mut session, &query, &period).await
 }
 
@@ -26,7 +26,7 @@ pub(crate) async fn trim(
     now: jiff::Timestamp,
 ) -> Result<bool, Error> {
     let (transaction, _) = write::lock(client).await?;
-    let mut session = Reader {
+    let mut session = TimedTransaction {
         transaction,
         timeout: SERVER_TIMEOUT,
     };
@@ -35,7 +35,7 @@ pub(crate) async fn trim(
     Ok(has_more)
 }
 
-impl Cells for tokio_postgres::Row {
+impl SqlRow for tokio_postgres::Row {
     fn integer(&self, column: usize) -> Result<i64, Error> {
         Ok(self
             .try_get(column)
@@ -47,18 +47,18 @@ impl Cells for tokio_postgres::Row {
     }
 }
 
-impl Session for Reader<'_> {
+impl Session for TimedTransaction<'_> {
     const DIALECT: Dialect = Dialect::Postgres;
 
     async fn each_row(
         &mut self,
         statement: Statement,
-        mut on_row: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+        mut on_row: impl FnMut(&dyn SqlRow) -> Result<bool, Error> + Send,
     ) -> Result<(), Error> {
-        Reader::each_row(self, statement, |row| on_row(row)).await
+        TimedTransaction::each_row(self, statement, |row| on_row(row)).await
     }
 
     async fn execute(&mut self, statement: Statement) -> Result<(), Error> {
-        Reader::each_row(self, statement, |_| Ok(true)).await
+        TimedTransaction::each_row(self, statement, |_| Ok(true)).await
     }
 }

@@ -15,9 +15,9 @@ use tokio_postgres::types::{ToSql, Type};
 pub(crate) use server::Server;
 pub(crate) use session::{Client, Pool};
 
-use crate::error::chain;
+use crate::error::format_with_sources;
 use crate::remote::SERVER_TIMEOUT;
-use crate::{Error, SCHEMA_VERSION, Stream};
+use crate::{Error, ResourceStream, SCHEMA_VERSION};
 
 const MIGRATIONS: [&str; SCHEMA_VERSION] = [include_str!("schema-1.sql"), include_str!("schema-2.sql")];
 /// Names the advisory lock that migrations take.
@@ -33,7 +33,7 @@ impl From<tokio_postgres::Error> for Error {
         // The details of a server's error may quote a row.
         let text = error
             .as_db_error()
-            .map_or_else(|| chain(&error), |error| error.message().to_owned());
+            .map_or_else(|| format_with_sources(&error), |error| error.message().to_owned());
         Self::Unavailable(text)
     }
 }
@@ -43,7 +43,7 @@ impl From<PoolError> for Error {
         if let PoolError::Backend(error) = error {
             startup_error(error)
         } else {
-            Self::Unavailable(chain(&error))
+            Self::Unavailable(format_with_sources(&error))
         }
     }
 }
@@ -98,7 +98,9 @@ pub(crate) async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64
             .map_err(startup_error)?;
     }
     if version == 0 {
-        transaction.batch_execute(&crate::start_sequence(env)).await?;
+        transaction
+            .batch_execute(&crate::initial_sequence_sql(env))
+            .await?;
     }
     let state = "SELECT sequence, backfill IS NOT NULL FROM search_state";
     let state = transaction.query_typed_one(state, &[]).await?;
@@ -112,7 +114,7 @@ pub(crate) async fn migrate(client: &mut Client, env: &clock::Env) -> Result<u64
 
 /// Returns the newest sequence number, and whether the server is read-only. Fails if the schema needs [`migrate`], for
 /// example after a backup was restored.
-pub(crate) async fn state(client: &mut Client) -> Result<(u64, bool), Error> {
+pub(crate) async fn poll_state(client: &mut Client) -> Result<(u64, bool), Error> {
     let text = "SELECT sequence, current_setting('transaction_read_only')::boolean FROM search_state WHERE backfill IS NULL";
     let row = client.query_typed(text, &[]).await?.pop();
     let row = row.ok_or_else(|| Error::Unavailable("its migration has not finished".into()))?;
@@ -120,8 +122,8 @@ pub(crate) async fn state(client: &mut Client) -> Result<(u64, bool), Error> {
 }
 
 /// The first four parameters of the statements that address a stream.
-fn stream_params(stream: &Stream) -> Params<'_> {
-    let Stream { cluster, gvr } = stream;
+fn stream_params(stream: &ResourceStream) -> Params<'_> {
+    let ResourceStream { cluster, gvr } = stream;
     vec![
         (&gvr.group, Type::TEXT),
         (&gvr.version, Type::TEXT),

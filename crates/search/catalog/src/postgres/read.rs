@@ -12,25 +12,25 @@ use tokio_postgres::types::Type;
 
 use super::{Client, Params, stream_params};
 use crate::count::CountsBuilder;
-use crate::journal::{EventsBuilder, Version};
-use crate::page::{PageBuilder, Snapshot, Stored};
+use crate::journal::{EventsBuilder, JournalRow};
+use crate::page::{BorrowedRow, PageBuilder, Snapshot};
 use crate::sql::{self, Dialect, Param, Statement};
-use crate::{Counts, Cursor, Error, Events, Page, Row, Stream, to_signed};
+use crate::{Counts, Cursor, Error, Events, ObjectRow, Page, ResourceStream, to_signed};
 
 pub(crate) async fn streams(
     client: &mut Client,
     cluster: Option<String>,
-) -> Result<Vec<(Stream, Cursor)>, Error> {
+) -> Result<Vec<(ResourceStream, Cursor)>, Error> {
     let text = format!(
         "{} WHERE $1 IS NULL OR s.cluster = $1 ORDER BY 1, 2, 3, 4",
-        sql::STREAMS
+        sql::SELECT_STREAMS
     );
     let rows = client.query_typed(&text, &[(&cluster, Type::TEXT)]).await?;
     rows.iter().map(stream).collect()
 }
 
-/// A row of [`sql::STREAMS`].
-pub(super) fn stream(row: &tokio_postgres::Row) -> Result<(Stream, Cursor), Error> {
+/// A row of [`sql::SELECT_STREAMS`].
+pub(super) fn stream(row: &tokio_postgres::Row) -> Result<(ResourceStream, Cursor), Error> {
     let text = |column: usize| {
         row.try_get(column)
             .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
@@ -40,7 +40,7 @@ pub(super) fn stream(row: &tokio_postgres::Row) -> Result<(Stream, Cursor), Erro
         fingerprint: text(5)?,
     };
     let (cluster, gvr) = (row.try_get(0)?, gvr(row)?);
-    Ok((Stream { cluster, gvr }, cursor))
+    Ok((ResourceStream { cluster, gvr }, cursor))
 }
 
 pub(super) fn gvr(row: &tokio_postgres::Row) -> Result<Gvr, Error> {
@@ -53,7 +53,7 @@ pub(super) fn gvr(row: &tokio_postgres::Row) -> Result<Gvr, Error> {
 
 pub(crate) async fn keys(
     client: &mut Client,
-    stream: Stream,
+    stream: ResourceStream,
     after: (String, String),
     limit: usize,
 ) -> Result<Vec<(String, String)>, Error> {
@@ -64,7 +64,7 @@ pub(crate) async fn keys(
         (&limit, Type::INT8),
     ];
     let rows = client
-        .query_typed(&sql::keys(), &[stream_params(&stream), rest].concat())
+        .query_typed(&sql::select_keys(), &[stream_params(&stream), rest].concat())
         .await?;
     rows.iter()
         .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
@@ -73,10 +73,10 @@ pub(crate) async fn keys(
 
 pub(crate) async fn get(
     client: &mut Client,
-    stream: Arc<Stream>,
+    stream: Arc<ResourceStream>,
     namespace: String,
     name: String,
-) -> Result<Option<Row>, Error> {
+) -> Result<Option<ObjectRow>, Error> {
     if [&stream.cluster, &namespace, &name]
         .iter()
         .any(|part| part.contains('\0'))
@@ -85,13 +85,13 @@ pub(crate) async fn get(
     }
     let rest: Params<'_> = vec![(&namespace, Type::TEXT), (&name, Type::TEXT)];
     let Some(row) = client
-        .query_typed(&sql::get(), &[stream_params(&stream), rest].concat())
+        .query_typed(&sql::select_object(), &[stream_params(&stream), rest].concat())
         .await?
         .pop()
     else {
         return Ok(None);
     };
-    Ok(Some(Row {
+    Ok(Some(ObjectRow {
         stream,
         kind: row.try_get::<_, &str>(0)?.into(),
         sequence: row.try_get::<_, i64>(1)?.cast_unsigned(),
@@ -106,16 +106,16 @@ pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -
         .filters
         .iter()
         .any(|filter| !filter.negated && matches!(filter.test, Test::Label(..) | Test::Status(_)));
-    let is_plain = query.order.is_empty() && query.owner.is_none() && !has_label;
-    let settings = if is_plain {
+    let has_index_order = query.order.is_empty() && query.owner.is_none() && !has_label;
+    let settings = if has_index_order {
         "SET LOCAL enable_sort = off"
     } else {
         ""
     };
-    let (reader, snapshot) = Reader::begin(client, timeout, settings).await?;
+    let (session, snapshot) = TimedTransaction::begin(client, timeout, settings).await?;
     let mut page = PageBuilder::new(&query, &snapshot);
     let statement = sql::select(Dialect::Postgres, &snapshot, &query, None);
-    reader
+    session
         .each_row(statement, |row| page.push(&decode_row(row)?))
         .await?;
     let mut count = None;
@@ -124,7 +124,7 @@ pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -
             count = row.try_get(0)?;
             Ok(true)
         };
-        reader
+        session
             .each_row(sql::count(Dialect::Postgres, &snapshot, &query, None), on_row)
             .await?;
     }
@@ -132,21 +132,21 @@ pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -
 }
 
 pub(crate) async fn count(client: &mut Client, query: Query, timeout: Duration) -> Result<Counts, Error> {
-    let (reader, snapshot) = Reader::begin(client, timeout, "").await?;
+    let (session, snapshot) = TimedTransaction::begin(client, timeout, "").await?;
     let mut counts = CountsBuilder::new(&query);
     let push = |row: &tokio_postgres::Row| {
         let columns = (1..row.len()).map(|at| row.try_get(at));
         counts.push(row.try_get(0)?, &columns.collect::<Result<Vec<_>, _>>()?)?;
         Ok(true)
     };
-    reader
+    session
         .each_row(sql::groups(Dialect::Postgres, &snapshot, &query, None), push)
         .await?;
     Ok(counts.finish())
 }
 
-fn decode_row(row: &tokio_postgres::Row) -> Result<Stored<'_>, Error> {
-    Ok(Stored {
+fn decode_row(row: &tokio_postgres::Row) -> Result<BorrowedRow<'_>, Error> {
+    Ok(BorrowedRow {
         cluster: row.try_get(0)?,
         namespace: row.try_get(1)?,
         name: row.try_get(2)?,
@@ -164,11 +164,11 @@ pub(crate) async fn events(
     limit: usize,
     timeout: Duration,
 ) -> Result<Events, Error> {
-    let (reader, snapshot) = Reader::begin(client, timeout, "SET LOCAL enable_sort = off").await?;
+    let (session, snapshot) = TimedTransaction::begin(client, timeout, "SET LOCAL enable_sort = off").await?;
     let mut events = EventsBuilder::new(&snapshot, after, limit)?;
     let statement = events.statement(Dialect::Postgres, &resources);
     let push = |row: &tokio_postgres::Row| {
-        events.push(&Version {
+        events.push(&JournalRow {
             sequence: row.try_get(0)?,
             is_new: row.try_get(1)?,
             cluster: row.try_get(2)?,
@@ -176,17 +176,17 @@ pub(crate) async fn events(
             json: row.try_get::<_, &str>(4)?.as_bytes(),
         })
     };
-    reader.each_row(statement, push).await?;
+    session.each_row(statement, push).await?;
     Ok(events.finish())
 }
 
 /// A transaction; dropping it rolls it back asynchronously.
-pub(super) struct Reader<'a> {
+pub(super) struct TimedTransaction<'a> {
     pub(super) transaction: Transaction<'a>,
     pub(super) timeout: Duration,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> TimedTransaction<'a> {
     /// Starts a read-only transaction.
     pub(super) async fn begin(
         client: &'a mut Client,
@@ -200,8 +200,8 @@ impl<'a> Reader<'a> {
             timeout.as_millis()
         );
         let (state, types, ()) = futures::future::try_join3(
-            transaction.query_typed_one(sql::STATE, &[]),
-            transaction.query_typed(sql::TYPES, &[]),
+            transaction.query_typed_one(sql::SELECT_STATE, &[]),
+            transaction.query_typed(sql::SELECT_TYPES, &[]),
             transaction.batch_execute(&limits),
         )
         .await?;

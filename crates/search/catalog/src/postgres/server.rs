@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::remote::tls::{Tls, Verify};
+use crate::remote::tls::{Tls, TlsVerification};
 
 /// Parameters that the driver accepts; any other parameter is a setting of the session, such as `search_path`.
 const DRIVER_KEYS: [&str; 19] = [
@@ -50,7 +50,7 @@ const IGNORED_PARAMETERS: [&str; 17] = [
     "statement_cache_mode",
 ];
 /// Parameters that are ignored with a warning, because they ask for a check or a credential.
-const UNSUPPORTED: [&str; 14] = [
+const UNSUPPORTED_PARAMETERS: [&str; 14] = [
     "oauth_client_id",
     "oauth_client_secret",
     "oauth_issuer",
@@ -66,9 +66,9 @@ const UNSUPPORTED: [&str; 14] = [
     "sslkeylogfile",
     "sslpassword",
 ];
-const MALFORMED: &str = "dsn is neither a postgres:// URL nor a list of key=value";
+const MALFORMED_DSN: &str = "dsn is neither a postgres:// URL nor a list of key=value";
 
-type Fields = BTreeMap<String, String>;
+type ConnectionParams = BTreeMap<String, String>;
 
 #[derive(Clone)]
 pub(crate) struct Server {
@@ -106,14 +106,18 @@ impl Server {
     }
 
     /// The DSN takes precedence over `fields`.
-    pub(crate) fn new(dsn: Option<&str>, mut fields: Fields, max_connections: usize) -> Result<Self, String> {
+    pub(crate) fn new(
+        dsn: Option<&str>,
+        mut fields: ConnectionParams,
+        max_connections: usize,
+    ) -> Result<Self, String> {
         if let Some(dsn) = dsn {
             let url = dsn
                 .strip_prefix("postgres://")
                 .or(dsn.strip_prefix("postgresql://"));
             fields.extend(
                 url.map_or_else(|| keyword_fields(dsn), url_fields)
-                    .ok_or(MALFORMED)?,
+                    .ok_or(MALFORMED_DSN)?,
             );
         }
         translate_parameters(&mut fields)?;
@@ -121,13 +125,13 @@ impl Server {
         let sends_sni = take("sslsni").is_none_or(|value| value != "0");
         let needs_tls13 =
             take("ssl_min_protocol_version").is_some_and(|it| it.eq_ignore_ascii_case("TLSv1.3"));
-        let (root, certificate, key) = (take("sslrootcert"), take("sslcert"), take("sslkey"));
+        let (ca_file, certificate, key) = (take("sslrootcert"), take("sslcert"), take("sslkey"));
         let (mode, verify) = match take("sslmode").as_deref().unwrap_or("prefer") {
-            "disable" | "false" => ("disable", Verify::Nothing),
-            "allow" | "prefer" => ("prefer", Verify::Nothing),
-            "require" if root.is_none() => ("require", Verify::Nothing),
-            "require" | "verify-ca" => ("require", Verify::Chain),
-            "verify-full" => ("require", Verify::ChainAndName),
+            "disable" | "false" => ("disable", TlsVerification::Nothing),
+            "allow" | "prefer" => ("prefer", TlsVerification::Nothing),
+            "require" if ca_file.is_none() => ("require", TlsVerification::Nothing),
+            "require" | "verify-ca" => ("require", TlsVerification::Chain),
+            "verify-full" => ("require", TlsVerification::ChainAndName),
             other => {
                 return Err(format!(
                     "sslMode {other:?} must be disable, allow, prefer, require, verify-ca or verify-full"
@@ -141,7 +145,7 @@ impl Server {
         let tls = Tls {
             sends_sni,
             needs_tls13,
-            ..Tls::new(verify, root, certificate, key)?
+            ..Tls::new(verify, ca_file, certificate, key)?
         };
         let (driver_fields, settings) = fields
             .into_iter()
@@ -156,7 +160,7 @@ impl Server {
 }
 
 /// Translates libpq's parameters to the driver's, and removes those without an equivalent.
-fn translate_parameters(fields: &mut Fields) -> Result<(), String> {
+fn translate_parameters(fields: &mut ConnectionParams) -> Result<(), String> {
     if fields.get("gssencmode").is_some_and(|mode| mode == "require") {
         return Err("gssencmode \"require\" is not supported: use sslmode=verify-full".into());
     }
@@ -169,7 +173,7 @@ fn translate_parameters(fields: &mut Fields) -> Result<(), String> {
         ));
     }
     fields.retain(|key, _| !IGNORED_PARAMETERS.contains(&key.as_str()) && !key.starts_with("pool_"));
-    for key in UNSUPPORTED {
+    for key in UNSUPPORTED_PARAMETERS {
         if fields.remove(key).is_some() {
             tracing::warn!(
                 key,
@@ -214,7 +218,7 @@ fn translate_parameters(fields: &mut Fields) -> Result<(), String> {
 }
 
 /// The password of the first line `host:port:database:user:password` that matches the first host.
-fn password_from_file(passfile: &str, fields: &Fields) -> Option<String> {
+fn password_from_file(passfile: &str, fields: &ConnectionParams) -> Option<String> {
     let get = |key: &str| fields.get(key).map(String::as_str);
     let first = |key: &str| get(key)?.split(',').next();
     let host = first("host")
@@ -244,12 +248,14 @@ fn password_from_file(passfile: &str, fields: &Fields) -> Option<String> {
     })
 }
 
-fn driver_config(fields: &Fields) -> Result<tokio_postgres::Config, String> {
+fn driver_config(fields: &ConnectionParams) -> Result<tokio_postgres::Config, String> {
     let quoted = |(key, value): (&String, &String)| {
         format!("{key}='{}' ", value.replace('\\', "\\\\").replace('\'', "\\'"))
     };
     let text: String = fields.iter().map(quoted).collect();
-    let mut config: tokio_postgres::Config = text.parse().map_err(|error| crate::error::chain(&error))?;
+    let mut config: tokio_postgres::Config = text
+        .parse()
+        .map_err(|error| crate::error::format_with_sources(&error))?;
     let unset = |key: &str| !fields.contains_key(key);
     if unset("application_name") {
         config.application_name("tombolo");
@@ -264,8 +270,8 @@ fn driver_config(fields: &Fields) -> Result<tokio_postgres::Config, String> {
 }
 
 /// Parses a DSN such as `host=db password='a b'`.
-fn keyword_fields(dsn: &str) -> Option<Fields> {
-    let mut fields = Fields::new();
+fn keyword_fields(dsn: &str) -> Option<ConnectionParams> {
+    let mut fields = ConnectionParams::new();
     let mut rest = dsn.trim();
     while !rest.is_empty() {
         let (key, after) = rest.split_once('=')?;
@@ -293,7 +299,7 @@ fn keyword_fields(dsn: &str) -> Option<Fields> {
 }
 
 /// Parses `user:password@host:5432,other/database?sslmode=require`
-fn url_fields(url: &str) -> Option<Fields> {
+fn url_fields(url: &str) -> Option<ConnectionParams> {
     let (address, query) = url.split_once('?').unwrap_or((url, ""));
     let (account, address) = address.rsplit_once('@').unwrap_or(("", address));
     let (user, password) = account.split_once(':').unwrap_or((account, ""));

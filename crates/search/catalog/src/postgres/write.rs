@@ -1,4 +1,6 @@
 //! Write transactions. A commit takes a fixed number of statements however many changes it has.
+//!
+//! A stream holds the objects of one resource in one cluster. A type is the numeric ID of a GVR.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -7,8 +9,8 @@ use tokio_postgres::binary_copy::BinaryCopyInWriter;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{Client, Params, SERVER_TIMEOUT, read, stream_params};
-use crate::remote::plan::{self, Key, Plan, Version};
-use crate::{Batch, Error, Stream, TRANSACTION_ROWS, Written, sql, to_signed};
+use crate::remote::plan::{self, ObjectVersion, Plan, RowKey};
+use crate::{Batch, Error, MAX_TRANSACTION_ROWS, ResourceStream, WriteCounts, sql, to_signed};
 
 /// Starts a transaction that holds the writers' lock; returns the newest sequence number. Each later statement sees all
 /// earlier writers' commits.
@@ -21,24 +23,27 @@ pub(super) async fn lock(client: &mut Client) -> Result<(Transaction<'_>, i64), 
         SET LOCAL enable_seqscan = off; SET LOCAL jit = off";
     let state = transaction.query_typed_one("SELECT sequence, version FROM search_state FOR UPDATE", &[]);
     let ((), state) = futures::future::try_join(transaction.batch_execute(settings), state).await?;
-    plan::check_version(state.try_get(1)?)?;
+    plan::check_schema_version(state.try_get(1)?)?;
     Ok((transaction, state.try_get(0)?))
 }
 
-pub(crate) async fn raise_compacted(client: &mut Client, keep: i64) -> Result<u64, Error> {
+pub(crate) async fn advance_compaction_point(client: &mut Client, keep: i64) -> Result<u64, Error> {
     Ok(client
-        .execute_typed(sql::RAISE_COMPACTED, &[(&keep, Type::INT8)])
+        .execute_typed(sql::ADVANCE_COMPACTION_POINT, &[(&keep, Type::INT8)])
         .await?)
 }
 
 /// Deletes a batch of compacted journal entries and returns their count.
 pub(crate) async fn trim_journal(client: &mut Client) -> Result<u64, Error> {
     Ok(client
-        .execute_typed(sql::TRIM_JOURNAL, &[(&to_signed(TRANSACTION_ROWS), Type::INT8)])
+        .execute_typed(
+            sql::TRIM_JOURNAL,
+            &[(&to_signed(MAX_TRANSACTION_ROWS), Type::INT8)],
+        )
         .await?)
 }
 
-pub(crate) async fn delete_stream(client: &mut Client, stream: Stream) -> Result<(), Error> {
+pub(crate) async fn delete_stream(client: &mut Client, stream: ResourceStream) -> Result<(), Error> {
     let (transaction, _) = lock(client).await?;
     transaction
         .execute_typed(&sql::delete_empty_stream(), &stream_params(&stream))
@@ -52,21 +57,21 @@ pub(crate) async fn commit(
     batches: Vec<Batch>,
     last_commit: u64,
     now: i64,
-) -> Result<(Vec<Option<Written>>, u64), Error> {
+) -> Result<(Vec<Option<WriteCounts>>, u64), Error> {
     let (transaction, sequence) = lock(client).await?;
     let clusters = plan::clusters(&batches);
-    let text = format!("{} WHERE s.cluster = ANY($1)", sql::STREAMS);
+    let text = format!("{} WHERE s.cluster = ANY($1)", sql::SELECT_STREAMS);
     let rows = transaction
         .query_typed(&text, &[(&clusters, Type::TEXT_ARRAY)])
         .await?;
     let cursors = rows.iter().map(read::stream).collect::<Result<_, _>>()?;
-    let (batches, continues) = plan::drop_diverged(cursors, batches);
+    let (batches, is_kept) = plan::drop_diverged(cursors, batches);
     let types = write_streams(&transaction, &batches).await?;
     let mut plan = Plan::new(
         sequence,
         read_stored_versions(&transaction, &batches, &types).await?,
     );
-    let written = plan.add_all(&batches, &types, &continues);
+    let written = plan.add_all(&batches, &types, &is_kept);
     if written.contains(&None) || sequence < crate::to_signed(last_commit) {
         plan.sequence = crate::restart_sequence(plan.sequence, now);
         let restart = "UPDATE search_state SET compacted = $1";
@@ -84,12 +89,12 @@ pub(crate) async fn commit(
             )
             .await?;
     }
-    let pairs = Vec::from_iter(batches.iter().zip(written.iter().flatten().copied()));
-    let mut session = read::Reader {
+    let written_batches = Vec::from_iter(batches.iter().zip(written.iter().flatten().copied()));
+    let mut session = read::TimedTransaction {
         transaction,
         timeout: SERVER_TIMEOUT,
     };
-    crate::history::record(&mut session, &pairs, sequence, now).await?;
+    crate::history::record(&mut session, &written_batches, sequence, now).await?;
     session.transaction.commit().await?;
     Ok((written, plan.sequence.cast_unsigned()))
 }
@@ -97,7 +102,7 @@ pub(crate) async fn commit(
 /// Creates types and streams, and stores cursors; returns each batch's type.
 async fn write_streams(transaction: &Transaction<'_>, batches: &[Batch]) -> Result<Vec<i64>, Error> {
     let mut type_ids = BTreeMap::new();
-    for row in transaction.query_typed(sql::TYPES, &[]).await? {
+    for row in transaction.query_typed(sql::SELECT_TYPES, &[]).await? {
         type_ids.insert(read::gvr(&row)?, row.try_get::<_, i64>(0)?);
     }
     let mut types = Vec::new();
@@ -140,7 +145,7 @@ async fn read_stored_versions<'a>(
     transaction: &Transaction<'_>,
     batches: &'a [Batch],
     types: &[i64],
-) -> Result<HashMap<Key<'a>, Version<'a>>, Error> {
+) -> Result<HashMap<RowKey<'a>, ObjectVersion<'a>>, Error> {
     let keys = plan::keys(batches, types);
     let (ids, clusters, namespaces, names): (Vec<i64>, Vec<&str>, Vec<&str>, Vec<&str>) =
         keys.iter().copied().collect();
@@ -158,7 +163,7 @@ async fn read_stored_versions<'a>(
         let position = row.try_get::<_, i64>(0)? as usize - 1;
         versions.insert(
             keys[position],
-            Version {
+            ObjectVersion {
                 sequence: row.try_get(1)?,
                 digest: row.try_get(2)?,
                 content: None,
@@ -176,12 +181,12 @@ async fn move_to_journal(transaction: &Transaction<'_>, plan: &Plan<'_>) -> Resu
     let (sequences, previous, types, clusters, objects): (Vec<_>, Vec<_>, Vec<_>, Vec<_>, Vec<_>) = plan
         .replaced
         .iter()
-        .map(|(sequence, key, old)| {
+        .map(|(sequence, (type_id, cluster, ..), old)| {
             (
                 *sequence,
                 old.sequence,
-                key.0,
-                key.1,
+                *type_id,
+                *cluster,
                 old.content.map(|(_, columns)| columns.json.as_str()),
             )
         })

@@ -14,19 +14,19 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::{
-    Batch, Catalog, Counts, Cursor, Error, Events, History, Page, Retention, Row, Stream, TRANSACTION_ROWS,
-    Written, mysql, postgres, to_signed,
+    Batch, Catalog, Counts, Cursor, Error, Events, History, MAX_TRANSACTION_ROWS, ObjectRow, Page,
+    ResourceStream, Retention, WriteCounts, mysql, postgres, to_signed,
 };
 
 /// The interval for polling other processes' commits.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Polls of a standby between two attempts to reach a primary.
-const STANDBY_POLLS: u64 = 20;
+const POLLS_PER_RECONNECT: u64 = 20;
 /// The timeout of a write or a poll on an unresponsive server.
 pub(crate) const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Work<'a, T> = BoxFuture<'a, Result<T, Error>>;
-type Job = (Batch, oneshot::Sender<Result<Written, Error>>);
+type ClientFuture<'a, T> = BoxFuture<'a, Result<T, Error>>;
+type WriteJob = (Batch, oneshot::Sender<Result<WriteCounts, Error>>);
 
 #[derive(Clone)]
 pub(crate) enum Pool {
@@ -57,21 +57,21 @@ impl Pool {
         }
     }
 
-    async fn get(&self, limit: Duration) -> Result<Client, Error> {
+    async fn get(&self, timeout: Duration) -> Result<Client, Error> {
         let get = async {
             Ok(match self {
                 Self::Postgres(pool) => Client::Postgres(Box::new(pool.get().await?)),
                 Self::Mysql(pool) => Client::Mysql(Box::new(pool.get().await?)),
             })
         };
-        tokio::time::timeout(limit, get)
+        tokio::time::timeout(timeout, get)
             .await
-            .map_err(|_| unresponsive_error(limit))?
+            .map_err(|_| unresponsive_error(timeout))?
     }
 }
 
 impl Client {
-    fn run<T>(&mut self, work: impl FnOnce(&mut Self) -> Work<'_, T>) -> Work<'_, T> {
+    fn run<T>(&mut self, work: impl FnOnce(&mut Self) -> ClientFuture<'_, T>) -> ClientFuture<'_, T> {
         work(self)
     }
 
@@ -85,10 +85,10 @@ impl Client {
     }
 }
 
-pub(crate) struct Remote {
+pub(crate) struct ServerCatalog {
     pool: Pool,
     timeout: Duration,
-    writes: mpsc::UnboundedSender<Job>,
+    writes: mpsc::UnboundedSender<WriteJob>,
     sequence: watch::Receiver<u64>,
     health: watch::Receiver<Result<(), Error>>,
     /// The writer and the poller, which end with the catalog.
@@ -96,13 +96,13 @@ pub(crate) struct Remote {
 }
 
 /// Omits the pool, whose `Debug` would print the connection options.
-impl fmt::Debug for Remote {
+impl fmt::Debug for ServerCatalog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Remote").finish_non_exhaustive()
+        f.debug_struct("ServerCatalog").finish_non_exhaustive()
     }
 }
 
-impl Remote {
+impl ServerCatalog {
     /// `new_pool` creates a connection pool of the given size.
     pub(crate) async fn open(
         new_pool: impl Fn(usize) -> Result<Pool, String>,
@@ -111,16 +111,16 @@ impl Remote {
         env: clock::Env,
     ) -> Result<Self, Error> {
         // The writer and the poller have connections of their own, so that slow queries delay neither.
-        let background = new_pool(2).map_err(Error::Config)?;
+        let background_pool = new_pool(2).map_err(Error::Config)?;
         let pool = new_pool(max_connections.saturating_sub(2).max(1)).map_err(Error::Config)?;
-        let (mut client, migration_env) = (background.get(SERVER_TIMEOUT).await?, env.clone());
+        let (mut client, migration_env) = (background_pool.get(SERVER_TIMEOUT).await?, env.clone());
         let (sender, sequence) = watch::channel(client.run(dispatch!(migrate(&migration_env))).await?);
         client.finish(true);
         let (writes, queue) = mpsc::unbounded_channel();
         let mut tasks = JoinSet::new();
-        tasks.spawn(write(background.clone(), queue, sender.clone(), env.clone()));
+        tasks.spawn(write(background_pool.clone(), queue, sender.clone(), env.clone()));
         let (health_sender, health) = watch::channel(Ok(()));
-        tasks.spawn(poll(background, pool.clone(), sender, health_sender, env));
+        tasks.spawn(poll(background_pool, pool.clone(), sender, health_sender, env));
         Ok(Self {
             pool,
             timeout,
@@ -135,8 +135,8 @@ impl Remote {
     /// server.
     fn with_connection<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Client) -> Work<'_, T> + Send + 'static,
-    ) -> Work<'_, T> {
+        work: impl FnOnce(&mut Client) -> ClientFuture<'_, T> + Send + 'static,
+    ) -> ClientFuture<'_, T> {
         Box::pin(with_client(
             &self.pool,
             self.timeout + Duration::from_secs(10),
@@ -145,14 +145,14 @@ impl Remote {
     }
 }
 
-pub(crate) fn unresponsive_error(limit: Duration) -> Error {
-    Error::Unavailable(format!("no response within {} s", limit.as_secs()))
+pub(crate) fn unresponsive_error(timeout: Duration) -> Error {
+    Error::Unavailable(format!("no response within {} s", timeout.as_secs()))
 }
 
 async fn with_client<T>(
     pool: &Pool,
-    limit: Duration,
-    work: impl FnOnce(&mut Client) -> Work<'_, T>,
+    timeout: Duration,
+    work: impl FnOnce(&mut Client) -> ClientFuture<'_, T>,
 ) -> Result<T, Error> {
     // After startup, errors that would have been fatal are reported as an outage.
     let as_outage = |error| {
@@ -162,10 +162,10 @@ async fn with_client<T>(
             error
         }
     };
-    let mut client = pool.get(limit).await.map_err(as_outage)?;
-    let result = tokio::time::timeout(limit, client.run(work)).await;
+    let mut client = pool.get(timeout).await.map_err(as_outage)?;
+    let result = tokio::time::timeout(timeout, client.run(work)).await;
     let result = result
-        .unwrap_or_else(|_| Err(unresponsive_error(limit)))
+        .unwrap_or_else(|_| Err(unresponsive_error(timeout)))
         .map_err(as_outage);
     // After a switchover the address may lead to another server.
     client.finish(!matches!(result, Err(Error::Unavailable(_) | Error::ReadOnly)));
@@ -175,19 +175,19 @@ async fn with_client<T>(
 /// The writer task. Batches queued during a commit are grouped into the next one.
 async fn write(
     pool: Pool,
-    mut queue: mpsc::UnboundedReceiver<Job>,
+    mut queue: mpsc::UnboundedReceiver<WriteJob>,
     sequence: watch::Sender<u64>,
     env: clock::Env,
 ) {
     let mut last_commit = *sequence.borrow();
-    while let Some(first) = queue.recv().await {
-        let mut changes = first.0.changes.len();
-        let mut jobs = vec![first];
-        while changes.max(jobs.len()) < TRANSACTION_ROWS
-            && let Ok(job) = queue.try_recv()
+    while let Some((batch, reply)) = queue.recv().await {
+        let mut changes = batch.changes.len();
+        let mut jobs = vec![(batch, reply)];
+        while changes.max(jobs.len()) < MAX_TRANSACTION_ROWS
+            && let Ok((batch, reply)) = queue.try_recv()
         {
-            changes += job.0.changes.len();
-            jobs.push(job);
+            changes += batch.changes.len();
+            jobs.push((batch, reply));
         }
         let (batches, replies): (Vec<_>, Vec<_>) = jobs.into_iter().unzip();
         let now = env.now().as_microsecond();
@@ -213,8 +213,8 @@ async fn write(
 
 /// Polls the sequence number and the server's health, and recreates a missing schema.
 async fn poll(
-    background: Pool,
-    readers: Pool,
+    background_pool: Pool,
+    reader_pool: Pool,
     sequence: watch::Sender<u64>,
     health: watch::Sender<Result<(), Error>>,
     env: clock::Env,
@@ -222,7 +222,7 @@ async fn poll(
     for round in 1_u64.. {
         tokio::time::sleep(POLL_INTERVAL).await;
         let before = *sequence.borrow();
-        match with_client(&background, SERVER_TIMEOUT, dispatch!(state())).await {
+        match with_client(&background_pool, SERVER_TIMEOUT, dispatch!(poll_state())).await {
             Ok((newest, is_read_only)) => {
                 // A decrease of the sequence number since before the poll means that the database was restored from a
                 // backup.
@@ -235,11 +235,11 @@ async fn poll(
                     Ok(())
                 };
                 if *health.borrow() != status {
-                    readers.disconnect();
+                    reader_pool.disconnect();
                     health.send_modify(|health| *health = status);
                 }
-                if is_read_only && round.is_multiple_of(STANDBY_POLLS) {
-                    background.disconnect();
+                if is_read_only && round.is_multiple_of(POLLS_PER_RECONNECT) {
+                    background_pool.disconnect();
                 }
             }
             Err(error) => {
@@ -247,7 +247,7 @@ async fn poll(
                 health.send_modify(|health| *health = Err(error));
                 tokio::time::sleep(POLL_INTERVAL * 4).await;
                 let env = env.clone();
-                let migrated = with_client(&background, SERVER_TIMEOUT, dispatch!(migrate(&env)));
+                let migrated = with_client(&background_pool, SERVER_TIMEOUT, dispatch!(migrate(&env)));
                 if let Err(error) = migrated.await {
                     tracing::debug!(%error, "cannot check the schema of the search database");
                 }
@@ -256,8 +256,8 @@ async fn poll(
     }
 }
 
-impl Catalog for Remote {
-    fn write(&self, batch: Batch) -> BoxFuture<'_, Result<Written, Error>> {
+impl Catalog for ServerCatalog {
+    fn write(&self, batch: Batch) -> BoxFuture<'_, Result<WriteCounts, Error>> {
         Box::pin(async move {
             match self.pool {
                 Pool::Postgres(_) => {}
@@ -278,14 +278,14 @@ impl Catalog for Remote {
         }
     }
 
-    fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(Stream, Cursor)>, Error>> {
+    fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(ResourceStream, Cursor)>, Error>> {
         let cluster = cluster.map(str::to_owned);
         self.with_connection(dispatch!(read::streams(cluster)))
     }
 
     fn keys(
         &self,
-        stream: &Stream,
+        stream: &ResourceStream,
         after: Option<&(String, String)>,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<(String, String)>, Error>> {
@@ -293,7 +293,7 @@ impl Catalog for Remote {
         self.with_connection(dispatch!(read::keys(stream, after, limit)))
     }
 
-    fn remove(&self, stream: &Stream) -> BoxFuture<'_, Result<(), Error>> {
+    fn remove_stream(&self, stream: &ResourceStream) -> BoxFuture<'_, Result<(), Error>> {
         let stream = stream.clone();
         Box::pin(async move {
             crate::clear_stream(self, &stream).await?;
@@ -302,7 +302,12 @@ impl Catalog for Remote {
         })
     }
 
-    fn get(&self, stream: &Stream, namespace: &str, name: &str) -> BoxFuture<'_, Result<Option<Row>, Error>> {
+    fn get(
+        &self,
+        stream: &ResourceStream,
+        namespace: &str,
+        name: &str,
+    ) -> BoxFuture<'_, Result<Option<ObjectRow>, Error>> {
         let (stream, namespace, name) = (Arc::new(stream.clone()), namespace.to_owned(), name.to_owned());
         self.with_connection(dispatch!(read::get(stream, namespace, name)))
     }
@@ -329,7 +334,7 @@ impl Catalog for Remote {
 
     fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.with_connection(dispatch!(write::raise_compacted(to_signed(keep))))
+            self.with_connection(dispatch!(write::advance_compaction_point(to_signed(keep))))
                 .await?;
             while self.with_connection(dispatch!(write::trim_journal())).await? > 0 {}
             Ok(())
@@ -349,7 +354,7 @@ impl Catalog for Remote {
         self.sequence.clone()
     }
 
-    fn check(&self) -> Result<(), Error> {
+    fn check_health(&self) -> Result<(), Error> {
         self.health.borrow().clone()
     }
 }

@@ -1,19 +1,21 @@
 //! Computes the net row changes of one commit's batches, for any database server.
+//!
+//! A stream holds the objects of one resource in one cluster. A type is the numeric ID of a GVR.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use crate::record::Columns;
-use crate::{Batch, Change, Cursor, Error, SCHEMA_VERSION, Stream, Written, to_signed};
+use crate::record::ObjectColumns;
+use crate::{Batch, Change, Cursor, Error, ResourceStream, SCHEMA_VERSION, WriteCounts, to_signed};
 
 /// A row's type, cluster, namespace and name.
-pub(crate) type Key<'a> = (i64, &'a str, &'a str, &'a str);
+pub(crate) type RowKey<'a> = (i64, &'a str, &'a str, &'a str);
 
 /// A writer stops once another release has migrated the schema.
-pub(crate) fn check_version(found: i64) -> Result<(), Error> {
+pub(crate) fn check_schema_version(found: i64) -> Result<(), Error> {
     if found == to_signed(SCHEMA_VERSION) {
         return Ok(());
     }
-    Err(Error::Version {
+    Err(Error::UnsupportedSchema {
         found,
         supported: SCHEMA_VERSION,
     })
@@ -27,19 +29,20 @@ pub(crate) fn clusters(batches: &[Batch]) -> Vec<String> {
 /// Drops the batches that do not continue from their stream's cursor, taking earlier batches into account. Also returns
 /// whether each input batch was kept.
 pub(crate) fn drop_diverged(
-    mut cursors: BTreeMap<Stream, Cursor>,
+    mut cursors: BTreeMap<ResourceStream, Cursor>,
     mut batches: Vec<Batch>,
 ) -> (Vec<Batch>, Vec<bool>) {
-    let mut continued = Vec::new();
+    let mut kept_flags = Vec::new();
     batches.retain(|batch| {
-        let continues = batch.after.is_none() || batch.after.as_ref() == cursors.get(&batch.stream);
-        if let Some(cursor) = batch.cursor.as_ref().filter(|_| continues) {
+        let is_kept =
+            batch.expected_cursor.is_none() || batch.expected_cursor.as_ref() == cursors.get(&batch.stream);
+        if let Some(cursor) = batch.cursor.as_ref().filter(|_| is_kept) {
             cursors.insert(batch.stream.clone(), cursor.clone());
         }
-        continued.push(continues);
-        continues
+        kept_flags.push(is_kept);
+        is_kept
     });
-    (batches, continued)
+    (batches, kept_flags)
 }
 
 /// The new cursor of each cluster and type; `None` keeps the stored one.
@@ -57,7 +60,7 @@ pub(crate) fn cursors<'a>(
     cursors
 }
 
-pub(crate) fn keys<'a>(batches: &'a [Batch], types: &[i64]) -> Vec<Key<'a>> {
+pub(crate) fn keys<'a>(batches: &'a [Batch], types: &[i64]) -> Vec<RowKey<'a>> {
     let batch_keys = |(batch, type_id): (&'a Batch, &i64)| {
         let type_id = *type_id;
         batch
@@ -69,14 +72,14 @@ pub(crate) fn keys<'a>(batches: &'a [Batch], types: &[i64]) -> Vec<Key<'a>> {
 }
 
 /// One version of an object.
-pub(crate) struct Version<'a> {
+pub(crate) struct ObjectVersion<'a> {
     pub(crate) sequence: i64,
     pub(crate) digest: i64,
     /// The kind and columns of a version written by this transaction; `None` for one already stored.
-    pub(crate) content: Option<(&'a str, &'a Columns)>,
+    pub(crate) content: Option<(&'a str, &'a ObjectColumns)>,
 }
 
-fn key<'a>(batch: &'a Batch, type_id: i64, change: &'a Change) -> Key<'a> {
+fn key<'a>(batch: &'a Batch, type_id: i64, change: &'a Change) -> RowKey<'a> {
     let (namespace, name) = change.key();
     (type_id, &batch.stream.cluster, namespace, name)
 }
@@ -84,14 +87,14 @@ fn key<'a>(batch: &'a Batch, type_id: i64, change: &'a Change) -> Key<'a> {
 /// The net effect of applying the changes in order.
 pub(crate) struct Plan<'a> {
     pub(crate) sequence: i64,
-    current: HashMap<Key<'a>, Version<'a>>,
+    current: HashMap<RowKey<'a>, ObjectVersion<'a>>,
     /// Versions for the journal, each with the change that replaced or deleted it.
-    pub(crate) replaced: Vec<(i64, Key<'a>, Version<'a>)>,
+    pub(crate) replaced: Vec<(i64, RowKey<'a>, ObjectVersion<'a>)>,
 }
 
 impl<'a> Plan<'a> {
     /// Takes the newest sequence number, and the stored versions of the objects that will change.
-    pub(crate) fn new(sequence: i64, current: HashMap<Key<'a>, Version<'a>>) -> Self {
+    pub(crate) fn new(sequence: i64, current: HashMap<RowKey<'a>, ObjectVersion<'a>>) -> Self {
         Self {
             sequence,
             current,
@@ -104,20 +107,20 @@ impl<'a> Plan<'a> {
         &mut self,
         batches: &'a [Batch],
         types: &[i64],
-        continues: &[bool],
-    ) -> Vec<Option<Written>> {
+        is_kept: &[bool],
+    ) -> Vec<Option<WriteCounts>> {
         let mut added = batches
             .iter()
             .zip(types)
             .map(|(batch, type_id)| self.add(batch, *type_id));
-        continues
+        is_kept
             .iter()
-            .map(|continues| continues.then(|| added.next())?)
+            .map(|is_kept| is_kept.then(|| added.next())?)
             .collect()
     }
 
     /// The rows to insert, by sequence number.
-    pub(crate) fn rows(&self) -> Vec<(i64, &Key<'a>, (&'a str, &'a Columns))> {
+    pub(crate) fn rows(&self) -> Vec<(i64, &RowKey<'a>, (&'a str, &'a ObjectColumns))> {
         let new = self
             .current
             .iter()
@@ -127,20 +130,20 @@ impl<'a> Plan<'a> {
         rows
     }
 
-    fn add(&mut self, batch: &'a Batch, type_id: i64) -> Written {
-        let mut written = Written::default();
+    fn add(&mut self, batch: &'a Batch, type_id: i64) -> WriteCounts {
+        let mut written = WriteCounts::default();
         for change in &batch.changes {
             let key = key(batch, type_id, change);
             let sequence = self.sequence + 1;
             let (counter, old) = match (change, self.current.get(&key).map(|version| version.digest)) {
                 (Change::Delete { .. }, None) => continue,
-                (Change::Put(record), Some(digest)) if digest == record.0.digest => continue,
+                (Change::Put(record), Some(digest)) if digest == record.columns.digest => continue,
                 (Change::Delete { .. }, Some(_)) => (&mut written.deleted, self.current.remove(&key)),
                 (Change::Put(record), digest) => {
-                    let new = Version {
+                    let new = ObjectVersion {
                         sequence,
-                        digest: record.0.digest,
-                        content: Some((&batch.kind, &record.0)),
+                        digest: record.columns.digest,
+                        content: Some((&batch.kind, &record.columns)),
                     };
                     let counter = if digest.is_some() {
                         &mut written.updated

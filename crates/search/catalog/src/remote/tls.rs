@@ -16,7 +16,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verify {
+pub(crate) enum TlsVerification {
     Nothing,
     Chain,
     ChainAndName,
@@ -24,9 +24,9 @@ pub(crate) enum Verify {
 
 #[derive(Clone)]
 pub(crate) struct Tls {
-    pub(crate) verify: Verify,
+    pub(crate) verify: TlsVerification,
     /// The CA file; without one, the system's CAs.
-    pub(crate) root: Option<String>,
+    pub(crate) ca_file: Option<String>,
     /// The files of the client's certificate and key.
     pub(crate) identity: Option<(String, String)>,
     /// Whether to send SNI.
@@ -37,8 +37,8 @@ pub(crate) struct Tls {
 impl Tls {
     /// Takes the files of the CA, and of the client's certificate and key.
     pub(crate) fn new(
-        verify: Verify,
-        root: Option<String>,
+        verify: TlsVerification,
+        ca_file: Option<String>,
         certificate: Option<String>,
         key: Option<String>,
     ) -> Result<Self, String> {
@@ -47,7 +47,7 @@ impl Tls {
         }
         Ok(Self {
             verify,
-            root,
+            ca_file,
             identity: certificate.zip(key),
             sends_sni: true,
             needs_tls13: false,
@@ -57,8 +57,8 @@ impl Tls {
     pub(crate) fn config(&self) -> Result<ClientConfig, String> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
-        if self.verify != Verify::Nothing {
-            roots.add_parsable_certificates(match self.root.as_deref() {
+        if self.verify != TlsVerification::Nothing {
+            roots.add_parsable_certificates(match self.ca_file.as_deref() {
                 None | Some("system") => rustls_native_certs::load_native_certs().certs,
                 Some(file) => load_certificates("sslRootCertFile", file)?,
             });
@@ -103,12 +103,14 @@ fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>,
 
 /// Explains why a certificate that OpenSSL accepts cannot be verified, such as one created by following PostgreSQL's
 /// manual.
-fn explain_unverifiable(certificate: &X509Certificate<'_>, verify: Verify) -> Option<&'static str> {
+fn explain_unverifiable(certificate: &X509Certificate<'_>, verify: TlsVerification) -> Option<&'static str> {
     if certificate.version() == X509Version::V1 {
         Some("is X.509 version 1")
     } else if certificate.is_ca() {
         Some("is a CA certificate")
-    } else if verify == Verify::ChainAndName && matches!(certificate.subject_alternative_name(), Ok(None)) {
+    } else if verify == TlsVerification::ChainAndName
+        && matches!(certificate.subject_alternative_name(), Ok(None))
+    {
         Some("has no subjectAltName, and the common name is not used")
     } else {
         None
@@ -126,7 +128,7 @@ fn load_certificates(key: &str, file: &str) -> Result<Vec<CertificateDer<'static
 
 #[derive(Debug)]
 struct Verifier {
-    verify: Verify,
+    verify: TlsVerification,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -140,7 +142,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.verify != Verify::Nothing {
+        if self.verify != TlsVerification::Nothing {
             if let Some(defect) = explain_unverifiable(&parse(certificate)?, self.verify) {
                 let advice = format!(
                     "the server's certificate {defect}: issue one with the extensions basicConstraints=CA:FALSE and \
@@ -157,7 +159,7 @@ impl ServerCertVerifier for Verifier {
                 now,
                 self.algorithms.all,
             )?;
-            if self.verify == Verify::ChainAndName {
+            if self.verify == TlsVerification::ChainAndName {
                 verify_server_name(&parsed, name)?;
             }
         }

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use query::{Condition, FieldPath, Filter, Grant, Images, Pattern, ResourceFilter, Step, Test};
+use query::{Condition, FieldPath, Filter, Grant, ImageFilter, Pattern, ResourceFilter, Step, Test};
 use serde_json::{Value, json};
 
-use super::mysql::IN_RUST;
-use super::{Builder, Callback, Dialect, Grants, Param, Rule, all, any};
+use super::mysql::EVALUATED_IN_RUST;
+use super::{Builder, Callback, Dialect, GrantRule, IndexedGrants, Param, all, any};
 use crate::record::{label_term, status_term};
 
 /// The JSON text that searches read.
-pub(super) const DOCUMENT: &str = "coalesce(o.searchable, o.object)";
+pub(super) const SEARCHABLE_JSON: &str = "coalesce(o.searchable, o.object)";
 
 /// Whether a test reads only cluster, type, namespace and name, which every index has.
 pub(super) fn reads_only_key(test: &Test) -> bool {
@@ -30,8 +30,8 @@ pub(crate) fn reads_only_summary(test: &Test) -> bool {
 }
 
 impl Builder<'_> {
-    /// `key` is the table alias for the key columns; other columns come from `o`.
-    pub(crate) fn filter(&mut self, filter: &Filter, key: &str) -> String {
+    /// `key_alias` is the table alias for the key columns; other columns come from `o`.
+    pub(crate) fn filter(&mut self, filter: &Filter, key_alias: &str) -> String {
         match self.dialect {
             // An inexact condition matches a superset, so its negation would drop matches.
             Dialect::Mysql if filter.negated && !super::mysql::is_exact_in_sql(filter) => {
@@ -40,12 +40,14 @@ impl Builder<'_> {
             Dialect::Sqlite | Dialect::Postgres | Dialect::Mysql => {}
         }
         let test = match &filter.test {
-            Test::Cluster(patterns) => self.glob(&format!("{key}.cluster"), patterns),
-            Test::Namespace(patterns) => self.glob(&format!("{key}.namespace"), patterns),
-            Test::Name(patterns) => self.glob(&format!("{key}.name"), patterns),
+            Test::Cluster(patterns) => self.glob(&format!("{key_alias}.cluster"), patterns),
+            Test::Namespace(patterns) => self.glob(&format!("{key_alias}.namespace"), patterns),
+            Test::Name(patterns) => self.glob(&format!("{key_alias}.name"), patterns),
             Test::Resource(resources) => {
-                let types = self.snapshot.type_ids(|gvr| ResourceFilter::any(resources, gvr));
-                self.integer_in(&format!("{key}.type"), types)
+                let types = self
+                    .snapshot
+                    .type_ids(|gvr| ResourceFilter::any_matches(resources, gvr));
+                self.integer_in(&format!("{key_alias}.type"), types)
             }
             Test::Since(micros) => format!("o.created_at >= {}", self.bind(Param::Integer(*micros))),
             Test::Before(micros) => format!("o.created_at < {}", self.bind(Param::Integer(*micros))),
@@ -55,8 +57,14 @@ impl Builder<'_> {
             Test::Image(images) => self.image(images),
             Test::Status(patterns) => self.status(patterns),
             Test::Unhealthy => "o.unhealthy".into(),
-            Test::Any(filters) => any(&filters.iter().map(|it| self.filter(it, key)).collect::<Vec<_>>()),
-            Test::All(filters) => all(&filters.iter().map(|it| self.filter(it, key)).collect::<Vec<_>>()),
+            Test::Any(filters) => any(&filters
+                .iter()
+                .map(|it| self.filter(it, key_alias))
+                .collect::<Vec<_>>()),
+            Test::All(filters) => all(&filters
+                .iter()
+                .map(|it| self.filter(it, key_alias))
+                .collect::<Vec<_>>()),
             Test::Field(path, condition) => self.field(path, condition),
         };
         if filter.negated {
@@ -67,7 +75,7 @@ impl Builder<'_> {
     }
 
     pub(super) fn glob(&mut self, text: &str, patterns: &[Pattern]) -> String {
-        match (Pattern::all_exact(patterns), self.dialect) {
+        match (Pattern::exact_texts(patterns), self.dialect) {
             (Some(values), _) => self.text_in(text, &values),
             (None, Dialect::Sqlite) => self.callback(Callback::Glob(patterns.to_vec()), text),
             (None, Dialect::Postgres) => {
@@ -79,7 +87,7 @@ impl Builder<'_> {
             (None, Dialect::Mysql) => {
                 let conditions = patterns
                     .iter()
-                    .map(|it| format!("{text} LIKE {}", self.text(&like_pattern(it))));
+                    .map(|it| format!("{text} LIKE {}", self.bind_text(&like_pattern(it))));
                 any(&conditions.collect::<Vec<_>>())
             }
         }
@@ -99,7 +107,7 @@ impl Builder<'_> {
     }
 
     fn status(&mut self, patterns: &[Pattern]) -> String {
-        match (self.dialect, Pattern::all_exact(patterns)) {
+        match (self.dialect, Pattern::exact_texts(patterns)) {
             (Dialect::Sqlite, _) => self.callback(Callback::Status(patterns.to_vec()), "o.status"),
             (Dialect::Postgres | Dialect::Mysql, Some(words)) => {
                 self.label(words.into_iter().map(status_term).collect())
@@ -113,9 +121,9 @@ impl Builder<'_> {
         }
     }
 
-    fn image(&mut self, images: &Images) -> String {
+    fn image(&mut self, images: &ImageFilter) -> String {
         match self.dialect {
-            Dialect::Sqlite => self.callback(Callback::Images(images.clone()), "o.images"),
+            Dialect::Sqlite => self.callback(Callback::ImageFilter(images.clone()), "o.images"),
             Dialect::Postgres => self.postgres_images(images),
             Dialect::Mysql => self.mysql_images(images),
         }
@@ -123,8 +131,10 @@ impl Builder<'_> {
 
     fn field(&mut self, path: &FieldPath, condition: &Condition) -> String {
         let exact = match self.dialect {
-            Dialect::Sqlite => self.callback(Callback::Field(path.clone(), condition.clone()), DOCUMENT),
-            Dialect::Postgres => self.jsonb_field(&format!("{DOCUMENT}::jsonb"), path, condition, 0),
+            Dialect::Sqlite => {
+                self.callback(Callback::Field(path.clone(), condition.clone()), SEARCHABLE_JSON)
+            }
+            Dialect::Postgres => self.jsonb_field(&format!("{SEARCHABLE_JSON}::jsonb"), path, condition, 0),
             Dialect::Mysql => "true".into(),
         };
         // A substring search is much cheaper than parsing the JSON.
@@ -132,44 +142,45 @@ impl Builder<'_> {
             Dialect::Sqlite | Dialect::Mysql => "instr",
             Dialect::Postgres => "strpos",
         };
-        let contains = |piece: &String| format!("{function}({DOCUMENT}, {}) > 0", self.text(piece));
-        let pieces: Vec<String> = required_substrings(path, condition)
+        let contains =
+            |substring: &String| format!("{function}({SEARCHABLE_JSON}, {}) > 0", self.bind_text(substring));
+        let substrings: Vec<String> = required_substrings(path, condition)
             .iter()
             .map(contains)
             .collect();
-        if pieces.is_empty() {
+        if substrings.is_empty() {
             exact
         } else {
-            format!("CASE WHEN {} THEN {exact} ELSE false END", any(&pieces))
+            format!("CASE WHEN {} THEN {exact} ELSE false END", any(&substrings))
         }
     }
 
-    /// [`query::number`] of a text.
+    /// [`query::parse_number`] of a text.
     pub(super) fn number(&mut self, text: &str) -> String {
         match self.dialect {
             Dialect::Sqlite => self.callback(Callback::Number, text),
             Dialect::Postgres => {
                 format!("substring({text} from '^-?[0-9]{{1,30}}(?:[.][0-9]{{1,30}})?$')::float8")
             }
-            Dialect::Mysql => unreachable!("{IN_RUST}"),
+            Dialect::Mysql => unreachable!("{EVALUATED_IN_RUST}"),
         }
     }
 
-    pub(super) fn grants(&mut self, grants: &[Grant], key: &str) -> String {
+    pub(super) fn grants(&mut self, grants: &[Grant], key_alias: &str) -> String {
         let grants = self.index_grants(grants);
         match self.dialect {
             Dialect::Sqlite => self.callback(
                 Callback::Granted(grants),
-                &format!("{key}.cluster, {key}.type, {key}.namespace"),
+                &format!("{key_alias}.cluster, {key_alias}.type, {key_alias}.namespace"),
             ),
-            Dialect::Postgres => self.postgres_grants(&grants, key),
-            Dialect::Mysql => self.mysql_grants(&grants, key),
+            Dialect::Postgres => self.postgres_grants(&grants, key_alias),
+            Dialect::Mysql => self.mysql_grants(&grants, key_alias),
         }
     }
 
-    fn postgres_grants(&mut self, grants: &Grants, key: &str) -> String {
+    fn postgres_grants(&mut self, grants: &IndexedGrants, key_alias: &str) -> String {
         let clusters: Vec<&str> = grants.clusters.keys().map(String::as_str).collect();
-        let mut conditions = vec![self.text_in(&format!("{key}.cluster"), &clusters)];
+        let mut conditions = vec![self.text_in(&format!("{key_alias}.cluster"), &clusters)];
         if grants
             .rules
             .iter()
@@ -181,20 +192,20 @@ impl Builder<'_> {
                 .map(|rule| json!([rule.types, rule.namespaces]))
                 .collect();
             let (clusters, rules) = (
-                self.text(&json!(grants.clusters).to_string()),
-                self.text(&json!(rules).to_string()),
+                self.bind_text(&json!(grants.clusters).to_string()),
+                self.bind_text(&json!(rules).to_string()),
             );
             let rule = format!("(SELECT {rules}::jsonb) -> slot::int");
             conditions.push(format!(
-                "EXISTS (SELECT FROM jsonb_array_elements((SELECT {clusters}::jsonb) -> {key}.cluster) AS granted(slot), LATERAL (SELECT {rule} AS rule) r
-                 WHERE (rule -> 0 = 'null' OR rule -> 0 @> to_jsonb({key}.type)) AND (rule -> 1 = 'null' OR rule -> 1 ? {key}.namespace))"
+                "EXISTS (SELECT FROM jsonb_array_elements((SELECT {clusters}::jsonb) -> {key_alias}.cluster) AS granted(slot), LATERAL (SELECT {rule} AS rule) r
+                 WHERE (rule -> 0 = 'null' OR rule -> 0 @> to_jsonb({key_alias}.type)) AND (rule -> 1 = 'null' OR rule -> 1 ? {key_alias}.namespace))"
             ));
         }
         all(&conditions)
     }
 
-    fn index_grants(&self, grants: &[Grant]) -> Grants {
-        let mut indexed = Grants::default();
+    fn index_grants(&self, grants: &[Grant]) -> IndexedGrants {
+        let mut indexed = IndexedGrants::default();
         let mut positions = BTreeMap::new();
         let storable = |name: &&String| !name.contains('\0');
         for grant in grants {
@@ -203,14 +214,14 @@ impl Builder<'_> {
                 .or_insert_with(|| {
                     let types = || {
                         self.snapshot
-                            .type_ids(|gvr| ResourceFilter::any(&grant.resources, gvr))
+                            .type_ids(|gvr| ResourceFilter::any_matches(&grant.resources, gvr))
                     };
                     let mut namespaces: Option<Vec<String>> = grant
                         .namespaces
                         .as_ref()
                         .map(|names| names.iter().filter(storable).cloned().collect());
                     namespaces.iter_mut().for_each(|names| names.sort());
-                    indexed.rules.push(Rule {
+                    indexed.rules.push(GrantRule {
                         types: (!grant.resources.is_empty()).then(types),
                         namespaces,
                     });
@@ -237,7 +248,7 @@ fn like_pattern(pattern: &Pattern) -> String {
 /// Returns substrings of which every matching object's JSON contains at least one; empty if unknown.
 fn required_substrings(path: &FieldPath, condition: &Condition) -> Vec<String> {
     // A number with an exponent may be written with different digits.
-    let piece = |pattern: &Pattern| {
+    let substring = |pattern: &Pattern| {
         let parts = pattern
             .parts()
             .iter()
@@ -247,15 +258,15 @@ fn required_substrings(path: &FieldPath, condition: &Condition) -> Vec<String> {
     };
     if let Condition::OneOf(patterns) = condition
         && patterns.len() <= 4
-        && let Some(pieces) = patterns.iter().map(piece).collect()
+        && let Some(substrings) = patterns.iter().map(substring).collect()
     {
-        return pieces;
+        return substrings;
     }
     if let Condition::Element(clauses) = condition {
         let required = clauses.iter().filter(|clause| !clause.negated);
-        let pieces = required.map(|clause| required_substrings(&clause.path, &clause.condition));
+        let substrings = required.map(|clause| required_substrings(&clause.path, &clause.condition));
         // The longest substring is likely the most selective.
-        let best = pieces.max_by_key(|pieces| pieces.iter().map(String::len).min());
+        let best = substrings.max_by_key(|substrings| substrings.iter().map(String::len).min());
         return best.unwrap_or_default();
     }
     if let Some(Step::Key(key)) = path.steps().last() {

@@ -2,8 +2,8 @@
 
 use query::{Column, Operand, Predicate};
 
-use super::conditions::DOCUMENT;
-use super::mysql::IN_RUST;
+use super::conditions::SEARCHABLE_JSON;
+use super::mysql::EVALUATED_IN_RUST;
 use super::postgres::json_path;
 use super::{Builder, Callback, Dialect, Param, all, any};
 
@@ -21,9 +21,9 @@ impl Builder<'_> {
                 let escape = match self.dialect {
                     Dialect::Sqlite => " ESCAPE '\\'",
                     Dialect::Postgres => "",
-                    Dialect::Mysql => unreachable!("{IN_RUST}"),
+                    Dialect::Mysql => unreachable!("{EVALUATED_IN_RUST}"),
                 };
-                format!("{} LIKE {}{escape}", self.operand(text), self.text(pattern))
+                format!("{} LIKE {}{escape}", self.operand(text), self.bind_text(pattern))
             }
             Predicate::IsNull(operand) => format!("{} IS NULL", self.operand(operand)),
         }
@@ -34,21 +34,21 @@ impl Builder<'_> {
         let bytewise = match self.dialect {
             Dialect::Sqlite => "",
             Dialect::Postgres => " COLLATE \"C\"",
-            Dialect::Mysql => unreachable!("{IN_RUST}"),
+            Dialect::Mysql => unreachable!("{EVALUATED_IN_RUST}"),
         };
         match operand {
             Operand::Column(name) => column(*name),
             Operand::Field(path) => match self.dialect {
-                Dialect::Sqlite => self.callback(Callback::FieldText(path.clone()), DOCUMENT),
+                Dialect::Sqlite => self.callback(Callback::FieldText(path.clone()), SEARCHABLE_JSON),
                 Dialect::Postgres => {
-                    let path = self.text(&json_path(path));
+                    let path = self.bind_text(&json_path(path));
                     format!(
-                        "((jsonb_path_query_first({DOCUMENT}::jsonb, {path}::jsonpath) #>> '{{}}'){bytewise})"
+                        "((jsonb_path_query_first({SEARCHABLE_JSON}::jsonb, {path}::jsonpath) #>> '{{}}'){bytewise})"
                     )
                 }
-                Dialect::Mysql => unreachable!("{IN_RUST}"),
+                Dialect::Mysql => unreachable!("{EVALUATED_IN_RUST}"),
             },
-            Operand::Text(text) => format!("({}{bytewise})", self.text(text)),
+            Operand::Text(text) => format!("({}{bytewise})", self.bind_text(text)),
             Operand::Number(number) => self.bind(Param::Real(*number)),
             Operand::Time(micros) => self.bind(Param::Integer(*micros)),
             Operand::Null => "CAST(NULL AS text)".into(),
@@ -66,7 +66,7 @@ impl Builder<'_> {
                          THEN translate(lpad(substr(t, 2), 30, '0'), '0123456789', '9876543210') ELSE t END \
                          FROM (SELECT {text} AS t OFFSET 0) AS operand){bytewise})"
                     ),
-                    Dialect::Mysql => unreachable!("{IN_RUST}"),
+                    Dialect::Mysql => unreachable!("{EVALUATED_IN_RUST}"),
                 }
             }
             Operand::Lower(text) => format!("lower({})", self.operand(text)),
@@ -99,7 +99,7 @@ fn column(column: Column) -> String {
         Column::OwnerUid => "coalesce(o.owner_uid, '')",
         Column::Uid => "coalesce(o.uid, '')",
         Column::ResourceVersion => "o.resource_version",
-        Column::Object => DOCUMENT,
+        Column::Object => SEARCHABLE_JSON,
         Column::CreatedAt => "o.created_at",
         Column::SyncedAt => "o.synced_at",
         Column::DeletedAt => "o.deleted_at",

@@ -1,10 +1,13 @@
 //! The statement that counts a query's objects by [`Query::count_by`].
+//!
+//! The alias `o` is an object or a summary (a distinct combination of resource type, kind, health, status and images).
+//! `p` is a row of `search_postings`, SQLite's inverted index from hashed labels and summaries (terms) to objects.
 
-use query::{Attribute, Hop, Query};
+use query::{Attribute, PathSegment, Query};
 
-use super::conditions::DOCUMENT;
-use super::mysql::IN_RUST;
-use super::{Builder, Callback, Dialect, Driver, Statement};
+use super::conditions::SEARCHABLE_JSON;
+use super::mysql::EVALUATED_IN_RUST;
+use super::{Builder, Callback, Dialect, IndexLookup, Statement};
 use crate::page::Snapshot;
 
 /// Selects rows for [`crate::count::CountsBuilder::push`]. Several of them may have the same values.
@@ -12,20 +15,20 @@ pub(crate) fn groups(
     dialect: Dialect,
     snapshot: &Snapshot,
     query: &Query,
-    driver: Option<&Driver>,
+    lookup: Option<&IndexLookup>,
 ) -> Statement {
     let mut sql = Builder::new(dialect, snapshot);
     let attributes = &query.count_by;
-    if driver.is_some_and(|driver| driver.is_summary) && !counts_by_field(query) {
+    if lookup.is_some_and(|lookup| lookup.is_summary) && !counts_by_field(query) {
         // Grouping by a prefix of the postings' key needs no sort, and reads no object.
-        let key = [Attribute::Cluster, Attribute::Namespace, Attribute::Name];
-        let length = key
+        let key_attributes = [Attribute::Cluster, Attribute::Namespace, Attribute::Name];
+        let length = key_attributes
             .iter()
             .rposition(|part| attributes.contains(part))
             .map_or(0, |last| last + 1);
         let prefix = ["p.term", "p.cluster", "p.namespace", "p.name"][..=length].join(", ");
         let column = |attribute| match sql.column(attribute, "p") {
-            column if key.contains(attribute) => column,
+            column if key_attributes.contains(attribute) => column,
             column => format!("(SELECT {column} FROM search_summaries o WHERE o.term = p.term)"),
         };
         let columns: String = attributes
@@ -33,18 +36,20 @@ pub(crate) fn groups(
             .map(column)
             .map(|it| format!(", {it}"))
             .collect();
-        let source = sql.source(query, driver, false);
-        return sql.finish(format!("SELECT count(*){columns} {source} GROUP BY {prefix}"));
+        let from_and_where = sql.from_and_where(query, lookup, false);
+        return sql.finish(format!(
+            "SELECT count(*){columns} {from_and_where} GROUP BY {prefix}"
+        ));
     }
     let expressions = Vec::from_iter(attributes.iter().map(|it| sql.column(it, "o")));
     let columns: String = expressions.iter().map(|it| format!(", {it}")).collect();
-    let source = sql.source(query, driver, true);
+    let from_and_where = sql.from_and_where(query, lookup, true);
     sql.finish(match dialect {
         // SQLite groups by sorting, and would write every object to a temporary file for that.
-        Dialect::Sqlite => format!("SELECT 1{columns} {source}"),
+        Dialect::Sqlite => format!("SELECT 1{columns} {from_and_where}"),
         Dialect::Postgres => {
             let positions: String = (0..attributes.len()).map(|at| format!(", {}", at + 2)).collect();
-            format!("SELECT count(*){columns} {source} GROUP BY (){positions}")
+            format!("SELECT count(*){columns} {from_and_where} GROUP BY (){positions}")
         }
         // MySQL may group long strings by a prefix only.
         Dialect::Mysql => {
@@ -53,7 +58,7 @@ pub(crate) fn groups(
                 .iter()
                 .map(|it| format!(", unhex(sha2({it}, 256))"))
                 .collect();
-            format!("SELECT count(*){columns} {source} GROUP BY NULL{digests}")
+            format!("SELECT count(*){columns} {from_and_where} GROUP BY NULL{digests}")
         }
     })
 }
@@ -64,24 +69,24 @@ pub(crate) fn counts_by_field(query: &Query) -> bool {
 }
 
 impl Builder<'_> {
-    /// `key` is the table alias for the key columns; other columns come from `o`.
-    fn column(&mut self, attribute: &Attribute, key: &str) -> String {
+    /// `key_alias` is the table alias for the key columns; other columns come from `o`.
+    fn column(&mut self, attribute: &Attribute, key_alias: &str) -> String {
         match attribute {
-            Attribute::Cluster => format!("{key}.cluster"),
-            Attribute::Namespace => format!("{key}.namespace"),
-            Attribute::Name => format!("{key}.name"),
+            Attribute::Cluster => format!("{key_alias}.cluster"),
+            Attribute::Namespace => format!("{key_alias}.namespace"),
+            Attribute::Name => format!("{key_alias}.name"),
             Attribute::Kind => "o.kind".into(),
             Attribute::Image => "o.images".into(),
             Attribute::Status => "o.status".into(),
-            Attribute::Field(hops) => self.field_values(hops),
+            Attribute::Field(segments) => self.field_values(segments),
         }
     }
 
-    fn field_values(&mut self, hops: &[Hop]) -> String {
+    fn field_values(&mut self, segments: &[PathSegment]) -> String {
         match self.dialect {
-            Dialect::Sqlite => self.callback(Callback::FieldValues(hops.to_vec()), DOCUMENT),
-            Dialect::Postgres => self.jsonb_values(&format!("{DOCUMENT}::jsonb"), hops),
-            Dialect::Mysql => unreachable!("{IN_RUST}"),
+            Dialect::Sqlite => self.callback(Callback::FieldValues(segments.to_vec()), SEARCHABLE_JSON),
+            Dialect::Postgres => self.jsonb_values(&format!("{SEARCHABLE_JSON}::jsonb"), segments),
+            Dialect::Mysql => unreachable!("{EVALUATED_IN_RUST}"),
         }
     }
 }

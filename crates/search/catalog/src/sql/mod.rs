@@ -1,4 +1,6 @@
 //! A [`query::Query`] as SQL for each database. Every value is a parameter.
+//!
+//! A stream holds the objects of one resource in one cluster. A type is the numeric ID of a GVR.
 
 mod conditions;
 mod expression;
@@ -9,34 +11,35 @@ mod select;
 
 use std::collections::BTreeMap;
 
-use query::{Condition, FieldPath, Hop, Images, Pattern};
+use query::{Condition, FieldPath, ImageFilter, PathSegment, Pattern};
 
 pub(crate) use conditions::reads_only_summary;
 pub(crate) use groups::{counts_by_field, groups};
-pub(crate) use select::{Driver, count, select, summaries};
+pub(crate) use select::{IndexLookup, count, select, summaries};
 
 use crate::page::Snapshot;
 
-pub(crate) const STATE: &str = "SELECT sequence, compacted FROM search_state";
-pub(crate) const TYPES: &str = r#"SELECT id, "group", version, resource FROM search_types"#;
+pub(crate) const SELECT_STATE: &str = "SELECT sequence, compacted FROM search_state";
+pub(crate) const SELECT_TYPES: &str = r#"SELECT id, "group", version, resource FROM search_types"#;
 /// Selects the type ID of the resource in the first three parameters. All databases take `$1`; SQLite numbers such
 /// parameters in the order of their first use.
-pub(crate) const TYPE_ID: &str =
+pub(crate) const SELECT_TYPE_ID: &str =
     r#"(SELECT id FROM search_types WHERE "group" = $1 AND version = $2 AND resource = $3)"#;
-pub(crate) const STREAMS: &str = r#"SELECT s.cluster, t."group", t.version, t.resource, s.resource_version, s.fingerprint
+pub(crate) const SELECT_STREAMS: &str = r#"SELECT s.cluster, t."group", t.version, t.resource, s.resource_version, s.fingerprint
     FROM search_streams s JOIN search_types t ON t.id = s.type"#;
 
 /// Selects one object. Parameters: a resource, a cluster, a namespace and a name.
-pub(crate) fn get() -> String {
+pub(crate) fn select_object() -> String {
     format!(
-        "SELECT kind, sequence, object FROM search_objects WHERE type = {TYPE_ID} AND cluster = $4 AND namespace = $5 AND name = $6"
+        "SELECT kind, sequence, object FROM search_objects WHERE type = {SELECT_TYPE_ID} AND cluster = $4 AND namespace = $5 AND name = $6"
     )
 }
 
 /// Selects object keys. Parameters: a resource, a cluster, the namespace and name to start after, and a limit.
-pub(crate) fn keys() -> String {
+pub(crate) fn select_keys() -> String {
     format!(
-        "SELECT namespace, name FROM search_objects WHERE type = {TYPE_ID} AND cluster = $4 AND (namespace, name) > ($5, $6)
+        "SELECT namespace, name FROM search_objects \
+         WHERE type = {SELECT_TYPE_ID} AND cluster = $4 AND (namespace, name) > ($5, $6)
          ORDER BY namespace, name LIMIT $7"
     )
 }
@@ -44,13 +47,13 @@ pub(crate) fn keys() -> String {
 /// Deletes a stream that has no objects. Parameters: a resource and a cluster.
 pub(crate) fn delete_empty_stream() -> String {
     format!(
-        "DELETE FROM search_streams WHERE type = {TYPE_ID} AND cluster = $4
-         AND NOT EXISTS (SELECT 1 FROM search_objects o WHERE o.type = {TYPE_ID} AND o.cluster = $4)"
+        "DELETE FROM search_streams WHERE type = {SELECT_TYPE_ID} AND cluster = $4
+         AND NOT EXISTS (SELECT 1 FROM search_objects o WHERE o.type = {SELECT_TYPE_ID} AND o.cluster = $4)"
     )
 }
 
 /// Advances the compaction point. Parameter: the number of changes to keep.
-pub(crate) const RAISE_COMPACTED: &str =
+pub(crate) const ADVANCE_COMPACTION_POINT: &str =
     "UPDATE search_state SET compacted = sequence - $1 WHERE compacted < sequence - $1";
 /// Deletes compacted journal rows. Parameter: the row limit.
 pub(crate) const TRIM_JOURNAL: &str =
@@ -76,17 +79,17 @@ pub(crate) enum Param {
 
 /// The types and namespaces that a grant allows within a cluster; `None` is anything. The lists are sorted.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Clone)]
-pub(crate) struct Rule {
+pub(crate) struct GrantRule {
     pub(crate) types: Option<Vec<i64>>,
     pub(crate) namespaces: Option<Vec<String>>,
 }
 
 /// Grants, indexed so that the cost of checking a row does not depend on their number.
 #[derive(Debug, Default)]
-pub(crate) struct Grants {
+pub(crate) struct IndexedGrants {
     /// Indexes into `rules`, by cluster.
     pub(crate) clusters: BTreeMap<String, Vec<usize>>,
-    pub(crate) rules: Vec<Rule>,
+    pub(crate) rules: Vec<GrantRule>,
 }
 
 /// An operation that SQLite delegates to Rust, called as `callback(POSITION, ARGUMENT...)`.
@@ -95,7 +98,7 @@ pub(crate) enum Callback {
     /// Whether a text matches.
     Glob(Vec<Pattern>),
     /// Whether one of the lines of the column `images` passes.
-    Images(Images),
+    ImageFilter(ImageFilter),
     /// Whether one of the words of the column `status` matches.
     Status(Vec<Pattern>),
     /// Whether the column `labels` holds one of these terms.
@@ -105,13 +108,13 @@ pub(crate) enum Callback {
     /// The text of the first value at a path in a JSON text.
     FieldText(FieldPath),
     /// The values of a field in a JSON text, as a JSON array.
-    FieldValues(Vec<Hop>),
+    FieldValues(Vec<PathSegment>),
     /// The number in a text.
     Number,
     /// [`query::sort_text`] of a text.
     SortText,
     /// Whether a cluster, a type and a namespace are granted.
-    Granted(Grants),
+    Granted(IndexedGrants),
 }
 
 #[derive(Debug)]
@@ -155,7 +158,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn text(&mut self, text: &str) -> String {
+    fn bind_text(&mut self, text: &str) -> String {
         self.bind(Param::Text(text.to_owned()))
     }
 
@@ -173,7 +176,7 @@ impl<'a> Builder<'a> {
 
     fn text_in(&mut self, column: &str, values: &[&str]) -> String {
         match values {
-            [one] => format!("{column} = {}", self.text(one)),
+            [one] => format!("{column} = {}", self.bind_text(one)),
             _ => self.in_list(
                 column,
                 Param::Texts(values.iter().copied().map(str::to_owned).collect()),

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use query::{Filter, Images, Pattern, Query, Test};
+use query::{Filter, ImageFilter, Pattern, Query, Test};
 
-use super::{Builder, Dialect, Grants, Param, Statement, all, any};
-use crate::mysql::MORE_COLUMNS;
-use crate::page::{COLUMNS, Snapshot};
+use super::{Builder, Dialect, IndexedGrants, Param, Statement, all, any};
+use crate::mysql::CANDIDATE_COLUMNS;
+use crate::page::{OBJECT_COLUMNS, Snapshot};
 
-pub(super) const IN_RUST: &str = "on MySQL, fields, whereSQL and sort keys are evaluated in Rust";
+pub(super) const EVALUATED_IN_RUST: &str = "on MySQL, fields, whereSQL and sort keys are evaluated in Rust";
 
 /// A grant rule with at most this many combinations of cluster, type and namespace is expanded into lists.
 const MAX_EXPANDED_COMBINATIONS: usize = 64;
@@ -24,7 +24,7 @@ pub(crate) fn is_exact_in_sql(filter: &Filter) -> bool {
         | Test::Before(_)
         | Test::Label(..)
         | Test::Unhealthy => true,
-        Test::Status(patterns) => Pattern::all_exact(patterns).is_some(),
+        Test::Status(patterns) => Pattern::exact_texts(patterns).is_some(),
         Test::Image(_) | Test::Field(..) => false,
         Test::Any(filters) | Test::All(filters) => filters.iter().all(is_exact_in_sql),
     }
@@ -35,43 +35,50 @@ pub(crate) fn is_query_exact_in_sql(query: &Query) -> bool {
 }
 
 /// The options of a scan.
-pub(crate) struct Scan {
+pub(crate) struct ScanOptions {
     /// Whether to fetch the JSON; otherwise that column is empty.
     pub(crate) needs_object: bool,
     /// Whether to return rows in the default order.
     pub(crate) is_ordered: bool,
 }
 
-/// Selects [`COLUMNS`] and [`MORE_COLUMNS`] of every object that may match.
-pub(crate) fn scan(snapshot: &Snapshot, query: &Query, scan: &Scan) -> Statement {
+/// Selects [`OBJECT_COLUMNS`] and [`CANDIDATE_COLUMNS`] of every object that may match.
+pub(crate) fn scan(snapshot: &Snapshot, query: &Query, scan: &ScanOptions) -> Statement {
     let mut sql = Builder::new(Dialect::Mysql, snapshot);
-    let narrowed = Query {
+    let without_where_sql = Query {
         where_sql: None,
         ..query.clone()
     };
-    let source = sql.source(&narrowed, None, true);
-    let columns = COLUMNS.replace("o.object", if scan.needs_object { "o.object" } else { "''" });
+    let from_and_where = sql.from_and_where(&without_where_sql, None, true);
+    let columns = OBJECT_COLUMNS.replace("o.object", if scan.needs_object { "o.object" } else { "''" });
     let order = if scan.is_ordered {
         "ORDER BY o.cluster, o.namespace, o.name, o.type"
     } else {
         ""
     };
-    sql.finish(format!("SELECT {columns}, {MORE_COLUMNS} {source} {order}"))
+    sql.finish(format!(
+        "SELECT {columns}, {CANDIDATE_COLUMNS} {from_and_where} {order}"
+    ))
 }
 
 impl Builder<'_> {
-    pub(super) fn mysql_images(&mut self, images: &Images) -> String {
-        if images.is_other {
+    pub(super) fn mysql_images(&mut self, images: &ImageFilter) -> String {
+        if images.is_inverted {
             return "o.images IS NOT NULL".into();
         }
-        let forms = Vec::from_iter(images.patterns.iter().flat_map(|pattern| pattern.forms.clone()));
+        let name_patterns = Vec::from_iter(
+            images
+                .patterns
+                .iter()
+                .flat_map(|pattern| pattern.name_patterns.clone()),
+        );
         // The column stores images as written, not normalized.
-        let is_written = |word: &str| {
+        let appears_as_written = |word: &str| {
             ["docker.io", "library", "latest"]
                 .iter()
                 .all(|it| !it.contains(word))
         };
-        self.contains_substring("o.images", &forms, is_written)
+        self.contains_substring("o.images", &name_patterns, appears_as_written)
     }
 
     /// Whether a column holds the longest usable word of one of the patterns.
@@ -93,13 +100,13 @@ impl Builder<'_> {
         let words: BTreeSet<&str> = patterns.iter().map(longest).collect();
         let contains = |word: &str| match word {
             "" => format!("{column} IS NOT NULL"),
-            word => format!("instr({column}, {}) > 0", self.text(word)),
+            word => format!("instr({column}, {}) > 0", self.bind_text(word)),
         };
         any(&words.into_iter().map(contains).collect::<Vec<_>>())
     }
 
     /// MySQL and MariaDB cannot plan thousands of `OR` branches, so small rules are expanded into a few `IN` lists.
-    pub(super) fn mysql_grants(&mut self, grants: &Grants, key: &str) -> String {
+    pub(super) fn mysql_grants(&mut self, grants: &IndexedGrants, key_alias: &str) -> String {
         let mut clusters = BTreeMap::<usize, Vec<String>>::new();
         for (cluster, positions) in &grants.clusters {
             for position in positions {
@@ -120,7 +127,7 @@ impl Builder<'_> {
             ];
             let (columns, lists): (Vec<String>, Vec<Vec<String>>) = lists
                 .into_iter()
-                .filter_map(|(column, list)| Some((format!("{key}.{column}"), list?)))
+                .filter_map(|(column, list)| Some((format!("{key_alias}.{column}"), list?)))
                 .unzip();
             if lists
                 .iter()
@@ -153,7 +160,7 @@ impl Builder<'_> {
                 .map(|(joined, list)| self.in_list(&joined, Param::Texts(list))),
         );
         let clusters = self.in_list(
-            &format!("{key}.cluster"),
+            &format!("{key_alias}.cluster"),
             Param::Texts(grants.clusters.keys().cloned().collect()),
         );
         all(&[clusters, any(&alternatives)])

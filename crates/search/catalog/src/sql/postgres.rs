@@ -1,39 +1,41 @@
 //! PostgreSQL equivalents of SQLite's callbacks: conditions on fields and images, and comparisons.
 
-use query::{Clause, Comparison, Condition, FieldPath, Hop, Images, QUANTITY, Step, TIMESTAMP, VERSION};
+use query::{
+    Clause, Comparison, Condition, FieldPath, ImageFilter, PathSegment, QUANTITY, Step, TIMESTAMP, VERSION,
+};
 use serde_json::json;
 
 use super::{Builder, Param, all, any};
 
 /// [`query::normalized_image`] of `image`.
-const NORMALIZED: &str = "(SELECT CASE WHEN strpos(path, '/') = 0 THEN 'docker.io/library/'
+const NORMALIZED_IMAGE: &str = "(SELECT CASE WHEN strpos(path, '/') = 0 THEN 'docker.io/library/'
     WHEN path ~ '^([^/]*[.:][^/]*|localhost)/' THEN '' ELSE 'docker.io/' END
     || path || CASE WHEN path ~ '[:@][^/]*$' THEN '' ELSE ':latest' END
     FROM regexp_replace(image, '^(index[.]|registry-1[.])?docker[.]io/', '') path)";
-const TAG: &str = "substring(split_part(image, '@', 1) from ':([^:/]*)$')";
+const IMAGE_TAG: &str = "substring(split_part(image, '@', 1) from ':([^:/]*)$')";
 
 impl Builder<'_> {
-    pub(super) fn postgres_images(&mut self, images: &Images) -> String {
+    pub(super) fn postgres_images(&mut self, images: &ImageFilter) -> String {
         let mut alternatives = Vec::new();
         for pattern in &images.patterns {
             let mut tests = vec![self.glob(
                 if pattern.is_normalized {
-                    NORMALIZED
+                    NORMALIZED_IMAGE
                 } else {
                     "image"
                 },
-                &pattern.forms,
+                &pattern.name_patterns,
             )];
             tests.extend(pattern.tag.as_ref().map(|tag| {
                 format!(
                     "coalesce({}, {})",
-                    self.comparison(TAG, tag),
+                    self.comparison(IMAGE_TAG, tag),
                     pattern.admits_unversioned
                 )
             }));
             alternatives.push(all(&tests));
         }
-        let (matches, not) = (any(&alternatives), if images.is_other { "NOT" } else { "" });
+        let (matches, not) = (any(&alternatives), if images.is_inverted { "NOT" } else { "" });
         format!(
             "o.images IS NOT NULL AND EXISTS (SELECT FROM unnest(string_to_array(o.images, chr(10))) image WHERE {matches} IS {not} TRUE)"
         )
@@ -53,7 +55,7 @@ impl Builder<'_> {
         let test = match condition {
             Condition::Exists => format!("jsonb_typeof({value}) <> 'null'"),
             Condition::OneOf(patterns) => scalar(self.glob(&text, patterns)),
-            Condition::Other(patterns) => scalar(format!("NOT ({})", self.glob(&text, patterns))),
+            Condition::NoneOf(patterns) => scalar(format!("NOT ({})", self.glob(&text, patterns))),
             Condition::Greater(bound) => scalar(format!(
                 "{} > {}",
                 self.number(&text),
@@ -64,7 +66,7 @@ impl Builder<'_> {
                 self.number(&text),
                 self.bind(Param::Real(*bound))
             )),
-            Condition::Compare(each) => scalar(any(&each
+            Condition::Compare(comparisons) => scalar(any(&comparisons
                 .iter()
                 .map(|it| self.comparison(&text, it))
                 .collect::<Vec<_>>())),
@@ -75,7 +77,7 @@ impl Builder<'_> {
         } else {
             "[*]"
         };
-        let path = self.text(&(json_path(path) + suffix));
+        let path = self.bind_text(&(json_path(path) + suffix));
         format!("EXISTS (SELECT FROM jsonb_path_query({root}, {path}::jsonpath) {value} WHERE {test})")
     }
 
@@ -88,13 +90,13 @@ impl Builder<'_> {
     }
 
     /// The scalars at a path below the jsonb `root`, as the text of a JSON array; NULL if there are none.
-    pub(super) fn jsonb_values(&mut self, root: &str, hops: &[Hop]) -> String {
+    pub(super) fn jsonb_values(&mut self, root: &str, segments: &[PathSegment]) -> String {
         let (mut value, mut tables, mut tests) = (root.to_owned(), Vec::new(), Vec::new());
-        for (at, hop) in hops.iter().enumerate() {
-            let path = self.text(&(json_path(&hop.path) + "[*]"));
+        for (at, segment) in segments.iter().enumerate() {
+            let path = self.bind_text(&(json_path(&segment.path) + "[*]"));
             tables.push(format!("jsonb_path_query({value}, {path}::jsonpath) hop{at}"));
             value = format!("hop{at}");
-            tests.push(self.jsonb_clauses(&value, &hop.selector, 0));
+            tests.push(self.jsonb_clauses(&value, &segment.selector, 0));
         }
         tests.push(format!("jsonb_typeof({value}) NOT IN ('object', 'array')"));
         format!(
@@ -112,21 +114,22 @@ impl Builder<'_> {
             version,
             time,
         } = comparison;
-        let mut forms = Vec::new();
-        let mut form = |pattern: &str, value: &str, bound: Param| {
-            let (pattern, bound) = (self.text(pattern), self.bind(bound));
-            forms.push(format!(
+        let mut typed_comparisons = Vec::new();
+        let mut add_comparison = |pattern: &str, value: &str, bound: Param| {
+            let (pattern, bound) = (self.bind_text(pattern), self.bind(bound));
+            typed_comparisons.push(format!(
                 "(SELECT {value} {operator} {bound} FROM regexp_match({text} COLLATE \"C\", {pattern}) m WHERE m IS NOT NULL)"
             ));
         };
         if let Some(bound) = quantity {
+            // `m` holds the regex groups. The suffixes are listed by ascending power, with `_` for no suffix.
             let value = "(m[1] || coalesce(m[2], 'e' || 3 * (strpos('num_kMGTPE', m[3]) - 4), ''))::float8
                 * 1024::float8 ^ coalesce(strpos('KMGTPE', m[4]), 0)";
-            form(QUANTITY, value, Param::Real(*bound));
+            add_comparison(QUANTITY, value, Param::Real(*bound));
         }
         if let Some(bound) = version {
             let value = "string_to_array(coalesce(m[1], m[2]) || '.0.0.0', '.')::bigint[]";
-            form(
+            add_comparison(
                 VERSION,
                 &format!("({value})[1:{}]", bound.len()),
                 Param::Integers(bound.clone()),
@@ -135,9 +138,9 @@ impl Builder<'_> {
         if let Some(bound) = time {
             let value = "(extract(epoch FROM (m[1] || '-01' || m[3] || m[4])::timestamptz) * 1000000)::bigint
                 + (m[2]::bigint - 1) * 86400000000";
-            form(TIMESTAMP, value, Param::Integer(*bound));
+            add_comparison(TIMESTAMP, value, Param::Integer(*bound));
         }
-        format!("coalesce({})", forms.join(", "))
+        format!("coalesce({})", typed_comparisons.join(", "))
     }
 }
 

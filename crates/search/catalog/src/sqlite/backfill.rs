@@ -1,14 +1,17 @@
 //! Derives the columns and the summaries of the objects that an earlier schema stored. Each transaction records how far
 //! it got, so an interrupted backfill continues at the next start.
+//!
+//! `search_postings` is an inverted index from terms to objects. A term is the hash of a label, or of a summary: a
+//! distinct combination of resource type, kind, health, status and images, stored in `search_summaries`.
 
 use rusqlite::{Connection, TransactionBehavior};
 
 use super::write::{ADD_POSTING, ADD_SUMMARY, stored_summary, summary, summary_term};
-use crate::record::Columns;
-use crate::{TRANSACTION_ROWS, to_signed};
+use crate::record::ObjectColumns;
+use crate::{MAX_TRANSACTION_ROWS, to_signed};
 
 pub(super) fn run(connection: &mut Connection) -> rusqlite::Result<()> {
-    let mut progress = crate::Backfill::default();
+    let mut progress = crate::BackfillProgress::default();
     loop {
         let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
         let Some(after) = transaction.query_row("SELECT backfill FROM search_state", [], |row| row.get(0))?
@@ -32,12 +35,17 @@ fn backfill_batch(connection: &Connection, after: i64) -> rusqlite::Result<Vec<i
         connection.prepare("UPDATE search_objects SET unhealthy = ?, status = ?, images = ? WHERE id = ?")?;
     let (mut add_summary, mut add_posting) =
         (connection.prepare(ADD_SUMMARY)?, connection.prepare(ADD_POSTING)?);
-    let ids = select.query_map((after, to_signed(TRANSACTION_ROWS)), |row| {
+    let ids = select.query_map((after, to_signed(MAX_TRANSACTION_ROWS)), |row| {
         let text = |column: usize| Ok::<_, rusqlite::Error>(row.get_ref(column)?.as_str()?);
-        let (old, id, columns) = (stored_summary(row)?, row.get(5)?, Columns::from_stored(text(9)?));
+        let (old, id, columns) = (
+            stored_summary(row)?,
+            row.get(5)?,
+            ObjectColumns::from_stored(text(9)?),
+        );
+        let (type_id, kind, ..) = old;
         let new = columns
             .as_ref()
-            .map_or(old, |columns| summary(old.0, old.1, columns));
+            .map_or(old, |columns| summary(type_id, kind, columns));
         let (term, (type_id, kind, unhealthy, status, images)) = (summary_term(new), new);
         add_summary.execute((term, type_id, kind, unhealthy, status, images))?;
         add_posting.execute((type_id, text(6)?, text(7)?, text(8)?, term, id))?;

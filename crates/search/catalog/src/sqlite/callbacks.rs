@@ -1,14 +1,14 @@
 //! The SQL function `callback`, by which SQLite evaluates filters with the code that watches use.
 
 use machinery::raw::Fields;
-use query::{Attribute, FieldPath, Hop, Pattern, Step};
+use query::{Attribute, FieldPath, PathSegment, Pattern, Step};
 use rusqlite::Connection;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::Value as Sql;
 use serde_json::{Value, json};
 
 use crate::record::field_text;
-use crate::sql::{Callback, Grants};
+use crate::sql::{Callback, IndexedGrants};
 
 /// Defines the function for the next statement.
 pub(super) fn register(connection: &Connection, callbacks: Vec<Callback>) -> rusqlite::Result<()> {
@@ -28,12 +28,12 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
     let argument = context.get_raw(1);
     let text = || argument.as_str_or_null();
     Ok(match callback {
-        Callback::Glob(patterns) => text()?.map(|text| Pattern::any(patterns, text)).into(),
-        Callback::Images(images) => text()?
+        Callback::Glob(patterns) => text()?.map(|text| Pattern::any_matches(patterns, text)).into(),
+        Callback::ImageFilter(images) => text()?
             .map(|text| text.lines().any(|line| images.matches(line)))
             .into(),
         Callback::Status(patterns) => text()?
-            .map(|status| query::status_words(status).any(|word| Pattern::any(patterns, word)))
+            .map(|status| query::status_words(status).any(|word| Pattern::any_matches(patterns, word)))
             .into(),
         Callback::Labels(terms) => terms_of(argument.as_blob()?)
             .any(|term| terms.contains(&term))
@@ -44,9 +44,9 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
         Callback::FieldText(path) => descend(argument.as_str()?, path)
             .and_then(|(value, rest)| field_text(rest, &value))
             .into(),
-        Callback::FieldValues(hops) => field_values(argument.as_str()?, hops).into(),
+        Callback::FieldValues(segments) => field_values(argument.as_str()?, segments).into(),
         Callback::SortText => text()?.map(query::sort_text).into(),
-        Callback::Number => text()?.and_then(query::number).into(),
+        Callback::Number => text()?.and_then(query::parse_number).into(),
         Callback::Granted(grants) => is_granted(
             grants,
             argument.as_str()?,
@@ -68,8 +68,8 @@ fn descend<'a>(mut json: &str, path: &'a FieldPath) -> Option<(Value, &'a [Step]
     Some((serde_json::from_str(json).ok()?, steps))
 }
 
-fn field_values(json: &str, hops: &[Hop]) -> Option<String> {
-    let path = &hops.first()?.path;
+fn field_values(json: &str, segments: &[PathSegment]) -> Option<String> {
+    let path = &segments.first()?.path;
     let (mut object, rest) = descend(json, path)?;
     // Build an object with only the subtree that the path reads.
     for step in path.steps().iter().rev().skip(rest.len()) {
@@ -77,10 +77,10 @@ fn field_values(json: &str, hops: &[Hop]) -> Option<String> {
             object = Value::from_iter([(key.clone(), object)]);
         }
     }
-    Some(json!(Attribute::Field(hops.to_vec()).values("", &object)).to_string())
+    Some(json!(Attribute::Field(segments.to_vec()).values("", &object)).to_string())
 }
 
-fn is_granted(grants: &Grants, cluster: &str, type_id: i64, namespace: &str) -> bool {
+fn is_granted(grants: &IndexedGrants, cluster: &str, type_id: i64, namespace: &str) -> bool {
     let mut rules = grants
         .clusters
         .get(cluster)

@@ -4,7 +4,7 @@ use futures::FutureExt as _;
 use rusqlite::{Connection, TransactionBehavior, params_from_iter};
 
 use super::read;
-use crate::history::{Cells, Session};
+use crate::history::{Session, SqlRow};
 use crate::sql::{Dialect, Statement};
 use crate::{Error, Retention};
 
@@ -24,7 +24,7 @@ pub(super) fn trim(
     Ok(has_more)
 }
 
-impl Cells for rusqlite::Row<'_> {
+impl SqlRow for rusqlite::Row<'_> {
     fn integer(&self, column: usize) -> Result<i64, Error> {
         Ok(self.get(column)?)
     }
@@ -40,7 +40,7 @@ impl Session for &Connection {
     async fn each_row(
         &mut self,
         statement: Statement,
-        mut on_row: impl FnMut(&dyn Cells) -> Result<bool, Error> + Send,
+        mut on_row: impl FnMut(&dyn SqlRow) -> Result<bool, Error> + Send,
     ) -> Result<(), Error> {
         read::each_row(self, statement, |row| on_row(row))
     }

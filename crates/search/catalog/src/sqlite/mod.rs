@@ -18,8 +18,8 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::{
-    Batch, Catalog, Counts, Cursor, Error, Events, History, Page, Retention, Row, SCHEMA_VERSION, Stream,
-    TRANSACTION_ROWS, Written, sql, to_signed,
+    Batch, Catalog, Counts, Cursor, Error, Events, History, MAX_TRANSACTION_ROWS, ObjectRow, Page,
+    ResourceStream, Retention, SCHEMA_VERSION, WriteCounts, sql, to_signed,
 };
 use write::Job;
 
@@ -61,7 +61,7 @@ struct Readers {
 impl Sqlite {
     pub(crate) async fn open(path: &Path, timeout: Duration, env: clock::Env) -> Result<Self, Error> {
         let (jobs, queue) = mpsc::channel();
-        let (owned_path, start) = (path.to_owned(), crate::start_sequence(&env));
+        let (owned_path, start) = (path.to_owned(), crate::initial_sequence_sql(&env));
         let (connection, sequence) = run_blocking(move || open_and_migrate(&owned_path, &start)).await?;
         let (sender, sequence) = watch::channel(sequence);
         let thread = std::thread::Builder::new().name("search-writer".into());
@@ -154,7 +154,7 @@ fn connect(path: &Path, settings: &str) -> rusqlite::Result<Connection> {
 }
 
 /// Creates or migrates the file; returns the writer's connection and the newest sequence number.
-fn open_and_migrate(path: &Path, start_sequence: &str) -> Result<(Connection, u64), Error> {
+fn open_and_migrate(path: &Path, initial_sequence_sql: &str) -> Result<(Connection, u64), Error> {
     let unusable =
         |error: &dyn std::fmt::Display| Error::Config(format!("cannot use {}: {error}", path.display()));
     create_private_file(path).map_err(|error| unusable(&error))?;
@@ -174,9 +174,9 @@ fn open_and_migrate(path: &Path, start_sequence: &str) -> Result<(Connection, u6
         transaction.execute_batch(migration)?;
     }
     if !exists {
-        transaction.execute_batch(start_sequence)?;
+        transaction.execute_batch(initial_sequence_sql)?;
     }
-    let sequence = number(sql::STATE)?;
+    let sequence = number(sql::SELECT_STATE)?;
     transaction.commit()?;
     backfill::run(&mut connection)?;
     Ok((connection, sequence.cast_unsigned()))
@@ -196,21 +196,21 @@ fn create_private_file(path: &Path) -> std::io::Result<()> {
 }
 
 impl Catalog for Sqlite {
-    fn write(&self, batch: Batch) -> BoxFuture<'_, Result<Written, Error>> {
+    fn write(&self, batch: Batch) -> BoxFuture<'_, Result<WriteCounts, Error>> {
         Box::pin(async move {
             let batch = batch.validate()?;
             self.submit(|reply| Job::Write(Box::new(batch), reply)).await
         })
     }
 
-    fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(Stream, Cursor)>, Error>> {
+    fn streams(&self, cluster: Option<&str>) -> BoxFuture<'_, Result<Vec<(ResourceStream, Cursor)>, Error>> {
         let cluster = cluster.map(str::to_owned);
         self.read(move |connection| read::streams(connection, cluster))
     }
 
     fn keys(
         &self,
-        stream: &Stream,
+        stream: &ResourceStream,
         after: Option<&(String, String)>,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<(String, String)>, Error>> {
@@ -218,11 +218,11 @@ impl Catalog for Sqlite {
         self.read(move |connection| read::keys(connection, &stream, &after, limit))
     }
 
-    fn remove(&self, stream: &Stream) -> BoxFuture<'_, Result<(), Error>> {
+    fn remove_stream(&self, stream: &ResourceStream) -> BoxFuture<'_, Result<(), Error>> {
         let stream = stream.clone();
         Box::pin(async move {
             crate::clear_stream(self, &stream).await?;
-            let Stream { cluster, gvr } = stream;
+            let ResourceStream { cluster, gvr } = stream;
             let params = [gvr.group, gvr.version, gvr.resource, cluster].map(Into::into);
             self.execute(&sql::delete_empty_stream(), params.into())
                 .await
@@ -230,7 +230,12 @@ impl Catalog for Sqlite {
         })
     }
 
-    fn get(&self, stream: &Stream, namespace: &str, name: &str) -> BoxFuture<'_, Result<Option<Row>, Error>> {
+    fn get(
+        &self,
+        stream: &ResourceStream,
+        namespace: &str,
+        name: &str,
+    ) -> BoxFuture<'_, Result<Option<ObjectRow>, Error>> {
         let (stream, namespace, name) = (Arc::new(stream.clone()), namespace.to_owned(), name.to_owned());
         self.read(move |connection| read::get(connection, &stream, &namespace, &name))
     }
@@ -257,12 +262,12 @@ impl Catalog for Sqlite {
 
     fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>> {
         async move {
-            self.execute(sql::RAISE_COMPACTED, vec![to_signed(keep).into()])
+            self.execute(sql::ADVANCE_COMPACTION_POINT, vec![to_signed(keep).into()])
                 .await?;
             while self
-                .execute(sql::TRIM_JOURNAL, vec![to_signed(TRANSACTION_ROWS).into()])
+                .execute(sql::TRIM_JOURNAL, vec![to_signed(MAX_TRANSACTION_ROWS).into()])
                 .await?
-                == TRANSACTION_ROWS
+                == MAX_TRANSACTION_ROWS
             {}
             Ok(())
         }
@@ -285,7 +290,7 @@ impl Catalog for Sqlite {
     }
 
     /// Always succeeds, because SQLite is embedded.
-    fn check(&self) -> Result<(), Error> {
+    fn check_health(&self) -> Result<(), Error> {
         Ok(())
     }
 }

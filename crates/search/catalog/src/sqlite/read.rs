@@ -1,4 +1,7 @@
 //! Read queries. Each runs in one transaction, on a blocking thread.
+//!
+//! `search_postings` is an inverted index from terms to objects. A term is the hash of a label, or of a summary: a
+//! distinct combination of resource type, kind, health, status and images, stored in `search_summaries`.
 
 use std::sync::Arc;
 
@@ -10,11 +13,11 @@ use serde_json::json;
 
 use super::callbacks;
 use crate::count::CountsBuilder;
-use crate::journal::{EventsBuilder, Version};
-use crate::page::{self, PageBuilder, Snapshot, Stored};
+use crate::journal::{EventsBuilder, JournalRow};
+use crate::page::{self, BorrowedRow, PageBuilder, Snapshot};
 use crate::record::label_term;
-use crate::sql::{self, Dialect, Driver, Param, Statement};
-use crate::{Counts, Cursor, Error, Events, Page, Row, Stream, to_signed};
+use crate::sql::{self, Dialect, IndexLookup, Param, Statement};
+use crate::{Counts, Cursor, Error, Events, ObjectRow, Page, ResourceStream, to_signed};
 
 /// The maximum number of postings counted when estimating a filter's selectivity.
 const SELECTIVITY_SAMPLE: i64 = 5_000;
@@ -22,20 +25,23 @@ const SELECTIVITY_SAMPLE: i64 = 5_000;
 pub(super) fn streams(
     connection: &Connection,
     cluster: Option<String>,
-) -> Result<Vec<(Stream, Cursor)>, Error> {
+) -> Result<Vec<(ResourceStream, Cursor)>, Error> {
     let condition = if cluster.is_some() {
         "WHERE s.cluster = ?"
     } else {
         ""
     };
-    let mut statement = connection.prepare(&format!("{} {condition} ORDER BY 1, 2, 3, 4", sql::STREAMS))?;
+    let mut statement = connection.prepare(&format!(
+        "{} {condition} ORDER BY 1, 2, 3, 4",
+        sql::SELECT_STREAMS
+    ))?;
     let rows = statement.query_map(params_from_iter(cluster), |row| {
         let cursor = Cursor {
             resource_version: row.get(4)?,
             fingerprint: row.get(5)?,
         };
         Ok((
-            Stream {
+            ResourceStream {
                 cluster: row.get(0)?,
                 gvr: gvr(row)?,
             },
@@ -55,11 +61,11 @@ fn gvr(row: &rusqlite::Row<'_>) -> rusqlite::Result<Gvr> {
 
 pub(super) fn keys(
     connection: &Connection,
-    stream: &Stream,
+    stream: &ResourceStream,
     after: &(String, String),
     limit: usize,
 ) -> Result<Vec<(String, String)>, Error> {
-    let Stream { cluster, gvr } = stream;
+    let ResourceStream { cluster, gvr } = stream;
     let params = (
         &gvr.group,
         &gvr.version,
@@ -69,17 +75,17 @@ pub(super) fn keys(
         &after.1,
         to_signed(limit),
     );
-    let mut statement = connection.prepare(&sql::keys())?;
+    let mut statement = connection.prepare(&sql::select_keys())?;
     let rows = statement.query_map(params, |row| Ok((row.get(0)?, row.get(1)?)))?;
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
 pub(super) fn get(
     connection: &Connection,
-    stream: &Arc<Stream>,
+    stream: &Arc<ResourceStream>,
     namespace: &str,
     name: &str,
-) -> Result<Option<Row>, Error> {
+) -> Result<Option<ObjectRow>, Error> {
     let gvr = &stream.gvr;
     let params = (
         &gvr.group,
@@ -89,8 +95,8 @@ pub(super) fn get(
         namespace,
         name,
     );
-    let row = connection.query_row(&sql::get(), params, |row| {
-        Ok(Row {
+    let row = connection.query_row(&sql::select_object(), params, |row| {
+        Ok(ObjectRow {
             stream: Arc::clone(stream),
             kind: row.get_ref(0)?.as_str()?.into(),
             sequence: row.get::<_, i64>(1)?.cast_unsigned(),
@@ -101,8 +107,9 @@ pub(super) fn get(
 }
 
 fn snapshot(connection: &Connection) -> Result<Snapshot, Error> {
-    let (sequence, compacted) = connection.query_row(sql::STATE, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    let mut statement = connection.prepare(sql::TYPES)?;
+    let (sequence, compacted) =
+        connection.query_row(sql::SELECT_STATE, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    let mut statement = connection.prepare(sql::SELECT_TYPES)?;
     let types = statement
         .query_map([], |row| Ok((row.get(0)?, gvr(row)?)))?
         .collect::<Result<_, _>>()?;
@@ -115,19 +122,19 @@ fn snapshot(connection: &Connection) -> Result<Snapshot, Error> {
 
 pub(super) fn list(connection: &Connection, query: &Query) -> Result<Page, Error> {
     let snapshot = snapshot(connection)?;
-    let driver = choose_driver(connection, &snapshot, query)?;
+    let lookup = choose_index_lookup(connection, &snapshot, query)?;
     let mut page = PageBuilder::new(query, &snapshot);
     let mut fetch = connection.prepare(&format!(
         "SELECT {} FROM search_objects o WHERE o.id = ?",
-        page::COLUMNS
+        page::OBJECT_COLUMNS
     ))?;
     each_row(
         connection,
-        sql::select(Dialect::Sqlite, &snapshot, query, driver.as_ref()),
+        sql::select(Dialect::Sqlite, &snapshot, query, lookup.as_ref()),
         |id_row| {
             let mut rows = fetch.query([id_row.get::<_, i64>(0)?])?;
             let row = rows.next()?.ok_or(rusqlite::Error::QueryReturnedNoRows)?;
-            page.push(&Stored {
+            page.push(&BorrowedRow {
                 cluster: row.get_ref(0)?.as_str()?,
                 namespace: row.get_ref(1)?.as_str()?,
                 name: row.get_ref(2)?.as_str()?,
@@ -142,7 +149,7 @@ pub(super) fn list(connection: &Connection, query: &Query) -> Result<Page, Error
     if page.needs_count() {
         each_row(
             connection,
-            sql::count(Dialect::Sqlite, &snapshot, query, driver.as_ref()),
+            sql::count(Dialect::Sqlite, &snapshot, query, lookup.as_ref()),
             |row| {
                 count = row.get(0)?;
                 Ok(false)
@@ -154,14 +161,14 @@ pub(super) fn list(connection: &Connection, query: &Query) -> Result<Page, Error
 
 pub(super) fn count(connection: &Connection, query: &Query) -> Result<Counts, Error> {
     let snapshot = snapshot(connection)?;
-    let mut driver = choose_driver(connection, &snapshot, query)?;
-    if driver.is_none() && query.owner.is_none() && !sql::counts_by_field(query) {
-        driver = Some(summaries(connection, &snapshot, query, Vec::new())?);
+    let mut lookup = choose_index_lookup(connection, &snapshot, query)?;
+    if lookup.is_none() && query.owner.is_none() && !sql::counts_by_field(query) {
+        lookup = Some(summary_lookup(connection, &snapshot, query, Vec::new())?);
     }
     let mut counts = CountsBuilder::new(query);
     each_row(
         connection,
-        sql::groups(Dialect::Sqlite, &snapshot, query, driver.as_ref()),
+        sql::groups(Dialect::Sqlite, &snapshot, query, lookup.as_ref()),
         |row| {
             let columns = (1..=query.count_by.len()).map(|at| Ok(row.get_ref(at)?.as_str_or_null()?));
             counts.push(row.get(0)?, &columns.collect::<Result<Vec<_>, Error>>()?)?;
@@ -173,55 +180,55 @@ pub(super) fn count(connection: &Connection, query: &Query) -> Result<Counts, Er
 
 /// Chooses the most selective filter to drive the query: one label filter, or all summary filters. Owner searches have
 /// none.
-fn choose_driver(
+fn choose_index_lookup(
     connection: &Connection,
     snapshot: &Snapshot,
     query: &Query,
-) -> Result<Option<Driver>, Error> {
+) -> Result<Option<IndexLookup>, Error> {
     if query.owner.is_some() {
         return Ok(None);
     }
-    let (mut drivers, mut on_summary) = (Vec::new(), Vec::new());
+    let (mut lookups, mut summary_filters) = (Vec::new(), Vec::new());
     for (position, filter) in query.filters.iter().enumerate() {
         if let (Test::Label(key, values), false) = (&filter.test, filter.negated) {
-            drivers.push(Driver {
+            lookups.push(IndexLookup {
                 filters: vec![position],
                 terms: values.iter().map(|value| label_term(key, value)).collect(),
                 is_summary: false,
             });
         } else if sql::reads_only_summary(&filter.test) {
-            on_summary.push(position);
+            summary_filters.push(position);
         }
     }
-    if !on_summary.is_empty() {
-        drivers.push(summaries(connection, snapshot, query, on_summary)?);
+    if !summary_filters.is_empty() {
+        lookups.push(summary_lookup(connection, snapshot, query, summary_filters)?);
     }
-    if drivers.len() < 2 {
-        return Ok(drivers.pop());
+    if lookups.len() < 2 {
+        return Ok(lookups.pop());
     }
     let mut sample = connection.prepare("SELECT count(*) FROM (SELECT 1 FROM search_postings WHERE term IN (SELECT value FROM json_each(?)) LIMIT ?)")?;
     let (mut best, mut fewest) = (None, SELECTIVITY_SAMPLE);
-    for driver in drivers {
-        let count: i64 = sample.query_row((json!(driver.terms).to_string(), fewest), |row| row.get(0))?;
+    for lookup in lookups {
+        let count: i64 = sample.query_row((json!(lookup.terms).to_string(), fewest), |row| row.get(0))?;
         if best.is_none() || count < fewest {
-            (best, fewest) = (Some(driver), count);
+            (best, fewest) = (Some(lookup), count);
         }
     }
     Ok(best)
 }
 
-fn summaries(
+fn summary_lookup(
     connection: &Connection,
     snapshot: &Snapshot,
     query: &Query,
     filters: Vec<usize>,
-) -> Result<Driver, Error> {
+) -> Result<IndexLookup, Error> {
     let mut terms = Vec::new();
     each_row(connection, sql::summaries(snapshot, query, &filters), |row| {
         terms.push(row.get(0)?);
         Ok(true)
     })?;
-    Ok(Driver {
+    Ok(IndexLookup {
         filters,
         terms,
         is_summary: true,
@@ -237,7 +244,7 @@ pub(super) fn events(
     let snapshot = snapshot(connection)?;
     let mut events = EventsBuilder::new(&snapshot, after, limit)?;
     each_row(connection, events.statement(Dialect::Sqlite, resources), |row| {
-        events.push(&Version {
+        events.push(&JournalRow {
             sequence: row.get(0)?,
             is_new: row.get(1)?,
             cluster: row.get_ref(2)?.as_str()?,

@@ -1,4 +1,7 @@
 //! The writer thread. Batches that wait while it commits share the next commit.
+//!
+//! `search_postings` is an inverted index from terms to objects. A term is the hash of a label, or of a summary: a
+//! distinct combination of resource type, kind, health, status and images, stored in `search_summaries`.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc;
@@ -12,13 +15,13 @@ use tokio::sync::{oneshot, watch};
 
 use super::callbacks::terms_of;
 use super::history;
-use crate::record::{Columns, hash};
-use crate::{Batch, Change, Cursor, Error, Retention, TRANSACTION_ROWS, Written, sql};
+use crate::record::{ObjectColumns, hash};
+use crate::{Batch, Change, Cursor, Error, MAX_TRANSACTION_ROWS, Retention, WriteCounts, sql};
 
 type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
 pub(super) enum Job {
-    Write(Box<Batch>, Reply<Written>),
+    Write(Box<Batch>, Reply<WriteCounts>),
     Execute(String, Vec<Value>, Reply<usize>),
     Trim(Retention, jiff::Timestamp, Reply<bool>),
 }
@@ -34,7 +37,7 @@ pub(super) fn run(
         let (mut batches, mut replies, mut changes) = (Vec::new(), Vec::new(), 0);
         for job in std::iter::once(first)
             .chain(queue.try_iter())
-            .take(TRANSACTION_ROWS)
+            .take(MAX_TRANSACTION_ROWS)
         {
             match job {
                 Job::Write(batch, reply) => {
@@ -55,7 +58,7 @@ pub(super) fn run(
                     );
                 }
             }
-            if changes >= TRANSACTION_ROWS {
+            if changes >= MAX_TRANSACTION_ROWS {
                 break;
             }
         }
@@ -80,7 +83,7 @@ fn commit(
     batches: &[Batch],
     last_commit: u64,
     now: i64,
-) -> Result<(Vec<Option<Written>>, u64), Error> {
+) -> Result<(Vec<Option<WriteCounts>>, u64), Error> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     let mut writer = Writer::new(&transaction, now)?;
     let before = writer.sequence;
@@ -90,9 +93,15 @@ fn commit(
         .collect::<Result<_, _>>()?;
     let mut sequence = writer.sequence;
     drop(writer);
-    let pairs = batches.iter().zip(&written);
-    let pairs = Vec::from_iter(pairs.filter_map(|(batch, written)| Some((batch, (*written)?))));
-    history::expect_ready(crate::history::record(&mut &*transaction, &pairs, before, now))?;
+    let written_batches = batches.iter().zip(&written);
+    let written_batches =
+        Vec::from_iter(written_batches.filter_map(|(batch, written)| Some((batch, (*written)?))));
+    history::expect_ready(crate::history::record(
+        &mut &*transaction,
+        &written_batches,
+        before,
+        now,
+    ))?;
     if written.contains(&None) || before < crate::to_signed(last_commit) {
         sequence = crate::restart_sequence(sequence, now);
         transaction.execute("UPDATE search_state SET compacted = ?1", [sequence])?;
@@ -106,9 +115,9 @@ fn commit(
 }
 
 /// A row's type, cluster, namespace and name.
-type Key<'a> = (i64, &'a str, &'a str, &'a str);
+type RowKey<'a> = (i64, &'a str, &'a str, &'a str);
 
-struct Existing {
+struct ExistingRow {
     id: i64,
     digest: i64,
     labels: Vec<i64>,
@@ -118,7 +127,7 @@ struct Existing {
 /// A row of `search_summaries`: type, kind, whether unhealthy, status and images.
 pub(super) type Summary<'a> = (i64, &'a str, bool, Option<&'a str>, Option<&'a str>);
 
-pub(super) fn summary<'a>(type_id: i64, kind: &'a str, columns: &'a Columns) -> Summary<'a> {
+pub(super) fn summary<'a>(type_id: i64, kind: &'a str, columns: &'a ObjectColumns) -> Summary<'a> {
     (
         type_id,
         kind,
@@ -156,8 +165,8 @@ struct Writer<'a> {
     add_stream: Statement<'a>,
     find_cursor: Statement<'a>,
     set_cursor: Statement<'a>,
-    find: Statement<'a>,
-    archive: Statement<'a>,
+    find_object: Statement<'a>,
+    copy_to_journal: Statement<'a>,
     delete: Statement<'a>,
     insert: Statement<'a>,
     update: Statement<'a>,
@@ -169,35 +178,39 @@ struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     fn new(connection: &'a Connection, now: i64) -> rusqlite::Result<Self> {
-        const CONTENT: &str = "sequence, digest, kind, uid, owner_uid, resource_version, created_at, deleted_at, synced_at, labels, images, status, unhealthy, searchable, object";
-        const VALUES: &str = "?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?";
-        const KEY: &str = "type = ?1 AND cluster = ?2 AND namespace = ?3 AND name = ?4";
+        const CONTENT_COLUMNS: &str = "sequence, digest, kind, uid, owner_uid, resource_version, created_at, deleted_at, synced_at, labels, images, status, unhealthy, searchable, object";
+        const CONTENT_PLACEHOLDERS: &str = "?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?";
+        const KEY_CONDITION: &str = "type = ?1 AND cluster = ?2 AND namespace = ?3 AND name = ?4";
         let prepare = |text: &str| connection.prepare(text);
         Ok(Self {
             now,
-            sequence: connection.query_row(sql::STATE, [], |row| row.get(0))?,
-            find_type: prepare(&format!("SELECT {}", sql::TYPE_ID))?,
+            sequence: connection.query_row(sql::SELECT_STATE, [], |row| row.get(0))?,
+            find_type: prepare(&format!("SELECT {}", sql::SELECT_TYPE_ID))?,
             add_type: prepare(r#"INSERT INTO search_types ("group", version, resource) VALUES (?, ?, ?)"#)?,
             add_stream: prepare("INSERT OR IGNORE INTO search_streams (cluster, type) VALUES (?, ?)")?,
             find_cursor: prepare(
                 "SELECT resource_version, fingerprint FROM search_streams WHERE cluster = ? AND type = ?",
             )?,
             set_cursor: prepare("INSERT OR REPLACE INTO search_streams VALUES (?, ?, ?, ?)")?,
-            find: prepare(&format!(
-                "SELECT type, kind, unhealthy, status, images, id, digest, labels FROM search_objects WHERE {KEY}"
+            find_object: prepare(&format!(
+                "SELECT type, kind, unhealthy, status, images, id, digest, labels \
+                 FROM search_objects WHERE {KEY_CONDITION}"
             ))?,
-            archive: prepare(
+            copy_to_journal: prepare(
                 "INSERT INTO search_journal SELECT ?, sequence, type, cluster, object FROM search_objects WHERE id = ?",
             )?,
             delete: prepare("DELETE FROM search_objects WHERE id = ?")?,
             insert: prepare(&format!(
-                "INSERT INTO search_objects ({CONTENT}, type, cluster, namespace, name) VALUES ({VALUES}, ?, ?, ?, ?)"
+                "INSERT INTO search_objects ({CONTENT_COLUMNS}, type, cluster, namespace, name) \
+                 VALUES ({CONTENT_PLACEHOLDERS}, ?, ?, ?, ?)"
             ))?,
             update: prepare(&format!(
-                "UPDATE search_objects SET ({CONTENT}) = ({VALUES}) WHERE id = ?"
+                "UPDATE search_objects SET ({CONTENT_COLUMNS}) = ({CONTENT_PLACEHOLDERS}) WHERE id = ?"
             ))?,
             add_posting: prepare(ADD_POSTING)?,
-            delete_posting: prepare(&format!("DELETE FROM search_postings WHERE {KEY} AND term = ?5"))?,
+            delete_posting: prepare(&format!(
+                "DELETE FROM search_postings WHERE {KEY_CONDITION} AND term = ?5"
+            ))?,
             add_summary: prepare(ADD_SUMMARY)?,
             delete_summary: prepare(
                 "DELETE FROM search_summaries WHERE term = ?1 AND NOT EXISTS (SELECT 1 FROM search_postings WHERE term = ?1)",
@@ -205,11 +218,11 @@ impl<'a> Writer<'a> {
         })
     }
 
-    fn write_batch(&mut self, batch: &Batch) -> rusqlite::Result<Option<Written>> {
+    fn write_batch(&mut self, batch: &Batch) -> rusqlite::Result<Option<WriteCounts>> {
         let (cluster, gvr) = (batch.stream.cluster.as_str(), &batch.stream.gvr);
         let resource = [&gvr.group, &gvr.version, &gvr.resource];
         let stored_type_id: Option<i64> = self.find_type.query_row(resource, |row| row.get(0))?;
-        if batch.after.is_some() {
+        if batch.expected_cursor.is_some() {
             let read = |row: &rusqlite::Row<'_>| {
                 Ok(Cursor {
                     resource_version: row.get(0)?,
@@ -220,7 +233,7 @@ impl<'a> Writer<'a> {
                 .find_cursor
                 .query_row((cluster, stored_type_id), read)
                 .optional()?
-                != batch.after
+                != batch.expected_cursor
             {
                 return Ok(None);
             }
@@ -233,17 +246,17 @@ impl<'a> Writer<'a> {
             }
             None => self.add_stream.execute((cluster, type_id))?,
         };
-        let mut written = Written::default();
+        let mut written = WriteCounts::default();
         for change in &batch.changes {
             let (namespace, name) = change.key();
             let key = (type_id, cluster, namespace, name);
             let existing = self.read_existing(key)?;
             let (counter, new) = match (change, &existing) {
                 (Change::Delete { .. }, None) => continue,
-                (Change::Put(record), Some(existing)) if existing.digest == record.0.digest => continue,
+                (Change::Put(record), Some(existing)) if existing.digest == record.columns.digest => continue,
                 (Change::Delete { .. }, Some(_)) => (&mut written.deleted, None),
-                (Change::Put(record), Some(_)) => (&mut written.updated, Some(&*record.0)),
-                (Change::Put(record), None) => (&mut written.added, Some(&*record.0)),
+                (Change::Put(record), Some(_)) => (&mut written.updated, Some(&*record.columns)),
+                (Change::Put(record), None) => (&mut written.added, Some(&*record.columns)),
             };
             *counter += 1;
             self.apply_change(key, &batch.kind, existing.as_ref(), new)?;
@@ -251,35 +264,36 @@ impl<'a> Writer<'a> {
         Ok(Some(written))
     }
 
-    fn read_existing(&mut self, key: Key<'_>) -> rusqlite::Result<Option<Existing>> {
+    fn read_existing(&mut self, key: RowKey<'_>) -> rusqlite::Result<Option<ExistingRow>> {
         let read = |row: &rusqlite::Row<'_>| {
-            Ok(Existing {
+            Ok(ExistingRow {
                 id: row.get(5)?,
                 digest: row.get(6)?,
                 labels: terms_of(row.get_ref(7)?.as_blob()?).collect(),
                 summary: summary_term(stored_summary(row)?),
             })
         };
-        self.find.query_row(key, read).optional()
+        self.find_object.query_row(key, read).optional()
     }
 
     fn apply_change(
         &mut self,
-        key: Key<'_>,
+        key: RowKey<'_>,
         kind: &str,
-        old: Option<&Existing>,
-        new: Option<&Columns>,
+        old: Option<&ExistingRow>,
+        new: Option<&ObjectColumns>,
     ) -> rusqlite::Result<()> {
         self.sequence += 1;
         if let Some(old) = old {
-            self.archive.execute([self.sequence, old.id])?;
+            self.copy_to_journal.execute([self.sequence, old.id])?;
         }
         let mut id = old.map_or(0, |old| old.id);
         match new {
             Some(new) => id = self.put(key, kind, old, new)?,
             None => drop(self.delete.execute([id])?),
         }
-        let summary = new.map(|new| summary(key.0, kind, new));
+        let (type_id, cluster, namespace, name) = key;
+        let summary = new.map(|new| summary(type_id, kind, new));
         let (old_term, new_term) = (old.map(|old| old.summary), summary.map(summary_term));
         let before: BTreeSet<i64> = old
             .iter()
@@ -289,11 +303,10 @@ impl<'a> Writer<'a> {
             .collect();
         let after: BTreeSet<i64> = new
             .iter()
-            .flat_map(|new| &new.labels)
+            .flat_map(|new| &new.label_terms)
             .copied()
             .chain(new_term)
             .collect();
-        let (type_id, cluster, namespace, name) = key;
         for term in before.difference(&after) {
             self.delete_posting
                 .execute((type_id, cluster, namespace, name, term))?;
@@ -317,12 +330,16 @@ impl<'a> Writer<'a> {
     /// Writes the row and returns its id.
     fn put(
         &mut self,
-        key: Key<'_>,
+        (type_id, cluster, namespace, name): RowKey<'_>,
         kind: &str,
-        old: Option<&Existing>,
-        new: &Columns,
+        old: Option<&ExistingRow>,
+        new: &ObjectColumns,
     ) -> rusqlite::Result<i64> {
-        let labels: Vec<u8> = new.labels.iter().flat_map(|term| term.to_be_bytes()).collect();
+        let labels: Vec<u8> = new
+            .label_terms
+            .iter()
+            .flat_map(|term| term.to_be_bytes())
+            .collect();
         let content = params![
             self.sequence,
             new.digest,
@@ -347,7 +364,7 @@ impl<'a> Writer<'a> {
                 .map(|_| old.id),
             None => self
                 .insert
-                .insert(&*[content, params![key.0, key.1, key.2, key.3]].concat()),
+                .insert(&*[content, params![type_id, cluster, namespace, name]].concat()),
         }
     }
 }

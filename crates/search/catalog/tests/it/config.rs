@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::harness::{Server, batch, object, open, put, stream, table};
+use crate::harness::{Server, batch, object, open, put, stored_objects, stream};
 
 fn parse(yaml: &str, variables: &[(&str, &str)]) -> Result<StorageConfig, Error> {
     StorageConfig::parse(yaml, &|name| {
@@ -72,7 +72,7 @@ fn reads_clusterpedias_format_and_shows_no_password() {
 
 #[test]
 fn errors_name_the_invalid_key() {
-    for (yaml, fault) in [
+    for (yaml, expected_error) in [
         ("", "type (or DB_TYPE) is required"),
         ("[1]", "must be a mapping"),
         ("type: mysql", "database (or DB_DATABASE) is required for mysql"),
@@ -142,7 +142,7 @@ fn errors_name_the_invalid_key() {
     ] {
         let error = parse(yaml, &[]).unwrap_err().to_string();
         assert!(
-            error.contains(fault) && !error.contains("hunter2"),
+            error.contains(expected_error) && !error.contains("hunter2"),
             "{yaml}: {error}"
         );
     }
@@ -271,7 +271,9 @@ async fn certificates_without_extensions_work_only_without_verification() {
 
 #[tokio::test]
 async fn libpqs_parameters_are_honoured_or_ignored() {
-    let Some(server) = Server::shared() else { return };
+    let Some(server) = Server::shared_postgres() else {
+        return;
+    };
     server.database("libpq").await;
     let (port, passfile) = (server.port, tempfile::NamedTempFile::new().unwrap());
     let lines = format!(
@@ -344,10 +346,15 @@ async fn start_mock_pooler(server: u16) -> u16 {
 
 #[tokio::test]
 async fn session_settings_apply_to_every_statement_behind_a_pooler() {
-    let Some(server) = Server::shared() else { return };
+    let Some(server) = Server::shared_postgres() else {
+        return;
+    };
     server.database("pooled").await;
-    let direct = server.client("pooled").await;
-    direct.batch_execute(r#"CREATE SCHEMA "it's\odd""#).await.unwrap();
+    let raw_client = server.client("pooled").await;
+    raw_client
+        .batch_execute(r#"CREATE SCHEMA "it's\odd""#)
+        .await
+        .unwrap();
     let params = json!({"search_path": r#""it's\odd", absent"#, "TimeZone": "Asia/Shanghai"});
     let overrides =
         json!({"port": start_mock_pooler(server.port).await, "sslMode": "disable", "params": params});
@@ -357,15 +364,19 @@ async fn session_settings_apply_to_every_statement_behind_a_pooler() {
         .write(batch("a", "nodes", [put(&object("", "n", json!({})))]))
         .await
         .unwrap();
-    assert_eq!(table(&*catalog).await.len(), 1);
+    assert_eq!(stored_objects(&*catalog).await.len(), 1);
     assert_eq!(catalog.keys(&nodes, None, 9).await.unwrap().len(), 1);
     assert!(catalog.get(&nodes, "", "n").await.unwrap().is_some());
     catalog.compact(0).await.unwrap();
-    catalog.remove(&nodes).await.unwrap();
+    catalog.remove_stream(&nodes).await.unwrap();
     assert!(catalog.streams(None).await.unwrap().is_empty());
     let schemas = "SELECT schemaname::text FROM pg_tables WHERE tablename = 'search_state'";
     assert_eq!(
-        direct.query_one(schemas, &[]).await.unwrap().get::<_, &str>(0),
+        raw_client
+            .query_one(schemas, &[])
+            .await
+            .unwrap()
+            .get::<_, &str>(0),
         r"it's\odd"
     );
 }

@@ -56,6 +56,7 @@ pub(crate) async fn counts_agree_with_lists(catalog: &dyn Catalog) {
     catalog.write(batch("a", "pods", pods)).await.unwrap();
     let node = put(&object("", "node", json!({})));
     catalog.write(batch("b", "nodes", [node])).await.unwrap();
+    // The expected text is `TOTAL: VALUES=COUNT ...`, with `-` for an absent value.
     for (url, expected) in [
         (
             "countBy=image&limit=1",

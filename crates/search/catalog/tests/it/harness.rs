@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::testdb::{DatabaseServer, Engine};
 use bytes::Bytes;
-use catalog::{Batch, Catalog, Change, Error, Record, Row, StorageConfig, Stream};
+use catalog::{Batch, Catalog, Change, Error, ObjectRecord, ObjectRow, ResourceStream, StorageConfig};
 use query::{Context, Gvr, Query, ResourceFilter};
 use serde_json::Value;
 
@@ -31,11 +31,11 @@ impl From<Arc<DatabaseServer>> for Server {
 
 impl Server {
     /// The PostgreSQL server that the tests share.
-    pub(crate) fn shared() -> Option<Self> {
-        Self::of(Engine::Postgres)
+    pub(crate) fn shared_postgres() -> Option<Self> {
+        Self::shared(Engine::Postgres)
     }
 
-    pub(crate) fn of(engine: Engine) -> Option<Self> {
+    pub(crate) fn shared(engine: Engine) -> Option<Self> {
         DatabaseServer::shared(engine).map(Self::from)
     }
 
@@ -78,7 +78,7 @@ impl Server {
 /// Waits until the catalog's health satisfies `condition`.
 pub(crate) async fn await_health(catalog: &dyn Catalog, condition: fn(&Result<(), Error>) -> bool) {
     let polling = async {
-        while !condition(&catalog.check()) {
+        while !condition(&catalog.check_health()) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -100,8 +100,8 @@ pub(crate) fn gvr(resource: &str) -> Gvr {
     }
 }
 
-pub(crate) fn stream(cluster: &str, resource: &str) -> Stream {
-    Stream {
+pub(crate) fn stream(cluster: &str, resource: &str) -> ResourceStream {
+    ResourceStream {
         cluster: cluster.into(),
         gvr: gvr(resource),
     }
@@ -117,7 +117,7 @@ pub(crate) fn object(namespace: &str, name: &str, mut rest: Value) -> Value {
 }
 
 pub(crate) fn put(object: &Value) -> Change {
-    Change::Put(Record::new(object).unwrap())
+    Change::Put(ObjectRecord::new(object).unwrap())
 }
 
 pub(crate) fn delete(namespace: &str, name: &str) -> Change {
@@ -134,7 +134,7 @@ pub(crate) fn batch(cluster: &str, resource: &str, changes: impl IntoIterator<It
         kind,
         changes: changes.into_iter().collect(),
         cursor: None,
-        after: None,
+        expected_cursor: None,
         history: None,
     }
 }
@@ -152,14 +152,14 @@ pub(crate) fn query(url: &str) -> Query {
         raw_sql: true,
         parameterized_sql: true,
         remaining_count_by_default: false,
-        kinds: &|word| vec![ResourceFilter::from(&gvr(word))],
+        resolve_kind: &|word| vec![ResourceFilter::from(&gvr(word))],
         cluster_labels: &[],
     };
     Query::parse(&parameters, &context).unwrap_or_else(|error| panic!("{url}: {}", error.message))
 }
 
 /// The rows of every page.
-pub(crate) async fn list_all(catalog: &dyn Catalog, mut query: Query) -> Vec<Row> {
+pub(crate) async fn list_all(catalog: &dyn Catalog, mut query: Query) -> Vec<ObjectRow> {
     let mut rows = Vec::new();
     loop {
         let page = catalog
@@ -181,16 +181,16 @@ pub(crate) fn key_of(json: &[u8]) -> (String, String) {
     (text("namespace"), text("name"))
 }
 
-pub(crate) fn names(rows: &[Row]) -> String {
+pub(crate) fn names(rows: &[ObjectRow]) -> String {
     rows.iter()
         .map(|row| key_of(&row.json).1)
         .collect::<Vec<_>>()
         .join(" ")
 }
 
-pub(crate) type Table = BTreeMap<(Stream, (String, String)), Bytes>;
+pub(crate) type ObjectsByKey = BTreeMap<(ResourceStream, (String, String)), Bytes>;
 
-pub(crate) async fn table(catalog: &dyn Catalog) -> Table {
+pub(crate) async fn stored_objects(catalog: &dyn Catalog) -> ObjectsByKey {
     let rows = list_all(catalog, Query::default()).await;
     rows.into_iter()
         .map(|row| (((*row.stream).clone(), key_of(&row.json)), row.json))
@@ -198,8 +198,13 @@ pub(crate) async fn table(catalog: &dyn Catalog) -> Table {
 }
 
 /// Applies the journal from `after` up to at least `until`, and checks that it has no gap and that each change starts
-/// from the table's current value. Returns the sequence number reached.
-pub(crate) async fn replay(catalog: &dyn Catalog, table: &mut Table, mut after: u64, until: u64) -> u64 {
+/// from the current value in `stored_objects`. Returns the sequence number reached.
+pub(crate) async fn replay(
+    catalog: &dyn Catalog,
+    stored_objects: &mut ObjectsByKey,
+    mut after: u64,
+    until: u64,
+) -> u64 {
     while after < until {
         catalog
             .sequence()
@@ -214,8 +219,8 @@ pub(crate) async fn replay(catalog: &dyn Catalog, table: &mut Table, mut after: 
                 (*event.stream).clone(),
                 key_of(event.new.as_ref().or(event.old.as_ref()).unwrap()),
             );
-            assert_eq!(table.remove(&key), event.old);
-            table.extend(event.new.map(|new| (key, new)));
+            assert_eq!(stored_objects.remove(&key), event.old);
+            stored_objects.extend(event.new.map(|new| (key, new)));
         }
         assert_eq!(events.sequence, after);
     }

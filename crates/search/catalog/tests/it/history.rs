@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use catalog::{Catalog, Change, Entry, History, Observed, Phase, Retention};
+use catalog::{Catalog, Change, History, HistoryContext, HistoryEntry, Retention, SyncPhase};
 use clock::Env;
 use jiff::{SignedDuration, Timestamp};
 use query::{Grant, Period, Query};
@@ -21,32 +21,37 @@ const WITH_STATUS: Period = Period {
     ..ALL_TIME
 };
 /// Retention limits high enough that nothing is trimmed.
-const AMPLE: Retention = Retention {
+const GENEROUS_RETENTION: Retention = Retention {
     age: Duration::from_hours(24),
     bytes: 1 << 30,
 };
 
-fn observed(phase: Phase) -> Observed {
-    Observed {
-        rules: "rules".into(),
+fn history_context(phase: SyncPhase) -> HistoryContext {
+    HistoryContext {
+        rules_fingerprint: "rules".into(),
         phase,
         is_partial: false,
     }
 }
 
 /// Writes to `CLUSTER/RESOURCE`.
-async fn write_as(catalog: &dyn Catalog, stream_path: &str, observed: Observed, changes: Vec<Change>) {
+async fn write_with_context(
+    catalog: &dyn Catalog,
+    stream_path: &str,
+    context: HistoryContext,
+    changes: Vec<Change>,
+) {
     let (cluster, resource) = stream_path.split_once('/').unwrap();
     let mut batch = batch(cluster, resource, changes);
-    batch.history = Some(observed);
+    batch.history = Some(context);
     catalog.write(batch).await.unwrap();
 }
 
-async fn write(catalog: &dyn Catalog, stream_path: &str, phase: Phase, changes: Vec<Change>) {
-    write_as(catalog, stream_path, observed(phase), changes).await;
+async fn write(catalog: &dyn Catalog, stream_path: &str, phase: SyncPhase, changes: Vec<Change>) {
+    write_with_context(catalog, stream_path, history_context(phase), changes).await;
 }
 
-fn web(name: &str, rest: Value) -> Change {
+fn put_in_web(name: &str, rest: Value) -> Change {
     put(&object("web", name, rest))
 }
 
@@ -69,7 +74,7 @@ async fn read(catalog: &dyn Catalog, query: &Query, mut period: Period) -> Histo
 }
 
 fn describe(history: &History) -> String {
-    let line = |entry: &Entry| {
+    let line = |entry: &HistoryEntry| {
         let (_, name) = key_of(entry.new.as_ref().or(entry.old.as_ref()).unwrap());
         format!("{} {name}", entry.action)
     };
@@ -104,22 +109,22 @@ async fn trim(catalog: &dyn Catalog, retention: Retention, now: Timestamp) -> us
 
 pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn Catalog) {
     let version = |uid: &str, spec: &str| json!({"metadata": {"uid": uid}, "spec": spec});
-    let first = ["x", "y", "z"].map(|name| web(name, version(name, "1")));
-    write(catalog, "a/pods", Phase::Listing, first[..2].into()).await;
+    let first = ["x", "y", "z"].map(|name| put_in_web(name, version(name, "1")));
+    write(catalog, "a/pods", SyncPhase::Listing, first[..2].into()).await;
     assert_eq!(read(catalog, &query(""), ALL_TIME).await, History::default());
-    write(catalog, "a/pods", Phase::Listed, first[2..].into()).await;
+    write(catalog, "a/pods", SyncPhase::Listed, first[2..].into()).await;
     assert_eq!(changes(catalog, "", ALL_TIME).await, "");
 
     let live = [
-        web("n", version("n", "1")),
-        web("n", version("n", "\0")),
+        put_in_web("n", version("n", "1")),
+        put_in_web("n", version("n", "\0")),
         delete("web", "n"),
     ];
     // Another cluster's first sync may share the commit.
     tokio::join!(
-        write(catalog, "a/pods", Phase::Watching, live[..1].into()),
-        write(catalog, "b/pods", Phase::Listed, first.to_vec()),
-        write(catalog, "a/pods", Phase::Watching, live[1..].into()),
+        write(catalog, "a/pods", SyncPhase::Watching, live[..1].into()),
+        write(catalog, "b/pods", SyncPhase::Listed, first.to_vec()),
+        write(catalog, "a/pods", SyncPhase::Watching, live[1..].into()),
     );
     let watched = read(catalog, &query(""), ALL_TIME).await;
     assert_eq!(describe(&watched), "Created n, Changed n, Deleted n");
@@ -133,10 +138,10 @@ pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn C
 
     let relisted = vec![
         first[0].clone(),
-        web("y", version("other", "1")),
+        put_in_web("y", version("other", "1")),
         delete("web", "z"),
     ];
-    write(catalog, "a/pods", Phase::Listing, relisted).await;
+    write(catalog, "a/pods", SyncPhase::Listing, relisted).await;
     let history = read(catalog, &query(""), ALL_TIME).await;
     assert_eq!(
         describe(&history),
@@ -158,49 +163,38 @@ pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn C
     );
     assert_eq!(changes(catalog, "", since(late.noticed_at + 1)).await, "");
 
-    let partial = Observed {
+    let partial = HistoryContext {
         is_partial: true,
-        ..observed(Phase::Watching)
+        ..history_context(SyncPhase::Watching)
     };
-    write_as(
+    write_with_context(
         catalog,
         "b/pods",
         partial,
         vec![live[0].clone(), delete("web", "x")],
     )
     .await;
-    catalog.remove(&stream("a", "pods")).await.unwrap();
+    catalog.remove_stream(&stream("a", "pods")).await.unwrap();
     assert_eq!(changes(catalog, "", ALL_TIME).await, "Appeared n, Disappeared x");
 
     // New rules may prune fields that earlier entries contain.
-    let pruning = |phase| Observed {
-        rules: "other".into(),
-        ..observed(phase)
+    let write_with_new_rules = async |phase: SyncPhase, change: Change| {
+        let context = HistoryContext {
+            rules_fingerprint: "other".into(),
+            ..history_context(phase)
+        };
+        write_with_context(catalog, "b/pods", context, vec![change]).await;
     };
-    write_as(
-        catalog,
-        "b/pods",
-        pruning(Phase::Listing),
-        vec![web("y", json!({}))],
-    )
-    .await;
+    write_with_new_rules(SyncPhase::Listing, put_in_web("y", json!({}))).await;
     assert_eq!(dropped_clusters(catalog).await, ["a", "b"]);
-    write_as(
-        catalog,
-        "b/pods",
-        pruning(Phase::Listed),
-        vec![delete("web", "z")],
-    )
-    .await;
-    write_as(
-        catalog,
-        "b/pods",
-        pruning(Phase::Watching),
-        vec![delete("web", "y")],
-    )
-    .await;
+    write_with_new_rules(SyncPhase::Listed, delete("web", "z")).await;
+    write_with_new_rules(SyncPhase::Watching, delete("web", "y")).await;
     // The ended recordings no longer count towards the size.
-    trim(catalog, Retention { bytes: 700, ..AMPLE }, Env::system().now()).await;
+    let small = Retention {
+        bytes: 700,
+        ..GENEROUS_RETENTION
+    };
+    trim(catalog, small, Env::system().now()).await;
     let restarted = read(catalog, &query(""), ALL_TIME).await;
     assert_eq!((&*describe(&restarted), restarted.trimmed_at), ("Deleted y", 0));
     assert!(restarted.started_at[&stream("b", "pods")] > late.noticed_at);
@@ -208,7 +202,15 @@ pub(crate) async fn records_changes_but_no_first_sync_or_removal(catalog: &dyn C
     catalog.write(batch("b", "pods", [])).await.unwrap();
     assert_eq!(dropped_clusters(catalog).await, ["a", "b"]);
     let age = Duration::ZERO;
-    trim(catalog, Retention { age, ..AMPLE }, Timestamp::MAX).await;
+    trim(
+        catalog,
+        Retention {
+            age,
+            ..GENEROUS_RETENTION
+        },
+        Timestamp::MAX,
+    )
+    .await;
     assert_eq!(read(catalog, &query(""), ALL_TIME).await, History::default());
 }
 
@@ -237,11 +239,11 @@ pub(crate) async fn separates_content_from_status_and_heartbeats(catalog: &dyn C
         ];
         Vec::from(objects.map(|(name, mut rest)| {
             rest["metadata"]["resourceVersion"] = n.to_string().into();
-            web(name, rest)
+            put_in_web(name, rest)
         }))
     };
-    write(catalog, "a/things", Phase::Listed, versions(1)).await;
-    write(catalog, "a/things", Phase::Watching, versions(2)).await;
+    write(catalog, "a/things", SyncPhase::Listed, versions(1)).await;
+    write(catalog, "a/things", SyncPhase::Watching, versions(2)).await;
     let content = "Changed elected, Changed both, Changed label, Changed pruned, Changed secret";
     assert_eq!(changes(catalog, "", ALL_TIME).await, content);
     assert_eq!(
@@ -262,7 +264,7 @@ pub(crate) async fn filters_and_pages_history(catalog: &dyn Catalog) {
         write(
             catalog,
             stream_path,
-            Phase::Listed,
+            SyncPhase::Listed,
             vec![pod("web", "old", "nginx:1")],
         )
         .await;
@@ -270,16 +272,16 @@ pub(crate) async fn filters_and_pages_history(catalog: &dyn Catalog) {
     write(
         catalog,
         "a/pods",
-        Phase::Watching,
+        SyncPhase::Watching,
         vec![pod("web", "old", "redis"), pod("db", "new", "mysql")],
     )
     .await;
-    write(catalog, "b/pods", Phase::Watching, vec![delete("web", "old")]).await;
+    write(catalog, "b/pods", SyncPhase::Watching, vec![delete("web", "old")]).await;
     write(
         catalog,
         "a/events",
-        Phase::Watching,
-        vec![web("event", json!({}))],
+        SyncPhase::Watching,
+        vec![put_in_web("event", json!({}))],
     )
     .await;
     for (terms, expected) in [
@@ -313,13 +315,19 @@ pub(crate) async fn filters_and_pages_history(catalog: &dyn Catalog) {
 
 pub(crate) async fn trims_each_class_by_size_and_by_age(catalog: &dyn Catalog) {
     for stream_path in ["a/pods", "a/events"] {
-        write(catalog, stream_path, Phase::Listed, Vec::new()).await;
+        write(catalog, stream_path, SyncPhase::Listed, Vec::new()).await;
     }
-    write(catalog, "a/pods", Phase::Watching, vec![web("real", json!({}))]).await;
-    let statuses = (0..50).map(|n| web("real", json!({"status": n})));
-    write(catalog, "a/pods", Phase::Watching, statuses.collect()).await;
-    let events = (0..2_100).map(|n| web(&format!("e{n}"), json!({})));
-    write(catalog, "a/events", Phase::Watching, events.collect()).await;
+    write(
+        catalog,
+        "a/pods",
+        SyncPhase::Watching,
+        vec![put_in_web("real", json!({}))],
+    )
+    .await;
+    let statuses = (0..50).map(|n| put_in_web("real", json!({"status": n})));
+    write(catalog, "a/pods", SyncPhase::Watching, statuses.collect()).await;
+    let events = (0..2_100).map(|n| put_in_web(&format!("e{n}"), json!({})));
+    write(catalog, "a/events", SyncPhase::Watching, events.collect()).await;
     // The last Event is beyond the scan limit of one page.
     let last = "q=kind:events (name:e2099 OR label:absent)";
     assert_eq!(changes(catalog, last, ALL_TIME).await, "Created e2099");
@@ -330,7 +338,7 @@ pub(crate) async fn trims_each_class_by_size_and_by_age(catalog: &dyn Catalog) {
             catalog,
             Retention {
                 bytes: 10_000,
-                ..AMPLE
+                ..GENEROUS_RETENTION
             },
             now
         )
@@ -349,7 +357,7 @@ pub(crate) async fn trims_each_class_by_size_and_by_age(catalog: &dyn Catalog) {
 
     let hour = Retention {
         age: Duration::from_hours(1),
-        ..AMPLE
+        ..GENEROUS_RETENTION
     };
     for clock_error_hours in [24 * 365, -24 * 365 * 50] {
         trim(catalog, hour, now + SignedDuration::from_hours(clock_error_hours)).await;

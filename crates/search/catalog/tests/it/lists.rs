@@ -13,6 +13,7 @@ pub(crate) async fn populate(catalog: &dyn Catalog) {
     let containers =
         |image: &str| json!([{"name": "app", "image": image}, {"name": "sidecar", "image": "envoy:1"}]);
     let pod = |image: &str| json!({"spec": {"containers": containers(image)}});
+    // Cluster, resource, namespace, name, owner, day of creation (also the resourceVersion), labels, other fields.
     let objects = [
         (
             "cluster-1",
@@ -121,7 +122,7 @@ pub(crate) async fn populate(catalog: &dyn Catalog) {
 }
 
 /// Checks each case in one page and in pages of two.
-async fn check(catalog: &dyn Catalog, adjust: impl Fn(&mut Query), cases: &[(&str, &str)]) {
+async fn assert_lists(catalog: &dyn Catalog, adjust: impl Fn(&mut Query), cases: &[(&str, &str)]) {
     for (url, expected) in cases {
         for limit in [None, Some(2)] {
             let mut query = Query { limit, ..query(url) };
@@ -131,14 +132,14 @@ async fn check(catalog: &dyn Catalog, adjust: impl Fn(&mut Query), cases: &[(&st
     }
 }
 
-fn pods(query: &mut Query) {
+fn only_pods(query: &mut Query) {
     query.resources = vec![ResourceFilter::from(&gvr("pods"))];
 }
 
 pub(crate) async fn filters_by_metadata(catalog: &dyn Catalog) {
-    check(catalog, |_| (), &[("", "")]).await;
+    assert_lists(catalog, |_| (), &[("", "")]).await;
     populate(catalog).await;
-    check(
+    assert_lists(
         catalog,
         |_| (),
         &[
@@ -166,7 +167,7 @@ pub(crate) async fn filters_by_metadata(catalog: &dyn Catalog) {
         ),
         ("labelSelector=internalstorage.clusterpedia.io/fuzzy-name=p_", ""),
     ];
-    check(catalog, pods, &cases).await;
+    assert_lists(catalog, only_pods, &cases).await;
 }
 
 pub(crate) async fn filters_by_labels_and_fields(catalog: &dyn Catalog) {
@@ -207,7 +208,7 @@ pub(crate) async fn filters_by_labels_and_fields(catalog: &dyn Catalog) {
         ),
         ("fieldSelector=spec.args=100%", "p3"),
     ];
-    check(catalog, pods, &cases).await;
+    assert_lists(catalog, only_pods, &cases).await;
 }
 
 pub(crate) async fn evaluates_find_queries(catalog: &dyn Catalog) {
@@ -232,7 +233,7 @@ pub(crate) async fn evaluates_find_queries(catalog: &dyn Catalog) {
         ("q=plo", "deploy"),
         ("q=name:p? ", ""),
     ];
-    check(catalog, |_| (), &cases).await;
+    assert_lists(catalog, |_| (), &cases).await;
 }
 
 pub(crate) async fn sorts_by_orderby(catalog: &dyn Catalog) {
@@ -256,8 +257,8 @@ pub(crate) async fn sorts_by_orderby(catalog: &dyn Catalog) {
         ("orderby=spec.priority", "p2 p1 p3 p4 p5"),
         ("orderby=name desc&labelSelector=key2=value2", "p3 p1"),
     ];
-    check(catalog, pods, &cases).await;
-    check(
+    assert_lists(catalog, only_pods, &cases).await;
+    assert_lists(
         catalog,
         |_| (),
         &[(
@@ -298,7 +299,7 @@ pub(crate) async fn sorts_by_orderby(catalog: &dyn Catalog) {
             "j i h g f e d c b a",
         ),
     ];
-    check(catalog, pods, &cases).await;
+    assert_lists(catalog, only_pods, &cases).await;
 }
 
 pub(crate) async fn searches_owners(catalog: &dyn Catalog) {
@@ -326,7 +327,7 @@ pub(crate) async fn searches_owners(catalog: &dyn Catalog) {
         ("ownerOfName=p2&ownerOfGR=pods&ownerSeniority=1", "deploy"),
         ("ownerOfName=deploy", ""),
     ] {
-        check(
+        assert_lists(
             catalog,
             |_| (),
             &[(&format!("clusters=cluster-1&{url}"), expected)],
@@ -402,7 +403,7 @@ pub(crate) async fn evaluates_where_sql(catalog: &dyn Catalog) {
             "p1",
         ),
     ];
-    check(catalog, pods, &cases).await;
+    assert_lists(catalog, only_pods, &cases).await;
 }
 
 pub(crate) async fn grants_restrict_every_query(catalog: &dyn Catalog) {
@@ -430,10 +431,10 @@ pub(crate) async fn grants_restrict_every_query(catalog: &dyn Catalog) {
         ("clusters=cluster-1&ownerName=deploy&ownerSeniority=1", ""),
         ("clusters=cluster-1&ownerOfName=p1&ownerSeniority=1", ""),
     ];
-    check(catalog, |query| query.grants = Some(grants.clone()), &cases).await;
+    assert_lists(catalog, |query| query.grants = Some(grants.clone()), &cases).await;
     // A grant rule with many names generates different SQL on MySQL.
     grants.truncate(2);
     grants[0].clusters.extend((0..100).map(|n| format!("other-{n}")));
-    check(catalog, |query| query.grants = Some(grants.clone()), &cases).await;
-    check(catalog, |query| query.grants = Some(Vec::new()), &[("", "")]).await;
+    assert_lists(catalog, |query| query.grants = Some(grants.clone()), &cases).await;
+    assert_lists(catalog, |query| query.grants = Some(Vec::new()), &[("", "")]).await;
 }

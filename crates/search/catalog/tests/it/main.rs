@@ -32,7 +32,7 @@ macro_rules! conformance {
         mod on_postgres {
             $(#[tokio::test]
             async fn $case() {
-                let Some(server) = crate::harness::Server::shared() else { return };
+                let Some(server) = crate::harness::Server::shared_postgres() else { return };
                 let config = server.database(stringify!($case)).await;
                 crate::$module::$case(&*crate::harness::open(&config).await).await;
             })*
@@ -40,7 +40,7 @@ macro_rules! conformance {
         mod on_mysql {
             $(#[tokio::test]
             async fn $case() {
-                let Some(server) = crate::harness::Server::of(crate::testdb::Engine::Mysql) else { return };
+                let Some(server) = crate::harness::Server::shared(crate::testdb::Engine::Mysql) else { return };
                 let config = server.database(stringify!($case)).await;
                 crate::$module::$case(&*crate::harness::open(&config).await).await;
             })*

@@ -6,11 +6,12 @@ use serde_json::json;
 use crate::harness::{Server, batch, delete, list_all, names, object, open, put, query, stream};
 
 /// More objects than one transaction of the backfill takes, in the columns of schema 1.
-const COPIES: &str = "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 2100)
+const INSERT_COPIES: &str = "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 2100)
     INSERT INTO search_objects (sequence, type, cluster, namespace, name, digest, kind, resource_version, synced_at, labels, object)
     SELECT n, type, 'copies', '', 'copy' || n, 0, kind, '', 0, labels, object FROM search_objects, numbers
     WHERE cluster = 'a' AND name = 'node'";
-const INTERRUPTED: &str = "SELECT count(*) FROM search_state WHERE version > 1 AND backfill > 0";
+const COUNT_INTERRUPTED_BACKFILLS: &str =
+    "SELECT count(*) FROM search_state WHERE version > 1 AND backfill > 0";
 
 async fn open_fails(config: &StorageConfig) {
     let error = catalog::open(config, clock::Env::system()).await.unwrap_err();
@@ -20,7 +21,7 @@ async fn open_fails(config: &StorageConfig) {
     );
 }
 
-async fn check(catalog: &dyn Catalog, sequence: u64) {
+async fn assert_migrated(catalog: &dyn Catalog, sequence: u64) {
     // The cursors and the sequence number are preserved: nothing is listed again, and watches resume.
     let streams = catalog.streams(Some("a")).await.unwrap();
     assert_eq!(streams.len(), 3);
@@ -81,22 +82,26 @@ async fn check(catalog: &dyn Catalog, sequence: u64) {
 async fn sqlite_recovers_from_an_interrupted_migration() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("search.db");
-    let (direct, config) = (
+    let (raw_client, config) = (
         rusqlite::Connection::open(&path).unwrap(),
         StorageConfig::sqlite(&path),
     );
-    let run = |text: &str| direct.execute_batch(text).unwrap();
-    let number = |text: &str| direct.query_row(text, [], |row| row.get::<_, i64>(0)).unwrap();
+    let run = |text: &str| raw_client.execute_batch(text).unwrap();
+    let number = |text: &str| {
+        raw_client
+            .query_row(text, [], |row| row.get::<_, i64>(0))
+            .unwrap()
+    };
     run(include_str!("../data/sqlite-1-synced.sql"));
-    run(COPIES);
+    run(INSERT_COPIES);
     let sequence = number("SELECT sequence FROM search_state");
     run(
         "CREATE TRIGGER stop BEFORE UPDATE ON search_objects WHEN new.name = 'copy2100' BEGIN SELECT raise(FAIL, 'interrupted'); END",
     );
     open_fails(&config).await;
-    assert_eq!(number(INTERRUPTED), 1);
+    assert_eq!(number(COUNT_INTERRUPTED_BACKFILLS), 1);
     run("DROP TRIGGER stop");
-    check(&*open(&config).await, sequence.cast_unsigned()).await;
+    assert_migrated(&*open(&config).await, sequence.cast_unsigned()).await;
     // One posting for each object and the label of `web`; no summary without an object.
     assert_eq!(number("SELECT count(*) FROM search_postings"), 2_104 + 1);
     assert_eq!(number("SELECT count(*) FROM search_summaries"), 4);
@@ -104,25 +109,27 @@ async fn sqlite_recovers_from_an_interrupted_migration() {
 
 #[tokio::test]
 async fn postgres_recovers_from_an_interrupted_migration() {
-    let Some(server) = Server::shared() else { return };
+    let Some(server) = Server::shared_postgres() else {
+        return;
+    };
     let config = server.database("migration").await;
-    let direct = server.client("migration").await;
-    let run = async |text: &str| direct.batch_execute(text).await.unwrap();
-    let number = async |text: &str| direct.query_one(text, &[]).await.unwrap().get::<_, i64>(0);
+    let raw_client = server.client("migration").await;
+    let run = async |text: &str| raw_client.batch_execute(text).await.unwrap();
+    let number = async |text: &str| raw_client.query_one(text, &[]).await.unwrap().get::<_, i64>(0);
     run(include_str!("../data/postgres-1-synced.sql")).await;
-    run(COPIES).await;
+    run(INSERT_COPIES).await;
     let sequence = number("SELECT sequence FROM search_state").await;
     run("CREATE FUNCTION stop() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'interrupted'; END $$;
         CREATE TRIGGER stop BEFORE UPDATE ON search_objects FOR EACH ROW WHEN (new.name = 'copy2100') EXECUTE FUNCTION stop()")
     .await;
     open_fails(&config).await;
-    assert_eq!(number(INTERRUPTED).await, 1);
+    assert_eq!(number(COUNT_INTERRUPTED_BACKFILLS).await, 1);
 
     // An older replica fails the schema version check. Its rows would be refused even if it did not.
-    let refused = direct.batch_execute(COPIES).await.unwrap_err();
+    let refused = raw_client.batch_execute(INSERT_COPIES).await.unwrap_err();
     assert_eq!(refused.as_db_error().unwrap().column(), Some("unhealthy"));
 
     run("DROP TRIGGER stop ON search_objects").await;
     let (first, _second) = tokio::join!(open(&config), open(&config));
-    check(&*first, sequence.cast_unsigned()).await;
+    assert_migrated(&*first, sequence.cast_unsigned()).await;
 }

@@ -11,7 +11,7 @@ use crate::harness::{batch, gvr, list_all, names, put};
 use crate::queries::parse;
 
 /// Ascending quantities, each in two equivalent notations.
-const AMOUNTS: [[&str; 2]; 5] = [
+const QUANTITIES: [[&str; 2]; 5] = [
     ["9m", "0.009"],
     ["1", "1000m"],
     ["1100", "1.1k"],
@@ -68,7 +68,7 @@ impl Pod {
             json!({
                 "name": format!("c{}", container.repository),
                 "image": REPOSITORIES[container.repository][random.below(2)].to_owned() + &tag.unwrap_or_default(),
-                "resources": {"limits": {"cpu": container.cpu.map(|cpu| AMOUNTS[cpu][random.below(2)])}},
+                "resources": {"limits": {"cpu": container.cpu.map(|cpu| QUANTITIES[cpu][random.below(2)])}},
             })
         });
         let containers: Vec<Value> = containers.collect();
@@ -128,7 +128,7 @@ fn term(random: &mut SplitMix) -> (String, Predicate) {
     let (n, cpu, version, spelling) = (random.below(3), random.below(5), random.below(4), random.below(2));
     let (repository, limit) = (
         REPOSITORIES[n][spelling],
-        format!("resources.limits.cpu:{sign}{}", AMOUNTS[cpu][spelling]),
+        format!("resources.limits.cpu:{sign}{}", QUANTITIES[cpu][spelling]),
     );
     let has_cpu = move |it: &Container| it.cpu.is_some_and(|it| compare(&it, &cpu));
     match random.below(12) {
@@ -198,7 +198,7 @@ pub(crate) async fn agrees_with_a_naive_evaluation(catalog: &dyn Catalog) {
             .await
             .unwrap();
     }
-    let mut selective = 0;
+    let mut selective_queries = 0;
     for round in 0..250 {
         let (text, predicate) = expression(&mut random, round % 4);
         let expected: Vec<&str> = pods
@@ -220,12 +220,14 @@ pub(crate) async fn agrees_with_a_naive_evaluation(catalog: &dyn Catalog) {
             .collect();
         query.count_by = attributes
             .iter()
-            .map(|it| Attribute::parse(it.0).unwrap())
+            .map(|(name, _)| Attribute::parse(name).unwrap())
             .collect();
         let counted = pods.iter().filter(|pod| predicate(pod));
         assert_eq!(
             catalog.count(&query).await.unwrap(),
-            expected_counts(counted.map(|pod| attributes.iter().map(|it| it.1(pod)).collect())),
+            expected_counts(
+                counted.map(|pod| attributes.iter().map(|(_, values_of)| values_of(pod)).collect())
+            ),
             "{text} by {:?}",
             query.count_by
         );
@@ -235,7 +237,10 @@ pub(crate) async fn agrees_with_a_naive_evaluation(catalog: &dyn Catalog) {
             expected.join(" "),
             "{text}"
         );
-        selective += usize::from((1..pods.len()).contains(&expected.len()));
+        selective_queries += usize::from((1..pods.len()).contains(&expected.len()));
     }
-    assert!(selective > 180, "only {selective} queries select a proper subset");
+    assert!(
+        selective_queries > 180,
+        "only {selective_queries} queries select a proper subset"
+    );
 }

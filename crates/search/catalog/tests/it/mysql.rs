@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use crate::testdb::{DatabaseServer, Engine};
-use catalog::{Batch, Catalog, Error, Observed, Phase, SCHEMA_VERSION, StorageConfig};
+use catalog::{Batch, Catalog, Error, HistoryContext, SCHEMA_VERSION, StorageConfig, SyncPhase};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Server, await_health, batch, list_all, names, object, open, put, query, replay, stream, table,
+    Server, await_health, batch, list_all, names, object, open, put, query, replay, stored_objects, stream,
 };
 use crate::writes::cursor;
 
-fn version(n: u32) -> Batch {
+fn batch_at_version(n: u32) -> Batch {
     Batch {
         cursor: Some(cursor(&n.to_string())),
         ..batch(
@@ -30,7 +30,7 @@ async fn connection_result(config: &StorageConfig) -> String {
 
 #[tokio::test]
 async fn a_watch_misses_no_concurrent_write() {
-    let Some(server) = Server::of(Engine::Mysql) else {
+    let Some(server) = Server::shared(Engine::Mysql) else {
         return;
     };
     crate::postgres::check_concurrent_writers(&server).await;
@@ -38,7 +38,7 @@ async fn a_watch_misses_no_concurrent_write() {
 
 #[tokio::test]
 async fn a_slow_query_times_out() {
-    let Some(server) = Server::of(Engine::Mysql) else {
+    let Some(server) = Server::shared(Engine::Mysql) else {
         return;
     };
     server.database("slow").await;
@@ -47,7 +47,7 @@ async fn a_slow_query_times_out() {
 
 #[tokio::test]
 async fn finishes_an_interrupted_migration_beside_clusterpedias_table_and_refuses_a_newer_schema() {
-    let Some(server) = Server::of(Engine::Mysql) else {
+    let Some(server) = Server::shared(Engine::Mysql) else {
         return;
     };
     let config = server.database("schema_1").await;
@@ -65,11 +65,11 @@ async fn finishes_an_interrupted_migration_beside_clusterpedias_table_and_refuse
         WHERE json_unquote(json_extract(object, '$.metadata.labels.app')) = 'web' AND created_at = '2022-03-04'";
     assert_eq!(server.sql(both), "legacy\nweb");
     server.sql("UPDATE schema_1.search_state SET version = 99");
-    let newer = Error::Version {
+    let newer = Error::UnsupportedSchema {
         found: 99,
         supported: SCHEMA_VERSION,
     };
-    assert_eq!(catalog.write(version(1)).await.unwrap_err(), newer);
+    assert_eq!(catalog.write(batch_at_version(1)).await.unwrap_err(), newer);
     assert_eq!(
         catalog::open(&config, clock::Env::system()).await.unwrap_err(),
         newer
@@ -79,15 +79,15 @@ async fn finishes_an_interrupted_migration_beside_clusterpedias_table_and_refuse
 /// The history row exceeds 16 MiB, which is MariaDB's `max_allowed_packet` and the maximum frame size.
 #[tokio::test]
 async fn stores_objects_larger_than_a_packet() {
-    let Some(server) = Server::of(Engine::Mysql) else {
+    let Some(server) = Server::shared(Engine::Mysql) else {
         return;
     };
     let catalog = open(&server.database("large").await).await;
     let large = |letter: &str, bytes| object("", "a", json!({"data": letter.repeat(bytes)}));
     let write = |object: &Value| {
-        let history = Some(Observed {
-            rules: "r".into(),
-            phase: Phase::Watching,
+        let history = Some(HistoryContext {
+            rules_fingerprint: "r".into(),
+            phase: SyncPhase::Watching,
             is_partial: false,
         });
         catalog.write(Batch {
@@ -109,7 +109,7 @@ async fn stores_objects_larger_than_a_packet() {
     assert!(stored == versions);
     assert!(matches!(
         write(&large("z", 16 << 20)).await,
-        Err(Error::Object(_))
+        Err(Error::Unstorable(_))
     ));
     // A full page leaves most of the result set unread. The next statement must not receive those rows.
     let more = (0..4).map(|n| put(&object("", &n.to_string(), json!({"data": "x".repeat(1 << 20)}))));
@@ -239,8 +239,8 @@ async fn checks_logins(server: &Server, folder: &std::path::Path) {
 }
 
 async fn survives_a_crash(server: &Server, catalog: &dyn Catalog) {
-    catalog.write(version(1)).await.unwrap();
-    let (mut before, start) = (table(catalog).await, *catalog.sequence().borrow());
+    catalog.write(batch_at_version(1)).await.unwrap();
+    let (mut before, start) = (stored_objects(catalog).await, *catalog.sequence().borrow());
     // Stall the batch at its journal insert, after it has written its cursor.
     server.sql("CREATE TRIGGER d.stall BEFORE INSERT ON d.search_journal FOR EACH ROW DO sleep(600)");
     let crash = async {
@@ -250,24 +250,24 @@ async fn survives_a_crash(server: &Server, catalog: &dyn Catalog) {
         }
         assert!(server.run("crash").status.success());
     };
-    let (failed, ()) = tokio::join!(catalog.write(version(2)), crash);
+    let (failed, ()) = tokio::join!(catalog.write(batch_at_version(2)), crash);
     assert!(matches!(failed, Err(Error::Unavailable(_))), "{failed:?}");
     assert!(matches!(catalog.streams(None).await, Err(Error::Unavailable(_))));
 
     assert!(server.run("up").status.success());
     server.sql("DROP TRIGGER d.stall");
-    assert_eq!(table(catalog).await, before);
+    assert_eq!(stored_objects(catalog).await, before);
     assert_eq!(catalog.streams(None).await.unwrap()[0].1, cursor("1"));
-    assert_eq!(catalog.write(version(2)).await.unwrap().updated, 2);
+    assert_eq!(catalog.write(batch_at_version(2)).await.unwrap().updated, 2);
     replay(catalog, &mut before, start, start + 2).await;
-    assert_eq!(before, table(catalog).await);
+    assert_eq!(before, stored_objects(catalog).await);
 }
 
 async fn recovers_from_standby_restore_and_recreation(server: &Server, catalog: &dyn Catalog) {
     // The administrator's account can write despite `read_only`.
     server.sql("SET GLOBAL read_only = 1");
     await_health(catalog, |health| *health == Err(Error::ReadOnly)).await;
-    assert_eq!(catalog.write(version(3)).await, Err(Error::ReadOnly));
+    assert_eq!(catalog.write(batch_at_version(3)).await, Err(Error::ReadOnly));
     assert_eq!(catalog.compact(0).await, Err(Error::ReadOnly));
     let standby = open(&server.config("d", &Value::Null)).await;
     assert_eq!(names(&list_all(&*standby, query("")).await), "a b");
@@ -275,8 +275,8 @@ async fn recovers_from_standby_restore_and_recreation(server: &Server, catalog: 
     await_health(catalog, Result::is_ok).await;
 
     let next = Batch {
-        after: Some(cursor("2")),
-        ..version(3)
+        expected_cursor: Some(cursor("2")),
+        ..batch_at_version(3)
     };
     let newest = *catalog.sequence().borrow();
     server.sql(&format!(
@@ -294,7 +294,7 @@ async fn recovers_from_standby_restore_and_recreation(server: &Server, catalog: 
     server.database("d").await;
     await_health(catalog, Result::is_ok).await;
     assert_eq!(catalog.write(next).await, Err(Error::Diverged));
-    catalog.write(version(1)).await.unwrap();
+    catalog.write(batch_at_version(1)).await.unwrap();
     assert!(
         catalog
             .get(&stream("a", "nodes"), "", "a")

@@ -4,7 +4,9 @@ use catalog::Catalog;
 use clock::SplitMix;
 use serde_json::json;
 
-use crate::harness::{Table, batch, delete, key_of, names, object, put, query, replay, table};
+use crate::harness::{
+    ObjectsByKey, batch, delete, key_of, names, object, put, query, replay, stored_objects,
+};
 
 pub(crate) async fn pages_by_offset(catalog: &dyn Catalog) {
     crate::lists::populate(catalog).await;
@@ -67,8 +69,8 @@ pub(crate) async fn pages_through_concurrent_writes(catalog: &dyn Catalog) {
                 .await
                 .unwrap();
         }
-        let (mut query, mut listed, mut sequences) = (query(url), Table::new(), Vec::new());
-        let (mut at_start, start) = (table(catalog).await, *catalog.sequence().borrow());
+        let (mut query, mut listed, mut sequences) = (query(url), ObjectsByKey::new(), Vec::new());
+        let (mut at_start, start) = (stored_objects(catalog).await, *catalog.sequence().borrow());
         for round in 1.. {
             let page = catalog.list(&query).await.unwrap();
             sequences.push(page.sequence);
@@ -99,7 +101,7 @@ pub(crate) async fn pages_through_concurrent_writes(catalog: &dyn Catalog) {
         );
         let end = *catalog.sequence().borrow();
         replay(catalog, &mut at_start, start, end).await;
-        assert_eq!(at_start, table(catalog).await);
+        assert_eq!(at_start, stored_objects(catalog).await);
     }
 }
 

@@ -4,12 +4,14 @@ use catalog::{Batch, Error, SCHEMA_VERSION};
 use clock::SplitMix;
 use serde_json::{Value, json};
 
-use crate::harness::{Server, Table, await_health, batch, object, open, put, replay, table};
+use crate::harness::{ObjectsByKey, Server, await_health, batch, object, open, put, replay, stored_objects};
 use crate::writes::{cursor, random_batch};
 
 #[tokio::test]
 async fn a_watch_misses_no_concurrent_write() {
-    let Some(server) = Server::shared() else { return };
+    let Some(server) = Server::shared_postgres() else {
+        return;
+    };
     check_concurrent_writers(&server).await;
 }
 
@@ -27,7 +29,7 @@ pub(crate) async fn check_concurrent_writers(server: &Server) {
         }
         changes
     });
-    let mut replayed = Table::new();
+    let mut replayed = ObjectsByKey::new();
     let watching = async {
         let mut after = start;
         while after < start + 200 {
@@ -43,7 +45,7 @@ pub(crate) async fn check_concurrent_writers(server: &Server) {
         start + changes.iter().sum::<u64>(),
     )
     .await;
-    assert_eq!(replayed, table(&**watcher).await);
+    assert_eq!(replayed, stored_objects(&**watcher).await);
 }
 
 #[tokio::test]
@@ -52,7 +54,7 @@ async fn a_crash_rolls_back_the_batch_and_the_catalog_recovers() {
         return;
     };
     let catalog = open(&server.database("crash").await).await;
-    let version = |n: u32| Batch {
+    let batch_at_version = |n: u32| Batch {
         cursor: Some(cursor(&n.to_string())),
         ..batch(
             "a",
@@ -60,14 +62,17 @@ async fn a_crash_rolls_back_the_batch_and_the_catalog_recovers() {
             ["a", "b"].map(|name| put(&object("", name, json!({"n": n})))),
         )
     };
-    catalog.write(version(1)).await.unwrap();
-    let (mut before, start) = (table(&*catalog).await, *catalog.sequence().borrow());
+    catalog.write(batch_at_version(1)).await.unwrap();
+    let (mut before, start) = (stored_objects(&*catalog).await, *catalog.sequence().borrow());
 
     // Stall the batch at its journal insert, after it has written its cursor.
-    let direct = server.client("crash").await;
-    direct.batch_execute("BEGIN; LOCK search_journal").await.unwrap();
+    let raw_client = server.client("crash").await;
+    raw_client
+        .batch_execute("BEGIN; LOCK search_journal")
+        .await
+        .unwrap();
     let crash = async {
-        while direct
+        while raw_client
             .query("SELECT FROM pg_locks WHERE NOT granted", &[])
             .await
             .unwrap()
@@ -75,26 +80,28 @@ async fn a_crash_rolls_back_the_batch_and_the_catalog_recovers() {
         {}
         assert!(server.run("crash").status.success());
     };
-    let (failed, ()) = tokio::join!(catalog.write(version(2)), crash);
+    let (failed, ()) = tokio::join!(catalog.write(batch_at_version(2)), crash);
     assert!(matches!(failed, Err(Error::Unavailable(_))), "{failed:?}");
     assert!(matches!(catalog.streams(None).await, Err(Error::Unavailable(_))));
 
     assert!(server.run("up").status.success());
-    assert_eq!(table(&*catalog).await, before);
+    assert_eq!(stored_objects(&*catalog).await, before);
     assert_eq!(catalog.streams(None).await.unwrap()[0].1, cursor("1"));
     // One more attempt may fail on a connection of the old server.
-    let retried = match catalog.write(version(2)).await {
-        Err(_) => catalog.write(version(2)).await,
+    let retried = match catalog.write(batch_at_version(2)).await {
+        Err(_) => catalog.write(batch_at_version(2)).await,
         written => written,
     };
     assert_eq!(retried.unwrap().updated, 2);
     replay(&*catalog, &mut before, start, start + 2).await;
-    assert_eq!(before, table(&*catalog).await);
+    assert_eq!(before, stored_objects(&*catalog).await);
 }
 
 #[tokio::test]
 async fn recovers_from_a_read_only_server_and_from_a_database_that_was_created_again() {
-    let Some(server) = Server::shared() else { return };
+    let Some(server) = Server::shared_postgres() else {
+        return;
+    };
     let catalog = open(&server.database("replaced").await).await;
     let admin = server.client("postgres").await;
     let run = async |text: &str| admin.batch_execute(text).await.unwrap();
@@ -124,7 +131,7 @@ async fn recovers_from_a_read_only_server_and_from_a_database_that_was_created_a
     server.database("replaced").await;
     await_health(&*catalog, Result::is_ok).await;
     let next = Batch {
-        after: Some(cursor("1")),
+        expected_cursor: Some(cursor("1")),
         ..first.clone()
     };
     assert_eq!(write(&next).await, Err(Error::Diverged));
@@ -134,7 +141,9 @@ async fn recovers_from_a_read_only_server_and_from_a_database_that_was_created_a
 
 #[tokio::test]
 async fn opens_version_1_and_refuses_a_newer_one() {
-    let Some(server) = Server::shared() else { return };
+    let Some(server) = Server::shared_postgres() else {
+        return;
+    };
     let config = server.database("fixture").await;
     server
         .client("fixture")
@@ -144,17 +153,17 @@ async fn opens_version_1_and_refuses_a_newer_one() {
         .unwrap();
     let catalog = open(&config).await;
     crate::sqlite::check_fixture(&*catalog).await;
-    let direct = server.client("fixture").await;
+    let raw_client = server.client("fixture").await;
     let view = "SELECT name FROM resources WHERE object @> '{\"metadata\":{\"labels\":{\"app\":\"web\"}}}' AND created_at = '2022-03-04Z'";
     assert_eq!(
-        direct.query_one(view, &[]).await.unwrap().get::<_, &str>(0),
+        raw_client.query_one(view, &[]).await.unwrap().get::<_, &str>(0),
         "web"
     );
-    direct
+    raw_client
         .batch_execute("UPDATE search_state SET version = 99")
         .await
         .unwrap();
-    let newer = Error::Version {
+    let newer = Error::UnsupportedSchema {
         found: 99,
         supported: SCHEMA_VERSION,
     };
@@ -167,16 +176,18 @@ async fn opens_version_1_and_refuses_a_newer_one() {
 
 #[tokio::test]
 async fn leaves_clusterpedias_table_alone() {
-    let Some(server) = Server::shared() else { return };
+    let Some(server) = Server::shared_postgres() else {
+        return;
+    };
     let config = server.database("clusterpedia").await;
-    let direct = server.client("clusterpedia").await;
-    direct
+    let raw_client = server.client("clusterpedia").await;
+    raw_client
         .batch_execute("CREATE TABLE resources (name text); INSERT INTO resources VALUES ('legacy')")
         .await
         .unwrap();
     crate::lists::evaluates_where_sql(&*open(&config).await).await;
     assert_eq!(
-        direct
+        raw_client
             .query_one("SELECT name FROM resources", &[])
             .await
             .unwrap()
@@ -187,7 +198,9 @@ async fn leaves_clusterpedias_table_alone() {
 
 #[tokio::test]
 async fn a_slow_query_times_out() {
-    let Some(server) = Server::shared() else { return };
+    let Some(server) = Server::shared_postgres() else {
+        return;
+    };
     server.database("slow").await;
     crate::sqlite::check_timeout(&*open(&server.config("slow", &json!({"queryTimeout": "1ms"}))).await).await;
 }
@@ -258,7 +271,9 @@ async fn checks_logins_and_certificates() {
 
 #[tokio::test]
 async fn waiting_batches_share_a_commit() {
-    let Some(server) = Server::shared() else { return };
+    let Some(server) = Server::shared_postgres() else {
+        return;
+    };
     let catalog = open(&server.database("shared").await).await;
     let write = |n: u32| catalog.write(batch(&n.to_string(), "nodes", [put(&object("", "a", json!({})))]));
     futures::future::try_join_all((0..20).map(write)).await.unwrap();

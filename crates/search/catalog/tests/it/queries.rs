@@ -214,7 +214,7 @@ pub(crate) fn parse(text: &str) -> Result<Query, String> {
         raw_sql: false,
         parameterized_sql: false,
         remaining_count_by_default: false,
-        kinds: &|word| vec![ResourceFilter::from(&gvr(word))],
+        resolve_kind: &|word| vec![ResourceFilter::from(&gvr(word))],
         cluster_labels: &[("a".into(), json!({})), ("b".into(), json!({"env": "prod"}))],
     };
     Query::parse(&[("q".into(), text.into())], &context).map_err(|error| error.message)
@@ -223,21 +223,26 @@ pub(crate) fn parse(text: &str) -> Result<Query, String> {
 /// Checks the fields as the search API does, then lists in pages of two.
 async fn run_query(catalog: &dyn Catalog, text: &str, objects: &[Value]) -> Result<String, String> {
     let query = parse(text)?;
-    let kinds = KINDS.iter().filter(|kind| query.includes_resource(&gvr(kind.2)));
+    let kinds = KINDS
+        .iter()
+        .filter(|(.., resource)| query.includes_resource(&gvr(resource)));
     let schemas: Vec<_> = kinds
         .clone()
-        .map(|kind| builtin::schema(&Gvk::new(kind.0, kind.1)))
+        .map(|&(api_version, kind, _)| builtin::schema(&Gvk::new(api_version, kind)))
         .collect();
     for suspect in query.suspect_terms(&schemas) {
-        let evidence = Query {
-            resources: kinds.clone().map(|kind| (&gvr(kind.2)).into()).collect(),
-            filters: vec![suspect.evidence.clone()],
+        let evidence_query = Query {
+            resources: kinds
+                .clone()
+                .map(|(.., resource)| (&gvr(resource)).into())
+                .collect(),
+            filters: vec![suspect.evidence_filter.clone()],
             ..Query::default()
         };
-        if list_all(catalog, evidence).await.is_empty() {
+        if list_all(catalog, evidence_query).await.is_empty() {
             let samples = objects
                 .iter()
-                .filter(|it| kinds.clone().any(|kind| it["kind"] == kind.1));
+                .filter(|it| kinds.clone().any(|(_, kind, _)| it["kind"] == *kind));
             return Err(suspect
                 .to_error(&schemas, &samples.cloned().collect::<Vec<_>>())
                 .message);
@@ -258,7 +263,10 @@ async fn run_query(catalog: &dyn Catalog, text: &str, objects: &[Value]) -> Resu
 async fn populate(catalog: &dyn Catalog) -> Vec<Value> {
     let mut objects: Vec<Value> = serde_json::from_value(codec::yaml::parse_one(OBJECTS).unwrap()).unwrap();
     for object in &mut objects {
-        let (version, kind, resource) = KINDS.into_iter().find(|kind| object["kind"] == kind.1).unwrap();
+        let (version, kind, resource) = KINDS
+            .into_iter()
+            .find(|(_, kind, _)| object["kind"] == *kind)
+            .unwrap();
         object["apiVersion"] = version.into();
         if kind != "Node" {
             object["metadata"]["namespace"] = "shop".into();

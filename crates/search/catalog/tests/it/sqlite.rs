@@ -4,7 +4,9 @@ use catalog::{Catalog, Error, SCHEMA_VERSION, StorageConfig};
 use rusqlite::Connection;
 use serde_json::json;
 
-use crate::harness::{Table, batch, list_all, names, object, open, put, query, replay, stream, table};
+use crate::harness::{
+    ObjectsByKey, batch, list_all, names, object, open, put, query, replay, stored_objects, stream,
+};
 use crate::writes::cursor;
 
 /// Checks a database loaded from a dump in `tests/data`, which a released version wrote.
@@ -33,38 +35,40 @@ pub(crate) async fn check_fixture(catalog: &dyn Catalog) {
     ];
     let written = catalog.write(batch("a", "pods", changes)).await.unwrap();
     assert_eq!((written.added, written.updated), (1, 0));
-    let mut replayed = Table::new();
+    let mut replayed = ObjectsByKey::new();
     replay(catalog, &mut replayed, 2, 7).await;
-    assert_eq!(replayed, table(catalog).await);
+    assert_eq!(replayed, stored_objects(catalog).await);
 }
 
 #[tokio::test]
 async fn opens_version_1_and_refuses_a_newer_one() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("search.db");
-    let direct = Connection::open(&path).unwrap();
-    direct
+    let raw_client = Connection::open(&path).unwrap();
+    raw_client
         .execute_batch(include_str!("../data/sqlite-1.sql"))
         .unwrap();
     check_fixture(&*open(&StorageConfig::sqlite(&path)).await).await;
     let view = "SELECT \"group\" || resource || created_at FROM resources WHERE object ->> '$.metadata.labels.app' = 'web'";
     assert_eq!(
-        direct.query_row(view, [], |row| row.get::<_, String>(0)).unwrap(),
+        raw_client
+            .query_row(view, [], |row| row.get::<_, String>(0))
+            .unwrap(),
         "pods2022-03-04 00:00:00"
     );
     assert_eq!(
-        direct
+        raw_client
             .query_row("SELECT version FROM search_state", [], |row| row.get::<_, i64>(0))
             .unwrap(),
         SCHEMA_VERSION as i64
     );
-    direct
+    raw_client
         .execute_batch("UPDATE search_state SET version = 99")
         .unwrap();
     let result = catalog::open(&StorageConfig::sqlite(&path), clock::Env::system()).await;
     assert_eq!(
         result.unwrap_err(),
-        Error::Version {
+        Error::UnsupportedSchema {
             found: 99,
             supported: SCHEMA_VERSION
         }
@@ -75,13 +79,13 @@ async fn opens_version_1_and_refuses_a_newer_one() {
 async fn leaves_clusterpedias_table_alone() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("search.db");
-    let direct = Connection::open(&path).unwrap();
-    direct
+    let raw_client = Connection::open(&path).unwrap();
+    raw_client
         .execute_batch("CREATE TABLE resources (name TEXT); INSERT INTO resources VALUES ('legacy')")
         .unwrap();
     crate::lists::evaluates_where_sql(&*open(&StorageConfig::sqlite(&path)).await).await;
     assert_eq!(
-        direct
+        raw_client
             .query_row("SELECT group_concat(name) FROM resources", [], |row| row
                 .get::<_, String>(0))
             .unwrap(),
@@ -120,8 +124,8 @@ async fn a_failed_batch_is_rolled_back() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("search.db");
     let catalog = open(&StorageConfig::sqlite(&path)).await;
-    let direct = Connection::open(&path).unwrap();
-    direct.execute_batch("CREATE TRIGGER full BEFORE INSERT ON search_objects WHEN new.name = 'b' BEGIN SELECT raise(FAIL, 'full'); END").unwrap();
+    let raw_client = Connection::open(&path).unwrap();
+    raw_client.execute_batch("CREATE TRIGGER full BEFORE INSERT ON search_objects WHEN new.name = 'b' BEGIN SELECT raise(FAIL, 'full'); END").unwrap();
     let both = batch(
         "a",
         "nodes",
@@ -131,8 +135,8 @@ async fn a_failed_batch_is_rolled_back() {
         catalog.write(both.clone()).await,
         Err(Error::Unavailable(_))
     ));
-    assert!(table(&*catalog).await.is_empty() && catalog.streams(None).await.unwrap().is_empty());
-    direct.execute_batch("DROP TRIGGER full").unwrap();
+    assert!(stored_objects(&*catalog).await.is_empty() && catalog.streams(None).await.unwrap().is_empty());
+    raw_client.execute_batch("DROP TRIGGER full").unwrap();
     assert_eq!(catalog.write(both).await.unwrap().added, 2);
 }
 

@@ -1,11 +1,13 @@
 //! Batches, cursors and the journal.
 
-use catalog::{Batch, Catalog, Change, Cursor, Error, Record, Written};
+use catalog::{Batch, Catalog, Change, Cursor, Error, ObjectRecord, WriteCounts};
 use clock::SplitMix;
 use query::ResourceFilter;
 use serde_json::json;
 
-use crate::harness::{Table, batch, delete, gvr, list_all, names, object, put, query, replay, stream, table};
+use crate::harness::{
+    ObjectsByKey, batch, delete, gvr, list_all, names, object, put, query, replay, stored_objects, stream,
+};
 
 pub(crate) fn cursor(resource_version: &str) -> Cursor {
     Cursor {
@@ -33,20 +35,20 @@ pub(crate) async fn writes_gets_and_deletes(catalog: &dyn Catalog) {
         .await;
     assert_eq!(
         written,
-        Ok(Written {
+        Ok(WriteCounts {
             added: 1,
-            ..Written::default()
+            ..WriteCounts::default()
         })
     );
     assert_eq!(
         catalog
             .write(batch("a", "pods", [put(&first), delete("ns", "absent")]))
             .await,
-        Ok(Written::default())
+        Ok(WriteCounts::default())
     );
     assert_eq!(
         catalog.write(batch("b", "pods", [delete("ns", "foo")])).await,
-        Ok(Written::default())
+        Ok(WriteCounts::default())
     );
     assert_eq!(*catalog.sequence().borrow(), start + 1);
     assert_eq!(
@@ -100,7 +102,7 @@ pub(crate) async fn writes_gets_and_deletes(catalog: &dyn Catalog) {
         .await;
     assert_eq!(
         written,
-        Ok(Written {
+        Ok(WriteCounts {
             added: 1,
             updated: 1,
             deleted: 2
@@ -143,13 +145,13 @@ pub(crate) async fn stores_any_string(catalog: &dyn Catalog) {
         object(&format!("{long}x"), "a", json!({})),
     ] {
         assert!(
-            matches!(Record::new(&invalid), Err(Error::Object(_))),
+            matches!(ObjectRecord::new(&invalid), Err(Error::Unstorable(_))),
             "{invalid}"
         );
     }
     assert!(matches!(
         catalog.write(batch("\0", "pods", [])).await,
-        Err(Error::Object(_))
+        Err(Error::Unstorable(_))
     ));
 }
 
@@ -171,7 +173,7 @@ pub(crate) fn random_batch(random: &mut SplitMix) -> Batch {
 
 pub(crate) async fn replaying_the_journal_reproduces_the_table(catalog: &dyn Catalog) {
     let mut random = SplitMix::new(5);
-    let (mut replayed, mut after) = (Table::new(), *catalog.sequence().borrow());
+    let (mut replayed, mut after) = (ObjectsByKey::new(), *catalog.sequence().borrow());
     let start = after;
     for _ in 0..10 {
         let writes = (0..10).map(|_| catalog.write(random_batch(&mut random)));
@@ -183,10 +185,10 @@ pub(crate) async fn replaying_the_journal_reproduces_the_table(catalog: &dyn Cat
                 .sum::<u64>();
         assert_eq!(*catalog.sequence().borrow(), until);
         replay(catalog, &mut replayed, after, until).await;
-        assert_eq!(replayed, table(catalog).await);
+        assert_eq!(replayed, stored_objects(catalog).await);
         after = until;
     }
-    let mut from_the_start = Table::new();
+    let mut from_the_start = ObjectsByKey::new();
     replay(catalog, &mut from_the_start, start, after).await;
     assert_eq!(from_the_start, replayed);
     let mut all = catalog.events(&[], start, 10_000).await.unwrap();
@@ -246,7 +248,7 @@ pub(crate) async fn removes_a_stream(catalog: &dyn Catalog) {
         [key("a", "o2098"), key("b", "o0001")]
     );
     for _ in 0..2 {
-        catalog.remove(&pods).await.unwrap();
+        catalog.remove_stream(&pods).await.unwrap();
     }
     assert_eq!(
         catalog.streams(None).await.unwrap(),
@@ -264,12 +266,13 @@ pub(crate) async fn removes_a_stream(catalog: &dyn Catalog) {
 
 pub(crate) async fn expires_the_versions_of_an_earlier_database(catalog: &dyn Catalog) {
     let folder = tempfile::tempdir().unwrap();
-    let later = crate::harness::open(&catalog::StorageConfig::sqlite(folder.path().join("new.db"))).await;
-    let (old, new) = (*catalog.sequence().borrow(), *later.sequence().borrow());
+    let newer_catalog =
+        crate::harness::open(&catalog::StorageConfig::sqlite(folder.path().join("new.db"))).await;
+    let (old, new) = (*catalog.sequence().borrow(), *newer_catalog.sequence().borrow());
     let objects = || (0..9).map(|n| put(&object("", "a", json!({"n": n}))));
-    for (database, foreign) in [(&*later, old), (catalog, new)] {
+    for (database, other_databases_sequence) in [(&*newer_catalog, old), (catalog, new)] {
         database.write(batch("a", "nodes", objects())).await.unwrap();
-        let result = database.events(&[], foreign, 10).await;
+        let result = database.events(&[], other_databases_sequence, 10).await;
         assert!(matches!(result, Err(Error::Expired { .. })), "{result:?}");
     }
 }
@@ -277,7 +280,7 @@ pub(crate) async fn expires_the_versions_of_an_earlier_database(catalog: &dyn Ca
 pub(crate) async fn refuses_a_batch_that_continues_from_another_cursor(catalog: &dyn Catalog) {
     let write = |cluster: &str, after: Option<&str>, version: &str| {
         catalog.write(Batch {
-            after: after.map(cursor),
+            expected_cursor: after.map(cursor),
             cursor: Some(cursor(version)),
             ..batch(cluster, "pods", [put(&object("ns", version, json!({})))])
         })
@@ -298,7 +301,7 @@ pub(crate) async fn refuses_a_batch_that_continues_from_another_cursor(catalog: 
         catalog.streams(None).await.unwrap(),
         [(stream("a", "pods"), cursor("3"))]
     );
-    let stored = table(catalog).await;
+    let stored = stored_objects(catalog).await;
     assert_eq!(
         Vec::from_iter(stored.keys().map(|(_, (_, name))| name)),
         ["1", "2", "3"]

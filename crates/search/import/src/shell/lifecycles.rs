@@ -19,17 +19,17 @@ use search_api::{
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{RETRY, SharedState, WORKERS, plan_finalizer_removal, provision};
+use super::{RETRY_DELAY, SharedState, WORKERS, plan_finalizer_removal, provision};
 use crate::account::{self, Token};
-use crate::lifecycle::{self, CREDENTIALS, LifecyclePlan, Snapshot, Step};
+use crate::lifecycle::{self, CREDENTIAL_FIELDS, LifecyclePlan, LifecycleStep, PlanInputs};
 use crate::policy::qualified_name;
 use crate::problem::Problem;
 
 const FINALIZER: &str = "clusterpedia.io/pediacluster-lifecycle-controller";
 const NOT_SYNCED: &str = "WaitDependentResourceSynced";
 /// The resync interval, needed because templates may read the time.
-const RESYNC: Duration = Duration::from_mins(5);
-/// The poll interval while a new informer syncs. The wait is reported only after [`RETRY`].
+const RESYNC_PERIOD: Duration = Duration::from_mins(5);
+/// The poll interval while a new informer syncs. The wait is reported only after [`RETRY_DELAY`].
 const SYNC_POLL: Duration = Duration::from_millis(250);
 
 /// An object that a lifecycle reads.
@@ -59,41 +59,41 @@ struct SharedWatch {
     started_at: Instant,
 }
 
-struct Lifecycles<'a> {
-    host: &'a SharedState,
+struct LifecycleController<'a> {
+    state: &'a SharedState,
     handle: Handle,
-    shared_resources: Cache,
+    cluster_sync_resources: Cache,
     dependents: Arc<Index<Dependency, ()>>,
     watches: Mutex<BTreeMap<ApiResource, Weak<SharedWatch>>>,
     watches_in_use: Mutex<BTreeMap<ObjectKey, Vec<Arc<SharedWatch>>>>,
 }
 
-pub(super) async fn run(host: &SharedState) {
-    let shared_resources = host
+pub(super) async fn run(state: &SharedState) {
+    let cluster_sync_resources = state
         .context
         .informer(CLUSTER_SYNC_RESOURCES, CacheOptions::default());
-    let dependents = Arc::new(Index::with_values(&host.lifecycles, dependencies, |_| ()));
-    let controller = Controller::new("import-lifecycle", &host.context)
+    let dependents = Arc::new(Index::with_values(&state.lifecycles, dependencies, |_| ()));
+    let controller = Controller::new("import-lifecycle", &state.context)
         .workers(WORKERS)
-        .reconciles(&host.lifecycles)
-        .reconciles(&host.clusters)
-        .watches_changes(&host.policies, |change| {
+        .reconciles(&state.lifecycles)
+        .reconciles(&state.clusters)
+        .watches_changes(&state.policies, |change| {
             if change.old.is_some() && change.new.is_some() {
                 return Vec::new();
             }
-            keys(&host.lifecycles, |object| {
+            matching_keys(&state.lifecycles, |object| {
                 controller_key(object, &IMPORT_POLICIES).as_ref() == Some(&change.key)
             })
         })
-        .watches(&shared_resources, |list| {
-            keys(&host.clusters, |object| {
+        .watches(&cluster_sync_resources, |list| {
+            matching_keys(&state.clusters, |object| {
                 PediaCluster::view(object).spec().sync_resources_ref_name() == meta::name(list)
             })
         });
-    let lifecycles = Lifecycles {
-        host,
+    let lifecycles = LifecycleController {
+        state,
         handle: controller.handle(),
-        shared_resources,
+        cluster_sync_resources,
         dependents,
         watches: Mutex::default(),
         watches_in_use: Mutex::default(),
@@ -101,7 +101,7 @@ pub(super) async fn run(host: &SharedState) {
     controller.run(|key| lifecycles.reconcile(key)).await;
 }
 
-fn keys(informer: &Cache, matches: impl Fn(&Value) -> bool) -> Vec<ObjectKey> {
+fn matching_keys(informer: &Cache, matches: impl Fn(&Value) -> bool) -> Vec<ObjectKey> {
     informer
         .list()
         .iter()
@@ -110,25 +110,25 @@ fn keys(informer: &Cache, matches: impl Fn(&Value) -> bool) -> Vec<ObjectKey> {
         .collect()
 }
 
-impl Lifecycles<'_> {
+impl LifecycleController<'_> {
     async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
         self.dependents.catch_up();
-        let cached = self.host.lifecycles.get_key(&key);
+        let cached = self.state.lifecycles.get_key(&key);
         let Some(object) = cached.clone().filter(|it| !meta::is_deleting(it)) else {
             self.watches_in_use.locked().remove(&key);
             return Ok(plan_finalizer_removal(&LIFECYCLES, cached, FINALIZER));
         };
-        let cluster = self.host.clusters.get_key(&key);
-        let (cluster, now) = (cluster.as_deref(), self.host.context.env().now());
+        let cluster = self.state.clusters.get_key(&key);
+        let (cluster, now) = (cluster.as_deref(), self.state.context.env().now());
         let stop = |problem, delay| {
-            let status = LifecyclePlan::stopped(problem).status(&object, cluster, now);
+            let status = LifecyclePlan::failed(problem).status(&object, cluster, now);
             Ok(Plan {
                 actions: Vec::from_iter(status),
                 next: Next::RequeueAfter(delay),
             })
         };
         if controller_key(&object, &IMPORT_POLICIES)
-            .and_then(|it| self.host.policies.get_key(&it))
+            .and_then(|it| self.state.policies.get_key(&it))
             .is_none()
         {
             self.watches_in_use.locked().remove(&key);
@@ -137,19 +137,24 @@ impl Lifecycles<'_> {
                     "OrphanLifecycle",
                     "no ClusterImportPolicy controls this lifecycle",
                 ),
-                RESYNC,
+                RESYNC_PERIOD,
             );
         }
         let spec: LifecycleSpec = match serde_json::from_value(object["spec"].clone()) {
             Ok(spec) => spec,
-            Err(error) => return stop(Problem::new("InvalidLifecycle", format!("spec: {error}")), RESYNC),
+            Err(error) => {
+                return stop(
+                    Problem::new("InvalidLifecycle", format!("spec: {error}")),
+                    RESYNC_PERIOD,
+                );
+            }
         };
         let watches = match self.watch(&key, &spec).await? {
             Ok(watches) => watches,
-            Err(message) => return stop(Problem::new(NOT_SYNCED, message), RETRY),
+            Err(message) => return stop(Problem::new(NOT_SYNCED, message), RETRY_DELAY),
         };
         if let Some(waiting) = watches.iter().find(|it| !it.watch.informer().is_ready()) {
-            if waiting.started_at.elapsed() < RETRY {
+            if waiting.started_at.elapsed() < RETRY_DELAY {
                 return Ok(Plan {
                     actions: Vec::new(),
                     next: Next::RequeueAfter(SYNC_POLL),
@@ -162,7 +167,7 @@ impl Lifecycles<'_> {
                     NOT_SYNCED,
                     format!("{name} are not listed yet; see the policy's conditions"),
                 ),
-                RETRY,
+                RETRY_DELAY,
             );
         }
         let plan = |token: Option<&Token>| {
@@ -171,19 +176,19 @@ impl Lifecycles<'_> {
                 let informer = informers.find(|it| is_resource_of(it.resource(), desired))?;
                 informer.get(Some(&desired.namespace), &desired.name)
             };
-            lifecycle::plan(&Snapshot {
+            lifecycle::plan(&PlanInputs {
                 lifecycle: &object,
                 spec: &spec,
                 cluster,
                 find: &find,
-                shared_resources: &|name| self.shared_resources.get(None, name),
+                cluster_sync_resources: &|name| self.cluster_sync_resources.get(None, name),
                 token,
-                config: self.host.config,
+                config: self.state.config,
                 now,
             })
         };
         let mut planned = plan(None);
-        if let Step::NeedsToken(request, current) = &planned.step {
+        if let LifecycleStep::NeedsToken(request, current) = &planned.step {
             match provision::provision_token(request, current.as_ref(), now).await {
                 Ok(token) => planned = plan(Some(&token)),
                 Err(message) => {
@@ -216,7 +221,7 @@ impl Lifecycles<'_> {
         let mut watches = Vec::new();
         for (group, name, version) in desired {
             match self
-                .host
+                .state
                 .resolve_resource(group, name, std::slice::from_ref(version))
                 .await?
             {
@@ -248,7 +253,7 @@ impl Lifecycles<'_> {
             }]))
         };
         let informer = self
-            .host
+            .state
             .context
             .informer(resource.clone(), CacheOptions::default());
         // The watch has no single owner: each lifecycle that waits for it requeues itself.
@@ -267,14 +272,15 @@ impl Lifecycles<'_> {
         cluster: Option<&Value>,
         plan: LifecyclePlan,
     ) -> Result<Plan, Error> {
-        let context = &self.host.context;
+        let context = &self.state.context;
         if let Some(action) = plan.action(cluster) {
             let (success_reason, failure_reason) = match plan.step {
-                Step::Create(_) => ("PediaClusterCreated", "CreationFailure"),
-                Step::Delete => ("PediaClusterDeleted", "FailedDeletePediaCluster"),
-                Step::Update(_) | Step::NeedsToken(..) | Step::Wait(_) | Step::Stop(_) => {
-                    ("PediaClusterUpdated", "FailedPatchPediaCluster")
-                }
+                LifecycleStep::Create(_) => ("PediaClusterCreated", "CreationFailure"),
+                LifecycleStep::Delete => ("PediaClusterDeleted", "FailedDeletePediaCluster"),
+                LifecycleStep::Update(_)
+                | LifecycleStep::NeedsToken(..)
+                | LifecycleStep::Wait(_)
+                | LifecycleStep::Fail(_) => ("PediaClusterUpdated", "FailedPatchPediaCluster"),
             };
             if let Err(failure) = context.execute_actions(vec![action]).await {
                 if is_stale(&failure.error) {
@@ -302,7 +308,7 @@ impl Lifecycles<'_> {
         let due = cluster
             .and_then(account::renew_at)
             .and_then(|at| Duration::try_from(at.duration_since(now)).ok());
-        let next = Next::RequeueAfter(due.map_or(RESYNC, |due| due.clamp(SYNC_POLL, RESYNC)));
+        let next = Next::RequeueAfter(due.map_or(RESYNC_PERIOD, |due| due.clamp(SYNC_POLL, RESYNC_PERIOD)));
         Ok(Plan {
             actions: Vec::from_iter(plan.status(object, cluster, now)),
             next,
@@ -318,9 +324,9 @@ impl Lifecycles<'_> {
         problem: Problem,
     ) -> Result<Plan, Error> {
         let error = ApiError::new(Reason::Unknown, problem.message.clone());
-        plan.step = Step::Stop(problem);
-        let status = plan.status(object, cluster, self.host.context.env().now());
-        self.host.context.execute(Plan::from_iter(status)).await?;
+        plan.step = LifecycleStep::Fail(problem);
+        let status = plan.status(object, cluster, self.state.context.env().now());
+        self.state.context.execute(Plan::from_iter(status)).await?;
         Err(error.into())
     }
 }
@@ -340,7 +346,7 @@ fn write_failure_message(error: &Error, action: &Action) -> String {
     }
     let mut message = Chain(error).to_string();
     if let Action::Create { object: sent, .. } | Action::Patch { patch: sent, .. } = action {
-        for credential in CREDENTIALS
+        for credential in CREDENTIAL_FIELDS
             .iter()
             .filter_map(|field| sent["spec"][field].as_str())
         {

@@ -19,7 +19,7 @@ use crate::{Config, account, members, policy};
 /// Concurrent reconciles per controller.
 const WORKERS: usize = 5;
 /// The retry delay after a missing resource or permission.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long discovery and a successful permission check are cached.
 const CACHE_TTL: Duration = Duration::from_mins(1);
 
@@ -43,7 +43,7 @@ pub(crate) async fn run(config: Config, context: Context) {
             },
         )
     };
-    let host = SharedState {
+    let state = SharedState {
         config,
         context: context.clone(),
         policies: informer(IMPORT_POLICIES, without_managed_fields),
@@ -53,10 +53,10 @@ pub(crate) async fn run(config: Config, context: Context) {
     };
     let members = async {
         if config.import_members && fleet_is_installed(&context).await {
-            import_members(&host, informer(MANAGED_CLUSTERS, members::strip_unused_fields)).await;
+            import_members(&state, informer(MANAGED_CLUSTERS, members::strip_unused_fields)).await;
         }
     };
-    futures::future::join3(policies::run(&host), lifecycles::run(&host), members).await;
+    futures::future::join3(policies::run(&state), lifecycles::run(&state), members).await;
 }
 
 /// Waits for the CRD of ManagedClusters; `false` on shutdown. Search runs without a fleet too, and an informer would
@@ -69,7 +69,9 @@ async fn fleet_is_installed(context: &Context) -> bool {
     let installed = async {
         loop {
             match context.client().list(&MANAGED_CLUSTERS, None, &first_page).await {
-                Err(error) if error.api().is_none_or(|it| it.code == 404) => tokio::time::sleep(RETRY).await,
+                Err(error) if error.api().is_none_or(|it| it.code == 404) => {
+                    tokio::time::sleep(RETRY_DELAY).await
+                }
                 Ok(_) | Err(_) => return,
             }
         }
@@ -77,19 +79,19 @@ async fn fleet_is_installed(context: &Context) -> bool {
     context.stop().run_until_cancelled(installed).await.is_some()
 }
 
-async fn import_members(host: &SharedState, managed: Cache) {
-    let by_member = Index::new(&host.clusters, members::member_of);
-    Controller::new("member-import", &host.context)
+async fn import_members(state: &SharedState, managed: Cache) {
+    let by_member = Index::new(&state.clusters, members::member_of);
+    Controller::new("member-import", &state.context)
         .workers(WORKERS)
         .reconciles(&managed)
-        .watches_changes(&host.clusters, |change| {
+        .watches_changes(&state.clusters, |change| {
             by_member.catch_up();
             change.states().flat_map(members::member_of).collect()
         })
         .run(|key| {
             let (member, clusters) = (managed.get_key(&key), by_member.find(&key));
             let plan = members::plan(&key, member.as_deref(), &clusters, |name| {
-                host.clusters.get(None, name)
+                state.clusters.get(None, name)
             });
             async { Ok(plan) }
         })
@@ -132,7 +134,7 @@ impl SharedState {
         let mut cached = self.discovery.lock().await;
         if let Some((read_at, discovery)) = &*cached {
             let resolved = find(discovery);
-            let ttl = if resolved.is_ok() { CACHE_TTL } else { RETRY };
+            let ttl = if resolved.is_ok() { CACHE_TTL } else { RETRY_DELAY };
             if read_at.elapsed() < ttl {
                 return Ok(resolved);
             }

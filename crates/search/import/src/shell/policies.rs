@@ -13,7 +13,7 @@ use search_api::{IMPORT_POLICIES, PolicySpec};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{CACHE_TTL, RETRY, SharedState, WORKERS, plan_finalizer_removal};
+use super::{CACHE_TTL, RETRY_DELAY, SharedState, WORKERS, plan_finalizer_removal};
 use crate::policy::{self, FAILED_RECONCILE, Policy, qualified_name};
 use crate::problem::{Condition, Problem, status_patch};
 
@@ -22,10 +22,10 @@ const FINALIZER: &str = "clusterpedia.io/cluster-import-policy-controller";
 /// CPU time.
 const PAUSE_PER_SOURCE: Duration = Duration::from_millis(1);
 
-struct Policies<'a> {
-    host: &'a SharedState,
+struct PolicyController<'a> {
+    state: &'a SharedState,
     handle: Handle,
-    bindings: Mutex<BTreeMap<ObjectKey, PolicyWatch>>,
+    watches: Mutex<BTreeMap<ObjectKey, PolicyWatch>>,
 }
 
 /// The resources that a policy watches.
@@ -34,10 +34,10 @@ struct PolicyWatch {
     resources: Vec<ApiResource>,
     source: Watch,
     checked_at: Instant,
-    next_pass: Instant,
+    next_evaluation_at: Instant,
 }
 
-enum Outcome {
+enum ReconcileOutcome {
     Invalid(Problem),
     Unreadable(Problem),
     /// Requeue after this delay without updating the status.
@@ -49,13 +49,13 @@ enum Outcome {
     },
 }
 
-pub(super) async fn run(host: &SharedState) {
-    let controller = Controller::new("import-policy", &host.context)
+pub(super) async fn run(state: &SharedState) {
+    let controller = Controller::new("import-policy", &state.context)
         .workers(WORKERS)
-        .reconciles(&host.policies)
-        .watches_changes(&host.lifecycles, |change| match (&change.old, &change.new) {
+        .reconciles(&state.policies)
+        .watches_changes(&state.lifecycles, |change| match (&change.old, &change.new) {
             // A policy may be waiting for the deleted lifecycle's name.
-            (Some(_), None) => host
+            (Some(_), None) => state
                 .policies
                 .list()
                 .iter()
@@ -71,43 +71,43 @@ pub(super) async fn run(host: &SharedState) {
                 .filter_map(|it| controller_key(it, &IMPORT_POLICIES))
                 .collect(),
         });
-    let policies = Policies {
-        host,
+    let policies = PolicyController {
+        state,
         handle: controller.handle(),
-        bindings: Mutex::default(),
+        watches: Mutex::default(),
     };
     controller.run(|key| policies.reconcile(key)).await;
 }
 
-impl Policies<'_> {
+impl PolicyController<'_> {
     async fn reconcile(&self, key: ObjectKey) -> Result<Plan, Error> {
-        let cached = self.host.policies.get_key(&key);
+        let cached = self.state.policies.get_key(&key);
         let Some(object) = cached.clone().filter(|it| !meta::is_deleting(it)) else {
-            self.bindings.locked().remove(&key);
+            self.watches.locked().remove(&key);
             return Ok(plan_finalizer_removal(&IMPORT_POLICIES, cached, FINALIZER));
         };
         let outcome = match policy::validate(&object) {
             Ok(spec) => self.watch_and_apply(&key, &object, &spec).await?,
             Err(problems) => {
-                Outcome::Invalid(Problem::join(&problems).expect("an invalid policy has a problem"))
+                ReconcileOutcome::Invalid(Problem::join(&problems).expect("an invalid policy has a problem"))
             }
         };
         let valid = |reconciling| -> Vec<Condition> {
             vec![("Validated", Ok("Success")), ("Reconciling", reconciling)]
         };
         let (conditions, status, requeue_after) = match outcome {
-            Outcome::Requeue(delay) => {
+            ReconcileOutcome::Requeue(delay) => {
                 return Ok(Plan {
                     actions: Vec::new(),
                     next: Next::RequeueAfter(delay),
                 });
             }
-            Outcome::Invalid(problem) => {
-                self.bindings.locked().remove(&key);
-                (vec![("Validated", Err(problem))], json!({}), RETRY)
+            ReconcileOutcome::Invalid(problem) => {
+                self.watches.locked().remove(&key);
+                (vec![("Validated", Err(problem))], json!({}), RETRY_DELAY)
             }
-            Outcome::Unreadable(problem) => (valid(Err(problem)), json!({}), RETRY),
-            Outcome::Reconciled {
+            ReconcileOutcome::Unreadable(problem) => (valid(Err(problem)), json!({}), RETRY_DELAY),
+            ReconcileOutcome::Reconciled {
                 selected,
                 problems,
                 requeue_after,
@@ -122,7 +122,7 @@ impl Policies<'_> {
             &object,
             conditions,
             status,
-            self.host.context.env().now(),
+            self.state.context.env().now(),
         );
         Ok(Plan {
             actions: Vec::from_iter(patch),
@@ -135,7 +135,7 @@ impl Policies<'_> {
         key: &ObjectKey,
         object: &Value,
         spec: &PolicySpec,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<ReconcileOutcome, Error> {
         let source = &spec.source;
         let mut desired = vec![(&source.group, &source.resource, &source.versions)];
         desired.extend(
@@ -146,20 +146,20 @@ impl Policies<'_> {
         let mut resources = Vec::new();
         for (index, (group, name, versions)) in desired.into_iter().enumerate() {
             match (
-                self.host.resolve_resource(group, name, versions).await?,
+                self.state.resolve_resource(group, name, versions).await?,
                 index.checked_sub(1),
             ) {
                 (Ok(resource), _) => resources.push(resource),
                 (Err(error), None) => {
                     let message = format!("spec.source: {error}");
-                    return Ok(Outcome::Invalid(Problem::new(
+                    return Ok(ReconcileOutcome::Invalid(Problem::new(
                         "FailedNegotiateSourceResource",
                         message,
                     )));
                 }
                 (Err(error), Some(index)) => {
                     let message = format!("spec.references[{index}]: {error}");
-                    return Ok(Outcome::Invalid(Problem::new(
+                    return Ok(ReconcileOutcome::Invalid(Problem::new(
                         "FailedNegotiateReferenceResource",
                         message,
                     )));
@@ -167,7 +167,7 @@ impl Policies<'_> {
             }
         }
         if let Err(problem) = self.ensure_watch(key, &resources).await {
-            return Ok(Outcome::Unreadable(problem));
+            return Ok(ReconcileOutcome::Unreadable(problem));
         }
         let sources = match self.sources_if_due(key) {
             Ok(sources) => sources,
@@ -186,12 +186,12 @@ impl Policies<'_> {
     /// would fail silently.
     async fn ensure_watch(&self, key: &ObjectKey, resources: &[ApiResource]) -> Result<(), Problem> {
         let is_current = |it: &PolicyWatch| it.resources == resources && it.checked_at.elapsed() < CACHE_TTL;
-        if self.bindings.locked().get(key).is_some_and(is_current) {
+        if self.watches.locked().get(key).is_some_and(is_current) {
             return Ok(());
         }
         for (index, resource) in resources.iter().enumerate() {
-            if let Err(error) = probe_access(self.host.context.client(), resource).await {
-                self.bindings.locked().remove(key);
+            if let Err(error) = probe_access(self.state.context.client(), resource).await {
+                self.watches.locked().remove(key);
                 let reason = if index == 0 {
                     "FailedListSourceResources"
                 } else {
@@ -200,13 +200,13 @@ impl Policies<'_> {
                 return Err(Problem::new(reason, missing_permission_message(resource, &error)));
             }
         }
-        let mut bindings = self.bindings.locked();
-        if let Some(binding) = bindings.get_mut(key).filter(|it| it.resources == resources) {
-            binding.checked_at = Instant::now();
+        let mut watches = self.watches.locked();
+        if let Some(watch) = watches.get_mut(key).filter(|it| it.resources == resources) {
+            watch.checked_at = Instant::now();
             return Ok(());
         }
         let informer = self
-            .host
+            .state
             .context
             .informer(resources[0].clone(), CacheOptions::default());
         let owner = key.clone();
@@ -214,43 +214,50 @@ impl Policies<'_> {
             .handle
             .watch(key.clone(), informer, move |_| vec![owner.clone()]);
         let now = Instant::now();
-        bindings.insert(
+        watches.insert(
             key.clone(),
             PolicyWatch {
                 resources: resources.to_vec(),
                 source,
                 checked_at: now,
-                next_pass: now,
+                next_evaluation_at: now,
             },
         );
         Ok(())
     }
 
     /// Returns all source objects if the next evaluation is due.
-    fn sources_if_due(&self, key: &ObjectKey) -> Result<Vec<Arc<Value>>, Outcome> {
-        let (mut bindings, now) = (self.bindings.locked(), Instant::now());
-        let binding = bindings.get_mut(key).ok_or(Outcome::Requeue(RETRY))?;
-        if !binding.source.informer().is_ready() {
-            return Err(if now < binding.next_pass + RETRY {
-                Outcome::Requeue(RETRY)
+    fn sources_if_due(&self, key: &ObjectKey) -> Result<Vec<Arc<Value>>, ReconcileOutcome> {
+        let (mut watches, now) = (self.watches.locked(), Instant::now());
+        let watch = watches
+            .get_mut(key)
+            .ok_or(ReconcileOutcome::Requeue(RETRY_DELAY))?;
+        if !watch.source.informer().is_ready() {
+            return Err(if now < watch.next_evaluation_at + RETRY_DELAY {
+                ReconcileOutcome::Requeue(RETRY_DELAY)
             } else {
-                Outcome::Unreadable(Problem::new(
+                ReconcileOutcome::Unreadable(Problem::new(
                     "WaitResourceSynced",
                     "the source objects are being listed",
                 ))
             });
         }
-        if now < binding.next_pass {
-            return Err(Outcome::Requeue(binding.next_pass - now));
+        if now < watch.next_evaluation_at {
+            return Err(ReconcileOutcome::Requeue(watch.next_evaluation_at - now));
         }
-        let sources = binding.source.informer().list();
-        binding.next_pass = now + PAUSE_PER_SOURCE * u32::try_from(sources.len()).unwrap_or(u32::MAX);
+        let sources = watch.source.informer().list();
+        watch.next_evaluation_at = now + PAUSE_PER_SOURCE * u32::try_from(sources.len()).unwrap_or(u32::MAX);
         Ok(sources)
     }
 
-    async fn apply(&self, policy: &Policy<'_>, sources: &[Arc<Value>]) -> Result<Outcome, Error> {
-        let context = &self.host.context;
-        let plan = policy::plan(policy, sources, &self.host.lifecycles.list(), context.env().now());
+    async fn apply(&self, policy: &Policy<'_>, sources: &[Arc<Value>]) -> Result<ReconcileOutcome, Error> {
+        let context = &self.state.context;
+        let plan = policy::plan(
+            policy,
+            sources,
+            &self.state.lifecycles.list(),
+            context.env().now(),
+        );
         let (selected, mut problems) = (plan.selected(), plan.problems());
         if !plan.writes.is_empty() {
             // A policy that is being deleted with `--cascade=orphan` must not adopt its lifecycles again.
@@ -261,25 +268,25 @@ impl Policies<'_> {
             let is_same =
                 meta::uid(&live) == meta::uid(policy.object) && live["spec"] == policy.object["spec"];
             if meta::is_deleting(&live) || !is_same {
-                return Ok(Outcome::Requeue(RETRY));
+                return Ok(ReconcileOutcome::Requeue(RETRY_DELAY));
             }
         }
         let (mut stale, mut requeue_after) = (None, CACHE_TTL);
         for actions in plan.writes {
             if context.stop().is_cancelled() {
-                return Ok(Outcome::Requeue(RETRY));
+                return Ok(ReconcileOutcome::Requeue(RETRY_DELAY));
             }
             match context.execute(Plan::from_iter(actions)).await {
                 Ok(_) => {}
                 Err(error) if is_stale(&error) => stale = Some(error),
                 Err(error) => {
                     problems.push(Problem::new(FAILED_RECONCILE, Chain(&error).to_string()));
-                    requeue_after = RETRY;
+                    requeue_after = RETRY_DELAY;
                 }
             }
         }
         stale.map_or(
-            Ok(Outcome::Reconciled {
+            Ok(ReconcileOutcome::Reconciled {
                 selected,
                 problems,
                 requeue_after,

@@ -8,7 +8,7 @@ use runtime::Chain;
 use search_api::check_kubeconfig;
 use serde_json::json;
 
-use crate::account::{NAMESPACE, Request, SERVICE_ACCOUNTS, TOKEN_SECONDS, Token};
+use crate::account::{AccountRequest, NAMESPACE, SERVICE_ACCOUNTS, TOKEN_SECONDS, Token};
 
 /// The total timeout of all requests, since a stalled member blocks a worker.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -20,7 +20,7 @@ const MIN_RENEWAL_SECONDS: i64 = 60;
 /// Applies the account. `current` is kept if the member still accepts it, so that repeated repairs are idempotent. The
 /// error is safe to put in a condition: it quotes neither the kubeconfig nor the member's responses.
 pub(super) async fn provision_token(
-    request: &Request,
+    request: &AccountRequest,
     current: Option<&Token>,
     now: Timestamp,
 ) -> Result<Token, String> {
@@ -28,7 +28,11 @@ pub(super) async fn provision_token(
     provisioned.map_err(|_| format!("the cluster did not respond within {TIMEOUT:?}"))?
 }
 
-async fn provision(request: &Request, current: Option<&Token>, now: Timestamp) -> Result<Token, String> {
+async fn provision(
+    request: &AccountRequest,
+    current: Option<&Token>,
+    now: Timestamp,
+) -> Result<Token, String> {
     // The errors of a credential plugin include its output, which may be a secret.
     let has_plugin = check_kubeconfig(&request.kubeconfig).is_err();
     let failed = |operation: &str, error: Error| {

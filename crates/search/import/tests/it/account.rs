@@ -91,7 +91,7 @@ async fn an_admin_kubeconfig_yields_a_read_only_token_that_is_renewed() {
     let (_, admin) = start_member(&env).await;
     let admin_token = admin["users"][0]["user"]["token"].as_str().unwrap();
     let mut fixture = Fixture::new(env).await;
-    fixture.allow(&SECRETS).await;
+    fixture.grant_read_access(&SECRETS).await;
     fixture.run(import::Config::default());
 
     let wrong = admin.to_string().replace(admin_token, "wrong-token");
@@ -165,7 +165,7 @@ async fn the_role_lists_synchronized_resources_and_the_account_is_repaired() {
     const WIDGETS: ApiResource = ApiResource::cluster("example.io", "v1", "widgets", "Widget");
     let (member, admin) = start_member(&Env::system()).await;
     let mut fixture = Fixture::new(Env::system()).await;
-    fixture.allow(&SECRETS).await;
+    fixture.grant_read_access(&SECRETS).await;
     fixture.run(import::Config::default());
     fixture
         .add_secret("a", json!({"token": "-", "config": admin.to_string()}))

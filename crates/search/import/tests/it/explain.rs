@@ -9,7 +9,7 @@ fn explain(changes: Value, data: Value, references: &[Value], options: ExplainOp
     import::explain(&policy("p", changes), &[secret("a", data)], references, options)
 }
 
-fn check(changes: Value, valid: bool, expected: &str) {
+fn assert_explanation(changes: Value, valid: bool, expected: &str) {
     let explained = explain(
         changes,
         json!({"token": "hunter2"}),
@@ -26,7 +26,7 @@ fn check(changes: Value, valid: bool, expected: &str) {
 
 #[test]
 fn credentials_are_shown_only_on_request_and_are_not_escaped() {
-    check(json!({}), true, "tokenData: <redacted>");
+    assert_explanation(json!({}), true, "tokenData: <redacted>");
     let options = ExplainOptions {
         show_credentials: true,
         ..ExplainOptions::default()
@@ -45,19 +45,19 @@ fn reports_every_invalid_field_with_its_position() {
         "spec.references[0].key",
         "spec.creationCondition must not be empty",
     ] {
-        check(changes.clone(), false, expected);
+        assert_explanation(changes.clone(), false, expected);
     }
-    check(
+    assert_explanation(
         json!({"updateTemplate": "a"}),
         false,
         "unknown fields: spec.updateTemplate",
     );
-    check(
+    assert_explanation(
         json!({"updationTemplate": "a", "updateWithTemplate": true}),
         false,
         "must not both be set",
     );
-    check(
+    assert_explanation(
         json!({"source": {"resource": "configmaps"}}),
         false,
         "is not one of the policy's configmaps",
@@ -66,7 +66,7 @@ fn reports_every_invalid_field_with_its_position() {
 
 #[test]
 fn a_name_is_trimmed() {
-    check(
+    assert_explanation(
         json!({"nameTemplate": "foo-{{ .source.metadata.name }}\n"}),
         true,
         "Selected: lifecycle foo-a\n",
@@ -76,12 +76,12 @@ fn a_name_is_trimmed() {
 #[test]
 fn true_must_be_rendered_exactly_once() {
     let twice = "{{ range until 2 }} true {{ end }}";
-    check(
+    assert_explanation(
         json!({"creationCondition": twice}),
         true,
         "Not imported: spec.creationCondition renders true several times",
     );
-    check(
+    assert_explanation(
         json!({"source": {"selectorTemplate": "false"}}),
         true,
         "Not selected",
@@ -113,9 +113,9 @@ fn no_error_quotes_a_credential() {
         ),
         (json!({"adminKubeConfig": token}), "not a kubeconfig"),
     ] {
-        check(changes, false, expected);
+        assert_explanation(changes, false, expected);
     }
-    check(json!({"creationCondition": token}), true, "renders other text");
+    assert_explanation(json!({"creationCondition": token}), true, "renders other text");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn a_reference_can_use_only_earlier_references() {
         reversed.contains("FailedReferenceResourceParse") && !reversed.contains("Reference a"),
         "{reversed}"
     );
-    check(
+    assert_explanation(
         json!({"references": [a]}),
         true,
         "configmaps default/map (not among the given objects)",
@@ -159,7 +159,7 @@ fn an_unsafe_admin_kubeconfig_is_opt_in() {
         "users": [{"name": "u", "user": {"exec": {"command": "hunter2"}}}],
     });
     let changes = json!({"adminKubeConfig": codec::yaml::to_string(&kubeconfig)});
-    check(changes.clone(), false, "users[0].user.exec is not allowed");
+    assert_explanation(changes.clone(), false, "users[0].user.exec is not allowed");
     let config = Config {
         allow_unsafe_kubeconfigs: true,
         ..Config::default()
@@ -182,7 +182,7 @@ fn an_unsafe_admin_kubeconfig_is_opt_in() {
 
 #[test]
 fn a_mistyped_field_fails_the_dry_run() {
-    check(json!({"selectorTempate": "true"}), false, "spec.selectorTempate");
+    assert_explanation(json!({"selectorTempate": "true"}), false, "spec.selectorTempate");
     for (spec, expected) in [
         ("apiserver: https://a, caDta: x", "spec.caDta"),
         (
@@ -191,6 +191,6 @@ fn a_mistyped_field_fails_the_dry_run() {
         ),
         ("apiserver: aHR0cHM6Ly9h", "b64dec"),
     ] {
-        check(json!({"template": format!("spec: {{{spec}}}")}), false, expected);
+        assert_explanation(json!({"template": format!("spec: {{{spec}}}")}), false, expected);
     }
 }

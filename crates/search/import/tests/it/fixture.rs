@@ -100,7 +100,7 @@ impl Fixture {
     /// Starts the controllers with permission to read Secrets.
     pub(crate) async fn start() -> Self {
         let mut fixture = Self::new(testplane::paused_env()).await;
-        fixture.allow(&SECRETS).await;
+        fixture.grant_read_access(&SECRETS).await;
         fixture.run(import::Config::default());
         fixture
     }
@@ -140,7 +140,7 @@ impl Fixture {
         advance_past_resync().await;
     }
 
-    pub(crate) async fn allow(&self, resource: &ApiResource) {
+    pub(crate) async fn grant_read_access(&self, resource: &ApiResource) {
         let rules = json!([{"apiGroups": [resource.group], "resources": [resource.plural], "verbs": ["list", "watch"]}]);
         grant(self, USER, &format!("read-{}", resource.plural), rules).await;
     }

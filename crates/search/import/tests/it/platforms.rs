@@ -12,7 +12,7 @@ const KARMADA: ApiResource = ApiResource::cluster("cluster.karmada.io", "v1alpha
 async fn fixture_with(source: &ApiResource, policy: &Value) -> Fixture {
     let fixture = Fixture::start().await;
     fixture.install_crd(source).await;
-    fixture.allow(source).await;
+    fixture.grant_read_access(source).await;
     fixture.add_policy(policy).await;
     fixture
 }

@@ -395,7 +395,7 @@ async fn recovers_once_a_missing_crd_and_permission_are_added() {
         "{message}"
     );
     assert!(message.ends_with(&format!("--user={USER}")), "{message}");
-    fixture.allow(&SITES).await;
+    fixture.grant_read_access(&SITES).await;
     fixture.cluster("p-x").await;
     fixture.await_policy_condition("p", RECONCILED).await;
 }

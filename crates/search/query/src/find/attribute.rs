@@ -24,13 +24,13 @@ pub enum Attribute {
     Name,
     Image,
     Status,
-    /// A field or a label. Without selectors of list elements there is one hop.
-    Field(Vec<Hop>),
+    /// A field or a label. Without selectors of list elements there is one segment.
+    Field(Vec<PathSegment>),
 }
 
 /// A part of a path such as `status.conditions[type=Ready].status`, up to the end of a selector.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Hop {
+pub struct PathSegment {
     /// The path to the values, or to lists of them.
     pub path: FieldPath,
     /// Only values that match all of these clauses are kept.
@@ -84,7 +84,7 @@ impl Attribute {
         if let Some(key) = text.strip_prefix("label:") {
             machinery::names::validate_label_key(key)
                 .map_err(|problem| format!("label key {key:?}: {problem}"))?;
-            return Ok(Self::Field(vec![Hop {
+            return Ok(Self::Field(vec![PathSegment {
                 path: FieldPath::label(key),
                 selector: Vec::new(),
             }]));
@@ -108,11 +108,11 @@ impl Attribute {
                 } else if path.contains(['.', '[']) {
                     check_keyword(path)?;
                 }
-                let field = Field::any_scalar(path)?;
+                let field = Field::from_scalar_path(path)?;
                 if !path.starts_with('.') {
                     fields.extend(field.referenced_fields());
                 }
-                Self::Field(field.into_hops())
+                Self::Field(field.into_segments())
             }
         })
     }
@@ -128,11 +128,11 @@ impl Attribute {
             Self::Name => text(&object["metadata"]["name"]),
             Self::Image => images(object).into_iter().map(str::to_owned).collect(),
             Self::Status => Vec::from_iter(status(object).map(|it| crate::without_nul(&it).into_owned())),
-            Self::Field(hops) => {
-                let values = hops.iter().fold(vec![object], |values, hop| {
-                    let selected = values.into_iter().flat_map(|it| select(hop.path.steps(), it));
+            Self::Field(segments) => {
+                let values = segments.iter().fold(vec![object], |values, segment| {
+                    let selected = values.into_iter().flat_map(|it| select(segment.path.steps(), it));
                     let is_selected = |value: &&Value| {
-                        let mut clauses = hop.selector.iter();
+                        let mut clauses = segment.selector.iter();
                         clauses.all(|it| it.condition.holds(it.path.steps(), value) != it.negated)
                     };
                     selected.flat_map(elements).filter(is_selected).collect()

@@ -1,13 +1,15 @@
 //! Field terms: list element selectors, grouping of terms by list element, and type-aware conditions.
+//!
+//! A [`Symbol`] is `(character, is_quoted)`, so `('=', false)` is an unquoted `=`.
 
-use super::Hop;
-use super::term::{SECTIONS, condition};
+use super::PathSegment;
+use super::term::{TOP_LEVEL_MAPS, condition};
 use super::words::{Symbol, symbols, symbols_to_string};
 use crate::path::steps;
 use crate::{Clause, Comparison, Condition, FieldPath, Filter, Pattern, ResourceFilter, Step, Test};
 
 /// The counters in `status` that Kubernetes omits at zero, by group and resource.
-const COUNTERS: [(&str, &str, &str); 7] = [
+const COUNTERS_OMITTED_AT_ZERO: [(&str, &str, &str); 7] = [
     (
         "",
         "replicationcontrollers",
@@ -48,7 +50,7 @@ const RESOURCE_LISTS: [&str; 7] = [
 ];
 
 #[derive(Clone, PartialEq)]
-enum Part {
+enum PathPart {
     Step(Step),
     /// An element selector such as `[type=Ready]`.
     Selector(Vec<Clause>),
@@ -56,7 +58,7 @@ enum Part {
 
 /// A `PATH:VALUE` term.
 pub(super) struct Field {
-    parts: Vec<Part>,
+    parts: Vec<PathPart>,
     condition: Condition,
 }
 
@@ -69,9 +71,9 @@ impl Field {
                 ((at, ('[', false)), None) => bracket = Some((at, Vec::new())),
                 ((end, (']', false)), Some((at, inner))) => {
                     if inner.iter().any(is_operator) {
-                        parts.extend(steps(&path[start..*at])?.into_iter().map(Part::Step));
+                        parts.extend(steps(&path[start..*at])?.into_iter().map(PathPart::Step));
                         let clauses = inner.split(|symbol| *symbol == (',', false)).map(parse_selector);
-                        parts.push(Part::Selector(clauses.collect::<Result<_, _>>()?));
+                        parts.push(PathPart::Selector(clauses.collect::<Result<_, _>>()?));
                         start = end + 1;
                     }
                     bracket = None;
@@ -80,8 +82,11 @@ impl Field {
                 (_, None) => {}
             }
         }
-        parts.extend(steps(&path[start..])?.into_iter().map(Part::Step));
-        let condition = typed_equality(&FieldPath::checked(plain_steps(&parts))?, condition(value)?)?;
+        parts.extend(steps(&path[start..])?.into_iter().map(PathPart::Step));
+        let condition = typed_equality(
+            &FieldPath::validate_steps(plain_steps(&parts))?,
+            condition(value)?,
+        )?;
         if parts.len() > 32 {
             return Err("the path has more than 32 parts".into());
         } else if start == path.len() && condition != Condition::Exists {
@@ -91,49 +96,51 @@ impl Field {
     }
 
     /// A path without a value, which must lead to strings, numbers or booleans.
-    pub(super) fn any_scalar(path: &str) -> Result<Self, String> {
+    pub(super) fn from_scalar_path(path: &str) -> Result<Self, String> {
         Self::read(path, &[('*', false); 2])
     }
 
-    pub(super) fn into_hops(self) -> Vec<Hop> {
-        let hop = |parts: &[Part]| Hop {
-            path: FieldPath::root().below(&plain_steps(parts)),
+    pub(super) fn into_segments(self) -> Vec<PathSegment> {
+        let segment = |parts: &[PathPart]| PathSegment {
+            path: FieldPath::root().prefixed_with(&plain_steps(parts)),
             selector: match parts.last() {
-                Some(Part::Selector(clauses)) => clauses.clone(),
-                Some(Part::Step(_)) | None => Vec::new(),
+                Some(PathPart::Selector(clauses)) => clauses.clone(),
+                Some(PathPart::Step(_)) | None => Vec::new(),
             },
         };
-        let hops = self
+        let segments = self
             .parts
-            .split_inclusive(|part| matches!(part, Part::Selector(_)));
-        hops.map(hop).collect()
+            .split_inclusive(|part| matches!(part, PathPart::Selector(_)));
+        segments.map(segment).collect()
     }
 
     /// The full path of each field that the term references.
     pub(super) fn referenced_fields(&self) -> Vec<Clause> {
         let mut fields = Vec::new();
         for (at, part) in self.parts.iter().enumerate() {
-            if let Part::Selector(clauses) = part {
+            if let PathPart::Selector(clauses) = part {
                 fields.extend(
                     clauses
                         .iter()
-                        .map(|it| it.clone().below(&plain_steps(&self.parts[..at]))),
+                        .map(|it| it.clone().prefixed_with(&plain_steps(&self.parts[..at]))),
                 );
             }
         }
-        fields.push(Clause::new(FieldPath::root(), self.condition.clone()).below(&plain_steps(&self.parts)));
+        fields.push(
+            Clause::new(FieldPath::root(), self.condition.clone()).prefixed_with(&plain_steps(&self.parts)),
+        );
         fields
     }
 
     pub(super) fn is_condition_type(&self) -> bool {
-        self.parts == ["status", "conditions", "type"].map(|key| Part::Step(Step::Key(key.into())))
+        self.parts == ["status", "conditions", "type"].map(|key| PathPart::Step(Step::Key(key.into())))
     }
 
     /// The number of parts in the first path segment: a key and its brackets.
     fn head_length(&self) -> usize {
         let rest = self.parts.iter().skip(1);
         1 + rest
-            .take_while(|part| !matches!(part, Part::Step(Step::Key(_))))
+            .take_while(|part| !matches!(part, PathPart::Step(Step::Key(_))))
             .count()
     }
 
@@ -146,10 +153,10 @@ fn is_operator(symbol: &Symbol) -> bool {
     matches!(symbol, ('=' | '!' | '<' | '>', false))
 }
 
-fn plain_steps(parts: &[Part]) -> Vec<Step> {
-    let step = |part: &Part| match part {
-        Part::Step(step) => Some(step.clone()),
-        Part::Selector(_) => None,
+fn plain_steps(parts: &[PathPart]) -> Vec<Step> {
+    let step = |part: &PathPart| match part {
+        PathPart::Step(step) => Some(step.clone()),
+        PathPart::Selector(_) => None,
     };
     parts.iter().filter_map(step).collect()
 }
@@ -207,28 +214,30 @@ fn typed_equality(path: &FieldPath, condition: Condition) -> Result<Condition, S
     };
     patterns
         .iter()
-        .map(|pattern| equal(pattern).map(Comparison::checked))
+        .map(|pattern| equal(pattern).map(Comparison::check_exact_quantity))
         .collect::<Option<Result<_, _>>>()
         .map_or(Ok(condition), |comparisons| comparisons.map(Condition::Compare))
 }
 
 /// Builds a clause that requires one element at the path `parts` to match all `clauses`.
-fn element_clause(parts: &[Part], mut clauses: Vec<Clause>) -> Clause {
-    let end = parts.iter().position(|part| matches!(part, Part::Selector(_)));
+fn element_clause(parts: &[PathPart], mut clauses: Vec<Clause>) -> Clause {
+    let end = parts
+        .iter()
+        .position(|part| matches!(part, PathPart::Selector(_)));
     let (path, rest) = parts.split_at(end.unwrap_or(parts.len()));
-    if let [Part::Selector(selector), rest @ ..] = rest {
+    if let [PathPart::Selector(selector), rest @ ..] = rest {
         clauses = [selector.clone(), vec![element_clause(rest, clauses)]].concat();
     }
     let clause = match clauses.len() {
         1 => clauses.remove(0),
         _ => Clause::new(FieldPath::root(), Condition::Element(clauses)),
     };
-    clause.below(&plain_steps(path))
+    clause.prefixed_with(&plain_steps(path))
 }
 
 /// The filters for terms that must all hold.
 pub(super) fn filters(fields: Vec<Field>) -> Result<Vec<Filter>, String> {
-    Ok(group_by_element(fields, &SECTIONS)?
+    Ok(group_by_element(fields, &TOP_LEVEL_MAPS)?
         .into_iter()
         .map(filter)
         .collect())
@@ -238,12 +247,12 @@ pub(super) fn filters(fields: Vec<Field>) -> Result<Vec<Filter>, String> {
 /// the path has `[]`. This needs no schema, because a non-list value counts as a list of one. `maps` are keys that are
 /// known not to hold a list.
 fn group_by_element(fields: Vec<Field>, maps: &[&str]) -> Result<Vec<Clause>, String> {
-    let mut groups: Vec<(Vec<Part>, Vec<Field>)> = Vec::new();
+    let mut groups: Vec<(Vec<PathPart>, Vec<Field>)> = Vec::new();
     for mut field in fields {
         let length = field.head_length();
         let is_ungrouped =
-            length == field.parts.len() || field.parts[..length].contains(&Part::Step(Step::Each));
-        let head: Vec<Part> = field
+            length == field.parts.len() || field.parts[..length].contains(&PathPart::Step(Step::Each));
+        let head: Vec<PathPart> = field
             .parts
             .drain(..if is_ungrouped { 0 } else { length })
             .collect();
@@ -257,19 +266,19 @@ fn group_by_element(fields: Vec<Field>, maps: &[&str]) -> Result<Vec<Clause>, St
     }
     let mut clauses = Vec::new();
     for (head, group) in groups {
-        let is_map = matches!(&head[..], [Part::Step(Step::Key(key))] if maps.contains(&key.as_str()));
-        let repeats = |field: &Field| {
+        let is_map = matches!(&head[..], [PathPart::Step(Step::Key(key))] if maps.contains(&key.as_str()));
+        let count_equalities_on_path = |field: &Field| {
             let is_equality =
                 |it: &&Field| it.parts == field.parts && matches!(it.condition, Condition::OneOf(_));
             group.iter().filter(is_equality).count()
         };
-        let inner = if group.len() == 1 || repeats(&group[0]) == group.len() {
+        let inner = if group.len() == 1 || count_equalities_on_path(&group[0]) == group.len() {
             group.into_iter().map(Field::into_clause).collect()
         } else if is_map {
             group_by_element(group, &["labels", "annotations"])?
         } else if group
             .iter()
-            .any(|field| field.head_length() == field.parts.len() && repeats(field) > 1)
+            .any(|field| field.head_length() == field.parts.len() && count_equalities_on_path(field) > 1)
         {
             return Err(
                 "it is not clear which terms are about the same list element: select one as in \
@@ -298,10 +307,10 @@ fn filter(Clause { path, condition, .. }: Clause) -> Filter {
         && condition != Condition::Exists
         && condition.holds(&[], &0.into())
     {
-        let kinds = COUNTERS
+        let kinds = COUNTERS_OMITTED_AT_ZERO
             .iter()
             .filter(|(.., keys)| keys.split(' ').any(|it| it == key));
-        resources.extend(kinds.map(|(group, resource, _)| ResourceFilter::of(group, "", resource)));
+        resources.extend(kinds.map(|(group, resource, _)| ResourceFilter::from_parts(group, "", resource)));
     }
     if resources.is_empty() {
         return Test::field(path, condition).into();

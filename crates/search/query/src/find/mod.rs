@@ -12,7 +12,7 @@ use std::vec::IntoIter;
 
 use machinery::ApiError;
 
-pub use self::attribute::{Attribute, Hop};
+pub use self::attribute::{Attribute, PathSegment};
 use self::field::Field;
 pub(crate) use self::lookalike::lookalike_warnings;
 pub use self::words::find_query;
@@ -55,16 +55,16 @@ pub(crate) fn parse(text: &str, context: &Context<'_>) -> Result<(Vec<Filter>, V
 }
 
 /// An operand of AND.
-enum Item {
+enum AndOperand {
     /// Filters that must all match.
     Filters(Vec<Filter>),
     /// A field term. Sibling terms determine which list element it applies to.
     Field(Field),
 }
 
-impl Item {
-    fn is_kind(&self) -> bool {
-        matches!(self, Self::Filters(filters) if filters.iter().any(|it| matches!(it.required(), Some(Test::Resource(_)))))
+impl AndOperand {
+    fn is_kind_filter(&self) -> bool {
+        matches!(self, Self::Filters(filters) if filters.iter().any(|it| matches!(it.required_test(), Some(Test::Resource(_)))))
     }
 }
 
@@ -82,23 +82,23 @@ impl Parser<'_> {
 
     /// Parses everything up to the closing parenthesis, or at depth 0 to the end.
     fn parse_group(&mut self, depth: usize) -> Result<Vec<Filter>, ApiError> {
-        let (mut alternatives, mut items) = (Vec::new(), vec![self.item(depth)?]);
+        let (mut alternatives, mut operands) = (Vec::new(), vec![self.parse_operand(depth)?]);
         loop {
             let is_operator = |token: &Token<'_>| matches!(token, Token::Or | Token::And | Token::Close);
             match (self.tokens.next_if(is_operator), self.tokens.peek()) {
                 (Some(Token::Close), _) if depth == 0 => return Err(self.syntax_error("a ) has no (")),
                 (None, None) if depth > 0 => return Err(self.syntax_error("a ( is not closed")),
                 (Some(Token::Close), _) | (None, None) => break,
-                (Some(Token::Or), _) => alternatives.push(std::mem::take(&mut items)),
+                (Some(Token::Or), _) => alternatives.push(std::mem::take(&mut operands)),
                 _ => {}
             }
-            items.push(self.item(depth)?);
+            operands.push(self.parse_operand(depth)?);
         }
-        alternatives.push(items);
+        alternatives.push(operands);
         combine_or(alternatives).map_err(|problem| self.syntax_error(problem))
     }
 
-    fn item(&mut self, depth: usize) -> Result<Item, ApiError> {
+    fn parse_operand(&mut self, depth: usize) -> Result<AndOperand, ApiError> {
         if depth > MAX_DEPTH {
             return Err(self.syntax_error(format!(
                 "parentheses and NOT are nested more than {MAX_DEPTH} levels deep"
@@ -106,14 +106,14 @@ impl Parser<'_> {
         }
         match self.tokens.next() {
             Some(Token::Term(term)) => term
-                .item(self.context, &mut self.fields)
+                .to_operand(self.context, &mut self.fields)
                 .map_err(|problem| invalid_parameter("q term", term.text, problem)),
-            Some(Token::Open) => self.parse_group(depth + 1).map(Item::Filters),
+            Some(Token::Open) => self.parse_group(depth + 1).map(AndOperand::Filters),
             Some(Token::Not) => {
                 let is_group = matches!(self.tokens.peek(), Some(Token::Open));
-                let item = self.item(depth + usize::from(!is_group))?;
-                let filters = combine_and(vec![item]).map_err(|problem| self.syntax_error(problem))?;
-                Ok(Item::Filters(vec![!Filter::all(filters)]))
+                let operand = self.parse_operand(depth + usize::from(!is_group))?;
+                let filters = combine_and(vec![operand]).map_err(|problem| self.syntax_error(problem))?;
+                Ok(AndOperand::Filters(vec![!Filter::all(filters)]))
             }
             Some(Token::Or | Token::And | Token::Close) | None => {
                 Err(self.syntax_error("a term is missing beside OR, AND or NOT, or in parentheses"))
@@ -124,42 +124,42 @@ impl Parser<'_> {
 
 /// Search engines bind OR tighter than AND and SQL does the opposite, so a mix of them needs parentheses. Only a
 /// leading `kind:` is clearly meant for all alternatives.
-fn combine_or(mut alternatives: Vec<Vec<Item>>) -> Result<Vec<Filter>, String> {
+fn combine_or(mut alternatives: Vec<Vec<AndOperand>>) -> Result<Vec<Filter>, String> {
     let mut shared = alternatives.remove(0);
     if alternatives.is_empty() {
         return combine_and(shared);
     }
-    let has_one_kind = !alternatives.iter().flatten().any(Item::is_kind);
-    let count = usize::from(has_one_kind && shared.len() > 1 && shared[0].is_kind());
-    alternatives.insert(0, shared.split_off(count));
-    if alternatives.iter().any(|items| items.len() > 1) {
+    let has_no_other_kind = !alternatives.iter().flatten().any(AndOperand::is_kind_filter);
+    let shared_count = usize::from(has_no_other_kind && shared.len() > 1 && shared[0].is_kind_filter());
+    alternatives.insert(0, shared.split_off(shared_count));
+    if alternatives.iter().any(|operands| operands.len() > 1) {
         return Err("OR beside other terms is ambiguous: write a (b OR c), or (a b) OR c".into());
     }
     let alternatives = alternatives
         .into_iter()
-        .map(|items| combine_and(items).map(Filter::all));
+        .map(|operands| combine_and(operands).map(Filter::all));
     let any = Test::Any(alternatives.collect::<Result<_, _>>()?);
-    shared.push(Item::Filters(vec![any.into()]));
+    shared.push(AndOperand::Filters(vec![any.into()]));
     combine_and(shared)
 }
 
-fn combine_and(items: Vec<Item>) -> Result<Vec<Filter>, String> {
+fn combine_and(operands: Vec<AndOperand>) -> Result<Vec<Filter>, String> {
     let (mut filters, mut fields) = (Vec::new(), Vec::new());
-    for item in items {
-        match item {
-            Item::Filters(group) => filters.extend(group),
-            Item::Field(field) => fields.push(field),
+    for operand in operands {
+        match operand {
+            AndOperand::Filters(group) => filters.extend(group),
+            AndOperand::Field(field) => fields.push(field),
         }
     }
-    let is_of_all_conditions = |filter: &Filter| {
+    let negates_any_condition_status = |filter: &Filter| {
         filter.negated
             && matches!(&filter.test, Test::Field(path, _) if path.to_string() == "status.conditions.status")
     };
-    if filters.iter().any(is_of_all_conditions) && fields.iter().any(Field::is_condition_type) {
-        return Err("a negated term is about all conditions: select one, as in -status.conditions[type=Ready].status:True".into());
+    if filters.iter().any(negates_any_condition_status) && fields.iter().any(Field::is_condition_type) {
+        return Err("a negated term applies to all conditions: select one, as in -status.conditions[type=Ready].status:True".into());
     }
     filters.extend(field::filters(fields)?);
-    let required: Vec<&Test> = filters.iter().filter_map(Filter::required).collect();
+    let required: Vec<&Test> = filters.iter().filter_map(Filter::required_test).collect();
     for (at, test) in required.iter().enumerate() {
         if let Some((attribute, example)) = required[..at]
             .iter()
@@ -176,14 +176,15 @@ fn combine_and(items: Vec<Item>) -> Result<Vec<Filter>, String> {
 /// If two tests contradict each other, returns the conflicting attribute and the syntax for matching either value.
 fn find_contradiction(test: &Test, other: &Test) -> Option<(&'static str, &'static str)> {
     let are_disjoint = |a: &[Pattern], b: &[Pattern]| {
-        Pattern::all_exact(a).is_some_and(|names| !names.iter().any(|name| Pattern::any(b, name)))
-            && Pattern::all_exact(b).is_some()
+        Pattern::exact_texts(a).is_some_and(|names| !names.iter().any(|name| Pattern::any_matches(b, name)))
+            && Pattern::exact_texts(b).is_some()
     };
     match (test, other) {
         (Test::Resource(_), Test::Resource(_)) => Some(("kind", "kind:pod,service")),
-        (Test::Cluster(a), Test::Cluster(b)) if are_disjoint(a, b) => {
-            Some(("cluster, and none matches every cluster: term", "cluster:a,b"))
-        }
+        (Test::Cluster(a), Test::Cluster(b)) if are_disjoint(a, b) => Some((
+            "cluster, and no cluster matches all of the cluster: terms",
+            "cluster:a,b",
+        )),
         (Test::Namespace(a), Test::Namespace(b)) if are_disjoint(a, b) => Some(("namespace", "ns:a,b")),
         (Test::Name(a), Test::Name(b)) if are_disjoint(a, b) => Some(("name", "name:a,b")),
         (Test::Label(key, a), Test::Label(other_key, b))

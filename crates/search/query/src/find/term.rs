@@ -1,15 +1,19 @@
 //! Translates one query term into filters.
+//!
+//! A [`Symbol`] is `(character, is_quoted)`, so `('=', false)` is an unquoted `=`.
 
 use std::net::IpAddr;
 
 use serde_json::json;
 
-use super::Item;
+use super::AndOperand;
 use super::field::Field;
 use super::words::{Symbol, Term, symbols_to_string};
 use crate::check::is_similar;
 use crate::parameters::Context;
-use crate::{Clause, Comparison, Condition, FieldPath, Filter, ImagePattern, Images, Pattern, Test, time};
+use crate::{
+    Clause, Comparison, Condition, FieldPath, Filter, ImageFilter, ImagePattern, Pattern, Test, time,
+};
 
 const KEYWORDS: [&str; 10] = [
     "kind",
@@ -23,7 +27,7 @@ const KEYWORDS: [&str; 10] = [
     "status",
     "is",
 ];
-pub(super) const SECTIONS: [&str; 3] = ["metadata", "spec", "status"];
+pub(super) const TOP_LEVEL_MAPS: [&str; 3] = ["metadata", "spec", "status"];
 /// Top-level scalars of built-in kinds. Any other word without a dot is more likely a mistyped keyword than a field.
 const TOP_LEVEL_FIELDS: [&str; 19] = [
     "action",
@@ -47,7 +51,7 @@ const TOP_LEVEL_FIELDS: [&str; 19] = [
     "volumeBindingMode",
 ];
 /// The address fields of pods, Services, Ingresses and nodes.
-const ADDRESSES: [&str; 6] = [
+const IP_ADDRESS_FIELDS: [&str; 6] = [
     "status.podIP",
     "status.podIPs.ip",
     "spec.clusterIP",
@@ -56,7 +60,7 @@ const ADDRESSES: [&str; 6] = [
     "status.addresses.address",
 ];
 /// The pod fields with the digests of running images.
-const IMAGE_IDS: [&str; 3] = [
+const IMAGE_ID_FIELDS: [&str; 3] = [
     "status.containerStatuses.imageID",
     "status.initContainerStatuses.imageID",
     "status.ephemeralContainerStatuses.imageID",
@@ -72,13 +76,20 @@ impl Term<'_> {
     }
 
     /// Translates the term, and adds the fields that it names to `fields`.
-    pub(super) fn item(&self, context: &Context<'_>, fields: &mut Vec<Clause>) -> Result<Item, String> {
-        let to_item =
-            |negated, filter: Filter| Ok(Item::Filters(vec![if negated { !filter } else { filter }]));
+    pub(super) fn to_operand(
+        &self,
+        context: &Context<'_>,
+        fields: &mut Vec<Clause>,
+    ) -> Result<AndOperand, String> {
+        let filter_operand =
+            |negated, filter: Filter| Ok(AndOperand::Filters(vec![if negated { !filter } else { filter }]));
         if let Ok(address) = self.text[usize::from(self.negated)..].parse::<IpAddr>() {
             let address = Pattern::exact(&address.to_string());
             let name = Test::Name(vec![address.as_substring()]);
-            return to_item(self.negated, any_field(name, &ADDRESSES, &address)?);
+            return filter_operand(
+                self.negated,
+                test_or_any_field(name, &IP_ADDRESS_FIELDS, &address)?,
+            );
         }
         let is_quoted_empty = self.key.is_some() && self.text.ends_with(['\'', '"']);
         let (negated, value) = match &self.value[..] {
@@ -104,14 +115,14 @@ impl Term<'_> {
             None => match value.split(|symbol| *symbol == ('/', false)).collect::<Vec<_>>()[..] {
                 [kind @ [_, ..], name @ [_, ..]] => {
                     bare_word_filter(value)?;
-                    let both = vec![
+                    let kind_and_name = vec![
                         kind_test(kind, context)?.into(),
                         Test::Name(patterns(name)).into(),
                     ];
                     if !negated {
-                        return Ok(Item::Filters(both));
+                        return Ok(AndOperand::Filters(kind_and_name));
                     }
-                    Filter::all(both)
+                    Filter::all(kind_and_name)
                 }
                 [_] => bare_word_filter(value)?,
                 _ => return Err("no name has a slash: write TYPE/NAME, image:REFERENCE or label:KEY".into()),
@@ -148,12 +159,12 @@ impl Term<'_> {
                     fields.extend(field.referenced_fields());
                 }
                 if !negated {
-                    return Ok(Item::Field(field));
+                    return Ok(AndOperand::Field(field));
                 }
                 Filter::all(super::field::filters(vec![field])?)
             }
         };
-        to_item(negated, filter)
+        filter_operand(negated, filter)
     }
 }
 
@@ -166,7 +177,7 @@ fn alternatives(value: &[Symbol]) -> impl Iterator<Item = &[Symbol]> {
 }
 
 fn pattern(value: &[Symbol]) -> Pattern {
-    Pattern(
+    Pattern::from_parts(
         value
             .split(|symbol| *symbol == ('*', false))
             .map(symbols_to_string)
@@ -188,13 +199,13 @@ pub(super) fn condition(value: &[Symbol]) -> Result<Condition, String> {
         ([('!', false), ('<' | '>' | '!', false), ..], _) => {
             return Err("! goes before values, not before an operator".into());
         }
-        ([('!', false), rest @ ..], _) => Condition::Other(patterns(rest)),
+        ([('!', false), rest @ ..], _) => Condition::NoneOf(patterns(rest)),
         _ => Condition::OneOf(patterns(value)),
     })
 }
 
 /// Builds a filter that matches if `test` does, or if any field in `paths` matches `pattern`.
-fn any_field(test: Test, paths: &[&str], pattern: &Pattern) -> Result<Filter, String> {
+fn test_or_any_field(test: Test, paths: &[&str], pattern: &Pattern) -> Result<Filter, String> {
     let mut any = vec![test.into()];
     for path in paths {
         any.push(Test::Field(FieldPath::read(path)?, Condition::OneOf(vec![pattern.clone()])).into());
@@ -229,7 +240,7 @@ fn bare_word_filter(value: &[Symbol]) -> Result<Filter, String> {
 fn kind_test(value: &[Symbol], context: &Context<'_>) -> Result<Test, String> {
     let mut resources = Vec::new();
     for word in symbols_to_string(value).split(',') {
-        let matching = (context.kinds)(word);
+        let matching = (context.resolve_kind)(word);
         if matching.is_empty() {
             return Err(format!(
                 "no synchronized resource is called {word:?}, or you may not list it"
@@ -317,8 +328,13 @@ fn is_digest(text: &str) -> bool {
 
 fn image_filter(value: &[Symbol]) -> Result<Filter, String> {
     let rest = value.strip_prefix(&[('!', false)]);
-    let (is_other, value) = (rest.is_some(), rest.unwrap_or(value));
-    let test = |patterns| Test::Image(Images { patterns, is_other });
+    let (is_inverted, value) = (rest.is_some(), rest.unwrap_or(value));
+    let test = |patterns| {
+        Test::Image(ImageFilter {
+            patterns,
+            is_inverted,
+        })
+    };
     let (mut image_patterns, mut digest_filters) = (Vec::new(), Vec::new());
     for alternative in alternatives(value) {
         let text = symbols_to_string(alternative);
@@ -354,9 +370,9 @@ fn image_filter(value: &[Symbol]) -> Result<Filter, String> {
                 image.clone().with_digest(digest),
                 ImagePattern::new(&pattern(alternative), None),
             ]);
-            let has_image_id = any_field(
+            let has_image_id = test_or_any_field(
                 Test::Any(Vec::new()),
-                &IMAGE_IDS,
+                &IMAGE_ID_FIELDS,
                 &Pattern::exact(digest).as_substring(),
             )?;
             digest_filters.push(Filter::all(vec![test(vec![image]).into(), has_image_id]));
@@ -364,7 +380,7 @@ fn image_filter(value: &[Symbol]) -> Result<Filter, String> {
             if symbols_to_string(value).contains(':')
                 && !image_patterns.is_empty()
                 && !text.contains(':')
-                && crate::compare::version(&text).is_some()
+                && crate::compare::parse_version(&text).is_some()
             {
                 return Err("a comma separates images, not tags: write image:nginx:1.26,nginx:1.27".into());
             }
@@ -373,7 +389,7 @@ fn image_filter(value: &[Symbol]) -> Result<Filter, String> {
     }
     if digest_filters.is_empty() {
         return Ok(test(image_patterns).into());
-    } else if is_other {
+    } else if is_inverted {
         return Err("! cannot go before a digest; write -image: for objects without it".into());
     }
     digest_filters.insert(0, test(image_patterns).into());
@@ -388,7 +404,7 @@ pub(super) fn check_keyword(text: &str) -> Result<(), String> {
         let keywords = KEYWORDS.join(", ");
         return Err(match similar(&KEYWORDS) {
             Some(keyword) => format!("unknown keyword {text:?}: did you mean {keyword}:?"),
-            None if SECTIONS.contains(&text) => {
+            None if TOP_LEVEL_MAPS.contains(&text) => {
                 format!("{text} is not a single value: name a field in it, such as spec.replicas")
             }
             None => format!(
@@ -396,7 +412,7 @@ pub(super) fn check_keyword(text: &str) -> Result<(), String> {
             ),
         });
     }
-    match similar(&SECTIONS) {
+    match similar(&TOP_LEVEL_MAPS) {
         Some(section) if section != head => Err(format!(
             "unknown field {head:?}: did you mean {section}? If not, write .{text}"
         )),

@@ -49,7 +49,7 @@ fn next_token(first: char, text: &str) -> Result<(Token, &str), String> {
     if let Some(symbol) = SYMBOLS.into_iter().find(|symbol| text.starts_with(symbol)) {
         return Ok((Token::Symbol(symbol), &text[symbol.len()..]));
     }
-    let run = |continues: fn(char) -> bool| {
+    let split_while = |continues: fn(char) -> bool| {
         text.split_at(
             text[1..]
                 .find(|c| !continues(c))
@@ -61,14 +61,14 @@ fn next_token(first: char, text: &str) -> Result<(Token, &str), String> {
         '\'' => read_quoted(first, &text[1..]).map(|(text, rest)| (Token::Text(text), rest)),
         '"' | '`' => read_quoted(first, &text[1..]).map(|(word, rest)| (Token::Word(word), rest)),
         '0'..='9' | '-' => {
-            let (digits, rest) = run(|c| c.is_ascii_digit() || c == '.');
-            let number = crate::number(digits).ok_or_else(|| {
+            let (digits, rest) = split_while(|c| c.is_ascii_digit() || c == '.');
+            let number = crate::parse_number(digits).ok_or_else(|| {
                 format!("{digits:?} is not a number; comments and arithmetic are not supported")
             })?;
             Ok((Token::Number(crate::compare::check_exact_bound(number)?), rest))
         }
         'a'..='z' | 'A'..='Z' | '_' => {
-            let (word, rest) = run(|c| c.is_ascii_alphanumeric() || c == '_');
+            let (word, rest) = split_while(|c| c.is_ascii_alphanumeric() || c == '_');
             Ok((Token::Word(word.to_ascii_lowercase()), rest))
         }
         _ => Err(format!("{first:?} is not supported")),

@@ -14,16 +14,16 @@ use crate::{Operand, Predicate, invalid_parameter};
 
 pub(crate) use parser::operand;
 
-const RAW: &str = "whereSQL";
-const STATEMENT: &str = "whereSQLStatement";
-const PARAM: &str = "whereSQLParam";
-const JSON_PARAMS: &str = "whereSQLJSONParams";
+const WHERE_SQL: &str = "whereSQL";
+const WHERE_SQL_STATEMENT: &str = "whereSQLStatement";
+const WHERE_SQL_PARAM: &str = "whereSQLParam";
+const WHERE_SQL_JSON_PARAMS: &str = "whereSQLJSONParams";
 
 /// The warning for a request whose SQL is ignored because its feature gate is disabled.
 pub(crate) fn disabled_gate_warning(parameters: &[(String, String)]) -> Option<String> {
     let gates = [
-        (STATEMENT, "AllowParameterizedSQLQuery"),
-        (RAW, "AllowRawSQLQuery"),
+        (WHERE_SQL_STATEMENT, "AllowParameterizedSQLQuery"),
+        (WHERE_SQL, "AllowRawSQLQuery"),
     ];
     let is_given = |name| first_value(parameters, name).is_some_and(|value| !value.is_empty());
     let (name, gate) = gates.into_iter().find(|(name, _)| is_given(name))?;
@@ -32,18 +32,18 @@ pub(crate) fn disabled_gate_warning(parameters: &[(String, String)]) -> Option<S
 
 /// The warning for a comparison of two stored numbers, whose size is not known in advance.
 pub(crate) fn rounding_warning(predicate: &Predicate) -> Option<String> {
-    let is_stored = |it: &Operand| {
+    let is_stored_number = |it: &Operand| {
         matches!(it, Operand::ToNumber(text) if !matches!(**text, Operand::Text(_) | Operand::Null))
             || matches!(it, Operand::Coalesce(_)) && it.type_of() == Type::Number
     };
     let rounds = match predicate {
         Predicate::And(parts) | Predicate::Or(parts) => return parts.iter().find_map(rounding_warning),
         Predicate::Not(inner) => return rounding_warning(inner),
-        Predicate::Compare(left, _, right) => is_stored(left) && is_stored(right),
-        Predicate::In(left, values) => is_stored(left) && values.iter().any(is_stored),
+        Predicate::Compare(left, _, right) => is_stored_number(left) && is_stored_number(right),
+        Predicate::In(left, values) => is_stored_number(left) && values.iter().any(is_stored_number),
         Predicate::Like(..) | Predicate::IsNull(_) => false,
     };
-    rounds.then(|| format!("{RAW} compares two stored numbers, which is exact only below 2^53"))
+    rounds.then(|| format!("{WHERE_SQL} compares two stored numbers, which is exact only below 2^53"))
 }
 
 /// Parses the `whereSQL` parameters. Those behind a disabled feature gate are ignored, as in Clusterpedia.
@@ -54,23 +54,28 @@ pub(crate) fn parse(
     if !context.raw_sql && !context.parameterized_sql {
         return Ok(None);
     }
-    let given = |name| first_value(parameters, name).filter(|value| !value.is_empty());
-    let values = match given(JSON_PARAMS) {
-        Some(encoded) => decode(encoded)?,
+    let non_empty_value = |name| first_value(parameters, name).filter(|value| !value.is_empty());
+    let values = match non_empty_value(WHERE_SQL_JSON_PARAMS) {
+        Some(encoded) => decode_json_params(encoded)?,
         None => parameters
             .iter()
-            .filter(|(name, _)| name == PARAM)
+            .filter(|(name, _)| name == WHERE_SQL_PARAM)
             .map(|(_, value)| value.as_str().into())
             .collect(),
     };
-    let (name, text) = match (given(STATEMENT), given(RAW)) {
-        (Some(statement), _) => (STATEMENT, statement),
+    let (name, text) = match (non_empty_value(WHERE_SQL_STATEMENT), non_empty_value(WHERE_SQL)) {
+        (Some(statement), _) => (WHERE_SQL_STATEMENT, statement),
         (None, _) if !values.is_empty() => {
-            let message =
-                format!("Required value: required when either {PARAM} or {JSON_PARAMS} was provided");
-            return Err(invalid_options(STATEMENT, "FieldValueRequired", message));
+            let message = format!(
+                "Required value: required when either {WHERE_SQL_PARAM} or {WHERE_SQL_JSON_PARAMS} was provided"
+            );
+            return Err(invalid_options(
+                WHERE_SQL_STATEMENT,
+                "FieldValueRequired",
+                message,
+            ));
         }
-        (None, Some(raw)) if context.raw_sql => (RAW, raw),
+        (None, Some(raw)) if context.raw_sql => (WHERE_SQL, raw),
         (None, _) => return Ok(None),
     };
     parser::predicate(text, values)
@@ -78,10 +83,10 @@ pub(crate) fn parse(
         .map_err(|problem| invalid_parameter(name, text, problem))
 }
 
-fn decode(encoded: &str) -> Result<Vec<Value>, ApiError> {
+fn decode_json_params(encoded: &str) -> Result<Vec<Value>, ApiError> {
     let invalid_params = |problem: String| {
         invalid_options(
-            JSON_PARAMS,
+            WHERE_SQL_JSON_PARAMS,
             "FieldValueInvalid",
             format!("Invalid value: {encoded:?}: {problem}"),
         )

@@ -78,7 +78,7 @@ impl Node {
         }
     }
 
-    fn of(value: Value) -> Parsed<Self> {
+    fn from_json(value: Value) -> Parsed<Self> {
         Ok(match value {
             Value::Null => Self::Operand(Operand::Null),
             Value::Bool(flag) => Self::Boolean(flag),
@@ -96,7 +96,7 @@ impl Node {
             Value::Array(items) => Self::List(
                 items
                     .into_iter()
-                    .map(|item| Self::of(item)?.into_operand())
+                    .map(|item| Self::from_json(item)?.into_operand())
                     .collect::<Parsed<_>>()?,
             ),
             Value::Object(_) => return Err("a parameter is a JSON object".into()),
@@ -112,14 +112,14 @@ struct Parser {
 
 impl Parser {
     fn or(&mut self) -> Parsed<Node> {
-        self.chain("or", Self::and, Predicate::Or)
+        self.parse_joined("or", Self::and, Predicate::Or)
     }
 
     fn and(&mut self) -> Parsed<Node> {
-        self.chain("and", Self::not, Predicate::And)
+        self.parse_joined("and", Self::not, Predicate::And)
     }
 
-    fn chain(
+    fn parse_joined(
         &mut self,
         word: &str,
         part: fn(&mut Self) -> Parsed<Node>,
@@ -127,7 +127,7 @@ impl Parser {
     ) -> Parsed<Node> {
         let first = part(self)?;
         let mut rest = Vec::new();
-        while self.take(word) {
+        while self.consume(word) {
             rest.push(part(self)?.into_predicate()?);
         }
         if rest.is_empty() {
@@ -143,7 +143,7 @@ impl Parser {
         if self.depth > MAX_DEPTH {
             return Err(format!("the expression is nested more than {MAX_DEPTH} deep"));
         }
-        let node = if self.take("not") {
+        let node = if self.consume("not") {
             Node::Predicate(negate(true, self.not()?.into_predicate()?))
         } else {
             self.comparison()?
@@ -154,28 +154,28 @@ impl Parser {
 
     fn comparison(&mut self) -> Parsed<Node> {
         let left = self.postfix()?;
-        if let Some((_, operator)) = COMPARISONS.into_iter().find(|(symbol, _)| self.take(symbol)) {
+        if let Some((_, operator)) = COMPARISONS.into_iter().find(|(symbol, _)| self.consume(symbol)) {
             return compare(left.into_operand()?, operator, self.operand()?).map(Node::Predicate);
         }
-        if self.take("is") {
-            let negated = self.take("not");
+        if self.consume("is") {
+            let negated = self.consume("not");
             self.expect("null")?;
             return Ok(Node::Predicate(negate(
                 negated,
                 Predicate::IsNull(left.into_operand()?),
             )));
         }
-        let negated = self.take("not");
-        let predicate = if self.take("in") {
+        let negated = self.consume("not");
+        let predicate = if self.consume("in") {
             self.in_list(left.into_operand()?)?
-        } else if self.take("like") {
+        } else if self.consume("like") {
             Predicate::Like(left.into_operand()?.convert(Type::Text)?, self.pattern()?)
-        } else if self.take("ilike") {
+        } else if self.consume("ilike") {
             Predicate::Like(
-                call("lower", vec![left.into_operand()?])?,
+                function_call("lower", vec![left.into_operand()?])?,
                 self.pattern()?.to_ascii_lowercase(),
             )
-        } else if self.take("between") {
+        } else if self.consume("between") {
             let (value, low) = (left.into_operand()?, self.operand()?);
             self.expect("and")?;
             Predicate::And(vec![
@@ -223,17 +223,17 @@ impl Parser {
     fn postfix(&mut self) -> Parsed<Node> {
         let mut node = self.primary()?;
         loop {
-            node = Node::Operand(if self.take("->") || self.take("->>") {
-                descend(
+            node = Node::Operand(if self.consume("->") || self.consume("->>") {
+                extend_json_path(
                     node.into_operand()?,
                     arrow_steps(self.primary()?.into_operand()?)?,
                 )?
-            } else if self.take("#>") || self.take("#>>") {
-                descend(
+            } else if self.consume("#>") || self.consume("#>>") {
+                extend_json_path(
                     node.into_operand()?,
                     path_literal_steps(self.primary()?.into_operand()?)?,
                 )?
-            } else if self.take("::") {
+            } else if self.consume("::") {
                 self.cast(node.into_operand()?)?
             } else {
                 return Ok(node);
@@ -260,14 +260,14 @@ impl Parser {
         match self.next() {
             Token::Text(text) => Ok(Node::Operand(Operand::Text(text))),
             Token::Number(number) => Ok(Node::Operand(Operand::Number(number))),
-            Token::Placeholder => Node::of(
+            Token::Placeholder => Node::from_json(
                 self.values
                     .next()
                     .ok_or("there are more ? placeholders than parameters")?,
             ),
             Token::Symbol("(") => {
                 let first = self.or()?;
-                if self.take(")") {
+                if self.consume(")") {
                     Ok(first)
                 } else {
                     self.list(first).map(Node::List)
@@ -283,7 +283,7 @@ impl Parser {
     /// The values up to a closing parenthesis.
     fn list(&mut self, first: Node) -> Parsed<Vec<Operand>> {
         let mut operands = vec![first.into_operand()?];
-        while self.take(",") {
+        while self.consume(",") {
             operands.push(self.or()?.into_operand()?);
         }
         self.expect(")")?;
@@ -291,7 +291,7 @@ impl Parser {
     }
 
     fn column_or_call(&mut self, mut word: String) -> Parsed<Node> {
-        if word == "resources" && self.take(".") {
+        if word == "resources" && self.consume(".") {
             word = self.word()?;
         }
         Ok(Node::Operand(match word.as_str() {
@@ -306,9 +306,9 @@ impl Parser {
                 self.expect(")")?;
                 operand
             }
-            name if self.take("(") => {
-                let first = if self.take(")") { None } else { Some(self.or()?) };
-                call(name, first.map_or(Ok(Vec::new()), |first| self.list(first))?)?
+            name if self.consume("(") => {
+                let first = if self.consume(")") { None } else { Some(self.or()?) };
+                function_call(name, first.map_or(Ok(Vec::new()), |first| self.list(first))?)?
             }
             name => Operand::Column(
                 Column::from_name(name)
@@ -331,7 +331,7 @@ impl Parser {
     }
 
     /// Consumes this keyword or symbol if it comes next.
-    fn take(&mut self, expected: &str) -> bool {
+    fn consume(&mut self, expected: &str) -> bool {
         let is_expected = |token: &Token| match token {
             Token::Word(word) => word == expected,
             Token::Symbol(symbol) => *symbol == expected,
@@ -341,7 +341,7 @@ impl Parser {
     }
 
     fn expect(&mut self, expected: &str) -> Parsed<()> {
-        if self.take(expected) {
+        if self.consume(expected) {
             Ok(())
         } else {
             Err(format!("expected {expected:?}, found {}", self.next().describe()))
@@ -358,14 +358,14 @@ fn negate(negated: bool, predicate: Predicate) -> Predicate {
 }
 
 /// The allowlist of functions.
-fn call(name: &str, arguments: Vec<Operand>) -> Parsed<Operand> {
+fn function_call(name: &str, arguments: Vec<Operand>) -> Parsed<Operand> {
     let text = |operand: &Operand| operand.clone().convert(Type::Text).map(Box::new);
     match (name, arguments.as_slice()) {
         ("lower", [argument]) => text(argument).map(Operand::Lower),
         ("upper", [argument]) => text(argument).map(Operand::Upper),
         ("length", [argument]) => text(argument).map(Operand::Length),
         ("json_unquote", [argument]) => Ok(argument.clone()),
-        ("json_extract", [json, path]) => descend(json.clone(), arrow_steps(path.clone())?),
+        ("json_extract", [json, path]) => extend_json_path(json.clone(), arrow_steps(path.clone())?),
         ("coalesce", [_, _, ..]) if arguments.len() <= MAX_ARGUMENTS => {
             unify(arguments).map(Operand::Coalesce)
         }
@@ -377,11 +377,11 @@ fn call(name: &str, arguments: Vec<Operand>) -> Parsed<Operand> {
     }
 }
 
-fn descend(json: Operand, steps: Vec<Step>) -> Parsed<Operand> {
+fn extend_json_path(json: Operand, steps: Vec<Step>) -> Parsed<Operand> {
     if let Operand::Field(path) = &json {
-        FieldPath::of([path.steps(), &steps].concat()).map(Operand::Field)
+        FieldPath::from_steps([path.steps(), &steps].concat()).map(Operand::Field)
     } else if json == Operand::Column(Column::Object) {
-        FieldPath::of(steps).map(Operand::Field)
+        FieldPath::from_steps(steps).map(Operand::Field)
     } else {
         Err("JSON operators apply to the column object only".into())
     }

@@ -1,17 +1,17 @@
 //! Parameters, labels, gates and errors.
 
 use machinery::ApiError;
-use query::{Context, Grant, Gvr, Key, Query, ResourceFilter, any_collection, find_query};
+use query::{Context, Grant, Gvr, PageKey, Query, ResourceFilter, any_collection, find_query};
 use serde_json::json;
 
-const ALL_GATES: Context<'static> = Context {
+const ALL_GATES_ENABLED: Context<'static> = Context {
     now: jiff::Timestamp::UNIX_EPOCH,
     cluster: None,
     namespace: None,
     raw_sql: true,
     parameterized_sql: true,
     remaining_count_by_default: false,
-    kinds: &|word| {
+    resolve_kind: &|word| {
         Vec::from_iter(
             ["pods", "nodes"]
                 .contains(&word)
@@ -38,7 +38,7 @@ fn pairs(url: &str) -> Vec<(String, String)> {
 }
 
 fn parse(url: &str) -> Result<Query, ApiError> {
-    Query::parse(&pairs(url), &ALL_GATES)
+    Query::parse(&pairs(url), &ALL_GATES_ENABLED)
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn different_spellings_give_the_same_query() {
         let normalized = |url| {
             let mut query = parse(url).unwrap();
             query.warnings.clear();
-            query.fields.clear();
+            query.fields_to_check.clear();
             format!("{query:?}")
         };
         assert_eq!(normalized(one), normalized(other), "{one}");
@@ -122,7 +122,7 @@ fn different_spellings_give_the_same_query() {
 
 #[test]
 fn query_errors_name_the_parameter_and_the_cause() {
-    for (url, fault) in [
+    for (url, expected_error) in [
         ("limit=ten", "expected an integer"),
         ("since=yesterday", "RFC 3339"),
         ("since=12345", "10 or 13 digits"),
@@ -189,7 +189,7 @@ fn query_errors_name_the_parameter_and_the_cause() {
         let error = parse(url).expect_err(url);
         let parameter = url.split('=').next().unwrap();
         assert!(
-            error.code == 400 && error.message.contains(parameter) && error.message.contains(fault),
+            error.code == 400 && error.message.contains(parameter) && error.message.contains(expected_error),
             "{url}: {}",
             error.message
         );
@@ -199,7 +199,7 @@ fn query_errors_name_the_parameter_and_the_cause() {
 #[test]
 fn malformed_sql_parameters_are_invalid_list_options() {
     let unmarshal = "failed to unmarshal decoded base64 string to JSON array: ";
-    for (url, field, fault) in [
+    for (url, field, expected_error) in [
         (
             "whereSQLStatement=true&whereSQLJSONParams=A===",
             "whereSQLJSONParams",
@@ -227,7 +227,7 @@ fn malformed_sql_parameters_are_invalid_list_options() {
             (error.code, &*error.group, &*error.kind, &*error.causes[0].field),
             (422, "clusterpedia.io", "ListOptions", field)
         );
-        assert!(error.message.contains(fault), "{}", error.message);
+        assert!(error.message.contains(expected_error), "{}", error.message);
     }
 }
 
@@ -251,7 +251,7 @@ fn feature_gates_control_the_sql_parameters() {
             &Context {
                 raw_sql,
                 parameterized_sql,
-                ..ALL_GATES
+                ..ALL_GATES_ENABLED
             },
         )
         .unwrap();
@@ -278,11 +278,11 @@ fn the_path_overrides_parameters_and_server_defaults_apply() {
         cluster: Some("a"),
         namespace: Some("n"),
         remaining_count_by_default: true,
-        ..ALL_GATES
+        ..ALL_GATES_ENABLED
     };
     let query = Query::parse(&pairs("clusters=b&labelSelector=@namespaces=m"), &context).unwrap();
     assert_eq!(
-        (query.named_clusters(), query.named_namespaces()),
+        (query.named_clusters(), query.confined_namespaces()),
         (vec!["a"], Some(vec!["n"]))
     );
     assert!(query.with_remaining_count);
@@ -297,7 +297,7 @@ fn the_path_overrides_parameters_and_server_defaults_apply() {
 fn reports_the_included_clusters_and_resources() {
     let mut query = parse("q=cluster:hub,edge-* -cluster:edge-2 -kind:nodes ns:a*").unwrap();
     assert_eq!(
-        (query.named_clusters(), query.named_namespaces()),
+        (query.named_clusters(), query.confined_namespaces()),
         (vec!["hub"], None)
     );
     let included =
@@ -336,11 +336,11 @@ fn alternatives_narrow_the_clusters_and_resources() {
 
 #[test]
 fn a_continue_token_is_bound_to_its_sort_order() {
-    let last = Key {
+    let last = PageKey {
         cluster: "a".into(),
         namespace: "n".into(),
         name: "x".into(),
-        resource: 1,
+        type_id: 1,
     };
     let mut query = parse("continue=4").unwrap();
     let token = query.continue_token(2, &last, 9);
@@ -409,7 +409,8 @@ fn the_any_collection_is_the_union_of_groups_and_resources() {
     ] {
         let filters = any_collection(&pairs(url)).unwrap();
         assert_eq!(
-            all.each_ref().map(|gvr| ResourceFilter::any(&filters, gvr)),
+            all.each_ref()
+                .map(|gvr| ResourceFilter::any_matches(&filters, gvr)),
             expected,
             "{url}"
         );
@@ -430,7 +431,7 @@ fn warns_about_ignored_and_mistyped_options() {
     let gates_disabled = Context {
         raw_sql: false,
         parameterized_sql: false,
-        ..ALL_GATES
+        ..ALL_GATES_ENABLED
     };
     for (url, expected) in [
         (

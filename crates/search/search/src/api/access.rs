@@ -22,12 +22,12 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::Server;
-use super::directory::{Cluster, Directory};
+use super::clusters::{Cluster, VisibleClusters};
 use crate::sync::select::qualified_name;
 
 const GROUP: &str = "search.tombolo.io";
 /// How long a decision is cached.
-pub(super) const CACHE_PERIOD: Duration = Duration::from_secs(30);
+pub(super) const DECISION_CACHE_TTL: Duration = Duration::from_secs(30);
 const CACHE_ENTRIES: usize = 100_000;
 /// The maximum number of per-cluster access reviews for one query.
 const REVIEW_LIMIT: usize = 20_000;
@@ -38,11 +38,11 @@ const TEAM_MARKER: &str = "own-teams";
 pub(super) struct Caller {
     pub(super) user: UserInfo,
     /// Whether the caller is restricted to its Teams' namespaces and clusters.
-    pub(super) is_confined: bool,
+    pub(super) is_team_scoped: bool,
 }
 
-/// A caller's access to the clusters in its [`Directory`].
-pub(super) enum View {
+/// A caller's access to its [`VisibleClusters`].
+pub(super) enum ClusterAccess {
     /// The caller may see every cluster.
     AllClusters,
     SomeClusters,
@@ -52,10 +52,13 @@ pub(super) enum View {
 
 impl Server {
     /// Teams and labels are read for each request, so that a change takes effect at once.
-    pub(super) async fn view(&self, caller: &Caller) -> Result<(Directory, View), ApiError> {
+    pub(super) async fn clusters_visible_to(
+        &self,
+        caller: &Caller,
+    ) -> Result<(VisibleClusters, ClusterAccess), ApiError> {
         let user = &caller.user;
-        if !caller.is_confined {
-            return self.access.visible_clusters(user, self.clusters.list()).await;
+        if !caller.is_team_scoped {
+            return self.authorizer.visible_clusters(user, self.clusters.list()).await;
         }
         let mut teams = self.list_on_host(&TEAMS).await?;
         teams.retain(|team| {
@@ -66,16 +69,14 @@ impl Server {
             let text = format!("User {:?} is neither a member nor a viewer of a Team", user.name);
             return Err(ApiError::new(Reason::Forbidden, text));
         }
-        let managed = self.list_on_host(&MANAGED_CLUSTERS).await?;
-        let mut directory = Directory(self.clusters.list());
+        let managed_clusters = self.list_on_host(&MANAGED_CLUSTERS).await?;
+        let mut visible_clusters = VisibleClusters::new(self.clusters.list());
         let grants: Vec<Grant> = teams
             .iter()
-            .filter_map(|team| team_grant(user, team, &managed, &directory))
+            .filter_map(|team| team_grant(user, team, &managed_clusters, &visible_clusters))
             .collect();
-        directory
-            .0
-            .retain(|it| grants.iter().any(|grant| grant.clusters.contains(&it.name)));
-        Ok((directory, View::Teams(grants)))
+        visible_clusters.retain(|it| grants.iter().any(|grant| grant.clusters.contains(&it.name)));
+        Ok((visible_clusters, ClusterAccess::Teams(grants)))
     }
 }
 
@@ -103,22 +104,26 @@ fn cluster_label<'a>(cluster: &'a Value, key: &str) -> Option<&'a str> {
 }
 
 /// Returns the user's grant from a Team; `None` if the Team has no valid selector.
-fn team_grant(user: &UserInfo, team: &Value, managed: &[Value], directory: &Directory) -> Option<Grant> {
+fn team_grant(
+    user: &UserInfo,
+    team: &Value,
+    managed_clusters: &[Value],
+    visible_clusters: &VisibleClusters,
+) -> Option<Grant> {
     let selector = team["spec"].get("clusterSelector").filter(|it| it.is_object())?;
     let selector = LabelSelector::from_value(selector).ok()?;
-    let selected: BTreeSet<_> = managed
+    let selected: BTreeSet<_> = managed_clusters
         .iter()
         .filter(|it| selector.matches(|key| cluster_label(it, key)))
         .map(|it| [meta::namespace(it), meta::name(it)])
         .collect();
-    let clusters = directory
-        .0
+    let clusters = visible_clusters
         .iter()
-        .filter(|it| selected.contains(&it.member_key()));
+        .filter(|it| selected.contains(&it.managed_cluster_key()));
     let mut resources = Vec::new();
     // Viewers cannot read Secrets, as with Kubernetes' `view` role.
     if !matches_any_subject(user, team, "members") {
-        let readable = directory
+        let readable = visible_clusters
             .resources()
             .into_keys()
             .filter(|it| qualified_name(&it.resource, &it.group) != "secrets");
@@ -139,23 +144,27 @@ fn team_grant(user: &UserInfo, team: &Value, managed: &[Value], directory: &Dire
 }
 
 /// Rejects a query outside the caller's Teams, since an empty result would be misleading.
-pub(super) fn check_teams(grants: &[Grant], directory: &Directory, query: &Query) -> Result<(), ApiError> {
+pub(super) fn check_within_teams(
+    grants: &[Grant],
+    visible_clusters: &VisibleClusters,
+    query: &Query,
+) -> Result<(), ApiError> {
     let team_namespaces: BTreeSet<&str> = grants
         .iter()
         .flat_map(|it| it.namespaces.iter().flatten())
         .map(String::as_str)
         .collect();
-    let mut requested = directory.resources();
+    let mut requested = visible_clusters.resources();
     requested.retain(|gvr, _| query.includes_resource(gvr));
     let is_readable = requested.iter().any(|(gvr, synced)| {
         synced.namespaced
             && grants
                 .iter()
-                .any(|grant| ResourceFilter::any(&grant.resources, gvr))
+                .any(|grant| ResourceFilter::any_matches(&grant.resources, gvr))
     });
     if (requested.is_empty() || is_readable)
         && query
-            .named_namespaces()
+            .confined_namespaces()
             .iter()
             .flatten()
             .all(|it| team_namespaces.contains(it))
@@ -163,19 +172,19 @@ pub(super) fn check_teams(grants: &[Grant], directory: &Directory, query: &Query
         return Ok(());
     }
     let text = format!(
-        "your Teams can search only objects in the namespaces {:?}, and their viewers no Secrets",
+        "your Teams can search only objects in the namespaces {:?}, and Team viewers cannot search Secrets",
         Vec::from_iter(team_namespaces)
     );
     Err(ApiError::new(Reason::Forbidden, text))
 }
 
-pub(super) struct Access {
+pub(super) struct Authorizer {
     reviewer: Arc<dyn AccessReviewer>,
     /// Cached decisions by a hash of user and attributes. The whole cache expires at once.
     decisions: Mutex<(Instant, BTreeMap<String, bool>)>,
 }
 
-impl Access {
+impl Authorizer {
     pub(super) fn new(reviewer: Arc<dyn AccessReviewer>) -> Self {
         Self {
             reviewer,
@@ -185,10 +194,11 @@ impl Access {
 
     fn with_cache<T>(&self, read: impl FnOnce(&mut BTreeMap<String, bool>) -> T) -> T {
         let mut decisions = self.decisions.locked();
-        if decisions.0.elapsed() >= CACHE_PERIOD || decisions.1.len() > CACHE_ENTRIES {
-            *decisions = (Instant::now(), BTreeMap::new());
+        let (created_at, by_key) = &mut *decisions;
+        if created_at.elapsed() >= DECISION_CACHE_TTL || by_key.len() > CACHE_ENTRIES {
+            (*created_at, *by_key) = (Instant::now(), BTreeMap::new());
         }
-        read(&mut decisions.1)
+        read(by_key)
     }
 
     pub(super) async fn allows(&self, user: &UserInfo, attributes: Attributes) -> Result<bool, ApiError> {
@@ -216,10 +226,10 @@ impl Access {
             Ok(self.review(&user, &without_name).await?
                 || !self.review(&user, &with_team_marker).await? && self.review(&user, &requested).await?)
         };
-        let is_confined = !self
+        let is_team_scoped = !self
             .cached_decision(&user, format!("unconfined {requested:?}"), has_other_rule)
             .await?;
-        Ok(Caller { user, is_confined })
+        Ok(Caller { user, is_team_scoped })
     }
 
     /// Returns a cached authorization decision, or makes and caches a new one.
@@ -245,7 +255,7 @@ impl Access {
     }
 
     /// Filters clusters by the user's access. A cluster whose attributes are `None` needs no permission.
-    async fn filter(
+    async fn filter_allowed_clusters(
         &self,
         user: &UserInfo,
         requested: Vec<(Arc<Cluster>, Option<Attributes>)>,
@@ -262,22 +272,22 @@ impl Access {
         Ok(allowed.into_iter().flatten().collect())
     }
 
-    /// The clusters that an unconfined user can see.
+    /// The clusters visible to a user who is not restricted to Teams.
     pub(super) async fn visible_clusters(
         &self,
         user: &UserInfo,
         clusters: Vec<Arc<Cluster>>,
-    ) -> Result<(Directory, View), ApiError> {
+    ) -> Result<(VisibleClusters, ClusterAccess), ApiError> {
         let proxy = |id: &str| Attributes::resource("get", "proxies.clusternet.io", "sockets/proxy", "", id);
         if self.allows(user, proxy("")).await? {
-            return Ok((Directory(clusters), View::AllClusters));
+            return Ok((VisibleClusters::new(clusters), ClusterAccess::AllClusters));
         }
         let requested = clusters
             .into_iter()
             .map(|cluster| (cluster.clone(), cluster.member_id.as_deref().map(proxy)));
         Ok((
-            Directory(self.filter(user, requested.collect()).await?),
-            View::SomeClusters,
+            VisibleClusters::new(self.filter_allowed_clusters(user, requested.collect()).await?),
+            ClusterAccess::SomeClusters,
         ))
     }
 
@@ -293,7 +303,7 @@ impl Access {
     pub(super) async fn grants(
         &self,
         user: &UserInfo,
-        directory: &Directory,
+        visible_clusters: &VisibleClusters,
         query: &Query,
     ) -> Result<Option<Vec<Grant>>, ApiError> {
         let list = |resource: &str, namespace: &str, cluster: &str| {
@@ -302,27 +312,30 @@ impl Access {
         if self.may_list_everything(user).await? {
             return Ok(None);
         }
-        let clusters: Vec<_> = directory
-            .0
+        let clusters: Vec<_> = visible_clusters
             .iter()
             .filter(|cluster| query.includes_cluster(&cluster.name))
             .collect();
         // Owner searches pass through other resources.
         let is_requested =
             |gvr: &&query::Gvr| query.includes_resource(gvr) || query.check_watchable().is_err();
-        let resources: BTreeSet<(&str, &str)> = directory
+        let resources: BTreeSet<(&str, &str)> = visible_clusters
             .resources()
             .into_keys()
             .filter(is_requested)
             .map(|gvr| (&*gvr.resource, &*gvr.group))
             .collect();
-        let namespaces = query.named_namespaces().unwrap_or_else(|| vec![""]);
+        let namespaces = query.confined_namespaces().unwrap_or_else(|| vec![""]);
         let (mut grants, mut reviews) = (Vec::new(), 0);
         for (resource, group) in &resources {
             let name = qualified_name(resource, group);
             for namespace in &namespaces {
-                let is_everywhere = self.allows(user, list(&name, namespace, "")).await?;
-                reviews += if is_everywhere { 1 } else { clusters.len() };
+                let is_allowed_in_all_clusters = self.allows(user, list(&name, namespace, "")).await?;
+                reviews += if is_allowed_in_all_clusters {
+                    1
+                } else {
+                    clusters.len()
+                };
                 if reviews > REVIEW_LIMIT {
                     return Err(ApiError::bad_request(format!(
                         "the query needs more than {REVIEW_LIMIT} access reviews: name fewer clusters, namespaces or kinds"
@@ -331,10 +344,10 @@ impl Access {
                 let requested = clusters.iter().map(|cluster| {
                     (
                         (*cluster).clone(),
-                        (!is_everywhere).then(|| list(&name, namespace, &cluster.name)),
+                        (!is_allowed_in_all_clusters).then(|| list(&name, namespace, &cluster.name)),
                     )
                 });
-                let allowed = self.filter(user, requested.collect()).await?;
+                let allowed = self.filter_allowed_clusters(user, requested.collect()).await?;
                 grants.extend((!allowed.is_empty()).then(|| Grant {
                     clusters: allowed.iter().map(|cluster| cluster.name.clone()).collect(),
                     resources: vec![ResourceFilter {
@@ -355,7 +368,8 @@ impl Access {
                 count => format!("any of the {count} resources"),
             };
             let scope = if namespaces == [""] {
-                "across all namespaces; with access to some only, name them (-n NAME)".to_owned()
+                "across all namespaces; if you can access only some namespaces, name them (-n NAME)"
+                    .to_owned()
             } else {
                 format!("in the namespaces {namespaces:?}")
             };

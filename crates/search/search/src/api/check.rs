@@ -11,13 +11,13 @@ use query::{Clause, Filter, Period, Query, ResourceFilter, Test};
 use search_api::MANAGED_CLUSTERS;
 use serde_json::Value;
 
-use super::directory::Directory;
-use super::{Call, Server, item, storage_error};
+use super::clusters::VisibleClusters;
+use super::{SearchRequest, Server, item, storage_error};
 
 /// How many objects are read to suggest a path.
-const SAMPLES: usize = 50;
+const SAMPLE_SIZE: usize = 50;
 /// Beyond this many CRDs, a check reads each from only one cluster.
-const CRD_READS: usize = 64;
+const MAX_CRD_READS: usize = 64;
 
 impl Server {
     pub(super) async fn list_on_host(&self, resource: &ApiResource) -> Result<Vec<Value>, ApiError> {
@@ -33,21 +33,24 @@ impl Server {
     pub(super) async fn cluster_labels(
         &self,
         parameters: &[(String, String)],
-        directory: &Directory,
+        visible_clusters: &VisibleClusters,
     ) -> Result<Vec<(String, Value)>, ApiError> {
         if !query::needs_cluster_labels(parameters) {
             return Ok(Vec::new());
         }
         let mut members = Vec::new();
-        if directory.0.iter().any(|cluster| cluster.member.is_object()) {
+        if visible_clusters
+            .iter()
+            .any(|cluster| cluster.managed_cluster_ref.is_object())
+        {
             members = self.list_on_host(&MANAGED_CLUSTERS).await?;
         }
         let members: BTreeMap<_, _> = members
             .iter()
             .map(|it| ([meta::namespace(it), meta::name(it)], &it["metadata"]["labels"]))
             .collect();
-        let labelled = directory.0.iter().map(|cluster| {
-            let key = cluster.member_key();
+        let labelled = visible_clusters.iter().map(|cluster| {
+            let key = cluster.managed_cluster_key();
             let maps = members.get(&key).copied().into_iter().chain([&cluster.labels]);
             let labels = maps.filter_map(Value::as_object).flat_map(Clone::clone);
             (cluster.name.clone(), Value::Object(labels.collect()))
@@ -74,19 +77,21 @@ fn schemas(kinds: &[Kind]) -> Vec<Option<&Schema>> {
         .collect()
 }
 
-impl Call {
+impl SearchRequest {
     /// Rejects a field or value that appears neither in the schemas of the queried kinds nor in their stored objects.
     pub(super) async fn check_fields(&self) -> Result<(), ApiError> {
-        if self.query.fields.is_empty() {
+        if self.query.fields_to_check.is_empty() {
             return Ok(());
         }
-        let is_managed = |it: &Clause| it.path.to_string().starts_with("metadata.managedFields");
-        if self.api.config.gates.prune_managed_fields && self.query.fields.iter().any(is_managed) {
+        let is_managed_fields = |it: &Clause| it.path.to_string().starts_with("metadata.managedFields");
+        if self.api.config.gates.prune_managed_fields
+            && self.query.fields_to_check.iter().any(is_managed_fields)
+        {
             return Err(ApiError::bad_request(
                 "metadata.managedFields is not stored; set the feature gate PruneManagedFields=false to search it",
             ));
         }
-        let mut searched = self.directory.resources();
+        let mut searched = self.visible_clusters.resources();
         searched.retain(|gvr, _| self.query.includes_resource(gvr));
         let mut kinds: Vec<Kind> = searched.values().map(|synced| synced.default_kind()).collect();
         let resources: Vec<ResourceFilter> = searched.keys().map(|gvr| (*gvr).into()).collect();
@@ -98,14 +103,14 @@ impl Call {
         let schemas = schemas(&kinds);
         for suspect in self.query.suspect_terms(&schemas) {
             if !self
-                .sample_objects(&resources, suspect.evidence.clone(), 1)
+                .sample_objects(&resources, suspect.evidence_filter.clone(), 1)
                 .await?
                 .is_empty()
             {
                 continue;
             }
             let samples = self
-                .sample_objects(&resources, Test::All(Vec::new()).into(), SAMPLES)
+                .sample_objects(&resources, Test::All(Vec::new()).into(), SAMPLE_SIZE)
                 .await?;
             if !samples.is_empty() || !suspect.lacks_schema {
                 return Err(suspect.to_error(&schemas, &samples));
@@ -133,8 +138,8 @@ impl Call {
             example = format!(", as in {} {key} in {}", row.kind, row.stream.cluster);
         }
         Ok(Some(format!(
-            "images without a version as their tag are left out{example}; to include them, negate the opposite: \
-             image:nginx -image:nginx:>=1.26"
+            "images without a version as their tag are left out{example}; to include them, negate the opposite \
+             comparison: image:nginx -image:nginx:>=1.26"
         )))
     }
 
@@ -142,8 +147,13 @@ impl Call {
     /// from at least one cluster.
     async fn custom_kinds(&self) -> Vec<Kind> {
         let (mut scheduled_gvrs, mut reads) = (BTreeSet::new(), Vec::new());
-        let mut clusters: Vec<_> = self.directory.0.iter().collect();
-        clusters.sort_by_key(|it| (!self.query.includes_cluster(&it.name), it.unhealthy.is_some()));
+        let mut clusters: Vec<_> = self.visible_clusters.iter().collect();
+        clusters.sort_by_key(|it| {
+            (
+                !self.query.includes_cluster(&it.name),
+                it.unhealthy_reason.is_some(),
+            )
+        });
         for cluster in clusters {
             let searched = cluster
                 .resources
@@ -153,9 +163,9 @@ impl Call {
                 .filter(|it| builtin::find(&it.gvr.group, &it.gvr.version, &it.gvr.resource).is_none())
             {
                 if scheduled_gvrs.insert(&synced.gvr)
-                    || reads.len() < CRD_READS && self.query.includes_cluster(&cluster.name)
+                    || reads.len() < MAX_CRD_READS && self.query.includes_cluster(&cluster.name)
                 {
-                    let single_cluster = Directory(vec![cluster.clone()]);
+                    let single_cluster = VisibleClusters::new(vec![cluster.clone()]);
                     reads.push(async move { self.api.kind_from_crd(&single_cluster, synced).await });
                 }
             }
@@ -172,11 +182,9 @@ impl Call {
     ) -> Result<Vec<Value>, ApiError> {
         let mut filters = vec![filter];
         if self.query.grants.is_none() {
-            // The caller may be authorized only for one cluster's URL path, so sample only the clusters in the
-            // directory.
+            // The caller may be authorized only for one cluster's URL path, so sample only the visible clusters.
             let names = self
-                .directory
-                .0
+                .visible_clusters
                 .iter()
                 .map(|cluster| query::Pattern::exact(&cluster.name));
             filters.push(Test::Cluster(names.collect()).into());

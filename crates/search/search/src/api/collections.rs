@@ -12,12 +12,12 @@ use query::{Gvr, Query, ResourceFilter};
 use serde_json::{Value, json};
 
 use super::coverage::Coverage;
-use super::list::{Items, list_metadata, read_all};
-use super::{API_VERSION, Call, GROUP};
+use super::list::{ItemConverter, list_metadata, read_all};
+use super::{API_VERSION, GROUP, SearchRequest};
 
 /// The annotation with the numbers of fully searched and in-scope clusters, as `48/50`.
-pub(super) const SEARCHED_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
-const NAMES: [&str; 3] = ["any", "workloads", "kuberesources"];
+pub(super) const SEARCHED_CLUSTERS_ANNOTATION: &str = "search.tombolo.io/searched-clusters";
+const COLLECTION_NAMES: [&str; 3] = ["any", "workloads", "kuberesources"];
 
 /// Returns the resources of a collection; empty for `any`, whose resources come from the request.
 fn collection_resources(name: &str) -> Vec<ResourceFilter> {
@@ -48,7 +48,7 @@ pub(super) fn resources(
 ) -> Result<Vec<ResourceFilter>, ApiError> {
     match name {
         "any" => query::any_collection(parameters),
-        name if NAMES.contains(&name) => Ok(collection_resources(name)),
+        name if COLLECTION_NAMES.contains(&name) => Ok(collection_resources(name)),
         name => Err(ApiError::not_found(GROUP, "collectionresources", name)),
     }
 }
@@ -61,7 +61,7 @@ pub(super) fn compared_resource(query: &Query) -> Option<Gvr> {
         version: only.version.clone()?,
         resource: only.resource.clone()?,
     };
-    query.compare.then_some(gvr)
+    query.is_comparison.then_some(gvr)
 }
 
 fn table(columns: &[&str], rows: Vec<Value>, metadata: &Value) -> Value {
@@ -73,7 +73,7 @@ fn table(columns: &[&str], rows: Vec<Value>, metadata: &Value) -> Value {
 
 /// The list of the collections themselves.
 pub(super) fn index(accepted: Accepted) -> Value {
-    let items = NAMES.map(|name| {
+    let items = COLLECTION_NAMES.map(|name| {
         let types = collection_resources(name).into_iter().map(|filter| {
             let [group, version, resource] = [filter.group, filter.version, filter.resource].map(Option::unwrap_or_default);
             json!({"group": group, "version": version, "resource": resource})
@@ -85,7 +85,7 @@ pub(super) fn index(accepted: Accepted) -> Value {
     if accepted.form != Form::Table {
         return json!({"kind": "CollectionResourceList", "apiVersion": API_VERSION, "metadata": {}, "items": items});
     }
-    let rows = NAMES.iter().zip(&items).map(|(name, item)| {
+    let rows = COLLECTION_NAMES.iter().zip(&items).map(|(name, item)| {
         let format_resource = |filter: ResourceFilter| {
             format!(
                 "{}.{}",
@@ -107,12 +107,16 @@ pub(super) fn index(accepted: Accepted) -> Value {
     table(&["Name", "Resources"], rows.collect(), &json!({}))
 }
 
-pub(super) async fn get(call: &Call, name: &str, coverage: &Coverage) -> Result<Response<Body>, ApiError> {
-    let page = read_all(call).await?;
-    let items = Items::of(&call.query).values(&page.rows)?;
+pub(super) async fn get(
+    request: &SearchRequest,
+    name: &str,
+    coverage: &Coverage,
+) -> Result<Response<Body>, ApiError> {
+    let page = read_all(request).await?;
+    let items = ItemConverter::for_query(&request.query).values(&page.rows)?;
     let metadata = list_metadata(&page);
-    if call.accepted.form == Form::Table {
-        let now = call.api.env.now();
+    if request.accepted.form == Form::Table {
+        let now = request.api.env.now();
         let rows = page.rows.iter().zip(&items).map(|(row, item)| {
             let created = meta::creation_timestamp(item).parse().ok();
             let age = created.map_or_else(
@@ -132,7 +136,7 @@ pub(super) async fn get(call: &Call, name: &str, coverage: &Coverage) -> Result<
             json!({"cells": cells, "object": kube_http::present::partial(item)})
         });
         let columns = ["Cluster", "Group", "Version", "Kind", "Namespace", "Name", "Age"];
-        return Ok(call.respond(&table(&columns, rows.collect(), &metadata)));
+        return Ok(request.respond(&table(&columns, rows.collect(), &metadata)));
     }
     let types: BTreeSet<_> = page
         .rows
@@ -140,11 +144,12 @@ pub(super) async fn get(call: &Call, name: &str, coverage: &Coverage) -> Result<
         .map(|row| (&row.stream.gvr, &*row.kind))
         .collect();
     let types = types.into_iter().map(|(gvr, kind)| json!({"group": gvr.group, "version": gvr.version, "kind": kind, "resource": gvr.resource}));
+    let searched = format!("{}/{}", coverage.searched_count, coverage.in_scope_count);
     let mut collection = json!({
         "kind": "CollectionResource", "apiVersion": API_VERSION,
         "metadata": {
             "name": name, "resourceVersion": metadata["resourceVersion"],
-            "annotations": {SEARCHED_ANNOTATION: format!("{}/{}", coverage.searched, coverage.in_scope)},
+            "annotations": {SEARCHED_CLUSTERS_ANNOTATION: searched},
         },
         "resourceTypes": Some(types.collect::<Vec<_>>()).filter(|types| !types.is_empty()),
     });
@@ -154,11 +159,11 @@ pub(super) async fn get(call: &Call, name: &str, coverage: &Coverage) -> Result<
     {
         collection[field] = metadata[field].clone();
     }
-    if call.query.compare {
+    if request.query.is_comparison {
         collection["clusters"] = json!({"complete": coverage.complete, "incomplete": coverage.incomplete});
     }
     if !items.is_empty() {
         collection["items"] = items.into();
     }
-    Ok(call.respond(&collection))
+    Ok(request.respond(&collection))
 }

@@ -10,7 +10,7 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum To {
+enum TargetSchema {
     Old,
     New,
 }
@@ -24,7 +24,7 @@ pub(super) struct SchemaChange {
     pub(super) old_fields: &'static str,
     /// The keys that only the new schema has.
     pub(super) new_fields: &'static str,
-    convert: fn(&mut Value, To),
+    convert: fn(&mut Value, TargetSchema),
 }
 
 static SCHEMA_CHANGES: [SchemaChange; 4] = [
@@ -96,21 +96,23 @@ pub(super) fn in_version(json: &Bytes, stored: &Gvr, version: Option<&str>) -> B
     let Ok(mut object) = serde_json::from_slice::<Value>(json) else {
         return json.clone();
     };
-    put(
+    set_field(
         &mut object,
         &["apiVersion"],
         json!(format!("{}/{version}", stored.group)),
     );
     match schema_change(stored) {
-        Some(change) if change.old_version == version => (change.convert)(&mut object, To::Old),
-        Some(change) if change.old_version == stored.version => (change.convert)(&mut object, To::New),
+        Some(change) if change.old_version == version => (change.convert)(&mut object, TargetSchema::Old),
+        Some(change) if change.old_version == stored.version => {
+            (change.convert)(&mut object, TargetSchema::New)
+        }
         Some(_) | None => {}
     }
     object.to_string().into()
 }
 
 /// Removes and returns a field; null if it is absent.
-fn take(value: &mut Value, path: &[&str]) -> Value {
+fn take_field(value: &mut Value, path: &[&str]) -> Value {
     let taken = path.split_last().and_then(|(last, parents)| {
         let parent = parents.iter().try_fold(value, |value, key| value.get_mut(key))?;
         parent.as_object_mut()?.remove(*last)
@@ -119,29 +121,33 @@ fn take(value: &mut Value, path: &[&str]) -> Value {
 }
 
 /// Sets a field and its parents, unless the new value is null.
-fn put(value: &mut Value, path: &[&str], new: Value) {
+fn set_field(value: &mut Value, path: &[&str], new: Value) {
     match path.split_first() {
         _ if new.is_null() => {}
         None => *value = new,
-        Some((key, rest)) if value.is_object() || value.is_null() => put(&mut value[key], rest, new),
+        Some((key, rest)) if value.is_object() || value.is_null() => set_field(&mut value[key], rest, new),
         Some(_) => {}
     }
 }
 
 /// Moves a field between its old path and its new one.
-fn rename(value: &mut Value, to: To, old: &[&str], new: &[&str]) {
-    let (source, target) = if to == To::New { (old, new) } else { (new, old) };
-    let moved = take(value, source);
-    put(value, target, moved);
+fn move_field(value: &mut Value, to: TargetSchema, old: &[&str], new: &[&str]) {
+    let (source, target) = if to == TargetSchema::New {
+        (old, new)
+    } else {
+        (new, old)
+    };
+    let moved = take_field(value, source);
+    set_field(value, target, moved);
 }
 
 /// Converts a field that is always present in the old version, and omitted in the new version when it is zero.
-fn convert_omitted_zero(value: &mut Value, path: &[&str], zero: Value, to: To) {
-    let current = take(value, path);
+fn convert_omitted_zero(value: &mut Value, path: &[&str], zero: Value, to: TargetSchema) {
+    let current = take_field(value, path);
     match to {
-        To::Old if current.is_null() => put(value, path, zero),
-        To::New if current == zero => {}
-        To::Old | To::New => put(value, path, current),
+        TargetSchema::Old if current.is_null() => set_field(value, path, zero),
+        TargetSchema::New if current == zero => {}
+        TargetSchema::Old | TargetSchema::New => set_field(value, path, current),
     }
 }
 
@@ -153,18 +159,18 @@ fn items_at<'a>(value: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a
         .flatten()
 }
 
-fn convert_ingress(object: &mut Value, to: To) {
+fn convert_ingress(object: &mut Value, to: TargetSchema) {
     let convert = |backend: Option<&mut Value>| {
         let Some(backend) = backend else { return };
         let is_named = backend["servicePort"].is_string() || backend["service"]["port"]["name"].is_string();
         let port = if is_named { "name" } else { "number" };
-        rename(backend, to, &["serviceName"], &["service", "name"]);
-        rename(backend, to, &["servicePort"], &["service", "port", port]);
-        if to == To::Old {
-            take(backend, &["service"]);
+        move_field(backend, to, &["serviceName"], &["service", "name"]);
+        move_field(backend, to, &["servicePort"], &["service", "port", port]);
+        if to == TargetSchema::Old {
+            take_field(backend, &["service"]);
         }
     };
-    rename(object, to, &["spec", "backend"], &["spec", "defaultBackend"]);
+    move_field(object, to, &["spec", "backend"], &["spec", "defaultBackend"]);
     for pointer in ["/spec/backend", "/spec/defaultBackend"] {
         convert(object.pointer_mut(pointer));
     }
@@ -173,23 +179,28 @@ fn convert_ingress(object: &mut Value, to: To) {
     }
 }
 
-fn convert_endpoint_slice(object: &mut Value, to: To) {
+fn convert_endpoint_slice(object: &mut Value, to: TargetSchema) {
     for endpoint in items_at(object, "/endpoints") {
         let node = endpoint["nodeName"].clone();
-        rename(endpoint, To::Old, &["topology"], &["deprecatedTopology"]);
-        rename(endpoint, to, &["topology", ZONE_LABEL], &["zone"]);
-        let hostname = take(endpoint, &["topology", HOSTNAME_LABEL]);
+        move_field(
+            endpoint,
+            TargetSchema::Old,
+            &["topology"],
+            &["deprecatedTopology"],
+        );
+        move_field(endpoint, to, &["topology", ZONE_LABEL], &["zone"]);
+        let hostname = take_field(endpoint, &["topology", HOSTNAME_LABEL]);
         let hostname = match to {
-            To::Old if hostname.is_null() => node,
-            To::New if hostname == node => Value::Null,
-            To::Old | To::New => hostname,
+            TargetSchema::Old if hostname.is_null() => node,
+            TargetSchema::New if hostname == node => Value::Null,
+            TargetSchema::Old | TargetSchema::New => hostname,
         };
-        put(endpoint, &["topology", HOSTNAME_LABEL], hostname);
-        let topology = take(endpoint, &["topology"]);
+        set_field(endpoint, &["topology", HOSTNAME_LABEL], hostname);
+        let topology = take_field(endpoint, &["topology"]);
         if topology != json!({}) {
-            put(
+            set_field(
                 endpoint,
-                &[if to == To::Old {
+                &[if to == TargetSchema::Old {
                     "topology"
                 } else {
                     "deprecatedTopology"
@@ -201,10 +212,14 @@ fn convert_endpoint_slice(object: &mut Value, to: To) {
 }
 
 /// An empty selector selects no pod in `v1beta1`, and every pod in `v1`.
-fn convert_disruption_budget(object: &mut Value, to: To) {
+fn convert_disruption_budget(object: &mut Value, to: TargetSchema) {
     let marker = |operator| json!({"matchExpressions": [{"key": EMPTY_SELECTOR_KEY, "operator": operator}]});
     let (none, all) = (marker("Exists"), marker("DoesNotExist"));
-    let (empty_before, empty_after) = if to == To::New { (none, all) } else { (all, none) };
+    let (empty_before, empty_after) = if to == TargetSchema::New {
+        (none, all)
+    } else {
+        (all, none)
+    };
     match object.pointer_mut("/spec/selector") {
         Some(selector) if *selector == json!({}) => *selector = empty_before,
         Some(selector) if *selector == empty_after => *selector = json!({}),
@@ -213,11 +228,12 @@ fn convert_disruption_budget(object: &mut Value, to: To) {
 }
 
 /// `v1` has a field for the CPU utilization, and keeps the rest in annotations.
-fn convert_autoscaler(object: &mut Value, to: To) {
+fn convert_autoscaler(object: &mut Value, to: TargetSchema) {
     if object["status"].is_object() {
         convert_omitted_zero(object, &["status", "currentReplicas"], json!(0), to);
     }
-    for (part, field, name, side) in [
+    // Each entry has the v2 section and field, the v1 annotation's name, and for metrics which value they hold.
+    for (part, field, name, target_or_current) in [
         ("spec", "metrics", "metrics", "target"),
         ("status", "currentMetrics", "current-metrics", "current"),
         ("spec", "behavior", "behavior", ""),
@@ -225,51 +241,55 @@ fn convert_autoscaler(object: &mut Value, to: To) {
     ] {
         let (name, cpu_field) = (
             format!("{HPA_ANNOTATION}/{name}"),
-            format!("{side}CPUUtilizationPercentage"),
+            format!("{target_or_current}CPUUtilizationPercentage"),
         );
         let annotation = ["metadata", "annotations", &name];
         let cpu_of = |metric: &Value| {
-            let utilization = &metric["resource"][side]["averageUtilization"];
+            let utilization = &metric["resource"][target_or_current]["averageUtilization"];
             (metric["resource"]["name"] == "cpu" && !utilization.is_null()).then(|| utilization.clone())
         };
         let mut value = match to {
-            To::Old => take(object, &[part, field]),
-            To::New => serde_json::from_str(take(object, &annotation).as_str().unwrap_or_default())
-                .unwrap_or_default(),
+            TargetSchema::Old => take_field(object, &[part, field]),
+            TargetSchema::New => {
+                serde_json::from_str(take_field(object, &annotation).as_str().unwrap_or_default())
+                    .unwrap_or_default()
+            }
         };
         if field == "behavior" {
             value = convert_key_case(&value, to);
-        } else if !side.is_empty() {
+        } else if !target_or_current.is_empty() {
             let mut metrics = machinery::json::list(&value).to_vec();
-            if to == To::Old {
-                put(
+            if to == TargetSchema::Old {
+                set_field(
                     object,
                     &[part, &cpu_field],
                     metrics.iter().find_map(cpu_of).unwrap_or_default(),
                 );
-                metrics.retain(|metric| side == "current" || cpu_of(metric).is_none());
+                metrics.retain(|metric| target_or_current == "current" || cpu_of(metric).is_none());
             }
-            metrics.iter_mut().for_each(|it| convert_metric(it, side, to));
-            if to == To::New {
-                let cpu = take(object, &[part, &cpu_field]);
+            metrics
+                .iter_mut()
+                .for_each(|it| convert_metric(it, target_or_current, to));
+            if to == TargetSchema::New {
+                let cpu = take_field(object, &[part, &cpu_field]);
                 if !cpu.is_null() && metrics.iter().all(|metric| cpu_of(metric).is_none()) {
-                    let mut added = json!({"type": "Resource", "resource": {"name": "cpu", format!("{side}AverageUtilization"): cpu}});
-                    convert_metric(&mut added, side, to);
+                    let mut added = json!({"type": "Resource", "resource": {"name": "cpu", format!("{target_or_current}AverageUtilization"): cpu}});
+                    convert_metric(&mut added, target_or_current, to);
                     metrics.push(added);
                 }
             }
             value = json!(Some(metrics).filter(|metrics| !metrics.is_empty()));
         }
         match to {
-            To::Old if value.is_null() => {}
-            To::Old => put(object, &annotation, json!(value.to_string())),
-            To::New => put(object, &[part, field], value),
+            TargetSchema::Old if value.is_null() => {}
+            TargetSchema::Old => set_field(object, &annotation, json!(value.to_string())),
+            TargetSchema::New => set_field(object, &[part, field], value),
         }
     }
 }
 
-/// Converts one metric of an autoscaler, whose `side` is `target` or `current`.
-fn convert_metric(metric: &mut Value, side: &str, to: To) {
+/// Converts one metric of an autoscaler, whose `target_or_current` is `target` or `current`.
+fn convert_metric(metric: &mut Value, target_or_current: &str, to: TargetSchema) {
     let sources = metric.as_object_mut().into_iter().flatten();
     for (kind, source) in sources.filter(|(_, source)| source.is_object()) {
         let is_object = kind == "object";
@@ -281,54 +301,54 @@ fn convert_metric(metric: &mut Value, side: &str, to: To) {
         let average = if is_object {
             "averageValue".to_owned()
         } else {
-            format!("{side}AverageValue")
+            format!("{target_or_current}AverageValue")
         };
-        if is_object && to == To::New {
-            rename(source, to, &["target"], &["describedObject"]);
+        if is_object && to == TargetSchema::New {
+            move_field(source, to, &["target"], &["describedObject"]);
         }
-        rename(source, to, &["metricName"], &["metric", "name"]);
-        rename(source, to, &[selector], &["metric", "selector"]);
+        move_field(source, to, &["metricName"], &["metric", "name"]);
+        move_field(source, to, &[selector], &["metric", "selector"]);
         let required = match kind.as_str() {
-            "object" => Some(format!("{side}Value")),
-            "external" if side == "current" => Some("currentValue".to_owned()),
+            "object" => Some(format!("{target_or_current}Value")),
+            "external" if target_or_current == "current" => Some("currentValue".to_owned()),
             _ => None,
         };
         if let Some(field) = required
             .as_ref()
-            .filter(|_| to == To::New && !source[&average].is_null())
+            .filter(|_| to == TargetSchema::New && !source[&average].is_null())
         {
             convert_omitted_zero(source, &[field], json!("0"), to);
         }
         let mut target_type = "";
         for (old, new, name) in [
-            (format!("{side}Value"), "value", "Value"),
+            (format!("{target_or_current}Value"), "value", "Value"),
             (average, "averageValue", "AverageValue"),
             (
-                format!("{side}AverageUtilization"),
+                format!("{target_or_current}AverageUtilization"),
                 "averageUtilization",
                 "Utilization",
             ),
         ] {
-            rename(source, to, &[&old], &[side, new]);
-            if !source[side][new].is_null() {
+            move_field(source, to, &[&old], &[target_or_current, new]);
+            if !source[target_or_current][new].is_null() {
                 target_type = name;
             }
         }
-        if to == To::Old {
+        if to == TargetSchema::Old {
             if let Some(field) = &required {
                 convert_omitted_zero(source, &[field], json!("0"), to);
             }
-            take(source, &["metric"]);
-            take(source, &[side]);
-            rename(source, to, &["target"], &["describedObject"]);
-        } else if side == "target" {
-            put(source, &[side, "type"], json!(target_type));
+            take_field(source, &["metric"]);
+            take_field(source, &[target_or_current]);
+            move_field(source, to, &["target"], &["describedObject"]);
+        } else if target_or_current == "target" {
+            set_field(source, &[target_or_current, "type"], json!(target_type));
         }
     }
 }
 
 /// The `behavior` annotation of an autoscaler uses capitalized Go field names, and contains nulls.
-fn convert_key_case(value: &Value, to: To) -> Value {
+fn convert_key_case(value: &Value, to: TargetSchema) -> Value {
     if let Some(items) = value.as_array() {
         return items.iter().map(|item| convert_key_case(item, to)).collect();
     }
@@ -337,7 +357,7 @@ fn convert_key_case(value: &Value, to: To) -> Value {
     };
     let field = |(name, value): (&String, &Value)| {
         let (first, rest) = name.split_at(name.ceil_char_boundary(1));
-        let first = if to == To::New {
+        let first = if to == TargetSchema::New {
             first.to_lowercase()
         } else {
             first.to_uppercase()

@@ -6,12 +6,12 @@ use http::Response;
 use kube_http::negotiate::Encoding;
 use kube_http::{Body, respond};
 use machinery::ApiError;
-use query::{Position, Query};
+use query::{PagePosition, Query};
 use serde_json::json;
 
-use super::collections::SEARCHED_ANNOTATION;
+use super::collections::SEARCHED_CLUSTERS_ANNOTATION;
 use super::coverage::Coverage;
-use super::{API_VERSION, Call, storage_error};
+use super::{API_VERSION, SearchRequest, storage_error};
 
 /// Rejects `countBy` on endpoints that do not support it and would return a plain list.
 pub(super) fn reject_if_requested(query: &Query) -> Result<(), ApiError> {
@@ -24,40 +24,40 @@ pub(super) fn reject_if_requested(query: &Query) -> Result<(), ApiError> {
 }
 
 pub(super) async fn get(
-    call: &Call,
+    request: &SearchRequest,
     name: &str,
     parameters: &kube_http::query::Query,
     coverage: &Coverage,
 ) -> Result<Response<Body>, ApiError> {
-    let query = &call.query;
+    let query = &request.query;
     let incompatible = [
         ("watch", parameters.is_on("watch")),
-        ("continue", query.position != Position::default()),
+        ("continue", query.position != PagePosition::default()),
         ("orderby", !query.order.is_empty()),
-        ("compare", query.compare),
+        ("compare", query.is_comparison),
     ];
     if let Some((name, _)) = incompatible.iter().find(|(_, is_set)| *is_set) {
         return Err(ApiError::bad_request(format!(
             "{name} cannot be combined with countBy"
         )));
     }
-    let counts = call.api.catalog.count(query).await.map_err(storage_error)?;
+    let counts = request.api.catalog.count(query).await.map_err(storage_error)?;
     let mut groups = Vec::from_iter(counts.groups);
     groups.sort_by_key(|(_, count)| Reverse(*count));
     // 50,000 groups use far less memory as serialized text than as `Value`s.
     let groups = groups
         .into_iter()
         .map(|(values, count)| json!({"values": values, "count": count}).to_string());
-    let searched = format!("{}/{}", coverage.searched, coverage.in_scope);
+    let searched = format!("{}/{}", coverage.searched_count, coverage.in_scope_count);
     let body = format!(
         r#"{{"kind":"CollectionResource","apiVersion":"{API_VERSION}","metadata":{},"total":{},"counts":[{}]}}"#,
-        json!({"name": name, "annotations": {SEARCHED_ANNOTATION: searched}}),
+        json!({"name": name, "annotations": {SEARCHED_CLUSTERS_ANNOTATION: searched}}),
         counts.total,
         groups.collect::<Vec<_>>().join(",")
     );
     Ok(respond::large_bytes(
         Encoding::Json.content_type(),
         body.into(),
-        &call.headers,
+        &request.headers,
     ))
 }

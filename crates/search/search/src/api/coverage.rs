@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use kube_http::resource::builtin;
 use machinery::resource::split_api_version;
 use query::{
-    Clause, Condition, Direction, FieldPath, Gvr, OwnerStart, Pattern, Query, ResourceFilter, Step, Test,
+    Clause, Condition, FieldPath, Gvr, OwnerDirection, OwnerStart, Pattern, Query, ResourceFilter, Step, Test,
 };
 use search_api::FLEET_RESOURCES;
 
+use super::clusters::{Cluster, SyncedResource, VisibleClusters};
 use super::convert::schema_change;
-use super::directory::{Cluster, Directory, Synced};
 use crate::sync::select::{canonical_resource, qualified_name};
 
 /// The maximum number of clusters that get a warning of their own.
@@ -28,9 +28,9 @@ const OWNER_CHAINS: [&[&str]; 4] = [
 /// How completely a response covers the clusters in its scope.
 #[derive(Debug, Default)]
 pub(super) struct Coverage {
-    pub(super) in_scope: usize,
+    pub(super) in_scope_count: usize,
     /// The number of completely searched clusters.
-    pub(super) searched: usize,
+    pub(super) searched_count: usize,
     pub(super) warnings: Vec<String>,
     /// The names of the completely searched clusters.
     pub(super) complete: Vec<String>,
@@ -39,15 +39,15 @@ pub(super) struct Coverage {
 }
 
 /// Returns advice on how to synchronize a resource, given by group and plural name or as the user typed it.
-pub(super) fn advice(group: &str, resource: &str) -> String {
+pub(super) fn sync_advice(group: &str, resource: &str) -> String {
     format!(
         "add {{group: {group:?}, resources: [{resource}]}} to spec.syncResources of the ClusterSyncResources \
          {FLEET_RESOURCES} (for all members of the fleet) or of a PediaCluster"
     )
 }
 
-/// The [`advice`] for a word such as `ingress`, `cm` or `widgets.example.io`.
-pub(super) fn advice_for_kind(word: &str) -> String {
+/// The [`sync_advice`] for a word such as `ingress`, `cm` or `widgets.example.io`.
+pub(super) fn sync_advice_for_kind(word: &str) -> String {
     let word = word.to_ascii_lowercase();
     let (name, group) = word.split_once('.').unwrap_or((&word, "GROUP"));
     let built_in = builtin::all().iter().find(|descriptor| {
@@ -56,7 +56,10 @@ pub(super) fn advice_for_kind(word: &str) -> String {
                 || descriptor.singular == name
                 || descriptor.short_names.iter().any(|short| short == name))
     });
-    built_in.map_or_else(|| advice(group, name), |it| advice(&it.group, &it.plural))
+    built_in.map_or_else(
+        || sync_advice(group, name),
+        |it| sync_advice(&it.group, &it.plural),
+    )
 }
 
 fn gvr(group: &str, version: &str, resource: &str) -> Gvr {
@@ -67,7 +70,7 @@ fn gvr(group: &str, version: &str, resource: &str) -> Gvr {
     }
 }
 
-fn parse(path: &str) -> Gvr {
+fn parse_gvr(path: &str) -> Gvr {
     let (api_version, resource) = path.rsplit_once('/').unwrap_or_default();
     let (group, version) = split_api_version(api_version);
     gvr(group, version, resource)
@@ -93,15 +96,15 @@ fn owner_resources(query: &Query) -> Vec<Gvr> {
         .iter()
         .flat_map(|chain| chain.windows(usize::from(owner.seniority) + 2))
     {
-        let mut chain: Vec<Gvr> = chain.iter().copied().map(parse).collect();
-        if owner.direction == Direction::Down {
+        let mut chain: Vec<Gvr> = chain.iter().copied().map(parse_gvr).collect();
+        if owner.direction == OwnerDirection::ToDependents {
             chain.reverse();
         }
         if start.is_none_or(|start| start.matches(&chain[0]))
             && query.includes_resource(&chain[chain.len() - 1])
         {
             // Children are found by their owner's UID alone.
-            let skipped = usize::from(start.is_none() && owner.direction == Direction::Down);
+            let skipped = usize::from(start.is_none() && owner.direction == OwnerDirection::ToDependents);
             resources.extend(chain.into_iter().skip(skipped));
         }
     }
@@ -110,26 +113,30 @@ fn owner_resources(query: &Query) -> Vec<Gvr> {
 
 /// The data that a query requires from each cluster.
 struct Requirements<'a> {
-    directory: &'a Directory,
+    visible_clusters: &'a VisibleClusters,
     query: &'a Query,
     /// The resource and version that all objects are converted to.
-    served: Option<&'a Gvr>,
+    served_gvr: Option<&'a Gvr>,
     /// The resources that can appear in the result, in any version.
     included: BTreeSet<(String, String)>,
     /// The resources that a cluster must synchronize if it serves them.
     required: BTreeSet<(String, String)>,
 }
 
-fn key(gvr: &Gvr) -> (String, String) {
+fn group_resource(gvr: &Gvr) -> (String, String) {
     (gvr.group.clone(), gvr.resource.clone())
 }
 
 /// Computes the coverage of each cluster that a query includes and is granted.
-pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> Coverage {
+pub(super) fn compute(
+    visible_clusters: &VisibleClusters,
+    query: &Query,
+    served_gvr: Option<&Gvr>,
+) -> Coverage {
     let built_in = builtin::all()
         .iter()
         .map(|it| gvr(&it.group, &it.version, &it.plural));
-    let included: Vec<Gvr> = (directory.resources().into_keys().cloned())
+    let included: Vec<Gvr> = (visible_clusters.resources().into_keys().cloned())
         .chain(built_in)
         .chain(query.resources.iter().filter_map(exact_resource))
         .filter(|gvr| query.includes_resource(gvr))
@@ -145,26 +152,24 @@ pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> 
         .collect();
     // Pods are required, and so is any resource requested by name: with `kind:`, or as the only match in its group.
     let is_required = |candidate: &&Gvr| {
-        tests
-            .iter()
-            .any(|test| matches!(test, Test::Resource(kinds) if ResourceFilter::any(kinds, candidate)))
-            || !without_grants.includes_resource(&gvr(&candidate.group, &candidate.version, ""))
+        tests.iter().any(
+            |test| matches!(test, Test::Resource(kinds) if ResourceFilter::any_matches(kinds, candidate)),
+        ) || !without_grants.includes_resource(&gvr(&candidate.group, &candidate.version, ""))
             || candidate.group.is_empty() && candidate.resource == "pods"
     };
     let requirements = Requirements {
-        directory,
+        visible_clusters,
         query,
-        served,
-        included: included.iter().map(key).collect(),
+        served_gvr,
+        included: included.iter().map(group_resource).collect(),
         required: included
             .iter()
             .filter(is_required)
             .chain(&owner_resources(query))
-            .map(key)
+            .map(group_resource)
             .collect(),
     };
-    let in_scope: Vec<_> = directory
-        .0
+    let in_scope: Vec<_> = visible_clusters
         .iter()
         .filter(|it| query.includes_cluster(&it.name))
         .collect();
@@ -195,8 +200,8 @@ pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> 
         .map(|(name, gap)| format!("{name} {gap}"))
         .chain(overflow);
     Coverage {
-        in_scope: in_scope.len(),
-        searched: complete.len(),
+        in_scope_count: in_scope.len(),
+        searched_count: complete.len(),
         complete,
         incomplete: incomplete.into_iter().collect(),
         warnings: warnings.map(truncate).collect(),
@@ -206,12 +211,16 @@ pub(super) fn of(directory: &Directory, query: &Query, served: Option<&Gvr>) -> 
 impl Requirements<'_> {
     /// Describes the first gap in a cluster's data.
     fn first_gap(&self, cluster: &Cluster) -> Option<String> {
-        if let Some(reason) = &cluster.unhealthy {
+        if let Some(reason) = &cluster.unhealthy_reason {
             return Some(format!(
                 "is not ready and the resources obtained may be inaccurate, reason: {reason}"
             ));
         }
-        let stored: BTreeSet<_> = cluster.resources.iter().map(|it| key(&it.gvr)).collect();
+        let stored: BTreeSet<_> = cluster
+            .resources
+            .iter()
+            .map(|it| group_resource(&it.gvr))
+            .collect();
         let mut absent = self
             .required
             .difference(&stored)
@@ -223,57 +232,63 @@ impl Requirements<'_> {
             return Some(format!(
                 "does not synchronize {}{others}: {}",
                 qualified_name(resource, group),
-                advice(group, resource)
+                sync_advice(group, resource)
             ));
         }
-        if let Some(served) = self.served.filter(|served| !stored.contains(&key(served)))
-            && let Some(Synced { gvr, .. }) = cluster
+        if let Some(served_gvr) = self
+            .served_gvr
+            .filter(|served_gvr| !stored.contains(&group_resource(served_gvr)))
+            && let Some(SyncedResource { gvr, .. }) = cluster
                 .resources
                 .iter()
-                .find(|it| canonical_resource(&it.gvr) == canonical_resource(served))
+                .find(|it| canonical_resource(&it.gvr) == canonical_resource(served_gvr))
         {
             return Some(format!(
-                "has these objects as {}: ask for that resource",
+                "has these objects as {}: query that resource instead",
                 qualified_name(&gvr.resource, &gvr.group)
             ));
         }
         let mut needed = stored
             .iter()
             .filter(|it| self.included.contains(it) || self.required.contains(it));
-        needed.find_map(|name| {
+        needed.find_map(|name @ (group, plural)| {
             let stored = cluster
                 .resources
                 .iter()
-                .filter(|it| it.gvr.group == name.0 && it.gvr.resource == name.1);
-            let read: Vec<&Synced> = match self.served.filter(|served| key(served) == *name) {
-                Some(served) => Vec::from_iter(self.directory.source(cluster, served)),
+                .filter(|it| it.gvr.group == *group && it.gvr.resource == *plural);
+            let searched_versions: Vec<&SyncedResource> = match self
+                .served_gvr
+                .filter(|served_gvr| group_resource(served_gvr) == *name)
+            {
+                Some(served_gvr) => Vec::from_iter(self.visible_clusters.source_version(cluster, served_gvr)),
                 None if !self.included.contains(name) => stored.clone().collect(),
                 None => stored
                     .clone()
                     .filter(|it| self.query.includes_resource(&it.gvr))
                     .collect(),
             };
-            let resource = qualified_name(&name.1, &name.0);
-            if read.is_empty() {
+            let resource = qualified_name(plural, group);
+            if searched_versions.is_empty() {
                 let versions: Vec<&str> = stored.map(|it| it.gvr.version.as_str()).collect();
                 return Some(format!(
-                    "has {resource} only in {}: ask for that version",
+                    "has {resource} only in {}: query that version instead",
                     versions.join(", ")
                 ));
             }
-            read.iter()
+            searched_versions
+                .iter()
                 .find_map(|synced| self.resource_gap(cluster, synced, &resource))
         })
     }
 
-    fn resource_gap(&self, cluster: &Cluster, synced: &Synced, resource: &str) -> Option<String> {
-        if let Some(reason) = &synced.stale {
+    fn resource_gap(&self, cluster: &Cluster, synced: &SyncedResource, resource: &str) -> Option<String> {
+        if let Some(reason) = &synced.stale_reason {
             return Some(format!(
                 "has not synchronized {resource} and the resources obtained may be inaccurate, reason: {reason}"
             ));
         }
-        let (extent, namespaces) = (&synced.extent, self.query.requested_namespaces());
-        let excluded: Vec<Pattern> = extent
+        let (details, namespaces) = (&synced.details, self.query.requested_namespaces());
+        let excluded: Vec<Pattern> = details
             .exclude_namespaces
             .iter()
             .map(|it| Pattern::glob(it))
@@ -281,7 +296,8 @@ impl Requirements<'_> {
         let is_excluded = |requested: &&Pattern| {
             let is_included = |name: &String| requested.as_exact() == Some(name);
             excluded.iter().any(|it| it.overlaps(requested))
-                || !extent.include_namespaces.is_empty() && !extent.include_namespaces.iter().any(is_included)
+                || !details.include_namespaces.is_empty()
+                    && !details.include_namespaces.iter().any(is_included)
         };
         if let Some(pattern) = namespaces.into_iter().find(is_excluded) {
             let name = pattern.parts().join("*");
@@ -289,7 +305,7 @@ impl Requirements<'_> {
                 "does not synchronize {resource} in the namespace {name}: see includeNamespaces and excludeNamespaces of its PediaCluster"
             ));
         }
-        if let Some(count) = extent.unstored_count {
+        if let Some(count) = details.unstored_count {
             let may_see = |object: &&String| {
                 let namespace = object.split_once('/').unwrap_or_default().0;
                 let grants = self.query.grants.as_ref();
@@ -299,7 +315,7 @@ impl Requirements<'_> {
                         .any(|it| it.allows(&cluster.name, &synced.gvr, namespace))
                 })
             };
-            let names: String = extent
+            let names: String = details
                 .unstored_objects
                 .iter()
                 .filter(may_see)
@@ -310,27 +326,30 @@ impl Requirements<'_> {
                 if names.is_empty() { "" } else { ":" }
             ));
         }
-        let tests_value = |clause: &Clause| {
+        let tests_secret_value = |clause: &Clause| {
             clause.condition != Condition::Exists
                 && matches!(clause.path.steps(), [Step::Key(key), ..] if key == "data")
         };
-        if resource == "secrets" && !cluster.has_secret_values && self.query.fields.iter().any(tests_value) {
+        if resource == "secrets"
+            && !cluster.has_secret_values
+            && self.query.fields_to_check.iter().any(tests_secret_value)
+        {
             return Some(
                 "does not store the values of secrets: see syncSecretValues of its PediaCluster".into(),
             );
         }
         // Conditions apply to objects as they are stored.
         let changed_schema = schema_change(&synced.gvr);
-        if changed_schema.is_none() && extent.prune_fields.is_empty() {
+        if changed_schema.is_none() && details.prune_fields.is_empty() {
             return None;
         }
-        let fields = self.query.read_fields(&synced.kind);
+        let fields = self.query.fields_read_in(&synced.kind);
         // The first request of a comparison reads only metadata, to identify the object.
         let is_compared = |path: &FieldPath| {
             let is_status = matches!(path.steps(), [Step::Key(key), ..] if key == "status");
-            self.query.compare && !self.query.only_metadata && !is_status
+            self.query.is_comparison && !self.query.only_metadata && !is_status
         };
-        let mut pruned = extent
+        let mut pruned = details
             .prune_fields
             .iter()
             .filter_map(|path| FieldPath::parse(path).ok());
@@ -348,7 +367,7 @@ impl Requirements<'_> {
         } else {
             change.old_fields
         };
-        let named = self.query.named_fields();
+        let named = self.query.explicit_fields();
         let paths = named
             .iter()
             .filter(|keys| keys.first().is_some_and(|key| key != "metadata"));
@@ -375,10 +394,10 @@ mod tests {
 
     use super::*;
 
-    /// A healthy cluster that stores `resources`, each with the same `extent`, and also serves `others`.
-    fn cluster(name: &str, resources: &str, others: &str, extent: &Value) -> Arc<Cluster> {
+    /// A healthy cluster that stores `resources`, each with the same `details`, and also serves `others`.
+    fn cluster(name: &str, resources: &str, others: &str, details: &Value) -> Arc<Cluster> {
         let group = |path| {
-            let (gvr, mut condition) = (parse(path), extent.clone());
+            let (gvr, mut condition) = (parse_gvr(path), details.clone());
             (condition["version"], condition["status"]) = (json!(gvr.version), json!("Syncing"));
             let kind = builtin::find(&gvr.group, &gvr.version, &gvr.resource).map(|it| &*it.kind);
             json!({"group": gvr.group, "resources": [{"name": gvr.resource, "kind": kind, "syncConditions": [condition]}]})
@@ -387,14 +406,14 @@ mod tests {
             "conditions": [{"type": "ClusterHealthy", "status": "True"}], "unsynchronizedResources": others,
             "syncResources": resources.split(' ').map(group).collect::<Value>(),
         });
-        Arc::new(Cluster::of(
+        Arc::new(Cluster::from_pedia_cluster(
             &json!({"metadata": {"name": name}, "status": status}),
         ))
     }
 
     #[test]
     fn a_short_name_finds_every_version_of_a_kind() {
-        let directory = Directory(vec![
+        let visible_clusters = VisibleClusters::new(vec![
             cluster(
                 "new",
                 "batch/v1/cronjobs policy/v1/poddisruptionbudgets",
@@ -409,12 +428,15 @@ mod tests {
             ),
         ]);
         for (short, plural) in [("cj", "cronjobs"), ("pdb", "poddisruptionbudgets")] {
-            assert_eq!(directory.kinds(short).len(), 2, "{short}");
-            assert_eq!(directory.kinds(short), directory.kinds(plural));
+            assert_eq!(visible_clusters.resolve_kind(short).len(), 2, "{short}");
+            assert_eq!(
+                visible_clusters.resolve_kind(short),
+                visible_clusters.resolve_kind(plural)
+            );
         }
     }
 
-    fn query(directory: &Directory, served: Option<&Gvr>, url: &str) -> Query {
+    fn query(visible_clusters: &VisibleClusters, served_gvr: Option<&Gvr>, url: &str) -> Query {
         let pairs = url.split('&').filter_map(|pair| pair.split_once('='));
         let parameters: Vec<_> = pairs
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -427,17 +449,17 @@ mod tests {
             raw_sql: false,
             parameterized_sql: false,
             remaining_count_by_default: false,
-            kinds: &|word| directory.kinds(word),
+            resolve_kind: &|word| visible_clusters.resolve_kind(word),
         };
-        let resources = Vec::from_iter(served.map(ResourceFilter::from));
+        let resources = Vec::from_iter(served_gvr.map(ResourceFilter::from));
         Query {
             resources,
             ..Query::parse(&parameters, &context).unwrap()
         }
     }
 
-    /// Columns: resources stored for cluster `b` | other resources that it serves | its extent | the request's resource
-    /// | its parameters | the warning.
+    /// Columns: resources stored for cluster `b` | other resources that it serves | sync details | the request's
+    /// resource | its parameters | the warning.
     const GAPS: &str = r#"
         v1/pods | ingresses.networking.k8s.io | | | q=kind:ingresses | does not synchronize ingresses.networking.k8s.io: add {group: "networking.k8s.io", resources: [ingresses]} to
         v1/pods | ingresses.networking.k8s.io | | | q=web OR kind:ingresses | does not synchronize ingresses
@@ -495,21 +517,24 @@ mod tests {
             batch/v1/cronjobs x.io/v1/widgets autoscaling/v2/horizontalpodautoscalers";
         for line in GAPS.lines().skip(1) {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-            let [resources, others, extent, path, url, expected] = cells.try_into().unwrap();
-            let extent = serde_json::from_str(&format!("{{{extent}}}")).unwrap();
-            let directory = Directory(vec![
+            let [resources, others, details, path, url, expected] = cells.try_into().unwrap();
+            let details = serde_json::from_str(&format!("{{{details}}}")).unwrap();
+            let visible_clusters = VisibleClusters::new(vec![
                 cluster("a", ALL, "", &json!({})),
-                cluster("b", resources, others, &extent),
+                cluster("b", resources, others, &details),
             ]);
-            let served = Some(path).filter(|path| !path.is_empty()).map(parse);
-            let coverage = of(
-                &directory,
-                &query(&directory, served.as_ref(), url),
-                served.as_ref(),
+            let served_gvr = Some(path).filter(|path| !path.is_empty()).map(parse_gvr);
+            let coverage = compute(
+                &visible_clusters,
+                &query(&visible_clusters, served_gvr.as_ref(), url),
+                served_gvr.as_ref(),
             );
             let gaps = usize::from(!expected.is_empty());
             assert!(
-                (coverage.in_scope - coverage.searched, coverage.warnings.len()) == (gaps, gaps)
+                (
+                    coverage.in_scope_count - coverage.searched_count,
+                    coverage.warnings.len()
+                ) == (gaps, gaps)
                     && coverage
                         .warnings
                         .iter()
@@ -529,9 +554,13 @@ mod tests {
                 &json!({}),
             )
         };
-        let directory = Directory(vec![stores("new", "v1"), stores("old", "v1beta1")]);
+        let visible_clusters = VisibleClusters::new(vec![stores("new", "v1"), stores("old", "v1beta1")]);
         for field in ["spec.backend:*", "spec.rules.http.paths.backend.serviceName:web"] {
-            let coverage = of(&directory, &query(&directory, None, &format!("q={field}")), None);
+            let coverage = compute(
+                &visible_clusters,
+                &query(&visible_clusters, None, &format!("q={field}")),
+                None,
+            );
             assert_eq!(coverage.incomplete, ["new"], "{field}");
         }
     }
@@ -543,17 +572,20 @@ mod tests {
             cluster.resources[0].namespaced = name == "b";
             Arc::new(cluster)
         };
-        let (directory, widgets) = (
-            Directory(["a", "b", "c"].map(scoped).into()),
-            parse("x.io/v1/widgets"),
+        let (visible_clusters, widgets) = (
+            VisibleClusters::new(["a", "b", "c"].map(scoped).into()),
+            parse_gvr("x.io/v1/widgets"),
         );
-        assert!(directory.resources()[&widgets].namespaced && directory.find(&widgets).unwrap().namespaced);
+        assert!(
+            visible_clusters.resources()[&widgets].namespaced
+                && visible_clusters.find_resource(&widgets).unwrap().namespaced
+        );
     }
 
     #[test]
     fn warnings_name_only_granted_clusters_and_objects() {
         let unstored = json!({"unstoredCount": 2, "unstoredObjects": ["db/x", "web/y"]});
-        let directory = Directory(
+        let visible_clusters = VisibleClusters::new(
             ["mine", "other"]
                 .map(|name| cluster(name, "v1/pods", "", &unstored))
                 .into(),
@@ -563,15 +595,15 @@ mod tests {
             namespaces: Some(vec!["web".into()]),
             ..Grant::default()
         };
-        let coverage = of(
-            &directory,
+        let coverage = compute(
+            &visible_clusters,
             &Query {
                 grants: Some(vec![grant]),
                 ..Query::default()
             },
             None,
         );
-        assert_eq!(coverage.in_scope, 1);
+        assert_eq!(coverage.in_scope_count, 1);
         assert_eq!(
             coverage.warnings,
             ["mine has pods that cannot be stored (2): web/y"]
@@ -581,12 +613,16 @@ mod tests {
     #[test]
     fn many_gaps_are_summarized_within_the_warning_limit() {
         let down = |number| {
-            Arc::new(Cluster::of(
+            Arc::new(Cluster::from_pedia_cluster(
                 &json!({"metadata": {"name": format!("{number:0>250}")}}),
             ))
         };
-        let coverage = of(&Directory((0..50).map(down).collect()), &Query::default(), None);
-        assert_eq!((coverage.searched, coverage.in_scope), (0, 50));
+        let coverage = compute(
+            &VisibleClusters::new((0..50).map(down).collect()),
+            &Query::default(),
+            None,
+        );
+        assert_eq!((coverage.searched_count, coverage.in_scope_count), (0, 50));
         assert!(coverage.warnings[MAX_WARNINGS].starts_with("42 more clusters"));
         assert!(coverage.warnings.concat().len() < 4_096);
     }

@@ -11,9 +11,9 @@ use query::Gvr;
 use tokio::time::Instant;
 
 use super::Server;
-use super::directory::{Directory, Synced};
+use super::clusters::{SyncedResource, VisibleClusters};
 use crate::sync::select::{is_built_in_group, qualified_name};
-use crate::sync::{CRDS, describe};
+use crate::sync::{CRDS, error_message};
 
 /// How long a CRD is cached.
 const CACHE_TTL: Duration = Duration::from_mins(1);
@@ -24,9 +24,9 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 type Entries = BTreeMap<(String, Gvr), (Instant, Option<Kind>)>;
 
 #[derive(Default)]
-pub(super) struct Crds(Mutex<Entries>);
+pub(super) struct CrdCache(Mutex<Entries>);
 
-impl Crds {
+impl CrdCache {
     fn entries(&self) -> MutexGuard<'_, Entries> {
         self.0.locked()
     }
@@ -34,31 +34,38 @@ impl Crds {
 
 impl Server {
     /// Returns a resource's kind from its CRD in the first healthy cluster that synchronizes it, or from the cache.
-    /// Falls back to [`Synced::default_kind`].
-    pub(super) async fn kind_from_crd(&self, directory: &Directory, synced: &Synced) -> Kind {
+    /// Falls back to [`SyncedResource::default_kind`].
+    pub(super) async fn kind_from_crd(
+        &self,
+        visible_clusters: &VisibleClusters,
+        synced: &SyncedResource,
+    ) -> Kind {
         let gvr = &synced.gvr;
-        let serves = |stored: &Synced| {
+        let serves = |stored: &SyncedResource| {
             (&stored.gvr.group, &stored.gvr.resource) == (&gvr.group, &gvr.resource)
-                && (stored.gvr.version == gvr.version || stored.extent.served_versions.contains(&gvr.version))
+                && (stored.gvr.version == gvr.version
+                    || stored.details.served_versions.contains(&gvr.version))
         };
-        let candidates = directory.0.iter().filter(|it| it.resources.iter().any(serves));
-        let cluster = candidates.min_by_key(|it| (it.unhealthy.is_some(), &it.name));
+        let candidates = visible_clusters
+            .iter()
+            .filter(|it| it.resources.iter().any(serves));
+        let cluster = candidates.min_by_key(|it| (it.unhealthy_reason.is_some(), &it.name));
         let Some(cluster) = cluster.filter(|_| !is_built_in_group(&gvr.group)) else {
             return synced.default_kind();
         };
         let key = (cluster.name.clone(), gvr.clone());
         let (fetched_at, mut kind) = self.crds.entries().get(&key).cloned().unzip();
-        if cluster.unhealthy.is_none() && fetched_at.is_none_or(|at| at.elapsed() >= CACHE_TTL) {
+        if cluster.unhealthy_reason.is_none() && fetched_at.is_none_or(|at| at.elapsed() >= CACHE_TTL) {
             let read = async {
                 let client = self.client_of(&cluster.name, None, None).await?;
                 let crd = client
                     .get(&CRDS, None, &qualified_name(&gvr.resource, &gvr.group))
                     .await;
-                Ok(Kind::custom(&crd.map_err(describe)?, &gvr.version))
+                Ok(Kind::custom(&crd.map_err(error_message)?, &gvr.version))
             };
             match tokio::time::timeout(TIMEOUT, read)
                 .await
-                .unwrap_or_else(|elapsed| Err(describe(elapsed)))
+                .unwrap_or_else(|elapsed| Err(error_message(elapsed)))
             {
                 Ok(read) => kind = Some(read),
                 Err(error) => tracing::debug!(

@@ -14,33 +14,33 @@ use machinery::openapi::path_of;
 use serde_json::Value;
 
 use super::Server;
-use super::directory::Directory;
+use super::clusters::VisibleClusters;
 
 /// The maximum number of CRDs that one request reads at a time.
 const CONCURRENCY: usize = 16;
 
 pub(super) async fn handle(
     api: &Server,
-    directory: &Directory,
+    visible_clusters: &VisibleClusters,
     path: &str,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
     if let Some(rest) = path.strip_prefix("/openapi/v3") {
-        let schema_document = openapi_document(api, directory, rest.trim_matches('/')).await;
+        let schema_document = openapi_document(api, visible_clusters, rest.trim_matches('/')).await;
         return Ok(document::with_etag(
             headers,
             "application/json",
             &schema_document.ok_or_else(no_such_path)?,
         ));
     }
-    let descriptors = directory.resources().into_values().map(|synced| {
+    let descriptors = visible_clusters.resources().into_values().map(|synced| {
         let mut descriptor = Descriptor::clone(synced.default_kind().descriptor());
         descriptor
             .short_names
-            .extend(synced.extent.short_names.iter().map(Into::into));
+            .extend(synced.details.short_names.iter().map(Into::into));
         descriptor
             .categories
-            .extend(synced.extent.categories.iter().map(Into::into));
+            .extend(synced.details.categories.iter().map(Into::into));
         Arc::new(Descriptor {
             verbs: &["get", "list", "watch"],
             subresources: Vec::new(),
@@ -71,8 +71,8 @@ pub(super) async fn handle(
 }
 
 /// The OpenAPI v3 document of a group version, such as `apis/apps/v1`, or the index if `path` is empty.
-async fn openapi_document(api: &Server, directory: &Directory, path: &str) -> Option<Value> {
-    let mut resources = directory.resources();
+async fn openapi_document(api: &Server, visible_clusters: &VisibleClusters, path: &str) -> Option<Value> {
+    let mut resources = visible_clusters.resources();
     if path.is_empty() {
         // No response is marked immutable, so clients revalidate by ETag whatever the hash is.
         let paths = resources
@@ -86,7 +86,7 @@ async fn openapi_document(api: &Server, directory: &Directory, path: &str) -> Op
     let first = resources.keys().next()?;
     let reads: Vec<_> = resources
         .values()
-        .map(|synced| api.kind_from_crd(directory, synced))
+        .map(|synced| api.kind_from_crd(visible_clusters, synced))
         .collect();
     let crd_kinds: Vec<_> = stream::iter(reads).buffered(CONCURRENCY).collect().await;
     Some(kinds::openapi(&first.group, &first.version, &crd_kinds))

@@ -21,22 +21,22 @@ use serde_json::{Value, json};
 use super::{Server, unknown_cluster};
 use crate::Forwarding;
 use crate::sync::endpoint::{self, Endpoint};
-use crate::sync::{SECRETS, describe, member, secrets_of};
+use crate::sync::{SECRETS, error_message, member, referenced_secret_names};
 
-const LABEL: &str = "search.clusterpedia.io/forward";
+const FORWARD_LABEL: &str = "search.clusterpedia.io/forward";
 const HEADER_PREFIX: &str = "x-clusterpedia-";
 
 /// The path and query to send to the cluster, if the request should be forwarded. `path` follows the cluster's name.
-pub(super) fn target(request: &Parts, path: &str, options: &Forwarding) -> Option<String> {
+pub(super) fn forwarded_path(request: &Parts, path: &str, forwarding: &Forwarding) -> Option<String> {
     let query = request.uri.query().unwrap_or_default();
     let info = RequestInfo::parse(&request.method, path, &Query::parse(query));
-    let mut is_labelled = false;
+    let mut has_forward_label = false;
     let parameters = query
         .split('&')
         .map(|pair| match pair.strip_prefix("labelSelector=") {
             Some(selector) if matches!(info.verb.as_str(), "list" | "watch") => {
-                let (rest, has_label) = take_label(&decode(selector, true), LABEL);
-                is_labelled |= has_label;
+                let (rest, has_label) = take_label(&decode(selector, true), FORWARD_LABEL);
+                has_forward_label |= has_label;
                 k8s_client::query_string(&[("labelSelector", &rest)]).replace('?', "")
             }
             Some(_) | None => pair.to_owned(),
@@ -47,12 +47,13 @@ pub(super) fn target(request: &Parts, path: &str, options: &Forwarding) -> Optio
         .join("&");
     let proxied = path
         .strip_prefix("/proxy")
-        .filter(|rest| options.proxy_path && rest.starts_with('/'));
+        .filter(|rest| forwarding.enable_proxy_path && rest.starts_with('/'));
     let has_header = request
         .headers
         .get("x-clusterpedia-forward")
         .is_some_and(|value| value == "true");
-    let is_requested = proxied.is_some() || has_header || is_labelled || options.allows(&info);
+    let is_requested =
+        proxied.is_some() || has_header || has_forward_label || forwarding.forwards_subresource(&info);
     is_requested.then(|| {
         format!(
             "{}{}{query}",
@@ -93,16 +94,17 @@ impl Server {
     pub(super) async fn forward(
         &self,
         cluster: &str,
-        target: &str,
+        path_and_query: &str,
         user: &UserInfo,
         mut request: Parts,
         body: Body,
     ) -> Result<Response<Body>, ApiError> {
-        self.check_forward(cluster, target, user, &request).await?;
+        self.check_forwarding_allowed(cluster, path_and_query, user, &request)
+            .await?;
         let (caller_credential, ca) = credential_from_headers(&request.headers);
         // The PediaCluster's credential would give a restricted user too much access.
-        let may_use_cluster_credential = self.config.forwarding.cluster_credential
-            && (!self.config.authorize_objects || self.access.may_list_everything(user).await?);
+        let may_use_cluster_credential = self.config.forwarding.use_cluster_credential
+            && (!self.config.authorize_objects || self.authorizer.may_list_everything(user).await?);
         let caller_credential =
             caller_credential.or_else(|| (!may_use_cluster_credential).then(|| json!({})));
         let client = self
@@ -116,7 +118,7 @@ impl Server {
             .filter(|_| relay::requested_upgrade(&request.headers).is_some());
         relay::filter_request(&mut request.headers, &[HEADER_PREFIX]);
         let mut forwarded = Request::new(body);
-        *forwarded.uri_mut() = target.parse().map_err(|_| no_such_path())?;
+        *forwarded.uri_mut() = path_and_query.parse().map_err(|_| no_such_path())?;
         (*forwarded.method_mut(), *forwarded.headers_mut()) = (request.method, request.headers);
         // An in-process hub handles the connection upgrade itself.
         caller_upgrade
@@ -125,7 +127,7 @@ impl Server {
         let mut response = client
             .forward(forwarded)
             .await
-            .map_err(|error| unavailable(cluster, &describe(error)))?;
+            .map_err(|error| unavailable(cluster, &error_message(error)))?;
         // A client that followed the redirect would send its host credential to a URL that the cluster chose.
         if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
             return Err(unavailable(
@@ -144,10 +146,10 @@ impl Server {
         Ok(response.map(Body::new))
     }
 
-    async fn check_forward(
+    async fn check_forwarding_allowed(
         &self,
         cluster: &str,
-        target: &str,
+        path_and_query: &str,
         user: &UserInfo,
         request: &Parts,
     ) -> Result<(), ApiError> {
@@ -156,12 +158,12 @@ impl Server {
                 "requests are not forwarded to clusters without the feature gate AllowProxyRequestToClusters";
             return Err(ApiError::new(Reason::Forbidden, text));
         }
-        let (directory, _) = self
-            .access
+        let (visible_clusters, _) = self
+            .authorizer
             .visible_clusters(user, Vec::from_iter(self.clusters.get(None, cluster)))
             .await?;
-        directory.0.first().ok_or_else(|| unknown_cluster(cluster))?;
-        let path = target.split('?').next().unwrap_or_default();
+        visible_clusters.first().ok_or_else(|| unknown_cluster(cluster))?;
+        let path = path_and_query.split('?').next().unwrap_or_default();
         // Reject paths that the cluster could interpret differently from this check.
         if decode(path, false).split('/').any(|segment| segment == "..")
             || path.to_ascii_lowercase().contains("%2f")
@@ -170,7 +172,7 @@ impl Server {
                 "the path {path:?} has an escaped slash or a \"..\""
             )));
         }
-        let (info, options) = (
+        let (info, forwarding) = (
             RequestInfo::parse(&request.method, path, &Query::default()),
             &self.config.forwarding,
         );
@@ -179,11 +181,11 @@ impl Server {
             version: info.version.to_string(),
             resource: info.resource.to_string(),
         };
-        let is_synced =
-            directory.find(&gvr).is_some() && (info.subresource.is_empty() || options.allows(&info));
+        let is_synced = visible_clusters.find_resource(&gvr).is_some()
+            && (info.subresource.is_empty() || forwarding.forwards_subresource(&info));
         let is_discovery =
             !info.is_resource_request && matches!(path.split('/').nth(1), Some("api" | "apis" | "version"));
-        (options.unsynced || is_synced || is_discovery)
+        (forwarding.allow_unsynced_resources || is_synced || is_discovery)
             .then_some(())
             .ok_or_else(no_such_path)
     }
@@ -199,26 +201,27 @@ impl Server {
             .host
             .get(&PEDIA_CLUSTERS, None, name)
             .await
-            .map_err(describe)?;
+            .map_err(error_message)?;
         let spec = PediaClusterSpec::deserialize(&cluster["spec"]).map_err(|_| "its spec is invalid")?;
         let mut secrets = std::collections::BTreeMap::new();
-        for name in secrets_of(&cluster) {
+        for name in referenced_secret_names(&cluster) {
             let secret = self
                 .host
                 .get_opt(&SECRETS, Some(&self.config.namespace), &name)
                 .await
-                .map_err(describe)?;
+                .map_err(error_message)?;
             secrets.insert(name, secret.map(Arc::new));
         }
-        let mut kubeconfig = match Endpoint::of(&spec, &|name| secrets.get(name)?.clone(), &self.config)? {
-            Endpoint::Kubeconfig(kubeconfig) => kubeconfig,
-            Endpoint::Member(reference) => {
-                let token = user
-                    .as_ref()
-                    .map(|user| user["token"].as_str().unwrap_or_default());
-                return Ok(member::connect(&self.host, &reference, token).await?.client);
-            }
-        };
+        let mut kubeconfig =
+            match Endpoint::from_spec(&spec, &|name| secrets.get(name)?.clone(), &self.config)? {
+                Endpoint::Kubeconfig(kubeconfig) => kubeconfig,
+                Endpoint::Member(reference) => {
+                    let token = user
+                        .as_ref()
+                        .map(|user| user["token"].as_str().unwrap_or_default());
+                    return Ok(member::connect(&self.host, &reference, token).await?.client);
+                }
+            };
         if let Some(user) = user {
             let users = kubeconfig["users"].as_array_mut().into_iter().flatten();
             users
@@ -232,7 +235,7 @@ impl Server {
                 cluster.insert("certificate-authority-data".to_owned(), ca.into());
             }
         }
-        endpoint::client(&kubeconfig).await.map_err(describe)
+        endpoint::client(&kubeconfig).await.map_err(error_message)
     }
 }
 
@@ -242,13 +245,13 @@ mod tests {
 
     #[test]
     fn forwards_by_path_header_label_or_subresource() {
-        let options = Forwarding {
-            proxy_path: true,
+        let forwarding = Forwarding {
+            enable_proxy_path: true,
             ..Forwarding::default()
         }
         .with_subresources(&["log".to_owned()])
         .unwrap();
-        let labelled = format!("/api/v1/pods?limit=5&labelSelector=b%3D1,{LABEL},a");
+        let labelled = format!("/api/v1/pods?limit=5&labelSelector=b%3D1,{FORWARD_LABEL},a");
         for (uri, header, expected) in [
             ("/api/v1/pods?limit=5", "false", None),
             ("/api/v1/pods?limit=5", "true", Some("/api/v1/pods?limit=5")),
@@ -272,7 +275,7 @@ mod tests {
                 .unwrap()
                 .into_parts();
             assert_eq!(
-                target(&request, request.uri.path(), &options).as_deref(),
+                forwarded_path(&request, request.uri.path(), &forwarding).as_deref(),
                 expected,
                 "{uri}"
             );

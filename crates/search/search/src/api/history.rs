@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use catalog::{Entry, History, Stream};
+use catalog::{History, HistoryEntry, ResourceStream};
 use http::Response;
 use jiff::Timestamp;
 use kube_http::negotiate::Encoding;
@@ -11,9 +11,9 @@ use machinery::ApiError;
 use query::Period;
 use serde_json::json;
 
-use super::collections::SEARCHED_ANNOTATION;
+use super::collections::SEARCHED_CLUSTERS_ANNOTATION;
 use super::coverage::Coverage;
-use super::{API_VERSION, Call, item, storage_error};
+use super::{API_VERSION, SearchRequest, item, storage_error};
 use crate::sync::select::qualified_name;
 
 /// The maximum number of clusters that a warning names.
@@ -32,16 +32,16 @@ pub(super) fn reject_if_requested(
 }
 
 pub(super) async fn get(
-    call: &Call,
+    request: &SearchRequest,
     period: &Period,
     parameters: &kube_http::query::Query,
     coverage: &mut Coverage,
 ) -> Result<Response<Body>, ApiError> {
-    let query = &call.query;
+    let query = &request.query;
     let incompatible = [
         ("watch", parameters.is_on("watch")),
         ("countBy", !query.count_by.is_empty()),
-        ("compare", query.compare),
+        ("compare", query.is_comparison),
         ("an owner search", query.owner.is_some()),
         ("whereSQL", query.where_sql.is_some()),
         ("orderby", !query.order.is_empty()),
@@ -51,16 +51,17 @@ pub(super) async fn get(
             "{name} cannot be combined with changedSince or changedBefore"
         )));
     }
-    let history = call
+    let history = request
         .api
         .catalog
         .history(query, period)
         .await
         .map_err(storage_error)?;
-    mark_history_gaps(call, period, &history, coverage);
-    let searched = format!("{}/{}", coverage.searched, coverage.in_scope);
+    mark_history_gaps(request, period, &history, coverage);
+    let searched = format!("{}/{}", coverage.searched_count, coverage.in_scope_count);
     let mut list = json!({
-        "kind": "ChangeList", "apiVersion": API_VERSION, "metadata": {"annotations": {SEARCHED_ANNOTATION: searched}},
+        "kind": "ChangeList", "apiVersion": API_VERSION,
+        "metadata": {"annotations": {SEARCHED_CLUSTERS_ANNOTATION: searched}},
     });
     if let Some(token) = history.continue_token {
         list["continue"] = token.into();
@@ -79,12 +80,12 @@ pub(super) async fn get(
     Ok(respond::large_bytes(
         Encoding::Json.content_type(),
         body.into(),
-        &call.headers,
+        &request.headers,
     ))
 }
 
 /// Serializes a history entry without parsing its objects.
-fn serialize_entry(entry: &Entry, only_metadata: bool) -> Vec<u8> {
+fn serialize_entry(entry: &HistoryEntry, only_metadata: bool) -> Vec<u8> {
     let mut head = json!({
         "time": format_time(entry.noticed_at), "action": entry.action, "cluster": entry.stream.cluster,
     });
@@ -115,19 +116,18 @@ fn format_time(micros: i64) -> String {
 }
 
 /// Marks clusters as incomplete if their history does not reach back to the start of the period.
-fn mark_history_gaps(call: &Call, period: &Period, history: &History, coverage: &mut Coverage) {
+fn mark_history_gaps(request: &SearchRequest, period: &Period, history: &History, coverage: &mut Coverage) {
     let mut gaps = Vec::new();
-    for cluster in call
-        .directory
-        .0
+    for cluster in request
+        .visible_clusters
         .iter()
-        .filter(|it| call.query.includes_cluster(&it.name))
+        .filter(|it| request.query.includes_cluster(&it.name))
     {
         let resources = cluster.resources.iter().map(|synced| &synced.gvr);
         let starts = resources
-            .filter(|gvr| call.query.includes_history_of(gvr))
+            .filter(|gvr| request.query.includes_history_of(gvr))
             .map(|gvr| {
-                let stream = Stream {
+                let stream = ResourceStream {
                     cluster: cluster.name.clone(),
                     gvr: gvr.clone(),
                 };
@@ -156,7 +156,7 @@ fn mark_history_gaps(call: &Call, period: &Period, history: &History, coverage: 
                 cluster.name,
                 qualified_name(&gvr.resource, &gvr.group)
             ));
-            coverage.searched -= usize::from(coverage.complete.contains(&cluster.name));
+            coverage.searched_count -= usize::from(coverage.complete.contains(&cluster.name));
         }
     }
     if !gaps.is_empty() {
@@ -166,7 +166,7 @@ fn mark_history_gaps(call: &Call, period: &Period, history: &History, coverage: 
         coverage.warnings.insert(0, warning);
     }
     if history.trimmed_at > period.since {
-        coverage.searched = 0;
+        coverage.searched_count = 0;
         let warning = format!(
             "history up to {} has been removed: see --history-retention and --history-size of the server",
             format_time(history.trimmed_at)

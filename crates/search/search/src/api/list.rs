@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use catalog::{Page, Row, Stream};
+use catalog::{ObjectRow, Page, ResourceStream};
 use futures::{Stream as AsyncStream, StreamExt as _, TryStreamExt as _, stream};
 use http::{Response, StatusCode};
 use kube_http::negotiate::{Encoding, Form};
@@ -14,27 +14,27 @@ use query::{Gvr, Query, ResourceFilter};
 use serde_json::{Value, json};
 
 use super::convert::in_version;
-use super::{Call, item, storage_error};
+use super::{SearchRequest, item, storage_error};
 
 /// The maximum number of objects read at once for a request without a limit.
-pub(super) const PAGE: usize = 1_000;
+pub(super) const PAGE_SIZE: usize = 1_000;
 /// The size limit of a buffered response. Only JSON lists are streamed.
 const BUFFERED_BYTES: usize = 128 << 20;
 const EVENTS_ANNOTATION: &str = "shadow.clusterpedia.io/events";
 
 /// Returns the first page of a query and, if the request has no limit, a stream of the remaining pages.
 pub(super) async fn pages(
-    call: &Call,
+    request: &SearchRequest,
 ) -> Result<
     (
         Page,
-        Option<impl AsyncStream<Item = Result<Vec<Row>, ApiError>> + Send + use<>>,
+        Option<impl AsyncStream<Item = Result<Vec<ObjectRow>, ApiError>> + Send + use<>>,
     ),
     ApiError,
 > {
-    let (catalog, mut query) = (call.api.catalog.clone(), call.query.clone());
-    let version = call.version().map(str::to_owned);
-    let convert = move |mut rows: Vec<Row>| {
+    let (catalog, mut query) = (request.api.catalog.clone(), request.query.clone());
+    let version = request.version().map(str::to_owned);
+    let convert = move |mut rows: Vec<ObjectRow>| {
         for row in &mut rows {
             row.json = in_version(&row.json, &row.stream.gvr, version.as_deref());
         }
@@ -42,7 +42,7 @@ pub(super) async fn pages(
     };
     let is_unlimited = query.limit.is_none();
     query.with_continue &= !is_unlimited;
-    query.limit.get_or_insert(PAGE);
+    query.limit.get_or_insert(PAGE_SIZE);
     let mut first = catalog.list(&query).await.map_err(storage_error)?;
     first.rows = convert(first.rows);
     if !is_unlimited {
@@ -69,8 +69,8 @@ pub(super) async fn pages(
 }
 
 /// Reads all requested pages into memory.
-pub(super) async fn read_all(call: &Call) -> Result<Page, ApiError> {
-    let (mut page, rest) = pages(call).await?;
+pub(super) async fn read_all(request: &SearchRequest) -> Result<Page, ApiError> {
+    let (mut page, rest) = pages(request).await?;
     let mut rest = std::pin::pin!(stream::iter(rest).flatten());
     let mut bytes = 0;
     while let Some(rows) = rest.try_next().await? {
@@ -88,14 +88,14 @@ pub(super) async fn read_all(call: &Call) -> Result<Page, ApiError> {
 
 /// Converts rows to list items.
 #[derive(Clone, Copy)]
-pub(super) struct Items {
+pub(super) struct ItemConverter {
     /// A list of one cluster keeps that cluster's resourceVersions.
     spans_clusters: bool,
     only_metadata: bool,
 }
 
-impl Items {
-    pub(super) fn of(query: &Query) -> Self {
+impl ItemConverter {
+    pub(super) fn for_query(query: &Query) -> Self {
         let spans_clusters = query
             .confined_clusters()
             .is_none_or(|clusters| clusters.len() != 1);
@@ -105,7 +105,7 @@ impl Items {
         }
     }
 
-    pub(super) fn json(self, row: &Row) -> Bytes {
+    pub(super) fn json(self, row: &ObjectRow) -> Bytes {
         let json = if self.only_metadata {
             item::only_metadata(&row.json)
         } else {
@@ -118,7 +118,7 @@ impl Items {
         }
     }
 
-    pub(super) fn values(self, rows: &[Row]) -> Result<Vec<Value>, ApiError> {
+    pub(super) fn values(self, rows: &[ObjectRow]) -> Result<Vec<Value>, ApiError> {
         rows.iter().map(|row| item::parse(&self.json(row))).collect()
     }
 }
@@ -135,20 +135,20 @@ pub(super) fn list_metadata(page: &Page) -> Value {
 }
 
 pub(super) async fn get(
-    call: &Call,
+    request: &SearchRequest,
     presenter: &Presenter,
-    stream: &Stream,
+    stream: &ResourceStream,
     namespace: &str,
     name: &str,
 ) -> Result<Response<Body>, ApiError> {
     let Gvr { group, resource, .. } = &stream.gvr;
-    let grants = call.query.grants.as_deref();
+    let grants = request.query.grants.as_deref();
     let is_granted = grants.is_none_or(|grants| {
         grants
             .iter()
             .any(|grant| grant.allows(&stream.cluster, &stream.gvr, namespace))
     });
-    let row = call
+    let row = request
         .api
         .catalog
         .get(stream, namespace, name)
@@ -157,36 +157,36 @@ pub(super) async fn get(
     let row = row
         .filter(|_| is_granted)
         .ok_or_else(|| ApiError::not_found(group, resource, name))?;
-    let json = in_version(&row.json, &stream.gvr, call.version());
-    if (call.accepted.form, call.accepted.encoding) == (Form::Object, Encoding::Json) {
+    let json = in_version(&row.json, &stream.gvr, request.version());
+    if (request.accepted.form, request.accepted.encoding) == (Form::Object, Encoding::Json) {
         return Ok(respond::bytes(
             StatusCode::OK,
             Encoding::Json.content_type(),
             json,
         ));
     }
-    Ok(call.respond(&presenter.object(item::parse(&json)?)))
+    Ok(request.respond(&presenter.object(item::parse(&json)?)))
 }
 
-pub(super) async fn list(call: &Call, presenter: &Presenter) -> Result<Response<Body>, ApiError> {
-    let items = Items::of(&call.query);
-    if (call.accepted.form, call.accepted.encoding) != (Form::Object, Encoding::Json)
-        || call.query.inject_events
+pub(super) async fn list(request: &SearchRequest, presenter: &Presenter) -> Result<Response<Body>, ApiError> {
+    let items = ItemConverter::for_query(&request.query);
+    if (request.accepted.form, request.accepted.encoding) != (Form::Object, Encoding::Json)
+        || request.query.inject_events
     {
-        let page = read_all(call).await?;
+        let page = read_all(request).await?;
         let mut values = items.values(&page.rows)?;
-        if call.query.inject_events {
-            inject_events(call, &page.rows, &mut values).await?;
+        if request.query.inject_events {
+            inject_events(request, &page.rows, &mut values).await?;
         }
-        return Ok(call.respond(&presenter.list(values, list_metadata(&page))));
+        return Ok(request.respond(&presenter.list(values, list_metadata(&page))));
     }
-    let (page, rest) = pages(call).await?;
+    let (page, rest) = pages(request).await?;
     let empty = presenter.list(Vec::new(), list_metadata(&page));
     let head = format!(
         r#"{{"kind":{},"apiVersion":{},"metadata":{},"items":["#,
         empty["kind"], empty["apiVersion"], empty["metadata"]
     );
-    let joined = move |rows: Vec<Row>| {
+    let joined = move |rows: Vec<ObjectRow>| {
         rows.into_iter()
             .flat_map(move |row| [Bytes::from_static(b","), items.json(&row)])
     };
@@ -196,7 +196,7 @@ pub(super) async fn list(call: &Call, presenter: &Presenter) -> Result<Response<
         return Ok(respond::parts(
             Encoding::Json.content_type(),
             first.chain([end]),
-            &call.headers,
+            &request.headers,
         ));
     };
     let rest = rest
@@ -213,8 +213,12 @@ pub(super) async fn list(call: &Call, presenter: &Presenter) -> Result<Response<
 }
 
 /// Puts the synchronized Events about each object into an annotation.
-async fn inject_events(call: &Call, rows: &[Row], values: &mut [Value]) -> Result<(), ApiError> {
-    for (rows, values) in rows.chunks(PAGE).zip(values.chunks_mut(PAGE)) {
+async fn inject_events(
+    request: &SearchRequest,
+    rows: &[ObjectRow],
+    values: &mut [Value],
+) -> Result<(), ApiError> {
+    for (rows, values) in rows.chunks(PAGE_SIZE).zip(values.chunks_mut(PAGE_SIZE)) {
         let is_plain =
             |uid: &&str| !uid.is_empty() && uid.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
         let uids: Vec<&str> = values.iter().map(meta::uid).filter(is_plain).collect();
@@ -222,16 +226,26 @@ async fn inject_events(call: &Call, rows: &[Row], values: &mut [Value]) -> Resul
             "fieldSelector".to_owned(),
             format!("involvedObject.uid in ({})", uids.join(",")),
         )];
-        let mut query = call.api.parse(&parameters, &call.directory, None, None).await?;
+        let mut query = request
+            .api
+            .parse(&parameters, &request.visible_clusters, None, None)
+            .await?;
         query.resources = vec![ResourceFilter {
             group: Some(String::new()),
             version: None,
             resource: Some("events".to_owned()),
         }];
-        query.grants.clone_from(&call.granted);
-        query.limit = Some(10 * PAGE);
+        query.grants.clone_from(&request.user_grants);
+        query.limit = Some(10 * PAGE_SIZE);
         let mut events: BTreeMap<(String, String), Vec<Value>> = BTreeMap::new();
-        for row in call.api.catalog.list(&query).await.map_err(storage_error)?.rows {
+        for row in request
+            .api
+            .catalog
+            .list(&query)
+            .await
+            .map_err(storage_error)?
+            .rows
+        {
             let event = item::parse(&row.json)?;
             let uid = event["involvedObject"]["uid"]
                 .as_str()

@@ -2,12 +2,12 @@
 
 mod access;
 mod check;
+mod clusters;
 mod collections;
 mod convert;
 mod count;
 mod coverage;
 mod crds;
-mod directory;
 mod discovery;
 mod forward;
 mod history;
@@ -21,7 +21,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use catalog::{Catalog, Stream};
+use catalog::{Catalog, ResourceStream};
 use clock::Env;
 use extension::delegated::AccessReviewer;
 use futures::future::BoxFuture;
@@ -39,10 +39,10 @@ use query::{Grant, Gvr, Period, Query, ResourceFilter};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
-use self::access::{Access, Caller, View};
+use self::access::{Authorizer, Caller, ClusterAccess};
+use self::clusters::{Cluster, VisibleClusters};
 pub(crate) use self::convert::converted_versions;
 use self::coverage::Coverage;
-use self::directory::{Cluster, Directory};
 use crate::sync::select::qualified_name;
 use crate::{CLUSTER_ANNOTATION, Config};
 
@@ -53,7 +53,7 @@ const COLLECTIONS: ApiResource =
     ApiResource::cluster(GROUP, VERSION, "collectionresources", "CollectionResource");
 /// The cause is only logged: any user of search may see this message.
 const STORAGE_FAILED: &str = "the search database is not responding";
-const RESTORED: &str = "the search database may have been restored or replaced, so recent changes may be missing; try again shortly";
+const RESTORE_WARNING: &str = "the search database may have been restored or replaced, so recent changes may be missing; try again shortly";
 /// How long a request waits for the first list of PediaClusters.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -66,8 +66,8 @@ struct Server {
     catalog: Arc<dyn Catalog>,
     clusters: Cache<Cluster>,
     host: Client,
-    access: Access,
-    crds: crds::Crds,
+    authorizer: Authorizer,
+    crds: crds::CrdCache,
     restores: Arc<restore::RestoreDetector>,
     env: Env,
     shutdown: CancellationToken,
@@ -80,15 +80,15 @@ impl fmt::Debug for Api {
 }
 
 /// One authorized query.
-struct Call {
+struct SearchRequest {
     api: Arc<Server>,
     caller: Caller,
-    directory: Directory,
+    visible_clusters: VisibleClusters,
     query: Query,
     /// The resource of the request's path, to whose version objects are converted.
-    served: Option<Gvr>,
+    served_gvr: Option<Gvr>,
     /// The user's read permissions; the query's grants may be narrower.
-    granted: Option<Vec<Grant>>,
+    user_grants: Option<Vec<Grant>>,
     accepted: Accepted,
     headers: HeaderMap,
 }
@@ -105,7 +105,7 @@ impl Api {
     ) -> Self {
         let clusters =
             Cache::start_with_transform(host.clone(), PEDIA_CLUSTERS, CacheOptions::default(), |object| {
-                Cluster::of(&object)
+                Cluster::from_pedia_cluster(&object)
             });
         Self(Arc::new(Server {
             restores: restore::RestoreDetector::follow(catalog.sequence(), shutdown.clone()),
@@ -113,8 +113,8 @@ impl Api {
             catalog,
             clusters,
             host,
-            access: Access::new(reviewer),
-            crds: crds::Crds::default(),
+            authorizer: Authorizer::new(reviewer),
+            crds: crds::CrdCache::default(),
             env,
             shutdown,
         }))
@@ -135,7 +135,8 @@ impl GroupHandler for Api {
     }
 
     fn is_long_running(&self, info: &RequestInfo, query: &kube_http::query::Query) -> bool {
-        let inner = route(&info.path).map(|(_, path)| path.strip_prefix("/proxy").unwrap_or(path));
+        let inner =
+            split_cluster_path(&info.path).map(|(_, path)| path.strip_prefix("/proxy").unwrap_or(path));
         query.is_on("watch")
             || inner.is_some_and(|path| RequestInfo::parse(&Method::GET, path, query).is_long_running())
     }
@@ -190,7 +191,7 @@ fn discovery_document() -> Value {
 }
 
 /// Splits the path after `/resources` into an optional cluster name and a Kubernetes API path.
-fn route(path: &str) -> Option<(Option<&str>, &str)> {
+fn split_cluster_path(path: &str) -> Option<(Option<&str>, &str)> {
     let (_, inner) = path.split_once("/resources")?;
     let Some(cluster_path) = inner.strip_prefix("/clusters") else {
         return Some((None, inner));
@@ -269,18 +270,21 @@ impl Server {
         tokio::time::timeout(START_TIMEOUT, self.clusters.ready())
             .await
             .map_err(starting)?;
-        let caller = self.access.caller(user, info).await?;
-        if let Some((Some(cluster), path)) = route(&info.path).filter(|_| info.resource == "resources")
-            && let Some(target) = forward::target(&request, path, &self.config.forwarding)
+        let caller = self.authorizer.caller(user, info).await?;
+        if let Some((Some(cluster), path)) =
+            split_cluster_path(&info.path).filter(|_| info.resource == "resources")
+            && let Some(path_and_query) = forward::forwarded_path(&request, path, &self.config.forwarding)
         {
-            if caller.is_confined {
+            if caller.is_team_scoped {
                 let text = "search does not forward requests for Teams: use `tombolo kubeconfig CLUSTER`";
                 return Err(ApiError::new(Reason::Forbidden, text));
             }
-            return self.forward(cluster, &target, &caller.user, request, body).await;
+            return self
+                .forward(cluster, &path_and_query, &caller.user, request, body)
+                .await;
         }
-        if let Some((cluster, path)) = route(&info.path).filter(|_| info.resource == "resources")
-            && let Some(review) = review::Review::of(&request.method, path)
+        if let Some((cluster, path)) = split_cluster_path(&info.path).filter(|_| info.resource == "resources")
+            && let Some(review) = review::Review::from_request(&request.method, path)
         {
             return self.review(review, cluster, &caller, &request, body).await;
         }
@@ -312,16 +316,16 @@ impl Server {
         caller: Caller,
         headers: HeaderMap,
     ) -> Result<Response<Body>, ApiError> {
-        let (cluster, path) = route(path).ok_or_else(no_such_path)?;
+        let (cluster, path) = split_cluster_path(path).ok_or_else(no_such_path)?;
         history::reject_if_requested(parameters, self.env.now())?;
-        let (mut directory, view) = self.view(&caller).await?;
+        let (mut visible_clusters, cluster_access) = self.clusters_visible_to(&caller).await?;
         if let Some(name) = cluster {
-            directory.0.retain(|cluster| cluster.name == name);
-            directory.0.first().ok_or_else(|| unknown_cluster(name))?;
+            visible_clusters.retain(|cluster| cluster.name == name);
+            visible_clusters.first().ok_or_else(|| unknown_cluster(name))?;
         }
         let info = RequestInfo::parse(&Method::GET, path, parameters);
         if !info.is_resource_request {
-            return discovery::handle(self, &directory, path, &headers).await;
+            return discovery::handle(self, &visible_clusters, path, &headers).await;
         }
         let gvr = Gvr {
             group: info.group.to_string(),
@@ -330,29 +334,32 @@ impl Server {
         };
         let namespace = Some(info.namespace.as_str())
             .filter(|name| !name.is_empty() && (info.resource != "namespaces" || info.name.is_empty()));
-        let synced = directory
-            .find(&gvr)
+        let synced = visible_clusters
+            .find_resource(&gvr)
             .filter(|it| info.subresource.is_empty() && (it.namespaced || namespace.is_none()));
         let not_found = || {
             let mut error = no_such_path();
-            if directory
-                .kinds(&qualified_name(&gvr.resource, &gvr.group))
+            if visible_clusters
+                .resolve_kind(&qualified_name(&gvr.resource, &gvr.group))
                 .is_empty()
             {
-                error.message += &format!("; to search it, {}", coverage::advice(&gvr.group, &gvr.resource));
+                error.message += &format!(
+                    "; to search it, {}",
+                    coverage::sync_advice(&gvr.group, &gvr.resource)
+                );
             }
             error
         };
         let synced = synced.ok_or_else(not_found)?;
         let mut kind = synced.default_kind();
         let mut query = self
-            .parse(parameters.pairs(), &directory, cluster, namespace)
+            .parse(parameters.pairs(), &visible_clusters, cluster, namespace)
             .await?;
         count::reject_if_requested(&query)?;
         query.resources = vec![ResourceFilter::from(&gvr)];
         let accepted = accepted_format(&headers, kind.has_protobuf())?;
         if accepted.form == Form::Table {
-            kind = self.kind_from_crd(&directory, synced).await;
+            kind = self.kind_from_crd(&visible_clusters, synced).await;
         }
         let presenter = Presenter::new(
             kind.descriptor().clone(),
@@ -362,38 +369,39 @@ impl Server {
             self.env.clone(),
         )?;
         let presenter = presenter.with_first_column("Cluster", cluster_of);
-        let (call, mut coverage) = Call {
+        let (request, mut coverage) = SearchRequest {
             api: self.clone(),
             caller,
-            directory,
+            visible_clusters,
             query,
-            served: Some(gvr.clone()),
-            granted: None,
+            served_gvr: Some(gvr.clone()),
+            user_grants: None,
             accepted,
             headers,
         }
-        .authorize(view)
+        .authorize(cluster_access)
         .await?;
-        coverage.warnings.extend(call.skipped_tags_warning(None).await?);
+        coverage
+            .warnings
+            .extend(request.skipped_tags_warning(None).await?);
         let mut response = match (info.name.as_str(), cluster) {
-            ("", _) if info.verb == "watch" => watch::watch(call, presenter, parameters).await?,
-            ("", _) => list::list(&call, &presenter).await?,
+            ("", _) if info.verb == "watch" => watch::watch(request, presenter, parameters).await?,
+            ("", _) => list::list(&request, &presenter).await?,
             (_, None) => {
                 return Err(ApiError::bad_request(
                     "please specify the cluster name when using the resource name to get a specific resource",
                 ));
             }
             (name, Some(cluster)) => {
-                let source = call
-                    .directory
-                    .0
+                let source = request
+                    .visible_clusters
                     .first()
-                    .and_then(|it| call.directory.source(it, &gvr));
-                let stream = Stream {
+                    .and_then(|it| request.visible_clusters.source_version(it, &gvr));
+                let stream = ResourceStream {
                     cluster: cluster.to_owned(),
                     gvr: source.map_or(gvr, |source| source.gvr.clone()),
                 };
-                list::get(&call, &presenter, &stream, namespace.unwrap_or_default(), name).await?
+                list::get(&request, &presenter, &stream, namespace.unwrap_or_default(), name).await?
             }
         };
         respond::add_warnings(&mut response, &coverage.warnings);
@@ -408,54 +416,58 @@ impl Server {
         headers: HeaderMap,
     ) -> Result<Response<Body>, ApiError> {
         let resources = collections::resources(name, parameters.pairs())?;
-        let (directory, view) = self.view(&caller).await?;
-        let mut query = self.parse(parameters.pairs(), &directory, None, None).await?;
+        let (visible_clusters, cluster_access) = self.clusters_visible_to(&caller).await?;
+        let mut query = self
+            .parse(parameters.pairs(), &visible_clusters, None, None)
+            .await?;
         let accepted = accepted_format(&headers, false)?;
         query.resources = resources;
         query.only_metadata |= accepted.form != Form::Object;
-        let served = collections::compared_resource(&query);
+        let served_gvr = collections::compared_resource(&query);
         let period = Period::parse(parameters.pairs(), self.env.now())?;
-        let (mut call, mut coverage) = Call {
+        let (mut request, mut coverage) = SearchRequest {
             api: self.clone(),
             caller,
-            directory,
+            visible_clusters,
             query,
-            served,
-            granted: None,
+            served_gvr,
+            user_grants: None,
             accepted,
             headers,
         }
-        .authorize(view)
+        .authorize(cluster_access)
         .await?;
-        let is_list = period.is_none() && call.served.is_none() && !parameters.is_on("watch");
+        let is_list = period.is_none() && request.served_gvr.is_none() && !parameters.is_on("watch");
         // Plain collections return every stored version, as in Clusterpedia.
         if is_list
-            && (!call.query.count_by.is_empty() || parameters.pairs().iter().any(|(name, _)| name == "q"))
+            && (!request.query.count_by.is_empty() || parameters.pairs().iter().any(|(name, _)| name == "q"))
         {
-            coverage
-                .warnings
-                .extend(call.directory.exclude_duplicate_versions(&mut call.query));
+            coverage.warnings.extend(
+                request
+                    .visible_clusters
+                    .exclude_duplicate_versions(&mut request.query),
+            );
         }
         coverage
             .warnings
-            .extend(call.skipped_tags_warning(period.as_ref()).await?);
+            .extend(request.skipped_tags_warning(period.as_ref()).await?);
         let mut response = if let Some(period) = period {
-            history::get(&call, &period, parameters, &mut coverage).await?
-        } else if !call.query.count_by.is_empty() {
-            count::get(&call, name, parameters, &coverage).await?
+            history::get(&request, &period, parameters, &mut coverage).await?
+        } else if !request.query.count_by.is_empty() {
+            count::get(&request, name, parameters, &coverage).await?
         } else if parameters.is_on("watch") {
-            call.accepted = Accepted::default();
+            request.accepted = Accepted::default();
             let resource = Kind::plain(&COLLECTIONS).descriptor().clone();
             let presenter = Presenter::new(
                 resource,
                 Subject::Objects,
-                call.accepted,
+                request.accepted,
                 parameters,
                 self.env.clone(),
             )?;
-            watch::watch(call, presenter, parameters).await?
+            watch::watch(request, presenter, parameters).await?
         } else {
-            collections::get(&call, name, &coverage).await?
+            collections::get(&request, name, &coverage).await?
         };
         respond::add_warnings(&mut response, &coverage.warnings);
         Ok(response)
@@ -464,17 +476,17 @@ impl Server {
     async fn parse(
         &self,
         parameters: &[(String, String)],
-        directory: &Directory,
+        visible_clusters: &VisibleClusters,
         cluster: Option<&str>,
         namespace: Option<&str>,
     ) -> Result<Query, ApiError> {
-        let cluster_labels = self.cluster_labels(parameters, directory).await?;
+        let cluster_labels = self.cluster_labels(parameters, visible_clusters).await?;
         let gates = self.config.gates;
         let unknown_kind_advice = std::cell::OnceCell::new();
         let kinds = |word: &str| {
-            let resources = directory.kinds(word);
+            let resources = visible_clusters.resolve_kind(word);
             if resources.is_empty() {
-                unknown_kind_advice.get_or_init(|| coverage::advice_for_kind(word));
+                unknown_kind_advice.get_or_init(|| coverage::sync_advice_for_kind(word));
             }
             resources
         };
@@ -485,7 +497,7 @@ impl Server {
             raw_sql: gates.allow_raw_sql_query,
             parameterized_sql: gates.allow_parameterized_sql_query,
             remaining_count_by_default: gates.remaining_item_count,
-            kinds: &kinds,
+            resolve_kind: &kinds,
             cluster_labels: &cluster_labels,
         };
         Query::parse(parameters, &context).map_err(|mut error| {
@@ -499,26 +511,32 @@ impl Server {
     }
 }
 
-impl Call {
+impl SearchRequest {
     /// Restricts the query to the user's permissions, and returns its coverage.
-    async fn authorize(mut self, view: View) -> Result<(Self, Coverage), ApiError> {
-        let named = self.query.named_clusters();
-        let unknown: Vec<&str> = named
+    async fn authorize(mut self, cluster_access: ClusterAccess) -> Result<(Self, Coverage), ApiError> {
+        let named_clusters = self.query.named_clusters();
+        let unknown_clusters: Vec<&str> = named_clusters
             .iter()
             .copied()
-            .filter(|name| !self.directory.has_cluster(name))
+            .filter(|name| !self.visible_clusters.has_cluster(name))
             .collect();
-        if let Some(name) = unknown.first().filter(|_| unknown.len() == named.len()) {
+        if let Some(name) = unknown_clusters
+            .first()
+            .filter(|_| unknown_clusters.len() == named_clusters.len())
+        {
             return Err(unknown_cluster(name));
         }
-        let mut warnings: Vec<String> = unknown.iter().map(|name| unknown_cluster(name).message).collect();
-        let unknown: Vec<String> = unknown.into_iter().map(str::to_owned).collect();
-        self.query.grants = self.grants(&self.directory, view).await?;
+        let mut warnings: Vec<String> = unknown_clusters
+            .iter()
+            .map(|name| unknown_cluster(name).message)
+            .collect();
+        let unknown_clusters: Vec<String> = unknown_clusters.into_iter().map(str::to_owned).collect();
+        self.query.grants = self.grants(&self.visible_clusters, cluster_access).await?;
         self.check_fields().await?;
-        self.granted.clone_from(&self.query.grants);
-        let mut coverage = coverage::of(&self.directory, &self.query, self.served.as_ref());
-        coverage.in_scope += unknown.len();
-        coverage.incomplete.extend(unknown);
+        self.user_grants.clone_from(&self.query.grants);
+        let mut coverage = coverage::compute(&self.visible_clusters, &self.query, self.served_gvr.as_ref());
+        coverage.in_scope_count += unknown_clusters.len();
+        coverage.incomplete.extend(unknown_clusters);
         // The sync controller checks its cursors once per period, and then reports any relists itself.
         let period = 3 * self.api.config.health_period;
         if self
@@ -527,42 +545,45 @@ impl Call {
             .restored_within(&*self.api.catalog, period)
             .await?
         {
-            coverage.searched = 0;
+            coverage.searched_count = 0;
             coverage.incomplete.append(&mut coverage.complete);
-            warnings.push(RESTORED.to_owned());
+            warnings.push(RESTORE_WARNING.to_owned());
         }
         warnings.append(&mut self.query.warnings);
         coverage.warnings.splice(..0, warnings);
-        if let Some(gvr) = &self.served {
-            self.directory.select_source_versions(&mut self.query, gvr);
+        if let Some(gvr) = &self.served_gvr {
+            self.visible_clusters.select_source_versions(&mut self.query, gvr);
         }
         Ok((self, coverage))
     }
 
-    async fn grants(&self, directory: &Directory, view: View) -> Result<Option<Vec<Grant>>, ApiError> {
+    async fn grants(
+        &self,
+        visible_clusters: &VisibleClusters,
+        cluster_access: ClusterAccess,
+    ) -> Result<Option<Vec<Grant>>, ApiError> {
         let mut query = self.query.clone();
         query.grants = None;
-        if let View::Teams(mut grants) = view {
+        if let ClusterAccess::Teams(mut grants) = cluster_access {
             for grant in &mut grants {
                 grant.clusters.retain(|name| query.includes_cluster(name));
             }
-            return access::check_teams(&grants, directory, &query).map(|()| Some(grants));
+            return access::check_within_teams(&grants, visible_clusters, &query).map(|()| Some(grants));
         }
         if self.api.config.authorize_objects
             && let Some(grants) = self
                 .api
-                .access
-                .grants(&self.caller.user, directory, &query)
+                .authorizer
+                .grants(&self.caller.user, visible_clusters, &query)
                 .await?
         {
             return Ok(Some(grants));
         }
-        let clusters = directory
-            .0
+        let clusters = visible_clusters
             .iter()
             .map(|cluster| cluster.name.clone())
             .filter(|name| query.includes_cluster(name));
-        Ok(matches!(view, View::SomeClusters).then(|| {
+        Ok(matches!(cluster_access, ClusterAccess::SomeClusters).then(|| {
             vec![Grant {
                 clusters: clusters.collect(),
                 ..Grant::default()
@@ -572,18 +593,18 @@ impl Call {
 
     /// Whether the user's grants or the versions to read have changed.
     async fn is_outdated(&self) -> Result<bool, ApiError> {
-        let (directory, view) = self.api.view(&self.caller).await?;
+        let (visible_clusters, cluster_access) = self.api.clusters_visible_to(&self.caller).await?;
         let mut query = self.query.clone();
-        query.grants = self.grants(&directory, view).await?;
-        if let Some(gvr) = &self.served {
-            directory.select_source_versions(&mut query, gvr);
+        query.grants = self.grants(&visible_clusters, cluster_access).await?;
+        if let Some(gvr) = &self.served_gvr {
+            visible_clusters.select_source_versions(&mut query, gvr);
         }
         Ok(query.grants != self.query.grants || query.resources != self.query.resources)
     }
 
     /// The version that objects are converted to.
     fn version(&self) -> Option<&str> {
-        self.served.as_ref().map(|gvr| gvr.version.as_str())
+        self.served_gvr.as_ref().map(|gvr| gvr.version.as_str())
     }
 
     fn respond(&self, value: &Value) -> Response<Body> {
@@ -609,7 +630,7 @@ mod tests {
             ("/clusters/cluster-1/", None),
         ] {
             assert_eq!(
-                route(&format!("/apis/{API_VERSION}/resources{rest}")),
+                split_cluster_path(&format!("/apis/{API_VERSION}/resources{rest}")),
                 expected,
                 "{rest}"
             );

@@ -39,11 +39,12 @@ impl RestoreDetector {
     fn observe(&self) -> (u64, Option<Instant>) {
         let mut last_observed = self.last_observed.locked();
         let newest = *self.sequence.borrow();
-        let is_continuous = (last_observed.0..=last_observed.0 + MAX_SEQUENCE_JUMP).contains(&newest);
+        let (previous, detected_at) = *last_observed;
+        let is_continuous = (previous..=previous + MAX_SEQUENCE_JUMP).contains(&newest);
         *last_observed = (
             newest,
             if is_continuous {
-                last_observed.1
+                detected_at
             } else {
                 Some(Instant::now())
             },

@@ -11,8 +11,8 @@ use machinery::{ApiError, Reason};
 use query::{Gvr, Query, ResourceFilter};
 use serde_json::{Value, json};
 
-use super::access::{Caller, View, check_teams};
-use super::directory::Directory;
+use super::access::{Caller, ClusterAccess, check_within_teams};
+use super::clusters::VisibleClusters;
 use super::{API_VERSION, Server, unknown_cluster};
 use crate::sync::select::qualified_name;
 
@@ -27,7 +27,7 @@ pub(super) enum Review {
 
 impl Review {
     /// The review that a request creates, if any. `path` follows the cluster's name.
-    pub(super) fn of(method: &Method, path: &str) -> Option<Self> {
+    pub(super) fn from_request(method: &Method, path: &str) -> Option<Self> {
         match path
             .strip_prefix("/apis/authorization.k8s.io/v1/")
             .filter(|_| method == Method::POST)?
@@ -44,8 +44,8 @@ struct Reviewer<'a> {
     api: &'a Server,
     user: &'a UserInfo,
     cluster: Option<&'a str>,
-    directory: Directory,
-    view: View,
+    visible_clusters: VisibleClusters,
+    cluster_access: ClusterAccess,
 }
 
 impl Server {
@@ -64,17 +64,17 @@ impl Server {
             .and_then(|it| it.to_str().ok());
         let format = BodyFormat::from_content_type(content_type.unwrap_or_default())?;
         let (requested, _) = decode(format, &kube_http::read_body(body, &user.name).await?)?;
-        let (mut directory, view) = self.view(caller).await?;
+        let (mut visible_clusters, cluster_access) = self.clusters_visible_to(caller).await?;
         if let Some(name) = cluster {
-            directory.0.retain(|cluster| cluster.name == name);
-            directory.0.first().ok_or_else(|| unknown_cluster(name))?;
+            visible_clusters.retain(|cluster| cluster.name == name);
+            visible_clusters.first().ok_or_else(|| unknown_cluster(name))?;
         }
         let reviewer = Reviewer {
             api: self,
             user,
             cluster,
-            directory,
-            view,
+            visible_clusters,
+            cluster_access,
         };
         let spec = &requested["spec"];
         let (kind, status) = match review {
@@ -125,7 +125,7 @@ impl Reviewer<'_> {
             let forwarding = &self.api.config.forwarding;
             let name = format!("{resource}/{subresource}");
             if self.cluster.is_none()
-                || matches!(self.view, View::Teams(_))
+                || matches!(self.cluster_access, ClusterAccess::Teams(_))
                 || !group.is_empty()
                 || !forwarding.subresources.contains(&&*name)
             {
@@ -134,7 +134,7 @@ impl Reviewer<'_> {
         } else if !READ_VERBS.contains(&verb) {
             return Ok(Some("search is read-only".to_owned()));
         }
-        let mut served = self.directory.resources().into_iter();
+        let mut served = self.visible_clusters.resources().into_iter();
         let Some((gvr, synced)) = served.find(|(it, _)| it.group == group && it.resource == resource) else {
             return Ok(Some(format!(
                 "{} is not synchronized",
@@ -169,10 +169,10 @@ impl Reviewer<'_> {
         let mut search_request = RequestInfo::parse(&Method::GET, &path, &kube_http::query::Query::default());
         search_request.verb = verb.into();
         let attributes = Attributes::from_request(&search_request);
-        if !self.api.access.allows(self.user, attributes.clone()).await? {
+        if !self.api.authorizer.allows(self.user, attributes.clone()).await? {
             return Ok(Some(attributes.forbidden(self.user, "").message));
         }
-        if !self.api.config.authorize_objects && !matches!(self.view, View::Teams(_)) {
+        if !self.api.config.authorize_objects && !matches!(self.cluster_access, ClusterAccess::Teams(_)) {
             return Ok(None);
         }
         let namespace = Some(namespace).filter(|it| !it.is_empty());
@@ -180,15 +180,20 @@ impl Reviewer<'_> {
             resources: vec![ResourceFilter::from(gvr)],
             ..self
                 .api
-                .parse(&[], &self.directory, self.cluster, namespace)
+                .parse(&[], &self.visible_clusters, self.cluster, namespace)
                 .await?
         };
-        if let View::Teams(grants) = &self.view {
-            return Ok(check_teams(grants, &self.directory, &query)
+        if let ClusterAccess::Teams(grants) = &self.cluster_access {
+            return Ok(check_within_teams(grants, &self.visible_clusters, &query)
                 .err()
                 .map(|error| error.message));
         }
-        match self.api.access.grants(self.user, &self.directory, &query).await {
+        match self
+            .api
+            .authorizer
+            .grants(self.user, &self.visible_clusters, &query)
+            .await
+        {
             Ok(_) => Ok(None),
             Err(error) if error.reason == Reason::Forbidden => Ok(Some(error.message)),
             Err(error) => Err(error),
@@ -197,7 +202,7 @@ impl Reviewer<'_> {
 
     async fn review_rules(&self, namespace: &str) -> Result<Value, ApiError> {
         let mut readable = BTreeSet::new();
-        for (gvr, synced) in self.directory.resources() {
+        for (gvr, synced) in self.visible_clusters.resources() {
             let namespace = if synced.namespaced { namespace } else { "" };
             if self.rbac_denial("get", gvr, namespace).await?.is_none() {
                 readable.insert((&gvr.group, &gvr.resource));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use catalog::{Event, Row};
+use catalog::{Event, ObjectRow};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Response;
 use kube_http::negotiate::{Encoding, Form};
@@ -15,38 +15,38 @@ use query::Query;
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
-use super::access::CACHE_PERIOD;
+use super::access::DECISION_CACHE_TTL;
 use super::convert::in_version;
 use super::list::pages;
-use super::{Call, item, storage_error};
+use super::{SearchRequest, item, storage_error};
 
 /// The maximum number of journal entries read at once.
-const BATCH: usize = 500;
+const EVENTS_PER_READ: usize = 500;
 
 struct Watch {
-    call: Call,
+    request: SearchRequest,
     presenter: Presenter,
-    bookmarks: bool,
+    allows_bookmarks: bool,
 }
 
-struct Feed {
+struct JournalFollower {
     watch: Arc<Watch>,
     /// The last sequence number processed for the client.
     after: u64,
     newest: Receiver<u64>,
     deadline: Instant,
     /// When the next bookmark is due, and access is reviewed again.
-    tick: Instant,
+    next_bookmark_at: Instant,
     has_ended: bool,
 }
 
 pub(super) async fn watch(
-    mut call: Call,
+    mut request: SearchRequest,
     presenter: Presenter,
     parameters: &kube_http::query::Query,
 ) -> Result<Response<Body>, ApiError> {
-    call.query.check_watchable()?;
-    call.query.limit = None;
+    request.query.check_watchable()?;
+    request.query.limit = None;
     let after = match parameters.get("resourceVersion").unwrap_or_default() {
         "" | "0" => None,
         text => Some(
@@ -57,25 +57,25 @@ pub(super) async fn watch(
     let seconds = parameters
         .number("timeoutSeconds")?
         .and_then(|seconds| u64::try_from(seconds).ok());
-    let limit = call.api.config.watch_limit;
+    let limit = request.api.config.watch_limit;
     let lifetime = seconds
         .filter(|seconds| *seconds > 0)
         .map_or(limit, |seconds| Duration::from_secs(seconds).min(limit));
-    let initial = parameters.flag("sendInitialEvents");
-    let (catalog, encoding) = (call.api.catalog.clone(), call.accepted.encoding);
+    let send_initial_events = parameters.flag("sendInitialEvents");
+    let (catalog, encoding) = (request.api.catalog.clone(), request.accepted.encoding);
     let watch = Arc::new(Watch {
-        call,
+        request,
         presenter,
-        bookmarks: parameters.is_on("allowWatchBookmarks"),
+        allows_bookmarks: parameters.is_on("allowWatchBookmarks"),
     });
     let newest = catalog.sequence();
-    let (mut head, mut after) = (stream::empty().boxed(), after);
-    if initial.unwrap_or(after.is_none()) {
-        let (page, rest) = pages(&watch.call).await?;
+    let (mut initial_frames, mut after) = (stream::empty().boxed(), after);
+    if send_initial_events.unwrap_or(after.is_none()) {
+        let (page, rest) = pages(&watch.request).await?;
         let (sequence, framer) = (page.sequence, watch.clone());
         // Initial events are not in sequence order. With resourceVersion "0", a client that disconnects midway receives
         // them all again.
-        let added = move |rows: Vec<Row>| {
+        let added = move |rows: Vec<ObjectRow>| {
             Bytes::from(
                 rows.iter()
                     .map(|row| framer.frame("ADDED", &row.json, 0))
@@ -83,12 +83,12 @@ pub(super) async fn watch(
                     .concat(),
             )
         };
-        let end = watch.bookmarks.then(|| {
+        let end = watch.allows_bookmarks.then(|| {
             Ok(watch
                 .presenter
-                .bookmark(&sequence.to_string(), initial == Some(true)))
+                .bookmark(&sequence.to_string(), send_initial_events == Some(true)))
         });
-        head = stream::iter([Ok(page.rows)])
+        initial_frames = stream::iter([Ok(page.rows)])
             .chain(stream::iter(rest).flatten())
             .map_ok(added)
             .chain(stream::iter(end))
@@ -96,26 +96,26 @@ pub(super) async fn watch(
         after = Some(sequence);
     }
     let (now, current) = (Instant::now(), *newest.borrow());
-    let feed = Feed {
+    let follower = JournalFollower {
         watch,
         after: after.unwrap_or(current),
         newest,
         deadline: now + lifetime,
-        tick: now + CACHE_PERIOD,
+        next_bookmark_at: now + DECISION_CACHE_TTL,
         has_ended: false,
     };
-    let tail = stream::unfold(feed, |mut feed| async move {
-        if feed.has_ended {
+    let live_frames = stream::unfold(follower, |mut follower| async move {
+        if follower.has_ended {
             return None;
         }
-        let frames = feed.next().await.unwrap_or_else(|error| {
-            feed.has_ended = true;
-            feed.watch.presenter.error_event(&error)
+        let frames = follower.next().await.unwrap_or_else(|error| {
+            follower.has_ended = true;
+            follower.watch.presenter.error_event(&error)
         });
-        Some((Ok(frames), feed))
+        Some((Ok(frames), follower))
     });
-    let frames = head
-        .chain(tail)
+    let frames = initial_frames
+        .chain(live_frames)
         .try_filter(|frames| std::future::ready(!frames.is_empty()));
     Ok(respond::watch(
         encoding,
@@ -123,44 +123,45 @@ pub(super) async fn watch(
     ))
 }
 
-impl Feed {
+impl JournalFollower {
     /// Waits for the next watch frames; the result may be empty.
     async fn next(&mut self) -> Result<Bytes, ApiError> {
         let (watch, now) = (&self.watch, Instant::now());
-        let call = &watch.call;
-        self.has_ended = now >= self.deadline || call.api.shutdown.is_cancelled();
-        if self.has_ended || now >= self.tick {
-            self.tick = now + CACHE_PERIOD;
-            if !self.has_ended && call.is_outdated().await? {
+        let request = &watch.request;
+        self.has_ended = now >= self.deadline || request.api.shutdown.is_cancelled();
+        if self.has_ended || now >= self.next_bookmark_at {
+            self.next_bookmark_at = now + DECISION_CACHE_TTL;
+            if !self.has_ended && request.is_outdated().await? {
                 return Err(ApiError::new(
                     Reason::Expired,
                     "the clusters that this user may search, or their versions, have changed",
                 ));
             }
-            return Ok(if watch.bookmarks {
+            return Ok(if watch.allows_bookmarks {
                 watch.presenter.bookmark(&self.after.to_string(), false)
             } else {
                 Bytes::new()
             });
         }
         self.newest.mark_unchanged();
-        let batch = call
+        let batch = request
             .api
             .catalog
-            .events(&call.query.resources, self.after, BATCH)
+            .events(&request.query.resources, self.after, EVENTS_PER_READ)
             .await
             .map_err(storage_error)?;
         if batch.sequence == self.after {
-            let changed = tokio::time::timeout_at(self.tick.min(self.deadline), self.newest.changed());
+            let changed =
+                tokio::time::timeout_at(self.next_bookmark_at.min(self.deadline), self.newest.changed());
             self.has_ended = matches!(
-                call.api.shutdown.run_until_cancelled(changed).await,
+                request.api.shutdown.run_until_cancelled(changed).await,
                 Some(Ok(Err(_)))
             );
         }
         self.after = batch.sequence;
         let frames = batch.events.iter().filter_map(|event| {
-            let (event_type, json) = classify(&call.query, event)?;
-            let json = in_version(json, &event.stream.gvr, call.version());
+            let (event_type, json) = classify(&request.query, event)?;
+            let json = in_version(json, &event.stream.gvr, request.version());
             Some(watch.frame(event_type, &json, event.sequence))
         });
         Ok(frames.collect::<Vec<_>>().concat().into())
@@ -187,13 +188,13 @@ fn classify<'a>(query: &Query, event: &'a Event) -> Option<(&'static str, &'a By
 
 impl Watch {
     fn frame(&self, event_type: &str, json: &Bytes, sequence: u64) -> Bytes {
-        let json = if self.call.query.only_metadata {
+        let json = if self.request.query.only_metadata {
             item::only_metadata(json)
         } else {
             json.clone()
         };
         let json = item::with_sequence(&json, sequence);
-        if (self.call.accepted.form, self.call.accepted.encoding) == (Form::Object, Encoding::Json) {
+        if (self.request.accepted.form, self.request.accepted.encoding) == (Form::Object, Encoding::Json) {
             return json_frame(event_type, &json);
         }
         item::parse(&json).map_or_else(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use catalog::{Cursor, Stream};
+use catalog::{Cursor, ResourceStream};
 use clock::Backoff;
 use k8s_client::{CancellationToken, Client, Discovery, ListOptions, ObjectKey};
 use machinery::resource::split_api_version;
@@ -16,11 +16,11 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::endpoint::{self, Endpoint};
-use super::health::{self, Health, Link};
-use super::report::{Report, Resource, State};
-use super::select::{Selected, Selection, gvr, is_built_in_group, qualified_name};
+use super::health::{self, HealthChecker, LinkType};
+use super::report::{ResourceReport, SyncReport, SyncState};
+use super::select::{ResolvedSelection, Selection, gvr, is_built_in_group, qualified_name};
 use super::stream::Syncer;
-use super::{Shared, describe, member};
+use super::{SharedState, error_message, member};
 
 /// The discovery interval in health checks: short while new resources could be selected or one is failing, long
 /// otherwise.
@@ -41,31 +41,33 @@ pub(crate) const CRDS: ApiResource = ApiResource::cluster(
 pub(crate) struct Connection {
     pub(crate) client: Client,
     /// For a member of the fleet, the deployer's account.
-    pub(super) fallback: Option<Client>,
+    pub(super) fallback_client: Option<Client>,
     /// The cluster's ID in the fleet; empty for other clusters.
     pub(super) cluster_id: String,
     /// When its token must be replaced.
     pub(super) renew_after: Option<Duration>,
-    pub(super) link: Link,
+    pub(super) link: LinkType,
     /// The resourceVersion of the Secret that a member's agent publishes.
-    pub(super) published_version: String,
+    pub(super) published_secret_version: String,
 }
 
 /// Publishes updates to a cluster's report.
 #[derive(Clone)]
-pub(super) struct Reporter(pub(super) watch::Sender<Report>);
+pub(super) struct Reporter {
+    pub(super) sender: watch::Sender<SyncReport>,
+}
 
 impl Reporter {
-    fn update(&self, change: impl FnOnce(&mut Report)) {
-        self.0.send_if_modified(|report| {
+    fn update(&self, change: impl FnOnce(&mut SyncReport)) {
+        self.sender.send_if_modified(|report| {
             let before = report.clone();
             change(report);
             *report != before
         });
     }
 
-    pub(super) fn set_state(&self, gvr: &Gvr, state: State) {
-        self.0.send_if_modified(|report| {
+    pub(super) fn set_state(&self, gvr: &Gvr, state: SyncState) {
+        self.sender.send_if_modified(|report| {
             let resource = report
                 .resources
                 .as_mut()
@@ -84,13 +86,13 @@ impl Reporter {
             .take(MAX_UNSTORED_NAMES)
             .map(ToString::to_string)
             .collect();
-        self.0.send_if_modified(|report| {
+        self.sender.send_if_modified(|report| {
             let resource = report
                 .resources
                 .as_mut()
                 .and_then(|resources| resources.get_mut(gvr));
             resource
-                .map(|resource| &mut resource.extent)
+                .map(|resource| &mut resource.details)
                 .filter(|it| it.unstored_count != count || it.unstored_objects != names)
                 .map(|it| (it.unstored_count, it.unstored_objects) = (count, names))
                 .is_some()
@@ -99,13 +101,13 @@ impl Reporter {
 }
 
 pub(super) struct Cluster {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedState>,
     pub(super) name: String,
     pub(super) endpoint: Endpoint,
     pub(super) selection: Selection,
     pub(super) reporter: Reporter,
     /// The resources in the PediaCluster's status when the task began.
-    pub(super) inherited: BTreeMap<Gvr, Resource>,
+    pub(super) inherited_resources: BTreeMap<Gvr, ResourceReport>,
     pub(super) stop: CancellationToken,
 }
 
@@ -114,11 +116,11 @@ pub(super) struct Cluster {
 struct Session {
     syncers: BTreeMap<Gvr, (ApiResource, CancellationToken, JoinHandle<()>)>,
     /// The resources that the previous session was watching when it ended without an error.
-    watched: BTreeSet<Gvr>,
+    previously_watched: BTreeSet<Gvr>,
     needs_discovery: Arc<AtomicBool>,
-    health: Health,
+    health: HealthChecker,
     /// Stored resources that the last discovery did not have.
-    vanished: BTreeSet<Gvr>,
+    vanished_resources: BTreeSet<Gvr>,
     /// Caches whether a CRD has no conversion webhook, by name and served versions.
     has_no_webhook: BTreeMap<(String, Vec<String>), bool>,
 }
@@ -139,8 +141,9 @@ impl Session {
             qualified_name(&gvr.resource, &gvr.group),
             Vec::from_iter(versions),
         );
+        let (crd_name, versions) = &key;
         if !self.has_no_webhook.contains_key(&key) {
-            let has_no_webhook = match client.get(&CRDS, None, &key.0).await {
+            let has_no_webhook = match client.get(&CRDS, None, crd_name).await {
                 Ok(crd) => crd["spec"]["conversion"]["strategy"] != "Webhook",
                 Err(error) if error.is_forbidden() || error.is_not_found() => false,
                 Err(_) => return Vec::new(),
@@ -148,7 +151,7 @@ impl Session {
             self.has_no_webhook.insert(key.clone(), has_no_webhook);
         }
         if self.has_no_webhook[&key] {
-            key.1
+            versions.clone()
         } else {
             Vec::new()
         }
@@ -156,11 +159,11 @@ impl Session {
 
     /// Whether the next discovery has work to do even if it finds the same resources.
     fn has_pending_changes(&self) -> bool {
-        !self.vanished.is_empty() || self.needs_discovery.load(Ordering::Relaxed)
+        !self.vanished_resources.is_empty() || self.needs_discovery.load(Ordering::Relaxed)
     }
 
     /// The resources whose CRD was recreated with another kind or scope.
-    fn recreated_resources(&self, selected: &Selected) -> BTreeSet<Gvr> {
+    fn recreated_resources(&self, selected: &ResolvedSelection) -> BTreeSet<Gvr> {
         self.needs_discovery.store(false, Ordering::Relaxed);
         let differs = |gvr, running: &ApiResource| {
             selected
@@ -175,7 +178,7 @@ impl Session {
         recreated.map(|(gvr, _)| gvr.clone()).collect()
     }
 
-    async fn stop(&mut self, keep: impl Fn(&Gvr) -> bool) {
+    async fn stop_syncers_except(&mut self, keep: impl Fn(&Gvr) -> bool) {
         let stopped: Vec<_> = self.syncers.extract_if(.., |gvr, _| !keep(gvr)).collect();
         stopped.iter().for_each(|(_, (_, stop, _))| stop.cancel());
         for (gvr, (_, _, task)) in stopped {
@@ -192,22 +195,22 @@ impl Cluster {
         let period = self.shared.config.health_period;
         let mut backoff = Backoff::new(period / 50, period * 3);
         let mut relist_at = None;
-        let mut watched = BTreeSet::new();
+        let mut previously_watched = BTreeSet::new();
         while !self.stop.is_cancelled() {
             let mut session = Session {
-                watched: std::mem::take(&mut watched),
+                previously_watched: std::mem::take(&mut previously_watched),
                 ..Session::default()
             };
             let result = self.run_session(&mut session, &mut relist_at, &mut backoff).await;
             if result.is_err() && !session.syncers.is_empty() {
                 relist_at = Some(Instant::now());
             }
-            session.stop(|_| false).await;
+            session.stop_syncers_except(|_| false).await;
             let Some(error) = result.err().filter(|_| !self.stop.is_cancelled()) else {
-                let report = self.reporter.0.borrow();
+                let report = self.reporter.sender.borrow();
                 let watching =
-                    (report.resources.iter().flatten()).filter(|(_, it)| it.state == State::Watching);
-                watched = watching.map(|(gvr, _)| gvr.clone()).collect();
+                    (report.resources.iter().flatten()).filter(|(_, it)| it.state == SyncState::Watching);
+                previously_watched = watching.map(|(gvr, _)| gvr.clone()).collect();
                 continue;
             };
             self.reporter.update(|report| {
@@ -219,7 +222,7 @@ impl Cluster {
                     .resources
                     .iter_mut()
                     .flatten()
-                    .for_each(|(_, resource)| resource.state = State::Paused);
+                    .for_each(|(_, resource)| resource.state = SyncState::Paused);
             });
             self.stop
                 .run_until_cancelled(tokio::time::sleep(
@@ -250,14 +253,14 @@ impl Cluster {
     ) -> Result<(), String> {
         let connection = self.unless_stopped(self.connect()).await?;
         let (client, started_at) = (&connection.client, Instant::now());
-        let lists = Arc::new(Semaphore::new(MAX_CONCURRENT_LISTS));
+        let list_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_LISTS));
         self.unless_stopped(health::check(client)).await?;
         let discovery = self.discover_if_changed(session, &connection, true).await?;
         let relist = relist_at.take_if(|at| Instant::now() >= *at).is_some();
         let next = Instant::now() + self.with_jitter(connection.link.relist_period());
         let relist_at = *relist_at.get_or_insert(next);
         if let Some(discovery) = discovery {
-            self.reconcile_syncers(session, &connection, &discovery, &lists, relist)
+            self.reconcile_syncers(session, &connection, &discovery, &list_permits, relist)
                 .await;
         }
         backoff.reset();
@@ -298,10 +301,10 @@ impl Cluster {
                 checks = 0;
                 let is_needed = session.has_pending_changes()
                     || !self.selection.namespaces().is_empty()
-                    || reported.version != self.reporter.0.borrow().version;
+                    || reported.version != self.reporter.sender.borrow().version;
                 // If discovery fails, keep the current syncers.
                 if let Ok(Some(discovery)) = self.discover_if_changed(session, &connection, is_needed).await {
-                    self.reconcile_syncers(session, &connection, &discovery, &lists, false)
+                    self.reconcile_syncers(session, &connection, &discovery, &list_permits, false)
                         .await;
                 }
             }
@@ -313,8 +316,9 @@ impl Cluster {
         let Endpoint::Member(member) = &self.endpoint else {
             return member::ReportedState::default();
         };
-        let uses_published = connection.fallback.is_some() && self.selection.has_fleet_wide();
-        let reported = member::read_reported_state(&self.shared.host, member, connection, uses_published);
+        let uses_published_token = connection.fallback_client.is_some() && self.selection.has_fleet_wide();
+        let reported =
+            member::read_reported_state(&self.shared.host, member, connection, uses_published_token);
         reported.await.unwrap_or_default()
     }
 
@@ -327,7 +331,10 @@ impl Cluster {
     ) -> Result<Option<Discovery>, String> {
         let (client, health) = (&connection.client, &mut session.health);
         let discovered = self.unless_stopped(async {
-            if connection.link != Link::Unmonitored && health.has_same_resources(client).await && !is_needed {
+            if connection.link != LinkType::Unmonitored
+                && health.is_discovery_unchanged(client).await
+                && !is_needed
+            {
                 return Ok(None);
             }
             self.discover(client)
@@ -339,28 +346,28 @@ impl Cluster {
     }
 
     fn needs_frequent_discovery(&self, session: &Session) -> bool {
-        let report = self.reporter.0.borrow();
+        let report = self.reporter.sender.borrow();
         let is_failing = report
             .resources
             .iter()
             .flatten()
-            .any(|(_, it)| it.state != State::Watching);
+            .any(|(_, it)| it.state != SyncState::Watching);
         is_failing
             || self.selection.has_wildcards()
-            || !report.missing.is_empty()
+            || !report.unserved_resources.is_empty()
             || session.has_pending_changes()
     }
 
     /// Whether `old` is being replaced by another version that has not been listed yet. The new version can inherit
     /// the history only after its first list.
-    fn awaits_successor(&self, old: &Gvr, selected: &Selected) -> bool {
-        let report = self.reporter.0.borrow();
+    fn awaits_successor(&self, old: &Gvr, selected: &ResolvedSelection) -> bool {
+        let report = self.reporter.sender.borrow();
         let is_watching = |gvr| {
             report
                 .resources
                 .iter()
                 .flatten()
-                .any(|(it, resource)| it == gvr && resource.state == State::Watching)
+                .any(|(it, resource)| it == gvr && resource.state == SyncState::Watching)
         };
         let successors = Vec::from_iter(
             selected
@@ -375,14 +382,14 @@ impl Cluster {
         let connection = match &self.endpoint {
             Endpoint::Member(member) => member::connect(&self.shared.host, member, None).await?,
             Endpoint::Kubeconfig(kubeconfig) => {
-                let client = endpoint::client(kubeconfig).await.map_err(describe)?;
+                let client = endpoint::client(kubeconfig).await.map_err(error_message)?;
                 Connection {
                     client,
-                    fallback: None,
+                    fallback_client: None,
                     cluster_id: String::new(),
                     renew_after: None,
-                    link: Link::Unmonitored,
-                    published_version: String::new(),
+                    link: LinkType::Unmonitored,
+                    published_secret_version: String::new(),
                 }
             }
         };
@@ -394,7 +401,7 @@ impl Cluster {
     }
 
     async fn discover(&self, client: &Client) -> Result<Discovery, String> {
-        let discovery = client.discover().await.map_err(describe)?;
+        let discovery = client.discover().await.map_err(error_message)?;
         let version = client.get_path("/version").await.unwrap_or_default();
         let version = version["gitVersion"]
             .as_str()
@@ -423,7 +430,7 @@ impl Cluster {
             !listed
                 .items
                 .iter()
-                .any(|it| Pattern::any(&pattern, meta::name(it)))
+                .any(|it| Pattern::any_matches(&pattern, meta::name(it)))
         });
         named
             .iter()
@@ -438,15 +445,15 @@ impl Cluster {
         session: &mut Session,
         client: &Client,
         discovery: &Discovery,
-        selected: &Selected,
+        selected: &ResolvedSelection,
         retained: &BTreeSet<Gvr>,
     ) {
         let mut served_versions = BTreeMap::new();
         for gvr in selected.targets.keys() {
             served_versions.insert(gvr, session.served_versions(client, discovery, gvr).await);
         }
-        let unmatched = [
-            selected.unmatched.clone(),
+        let unmatched_patterns = [
+            selected.unmatched_patterns.clone(),
             self.unmatched_namespaces(client).await,
         ]
         .concat();
@@ -456,22 +463,25 @@ impl Cluster {
             .iter()
             .map(|it| qualified_name("*", split_api_version(it).0));
         self.reporter.update(|report| {
-            let mut resources = report.resources.take().unwrap_or_else(|| self.inherited.clone());
+            let mut resources = report
+                .resources
+                .take()
+                .unwrap_or_else(|| self.inherited_resources.clone());
             resources.retain(|gvr, _| retained.contains(gvr) || selected.targets.contains_key(gvr));
             for (gvr, target) in &selected.targets {
-                let pending = || Resource {
+                let pending = || ResourceReport {
                     kind: target.resource.kind.to_string(),
                     namespaced: target.resource.namespaced,
-                    state: State::Pending,
-                    extent: search_api::Extent::default(),
+                    state: SyncState::Pending,
+                    details: search_api::SyncDetails::default(),
                 };
                 let resource = resources.entry(gvr.clone()).or_insert_with(pending);
                 if resource.kind != target.resource.kind || resource.namespaced != target.resource.namespaced
                 {
                     *resource = pending();
                 }
-                let extent = &mut resource.extent;
-                extent.served_versions = served_versions.remove(gvr).unwrap_or_default();
+                let details = &mut resource.details;
+                details.served_versions = served_versions.remove(gvr).unwrap_or_default();
                 if !is_built_in_group(&gvr.group)
                     && let Some(discovered) = discovery
                         .resources
@@ -486,26 +496,27 @@ impl Cluster {
                             .cloned()
                             .collect()
                     };
-                    (extent.short_names, extent.categories) =
+                    (details.short_names, details.categories) =
                         (bounded(&discovered.short_names), bounded(&discovered.categories));
                 }
-                extent.prune_fields = target
+                details.prune_fields = target
                     .filter
                     .prune_fields
                     .iter()
                     .map(ToString::to_string)
                     .collect();
                 if target.resource.namespaced {
-                    extent
+                    details
                         .include_namespaces
                         .clone_from(&target.filter.include_namespaces);
-                    extent
+                    details
                         .exclude_namespaces
                         .clone_from(&target.filter.exclude_namespaces);
                 }
             }
             (report.resources, report.health) = (Some(resources), Some(Ok(())));
-            (report.missing, report.unmatched) = (selected.missing.clone(), unmatched);
+            (report.unserved_resources, report.unmatched_patterns) =
+                (selected.unserved_resources.clone(), unmatched_patterns);
             report.unsynchronized = selected.unsynchronized.iter().cloned().chain(failed).collect();
         });
     }
@@ -517,7 +528,7 @@ impl Cluster {
         session: &mut Session,
         connection: &Connection,
         discovery: &Discovery,
-        lists: &Arc<Semaphore>,
+        list_permits: &Arc<Semaphore>,
         relist: bool,
     ) {
         let selected = self.selection.select(&discovery.resources);
@@ -545,19 +556,19 @@ impl Cluster {
             .chain(session.syncers.keys())
             .filter(|gvr| !selected.targets.contains_key(gvr));
         let (purged, retained): (BTreeSet<Gvr>, BTreeSet<Gvr>) = deselected.cloned().partition(|gvr| {
-            let is_confirmed = served.contains(gvr) || session.vanished.contains(gvr);
+            let is_confirmed = served.contains(gvr) || session.vanished_resources.contains(gvr);
             is_confirmed && !has_failed_discovery(gvr) && !self.awaits_successor(gvr, &selected)
         });
         let recreated = session.recreated_resources(&selected);
         session
-            .stop(|gvr| !purged.contains(gvr) && !recreated.contains(gvr))
+            .stop_syncers_except(|gvr| !purged.contains(gvr) && !recreated.contains(gvr))
             .await;
         cursors.retain(|gvr, _| !recreated.contains(gvr));
         let reporting = self.report(session, &connection.client, discovery, &selected, &retained);
         if self.stop.run_until_cancelled(reporting).await.is_none() {
             return;
         }
-        session.vanished = retained
+        session.vanished_resources = retained
             .into_iter()
             .filter(|gvr| !has_failed_discovery(gvr))
             .collect();
@@ -579,28 +590,31 @@ impl Cluster {
                 shared: self.shared.clone(),
                 reporter: self.reporter.clone(),
                 client: connection.client.clone(),
-                stream: Stream {
+                stream: ResourceStream {
                     cluster: self.name.clone(),
                     gvr: gvr.clone(),
                 },
-                fallback: connection.fallback.clone().filter(|_| target.is_fleet_wide),
+                fallback_client: connection
+                    .fallback_client
+                    .clone()
+                    .filter(|_| target.is_fleet_wide),
                 target,
                 fingerprint,
-                versions: cursor
+                resource_versions: cursor
                     .iter()
                     .flat_map(|it| it.resource_version.split(','))
                     .map(str::to_owned)
                     .collect(),
-                stored: cursor,
+                stored_cursor: cursor,
                 has_written: false,
-                is_verified: session.watched.remove(&gvr),
+                is_verified: session.previously_watched.remove(&gvr),
                 needs_discovery: session.needs_discovery.clone(),
                 link: connection.link,
-                is_suspect: session.health.is_suspect.clone(),
+                needs_health_check: session.health.needs_health_check.clone(),
                 broken_watches: 0,
                 unstored: BTreeSet::new(),
                 page_size: self.shared.config.page_size,
-                lists: lists.clone(),
+                list_permits: list_permits.clone(),
                 stop: stop.clone(),
             };
             let running = (syncer.target.resource.clone(), stop, tokio::spawn(syncer.run()));
@@ -615,7 +629,7 @@ impl Cluster {
             if let Err(error) = self
                 .shared
                 .catalog
-                .remove(&Stream {
+                .remove_stream(&ResourceStream {
                     cluster: self.name.clone(),
                     gvr,
                 })

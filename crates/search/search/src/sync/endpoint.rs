@@ -28,7 +28,7 @@ impl fmt::Debug for Endpoint {
 
 impl Endpoint {
     /// Chooses among a spec's credentials in Clusterpedia's order. The error names a field and never holds its value.
-    pub(crate) fn of(
+    pub(crate) fn from_spec(
         spec: &PediaClusterSpec,
         secret: &dyn Fn(&str) -> Option<Arc<Value>>,
         config: &Config,
@@ -65,10 +65,10 @@ impl Endpoint {
             }
         }
         if spec.kubeconfig.is_empty() {
-            return from_fields(&spec).map(Self::Kubeconfig);
+            return kubeconfig_from_fields(&spec).map(Self::Kubeconfig);
         }
         // The parser's error is dropped, because it may quote credentials from the kubeconfig.
-        let kubeconfig = codec::yaml::parse_one(&decode("kubeconfig", &spec.kubeconfig)?)
+        let kubeconfig = codec::yaml::parse_one(&decode_base64_field("kubeconfig", &spec.kubeconfig)?)
             .ok()
             .filter(Value::is_object);
         let kubeconfig = kubeconfig.ok_or("kubeconfig is not a YAML or JSON object")?;
@@ -83,7 +83,7 @@ fn has_credential(spec: &PediaClusterSpec) -> bool {
     !spec.token_data.is_empty() || !(spec.cert_data.is_empty() || spec.key_data.is_empty())
 }
 
-pub(super) fn decode(field: &str, base64: &str) -> Result<String, String> {
+pub(super) fn decode_base64_field(field: &str, base64: &str) -> Result<String, String> {
     let bytes = STANDARD
         .decode(base64)
         .ok()
@@ -92,7 +92,7 @@ pub(super) fn decode(field: &str, base64: &str) -> Result<String, String> {
 }
 
 /// Without `caData` the server is not verified, as in Clusterpedia.
-pub(super) fn from_fields(spec: &PediaClusterSpec) -> Result<Value, String> {
+pub(super) fn kubeconfig_from_fields(spec: &PediaClusterSpec) -> Result<Value, String> {
     if spec.apiserver.is_empty() {
         return Err("one of kubeconfig, apiserver and managedCluster is required".to_owned());
     }
@@ -111,7 +111,7 @@ pub(super) fn from_fields(spec: &PediaClusterSpec) -> Result<Value, String> {
     }
     let mut user = json!({});
     if !spec.token_data.is_empty() {
-        user["token"] = json!(decode("tokenData", &spec.token_data)?.trim());
+        user["token"] = json!(decode_base64_field("tokenData", &spec.token_data)?.trim());
     }
     if !spec.cert_data.is_empty() && !spec.key_data.is_empty() {
         (user["client-certificate-data"], user["client-key-data"]) =
@@ -139,7 +139,7 @@ mod tests {
         let secret = |name: &str| {
             (name == "s").then(|| Arc::new(json!({"data": {"token": STANDARD.encode("stored\n")}})))
         };
-        match Endpoint::of(&serde_json::from_value(spec).unwrap(), &secret, config)? {
+        match Endpoint::from_spec(&serde_json::from_value(spec).unwrap(), &secret, config)? {
             Endpoint::Kubeconfig(kubeconfig) => Ok(kubeconfig["users"][0]["user"].clone()),
             Endpoint::Member(member) => Ok(json!(member.name)),
         }

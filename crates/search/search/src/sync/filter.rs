@@ -14,32 +14,36 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// The rules for one resource's objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Filter {
+pub(super) struct ObjectFilter {
     /// A label selector, evaluated by the member.
     pub(super) label_selector: String,
     /// The namespaces to synchronize; empty means all.
     pub(super) include_namespaces: Vec<String>,
     pub(super) exclude_namespaces: Vec<String>,
-    excluded: Vec<Pattern>,
+    excluded_namespace_patterns: Vec<Pattern>,
     pub(super) prune_fields: Vec<FieldPath>,
     prune_managed_fields: bool,
     prune_last_applied: bool,
-    secret_values: bool,
+    stores_secret_values: bool,
 }
 
-impl Filter {
+impl ObjectFilter {
     /// The rules of one entry of `syncResources`; the error names the field that is invalid.
-    pub(super) fn new(entry: &SyncResources, secret_values: bool, gates: Gates) -> Result<Self, String> {
+    pub(super) fn new(
+        entry: &SyncResources,
+        stores_secret_values: bool,
+        gates: Gates,
+    ) -> Result<Self, String> {
         let selector = &entry.label_selector;
         LabelSelector::parse(selector).map_err(|error| format!("labelSelector {selector:?}: {error}"))?;
-        let identity = serde_json::json!({
+        let identity_fields = serde_json::json!({
             "apiVersion": "", "kind": "", "metadata": {"name": "", "namespace": "", "uid": "", "resourceVersion": ""},
         });
         let path = |text: &String| {
             let path = FieldPath::parse(text).map_err(|error| format!("pruneFields {text:?}: {error}"))?;
-            let mut pruned = identity.clone();
+            let mut pruned = identity_fields.clone();
             path.remove(&mut pruned);
-            (pruned == identity)
+            (pruned == identity_fields)
                 .then_some(path)
                 .ok_or_else(|| format!("pruneFields {text:?}: it identifies the object"))
         };
@@ -50,7 +54,7 @@ impl Filter {
         Ok(Self {
             label_selector: selector.clone(),
             include_namespaces: Vec::from_iter(BTreeSet::from_iter(entry.include_namespaces.clone())),
-            excluded: entry
+            excluded_namespace_patterns: entry
                 .exclude_namespaces
                 .iter()
                 .map(|name| Pattern::glob(name))
@@ -59,7 +63,7 @@ impl Filter {
             prune_fields: entry.prune_fields.iter().map(path).collect::<Result<_, _>>()?,
             prune_managed_fields: gates.prune_managed_fields,
             prune_last_applied: gates.prune_last_applied_configuration,
-            secret_values,
+            stores_secret_values,
         })
     }
 
@@ -101,10 +105,10 @@ impl Filter {
             list(self.prune_fields.iter().map(path).collect()),
             self.prune_managed_fields,
             self.prune_last_applied,
-            self.secret_values,
+            self.stores_secret_values,
         );
         // Earlier releases treated patterns as literal names, so patterns must change the fingerprint.
-        if Pattern::all_exact(&self.excluded).is_none() {
+        if Pattern::exact_texts(&self.excluded_namespace_patterns).is_none() {
             text += " patterns";
         }
         if !self.include_namespaces.is_empty() {
@@ -114,16 +118,17 @@ impl Filter {
     }
 
     /// Whether objects in this namespace are excluded. Cluster-scoped objects never are.
-    pub(super) fn excludes(&self, namespace: &str) -> bool {
-        !namespace.is_empty() && Pattern::any(&self.excluded, namespace)
+    pub(super) fn excludes_namespace(&self, namespace: &str) -> bool {
+        !namespace.is_empty() && Pattern::any_matches(&self.excluded_namespace_patterns, namespace)
     }
 
     /// The object as it is stored; `None` if it is excluded.
     pub(super) fn apply(&self, cluster: &str, mut object: Value) -> Option<Value> {
-        if self.excludes(meta::namespace(&object)) {
+        if self.excludes_namespace(meta::namespace(&object)) {
             return None;
         }
-        let hides_values = !self.secret_values && object["kind"] == "Secret" && object["apiVersion"] == "v1";
+        let hides_values =
+            !self.stores_secret_values && object["kind"] == "Secret" && object["apiVersion"] == "v1";
         if hides_values && let Some(data) = object.get_mut("data").and_then(Value::as_object_mut) {
             data.values_mut().for_each(|value| *value = Value::from(""));
         }
@@ -153,12 +158,12 @@ mod tests {
 
     use super::*;
 
-    fn filter(entry: Value, secret_values: bool, gates: &str) -> Result<Filter, String> {
+    fn filter(entry: Value, stores_secret_values: bool, gates: &str) -> Result<ObjectFilter, String> {
         let mut entry = entry;
         (entry["group"], entry["resources"]) = (json!(""), json!(["*"]));
-        Filter::new(
+        ObjectFilter::new(
             &serde_json::from_value(entry).unwrap(),
-            secret_values,
+            stores_secret_values,
             Gates::parse(gates).unwrap(),
         )
     }

@@ -10,14 +10,14 @@ use std::time::Duration;
 use http::{HeaderValue, Request, StatusCode, header};
 use k8s_client::Client;
 
-use super::describe;
+use super::error_message;
 use super::stream::fetch;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The type of connection to a cluster, which determines all periodic intervals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Link {
+pub(super) enum LinkType {
     /// Only requests and bookmarks show that the connection works.
     Unmonitored,
     /// A tunnel that detects connection loss even while idle.
@@ -26,7 +26,7 @@ pub(super) enum Link {
     Metered,
 }
 
-impl Link {
+impl LinkType {
     /// Returns how much longer than usual the intervals of discoveries and retries are.
     pub(super) fn interval_multiplier(self) -> u32 {
         if self == Self::Metered { 12 } else { 1 }
@@ -49,26 +49,26 @@ impl Link {
 
 /// The checks of one connection.
 #[derive(Default)]
-pub(super) struct Health {
+pub(super) struct HealthChecker {
     /// Set when a request has failed for a reason unrelated to its resource.
-    pub(super) is_suspect: Arc<AtomicBool>,
+    pub(super) needs_health_check: Arc<AtomicBool>,
     /// The ETag of the last aggregated discovery document.
     etag: Option<HeaderValue>,
     has_no_etag: bool,
 }
 
-impl Health {
+impl HealthChecker {
     /// Probes the cluster, unless its agent reports it as ready and no request has failed.
     pub(super) async fn check(&self, client: &Client, is_reported_ready: bool) -> Result<(), String> {
-        if !self.is_suspect.swap(false, Ordering::Relaxed) && is_reported_ready {
+        if !self.needs_health_check.swap(false, Ordering::Relaxed) && is_reported_ready {
             return Ok(());
         }
         let checked = check(client).await;
-        checked.inspect_err(|_| self.is_suspect.store(true, Ordering::Relaxed))
+        checked.inspect_err(|_| self.needs_health_check.store(true, Ordering::Relaxed))
     }
 
     /// Returns whether the cluster's API groups are known to be unchanged since the last call.
-    pub(super) async fn has_same_resources(&mut self, client: &Client) -> bool {
+    pub(super) async fn is_discovery_unchanged(&mut self, client: &Client) -> bool {
         if self.has_no_etag {
             return false;
         }
@@ -86,15 +86,15 @@ impl Health {
                 self.etag = response.headers().get(header::ETAG).cloned();
                 self.has_no_etag = self.etag.is_none();
             }
-            Ok(_) | Err(_) => self.is_suspect.store(true, Ordering::Relaxed),
+            Ok(_) | Err(_) => self.needs_health_check.store(true, Ordering::Relaxed),
         }
         false
     }
 
-    /// Records that the discovery after [`Health::has_same_resources`] has failed.
+    /// Records that the discovery after [`HealthChecker::is_discovery_unchanged`] has failed.
     pub(super) fn clear_discovery_etag(&mut self) {
         self.etag = None;
-        self.is_suspect.store(true, Ordering::Relaxed);
+        self.needs_health_check.store(true, Ordering::Relaxed);
     }
 }
 
@@ -109,5 +109,5 @@ pub(super) async fn check(client: &Client) -> Result<(), String> {
     let result = checked
         .await
         .map_err(|_| format!("no response to the health check within {TIMEOUT:?}"))?;
-    result.map(drop).map_err(describe)
+    result.map(drop).map_err(error_message)
 }

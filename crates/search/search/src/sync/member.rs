@@ -15,15 +15,15 @@ use search_api::{MANAGED_CLUSTERS, ManagedClusterRef, PediaClusterSpec};
 use serde_json::{Value, json};
 
 use super::cluster::Connection;
-use super::health::Link;
-use super::{SECRETS, describe, endpoint};
+use super::health::LinkType;
+use super::{SECRETS, endpoint, error_message};
 
 pub(super) const NAMESPACES: ApiResource = ApiResource::cluster("", "v1", "namespaces", "Namespace");
 const SERVICE_ACCOUNTS: ApiResource = ApiResource::namespaced("", "v1", "serviceaccounts", "ServiceAccount");
 const CLUSTER_ID_LABEL: &str = "clusters.clusternet.io/cluster-id";
 const PUBLISHED_SECRET: &str = "child-cluster-deployer";
 const READER_NAMESPACE: &str = "clusternet-system";
-const READER: &str = "tombolo-search-reader";
+const READER_ACCOUNT: &str = "tombolo-search-reader";
 /// The requested token lifetime. Renewal restarts all watches, and the published read-write token lasts just as long.
 const TOKEN_SECONDS: u64 = 24 * 3_600;
 /// kube-apiserver cannot be configured to issue shorter tokens.
@@ -42,20 +42,21 @@ pub(crate) async fn connect(
     let cluster = host
         .get(&MANAGED_CLUSTERS, namespace, &member.name)
         .await
-        .map_err(describe)?;
+        .map_err(error_message)?;
     // The cluster ID comes from the Namespace label: a member can edit its ManagedCluster, but not the Namespace.
-    let owner = host
+    let member_namespace = host
         .get(&NAMESPACES, None, &member.namespace)
         .await
-        .map_err(describe)?;
-    let id = meta::label(&owner, CLUSTER_ID_LABEL).filter(|id| cluster["spec"]["clusterId"] == *id);
+        .map_err(error_message)?;
+    let id =
+        meta::label(&member_namespace, CLUSTER_ID_LABEL).filter(|id| cluster["spec"]["clusterId"] == *id);
     let id = id.ok_or_else(|| {
         format!("spec.clusterId of the ManagedCluster differs from its namespace's label {CLUSTER_ID_LABEL}")
     })?;
     let secret = host
         .get(&SECRETS, namespace, PUBLISHED_SECRET)
         .await
-        .map_err(describe)?;
+        .map_err(error_message)?;
     let data = |key: &str| {
         let value = secret["data"][key].as_str().filter(|value| !value.is_empty());
         value.ok_or_else(|| format!("the Secret {}/{PUBLISHED_SECRET} has no {key}", member.namespace))
@@ -64,39 +65,43 @@ pub(crate) async fn connect(
         if cluster["status"]["useSocket"] == true {
             return hub_proxy_client(host, id, token);
         }
-        let kubeconfig = endpoint::from_fields(&PediaClusterSpec {
-            apiserver: endpoint::decode("apiserver-advertise-url", data("apiserver-advertise-url")?)?,
+        let kubeconfig = endpoint::kubeconfig_from_fields(&PediaClusterSpec {
+            apiserver: endpoint::decode_base64_field(
+                "apiserver-advertise-url",
+                data("apiserver-advertise-url")?,
+            )?,
             ca_data: data("ca.crt")?.to_owned(),
             token_data: STANDARD.encode(token),
             ..PediaClusterSpec::default()
         })?;
-        endpoint::client(&kubeconfig).await.map_err(describe)
+        endpoint::client(&kubeconfig).await.map_err(error_message)
     };
-    let connection = |client, fallback, renew_after| Connection {
+    let connection = |client, fallback_client, renew_after| Connection {
         client,
-        fallback,
+        fallback_client,
         cluster_id: id.to_owned(),
         renew_after,
-        link: link_of(&cluster),
-        published_version: meta::resource_version(&secret).to_owned(),
+        link: link_type_of(&cluster),
+        published_secret_version: meta::resource_version(&secret).to_owned(),
     };
     if let Some(token) = token {
         return Ok(connection(client(token).await?, None, None));
     }
-    let published = client(endpoint::decode("token", data("token")?)?.trim()).await?;
+    let published_token_client =
+        client(endpoint::decode_base64_field("token", data("token")?)?.trim()).await?;
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": TOKEN_SECONDS},
     });
-    let issued = published
+    let issued = published_token_client
         .create_subresource(
             &SERVICE_ACCOUNTS,
             Some(READER_NAMESPACE),
-            READER,
+            READER_ACCOUNT,
             "token",
             &request,
         )
         .await;
-    let (client, fallback, renew_after) = match issued {
+    let (client, fallback_client, renew_after) = match issued {
         Ok(issued) => {
             let token = issued["status"]["token"].as_str().unwrap_or_default();
             // The server may have shortened the lifetime.
@@ -108,28 +113,28 @@ pub(crate) async fn connect(
             );
             (
                 client(token).await?,
-                Some(published),
+                Some(published_token_client),
                 lifetime.max(MIN_TOKEN_LIFETIME) * 3 / 4,
             )
         }
         Err(error) if error.is_forbidden() || error.is_not_found() => {
-            (published, None, PUBLISHED_TOKEN_RECONNECT)
+            (published_token_client, None, PUBLISHED_TOKEN_RECONNECT)
         }
-        Err(error) => return Err(describe(error)),
+        Err(error) => return Err(error_message(error)),
     };
-    Ok(connection(client, fallback, Some(renew_after)))
+    Ok(connection(client, fallback_client, Some(renew_after)))
 }
 
 /// Reads the features that a ManagedCluster's agent announces.
-fn link_of(cluster: &Value) -> Link {
+fn link_type_of(cluster: &Value) -> LinkType {
     let has = |feature: &str| machinery::json::items(&cluster["status"]["features"]).any(|it| it == feature);
     match (
         cluster["status"]["useSocket"] == true && has("keepalive"),
         has("metered"),
     ) {
-        (false, _) => Link::Unmonitored,
-        (true, false) => Link::Monitored,
-        (true, true) => Link::Metered,
+        (false, _) => LinkType::Unmonitored,
+        (true, false) => LinkType::Monitored,
+        (true, true) => LinkType::Metered,
     }
 }
 
@@ -143,21 +148,22 @@ pub(super) struct ReportedState {
     pub(super) version: String,
 }
 
-/// Reads the ManagedCluster, and the published credential if `uses_published`. This causes no traffic to the member.
+/// Reads the ManagedCluster, and the published credential if `uses_published_token`. This causes no traffic to the
+/// member.
 pub(super) async fn read_reported_state(
     host: &Client,
     member: &ManagedClusterRef,
     connection: &Connection,
-    uses_published: bool,
+    uses_published_token: bool,
 ) -> Result<ReportedState, k8s_client::Error> {
     let namespace = Some(member.namespace.as_str());
     let cluster = host.get(&MANAGED_CLUSTERS, namespace, &member.name).await?;
-    let is_replaced = uses_published
+    let is_replaced = uses_published_token
         && meta::resource_version(&host.get(&SECRETS, namespace, PUBLISHED_SECRET).await?)
-            != connection.published_version;
+            != connection.published_secret_version;
     Ok(ReportedState {
-        is_outdated: is_replaced || link_of(&cluster) != connection.link,
-        is_ready: connection.link != Link::Unmonitored && cluster["status"]["readyz"] == true,
+        is_outdated: is_replaced || link_type_of(&cluster) != connection.link,
+        is_ready: connection.link != LinkType::Unmonitored && cluster["status"]["readyz"] == true,
         version: machinery::json::text(&cluster["status"]["k8sVersion"]).to_owned(),
     })
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use catalog::Written;
+use catalog::WriteCounts;
 use kube_http::pki::expiry;
 use machinery::json::{items, text};
 use prometheus_client::metrics::counter::Counter;
@@ -18,10 +18,10 @@ pub struct Metrics {
     added: Counter,
     updated: Counter,
     deleted: Counter,
-    pub(super) failed: Counter,
-    pub(super) dropped: Counter,
-    durations: Histogram,
-    credentials: Family<[(&'static str, String); 2], Gauge>,
+    pub(super) storage_failures: Counter,
+    pub(super) unstorable_objects: Counter,
+    commit_durations: Histogram,
+    credential_expiry: Family<[(&'static str, String); 2], Gauge>,
 }
 
 impl Default for Metrics {
@@ -30,24 +30,26 @@ impl Default for Metrics {
             added: Counter::default(),
             updated: Counter::default(),
             deleted: Counter::default(),
-            failed: Counter::default(),
-            dropped: Counter::default(),
-            credentials: Family::default(),
-            durations: Histogram::new([0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 1.0, 1.5, 3.0, 5.0, 8.0, 15.0]),
+            storage_failures: Counter::default(),
+            unstorable_objects: Counter::default(),
+            credential_expiry: Family::default(),
+            commit_durations: Histogram::new([
+                0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 1.0, 1.5, 3.0, 5.0, 8.0, 15.0,
+            ]),
         }
     }
 }
 
 impl Metrics {
-    pub(super) fn count(&self, written: &Written, elapsed: Duration) {
+    pub(super) fn record_commit(&self, written: &WriteCounts, elapsed: Duration) {
         self.added.inc_by(written.added);
         self.updated.inc_by(written.updated);
         self.deleted.inc_by(written.deleted);
-        self.durations.observe(elapsed.as_secs_f64());
+        self.commit_durations.observe(elapsed.as_secs_f64());
     }
 
     /// Exports when the credentials in a PediaCluster's kubeconfig expire. Null removes them.
-    pub(super) fn set_credentials(&self, cluster: &str, kubeconfig: &Value) {
+    pub(super) fn set_credential_expiry(&self, cluster: &str, kubeconfig: &Value) {
         let entry = |list: &str, name: &Value| {
             items(&kubeconfig[list])
                 .find(|it| it["name"] == *name)
@@ -58,7 +60,7 @@ impl Metrics {
             &entry("users", &context["user"])["user"],
             &entry("clusters", &context["cluster"])["cluster"],
         );
-        let pem = |data: &Value| super::endpoint::decode("", text(data)).unwrap_or_default();
+        let pem = |data: &Value| super::endpoint::decode_base64_field("", text(data)).unwrap_or_default();
         for (credential, expires) in [
             ("token", expiry::token(text(&user["token"]))),
             (
@@ -72,9 +74,9 @@ impl Metrics {
                 ("credential", credential.to_owned()),
             ];
             if let Some(expires) = expires {
-                self.credentials.get_or_create(&labels).set(expires);
+                self.credential_expiry.get_or_create(&labels).set(expires);
             } else {
-                self.credentials.remove(&labels);
+                self.credential_expiry.remove(&labels);
             }
         }
     }
@@ -84,7 +86,7 @@ impl Metrics {
         registry.register(
             "tombolo_search_credential_expiration_timestamp_seconds",
             "When a credential of a PediaCluster expires",
-            self.credentials.clone(),
+            self.credential_expiry.clone(),
         );
         let registry = registry.sub_registry_with_prefix("clustersynchro_resourcesynchro");
         registry.register("resource_added", "Objects added to storage", self.added.clone());
@@ -101,17 +103,17 @@ impl Metrics {
         registry.register(
             "resource_failed",
             "Storage operations that failed and are retried",
-            self.failed.clone(),
+            self.storage_failures.clone(),
         );
         registry.register(
             "failed_resource",
             "Objects that cannot be stored",
-            self.dropped.clone(),
+            self.unstorable_objects.clone(),
         );
         registry.register(
             "storage_duration_seconds",
             "How long a batch took to commit",
-            self.durations.clone(),
+            self.commit_durations.clone(),
         );
     }
 }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use catalog::{Catalog, Cursor, Stream};
+use catalog::{Catalog, Cursor, ResourceStream};
 use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
 use k8s_client::controller::{Action, Context, Controller, Handle, Index, Next, Plan};
@@ -33,7 +33,7 @@ use tokio::task::JoinHandle;
 
 use self::cluster::{Cluster, Reporter};
 use self::endpoint::Endpoint;
-use self::report::{Report, Validation};
+use self::report::{SyncReport, Validation};
 use self::select::Selection;
 use crate::Config;
 
@@ -53,34 +53,34 @@ const REPORT_DELAY: Duration = Duration::from_millis(100);
 const MAINTENANCE_PERIOD: Duration = Duration::from_mins(1);
 
 /// State shared by all cluster tasks.
-struct Shared {
+struct SharedState {
     config: Config,
     catalog: Arc<dyn Catalog>,
     host: Client,
     env: Env,
     metrics: Metrics,
-    lists: Semaphore,
-    writing: Semaphore,
+    list_permits: Semaphore,
+    write_byte_permits: Semaphore,
     /// The most recently polled cursors. An idle stream uses them to detect that the database was restored from a
     /// backup.
-    cursors: watch::Sender<BTreeMap<Stream, Cursor>>,
+    cursors: watch::Sender<BTreeMap<ResourceStream, Cursor>>,
 }
 
-pub(crate) fn describe(error: impl std::error::Error + 'static) -> String {
+pub(crate) fn error_message(error: impl std::error::Error + 'static) -> String {
     runtime::Chain(&error).to_string()
 }
 
 struct ClusterTask {
     desired: (Endpoint, Selection),
-    report: watch::Receiver<Report>,
+    report: watch::Receiver<SyncReport>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
 struct Manager {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     clusters: Cache,
-    references: Cache,
+    cluster_sync_resources: Cache,
     secrets: Cache,
     running: Mutex<BTreeMap<String, ClusterTask>>,
     queue: Arc<Handle>,
@@ -96,11 +96,11 @@ pub fn run(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let clusters = context.informer(PEDIA_CLUSTERS, CacheOptions::default());
-        let references = context.informer(CLUSTER_SYNC_RESOURCES, CacheOptions::default());
+        let cluster_sync_resources = context.informer(CLUSTER_SYNC_RESOURCES, CacheOptions::default());
         let secrets = context.informer(SECRETS, CacheOptions::namespace(&config.namespace));
         let (by_reference, by_secret) = (
-            Index::new(&clusters, reference_of),
-            Index::new(&clusters, secrets_of),
+            Index::new(&clusters, referenced_sync_resources_names),
+            Index::new(&clusters, referenced_secret_names),
         );
         let referencing_clusters = |index: &Index<String>, object: &Value| {
             Vec::from_iter(index.keys(&[meta::name(object).to_owned()]))
@@ -108,22 +108,24 @@ pub fn run(
         let controller = Controller::new("pediacluster", &context)
             .workers(5)
             .reconciles(&clusters)
-            .watches(&references, |object| referencing_clusters(&by_reference, object))
+            .watches(&cluster_sync_resources, |object| {
+                referencing_clusters(&by_reference, object)
+            })
             .watches(&secrets, |object| referencing_clusters(&by_secret, object));
         let (host, env) = (context.client().clone(), context.env().clone());
         let manager = Manager {
-            shared: Arc::new(Shared {
+            shared: Arc::new(SharedState {
                 config,
                 catalog,
                 host,
                 env,
                 metrics,
-                lists: Semaphore::new(MAX_CONCURRENT_LISTS),
-                writing: Semaphore::new(MAX_IN_FLIGHT_BYTES as usize),
+                list_permits: Semaphore::new(MAX_CONCURRENT_LISTS),
+                write_byte_permits: Semaphore::new(MAX_IN_FLIGHT_BYTES as usize),
                 cursors: watch::Sender::default(),
             }),
             clusters: clusters.clone(),
-            references: references.clone(),
+            cluster_sync_resources: cluster_sync_resources.clone(),
             secrets: secrets.clone(),
             running: Mutex::default(),
             queue: Arc::new(controller.handle()),
@@ -143,14 +145,14 @@ pub fn run(
     })
 }
 
-fn reference_of(cluster: &Value) -> Vec<String> {
+fn referenced_sync_resources_names(cluster: &Value) -> Vec<String> {
     let spec = PediaCluster::view(cluster).spec();
     let named = Some(spec.sync_resources_ref_name()).filter(|name| !name.is_empty());
     let fleet_wide = spec.managed_cluster().is_present().then_some(FLEET_RESOURCES);
     named.into_iter().chain(fleet_wide).map(str::to_owned).collect()
 }
 
-pub(crate) fn secrets_of(cluster: &Value) -> Vec<String> {
+pub(crate) fn referenced_secret_names(cluster: &Value) -> Vec<String> {
     let from = PediaCluster::view(cluster).spec().authentication_from();
     let keys = [
         from.ca(),
@@ -189,7 +191,7 @@ impl Manager {
                 Err(error) => {
                     tracing::warn!(
                         cluster = name,
-                        error = describe(error),
+                        error = error_message(error),
                         "a deleted cluster was not purged"
                     );
                     Plan {
@@ -222,7 +224,7 @@ impl Manager {
             ..
         }) = self.running().get(name)
         {
-            self.shared.metrics.set_credentials(name, kubeconfig);
+            self.shared.metrics.set_credential_expiry(name, kubeconfig);
         }
         let status = report::status(
             &cluster,
@@ -244,7 +246,7 @@ impl Manager {
         let invalid = |problem: String| ("InvalidConfig", format!("invalid cluster config: {problem}"));
         let spec = PediaClusterSpec::deserialize(&cluster["spec"])
             .map_err(|_| invalid("spec.syncResources is required".to_owned()))?;
-        let endpoint = Endpoint::of(
+        let endpoint = Endpoint::from_spec(
             &spec,
             &|name| self.secrets.get(Some(&config.namespace), name),
             config,
@@ -254,20 +256,20 @@ impl Manager {
             && self
                 .running()
                 .get(meta::name(cluster))
-                .is_none_or(|running| running.desired.0 != endpoint)
+                .is_none_or(|running| !matches!(&running.desired, (current, _) if *current == endpoint))
         {
             endpoint::client(kubeconfig)
                 .await
-                .map_err(|error| invalid(describe(error)))?;
+                .map_err(|error| invalid(error_message(error)))?;
         }
         let name = &spec.sync_resources_ref_name;
         let entries = |name: &str| {
-            let object = self.references.get(None, name)?;
+            let object = self.cluster_sync_resources.get(None, name)?;
             let entries = ClusterSyncResources::view(&object).spec().sync_resources();
             Some(Vec::<SyncResources>::deserialize(entries.json()).unwrap_or_default())
         };
         let fleet_wide = entries(FLEET_RESOURCES).filter(|_| spec.managed_cluster.is_some());
-        let (referred, mut warning) = match entries(name) {
+        let (referenced_entries, mut warning) = match entries(name) {
             Some(referenced) => (referenced, String::new()),
             None if name.is_empty() => (Vec::new(), String::new()),
             None => (
@@ -279,14 +281,19 @@ impl Manager {
             "Warning: spec.syncAllCustomResources needs the feature gate AllowSyncAllCustomResources"
                 .clone_into(&mut warning);
         }
-        let selection = Selection::new(&spec, &referred, &fleet_wide.unwrap_or_default(), config.gates)
-            .map_err(|problem| ("InvalidSyncResources", problem))?;
+        let selection = Selection::new(
+            &spec,
+            &referenced_entries,
+            &fleet_wide.unwrap_or_default(),
+            config.gates,
+        )
+        .map_err(|problem| ("InvalidSyncResources", problem))?;
         Ok(((endpoint, selection), warning))
     }
 
     /// Starts or restarts the cluster's task, unless it already runs with the desired configuration. A restart is
     /// cheap: every resource resumes from its cursor.
-    async fn ensure_running(&self, cluster: &Value, desired: (Endpoint, Selection)) -> Report {
+    async fn ensure_running(&self, cluster: &Value, desired: (Endpoint, Selection)) -> SyncReport {
         let name = meta::name(cluster);
         if let Some(running) = self
             .running()
@@ -298,13 +305,14 @@ impl Manager {
         let last_report = self.stop_cluster(name).await.unwrap_or_default();
         let (sender, report) = watch::channel(last_report.clone());
         let stop = self.stop.child_token();
+        let (endpoint, selection) = desired.clone();
         let cluster_sync = Cluster {
             shared: self.shared.clone(),
             name: name.to_owned(),
-            endpoint: desired.0.clone(),
-            selection: desired.1.clone(),
-            reporter: Reporter(sender),
-            inherited: report::paused_resources(&cluster["status"]),
+            endpoint,
+            selection,
+            reporter: Reporter { sender },
+            inherited_resources: report::paused_resources(&cluster["status"]),
             stop: stop.clone(),
         };
         let (mut changes, queue, key) = (
@@ -333,8 +341,8 @@ impl Manager {
     }
 
     /// Stops a cluster's task and waits for its last write.
-    async fn stop_cluster(&self, name: &str) -> Option<Report> {
-        self.shared.metrics.set_credentials(name, &Value::Null);
+    async fn stop_cluster(&self, name: &str) -> Option<SyncReport> {
+        self.shared.metrics.set_credential_expiry(name, &Value::Null);
         let running = self.running().remove(name)?;
         running.stop.cancel();
         if let Err(error) = running.task.await {
@@ -346,7 +354,7 @@ impl Manager {
 
     async fn purge(&self, name: &str) -> Result<(), catalog::Error> {
         for (stream, _) in self.shared.catalog.streams(Some(name)).await? {
-            self.shared.catalog.remove(&stream).await?;
+            self.shared.catalog.remove_stream(&stream).await?;
         }
         Ok(())
     }
@@ -359,7 +367,9 @@ impl Manager {
                     .shared
                     .cursors
                     .send_modify(|cursors| *cursors = BTreeMap::from_iter(stored)),
-                Err(error) => tracing::debug!(error = describe(error), "the stored cursors cannot be read"),
+                Err(error) => {
+                    tracing::debug!(error = error_message(error), "the stored cursors cannot be read")
+                }
             }
         }
     }
@@ -376,7 +386,10 @@ impl Manager {
                 result = self.purge_orphans().await;
             }
             if let Err(error) = result.and(self.trim_history().await) {
-                tracing::warn!(error = describe(error), "the search database was not cleaned up");
+                tracing::warn!(
+                    error = error_message(error),
+                    "the search database was not cleaned up"
+                );
             }
             tokio::time::sleep(MAINTENANCE_PERIOD).await;
         }

@@ -5,44 +5,44 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use machinery::conditions;
 use query::Gvr;
-use search_api::{Extent, PediaClusterStatus, ResourceStatus, SyncCondition};
+use search_api::{PediaClusterStatus, ResourceStatus, SyncCondition, SyncDetails};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::select::{is_mistyped, qualified_name};
 
 /// The maximum length of a member's error message, in characters.
-const MESSAGE_LIMIT: usize = 512;
+const MAX_MESSAGE_CHARS: usize = 512;
 /// The maximum number of resources named in `ResourcesSynced`.
 const MAX_NAMED_RESOURCES: usize = 10;
 /// A longer list of the resources that are not synchronized is reported as `*`.
-const UNSYNCHRONIZED_BYTES: usize = 64 << 10;
+const MAX_UNSYNCHRONIZED_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Report {
+pub(super) struct SyncReport {
     pub(super) apiserver: String,
     pub(super) cluster_id: String,
     pub(super) version: String,
     /// The last health check's result; `None` before the first.
     pub(super) health: Option<Result<(), String>>,
     /// The selected resources; `None` before the first discovery.
-    pub(super) resources: Option<BTreeMap<Gvr, Resource>>,
-    pub(super) missing: Vec<String>,
+    pub(super) resources: Option<BTreeMap<Gvr, ResourceReport>>,
+    pub(super) unserved_resources: Vec<String>,
     /// The names and patterns in filters that match nothing.
-    pub(super) unmatched: Vec<String>,
+    pub(super) unmatched_patterns: Vec<String>,
     pub(super) unsynchronized: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Resource {
+pub(super) struct ResourceReport {
     pub(super) kind: String,
     pub(super) namespaced: bool,
-    pub(super) state: State,
-    pub(super) extent: Extent,
+    pub(super) state: SyncState,
+    pub(super) details: SyncDetails,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum SyncState {
     Pending,
     Listing,
     Watching,
@@ -52,7 +52,7 @@ pub(super) enum State {
     StorageFailed(String),
 }
 
-impl State {
+impl SyncState {
     /// Status, reason and message, in Clusterpedia's spelling.
     fn condition_fields(&self) -> (&'static str, &'static str, &str) {
         match self {
@@ -73,13 +73,13 @@ pub(super) fn status(
     cluster: &Value,
     shard: &str,
     validation: &Validation,
-    report: Option<&Report>,
+    report: Option<&SyncReport>,
     now: Timestamp,
 ) -> Value {
     let old = &cluster["status"];
     let mut status = if old.is_object() { old.clone() } else { json!({}) };
     status["shardingName"] = json!(shard);
-    let empty_report = Report::default();
+    let empty_report = SyncReport::default();
     let observed = report.unwrap_or(&empty_report);
     for (field, value) in [
         ("apiserver", &observed.apiserver),
@@ -92,13 +92,15 @@ pub(super) fn status(
     }
     if observed.resources.is_some() {
         status["unmatched"] = json!(truncate_message(
-            &[&observed.missing[..], &observed.unmatched].concat().join(",")
+            &[&observed.unserved_resources[..], &observed.unmatched_patterns]
+                .concat()
+                .join(",")
         ));
-        let names = observed.unsynchronized.join(" ");
-        status["unsynchronizedResources"] = json!(if names.len() > UNSYNCHRONIZED_BYTES {
+        let resource_names = observed.unsynchronized.join(" ");
+        status["unsynchronizedResources"] = json!(if resource_names.len() > MAX_UNSYNCHRONIZED_BYTES {
             "*"
         } else {
-            &names
+            &resource_names
         });
     }
     // Stored objects stay searchable while the cluster is unreachable.
@@ -106,7 +108,7 @@ pub(super) fn status(
         .resources
         .clone()
         .unwrap_or_else(|| paused_resources(old));
-    status["syncResources"] = groups(&resources, old, now);
+    status["syncResources"] = group_statuses(&resources, old, now);
     let mut merged = PediaClusterStatus::view(old).conditions().as_slice().to_vec();
     merged.retain(|condition| condition["type"] != "ClusterSynchroInitialized");
     for (kind, condition_status, reason, message) in condition_states(validation, report, &resources) {
@@ -121,23 +123,30 @@ pub(super) fn status(
 }
 
 fn truncate_message(message: &str) -> String {
-    message.chars().take(MESSAGE_LIMIT).collect()
+    message.chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
+/// A condition's type, status, reason and message.
 type ConditionState = (&'static str, &'static str, &'static str, String);
 
 fn condition_states(
     validation: &Validation,
-    report: Option<&Report>,
-    resources: &BTreeMap<Gvr, Resource>,
+    report: Option<&SyncReport>,
+    resources: &BTreeMap<Gvr, ResourceReport>,
 ) -> [ConditionState; 5] {
     let validated = match validation {
         Ok(warning) => ("Validated", "True", "Validated", warning.clone()),
         Err((reason, message)) => ("Validated", "False", *reason, message.clone()),
     };
+    let (_, _, validation_reason, validation_message) = &validated;
     let health = report.and_then(|report| report.health.as_ref());
     let running = match (report.map(|report| report.resources.is_some()), health) {
-        (None, _) => ("SynchroRunning", "False", validated.2, validated.3.clone()),
+        (None, _) => (
+            "SynchroRunning",
+            "False",
+            *validation_reason,
+            validation_message.clone(),
+        ),
         (Some(true), _) => ("SynchroRunning", "True", "Running", String::new()),
         (Some(false), Some(Err(error))) => ("SynchroRunning", "False", "InitialFailed", error.clone()),
         (Some(false), _) => ("SynchroRunning", "False", "WaitInit", String::new()),
@@ -154,7 +163,7 @@ fn condition_states(
     };
     let ready = match [&validated, &running, &healthy]
         .into_iter()
-        .find(|condition| condition.1 != "True")
+        .find(|(_, status, ..)| *status != "True")
     {
         None => ("Ready", "True", "Ready", String::new()),
         Some((kind, status, reason, _)) => (
@@ -164,68 +173,85 @@ fn condition_states(
             format!("{kind} condition is {status}, reason is {reason}"),
         ),
     };
-    let synced = match report.filter(|_| ready.1 == "True") {
+    let synced = match report.filter(|_| matches!(ready, (_, "True", ..))) {
         // Other resources are synchronized, but clients that wait for this condition must see that the sync is
         // incomplete.
-        Some(_) if !validated.3.is_empty() => ("ResourcesSynced", "False", "Incomplete", validated.3.clone()),
-        Some(report) => synced_condition(resources, &report.missing),
+        Some(_) if !validation_message.is_empty() => (
+            "ResourcesSynced",
+            "False",
+            "Incomplete",
+            validation_message.clone(),
+        ),
+        Some(report) => synced_condition(resources, &report.unserved_resources),
         None => ("ResourcesSynced", "False", "NotReady", String::new()),
     };
     [validated, running, healthy, synced, ready]
 }
 
-fn synced_condition(resources: &BTreeMap<Gvr, Resource>, missing: &[String]) -> ConditionState {
-    let join_names = |names: &[String]| names[..names.len().min(MAX_NAMED_RESOURCES)].join(", ");
+fn synced_condition(
+    resources: &BTreeMap<Gvr, ResourceReport>,
+    unserved_resources: &[String],
+) -> ConditionState {
+    let join_names = |resource_names: &[String]| {
+        resource_names[..resource_names.len().min(MAX_NAMED_RESOURCES)].join(", ")
+    };
     let failed = resources
         .iter()
-        .filter(|(_, it)| matches!(it.state, State::Failed(_) | State::StorageFailed(_)));
-    let names: Vec<String> = failed
+        .filter(|(_, it)| matches!(it.state, SyncState::Failed(_) | SyncState::StorageFailed(_)));
+    let resource_names: Vec<String> = failed
         .clone()
         .map(|(gvr, _)| qualified_name(&gvr.resource, &gvr.group))
         .collect();
-    let unknown: Vec<String> = missing.iter().filter(|name| is_mistyped(name)).cloned().collect();
+    let mistyped_names: Vec<String> = unserved_resources
+        .iter()
+        .filter(|name| is_mistyped(name))
+        .cloned()
+        .collect();
     let unstored = resources.iter().flat_map(|(gvr, resource)| {
         let name = |object| format!("{} {object}", qualified_name(&gvr.resource, &gvr.group));
-        resource.extent.unstored_objects.iter().map(name)
+        resource.details.unstored_objects.iter().map(name)
     });
     let unstored: Vec<String> = unstored.collect();
     let (status, reason, message) = match failed.map(|(_, it)| it.state.condition_fields()).next() {
         Some((_, reason, message)) => (
             "False",
             reason,
-            format!("not synchronized: {}; the first: {message}", join_names(&names)),
+            format!(
+                "not synchronized: {}; first error: {message}",
+                join_names(&resource_names)
+            ),
         ),
-        None if resources.values().any(|it| it.state != State::Watching) => {
+        None if resources.values().any(|it| it.state != SyncState::Watching) => {
             ("False", "Listing", String::new())
         }
         None if !unstored.is_empty() => (
             "False",
             "ObjectsNotStored",
             format!(
-                "too large, nested deeper than 128 levels, or with an invalid name or UID: {}",
+                "objects not stored (too large, nested deeper than 128 levels, or invalid name or UID): {}",
                 join_names(&unstored)
             ),
         ),
-        None if !unknown.is_empty() => (
+        None if !mistyped_names.is_empty() => (
             "False",
             "UnknownResource",
             format!(
-                "not a resource of Kubernetes: {}; the core group is \"\", and a group has no version",
-                join_names(&unknown)
+                "unknown Kubernetes resources: {}; write the core group as \"\", and a group without its version",
+                join_names(&mistyped_names)
             ),
         ),
-        None if missing.is_empty() => ("True", "Synced", String::new()),
+        None if unserved_resources.is_empty() => ("True", "Synced", String::new()),
         None => (
             "True",
             "Synced",
-            format!("not served by the cluster: {}", join_names(missing)),
+            format!("not served by the cluster: {}", join_names(unserved_resources)),
         ),
     };
     ("ResourcesSynced", status, reason, message)
 }
 
 /// The resources of a status, each with its sync condition.
-pub(crate) fn entries(status: &Value) -> impl Iterator<Item = (Gvr, &Value, &Value)> {
+pub(crate) fn resource_sync_conditions(status: &Value) -> impl Iterator<Item = (Gvr, &Value, &Value)> {
     let groups = PediaClusterStatus::view(status).sync_resources().iter();
     groups.flat_map(|group| {
         group.resources().iter().flat_map(move |resource| {
@@ -241,23 +267,23 @@ pub(crate) fn entries(status: &Value) -> impl Iterator<Item = (Gvr, &Value, &Val
     })
 }
 
-pub(super) fn paused_resources(status: &Value) -> BTreeMap<Gvr, Resource> {
-    let paused = |resource: &Value, condition: &Value| Resource {
+pub(super) fn paused_resources(status: &Value) -> BTreeMap<Gvr, ResourceReport> {
+    let paused = |resource: &Value, condition: &Value| ResourceReport {
         kind: ResourceStatus::view(resource).kind().to_owned(),
         namespaced: ResourceStatus::view(resource).namespaced(),
-        state: State::Paused,
-        extent: Extent::deserialize(condition).unwrap_or_default(),
+        state: SyncState::Paused,
+        details: SyncDetails::deserialize(condition).unwrap_or_default(),
     };
-    entries(status)
+    resource_sync_conditions(status)
         .map(|(gvr, resource, condition)| (gvr, paused(resource, condition)))
         .collect()
 }
 
-fn groups(resources: &BTreeMap<Gvr, Resource>, old: &Value, now: Timestamp) -> Value {
-    let old: BTreeMap<Gvr, _> = entries(old)
+fn group_statuses(resources: &BTreeMap<Gvr, ResourceReport>, old: &Value, now: Timestamp) -> Value {
+    let old: BTreeMap<Gvr, _> = resource_sync_conditions(old)
         .map(|(gvr, _, condition)| (gvr, SyncCondition::view(condition)))
         .collect();
-    let mut groups: BTreeMap<&str, BTreeMap<&str, (&Resource, Vec<Value>)>> = BTreeMap::new();
+    let mut groups: BTreeMap<&str, BTreeMap<&str, (&ResourceReport, Vec<Value>)>> = BTreeMap::new();
     for (gvr, resource) in resources {
         let (status, reason, message) = resource.state.condition_fields();
         let since = old
@@ -268,23 +294,20 @@ fn groups(resources: &BTreeMap<Gvr, Resource>, old: &Value, now: Timestamp) -> V
             "version": gvr.version, "storageVersion": gvr.version, "status": status,
             "lastTransitionTime": since.unwrap_or_else(|| conditions::time(now).into()),
         });
-        for (field, value) in json!(resource.extent).as_object().into_iter().flatten() {
+        for (field, value) in json!(resource.details).as_object().into_iter().flatten() {
             condition[field] = value.clone();
         }
         if !reason.is_empty() {
             (condition["reason"], condition["message"]) = (json!(reason), json!(truncate_message(message)));
         }
-        if resource.state == State::Listing {
+        if resource.state == SyncState::Listing {
             condition["initialListPhase"] = json!(true);
         }
         let group = groups.entry(&gvr.group).or_default();
-        group
-            .entry(&gvr.resource)
-            .or_insert((resource, Vec::new()))
-            .1
-            .push(condition);
+        let (_, conditions) = group.entry(&gvr.resource).or_insert((resource, Vec::new()));
+        conditions.push(condition);
     }
-    let resource = |(name, (resource, conditions)): (&str, (&Resource, Vec<Value>))| json!({"name": name, "kind": resource.kind, "namespaced": resource.namespaced, "syncConditions": conditions});
+    let resource = |(name, (resource, conditions)): (&str, (&ResourceReport, Vec<Value>))| json!({"name": name, "kind": resource.kind, "namespaced": resource.namespaced, "syncConditions": conditions});
     groups.into_iter().map(|(group, by_name)| json!({"group": group, "resources": by_name.into_iter().map(resource).collect::<Value>()})).collect()
 }
 
@@ -292,23 +315,23 @@ fn groups(resources: &BTreeMap<Gvr, Resource>, old: &Value, now: Timestamp) -> V
 mod tests {
     use super::*;
 
-    fn report(health: Result<(), &str>, state: Option<State>) -> Report {
+    fn report(health: Result<(), &str>, state: Option<SyncState>) -> SyncReport {
         let pods = Gvr {
             group: String::new(),
             version: "v1".into(),
             resource: "pods".into(),
         };
-        let resource = |state| Resource {
+        let resource = |state| ResourceReport {
             kind: "Pod".into(),
             namespaced: true,
             state,
-            extent: Extent::default(),
+            details: SyncDetails::default(),
         };
         let resources = state.map(|state| [(pods, resource(state))].into());
-        Report {
+        SyncReport {
             health: Some(health.map_err(str::to_owned)),
             resources,
-            ..Report::default()
+            ..SyncReport::default()
         }
     }
 
@@ -326,7 +349,7 @@ mod tests {
         for (report, expected) in [
             (None, "InvalidConfig InvalidConfig MonitorStop NotReady NotReady"),
             (
-                Some(Report::default()),
+                Some(SyncReport::default()),
                 "Validated WaitInit MonitorStop NotReady NotReady",
             ),
             (
@@ -334,19 +357,19 @@ mod tests {
                 "Validated InitialFailed NotReachable NotReady NotReady",
             ),
             (
-                Some(report(Err("down"), Some(State::Paused))),
+                Some(report(Err("down"), Some(SyncState::Paused))),
                 "Validated Running NotReachable NotReady NotReady",
             ),
             (
-                Some(report(Ok(()), Some(State::Listing))),
+                Some(report(Ok(()), Some(SyncState::Listing))),
                 "Validated Running Healthy Listing Ready",
             ),
             (
-                Some(report(Ok(()), Some(State::Failed("403".into())))),
+                Some(report(Ok(()), Some(SyncState::Failed("403".into())))),
                 "Validated Running Healthy ResourceWatchFailed Ready",
             ),
             (
-                Some(report(Ok(()), Some(State::Watching))),
+                Some(report(Ok(()), Some(SyncState::Watching))),
                 "Validated Running Healthy Synced Ready",
             ),
         ] {
@@ -378,7 +401,7 @@ mod tests {
 
     #[test]
     fn an_unsatisfiable_selection_is_not_synced() {
-        for (warning, missing, expected) in [
+        for (warning, unserved_resources, expected) in [
             ("Warning: not found", "", "Incomplete"),
             ("", "deploymnets.apps", "UnknownResource"),
             ("", "pods.core", "UnknownResource"),
@@ -387,9 +410,12 @@ mod tests {
             ("", "cronjobs.batch", "Synced"),
             ("", "widgets.example.com", "Synced"),
         ] {
-            let report = Report {
-                missing: missing.split_terminator(' ').map(str::to_owned).collect(),
-                ..report(Ok(()), Some(State::Watching))
+            let report = SyncReport {
+                unserved_resources: unserved_resources
+                    .split_terminator(' ')
+                    .map(str::to_owned)
+                    .collect(),
+                ..report(Ok(()), Some(SyncState::Watching))
             };
             let status = status(
                 &json!({}),
@@ -401,14 +427,14 @@ mod tests {
             assert_eq!(
                 reasons(&status),
                 format!("Validated Running Healthy {expected} Ready"),
-                "{missing}"
+                "{unserved_resources}"
             );
         }
     }
 
     #[test]
     fn an_unreachable_cluster_keeps_its_resources_after_a_restart() {
-        let plan = |old, report: Report| {
+        let plan = |old, report: SyncReport| {
             status(
                 &json!({"status": old}),
                 "",
@@ -418,10 +444,10 @@ mod tests {
             )
         };
         let status = plan(
-            plan(Value::Null, report(Ok(()), Some(State::Watching))),
+            plan(Value::Null, report(Ok(()), Some(SyncState::Watching))),
             report(Err("down"), None),
         );
-        let resource_reasons: Vec<_> = entries(&status)
+        let resource_reasons: Vec<_> = resource_sync_conditions(&status)
             .map(|(gvr, _, condition)| (gvr.resource, condition["reason"].clone()))
             .collect();
         assert_eq!(resource_reasons, [("pods".to_owned(), json!("Pause"))]);

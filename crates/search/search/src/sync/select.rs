@@ -9,11 +9,11 @@ use query::Gvr;
 use query::selection::{includes, is_excluded, matches_name};
 use search_api::{FLEET_RESOURCES, PediaClusterSpec, SyncResources};
 
-use super::filter::Filter;
+use super::filter::ObjectFilter;
 use crate::Gates;
 
 /// The number of versions of a custom resource that are synchronized if none is named.
-const DEFAULT_VERSIONS: usize = 3;
+const DEFAULT_VERSION_COUNT: usize = 3;
 /// The group that held Ingresses and workloads until Kubernetes 1.22.
 const LEGACY_GROUP: &str = "extensions";
 
@@ -32,11 +32,11 @@ pub(crate) fn canonical_resource(gvr: &Gvr) -> (&str, &str) {
 /// A PediaCluster's `syncResources` with the referenced ClusterSyncResources, validated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Selection {
-    entries: Vec<(SyncResources, Filter)>,
+    entries: Vec<(SyncResources, ObjectFilter)>,
     /// The entries that are for all members of the fleet.
     fleet_wide: Vec<SyncResources>,
     /// The rules for every custom resource that no entry names.
-    custom: Option<Filter>,
+    custom_resource_filter: Option<ObjectFilter>,
     ignore_leases: bool,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Selection {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SyncTarget {
     pub(super) resource: ApiResource,
-    pub(super) filter: Filter,
+    pub(super) filter: ObjectFilter,
     /// Whether the resource is selected for all members of the fleet.
     pub(super) is_fleet_wide: bool,
 }
@@ -62,12 +62,12 @@ impl SyncTarget {
 
 /// A selection resolved against one cluster's discovery.
 #[derive(Debug, Default)]
-pub(super) struct Selected {
+pub(super) struct ResolvedSelection {
     pub(super) targets: BTreeMap<Gvr, SyncTarget>,
     /// Resources that are requested but not served, as `resource.group`.
-    pub(super) missing: Vec<String>,
+    pub(super) unserved_resources: Vec<String>,
     /// The entries of `excludeResources` that exclude nothing.
-    pub(super) unmatched: Vec<String>,
+    pub(super) unmatched_patterns: Vec<String>,
     /// Resources that are served but not selected, as `resource.group`.
     pub(super) unsynchronized: BTreeSet<String>,
 }
@@ -76,7 +76,7 @@ impl Selection {
     /// Validates the entries. The error names the entry and the field that is invalid.
     pub(super) fn new(
         spec: &PediaClusterSpec,
-        referred: &[SyncResources],
+        referenced_entries: &[SyncResources],
         fleet_wide: &[SyncResources],
         gates: Gates,
     ) -> Result<Self, String> {
@@ -84,7 +84,7 @@ impl Selection {
         let fleet_path = format!("ClusterSyncResources {FLEET_RESOURCES} spec.syncResources");
         for (list, path) in [
             (&spec.sync_resources[..], "spec.syncResources"),
-            (referred, "ClusterSyncResources spec.syncResources"),
+            (referenced_entries, "ClusterSyncResources spec.syncResources"),
             (fleet_wide, &fleet_path),
         ] {
             for (index, entry) in list.iter().enumerate() {
@@ -93,14 +93,14 @@ impl Selection {
                         "{path}[{index}].group \"*\" needs the feature gate AllowSyncAllResources"
                     ));
                 }
-                let filter = Filter::new(entry, spec.sync_secret_values, gates);
+                let filter = ObjectFilter::new(entry, spec.sync_secret_values, gates);
                 entries.push((
                     entry.clone(),
                     filter.map_err(|problem| format!("{path}[{index}].{problem}"))?,
                 ));
             }
         }
-        let plain = Filter::new(&SyncResources::default(), spec.sync_secret_values, gates)?;
+        let default_filter = ObjectFilter::new(&SyncResources::default(), spec.sync_secret_values, gates)?;
         if entries
             .iter()
             .any(|(entry, _)| !entry.events_involved_resources.is_empty())
@@ -109,23 +109,23 @@ impl Selection {
                 resources: vec!["events".to_owned()],
                 ..SyncResources::default()
             };
-            entries.push((events, plain.clone()));
+            entries.push((events, default_filter.clone()));
         }
         Ok(Self {
             entries,
             fleet_wide: fleet_wide.to_vec(),
-            custom: (spec.sync_all_custom_resources && gates.allow_sync_all_custom_resources)
-                .then_some(plain),
+            custom_resource_filter: (spec.sync_all_custom_resources && gates.allow_sync_all_custom_resources)
+                .then_some(default_filter),
             ignore_leases: gates.ignore_sync_lease,
         })
     }
 
     /// Whether new resources in the cluster can change what is selected.
     pub(super) fn has_wildcards(&self) -> bool {
-        let has_wildcard = |(entry, _): &(SyncResources, Filter)| {
+        let has_wildcard = |(entry, _): &(SyncResources, ObjectFilter)| {
             entry.group == "*" || entry.resources.iter().any(|name| name == "*")
         };
-        self.custom.is_some() || self.entries.iter().any(has_wildcard)
+        self.custom_resource_filter.is_some() || self.entries.iter().any(has_wildcard)
     }
 
     pub(super) fn has_fleet_wide(&self) -> bool {
@@ -154,7 +154,7 @@ impl Selection {
 
     /// Selects among the resources that a cluster serves, preferred versions first. The first entry that matches a
     /// resource decides.
-    pub(super) fn select(&self, served: &[Discovered]) -> Selected {
+    pub(super) fn select(&self, served: &[Discovered]) -> ResolvedSelection {
         let mut resources: BTreeMap<(&str, &str), Vec<&ApiResource>> = BTreeMap::new();
         for discovered in served {
             let key = (&*discovered.resource.group, &*discovered.resource.plural);
@@ -166,18 +166,19 @@ impl Selection {
             }
         }
         // An old cluster also serves these objects in their current group, and would otherwise have each twice.
-        let is_moved = |resource: &ApiResource| {
+        let is_legacy_duplicate = |resource: &ApiResource| {
             resource.group == LEGACY_GROUP
                 && resources
                     .keys()
                     .any(|key| *key == canonical_resource(&gvr(resource)))
         };
-        let mut selected = Selected::default();
+        let mut selected = ResolvedSelection::default();
         let all_versions = ["*".to_owned()];
         for served_versions in resources.values() {
             let mut chosen = Vec::new();
             for (entry, filter) in self.entries.iter().filter(|(entry, _)| {
-                selects(entry, served_versions[0]) && !(entry.group == "*" && is_moved(served_versions[0]))
+                selects(entry, served_versions[0])
+                    && !(entry.group == "*" && is_legacy_duplicate(served_versions[0]))
             }) {
                 let requested = if entry.group == "*" {
                     &all_versions[..]
@@ -190,7 +191,7 @@ impl Selection {
                         .map(|resource| (resource, filter)),
                 );
             }
-            if let Some(filter) = self.custom.as_ref().filter(|_| {
+            if let Some(filter) = self.custom_resource_filter.as_ref().filter(|_| {
                 !is_built_in_group(&served_versions[0].group) && served_versions[0].group != LEGACY_GROUP
             }) {
                 chosen.extend(served_versions.iter().map(|resource| (*resource, filter)));
@@ -209,9 +210,11 @@ impl Selection {
                 let mut targets = selected.targets.values();
                 targets.any(|it| it.resource.group == entry.group && matches_name(&it.resource, name))
             };
-            let missing = entry.resources.iter().filter(|name| !is_found(name));
-            let missing: Vec<String> = missing.map(|name| qualified_name(name, &entry.group)).collect();
-            selected.missing.extend(missing);
+            let unserved_resources = entry.resources.iter().filter(|name| !is_found(name));
+            let unserved_resources: Vec<String> = unserved_resources
+                .map(|name| qualified_name(name, &entry.group))
+                .collect();
+            selected.unserved_resources.extend(unserved_resources);
         }
         for (entry, _) in &self.entries {
             let listed = || {
@@ -225,7 +228,7 @@ impl Selection {
                 .iter()
                 .filter(|name| !listed().any(|it| is_excluded(it, name)));
             selected
-                .unmatched
+                .unmatched_patterns
                 .extend(unused_exclusions.map(|name| format!("excludeResources={name}")));
         }
         selected.unsynchronized = served
@@ -297,7 +300,7 @@ fn versions_to_sync<'a>(served: &[&'a ApiResource], requested: &[String]) -> Vec
         return served.filter(is_known).take(1).collect();
     }
     if requested.is_empty() {
-        return served.take(DEFAULT_VERSIONS).collect();
+        return served.take(DEFAULT_VERSION_COUNT).collect();
     }
     served
         .filter(|resource| {
@@ -330,7 +333,7 @@ mod tests {
         versions.split(',').map(discovered).collect()
     }
 
-    fn select(spec: Value, gates: &str, served: &[Discovered]) -> Result<Selected, String> {
+    fn select(spec: Value, gates: &str, served: &[Discovered]) -> Result<ResolvedSelection, String> {
         let selection = Selection::new(
             &serde_json::from_value(spec).unwrap(),
             &[],
@@ -342,7 +345,7 @@ mod tests {
 
     #[test]
     fn chooses_versions_as_clusterpedia_does() {
-        const FIVE: &str = "v1,v1beta2,v1beta1,v1alpha2,v1alpha1";
+        const FIVE_VERSIONS: &str = "v1,v1beta2,v1beta1,v1alpha2,v1alpha1";
         for (group, requested, offered, expected) in [
             ("apps", "v1", "v1", "v1"),
             ("apps", "v1beta1", "v1,v1beta2,v1beta1", "v1"),
@@ -352,18 +355,18 @@ mod tests {
             ("apps", "", "v2", ""),
             ("apps", "", "v2,v1alpha2", ""),
             ("test.io", "", "v1beta2,v1beta1", "v1beta1,v1beta2"),
-            ("test.io", "", FIVE, "v1,v1beta1,v1beta2"),
-            ("test.io", "v1beta2", FIVE, "v1beta2"),
-            ("test.io", "v1beta2,v1alpha2", FIVE, "v1alpha2,v1beta2"),
-            ("test.io", "v2beta1,v1alpha2", FIVE, "v1alpha2"),
-            ("test.io", "v2beta1", FIVE, ""),
+            ("test.io", "", FIVE_VERSIONS, "v1,v1beta1,v1beta2"),
+            ("test.io", "v1beta2", FIVE_VERSIONS, "v1beta2"),
+            ("test.io", "v1beta2,v1alpha2", FIVE_VERSIONS, "v1alpha2,v1beta2"),
+            ("test.io", "v2beta1,v1alpha2", FIVE_VERSIONS, "v1alpha2"),
+            ("test.io", "v2beta1", FIVE_VERSIONS, ""),
         ] {
             let requested: Vec<&str> = requested.split_terminator(',').collect();
             let spec = json!({"syncResources": [{"group": group, "resources": ["Deployment"], "versions": requested}]});
             let selected = select(spec, "", &served(group, "deployments", "Deployment", offered)).unwrap();
             let versions: Vec<&str> = selected.targets.keys().map(|gvr| gvr.version.as_str()).collect();
             assert_eq!(versions.join(","), expected, "{group} {requested:?} of {offered}");
-            assert_eq!(selected.missing.is_empty(), !expected.is_empty());
+            assert_eq!(selected.unserved_resources.is_empty(), !expected.is_empty());
         }
     }
 

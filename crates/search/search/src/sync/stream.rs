@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use catalog::{Batch, Change, Cursor, Observed, Phase, Record, Stream};
+use catalog::{Batch, Change, Cursor, HistoryContext, ObjectRecord, ResourceStream, SyncPhase};
 use clock::Backoff;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use k8s_client::{CancellationToken, Client, ListOptions, ObjectKey, WatchEvent, WatchOptions};
@@ -22,15 +22,16 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::cluster::Reporter;
-use super::health::Link;
-use super::report::State;
+use super::health::LinkType;
+use super::report::SyncState;
 use super::select::SyncTarget;
-use super::{MAX_IN_FLIGHT_BYTES, Shared, describe, verify};
+use super::{MAX_IN_FLIGHT_BYTES, SharedState, error_message, verify};
 
 /// The size limit of a list page. A larger page is requested again with fewer objects.
 pub(super) const PAGE_BYTES: usize = 32 << 20;
-/// The maximum number of watch events, and of bytes, per transaction.
-const BATCH: (usize, usize) = (500, 4 << 20);
+/// The maximum number of watch events per transaction.
+const MAX_BATCH_EVENTS: usize = 500;
+const MAX_BATCH_BYTES: usize = 4 << 20;
 /// Keys read at once in a sweep.
 const SWEEP_PAGE_SIZE: usize = 2_000;
 /// After this many broken watches in a row, bookmarks are used: a load balancer in the member may close idle
@@ -41,7 +42,7 @@ const BOOKMARK_PERIOD: Duration = Duration::from_mins(5);
 /// The backoff resets after this many health periods without a failure.
 const BACKOFF_RESET_PERIODS: u32 = 24;
 /// The fingerprint of a stream with objects that cannot be stored.
-const INCOMPLETE: &str = "incomplete";
+const INCOMPLETE_FINGERPRINT: &str = "incomplete";
 
 enum Failure {
     Stopped,
@@ -56,36 +57,36 @@ impl From<catalog::Error> for Failure {
 }
 
 pub(super) struct Syncer {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedState>,
     pub(super) reporter: Reporter,
     pub(super) client: Client,
     /// Swapped with `client` after a 403.
-    pub(super) fallback: Option<Client>,
-    pub(super) stream: Stream,
+    pub(super) fallback_client: Option<Client>,
+    pub(super) stream: ResourceStream,
     pub(super) target: SyncTarget,
     /// The filter's fingerprint.
     pub(super) fingerprint: String,
     /// For each of [`SyncTarget::namespaces`], the resourceVersion that the stored objects are complete up to. Missing
     /// versions force a relist.
-    pub(super) versions: Vec<String>,
+    pub(super) resource_versions: Vec<String>,
     /// The cursor that the next write continues from.
-    pub(super) stored: Option<Cursor>,
+    pub(super) stored_cursor: Option<Cursor>,
     /// Whether this syncer has committed a batch.
     pub(super) has_written: bool,
-    /// Whether `versions` come from a watch that ran until this syncer started.
+    /// Whether `resource_versions` come from a watch that ran until this syncer started.
     pub(super) is_verified: bool,
     /// Set when an object has another kind than discovery reported, because its CRD was recreated.
     pub(super) needs_discovery: Arc<AtomicBool>,
-    pub(super) link: Link,
+    pub(super) link: LinkType,
     /// Set when a failure calls for a health check of the cluster.
-    pub(super) is_suspect: Arc<AtomicBool>,
+    pub(super) needs_health_check: Arc<AtomicBool>,
     /// The number of broken watches since a watch without bookmarks last ended normally.
     pub(super) broken_watches: u32,
     /// The objects that exist and cannot be stored.
     pub(super) unstored: BTreeSet<ObjectKey>,
     pub(super) page_size: u32,
     /// Limits the cluster's concurrent lists.
-    pub(super) lists: Arc<Semaphore>,
+    pub(super) list_permits: Arc<Semaphore>,
     /// Never interrupts a write, so nothing is committed after [`Syncer::run`] has returned.
     pub(super) stop: CancellationToken,
 }
@@ -94,16 +95,16 @@ impl Syncer {
     pub(super) async fn run(mut self) {
         let period = self.shared.config.health_period;
         let mut backoff = Backoff::new(period / 6, period * 6 * self.link.interval_multiplier());
-        let mut has_switched = false;
+        let mut is_trying_fallback = false;
         loop {
             let started_at = Instant::now();
             let result = self.synchronize().await;
             let is_forbidden = matches!(&result, Err(Failure::Member(error)) if error.is_forbidden());
-            has_switched &= is_forbidden;
-            if let Some(fallback) = self.fallback.as_mut().filter(|_| is_forbidden) {
-                std::mem::swap(&mut self.client, fallback);
-                has_switched = !has_switched;
-                if has_switched {
+            is_trying_fallback &= is_forbidden;
+            if let Some(fallback_client) = self.fallback_client.as_mut().filter(|_| is_forbidden) {
+                std::mem::swap(&mut self.client, fallback_client);
+                is_trying_fallback = !is_trying_fallback;
+                if is_trying_fallback {
                     continue;
                 }
             }
@@ -112,26 +113,26 @@ impl Syncer {
                 Ok(()) => {}
                 Err(Failure::Stopped) => return,
                 Err(Failure::Storage(error @ catalog::Error::Diverged)) => {
-                    tracing::warn!(cluster = self.stream.cluster, resource = self.stream.gvr.resource, %error, "listing again");
-                    self.versions.clear();
-                    self.set_state(State::Listing);
+                    tracing::warn!(cluster = self.stream.cluster, resource = self.stream.gvr.resource, %error, "the stored cursor has changed, relisting");
+                    self.resource_versions.clear();
+                    self.set_state(SyncState::Listing);
                 }
                 Err(Failure::Storage(error)) => {
-                    self.shared.metrics.failed.inc();
-                    self.set_state(State::StorageFailed(describe(error)));
+                    self.shared.metrics.storage_failures.inc();
+                    self.set_state(SyncState::StorageFailed(error_message(error)));
                 }
                 Err(Failure::Member(error)) => {
-                    self.versions.clear();
+                    self.resource_versions.clear();
                     if !error.is_forbidden() && !error.is_not_found() {
-                        self.is_suspect.store(true, Ordering::Relaxed);
+                        self.needs_health_check.store(true, Ordering::Relaxed);
                     }
                     if error.is_too_large() {
                         self.page_size = (self.page_size / 4).max(1);
                     }
                     self.set_state(if error.is_expired() {
-                        State::Listing
+                        SyncState::Listing
                     } else {
-                        State::Failed(describe(error))
+                        SyncState::Failed(error_message(error))
                     });
                 }
             }
@@ -145,7 +146,7 @@ impl Syncer {
         }
     }
 
-    fn set_state(&self, state: State) {
+    fn set_state(&self, state: SyncState) {
         self.reporter.set_state(&self.stream.gvr, state);
     }
 
@@ -162,14 +163,14 @@ impl Syncer {
 
     async fn synchronize(&mut self) -> Result<(), Failure> {
         let namespaces = self.target.namespaces();
-        if self.versions.len() == namespaces.len()
-            && !self.versions.iter().any(String::is_empty)
+        if self.resource_versions.len() == namespaces.len()
+            && !self.resource_versions.iter().any(String::is_empty)
             && let Some(newest) = self.check_resumable(namespaces[0].as_deref()).await?
             && (self.has_written || self.is_verified || self.verify(&namespaces).await?)
         {
             if !self.has_written {
                 // Starts the history of a stream that was stored without one.
-                self.write(Vec::new(), self.versions.clone(), Phase::Replaying)
+                self.write(Vec::new(), self.resource_versions.clone(), SyncPhase::Replaying)
                     .await?;
             }
             return self.watch(&namespaces, newest).await;
@@ -189,7 +190,11 @@ impl Syncer {
             .call_member(self.client.list(&self.target.resource, namespace, &options))
             .await?
             .resource_version;
-        let stored = self.versions.iter().filter_map(|it| it.parse::<u64>().ok()).max();
+        let stored = self
+            .resource_versions
+            .iter()
+            .filter_map(|it| it.parse::<u64>().ok())
+            .max();
         let Ok(newest) = newest.parse::<u64>() else {
             return Ok(Some(0));
         };
@@ -199,34 +204,39 @@ impl Syncer {
     /// Whether the stored objects match the member's objects at the stored resourceVersions. They differ if the member
     /// was restored from a backup and has since reached those resourceVersions again.
     async fn verify(&self, namespaces: &[Option<String>]) -> Result<bool, Failure> {
-        let mut compared = pin!(async {
-            let _permits = (self.lists.acquire().await, self.shared.lists.acquire().await);
+        let mut comparison = pin!(async {
+            let _permits = (
+                self.list_permits.acquire().await,
+                self.shared.list_permits.acquire().await,
+            );
             verify::matches_member(self, namespaces).await
         });
-        let compared = async {
-            if let Ok(is_stored) = tokio::time::timeout(self.shared.config.health_period, &mut compared).await
+        let comparison = async {
+            if let Ok(is_match) =
+                tokio::time::timeout(self.shared.config.health_period, &mut comparison).await
             {
-                return is_stored;
+                return is_match;
             }
-            self.set_state(State::Listing);
-            compared.await
+            self.set_state(SyncState::Listing);
+            comparison.await
         };
         Ok(self
             .stop
-            .run_until_cancelled(compared)
+            .run_until_cancelled(comparison)
             .await
             .ok_or(Failure::Stopped)??)
     }
 
     async fn list(&mut self, namespaces: &[Option<String>]) -> Result<(), Failure> {
-        let (lists, shared) = (self.lists.clone(), self.shared.clone());
-        let permits = async { Ok((lists.acquire().await, shared.lists.acquire().await)) };
+        let (list_permits, shared) = (self.list_permits.clone(), self.shared.clone());
+        let permits = async { Ok((list_permits.acquire().await, shared.list_permits.acquire().await)) };
         let _permits = self.call_member(permits).await?;
-        (self.versions, self.stored, self.unstored) = Default::default();
-        let (mut listed_keys, hasher, mut versions) = (HashSet::new(), RandomState::new(), Vec::new());
+        (self.resource_versions, self.stored_cursor, self.unstored) = Default::default();
+        let (mut listed_keys, hasher, mut resource_versions) =
+            (HashSet::new(), RandomState::new(), Vec::new());
         for namespace in namespaces {
             let visit = |key: &ObjectKey| listed_keys.extend([hasher.hash_one((&key.namespace, &key.name))]);
-            versions.push(self.list_pages(namespace.as_deref(), visit).await?);
+            resource_versions.push(self.list_pages(namespace.as_deref(), visit).await?);
         }
         let mut after = None;
         loop {
@@ -242,9 +252,9 @@ impl Syncer {
                 .map(|(namespace, name)| Change::Delete { namespace, name })
                 .collect();
             if after.is_none() {
-                return self.write(deletes, versions, Phase::Listed).await;
+                return self.write(deletes, resource_versions, SyncPhase::Listed).await;
             }
-            self.write(deletes, Vec::new(), Phase::Listing).await?;
+            self.write(deletes, Vec::new(), SyncPhase::Listing).await?;
         }
     }
 
@@ -265,11 +275,11 @@ impl Syncer {
                 self.target.resource.path(namespace, None) + k8s_client::query_string(&parameters).as_str();
             let body = self.call_member(fetch(&self.client, &path)).await?;
             let bytes = body.len().min(MAX_IN_FLIGHT_BYTES as usize) as u32;
-            let _writing = shared.writing.acquire_many(bytes).await;
+            let _writing = shared.write_byte_permits.acquire_many(bytes).await;
             let page = Fields::from_json(&body)
                 .and_then(|page| Ok((page.parse::<Value>("metadata")?, raw::items(page.text("items"))?)));
             let (metadata, items) = page.map_err(|error| invalid_response(&path, error.to_string()))?;
-            self.set_state(State::Listing);
+            self.set_state(SyncState::Listing);
             let mut changes = Vec::new();
             for item in items {
                 match k8s_client::nested::object(item) {
@@ -280,11 +290,11 @@ impl Syncer {
                             changes.push(Change::Put(record));
                         }
                     }
-                    Err(stub) => self.skip(&ObjectKey::from_object(&stub)),
+                    Err(stub) => self.mark_unstored(&ObjectKey::from_object(&stub)),
                 }
             }
             drop(body);
-            self.write(changes, Vec::new(), Phase::Listing).await?;
+            self.write(changes, Vec::new(), SyncPhase::Listing).await?;
             let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
             token = text("continue");
             if token.is_empty() {
@@ -297,7 +307,7 @@ impl Syncer {
     /// watch started.
     async fn watch(&mut self, namespaces: &[Option<String>], replay_until: u64) -> Result<(), Failure> {
         // The watch of a whole resource can resume from its last event, so it needs no bookmarks.
-        let skips_bookmarks = self.link != Link::Unmonitored
+        let skips_bookmarks = self.link != LinkType::Unmonitored
             && namespaces == [None]
             && self.target.filter.label_selector.is_empty()
             && self.broken_watches < MAX_BROKEN_WATCHES;
@@ -316,7 +326,7 @@ impl Syncer {
         for (index, namespace) in namespaces.iter().enumerate() {
             let options = WatchOptions {
                 label_selector: self.target.filter.label_selector.clone(),
-                resource_version: self.versions[index].clone(),
+                resource_version: self.resource_versions[index].clone(),
                 timeout,
                 ..WatchOptions::default()
             };
@@ -327,7 +337,7 @@ impl Syncer {
             events.push(stream::unfold(self.call_member(watch).await?, next).boxed());
         }
         self.reporter.set_unstored(&self.stream.gvr, &self.unstored);
-        self.set_state(State::Watching);
+        self.set_state(SyncState::Watching);
         let (mut cursors, mut last_write, mut has_ended) =
             (self.shared.cursors.subscribe(), Instant::now(), false);
         while !has_ended {
@@ -338,8 +348,9 @@ impl Syncer {
             };
             // The polled cursor may predate the last write, so only a write can confirm a mismatch.
             let may_have_diverged =
-                next.is_none() && cursors.borrow().get(&self.stream) != self.stored.as_ref();
-            let (mut changes, mut bytes, mut versions) = (Vec::new(), 0, self.versions.clone());
+                next.is_none() && cursors.borrow().get(&self.stream) != self.stored_cursor.as_ref();
+            let (mut changes, mut bytes, mut resource_versions) =
+                (Vec::new(), 0, self.resource_versions.clone());
             let mut is_late = may_have_diverged;
             while let Some((index, event)) = next.take() {
                 self.broken_watches +=
@@ -348,8 +359,8 @@ impl Syncer {
                     has_ended = true;
                     break;
                 };
-                event.resource_version().clone_into(&mut versions[index]);
-                is_late |= versions[index]
+                event.resource_version().clone_into(&mut resource_versions[index]);
+                is_late |= resource_versions[index]
                     .parse()
                     .is_ok_and(|version: u64| version <= replay_until);
                 let change = self.build_change(event, skipped);
@@ -357,23 +368,23 @@ impl Syncer {
                     bytes += record.len();
                 }
                 changes.extend(change);
-                if changes.len() < BATCH.0 && bytes < BATCH.1 {
+                if changes.len() < MAX_BATCH_EVENTS && bytes < MAX_BATCH_BYTES {
                     next = events.next().now_or_never().flatten();
                 }
             }
             // A write also records in history that the stream is up to date.
-            let is_due =
-                (skips_bookmarks || versions != self.versions) && last_write.elapsed() > BOOKMARK_PERIOD;
+            let is_due = (skips_bookmarks || resource_versions != self.resource_versions)
+                && last_write.elapsed() > BOOKMARK_PERIOD;
             if !changes.is_empty() || may_have_diverged || is_due {
                 let phase = if is_late {
-                    Phase::Replaying
+                    SyncPhase::Replaying
                 } else {
-                    Phase::Watching
+                    SyncPhase::Watching
                 };
-                self.write(changes, versions, phase).await?;
+                self.write(changes, resource_versions, phase).await?;
                 last_write = Instant::now();
             } else {
-                self.versions = versions;
+                self.resource_versions = resource_versions;
             }
         }
         if skips_bookmarks {
@@ -387,7 +398,7 @@ impl Syncer {
     fn build_change(&mut self, event: WatchEvent, skipped: Option<ObjectKey>) -> Option<Change> {
         let key = match (skipped, event) {
             (Some(key), _) => {
-                self.skip(&key);
+                self.mark_unstored(&key);
                 key
             }
             (None, WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
@@ -405,81 +416,82 @@ impl Syncer {
             (None, WatchEvent::Bookmark(_)) => return None,
         };
         let ObjectKey { namespace, name } = key;
-        (!self.target.filter.excludes(&namespace)).then_some(Change::Delete { namespace, name })
+        (!self.target.filter.excludes_namespace(&namespace)).then_some(Change::Delete { namespace, name })
     }
 
-    fn build_record(&mut self, key: &ObjectKey, mut object: Value) -> Option<Record> {
+    fn build_record(&mut self, key: &ObjectKey, mut object: Value) -> Option<ObjectRecord> {
         let (fields, resource) = (object.as_object_mut()?, &self.target.resource);
         fields.insert("apiVersion".to_owned(), resource.api_version().into());
         let kind = fields.insert("kind".to_owned(), resource.kind.as_ref().into());
         if kind.is_some_and(|kind| kind != *resource.kind) {
             self.needs_discovery.store(true, Ordering::Relaxed);
         }
-        let record = Record::new(&self.target.filter.apply(&self.stream.cluster, object)?);
+        let record = ObjectRecord::new(&self.target.filter.apply(&self.stream.cluster, object)?);
         let record = record.and_then(|record| {
             if record.len() > self.shared.catalog.max_object_bytes() {
-                return Err(catalog::Error::Object(format!("{record:?}: it is too large")));
+                return Err(catalog::Error::Unstorable(format!("{record:?}: it is too large")));
             }
             Ok(record)
         });
         if let Err(error) = &record {
             tracing::debug!(cluster = self.stream.cluster, resource = self.stream.gvr.resource, %error, "an object is not stored");
-            self.skip(key);
+            self.mark_unstored(key);
         } else if !self.unstored.is_empty() {
             self.unstored.remove(&truncate_key(key));
         }
         record.ok()
     }
 
-    fn skip(&mut self, key: &ObjectKey) {
-        if !self.target.filter.excludes(&key.namespace) && self.unstored.insert(truncate_key(key)) {
-            self.shared.metrics.dropped.inc();
+    fn mark_unstored(&mut self, key: &ObjectKey) {
+        if !self.target.filter.excludes_namespace(&key.namespace) && self.unstored.insert(truncate_key(key)) {
+            self.shared.metrics.unstorable_objects.inc();
         }
     }
 
-    /// Commits changes with the cursor. Empty `versions` means that a list is in progress.
+    /// Commits changes with the cursor. Empty `resource_versions` means that a list is in progress.
     async fn write(
         &mut self,
         changes: Vec<Change>,
-        versions: Vec<String>,
-        phase: Phase,
+        resource_versions: Vec<String>,
+        phase: SyncPhase,
     ) -> Result<(), Failure> {
         // A cursor is resumable only with the filter's own fingerprint. A list in progress has no resourceVersion that
         // would distinguish its writes, and only a relist rediscovers the objects that cannot be stored.
-        let fingerprint = if versions.is_empty() {
+        let fingerprint = if resource_versions.is_empty() {
             format!("listing {}", self.shared.env.random_u64())
         } else if self.unstored.is_empty() {
             self.fingerprint.clone()
         } else {
-            INCOMPLETE.to_owned()
+            INCOMPLETE_FINGERPRINT.to_owned()
         };
         let cursor = Cursor {
-            resource_version: versions.join(","),
+            resource_version: resource_versions.join(","),
             fingerprint,
         };
-        let observed = Observed {
-            rules: self.fingerprint.clone(),
+        let context = HistoryContext {
+            rules_fingerprint: self.fingerprint.clone(),
             phase,
             is_partial: !self.target.filter.label_selector.is_empty()
                 || !self.unstored.is_empty()
                 || self
-                    .stored
+                    .stored_cursor
                     .as_ref()
-                    .is_some_and(|it| it.fingerprint == INCOMPLETE),
+                    .is_some_and(|it| it.fingerprint == INCOMPLETE_FINGERPRINT),
         };
         let batch = Batch {
             stream: self.stream.clone(),
             kind: self.target.resource.kind.to_string(),
             changes,
             cursor: Some(cursor.clone()),
-            after: self.stored.clone(),
-            history: self.shared.config.keeps_history().then_some(observed),
+            expected_cursor: self.stored_cursor.clone(),
+            history: self.shared.config.keeps_history().then_some(context),
         };
         let started_at = Instant::now();
         let written = self.shared.catalog.write(batch).await?;
-        self.shared.metrics.count(&written, started_at.elapsed());
+        self.shared.metrics.record_commit(&written, started_at.elapsed());
         self.reporter.set_unstored(&self.stream.gvr, &self.unstored);
-        (self.versions, self.stored, self.has_written) = (versions, Some(cursor), true);
+        (self.resource_versions, self.stored_cursor, self.has_written) =
+            (resource_versions, Some(cursor), true);
         Ok(())
     }
 }

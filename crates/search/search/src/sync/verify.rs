@@ -6,7 +6,7 @@ use machinery::raw::{self, Fields};
 use query::{Pattern, Query, Test};
 use serde_json::Value;
 
-use super::health::Link;
+use super::health::LinkType;
 use super::stream::{Syncer, fetch_as};
 
 const PAGE_SIZE: usize = 500;
@@ -21,8 +21,11 @@ pub(super) async fn matches_member(
     namespaces: &[Option<String>],
 ) -> Result<bool, catalog::Error> {
     let latest = vec![String::new(); namespaces.len()];
-    Ok(matches_member_at(syncer, namespaces, &syncer.versions).await?
-        || (syncer.link != Link::Unmonitored && matches_member_at(syncer, namespaces, &latest).await?))
+    Ok(
+        matches_member_at(syncer, namespaces, &syncer.resource_versions).await?
+            || (syncer.link != LinkType::Unmonitored
+                && matches_member_at(syncer, namespaces, &latest).await?),
+    )
 }
 
 async fn matches_member_at(
@@ -96,7 +99,7 @@ async fn list_at(
         }
         for item in raw::items(page.text("items")).ok()? {
             let metadata: Value = Fields::from_json(item).ok()?.parse("metadata").ok()?;
-            if !filter.excludes(metadata["namespace"].as_str().unwrap_or_default()) {
+            if !filter.excludes_namespace(metadata["namespace"].as_str().unwrap_or_default()) {
                 add(&metadata);
             }
         }

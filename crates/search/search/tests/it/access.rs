@@ -1,13 +1,15 @@
 //! Tests of search authorization.
+//!
+//! Each of the `AccessRules` is `[user, verb, resource, namespace, name]`, and an empty field matches anything.
 
 use k8s_client::Client;
 use kube_http::UserInfo;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::json;
 
-use crate::fleet::{Host, Rules, TestResponse, eventually, send_request, two_members};
+use crate::fleet::{AccessRules, Host, TestResponse, eventually, send_request, two_members};
 
-const ALL: &str = "resources/api/v1/configmaps";
+const CONFIG_MAPS_PATH: &str = "resources/api/v1/configmaps";
 
 pub(crate) async fn get(host: &Host, user: &str, path: &str) -> TestResponse {
     let user = UserInfo {
@@ -68,7 +70,7 @@ async fn a_member_is_hidden_from_users_without_proxy_permission() {
         )
         .await
         .unwrap();
-    host.serve(Rules::with_search_access(vec![[
+    host.restart_api(AccessRules::with_search_access(vec![[
         "visitor",
         "get",
         "sockets/proxy",
@@ -76,10 +78,10 @@ async fn a_member_is_hidden_from_users_without_proxy_permission() {
         "id-b",
     ]]));
     assert_eq!(
-        get(&host, "visitor", ALL).await.names(),
+        get(&host, "visitor", CONFIG_MAPS_PATH).await.names(),
         "a/db/only a/web/same b/web/same"
     );
-    for path in [ALL, "collectionresources/any?resources=/configmaps"] {
+    for path in [CONFIG_MAPS_PATH, "collectionresources/any?resources=/configmaps"] {
         assert_eq!(
             get(&host, "no-access", path).await.names(),
             "a/db/only a/web/same"
@@ -102,18 +104,18 @@ async fn a_member_is_hidden_from_users_without_proxy_permission() {
 async fn objects_are_authorized_by_cluster_namespace_and_resource() {
     let (mut host, ..) = two_members().await;
     host.config.authorize_objects = true;
-    host.serve(Rules::with_search_access(vec![
+    host.restart_api(AccessRules::with_search_access(vec![
         ["team", "list", "configmaps", "web", ""],
         ["site", "list", "configmaps", "", "a"],
     ]));
     eventually(async || {
-        (get(&host, "site", ALL).await.code == 200)
+        (get(&host, "site", CONFIG_MAPS_PATH).await.code == 200)
             .then_some(())
             .ok_or_else(String::new)
     })
     .await;
     for (user, path, code, expected) in [
-        ("site", ALL, 200, "a/db/only a/web/same"),
+        ("site", CONFIG_MAPS_PATH, 200, "a/db/only a/web/same"),
         (
             "site",
             "collectionresources/any?groups=*",
@@ -127,7 +129,7 @@ async fn objects_are_authorized_by_cluster_namespace_and_resource() {
             403,
             "",
         ),
-        ("team", ALL, 403, ""),
+        ("team", CONFIG_MAPS_PATH, 403, ""),
         (
             "team",
             "resources/api/v1/namespaces/web/configmaps",

@@ -1,4 +1,6 @@
 //! URL forms, responses and errors.
+//!
+//! Expected objects are written as `cluster/namespace/name`.
 
 use machinery::{ApiResource, meta};
 use search::VERSION_ANNOTATION;
@@ -7,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::fleet::{CONFIG_MAPS, send_request, two_members};
 
-const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
+const ACCEPT_TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 
 #[tokio::test]
 async fn every_url_form_selects_its_objects() {
@@ -135,7 +137,7 @@ async fn tables_begin_with_the_cluster_and_discovery_is_read_only() {
     let table = send_request(
         &host.plane.client,
         "resources/api/v1/namespaces/web/configmaps",
-        TABLE,
+        ACCEPT_TABLE,
     )
     .await
     .body;
@@ -150,7 +152,7 @@ async fn tables_begin_with_the_cluster_and_discovery_is_read_only() {
         table["rows"][1]["cells"].as_array().unwrap()[..3],
         [json!("b"), json!("same"), json!(0)]
     );
-    let table = send_request(&host.plane.client, "collectionresources", TABLE)
+    let table = send_request(&host.plane.client, "collectionresources", ACCEPT_TABLE)
         .await
         .body;
     assert_eq!(
@@ -170,7 +172,7 @@ async fn an_unlimited_list_equals_the_concatenated_pages() {
     let (mut host, a, _) = two_members().await;
     host.stop_sync().await;
     for index in 0..1_100 {
-        a.put("db", &format!("bulk-{index:04}"), "bulk").await;
+        a.put_config_map("db", &format!("bulk-{index:04}"), "bulk").await;
     }
     host.start_sync();
     host.await_names("resources/api/v1/configmaps?names=bulk-1099", "a/db/bulk-1099")

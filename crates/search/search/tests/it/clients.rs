@@ -1,4 +1,6 @@
 //! Auxiliary requests of kubectl and k9s: access reviews, schemas, short names and columns.
+//!
+//! Each of the `AccessRules` is `[user, verb, resource, namespace, name]`, and an empty field matches anything.
 
 use http::Request;
 use k8s_client::Client;
@@ -8,7 +10,9 @@ use machinery::json::list;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
-use crate::fleet::{API, CRDS, Fault, Host, Member, Rules, eventually, send_request, two_members};
+use crate::fleet::{
+    API_PREFIX, AccessRules, CRDS, Fault, Host, Member, eventually, send_request, two_members,
+};
 
 /// The status of a review that a user creates below `resources` and `scope`.
 pub(crate) async fn review(host: &Host, user: &str, scope: &str, resource: &str, spec: Value) -> Value {
@@ -17,7 +21,7 @@ pub(crate) async fn review(host: &Host, user: &str, scope: &str, resource: &str,
         ..UserInfo::default()
     };
     let request = Request::post(format!(
-        "{API}/resources{scope}/apis/authorization.k8s.io/v1/{resource}"
+        "{API_PREFIX}/resources{scope}/apis/authorization.k8s.io/v1/{resource}"
     ));
     let request = request
         .body(json!({"spec": spec}).to_string().into_bytes())
@@ -32,7 +36,7 @@ async fn access_reviews_report_search_permissions() {
     let (mut host, ..) = two_members().await;
     host.config.authorize_objects = true;
     host.config.forwarding.subresources = vec!["pods/log"];
-    host.serve(Rules(vec![
+    host.restart_api(AccessRules(vec![
         ["admin", "", "", "", ""],
         ["team", "get", "", "", ""],
         ["team", "list", "configmaps", "web", "a"],
@@ -176,7 +180,7 @@ async fn a_custom_resource_has_the_members_schema_and_columns() {
             .ok_or_else(|| warnings.join("; "))
     };
     assert_eq!(eventually(unhealthy).await, expected);
-    host.serve(Rules(Vec::new()));
+    host.restart_api(AccessRules(Vec::new()));
     assert_eq!(table().await.0, json!(["Cluster", "Name", "Created At"]));
     assert_eq!(
         host.get("resources/openapi/v3/apis/example.io/v1").await.code,

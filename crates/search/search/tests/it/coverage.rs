@@ -1,4 +1,6 @@
 //! Tests that a response is either complete or warns about missing data.
+//!
+//! Expected objects are written as `cluster/namespace/name`.
 
 use catalog::{Batch, Change, Cursor};
 use k8s_client::{ResponseFormat, WatchEvent};
@@ -6,11 +8,11 @@ use machinery::{ApiResource, meta};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
-use crate::fleet::{API, CONFIG_MAPS, CRDS, Host, Member, eventually, key, two_members};
+use crate::fleet::{API_PREFIX, CONFIG_MAPS, CRDS, Host, Member, eventually, key, two_members};
 
-const ALL: &str = "resources/api/v1/configmaps";
+const CONFIG_MAPS_PATH: &str = "resources/api/v1/configmaps";
 
-async fn select(host: &Host, cluster: &str, entries: Value) {
+async fn set_sync_resources(host: &Host, cluster: &str, entries: Value) {
     let patch = json!({"spec": {"syncResources": entries}});
     host.plane.patch(&PEDIA_CLUSTERS, None, cluster, &patch).await;
 }
@@ -38,7 +40,7 @@ async fn add_widget(member: &Member, version: &'static str, name: &str) {
 #[tokio::test]
 async fn warns_about_a_cluster_that_does_not_synchronize_the_kind() {
     let (host, ..) = two_members().await;
-    select(&host, "b", json!([{"group": "", "resources": ["namespaces"]}])).await;
+    set_sync_resources(&host, "b", json!([{"group": "", "resources": ["namespaces"]}])).await;
     let advice = |entry: &str| {
         format!(
             "add {entry} to spec.syncResources of the ClusterSyncResources fleet-members (for all members of the fleet) or of a PediaCluster"
@@ -48,7 +50,7 @@ async fn warns_about_a_cluster_that_does_not_synchronize_the_kind() {
         "b does not synchronize configmaps: {}",
         advice(r#"{group: "", resources: [configmaps]}"#)
     );
-    host.await_warnings(ALL, &[&warning]).await;
+    host.await_warnings(CONFIG_MAPS_PATH, &[&warning]).await;
     host.await_warnings("resources/api/v1/namespaces", &[]).await;
     for (terms, searched) in [
         ("kind:cm", "1/2"),
@@ -78,12 +80,12 @@ async fn warns_about_a_cluster_that_does_not_synchronize_the_kind() {
 async fn warns_about_a_cluster_that_prunes_a_queried_field() {
     let (host, ..) = two_members().await;
     let entry = json!({"group": "", "resources": ["configmaps"], "pruneFields": ["metadata.labels"]});
-    select(&host, "b", json!([entry])).await;
+    set_sync_resources(&host, "b", json!([entry])).await;
     let warning =
         "b does not store the field metadata.labels of configmaps: see pruneFields of its PediaCluster";
-    host.await_warnings(&format!("{ALL}?labelSelector=tier"), &[warning])
+    host.await_warnings(&format!("{CONFIG_MAPS_PATH}?labelSelector=tier"), &[warning])
         .await;
-    host.await_warnings(ALL, &[]).await;
+    host.await_warnings(CONFIG_MAPS_PATH, &[]).await;
     let compared = host
         .get("collectionresources/any?resources=/v1/configmaps&compare=true&clusters=a,b,ghost")
         .await;
@@ -99,7 +101,7 @@ async fn history_survives_a_change_of_the_stored_version() {
     install_crd(&a, &["v1", "v1beta1"]).await;
     let store = async |version: &str| {
         let entry = json!({"group": "example.io", "resources": ["widgets"], "versions": [version]});
-        select(&host, "a", json!([entry])).await;
+        set_sync_resources(&host, "a", json!([entry])).await;
     };
     let await_history = async |version: &str, entries: usize| {
         let path = format!(
@@ -136,7 +138,7 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
     add_widget(&b, "v1beta1", "old").await;
     for cluster in ["a", "b"] {
         let entry = json!({"group": "example.io", "resources": ["widgets"], "versions": ["v1", "v1beta1"]});
-        select(&host, cluster, json!([entry])).await;
+        set_sync_resources(&host, cluster, json!([entry])).await;
     }
     for version in ["v1", "v1beta1", "v1alpha1"] {
         let path = format!("resources/apis/example.io/{version}/widgets");
@@ -181,7 +183,7 @@ async fn a_custom_kind_without_a_webhook_is_served_once_in_each_version() {
         .await;
     assert_eq!(fetched.body["apiVersion"], "example.io/v1alpha1");
 
-    let path = format!("{API}/resources/apis/example.io/v1/widgets?watch=1&sendInitialEvents=false");
+    let path = format!("{API_PREFIX}/resources/apis/example.io/v1/widgets?watch=1&sendInitialEvents=false");
     let watch =
         host.plane
             .client
@@ -203,7 +205,7 @@ async fn a_crd_that_is_recreated_with_another_kind_is_listed_again() {
     install_crd(&member, &["v1"]).await;
     add_widget(&member, "v1", "old").await;
     host.import("a", &member).await;
-    select(
+    set_sync_resources(
         &host,
         "a",
         json!([{"group": "example.io", "resources": ["widgets"]}]),
@@ -240,7 +242,7 @@ async fn an_unstorable_object_is_reported_until_fixed_or_deleted() {
     install_crd(&member, &["v1"]).await;
     add_widget(&member, "v1", "w").await;
     host.import("a", &member).await;
-    select(
+    set_sync_resources(
         &host,
         "a",
         json!([{"group": "example.io", "resources": ["widgets"]}]),
@@ -268,7 +270,7 @@ async fn an_unstorable_object_is_reported_until_fixed_or_deleted() {
         &["a has widgets.example.io that cannot be stored (2): w x"],
     )
     .await;
-    host.await_reason("a", "ResourcesSynced", "ObjectsNotStored")
+    host.await_condition_reason("a", "ResourcesSynced", "ObjectsNotStored")
         .await;
     member.plane().delete(&widgets("v1"), None, "x").await;
     host.await_warnings(WIDGETS, &warning).await;
@@ -282,16 +284,16 @@ async fn an_oversized_object_does_not_block_sync() {
     let (host, a, _) = two_members().await;
     let large = json!({"data": {"a": crate::fleet::TOO_LARGE}});
     a.plane().patch(&CONFIG_MAPS, Some("db"), "only", &large).await;
-    a.put("web", "later", "back").await;
+    a.put_config_map("web", "later", "back").await;
     let (warnings, stored): (&[&str], _) = match host.catalog.max_object_bytes() {
         usize::MAX => (&[], "a/db/only"),
         _ => (&["a has configmaps that cannot be stored (1): db/only"], ""),
     };
-    let later = format!("{ALL}?names=later");
+    let later = format!("{CONFIG_MAPS_PATH}?names=later");
     host.await_names(&later, "a/web/later").await;
     host.await_warnings(&later, warnings).await;
     assert_eq!(
-        host.get(&format!("{ALL}?names=only&onlyMetadata=true"))
+        host.get(&format!("{CONFIG_MAPS_PATH}?names=only&onlyMetadata=true"))
             .await
             .names(),
         stored
@@ -304,8 +306,8 @@ async fn responses_warn_immediately_after_a_restore_despite_new_writes() {
         let (mut host, ..) = two_members().await;
         host.stop_sync().await;
         host.config.health_period = std::time::Duration::from_mins(1);
-        host.serve(crate::fleet::Rules(Vec::new()));
-        host.await_warnings(ALL, &[]).await;
+        host.restart_api(crate::fleet::AccessRules(Vec::new()));
+        host.await_warnings(CONFIG_MAPS_PATH, &[]).await;
         let (stream, _) = host.catalog.streams(None).await.unwrap().remove(0);
         host.execute(
             "DELETE FROM search_objects WHERE sequence = (SELECT sequence FROM search_state); \
@@ -314,14 +316,16 @@ async fn responses_warn_immediately_after_a_restore_despite_new_writes() {
         .await;
         if writes > 0 {
             let put = |n| {
-                Change::Put(catalog::Record::new(&json!({"metadata": {"name": format!("n{n}")}})).unwrap())
+                Change::Put(
+                    catalog::ObjectRecord::new(&json!({"metadata": {"name": format!("n{n}")}})).unwrap(),
+                )
             };
             let batch = Batch {
                 stream,
                 kind: "ConfigMap".into(),
                 changes: (0..writes).map(put).collect(),
                 cursor: None,
-                after: None,
+                expected_cursor: None,
                 history: None,
             };
             host.catalog.write(batch).await.unwrap();
@@ -354,47 +358,56 @@ async fn relists_after_a_database_restore_even_if_the_member_is_idle() {
                 name: "only".into(),
             },
             Change::Put(
-                catalog::Record::new(&json!({"metadata": {"namespace": "db", "name": "deleted"}})).unwrap(),
+                catalog::ObjectRecord::new(&json!({"metadata": {"namespace": "db", "name": "deleted"}}))
+                    .unwrap(),
             ),
         ],
         cursor: Some(Cursor {
             resource_version: "1".into(),
             ..cursor
         }),
-        after: None,
+        expected_cursor: None,
         history: None,
     };
     assert_eq!(host.catalog.write(restored).await.unwrap().deleted, 1);
-    host.await_names(ALL, "a/db/only a/web/same b/web/same").await;
-    host.await_warnings(ALL, &[]).await;
+    host.await_names(CONFIG_MAPS_PATH, "a/db/only a/web/same b/web/same")
+        .await;
+    host.await_warnings(CONFIG_MAPS_PATH, &[]).await;
 }
 
 #[tokio::test]
 async fn included_namespaces_are_listed_separately_and_unmatched_entries_are_reported() {
     let (mut host, a, _) = two_members().await;
     a.plane().create_namespaces(&["other"]).await;
-    a.put("other", "left-out", "back").await;
-    host.await_names(&format!("{ALL}?namespaces=other"), "a/other/left-out")
-        .await;
+    a.put_config_map("other", "left-out", "back").await;
+    host.await_names(
+        &format!("{CONFIG_MAPS_PATH}?namespaces=other"),
+        "a/other/left-out",
+    )
+    .await;
     let entries = json!([
         {"group": "", "resources": ["configmaps"], "includeNamespaces": ["web", "db", "wbe"], "excludeNamespaces": ["kube-.*", "oth*"], "excludeResources": ["secrets"]},
         {"group": "apps/v1", "resources": ["deployments"]},
     ]);
-    select(&host, "a", entries).await;
-    let status = host.await_reason("a", "ResourcesSynced", "UnknownResource").await["status"].take();
+    set_sync_resources(&host, "a", entries).await;
+    let status = host
+        .await_condition_reason("a", "ResourcesSynced", "UnknownResource")
+        .await["status"]
+        .take();
     assert_eq!(
         status["unmatched"],
         "deployments.apps/v1,excludeResources=secrets,excludeNamespaces=kube-.*,includeNamespaces=wbe"
     );
-    a.put("db", "later", "back").await;
-    host.await_names(ALL, "a/db/later a/db/only a/web/same b/web/same")
+    a.put_config_map("db", "later", "back").await;
+    host.await_names(CONFIG_MAPS_PATH, "a/db/later a/db/only a/web/same b/web/same")
         .await;
 
     host.stop_sync().await;
     a.requests.lock().unwrap().clear();
     a.plane().delete(&CONFIG_MAPS, Some("web"), "same").await;
     host.start_sync();
-    host.await_names(ALL, "a/db/later a/db/only b/web/same").await;
+    host.await_names(CONFIG_MAPS_PATH, "a/db/later a/db/only b/web/same")
+        .await;
     let is_relist_or_all_namespaces =
         |uri: &&String| uri.contains("limit=3") || uri.contains("/v1/configmaps");
     assert_eq!(
@@ -407,7 +420,7 @@ async fn included_namespaces_are_listed_separately_and_unmatched_entries_are_rep
     );
     eventually(async || {
         let warnings = host
-            .get(&format!("{ALL}?namespaces=other"))
+            .get(&format!("{CONFIG_MAPS_PATH}?namespaces=other"))
             .await
             .warnings
             .concat();
@@ -457,7 +470,7 @@ async fn field_selectors_match_the_same_objects_as_in_the_member() {
     let entries = kinds
         .iter()
         .map(|(it, _)| json!({"group": it.group, "resources": [it.plural]}));
-    select(&host, "a", entries.collect()).await;
+    set_sync_resources(&host, "a", entries.collect()).await;
     for (resource, _) in &kinds {
         let descriptor = kube_http::resource::builtin::find(&resource.group, "v1", &resource.plural).unwrap();
         for field in &descriptor.selectable {

@@ -35,7 +35,7 @@ pub(crate) const CRDS: ApiResource = ApiResource::cluster(
     "customresourcedefinitions",
     "CustomResourceDefinition",
 );
-pub(crate) const API: &str = "/apis/clusterpedia.io/v1beta1";
+pub(crate) const API_PREFIX: &str = "/apis/clusterpedia.io/v1beta1";
 
 /// In a member's responses this string becomes a list that nests 200 levels deep.
 pub(crate) const TOO_DEEP: &str = "too deep";
@@ -118,20 +118,21 @@ impl Member {
     }
 
     pub(crate) fn plane(&self) -> TestPlane {
-        self.state.lock().unwrap().0.clone()
+        let (plane, ..) = &*self.state.lock().unwrap();
+        plane.clone()
     }
 
     /// Replaces the backing control plane and the injected fault, and breaks every open response.
     pub(crate) fn switch_to(&self, plane: TestPlane, fault: Fault) {
-        let old = std::mem::replace(
+        let (.., old_connections) = std::mem::replace(
             &mut *self.state.lock().unwrap(),
             (plane, fault, CancellationToken::new()),
         );
-        old.2.cancel();
+        old_connections.cancel();
     }
 
     /// Creates or replaces a ConfigMap with one label.
-    pub(crate) async fn put(&self, namespace: &str, name: &str, tier: &str) {
+    pub(crate) async fn put_config_map(&self, namespace: &str, name: &str, tier: &str) {
         let (plane, object) = (
             self.plane(),
             json!({"metadata": {"name": name, "labels": {"tier": tier}}}),
@@ -229,9 +230,9 @@ impl kube_http::listen::Handle for Member {
 
 /// An authorizer that allows the requests listed as `user verb resource/subresource namespace name`; an empty name or
 /// namespace allows any.
-pub(crate) struct Rules(pub(crate) Vec<[&'static str; 5]>);
+pub(crate) struct AccessRules(pub(crate) Vec<[&'static str; 5]>);
 
-impl Rules {
+impl AccessRules {
     /// Returns `rules` plus access to the search endpoints for all users.
     pub(crate) fn with_search_access(mut rules: Vec<[&'static str; 5]>) -> Self {
         rules.extend(["any", "api", "clusters"].map(|name| ["", "get", "", "", name]));
@@ -239,7 +240,7 @@ impl Rules {
     }
 }
 
-impl AccessReviewer for Rules {
+impl AccessReviewer for AccessRules {
     fn review<'a>(
         &'a self,
         user: &'a UserInfo,
@@ -279,10 +280,10 @@ impl AccessReviewer for Rules {
 }
 
 /// Names the database server that a run of these tests uses instead of SQLite.
-const DATABASE: &str = "TOMBOLO_TEST_DATABASE";
+const DATABASE_ENV_VAR: &str = "TOMBOLO_TEST_DATABASE";
 
 fn server() -> Option<Arc<DatabaseServer>> {
-    let name = std::env::var(DATABASE).ok()?;
+    let name = std::env::var(DATABASE_ENV_VAR).ok()?;
     let engine = [Engine::Postgres, Engine::Mysql]
         .into_iter()
         .find(|it| it.name() == name);
@@ -302,11 +303,11 @@ async fn storage(folder: &Path) -> (StorageConfig, String) {
 
 /// Runs every other test again, in a process of its own.
 fn run_all_on(engine: Engine) {
-    if std::env::var_os(DATABASE).is_some() || !engine.is_installed() {
+    if std::env::var_os(DATABASE_ENV_VAR).is_some() || !engine.is_installed() {
         return;
     }
     let mut tests = std::process::Command::new(std::env::current_exe().unwrap());
-    let output = tests.env(DATABASE, engine.name()).output().unwrap();
+    let output = tests.env(DATABASE_ENV_VAR, engine.name()).output().unwrap();
     assert!(
         output.status.success(),
         "{}",
@@ -357,7 +358,7 @@ impl Host {
             database,
             folder,
         };
-        host.serve(Rules(Vec::new()));
+        host.restart_api(AccessRules(Vec::new()));
         host.start_sync();
         host
     }
@@ -372,7 +373,7 @@ impl Host {
     }
 
     /// Restarts the search API with the current configuration.
-    pub(crate) fn serve(&self, rules: Rules) {
+    pub(crate) fn restart_api(&self, rules: AccessRules) {
         let (config, catalog, client) = (
             self.config.clone(),
             self.catalog.clone(),
@@ -430,14 +431,15 @@ impl Host {
         });
         let object = json!({"apiVersion": PEDIA_CLUSTERS.api_version(), "kind": "PediaCluster", "metadata": {"name": name}, "spec": spec});
         self.plane.create(&PEDIA_CLUSTERS, None, &object).await;
-        self.await_reason(name, "ResourcesSynced", "Synced").await;
+        self.await_condition_reason(name, "ResourcesSynced", "Synced")
+            .await;
         self.await_warnings(&format!("resources/clusters/{name}/api/v1/configmaps"), &[])
             .await;
         self.await_warnings(&format!("resources/clusters/{name}/api/v1/namespaces"), &[])
             .await;
     }
 
-    pub(crate) async fn await_reason(&self, name: &str, condition: &str, reason: &str) -> Value {
+    pub(crate) async fn await_condition_reason(&self, name: &str, condition: &str, reason: &str) -> Value {
         eventually(async || {
             let cluster = self.plane.get(&PEDIA_CLUSTERS, None, name).await;
             let mut conditions = machinery::json::list(&cluster["status"]["conditions"]).iter();
@@ -510,7 +512,7 @@ pub(crate) fn key(object: &Value) -> String {
 }
 
 pub(crate) async fn send_request(client: &Client, path: &str, accept: &str) -> TestResponse {
-    let request = Request::get(format!("{API}/{path}"))
+    let request = Request::get(format!("{API_PREFIX}/{path}"))
         .header("accept", accept)
         .body(Vec::new())
         .unwrap();
@@ -528,9 +530,9 @@ pub(crate) async fn send_request(client: &Client, path: &str, accept: &str) -> T
 /// Starts a host and members `a` and `b`, each with `web/same`, and `a` with `db/only`.
 pub(crate) async fn two_members() -> (Host, Arc<Member>, Arc<Member>) {
     let (host, a, b) = (Host::start().await, Member::start().await, Member::start().await);
-    a.put("web", "same", "front").await;
-    a.put("db", "only", "back").await;
-    b.put("web", "same", "back").await;
+    a.put_config_map("web", "same", "front").await;
+    a.put_config_map("db", "only", "back").await;
+    b.put_config_map("web", "same", "back").await;
     host.import("a", &a).await;
     host.import("b", &b).await;
     (host, a, b)

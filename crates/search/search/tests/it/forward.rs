@@ -3,16 +3,16 @@
 use http::Request;
 use search::{Forwarding, Gates};
 
-use crate::fleet::{API, Host, Member, Rules};
+use crate::fleet::{API_PREFIX, AccessRules, Host, Member};
 
 #[tokio::test]
 async fn forwarding_and_cluster_credentials_are_opt_in() {
     let (mut host, member) = (Host::start().await, Member::start().await);
     host.import("a", &member).await;
     host.stop_sync().await;
-    member.put("web", "live", "front").await;
+    member.put_config_map("web", "live", "front").await;
     let send_request = async |host: &Host, path: &str, token: Option<&str>| {
-        let mut request = Request::get(format!("{API}/resources/clusters/a{path}"))
+        let mut request = Request::get(format!("{API_PREFIX}/resources/clusters/a{path}"))
             .header("x-clusterpedia-forward", "true");
         if let Some(token) = token {
             request = request.header("x-clusterpedia-proxy-token", token);
@@ -33,7 +33,7 @@ async fn forwarding_and_cluster_credentials_are_opt_in() {
     assert_eq!(send_request(&host, live, None).await.0, 403);
 
     host.config.gates = Gates::parse("AllowProxyRequestToClusters=true").unwrap();
-    host.serve(Rules(Vec::new()));
+    host.restart_api(AccessRules(Vec::new()));
     assert_eq!(send_request(&host, live, None).await, (200, String::new()));
     assert_eq!(
         send_request(&host, live, Some("mine")).await,
@@ -48,11 +48,11 @@ async fn forwarding_and_cluster_credentials_are_opt_in() {
     );
 
     host.config.forwarding = Forwarding {
-        cluster_credential: true,
-        unsynced: true,
+        use_cluster_credential: true,
+        allow_unsynced_resources: true,
         ..Forwarding::default()
     };
-    host.serve(Rules(Vec::new()));
+    host.restart_api(AccessRules(Vec::new()));
     assert_eq!(
         send_request(&host, unsynced, None).await,
         (200, "Bearer token".to_owned())

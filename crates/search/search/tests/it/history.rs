@@ -9,9 +9,11 @@ use search_api::PEDIA_CLUSTERS;
 use serde_json::{Value, json};
 
 use crate::access::get;
-use crate::fleet::{CONFIG_MAPS, Fault, Host, Member, Rules, TestResponse, eventually, key, two_members};
+use crate::fleet::{
+    AccessRules, CONFIG_MAPS, Fault, Host, Member, TestResponse, eventually, key, two_members,
+};
 
-const ANY: &str = "collectionresources/any?groups=*";
+const ANY_COLLECTION_PATH: &str = "collectionresources/any?groups=*";
 
 fn changes(response: &TestResponse) -> String {
     let line = |item: &Value| {
@@ -52,8 +54,13 @@ async fn delete(member: &Member, namespace: &str, name: &str) {
 #[tokio::test]
 async fn changes_are_listed_with_their_time_bounds() {
     let (mut host, a, b) = two_members().await;
-    let path = format!("{ANY}&q=kind:cm&changedSince={}", Env::system().now());
-    let last_hour = host.get(&format!("{ANY}&q=kind:cm&changedSince=1h")).await;
+    let path = format!(
+        "{ANY_COLLECTION_PATH}&q=kind:cm&changedSince={}",
+        Env::system().now()
+    );
+    let last_hour = host
+        .get(&format!("{ANY_COLLECTION_PATH}&q=kind:cm&changedSince=1h"))
+        .await;
     assert_eq!(
         (&*changes(&last_hour), searched_annotation(&last_hour)),
         ("", &json!("0/2")),
@@ -65,8 +72,8 @@ async fn changes_are_listed_with_their_time_bounds() {
         "{last_hour:?}"
     );
 
-    a.put("web", "new", "front").await;
-    a.put("web", "same", "back").await;
+    a.put_config_map("web", "new", "front").await;
+    a.put_config_map("web", "same", "back").await;
     delete(&a, "db", "only").await;
     let watched = "Created a/web/new, Changed a/web/same, Deleted a/db/only";
     let response = await_changes(&host, &path, watched).await;
@@ -78,20 +85,20 @@ async fn changes_are_listed_with_their_time_bounds() {
     let tiers =
         ["oldObject", "object"].map(|key| &response.body["items"][1][key]["metadata"]["labels"]["tier"]);
     assert_eq!(tiers, ["front", "back"]);
-    let by_label = format!("{ANY}&q=label:tier=back&changedSince=1h&limit=1");
+    let by_label = format!("{ANY_COLLECTION_PATH}&q=label:tier=back&changedSince=1h&limit=1");
     let first = await_changes(&host, &by_label, "Changed a/web/same").await;
     let next = format!("{by_label}&continue={}", first.body["continue"].as_str().unwrap());
     await_changes(&host, &next, "Deleted a/db/only").await;
 
     // A resumed watch replays missed changes; after an outage of the member a relist finds them.
     host.stop_sync().await;
-    a.put("web", "new", "back").await;
+    a.put_config_map("web", "new", "back").await;
     host.start_sync();
     let replayed = format!("{watched}, Changed a/web/new late");
     await_changes(&host, &path, &replayed).await;
     b.switch_to(b.plane(), Fault::Down);
     delete(&b, "web", "same").await;
-    b.put("web", "same", "back").await;
+    b.put_config_map("web", "same", "back").await;
     eventually(async || {
         let response = host.get(&path).await;
         let is_warned =
@@ -103,7 +110,7 @@ async fn changes_are_listed_with_their_time_bounds() {
     await_changes(&host, &path, &format!("{replayed}, Recreated b/web/same late")).await;
 
     host.config.authorize_objects = true;
-    host.serve(Rules::with_search_access(vec![[
+    host.restart_api(AccessRules::with_search_access(vec![[
         "team",
         "list",
         "configmaps",
@@ -118,10 +125,13 @@ async fn changes_are_listed_with_their_time_bounds() {
 #[tokio::test]
 async fn warns_about_dropped_history() {
     let (mut host, a, b) = two_members().await;
-    let path = format!("{ANY}&q=kind:cm&changedSince={}", Env::system().now());
-    a.put("db", "only", "front").await;
+    let path = format!(
+        "{ANY_COLLECTION_PATH}&q=kind:cm&changedSince={}",
+        Env::system().now()
+    );
+    a.put_config_map("db", "only", "front").await;
     await_changes(&host, &path, "Changed a/db/only").await;
-    b.put("web", "same", "front").await;
+    b.put_config_map("web", "same", "front").await;
     await_changes(&host, &path, "Changed a/db/only, Changed b/web/same").await;
 
     // Objects that a new filter excludes are hidden, not reported as deleted.
@@ -148,7 +158,10 @@ async fn warns_about_dropped_history() {
         let spec = json!({"spec": {"syncResources": [{"group": "", "resources": [resource]}]}});
         host.plane.patch(&PEDIA_CLUSTERS, None, "b", &spec).await;
     };
-    let recent = format!("{ANY}&clusters=b&changedSince={}", Env::system().now());
+    let recent = format!(
+        "{ANY_COLLECTION_PATH}&clusters=b&changedSince={}",
+        Env::system().now()
+    );
     let empty_selection = json!({"spec": {"syncResources": []}});
     host.plane
         .patch(&PEDIA_CLUSTERS, None, "b", &empty_selection)
@@ -165,7 +178,7 @@ async fn warns_about_dropped_history() {
     sync("configmaps").await;
     host.await_names("resources/api/v1/configmaps", "a/web/same b/web/same")
         .await;
-    a.put("web", "same", "back").await;
+    a.put_config_map("web", "same", "back").await;
     await_changes(&host, &path, "Changed a/web/same").await;
 
     host.stop_sync().await;
@@ -191,7 +204,7 @@ async fn warns_about_dropped_history() {
     host.stop_sync().await;
     host.config.history.age = Duration::from_hours(1);
     host.start_sync();
-    host.await_warnings(&format!("{ANY}&q=kind:cm&changedSince=0s"), &[])
+    host.await_warnings(&format!("{ANY_COLLECTION_PATH}&q=kind:cm&changedSince=0s"), &[])
         .await;
 
     for (path, problem) in [

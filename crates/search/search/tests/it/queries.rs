@@ -3,7 +3,7 @@
 use search_api::PEDIA_CLUSTERS;
 use serde_json::json;
 
-use crate::fleet::{CRDS, Rules, eventually, two_members};
+use crate::fleet::{AccessRules, CRDS, eventually, two_members};
 
 #[tokio::test]
 async fn fields_are_checked_and_clusters_are_selected_by_label() {
@@ -117,7 +117,7 @@ async fn ambiguous_queries_are_rejected_or_get_a_warning() {
     const PODS: &str = "resources/clusters/a/api/v1/pods";
     let (mut host, a, _) = two_members().await;
     host.config.gates = search::Gates::parse("AllowRawSQLQuery=true").unwrap();
-    host.serve(Rules(Vec::new()));
+    host.restart_api(AccessRules(Vec::new()));
     let pods = machinery::ApiResource::namespaced("", "v1", "pods", "Pod");
     for (name, image) in [
         ("bare", "db"),

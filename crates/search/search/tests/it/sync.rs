@@ -1,4 +1,6 @@
 //! Tests that the stored objects converge to the live ones after faults.
+//!
+//! Expected objects are written as `cluster/namespace/name`.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +12,14 @@ use serde_json::json;
 
 use crate::fleet::{CONFIG_MAPS, CRDS, Fault, Host, Member, content, empty_plane, eventually, two_members};
 
-const ALL: &str = "resources/api/v1/configmaps";
+const CONFIG_MAPS_PATH: &str = "resources/api/v1/configmaps";
 
 async fn await_convergence(host: &Host, member: &Member, context: &str) {
     let live = member.plane().list(&CONFIG_MAPS, None).await;
     let key = |object| format!("a/{}/{}", meta::namespace(object), meta::name(object));
     let live: BTreeMap<String, String> = live.iter().map(|object| (key(object), content(object))).collect();
     eventually(async || {
-        let stored = host.get(ALL).await.contents();
+        let stored = host.get(CONFIG_MAPS_PATH).await.contents();
         (stored == live)
             .then_some(())
             .ok_or_else(|| format!("{context}: stored {stored:?}, live {live:?}"))
@@ -49,7 +51,9 @@ async fn the_stored_set_equals_the_live_set_after_random_faults() {
                     member.switch_to(member.plane(), Fault::None);
                     // The second write is delivered by the watch, unless a relist happens first.
                     for tier in ["one", "two"] {
-                        member.put("db", "marker", &format!("{tier}-{step}")).await;
+                        member
+                            .put_config_map("db", "marker", &format!("{tier}-{step}"))
+                            .await;
                         await_convergence(&host, &member, &format!("seed {seed} before step {step}")).await;
                     }
                     member.switch_to(empty_plane().await, Fault::None);
@@ -67,7 +71,7 @@ async fn the_stored_set_equals_the_live_set_after_random_faults() {
                         )
                         .await,
                 ),
-                _ => member.put("web", &name, &format!("t{step}")).await,
+                _ => member.put_config_map("web", &name, &format!("t{step}")).await,
             }
         }
         host.start_sync();
@@ -81,12 +85,12 @@ async fn the_stored_set_equals_the_live_set_after_random_faults() {
 async fn a_restart_resumes_unless_the_member_was_rolled_back() {
     let (mut host, member) = (Host::start().await, Member::start().await);
     for index in 0..8 {
-        member.put("web", &format!("c{index}"), "old").await;
+        member.put_config_map("web", &format!("c{index}"), "old").await;
     }
     host.import("a", &member).await;
     host.stop_sync().await;
     member.requests.lock().unwrap().clear();
-    member.put("web", "c0", "new").await;
+    member.put_config_map("web", "c0", "new").await;
     host.start_sync();
     await_convergence(&host, &member, "resumed").await;
     let requests = member.requests.lock().unwrap().clone();
@@ -97,14 +101,16 @@ async fn a_restart_resumes_unless_the_member_was_rolled_back() {
 
     host.stop_sync().await;
     member.switch_to(empty_plane().await, Fault::None);
-    member.put("db", "restored", "old").await;
+    member.put_config_map("db", "restored", "old").await;
     host.start_sync();
     await_convergence(&host, &member, "rolled back").await;
 
     host.stop_sync().await;
     member.switch_to(empty_plane().await, Fault::None);
     for index in 0..30 {
-        member.put("web", &format!("c{index}"), "overtaken").await;
+        member
+            .put_config_map("web", &format!("c{index}"), "overtaken")
+            .await;
     }
     host.start_sync();
     await_convergence(&host, &member, "rolled back, and past the stored version again").await;
@@ -112,7 +118,7 @@ async fn a_restart_resumes_unless_the_member_was_rolled_back() {
     host.stop_sync().await;
     member.switch_to(empty_plane().await, Fault::None);
     for index in 0..60 {
-        member.put("web", "only", &format!("v{index}")).await;
+        member.put_config_map("web", "only", &format!("v{index}")).await;
     }
     host.start_sync();
     await_convergence(
@@ -133,21 +139,21 @@ async fn detects_a_restore_with_the_same_object_count_and_resource_version() {
     ];
     let runs = filters.map(async |mut entry| {
         let (mut host, member) = (Host::start().await, Member::start().await);
-        member.put("web", "c", "lost").await;
+        member.put_config_map("web", "c", "lost").await;
         host.import("a", &member).await;
         (entry["group"], entry["resources"]) = (json!(""), json!(["configmaps"]));
         let patch = json!({"spec": {"syncResources": [entry]}});
         host.stop_sync().await;
         host.plane.patch(&PEDIA_CLUSTERS, None, "a", &patch).await;
-        member.put("web", "c", "lost-too").await;
+        member.put_config_map("web", "c", "lost-too").await;
         host.start_sync();
         await_convergence(&host, &member, "before the restore").await;
 
         host.stop_sync().await;
         member.switch_to(empty_plane().await, Fault::None);
-        member.put("web", "c", "restored").await;
+        member.put_config_map("web", "c", "restored").await;
         for index in 0..30 {
-            member.put("web", "later", &format!("v{index}")).await;
+            member.put_config_map("web", "later", &format!("v{index}")).await;
         }
         host.start_sync();
         await_convergence(&host, &member, &patch.to_string()).await;
@@ -160,15 +166,20 @@ async fn an_unreachable_cluster_stays_searchable_with_a_warning() {
     let (mut host, _, b) = two_members().await;
     b.switch_to(b.plane(), Fault::Down);
     let warning = ["b is not ready and the resources obtained may be inaccurate, reason: NotReachable"];
-    host.await_warnings(ALL, &warning).await;
+    host.await_warnings(CONFIG_MAPS_PATH, &warning).await;
     host.stop_sync().await;
     host.start_sync();
-    host.await_reason("b", "SynchroRunning", "InitialFailed").await;
-    host.await_warnings(ALL, &warning).await;
-    assert_eq!(host.get(ALL).await.names(), "a/db/only a/web/same b/web/same");
-    host.await_warnings(&format!("{ALL}?clusters=a"), &[]).await;
+    host.await_condition_reason("b", "SynchroRunning", "InitialFailed")
+        .await;
+    host.await_warnings(CONFIG_MAPS_PATH, &warning).await;
+    assert_eq!(
+        host.get(CONFIG_MAPS_PATH).await.names(),
+        "a/db/only a/web/same b/web/same"
+    );
+    host.await_warnings(&format!("{CONFIG_MAPS_PATH}?clusters=a"), &[])
+        .await;
     b.switch_to(b.plane(), Fault::None);
-    host.await_warnings(ALL, &[]).await;
+    host.await_warnings(CONFIG_MAPS_PATH, &[]).await;
 }
 
 #[tokio::test]
@@ -176,8 +187,8 @@ async fn a_stalled_or_flooding_member_does_not_block_sync_or_deletion() {
     for fault in [Fault::Stalled, Fault::Endless] {
         let (host, a, b) = two_members().await;
         b.switch_to(b.plane(), fault);
-        a.put("db", "later", "back").await;
-        host.await_names(ALL, "a/db/later a/db/only a/web/same b/web/same")
+        a.put_config_map("db", "later", "back").await;
+        host.await_names(CONFIG_MAPS_PATH, "a/db/later a/db/only a/web/same b/web/same")
             .await;
         if fault == Fault::Endless {
             eventually(async || {
@@ -187,7 +198,8 @@ async fn a_stalled_or_flooding_member_does_not_block_sync_or_deletion() {
             .await;
         }
         host.plane.delete(&PEDIA_CLUSTERS, None, "b").await;
-        host.await_names(ALL, "a/db/later a/db/only a/web/same").await;
+        host.await_names(CONFIG_MAPS_PATH, "a/db/later a/db/only a/web/same")
+            .await;
     }
 }
 
@@ -295,12 +307,15 @@ async fn a_cluster_is_handed_over_to_another_shard() {
             .ok_or_else(|| cluster.to_string())
     };
     eventually(async || shard(json!(null)).await).await;
-    a.put("db", "later", "back").await;
+    a.put_config_map("db", "later", "back").await;
     let _east = host.spawn_sync(Config {
         sharding_name: "east".to_owned(),
         ..host.config.clone()
     });
-    host.await_names(&format!("{ALL}?namespaces=db"), "a/db/later a/db/only")
-        .await;
+    host.await_names(
+        &format!("{CONFIG_MAPS_PATH}?namespaces=db"),
+        "a/db/later a/db/only",
+    )
+    .await;
     eventually(async || shard(json!("east")).await).await;
 }

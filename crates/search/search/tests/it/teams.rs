@@ -1,4 +1,6 @@
 //! Tests of search access for Team members and viewers.
+//!
+//! Each of the `AccessRules` is `[user, verb, resource, namespace, name]`, and an empty field matches anything.
 
 use std::time::Duration;
 
@@ -10,12 +12,12 @@ use serde_json::json;
 
 use crate::access::get;
 use crate::clients::review;
-use crate::fleet::{API, CRDS, Host, Rules, key, two_members};
+use crate::fleet::{API_PREFIX, AccessRules, CRDS, Host, key, two_members};
 
-const ALL: &str = "resources/api/v1/configmaps";
-const FIND: &str = "collectionresources/any?groups=*";
+const CONFIG_MAPS_PATH: &str = "resources/api/v1/configmaps";
+const ANY_COLLECTION_PATH: &str = "collectionresources/any?groups=*";
 const TEAM_OBJECTS: &str = "a/web/key a/web/same";
-const ROBOT: &str = "system:serviceaccount:web:robot";
+const SERVICE_ACCOUNT_USER: &str = "system:serviceaccount:web:robot";
 
 /// Starts a hub with the Team `shop`, which owns the namespace `web` in cluster `a`. Its spec also lists `db`, but its
 /// status does not. Cluster `b` is a fleet member with other labels, and `c` is not a fleet member.
@@ -29,10 +31,10 @@ async fn start_hub() -> Host {
     let patch = json!({"spec": {"syncResources": [{"group": "", "resources": ["configmaps", "namespaces", "secrets"]}]}});
     host.plane.patch(&PEDIA_CLUSTERS, None, "a", &patch).await;
     host.await_names("resources/api/v1/secrets", "a/web/key").await;
-    a.put("db", "only", "changed").await;
-    a.put("web", "same", "changed").await;
+    a.put_config_map("db", "only", "changed").await;
+    a.put_config_map("web", "same", "changed").await;
     host.await_names(
-        &format!("{ALL}?labelSelector=tier=changed"),
+        &format!("{CONFIG_MAPS_PATH}?labelSelector=tier=changed"),
         "a/db/only a/web/same",
     )
     .await;
@@ -67,15 +69,15 @@ async fn start_hub() -> Host {
     host
 }
 
-fn rules() -> Rules {
+fn rules() -> AccessRules {
     let mut rules = vec![
         ["admin", "", "", "", ""],
         ["member", "get", "sockets/proxy", "", ""],
     ];
-    for user in ["member", "viewer", "former", ROBOT] {
+    for user in ["member", "viewer", "former", SERVICE_ACCOUNT_USER] {
         rules.extend(["own-teams", "any", "api", "apis", "clusters"].map(|name| [user, "", "", "", name]));
     }
-    Rules(rules)
+    AccessRules(rules)
 }
 
 #[tokio::test]
@@ -83,21 +85,26 @@ async fn a_team_sees_its_namespaces_in_its_clusters() {
     let mut host = start_hub().await;
     for authorize_objects in [false, true] {
         host.config.authorize_objects = authorize_objects;
-        host.serve(rules());
+        host.restart_api(rules());
         for (user, path, code, names) in [
-            ("admin", ALL, 200, "a/db/only a/web/same b/web/same c/web/same"),
-            ("member", ALL, 200, "a/web/same"),
-            ("member", FIND, 200, TEAM_OBJECTS),
-            (ROBOT, FIND, 200, TEAM_OBJECTS),
-            ("viewer", FIND, 200, "a/web/same"),
+            (
+                "admin",
+                CONFIG_MAPS_PATH,
+                200,
+                "a/db/only a/web/same b/web/same c/web/same",
+            ),
+            ("member", CONFIG_MAPS_PATH, 200, "a/web/same"),
+            ("member", ANY_COLLECTION_PATH, 200, TEAM_OBJECTS),
+            (SERVICE_ACCOUNT_USER, ANY_COLLECTION_PATH, 200, TEAM_OBJECTS),
+            ("viewer", ANY_COLLECTION_PATH, 200, "a/web/same"),
             (
                 "viewer",
                 "resources/clusters/a/api/v1/namespaces/web/secrets/key",
                 403,
                 "",
             ),
-            ("former", FIND, 403, ""),
-            ("unbound", FIND, 403, ""),
+            ("former", ANY_COLLECTION_PATH, 403, ""),
+            ("unbound", ANY_COLLECTION_PATH, 403, ""),
             ("member", "resources/api/v1/namespaces", 403, ""),
             (
                 "member",
@@ -107,7 +114,7 @@ async fn a_team_sees_its_namespaces_in_its_clusters() {
             ),
             ("member", "resources/clusters/b/api", 400, ""),
             ("member", "resources/clusters/c/api", 400, ""),
-            ("member", &format!("{FIND}&q=ns:d*"), 200, ""),
+            ("member", &format!("{ANY_COLLECTION_PATH}&q=ns:d*"), 200, ""),
             (
                 "member",
                 "resources/clusters/a/api/v1/configmaps?labelSelector=search.clusterpedia.io/forward",
@@ -124,7 +131,12 @@ async fn a_team_sees_its_namespaces_in_its_clusters() {
         }
     }
     for parameter in ["countBy=cluster,name", "changedSince=1h", "compare=true"] {
-        let response = get(&host, "member", &format!("{FIND}&q=kind:cm&{parameter}")).await;
+        let response = get(
+            &host,
+            "member",
+            &format!("{ANY_COLLECTION_PATH}&q=kind:cm&{parameter}"),
+        )
+        .await;
         let has = |name| response.body.to_string().contains(&format!("{name:?}"));
         assert!(
             has("same") && !["only", "b", "c"].into_iter().any(has),
@@ -144,14 +156,14 @@ async fn a_team_sees_its_namespaces_in_its_clusters() {
 #[tokio::test]
 async fn watches_are_team_scoped_and_team_changes_apply_immediately() {
     let host = start_hub().await;
-    host.serve(rules());
+    host.restart_api(rules());
     let user = UserInfo {
         name: "former".into(),
         groups: vec!["support".into()],
         ..UserInfo::default()
     };
     let client = Client::from_service(host.plane.server.client_service(user));
-    let path = format!("{API}/{ALL}?watch=1&timeoutSeconds=1");
+    let path = format!("{API_PREFIX}/{CONFIG_MAPS_PATH}?watch=1&timeoutSeconds=1");
     let mut events = client
         .watch_path(&path, ResponseFormat::Objects, Duration::from_mins(1))
         .await
@@ -176,6 +188,6 @@ async fn watches_are_team_scoped_and_team_changes_apply_immediately() {
         host.plane
             .patch(&TEAMS, None, "shop", &json!({"spec": spec}))
             .await;
-        assert_eq!(get(&host, "member", ALL).await.names(), names);
+        assert_eq!(get(&host, "member", CONFIG_MAPS_PATH).await.names(), names);
     }
 }

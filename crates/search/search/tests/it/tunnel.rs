@@ -6,9 +6,9 @@ use serde_json::json;
 
 use crate::fleet::{CRDS, Fault, Host, Member, eventually};
 
-const STORED: &str = "resources/api/v1/configmaps";
+const CONFIG_MAPS_PATH: &str = "resources/api/v1/configmaps";
 
-async fn register(host: &Host) {
+async fn register_member(host: &Host) {
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let crd = json!({"metadata": {"name": "managedclusters.clusters.clusternet.io"}, "spec": {
         "group": MANAGED_CLUSTERS.group, "scope": "Namespaced", "names": {"plural": "managedclusters", "kind": "ManagedCluster"},
@@ -19,7 +19,7 @@ async fn register(host: &Host) {
     let secret = json!({"metadata": {"name": "child-cluster-deployer"}, "data": {"token": "dG9rZW4="}});
     let managed = json!({"metadata": {"name": "a"}, "spec": {"clusterId": "id"},
         "status": {"useSocket": true, "readyz": true, "features": ["keepalive", "metered"]}});
-    let pedia = json!({"metadata": {"name": "a"}, "spec": {"managedCluster": {"namespace": "shop", "name": "a"},
+    let pedia_cluster = json!({"metadata": {"name": "a"}, "spec": {"managedCluster": {"namespace": "shop", "name": "a"},
         "syncResources": [{"group": "", "resources": ["configmaps"]}]}});
     for (resource, object) in [
         (CRDS, crd),
@@ -29,7 +29,7 @@ async fn register(host: &Host) {
         ),
         (ApiResource::namespaced("", "v1", "secrets", "Secret"), secret),
         (MANAGED_CLUSTERS, managed),
-        (PEDIA_CLUSTERS, pedia),
+        (PEDIA_CLUSTERS, pedia_cluster),
     ] {
         host.plane
             .create(&resource, resource.namespaced.then_some("shop"), &object)
@@ -37,7 +37,7 @@ async fn register(host: &Host) {
     }
 }
 
-fn count(server: &Member, text: &str) -> usize {
+fn count_requests(server: &Member, text: &str) -> usize {
     server
         .requests
         .lock()
@@ -48,9 +48,9 @@ fn count(server: &Member, text: &str) -> usize {
 }
 
 async fn await_requests(server: &Member, text: &str, more: usize) {
-    let expected = count(server, text) + more;
+    let expected = count_requests(server, text) + more;
     eventually(async || {
-        (count(server, text) >= expected)
+        (count_requests(server, text) >= expected)
             .then_some(())
             .ok_or(text.to_owned())
     })
@@ -61,17 +61,21 @@ async fn await_requests(server: &Member, text: &str, more: usize) {
 async fn a_member_is_checked_only_when_its_watches_or_its_agent_report_a_failure() {
     let (mut host, member) = (Host::start().await, Member::start().await);
     let hub = member.behind_hub(&mut host).await;
-    register(&host).await;
-    host.await_reason("a", "ResourcesSynced", "Synced").await;
-    let before = count(&member, "");
+    register_member(&host).await;
+    host.await_condition_reason("a", "ResourcesSynced", "Synced")
+        .await;
+    let before = count_requests(&member, "");
     await_requests(&hub, "/managedclusters/a", 10).await;
-    member.put("web", "one", "x").await;
-    host.await_names(STORED, "a/web/one").await;
-    assert_eq!((count(&member, ""), count(&member, "Bookmarks")), (before, 0));
+    member.put_config_map("web", "one", "x").await;
+    host.await_names(CONFIG_MAPS_PATH, "a/web/one").await;
+    assert_eq!(
+        (count_requests(&member, ""), count_requests(&member, "Bookmarks")),
+        (before, 0)
+    );
 
     for (fault, reason) in [(Fault::Down, "NotReachable"), (Fault::None, "Healthy")] {
         member.switch_to(member.plane(), fault);
-        host.await_reason("a", "ClusterHealthy", reason).await;
+        host.await_condition_reason("a", "ClusterHealthy", reason).await;
     }
     for status in [json!({"readyz": false}), json!({"readyz": true, "features": []})] {
         host.plane
@@ -80,7 +84,7 @@ async fn a_member_is_checked_only_when_its_watches_or_its_agent_report_a_failure
         await_requests(&member, "/readyz", 5).await;
     }
     eventually(async || {
-        (count(&member, "Bookmarks") > 0)
+        (count_requests(&member, "Bookmarks") > 0)
             .then_some(())
             .ok_or("an older agent needs bookmarks".to_owned())
     })

@@ -5,10 +5,10 @@ use std::time::Duration;
 use k8s_client::{ResponseFormat, WatchEvent, WatchStream};
 use machinery::meta;
 
-use crate::fleet::{API, CONFIG_MAPS, Host, Rules, key, two_members};
+use crate::fleet::{API_PREFIX, AccessRules, CONFIG_MAPS, Host, key, two_members};
 
 async fn watch(host: &Host, query: &str) -> WatchStream {
-    let path = format!("{API}/resources/api/v1/configmaps?watch=true&{query}");
+    let path = format!("{API_PREFIX}/resources/api/v1/configmaps?watch=true&{query}");
     host.plane
         .client
         .watch_path(&path, ResponseFormat::Objects, Duration::from_mins(1))
@@ -36,9 +36,9 @@ async fn watches_same_named_objects_in_two_clusters_and_resumes_after_a_restart(
         .await;
     let from = |version: &str| format!("labelSelector=tier%3Dfront&resourceVersion={version}");
     let mut events = watch(&host, &from(meta::resource_version(&listed.body))).await;
-    b.put("web", "same", "front").await;
+    b.put_config_map("web", "same", "front").await;
     assert_eq!(next_event(&mut events).await.0, "+b/web/same");
-    a.put("web", "same", "back").await;
+    a.put_config_map("web", "same", "back").await;
     let (removal, version) = next_event(&mut events).await;
     assert_eq!(removal, "-a/web/same");
 
@@ -52,7 +52,7 @@ async fn watches_same_named_objects_in_two_clusters_and_resumes_after_a_restart(
         )
         .await;
     b.plane().delete(&CONFIG_MAPS, Some("web"), "same").await;
-    host.serve(Rules(Vec::new()));
+    host.restart_api(AccessRules(Vec::new()));
     host.start_sync();
     let mut events = watch(&host, &from(&version)).await;
     assert_eq!(
@@ -70,7 +70,7 @@ async fn a_streaming_list_ends_its_initial_events_with_a_bookmark() {
     for expected in ["+a/web/same", "+b/web/same", "bookmark"] {
         assert_eq!(next_event(&mut events).await.0, expected);
     }
-    a.put("web", "new", "front").await;
+    a.put_config_map("web", "new", "front").await;
     assert_eq!(next_event(&mut events).await.0, "+a/web/new");
 }
 

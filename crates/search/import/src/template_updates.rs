@@ -12,19 +12,20 @@ use crate::decode::with_merge_patch;
 use crate::lifecycle::connection_fields;
 use crate::members::digest;
 
-const LABELS: &str = "metadata.labels.";
-const ANNOTATIONS: &str = "metadata.annotations.";
-const SPEC: &str = "spec.";
+const LABELS_PREFIX: &str = "metadata.labels.";
+const ANNOTATIONS_PREFIX: &str = "metadata.annotations.";
+const SPEC_PREFIX: &str = "spec.";
 
 /// The labels, annotations and fields of the spec that a rendered template sets, by path. The endpoint and the
 /// credentials are left out, because they are always applied.
 fn fields(template: &Value) -> BTreeMap<String, Value> {
-    let mut set = with_merge_patch(&json!({}), template);
-    meta::ensure_map(&mut set, "spec").retain(|name, _| !connection_fields().any(|field| name == field));
+    let mut rendered_object = with_merge_patch(&json!({}), template);
+    meta::ensure_map(&mut rendered_object, "spec")
+        .retain(|name, _| !connection_fields().any(|field| name == field));
     let maps = [
-        (LABELS, &set["metadata"]["labels"]),
-        (ANNOTATIONS, &set["metadata"]["annotations"]),
-        (SPEC, &set["spec"]),
+        (LABELS_PREFIX, &rendered_object["metadata"]["labels"]),
+        (ANNOTATIONS_PREFIX, &rendered_object["metadata"]["annotations"]),
+        (SPEC_PREFIX, &rendered_object["spec"]),
     ];
     let entries = maps.into_iter().flat_map(|(prefix, map)| {
         let entries = map.as_object().into_iter().flatten();
@@ -48,11 +49,11 @@ pub(crate) fn field_hashes(template: &Value) -> Vec<RenderedField> {
 pub(crate) fn apply_changes(lifecycle: &Value, cluster: &Value, template: &Value) -> Value {
     let mut cluster = cluster.clone();
     let rendered = PediaClusterLifecycle::view(lifecycle).status().rendered_fields();
-    let Ok(before) = BTreeSet::<RenderedField>::deserialize(rendered.json()) else {
+    let Ok(recorded) = BTreeSet::<RenderedField>::deserialize(rendered.json()) else {
         return cluster;
     };
     let (current, fields) = (BTreeSet::from_iter(field_hashes(template)), fields(template));
-    for RenderedField { path, .. } in before.symmetric_difference(&current) {
+    for RenderedField { path, .. } in recorded.symmetric_difference(&current) {
         let Some((map, key)) = parent_and_key(&mut cluster, path) else {
             continue;
         };
@@ -71,7 +72,7 @@ fn parent_and_key<'a>(
     cluster: &'a mut Value,
     path: &'a str,
 ) -> Option<(&'a mut Map<String, Value>, &'a str)> {
-    if let Some(key) = path.strip_prefix(SPEC) {
+    if let Some(key) = path.strip_prefix(SPEC_PREFIX) {
         return Some((meta::ensure_map(cluster, "spec"), key));
     }
     let (map, key) = path.strip_prefix("metadata.")?.split_once('.')?;

@@ -8,12 +8,12 @@ use kube_http::kinds::Kind;
 use kube_http::resource::version_rank;
 use machinery::{ApiResource, builtin, meta};
 use query::{Filter, Grant, Gvr, Pattern, Query, ResourceFilter, Test};
-use search_api::{Extent, ManagedClusterRef, PediaCluster, ResourceStatus, SyncCondition};
+use search_api::{ManagedClusterRef, PediaCluster, ResourceStatus, SyncCondition, SyncDetails};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::convert::is_convertible;
-use crate::sync::report::entries;
+use crate::sync::report::resource_sync_conditions;
 use crate::sync::select::{canonical_resource, qualified_name};
 
 /// A PediaCluster without its credentials.
@@ -23,32 +23,32 @@ pub(super) struct Cluster {
     /// The cluster ID of a fleet member; empty until the ID is known.
     pub(super) member_id: Option<String>,
     /// The PediaCluster's `spec.managedCluster`.
-    pub(super) member: Value,
+    pub(super) managed_cluster_ref: Value,
     pub(super) labels: Value,
     /// The reason of the `ClusterHealthy` condition, if its status is not `True`.
-    pub(super) unhealthy: Option<String>,
+    pub(super) unhealthy_reason: Option<String>,
     /// The PediaCluster's `spec.syncSecretValues`.
     pub(super) has_secret_values: bool,
     /// The stored resources.
-    pub(super) resources: Vec<Synced>,
+    pub(super) resources: Vec<SyncedResource>,
     /// The other versions in which the stored objects can be served.
-    aliases: Vec<Synced>,
+    other_served_versions: Vec<SyncedResource>,
     /// The resources that are served but not synchronized, separated by spaces; `None` if that is not known.
     unsynchronized: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Synced {
+pub(super) struct SyncedResource {
     pub(super) gvr: Gvr,
     pub(super) kind: String,
     pub(super) namespaced: bool,
     /// Why its objects may be out of date.
-    pub(super) stale: Option<String>,
-    pub(super) extent: Extent,
+    pub(super) stale_reason: Option<String>,
+    pub(super) details: SyncDetails,
 }
 
 impl Cluster {
-    pub(super) fn of(object: &Value) -> Self {
+    pub(super) fn from_pedia_cluster(object: &Value) -> Self {
         let (spec, status) = (
             PediaCluster::view(object).spec(),
             PediaCluster::view(object).status(),
@@ -57,31 +57,35 @@ impl Cluster {
         let healthy = conditions
             .find(|condition| condition["type"] == "ClusterHealthy")
             .unwrap_or(&Value::Null);
-        let resources = entries(status.json()).map(|(gvr, resource, condition)| {
+        let resources = resource_sync_conditions(status.json()).map(|(gvr, resource, condition)| {
             let (resource, condition) = (ResourceStatus::view(resource), SyncCondition::view(condition));
-            Synced {
+            SyncedResource {
                 gvr,
                 kind: resource.kind().to_owned(),
                 namespaced: resource.namespaced(),
-                stale: (condition.status() != "Syncing" || condition.initial_list_phase()).then(|| {
-                    match condition.reason() {
+                stale_reason: (condition.status() != "Syncing" || condition.initial_list_phase()).then(
+                    || match condition.reason() {
                         "" => "Listing".to_owned(),
                         reason => reason.to_owned(),
-                    }
-                }),
-                extent: Extent::deserialize(condition.json()).unwrap_or_default(),
+                    },
+                ),
+                details: SyncDetails::deserialize(condition.json()).unwrap_or_default(),
             }
         });
-        let resources: Vec<Synced> = resources.collect();
-        let mut aliases: Vec<Synced> = Vec::new();
+        let resources: Vec<SyncedResource> = resources.collect();
+        let mut other_served_versions: Vec<SyncedResource> = Vec::new();
         for synced in &resources {
-            for version in &synced.extent.served_versions {
+            for version in &synced.details.served_versions {
                 let gvr = Gvr {
                     version: version.clone(),
                     ..synced.gvr.clone()
                 };
-                if !resources.iter().chain(&aliases).any(|it| it.gvr == gvr) {
-                    aliases.push(Synced {
+                if !resources
+                    .iter()
+                    .chain(&other_served_versions)
+                    .any(|it| it.gvr == gvr)
+                {
+                    other_served_versions.push(SyncedResource {
                         gvr,
                         ..synced.clone()
                     });
@@ -94,20 +98,20 @@ impl Cluster {
                 .managed_cluster()
                 .is_present()
                 .then(|| status.cluster_id().to_owned()),
-            member: spec.managed_cluster().json().clone(),
+            managed_cluster_ref: spec.managed_cluster().json().clone(),
             labels: object["metadata"]["labels"].clone(),
-            unhealthy: (healthy["status"] != "True")
+            unhealthy_reason: (healthy["status"] != "True")
                 .then(|| healthy["reason"].as_str().unwrap_or("MonitorStop").to_owned()),
             has_secret_values: spec.sync_secret_values(),
             resources,
-            aliases,
+            other_served_versions,
             unsynchronized: status.unsynchronized_resources().map(str::to_owned),
         }
     }
 
     /// The namespace and name of its ManagedCluster; empty if it is not a member of the fleet.
-    pub(super) fn member_key(&self) -> [&str; 2] {
-        let member = ManagedClusterRef::view(&self.member);
+    pub(super) fn managed_cluster_key(&self) -> [&str; 2] {
+        let member = ManagedClusterRef::view(&self.managed_cluster_ref);
         [member.namespace(), member.name()]
     }
 
@@ -123,14 +127,14 @@ impl Cluster {
     }
 
     /// The stored versions of a resource.
-    fn versions<'a>(&'a self, gvr: &Gvr) -> impl Iterator<Item = &'a Synced> {
+    fn versions<'a>(&'a self, gvr: &Gvr) -> impl Iterator<Item = &'a SyncedResource> {
         self.resources
             .iter()
             .filter(move |it| it.gvr.resource == gvr.resource && it.gvr.group == gvr.group)
     }
 }
 
-impl Synced {
+impl SyncedResource {
     /// Returns the `Kind` used to present the resource's objects.
     pub(super) fn default_kind(&self) -> Kind {
         let resource = ApiResource {
@@ -148,22 +152,39 @@ impl Synced {
 
 /// The clusters that a request can see.
 #[derive(Debug)]
-pub(super) struct Directory(pub(super) Vec<Arc<Cluster>>);
+pub(super) struct VisibleClusters {
+    clusters: Vec<Arc<Cluster>>,
+}
 
-impl Directory {
-    pub(super) fn has_cluster(&self, name: &str) -> bool {
-        self.0.iter().any(|cluster| cluster.name == name)
+impl VisibleClusters {
+    pub(super) fn new(clusters: Vec<Arc<Cluster>>) -> Self {
+        Self { clusters }
     }
 
-    fn served(&self) -> impl Iterator<Item = &Synced> {
-        self.0
-            .iter()
-            .flat_map(|cluster| cluster.resources.iter().chain(&cluster.aliases))
+    pub(super) fn iter(&self) -> std::slice::Iter<'_, Arc<Cluster>> {
+        self.clusters.iter()
+    }
+
+    pub(super) fn first(&self) -> Option<&Arc<Cluster>> {
+        self.clusters.first()
+    }
+
+    pub(super) fn retain(&mut self, keep: impl FnMut(&Arc<Cluster>) -> bool) {
+        self.clusters.retain(keep);
+    }
+
+    pub(super) fn has_cluster(&self, name: &str) -> bool {
+        self.iter().any(|cluster| cluster.name == name)
+    }
+
+    fn served(&self) -> impl Iterator<Item = &SyncedResource> {
+        self.iter()
+            .flat_map(|cluster| cluster.resources.iter().chain(&cluster.other_served_versions))
     }
 
     /// Returns every resource that any cluster synchronizes. A resource counts as namespaced if it is namespaced in
     /// any cluster, so that clients honor `-n`.
-    pub(super) fn resources(&self) -> BTreeMap<&Gvr, &Synced> {
+    pub(super) fn resources(&self) -> BTreeMap<&Gvr, &SyncedResource> {
         let (namespaced, others): (Vec<_>, Vec<_>) = self.served().partition(|it| it.namespaced);
         others
             .into_iter()
@@ -172,7 +193,7 @@ impl Directory {
             .collect()
     }
 
-    pub(super) fn find(&self, gvr: &Gvr) -> Option<&Synced> {
+    pub(super) fn find_resource(&self, gvr: &Gvr) -> Option<&SyncedResource> {
         self.served()
             .filter(|synced| synced.gvr == *gvr)
             .min_by_key(|it| !it.namespaced)
@@ -180,19 +201,19 @@ impl Directory {
 
     /// Resolves a word to resources as kubectl does: a kind, a plural or a short name, with or without its
     /// group.
-    pub(super) fn kinds(&self, word: &str) -> Vec<ResourceFilter> {
+    pub(super) fn resolve_kind(&self, word: &str) -> Vec<ResourceFilter> {
         let word = word.to_ascii_lowercase();
         let (name, group) = word
             .split_once('.')
             .map_or((&*word, None), |(name, group)| (name, Some(group)));
-        let is_named = |synced: &&Synced| {
+        let is_named = |synced: &&SyncedResource| {
             let Gvr { group, resource, .. } = &synced.gvr;
             // Match any version: an old cluster's version may no longer be built in.
             let mut built_in =
                 (builtin::resources().iter()).filter(|it| it.group == group && it.plural == resource);
             name == resource
                 || name.eq_ignore_ascii_case(&synced.kind)
-                || synced.extent.short_names.iter().any(|short| short == name)
+                || synced.details.short_names.iter().any(|short| short == name)
                 || built_in.any(|it| it.short_names.contains(&name))
         };
         let matching = self
@@ -205,19 +226,19 @@ impl Directory {
 
     /// Returns the stored version from which a cluster's objects are served as `gvr`. If any cluster has a conversion
     /// webhook for a custom resource, its versions are assumed to have different schemas.
-    pub(super) fn source<'a>(&self, cluster: &'a Cluster, gvr: &Gvr) -> Option<&'a Synced> {
-        let converts = |stored: &&Synced| {
-            let mut all_versions = self.0.iter().flat_map(|it| it.versions(gvr));
+    pub(super) fn source_version<'a>(&self, cluster: &'a Cluster, gvr: &Gvr) -> Option<&'a SyncedResource> {
+        let converts = |stored: &&SyncedResource| {
+            let mut all_versions = self.iter().flat_map(|it| it.versions(gvr));
             is_convertible(gvr)
-                || stored.extent.served_versions.contains(&gvr.version)
-                || all_versions.all(|it| !it.extent.served_versions.is_empty())
+                || stored.details.served_versions.contains(&gvr.version)
+                || all_versions.all(|it| !it.details.served_versions.is_empty())
         };
         let exact = cluster.versions(gvr).find(|it| it.gvr == *gvr);
         // A version that the cluster no longer serves stays stored for a while, so prefer a version that is not stale.
         exact.or_else(|| {
             cluster
                 .versions(gvr)
-                .min_by_key(|it| it.stale.is_some())
+                .min_by_key(|it| it.stale_reason.is_some())
                 .filter(converts)
         })
     }
@@ -226,21 +247,24 @@ impl Directory {
     /// counted once. Returns a warning if the query reads fields that may differ between those versions: even without a
     /// conversion webhook, each version is pruned by its own schema.
     pub(super) fn exclude_duplicate_versions(&self, query: &mut Query) -> Option<String> {
-        let (mut duplicates, mut searched) = (BTreeMap::<&Gvr, Vec<&str>>::new(), BTreeSet::new());
-        for cluster in self.0.iter().filter(|it| query.includes_cluster(&it.name)) {
+        let (mut duplicates, mut searched_versions) = (BTreeMap::<&Gvr, Vec<&str>>::new(), BTreeSet::new());
+        for cluster in self.iter().filter(|it| query.includes_cluster(&it.name)) {
             let mut included = Vec::from_iter(
                 cluster
                     .resources
                     .iter()
                     .filter(|it| query.includes_resource(&it.gvr)),
             );
-            included.sort_by_cached_key(|it| (it.stale.is_some(), Reverse(version_rank(&it.gvr.version))));
-            let mut counted = BTreeMap::new();
+            included
+                .sort_by_cached_key(|it| (it.stale_reason.is_some(), Reverse(version_rank(&it.gvr.version))));
+            let mut newest_versions = BTreeMap::new();
             for synced in included {
-                let first = *counted.entry(canonical_resource(&synced.gvr)).or_insert(synced);
+                let first = *newest_versions
+                    .entry(canonical_resource(&synced.gvr))
+                    .or_insert(synced);
                 if first.gvr != synced.gvr {
                     duplicates.entry(&synced.gvr).or_default().push(&cluster.name);
-                    searched.insert(format!(
+                    searched_versions.insert(format!(
                         "{} {}",
                         qualified_name(&first.gvr.resource, &first.gvr.group),
                         first.gvr.version
@@ -260,27 +284,26 @@ impl Directory {
             ])));
         }
         let reads_fields = query
-            .named_fields()
+            .explicit_fields()
             .iter()
             .any(|keys| keys.first().is_some_and(|key| key != "metadata"));
-        (reads_fields && !searched.is_empty()).then(|| {
+        (reads_fields && !searched_versions.is_empty()).then(|| {
             format!(
-                "of kinds stored in several versions, whose fields may differ, only the newest is searched: {}",
-                Vec::from_iter(searched).join(", ")
+                "some kinds are stored in several versions, whose fields may differ; only the newest is searched: {}",
+                Vec::from_iter(searched_versions).join(", ")
             )
         })
     }
 
-    /// Makes a query for `gvr` read one [source](Self::source) in each of its clusters.
+    /// Makes a query for `gvr` read one [source](Self::source_version) in each of its clusters.
     pub(super) fn select_source_versions(&self, query: &mut Query, gvr: &Gvr) {
         let clusters: Vec<_> = self
-            .0
             .iter()
             .filter(|it| query.includes_cluster(&it.name))
             .collect();
         let mut sources: BTreeMap<&Gvr, BTreeSet<&String>> = BTreeMap::new();
         for cluster in &clusters {
-            if let Some(source) = self.source(cluster, gvr) {
+            if let Some(source) = self.source_version(cluster, gvr) {
                 sources.entry(&source.gvr).or_default().insert(&cluster.name);
             }
         }
@@ -309,7 +332,7 @@ impl Directory {
         for grant in query.grants.take().unwrap_or_else(everything) {
             for (source, names) in sources
                 .iter()
-                .filter(|(it, _)| ResourceFilter::any(&grant.resources, it))
+                .filter(|(it, _)| ResourceFilter::any_matches(&grant.resources, it))
             {
                 narrowed.push(Grant {
                     clusters: grant
