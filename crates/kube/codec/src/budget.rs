@@ -6,13 +6,13 @@ use std::cell::Cell;
 use serde_json::{Map, Value};
 
 /// The approximate memory limit for a decoded body.
-const BODY_BYTES: usize = 64 << 20;
+const MAX_BODY_BYTES: usize = 64 << 20;
 /// The bytes charged for a map's first entry.
-const FIRST_ENTRY: usize = 640;
+const FIRST_ENTRY_BYTES: usize = 640;
 /// The bytes charged for a list's first item.
-const FIRST_ITEM: usize = 160;
+const FIRST_ITEM_BYTES: usize = 160;
 /// The bytes charged for each further value in a list or map.
-const OTHER_VALUE: usize = 64;
+const FURTHER_VALUE_BYTES: usize = 64;
 
 /// A decoded value exceeded its [`MemoryBudget`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -21,17 +21,21 @@ pub struct TooLarge;
 
 /// The bytes that decoding may still allocate. The default is the limit for a request body.
 #[derive(Debug, Clone)]
-pub struct MemoryBudget(Cell<usize>);
+pub struct MemoryBudget {
+    remaining_bytes: Cell<usize>,
+}
 
 impl Default for MemoryBudget {
     fn default() -> Self {
-        Self::new(BODY_BYTES)
+        Self::new(MAX_BODY_BYTES)
     }
 }
 
 impl MemoryBudget {
     pub(crate) fn new(bytes: usize) -> Self {
-        Self(Cell::new(bytes))
+        Self {
+            remaining_bytes: Cell::new(bytes),
+        }
     }
 
     /// Returns the budget for a response that may echo a JSON request: the default plus the request's decoded size.
@@ -39,18 +43,22 @@ impl MemoryBudget {
         let unlimited = Self::new(usize::MAX);
         let request_bytes = unlimited
             .charge_json(request)
-            .map_or(0, |()| usize::MAX - unlimited.0.get());
-        Self::new(BODY_BYTES.saturating_add(request_bytes))
+            .map_or(0, |()| usize::MAX - unlimited.remaining_bytes.get());
+        Self::new(MAX_BODY_BYTES.saturating_add(request_bytes))
     }
 
     /// Returns whether the budget was exceeded.
     pub fn is_spent(&self) -> bool {
-        self.0.get() == 0
+        self.remaining_bytes.get() == 0
     }
 
     #[inline]
     pub fn push(&self, items: &mut Vec<Value>, item: Value) -> Result<(), TooLarge> {
-        self.take(if items.is_empty() { FIRST_ITEM } else { OTHER_VALUE })?;
+        self.charge_bytes(if items.is_empty() {
+            FIRST_ITEM_BYTES
+        } else {
+            FURTHER_VALUE_BYTES
+        })?;
         items.push(item);
         Ok(())
     }
@@ -63,7 +71,11 @@ impl MemoryBudget {
         key: String,
         value: Value,
     ) -> Result<Option<Value>, TooLarge> {
-        self.take(if map.is_empty() { FIRST_ENTRY } else { OTHER_VALUE })?;
+        self.charge_bytes(if map.is_empty() {
+            FIRST_ENTRY_BYTES
+        } else {
+            FURTHER_VALUE_BYTES
+        })?;
         Ok(map.insert(key, value))
     }
 
@@ -71,13 +83,19 @@ impl MemoryBudget {
     pub(crate) fn charge_copy(&self, value: &Value) -> Result<(), TooLarge> {
         match value {
             Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
-            Value::String(text) => self.take(text.len()),
+            Value::String(text) => self.charge_bytes(text.len()),
             Value::Array(items) => {
-                self.take(items.len() * OTHER_VALUE)?;
+                self.charge_bytes(items.len() * FURTHER_VALUE_BYTES)?;
                 items.iter().try_for_each(|item| self.charge_copy(item))
             }
             Value::Object(map) => {
-                self.take(FIRST_ENTRY + map.keys().map(|key| key.len() + OTHER_VALUE).sum::<usize>())?;
+                self.charge_bytes(
+                    FIRST_ENTRY_BYTES
+                        + map
+                            .keys()
+                            .map(|key| key.len() + FURTHER_VALUE_BYTES)
+                            .sum::<usize>(),
+                )?;
                 map.values().try_for_each(|value| self.charge_copy(value))
             }
         }
@@ -93,17 +111,18 @@ impl MemoryBudget {
                 }
                 b'"' => is_quoted = !is_quoted,
                 _ if is_quoted => {}
-                b'{' if !bytes.as_slice().starts_with(b"}") => self.take(FIRST_ENTRY)?,
-                b'[' => self.take(FIRST_ITEM)?,
-                b',' => self.take(OTHER_VALUE)?,
+                b'{' if !bytes.as_slice().starts_with(b"}") => self.charge_bytes(FIRST_ENTRY_BYTES)?,
+                b'[' => self.charge_bytes(FIRST_ITEM_BYTES)?,
+                b',' => self.charge_bytes(FURTHER_VALUE_BYTES)?,
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn take(&self, bytes: usize) -> Result<(), TooLarge> {
-        self.0.set(self.0.get().saturating_sub(bytes));
+    fn charge_bytes(&self, bytes: usize) -> Result<(), TooLarge> {
+        self.remaining_bytes
+            .set(self.remaining_bytes.get().saturating_sub(bytes));
         if self.is_spent() { Err(TooLarge) } else { Ok(()) }
     }
 }

@@ -17,302 +17,309 @@ const MAX_DEPTH: usize = 256;
 
 /// Maps a message's JSON keys to field numbers.
 struct Message {
-    fields: &'static [(&'static str, u32, Shape)],
+    fields: &'static [(&'static str, u32, Encoding)],
     /// The field that holds all other keys as name-value pairs.
-    others: Option<(u32, &'static Shape)>,
+    other_keys: Option<(u32, &'static Encoding)>,
     /// The field number for `x-` extensions, or 0 to omit them.
-    extensions: u32,
+    extensions_field: u32,
 }
 
 /// How a JSON value is encoded. A value of another type is omitted.
 #[derive(Clone, Copy)]
-enum Shape {
+enum Encoding {
     Text,
     Bool,
     Integer,
     Float,
     /// Any value, as YAML.
     Any,
-    One(fn() -> &'static Message),
+    Message(fn() -> &'static Message),
     /// A repeated field. A non-list value is encoded as a single item.
-    List(&'static Shape),
-    /// A `oneof` message.
-    Choice(fn(&Value) -> Option<(u32, Shape)>),
+    Repeated(&'static Encoding),
+    /// A `oneof` message. The function picks the field number and encoding for a value.
+    OneOf(fn(&Value) -> Option<(u32, Encoding)>),
 }
 
-const STRINGS: Shape = Shape::List(&Shape::Text);
-const ANYS: Shape = Shape::List(&Shape::Any);
-const SCHEMAS: Shape = Shape::List(&Shape::One(|| &SCHEMA));
-const PARAMETERS: Shape = Shape::List(&Shape::Choice(parameter_or_reference));
-const SECURITY: Shape = Shape::List(&Shape::One(|| &REQUIREMENT));
+const STRINGS: Encoding = Encoding::Repeated(&Encoding::Text);
+const ANY_LIST: Encoding = Encoding::Repeated(&Encoding::Any);
+const SCHEMAS: Encoding = Encoding::Repeated(&Encoding::Message(|| &SCHEMA));
+const PARAMETERS: Encoding = Encoding::Repeated(&Encoding::OneOf(parameter_or_reference));
+const SECURITY: Encoding = Encoding::Repeated(&Encoding::Message(|| &SECURITY_REQUIREMENT));
 
 /// Returns a message that has only name-value pairs.
-const fn map_of(value_shape: &'static Shape) -> Message {
+const fn map_of(value_encoding: &'static Encoding) -> Message {
     Message {
         fields: &[],
-        others: Some((1, value_shape)),
-        extensions: 0,
+        other_keys: Some((1, value_encoding)),
+        extensions_field: 0,
     }
 }
 
-const STRING_ARRAY: Shape = Shape::Choice(|_| Some((1, STRINGS)));
+const STRING_ARRAY: Encoding = Encoding::OneOf(|_| Some((1, STRINGS)));
 
 static DOCUMENT: Message = Message {
     fields: &[
-        ("swagger", 1, Shape::Text),
-        ("info", 2, Shape::One(|| &INFO)),
-        ("host", 3, Shape::Text),
-        ("basePath", 4, Shape::Text),
+        ("swagger", 1, Encoding::Text),
+        ("info", 2, Encoding::Message(|| &INFO)),
+        ("host", 3, Encoding::Text),
+        ("basePath", 4, Encoding::Text),
         ("schemes", 5, STRINGS),
         ("consumes", 6, STRINGS),
         ("produces", 7, STRINGS),
-        ("paths", 8, Shape::One(|| &PATHS)),
-        ("definitions", 9, Shape::One(|| &PROPERTIES)),
-        ("parameters", 10, Shape::One(|| &PARAMETERS_BY_NAME)),
-        ("responses", 11, Shape::One(|| &RESPONSES_BY_NAME)),
+        ("paths", 8, Encoding::Message(|| &PATHS)),
+        ("definitions", 9, Encoding::Message(|| &PROPERTIES)),
+        ("parameters", 10, Encoding::Message(|| &PARAMETERS_BY_NAME)),
+        ("responses", 11, Encoding::Message(|| &RESPONSES_BY_NAME)),
         ("security", 12, SECURITY),
-        ("securityDefinitions", 13, Shape::One(|| &SECURITY_DEFINITIONS)),
-        ("externalDocs", 15, Shape::One(|| &EXTERNAL_DOCS)),
+        (
+            "securityDefinitions",
+            13,
+            Encoding::Message(|| &SECURITY_DEFINITIONS),
+        ),
+        ("externalDocs", 15, Encoding::Message(|| &EXTERNAL_DOCS)),
     ],
-    others: None,
-    extensions: 16,
+    other_keys: None,
+    extensions_field: 16,
 };
 
 static INFO: Message = Message {
     fields: &[
-        ("title", 1, Shape::Text),
-        ("version", 2, Shape::Text),
-        ("description", 3, Shape::Text),
-        ("termsOfService", 4, Shape::Text),
+        ("title", 1, Encoding::Text),
+        ("version", 2, Encoding::Text),
+        ("description", 3, Encoding::Text),
+        ("termsOfService", 4, Encoding::Text),
     ],
-    others: None,
-    extensions: 7,
+    other_keys: None,
+    extensions_field: 7,
 };
 
 static EXTERNAL_DOCS: Message = Message {
-    fields: &[("description", 1, Shape::Text), ("url", 2, Shape::Text)],
-    others: None,
-    extensions: 3,
+    fields: &[("description", 1, Encoding::Text), ("url", 2, Encoding::Text)],
+    other_keys: None,
+    extensions_field: 3,
 };
 
 static PATHS: Message = Message {
     fields: &[],
-    others: Some((2, &Shape::One(|| &PATH_ITEM))),
-    extensions: 1,
+    other_keys: Some((2, &Encoding::Message(|| &PATH_ITEM))),
+    extensions_field: 1,
 };
 
 static PATH_ITEM: Message = Message {
     fields: &[
-        ("$ref", 1, Shape::Text),
-        ("get", 2, Shape::One(|| &OPERATION)),
-        ("put", 3, Shape::One(|| &OPERATION)),
-        ("post", 4, Shape::One(|| &OPERATION)),
-        ("delete", 5, Shape::One(|| &OPERATION)),
-        ("options", 6, Shape::One(|| &OPERATION)),
-        ("head", 7, Shape::One(|| &OPERATION)),
-        ("patch", 8, Shape::One(|| &OPERATION)),
+        ("$ref", 1, Encoding::Text),
+        ("get", 2, Encoding::Message(|| &OPERATION)),
+        ("put", 3, Encoding::Message(|| &OPERATION)),
+        ("post", 4, Encoding::Message(|| &OPERATION)),
+        ("delete", 5, Encoding::Message(|| &OPERATION)),
+        ("options", 6, Encoding::Message(|| &OPERATION)),
+        ("head", 7, Encoding::Message(|| &OPERATION)),
+        ("patch", 8, Encoding::Message(|| &OPERATION)),
         ("parameters", 9, PARAMETERS),
     ],
-    others: None,
-    extensions: 10,
+    other_keys: None,
+    extensions_field: 10,
 };
 
 static OPERATION: Message = Message {
     fields: &[
         ("tags", 1, STRINGS),
-        ("summary", 2, Shape::Text),
-        ("description", 3, Shape::Text),
-        ("externalDocs", 4, Shape::One(|| &EXTERNAL_DOCS)),
-        ("operationId", 5, Shape::Text),
+        ("summary", 2, Encoding::Text),
+        ("description", 3, Encoding::Text),
+        ("externalDocs", 4, Encoding::Message(|| &EXTERNAL_DOCS)),
+        ("operationId", 5, Encoding::Text),
         ("produces", 6, STRINGS),
         ("consumes", 7, STRINGS),
         ("parameters", 8, PARAMETERS),
-        ("responses", 9, Shape::One(|| &RESPONSES)),
+        ("responses", 9, Encoding::Message(|| &RESPONSES)),
         ("schemes", 10, STRINGS),
-        ("deprecated", 11, Shape::Bool),
+        ("deprecated", 11, Encoding::Bool),
         ("security", 12, SECURITY),
     ],
-    others: None,
-    extensions: 13,
+    other_keys: None,
+    extensions_field: 13,
 };
 
 static RESPONSES: Message = Message {
     fields: &[],
-    others: Some((1, &Shape::Choice(response_or_reference))),
-    extensions: 2,
+    other_keys: Some((1, &Encoding::OneOf(response_or_reference))),
+    extensions_field: 2,
 };
 
 static RESPONSE: Message = Message {
     fields: &[
-        ("description", 1, Shape::Text),
+        ("description", 1, Encoding::Text),
         // Field 1 of this `oneof` is a schema; the alternative is a file schema.
-        ("schema", 2, Shape::Choice(|_| Some((1, Shape::One(|| &SCHEMA))))),
+        (
+            "schema",
+            2,
+            Encoding::OneOf(|_| Some((1, Encoding::Message(|| &SCHEMA)))),
+        ),
     ],
-    others: None,
-    extensions: 5,
+    other_keys: None,
+    extensions_field: 5,
 };
 
 static REFERENCE: Message = Message {
-    fields: &[("$ref", 1, Shape::Text), ("description", 2, Shape::Text)],
-    others: None,
-    extensions: 0,
+    fields: &[("$ref", 1, Encoding::Text), ("description", 2, Encoding::Text)],
+    other_keys: None,
+    extensions_field: 0,
 };
 
 static BODY_PARAMETER: Message = Message {
     fields: &[
-        ("description", 1, Shape::Text),
-        ("name", 2, Shape::Text),
-        ("in", 3, Shape::Text),
-        ("required", 4, Shape::Bool),
-        ("schema", 5, Shape::One(|| &SCHEMA)),
+        ("description", 1, Encoding::Text),
+        ("name", 2, Encoding::Text),
+        ("in", 3, Encoding::Text),
+        ("required", 4, Encoding::Bool),
+        ("schema", 5, Encoding::Message(|| &SCHEMA)),
     ],
-    others: None,
-    extensions: 6,
+    other_keys: None,
+    extensions_field: 6,
 };
 
-/// Parameters in headers and paths.
-static PLAIN_PARAMETER: Message = Message {
+static HEADER_OR_PATH_PARAMETER: Message = Message {
     fields: &[
-        ("required", 1, Shape::Bool),
-        ("in", 2, Shape::Text),
-        ("description", 3, Shape::Text),
-        ("name", 4, Shape::Text),
-        ("type", 5, Shape::Text),
-        ("format", 6, Shape::Text),
-        ("default", 9, Shape::Any),
-        ("maximum", 10, Shape::Float),
-        ("minimum", 12, Shape::Float),
-        ("maxLength", 14, Shape::Integer),
-        ("minLength", 15, Shape::Integer),
-        ("pattern", 16, Shape::Text),
-        ("uniqueItems", 19, Shape::Bool),
-        ("enum", 20, ANYS),
+        ("required", 1, Encoding::Bool),
+        ("in", 2, Encoding::Text),
+        ("description", 3, Encoding::Text),
+        ("name", 4, Encoding::Text),
+        ("type", 5, Encoding::Text),
+        ("format", 6, Encoding::Text),
+        ("default", 9, Encoding::Any),
+        ("maximum", 10, Encoding::Float),
+        ("minimum", 12, Encoding::Float),
+        ("maxLength", 14, Encoding::Integer),
+        ("minLength", 15, Encoding::Integer),
+        ("pattern", 16, Encoding::Text),
+        ("uniqueItems", 19, Encoding::Bool),
+        ("enum", 20, ANY_LIST),
     ],
-    others: None,
-    extensions: 22,
+    other_keys: None,
+    extensions_field: 22,
 };
 
 static QUERY_PARAMETER: Message = Message {
     fields: &[
-        ("required", 1, Shape::Bool),
-        ("in", 2, Shape::Text),
-        ("description", 3, Shape::Text),
-        ("name", 4, Shape::Text),
-        ("allowEmptyValue", 5, Shape::Bool),
-        ("type", 6, Shape::Text),
-        ("format", 7, Shape::Text),
-        ("default", 10, Shape::Any),
-        ("maximum", 11, Shape::Float),
-        ("minimum", 13, Shape::Float),
-        ("maxLength", 15, Shape::Integer),
-        ("minLength", 16, Shape::Integer),
-        ("pattern", 17, Shape::Text),
-        ("uniqueItems", 20, Shape::Bool),
-        ("enum", 21, ANYS),
+        ("required", 1, Encoding::Bool),
+        ("in", 2, Encoding::Text),
+        ("description", 3, Encoding::Text),
+        ("name", 4, Encoding::Text),
+        ("allowEmptyValue", 5, Encoding::Bool),
+        ("type", 6, Encoding::Text),
+        ("format", 7, Encoding::Text),
+        ("default", 10, Encoding::Any),
+        ("maximum", 11, Encoding::Float),
+        ("minimum", 13, Encoding::Float),
+        ("maxLength", 15, Encoding::Integer),
+        ("minLength", 16, Encoding::Integer),
+        ("pattern", 17, Encoding::Text),
+        ("uniqueItems", 20, Encoding::Bool),
+        ("enum", 21, ANY_LIST),
     ],
-    others: None,
-    extensions: 23,
+    other_keys: None,
+    extensions_field: 23,
 };
 
 static API_KEY: Message = Message {
     fields: &[
-        ("type", 1, Shape::Text),
-        ("name", 2, Shape::Text),
-        ("in", 3, Shape::Text),
-        ("description", 4, Shape::Text),
+        ("type", 1, Encoding::Text),
+        ("name", 2, Encoding::Text),
+        ("in", 3, Encoding::Text),
+        ("description", 4, Encoding::Text),
     ],
-    others: None,
-    extensions: 5,
+    other_keys: None,
+    extensions_field: 5,
 };
 
-static PROPERTIES: Message = map_of(&Shape::One(|| &SCHEMA));
-static REQUIREMENT: Message = map_of(&STRING_ARRAY);
-static PARAMETERS_BY_NAME: Message = map_of(&Shape::Choice(parameter));
-static RESPONSES_BY_NAME: Message = map_of(&Shape::One(|| &RESPONSE));
-static SECURITY_DEFINITIONS: Message = map_of(&Shape::Choice(security_scheme));
+static PROPERTIES: Message = map_of(&Encoding::Message(|| &SCHEMA));
+static SECURITY_REQUIREMENT: Message = map_of(&STRING_ARRAY);
+static PARAMETERS_BY_NAME: Message = map_of(&Encoding::OneOf(parameter));
+static RESPONSES_BY_NAME: Message = map_of(&Encoding::Message(|| &RESPONSE));
+static SECURITY_DEFINITIONS: Message = map_of(&Encoding::OneOf(security_scheme));
 
 static SCHEMA: Message = Message {
     fields: &[
-        ("$ref", 1, Shape::Text),
-        ("format", 2, Shape::Text),
-        ("title", 3, Shape::Text),
-        ("description", 4, Shape::Text),
-        ("default", 5, Shape::Any),
-        ("multipleOf", 6, Shape::Float),
-        ("maximum", 7, Shape::Float),
-        ("exclusiveMaximum", 8, Shape::Bool),
-        ("minimum", 9, Shape::Float),
-        ("exclusiveMinimum", 10, Shape::Bool),
-        ("maxLength", 11, Shape::Integer),
-        ("minLength", 12, Shape::Integer),
-        ("pattern", 13, Shape::Text),
-        ("maxItems", 14, Shape::Integer),
-        ("minItems", 15, Shape::Integer),
-        ("uniqueItems", 16, Shape::Bool),
-        ("maxProperties", 17, Shape::Integer),
-        ("minProperties", 18, Shape::Integer),
+        ("$ref", 1, Encoding::Text),
+        ("format", 2, Encoding::Text),
+        ("title", 3, Encoding::Text),
+        ("description", 4, Encoding::Text),
+        ("default", 5, Encoding::Any),
+        ("multipleOf", 6, Encoding::Float),
+        ("maximum", 7, Encoding::Float),
+        ("exclusiveMaximum", 8, Encoding::Bool),
+        ("minimum", 9, Encoding::Float),
+        ("exclusiveMinimum", 10, Encoding::Bool),
+        ("maxLength", 11, Encoding::Integer),
+        ("minLength", 12, Encoding::Integer),
+        ("pattern", 13, Encoding::Text),
+        ("maxItems", 14, Encoding::Integer),
+        ("minItems", 15, Encoding::Integer),
+        ("uniqueItems", 16, Encoding::Bool),
+        ("maxProperties", 17, Encoding::Integer),
+        ("minProperties", 18, Encoding::Integer),
         ("required", 19, STRINGS),
-        ("enum", 20, ANYS),
-        ("additionalProperties", 21, Shape::Choice(additional_properties)),
+        ("enum", 20, ANY_LIST),
+        ("additionalProperties", 21, Encoding::OneOf(additional_properties)),
         ("type", 22, STRING_ARRAY),
-        ("items", 23, Shape::Choice(|_| Some((1, SCHEMAS)))),
+        ("items", 23, Encoding::OneOf(|_| Some((1, SCHEMAS)))),
         ("allOf", 24, SCHEMAS),
-        ("properties", 25, Shape::One(|| &PROPERTIES)),
-        ("discriminator", 26, Shape::Text),
-        ("readOnly", 27, Shape::Bool),
-        ("externalDocs", 29, Shape::One(|| &EXTERNAL_DOCS)),
-        ("example", 30, Shape::Any),
+        ("properties", 25, Encoding::Message(|| &PROPERTIES)),
+        ("discriminator", 26, Encoding::Text),
+        ("readOnly", 27, Encoding::Bool),
+        ("externalDocs", 29, Encoding::Message(|| &EXTERNAL_DOCS)),
+        ("example", 30, Encoding::Any),
     ],
-    others: None,
-    extensions: 31,
+    other_keys: None,
+    extensions_field: 31,
 };
 
 fn is_reference(value: &Value) -> bool {
     value.get("$ref").is_some()
 }
 
-fn parameter_or_reference(value: &Value) -> Option<(u32, Shape)> {
+fn parameter_or_reference(value: &Value) -> Option<(u32, Encoding)> {
     Some(if is_reference(value) {
-        (2, Shape::One(|| &REFERENCE))
+        (2, Encoding::Message(|| &REFERENCE))
     } else {
-        (1, Shape::Choice(parameter))
+        (1, Encoding::OneOf(parameter))
     })
 }
 
-fn parameter(value: &Value) -> Option<(u32, Shape)> {
+fn parameter(value: &Value) -> Option<(u32, Encoding)> {
     Some(if value["in"] == "body" {
-        (1, Shape::One(|| &BODY_PARAMETER))
+        (1, Encoding::Message(|| &BODY_PARAMETER))
     } else {
-        (2, Shape::Choice(plain_parameter))
+        (2, Encoding::OneOf(non_body_parameter))
     })
 }
 
-fn plain_parameter(value: &Value) -> Option<(u32, Shape)> {
+fn non_body_parameter(value: &Value) -> Option<(u32, Encoding)> {
     match value["in"].as_str()? {
-        "header" => Some((1, Shape::One(|| &PLAIN_PARAMETER))),
-        "query" => Some((3, Shape::One(|| &QUERY_PARAMETER))),
-        "path" => Some((4, Shape::One(|| &PLAIN_PARAMETER))),
+        "header" => Some((1, Encoding::Message(|| &HEADER_OR_PATH_PARAMETER))),
+        "query" => Some((3, Encoding::Message(|| &QUERY_PARAMETER))),
+        "path" => Some((4, Encoding::Message(|| &HEADER_OR_PATH_PARAMETER))),
         _ => None,
     }
 }
 
-fn response_or_reference(value: &Value) -> Option<(u32, Shape)> {
+fn response_or_reference(value: &Value) -> Option<(u32, Encoding)> {
     Some(if is_reference(value) {
-        (2, Shape::One(|| &REFERENCE))
+        (2, Encoding::Message(|| &REFERENCE))
     } else {
-        (1, Shape::One(|| &RESPONSE))
+        (1, Encoding::Message(|| &RESPONSE))
     })
 }
 
-fn security_scheme(value: &Value) -> Option<(u32, Shape)> {
-    (value["type"] == "apiKey").then_some((2, Shape::One(|| &API_KEY)))
+fn security_scheme(value: &Value) -> Option<(u32, Encoding)> {
+    (value["type"] == "apiKey").then_some((2, Encoding::Message(|| &API_KEY)))
 }
 
-fn additional_properties(value: &Value) -> Option<(u32, Shape)> {
+fn additional_properties(value: &Value) -> Option<(u32, Encoding)> {
     Some(if value.is_boolean() {
-        (2, Shape::Bool)
+        (2, Encoding::Bool)
     } else {
-        (1, Shape::One(|| &SCHEMA))
+        (1, Encoding::Message(|| &SCHEMA))
     })
 }
 
@@ -329,65 +336,74 @@ fn encode_message(descriptor: &Message, value: &Value, out: &mut Vec<u8>, depth:
         return;
     };
     for (key, value) in map {
-        if let Some((_, number, shape)) = descriptor.fields.iter().find(|(name, _, _)| name == key) {
-            encode_field(*number, *shape, value, out, depth);
-        } else if descriptor.extensions > 0 && key.starts_with("x-") {
-            encode_named_value(descriptor.extensions, key, Shape::Any, value, out, depth);
-        } else if let Some((number, shape)) = descriptor.others {
-            encode_named_value(number, key, *shape, value, out, depth);
+        if let Some((_, number, encoding)) = descriptor.fields.iter().find(|(name, _, _)| name == key) {
+            encode_field(*number, *encoding, value, out, depth);
+        } else if descriptor.extensions_field > 0 && key.starts_with("x-") {
+            encode_named_value(descriptor.extensions_field, key, Encoding::Any, value, out, depth);
+        } else if let Some((number, encoding)) = descriptor.other_keys {
+            encode_named_value(number, key, *encoding, value, out, depth);
         }
     }
 }
 
-fn encode_named_value(number: u32, key: &str, shape: Shape, value: &Value, out: &mut Vec<u8>, depth: usize) {
+fn encode_named_value(
+    number: u32,
+    key: &str,
+    encoding: Encoding,
+    value: &Value,
+    out: &mut Vec<u8>,
+    depth: usize,
+) {
     wire::put_message(out, number, |out| {
         wire::put_bytes(out, 1, key.as_bytes());
-        encode_field(2, shape, value, out, depth);
+        encode_field(2, encoding, value, out, depth);
     });
 }
 
-fn encode_field(number: u32, shape: Shape, value: &Value, out: &mut Vec<u8>, depth: usize) {
-    match shape {
-        Shape::Text => {
+fn encode_field(number: u32, encoding: Encoding, value: &Value, out: &mut Vec<u8>, depth: usize) {
+    match encoding {
+        Encoding::Text => {
             if let Some(text) = value.as_str() {
                 wire::put_bytes(out, number, text.as_bytes());
             }
         }
-        Shape::Bool => {
+        Encoding::Bool => {
             if let Some(flag) = value.as_bool() {
                 wire::put_int(out, number, i64::from(flag));
             }
         }
-        Shape::Integer => {
+        Encoding::Integer => {
             if let Some(integer) = value.as_i64() {
                 wire::put_int(out, number, integer);
             }
         }
-        Shape::Float => {
+        Encoding::Float => {
             if let Some(float) = value.as_f64() {
                 wire::put_double(out, number, float);
             }
         }
         // gnostic expects YAML here, and JSON is valid YAML.
-        Shape::Any => wire::put_message(out, number, |out| {
+        Encoding::Any => wire::put_message(out, number, |out| {
             wire::put_bytes(out, 2, value.to_string().as_bytes());
         }),
-        Shape::One(descriptor) => {
+        Encoding::Message(descriptor) => {
             if value.is_object() {
                 wire::put_message(out, number, |out| encode_message(descriptor(), value, out, depth));
             }
         }
-        Shape::List(item_shape) => {
+        Encoding::Repeated(item_encoding) => {
             let items = value
                 .as_array()
                 .map_or(std::slice::from_ref(value), Vec::as_slice);
             for item in items {
-                encode_field(number, *item_shape, item, out, depth);
+                encode_field(number, *item_encoding, item, out, depth);
             }
         }
-        Shape::Choice(choose) => {
-            if let Some((inner, shape)) = choose(value) {
-                wire::put_message(out, number, |out| encode_field(inner, shape, value, out, depth));
+        Encoding::OneOf(choose) => {
+            if let Some((variant_number, encoding)) = choose(value) {
+                wire::put_message(out, number, |out| {
+                    encode_field(variant_number, encoding, value, out, depth)
+                });
             }
         }
     }
@@ -403,23 +419,23 @@ mod tests {
 
     /// A field's raw wire value.
     #[derive(Debug, Clone)]
-    enum Raw {
+    enum WireValue {
         Number(u64),
         Bytes(Vec<u8>),
     }
 
     /// A message's fields by their numbers.
     #[derive(Debug, Clone, Default)]
-    struct Decoded(BTreeMap<u32, Vec<Raw>>);
+    struct DecodedMessage(BTreeMap<u32, Vec<WireValue>>);
 
-    impl Decoded {
+    impl DecodedMessage {
         fn parse(mut bytes: &[u8]) -> Self {
             let mut decoded = Self::default();
-            while let Some((number, kind)) = wire::read_tag(&mut bytes).unwrap() {
-                let raw = match kind {
-                    wire::VARINT => Raw::Number(wire::read_varint(&mut bytes).unwrap()),
-                    wire::FIXED64 => Raw::Number(wire::read_fixed64(&mut bytes).unwrap()),
-                    wire::BYTES => Raw::Bytes(wire::read_bytes(&mut bytes).unwrap().to_vec()),
+            while let Some((number, wire_type)) = wire::read_tag(&mut bytes).unwrap() {
+                let raw = match wire_type {
+                    wire::VARINT => WireValue::Number(wire::read_varint(&mut bytes).unwrap()),
+                    wire::FIXED64 => WireValue::Number(wire::read_fixed64(&mut bytes).unwrap()),
+                    wire::BYTES => WireValue::Bytes(wire::read_bytes(&mut bytes).unwrap().to_vec()),
                     other => panic!("wire type {other}"),
                 };
                 decoded.0.entry(number).or_default().push(raw);
@@ -427,20 +443,20 @@ mod tests {
             decoded
         }
 
-        fn each(&self, number: u32) -> Vec<Decoded> {
+        fn messages(&self, number: u32) -> Vec<DecodedMessage> {
             let all = self.0.get(&number).map(Vec::as_slice).unwrap_or_default();
             all.iter()
                 .map(|raw| match raw {
-                    Raw::Bytes(bytes) => Decoded::parse(bytes),
-                    Raw::Number(_) => panic!("field {number} is not a message"),
+                    WireValue::Bytes(bytes) => DecodedMessage::parse(bytes),
+                    WireValue::Number(_) => panic!("field {number} is not a message"),
                 })
                 .collect()
         }
 
         /// Returns the nested message at a path of field numbers.
-        fn at(&self, path: &[u32]) -> Decoded {
+        fn message_at(&self, path: &[u32]) -> DecodedMessage {
             path.iter().fold(self.clone(), |message, number| {
-                let [one] = &message.each(*number)[..] else {
+                let [one] = &message.messages(*number)[..] else {
                     panic!("expected exactly one field {number} along {path:?}")
                 };
                 one.clone()
@@ -448,17 +464,20 @@ mod tests {
         }
 
         /// Looks up `name` in a repeated field of name-value pairs.
-        fn named(&self, number: u32, name: &str) -> Decoded {
-            let pair = self.each(number).into_iter().find(|entry| entry.text(1) == name);
-            pair.unwrap_or_else(|| panic!("no {name}")).at(&[2])
+        fn named_value(&self, number: u32, name: &str) -> DecodedMessage {
+            let pair = self
+                .messages(number)
+                .into_iter()
+                .find(|entry| entry.text(1) == name);
+            pair.unwrap_or_else(|| panic!("no {name}")).message_at(&[2])
         }
 
         fn texts(&self, number: u32) -> Vec<String> {
             let all = self.0.get(&number).map(Vec::as_slice).unwrap_or_default();
             all.iter()
                 .map(|raw| match raw {
-                    Raw::Bytes(bytes) => String::from_utf8(bytes.clone()).unwrap(),
-                    Raw::Number(_) => panic!("field {number} is not a string"),
+                    WireValue::Bytes(bytes) => String::from_utf8(bytes.clone()).unwrap(),
+                    WireValue::Number(_) => panic!("field {number} is not a string"),
                 })
                 .collect()
         }
@@ -469,8 +488,8 @@ mod tests {
 
         fn number(&self, number: u32) -> Option<u64> {
             match self.0.get(&number)?.first()? {
-                Raw::Number(value) => Some(*value),
-                Raw::Bytes(_) => None,
+                WireValue::Number(value) => Some(*value),
+                WireValue::Bytes(_) => None,
             }
         }
     }
@@ -508,56 +527,69 @@ mod tests {
 
     #[test]
     fn uses_gnostic_field_numbers() {
-        let message = Decoded::parse(&encode(&document()));
+        let message = DecodedMessage::parse(&encode(&document()));
         assert_eq!(message.text(1), "2.0");
-        assert_eq!(message.at(&[2]).text(1), "Kubernetes");
-        let path = message.at(&[8]).named(2, "/apis/apps/v1/deployments/{name}");
-        let [parameter, reference] = &path.each(9)[..] else {
+        assert_eq!(message.message_at(&[2]).text(1), "Kubernetes");
+        let path = message
+            .message_at(&[8])
+            .named_value(2, "/apis/apps/v1/deployments/{name}");
+        let [parameter, reference] = &path.messages(9)[..] else {
             panic!("two parameters")
         };
-        let parameter = parameter.at(&[1, 2, 4]);
+        let parameter = parameter.message_at(&[1, 2, 4]);
         assert_eq!(
             (parameter.text(4), parameter.text(5)),
             ("name".into(), "string".into())
         );
         assert_eq!((parameter.number(1), parameter.number(19)), (Some(1), Some(1)));
-        assert_eq!(reference.at(&[2]).text(1), "#/parameters/pretty");
-        let patch = path.at(&[8]);
+        assert_eq!(reference.message_at(&[2]).text(1), "#/parameters/pretty");
+        let patch = path.message_at(&[8]);
         assert_eq!(patch.text(5), "patchIt");
         assert_eq!(patch.texts(7), ["a/b", "c/d"]);
-        let [body, force] = &patch.each(8)[..] else {
+        let [body, force] = &patch.messages(8)[..] else {
             panic!("two parameters")
         };
-        assert_eq!(body.at(&[1, 1, 5]).text(1), "#/definitions/Patch");
-        let force = force.at(&[1, 2, 3]);
+        assert_eq!(body.message_at(&[1, 1, 5]).text(1), "#/definitions/Patch");
+        let force = force.message_at(&[1, 2, 3]);
         assert_eq!((force.text(4), force.text(6)), ("force".into(), "boolean".into()));
-        let response = patch.at(&[9]).named(1, "200").at(&[1]);
-        assert_eq!(response.at(&[2, 1]).text(1), "#/definitions/Deployment");
+        let response = patch.message_at(&[9]).named_value(1, "200").message_at(&[1]);
+        assert_eq!(response.message_at(&[2, 1]).text(1), "#/definitions/Deployment");
         assert_eq!(
-            patch.named(13, "x-kubernetes-group-version-kind").text(2),
+            patch.named_value(13, "x-kubernetes-group-version-kind").text(2),
             r#"{"group":"apps","kind":"Deployment","version":"v1"}"#
         );
-        let schema = message.at(&[9]).named(1, "Deployment");
-        assert_eq!(schema.at(&[22]).texts(1), ["object"]);
+        let schema = message.message_at(&[9]).named_value(1, "Deployment");
+        assert_eq!(schema.message_at(&[22]).texts(1), ["object"]);
         assert_eq!(schema.texts(19), ["a"]);
         assert_eq!(schema.number(18), Some(1));
-        assert_eq!(schema.named(31, "x-odd").text(2), "[1]");
-        let field = |name: &str| schema.at(&[25]).named(1, name);
-        let items = field("x-name").at(&[23, 1]);
-        assert_eq!(items.at(&[22]).texts(1), ["string"]);
+        assert_eq!(schema.named_value(31, "x-odd").text(2), "[1]");
+        let field = |name: &str| schema.message_at(&[25]).named_value(1, name);
+        let items = field("x-name").message_at(&[23, 1]);
+        assert_eq!(items.message_at(&[22]).texts(1), ["string"]);
         assert_eq!(
-            items.each(20).iter().map(|any| any.text(2)).collect::<String>(),
+            items
+                .messages(20)
+                .iter()
+                .map(|any| any.text(2))
+                .collect::<String>(),
             r#""a""b""#
         );
-        let values = field("map").at(&[21, 1]);
+        let values = field("map").message_at(&[21, 1]);
         assert_eq!(
             (values.text(2), values.number(7)),
             ("int64".into(), Some(1.5f64.to_bits()))
         );
-        assert_eq!(field("free").at(&[21]).number(2), Some(0));
-        assert_eq!(message.at(&[12]).named(1, "BearerToken").texts(1), [""; 0]);
+        assert_eq!(field("free").message_at(&[21]).number(2), Some(0));
         assert_eq!(
-            message.at(&[13]).named(1, "BearerToken").at(&[2]).text(2),
+            message.message_at(&[12]).named_value(1, "BearerToken").texts(1),
+            [""; 0]
+        );
+        assert_eq!(
+            message
+                .message_at(&[13])
+                .named_value(1, "BearerToken")
+                .message_at(&[2])
+                .text(2),
             "authorization"
         );
     }
@@ -568,8 +600,8 @@ mod tests {
             "swagger": 2, "info": [], "paths": {"/a": {"get": 1, "parameters": [{"in": "cookie"}]}},
             "definitions": {"A": {"type": 1, "items": [1], "properties": [], "maxLength": -0.5}},
         });
-        let message = Decoded::parse(&encode(&mistyped));
-        assert!(message.text(1).is_empty() && message.each(2).is_empty());
+        let message = DecodedMessage::parse(&encode(&mistyped));
+        assert!(message.text(1).is_empty() && message.messages(2).is_empty());
         let mut deep = json!({});
         for _ in 0..1_000 {
             deep = json!({"items": deep});

@@ -32,9 +32,9 @@ pub(crate) fn read_tag(input: &mut &[u8]) -> Result<Option<(u32, u8)>, Error> {
         return Ok(None);
     }
     let tag = read_varint(input)?;
-    let wire = u8::try_from(tag & 7).unwrap_or(7);
+    let wire_type = u8::try_from(tag & 7).unwrap_or(7);
     match u32::try_from(tag >> 3) {
-        Ok(number) if number > 0 => Ok(Some((number, wire))),
+        Ok(number) if number > 0 => Ok(Some((number, wire_type))),
         _ => Err(Error::Malformed),
     }
 }
@@ -59,8 +59,8 @@ pub(crate) fn text(bytes: &[u8]) -> Result<&str, Error> {
 }
 
 /// Skips a field's value.
-pub(crate) fn skip(input: &mut &[u8], wire: u8, number: u32, depth: usize) -> Result<(), Error> {
-    match wire {
+pub(crate) fn skip(input: &mut &[u8], wire_type: u8, number: u32, depth: usize) -> Result<(), Error> {
+    match wire_type {
         VARINT => read_varint(input).map(drop),
         FIXED64 => read_fixed64(input).map(drop),
         BYTES => read_bytes(input).map(drop),
@@ -80,7 +80,7 @@ pub(crate) fn skip(input: &mut &[u8], wire: u8, number: u32, depth: usize) -> Re
                             Err(Error::Malformed)
                         };
                     }
-                    Some((inner, wire)) => skip(input, wire, inner, depth)?,
+                    Some((inner, wire_type)) => skip(input, wire_type, inner, depth)?,
                 }
             }
         }
@@ -90,19 +90,19 @@ pub(crate) fn skip(input: &mut &[u8], wire: u8, number: u32, depth: usize) -> Re
 
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
-        out.push(low_bits(value) | 0x80);
+        out.push(low_seven_bits(value) | 0x80);
         value >>= 7;
     }
-    out.push(low_bits(value));
+    out.push(low_seven_bits(value));
 }
 
-fn low_bits(value: u64) -> u8 {
+fn low_seven_bits(value: u64) -> u8 {
     u8::try_from(value & 0x7f).unwrap_or(0)
 }
 
 /// Appends a field's number and wire type.
-pub(crate) fn put_tag(out: &mut Vec<u8>, number: u32, wire: u8) {
-    put_varint(out, (u64::from(number) << 3) | u64::from(wire));
+pub(crate) fn put_tag(out: &mut Vec<u8>, number: u32, wire_type: u8) {
+    put_varint(out, (u64::from(number) << 3) | u64::from(wire_type));
 }
 
 /// Appends a field of bytes or text.
@@ -127,16 +127,16 @@ pub(crate) fn put_double(out: &mut Vec<u8>, number: u32, value: f64) {
 pub(crate) fn put_message<T>(out: &mut Vec<u8>, number: u32, body: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     put_tag(out, number, BYTES);
     // Most messages are short, so reserve one byte for the length and shift the body if it needs more.
-    let at = out.len();
+    let length_offset = out.len();
     out.push(0);
     let result = body(out);
-    let length = out.len() - at - 1;
+    let length = out.len() - length_offset - 1;
     match u8::try_from(length) {
-        Ok(short) if short < 0x80 => out[at] = short,
+        Ok(short) if short < 0x80 => out[length_offset] = short,
         _ => {
             let mut prefix = Vec::with_capacity(10);
             put_varint(&mut prefix, u64::try_from(length).unwrap_or(u64::MAX));
-            out.splice(at..=at, prefix);
+            out.splice(length_offset..=length_offset, prefix);
         }
     }
     result

@@ -22,7 +22,7 @@ pub fn derive_view(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
 fn derive_for_struct(input: &DeriveInput, data: &DataStruct) -> syn::Result<TokenStream> {
     let DeriveInput { ident, vis, .. } = input;
     let view = format_ident!("{ident}View");
-    let is_camel_case = Serde::parse(&input.attrs)?.is_camel_case;
+    let is_camel_case = SerdeAttributes::parse(&input.attrs)?.is_camel_case;
     let methods = data
         .fields
         .iter()
@@ -74,7 +74,7 @@ fn field_accessor(field: &syn::Field, is_camel_case: bool) -> syn::Result<TokenS
     let syn::Field { attrs, ty, .. } = field;
     let name = field.ident.as_ref();
     let name = name.ok_or_else(|| syn::Error::new_spanned(field, "a view needs named fields"))?;
-    let serde = Serde::parse(attrs)?;
+    let serde = SerdeAttributes::parse(attrs)?;
     let key = match (serde.rename, name.unraw().to_string()) {
         (Some(rename), _) => rename,
         (None, name) if is_camel_case => camel_case(&name),
@@ -96,28 +96,28 @@ fn field_accessor(field: &syn::Field, is_camel_case: bool) -> syn::Result<TokenS
 
 fn derive_for_enum(ident: &Ident, data: &DataEnum) -> syn::Result<TokenStream> {
     let variants = Vec::from_iter(data.variants.iter().map(|variant| &variant.ident));
-    let spelling = |variant: &syn::Variant| {
-        let rename = Serde::parse(&variant.attrs)?.rename;
+    let serialized_name = |variant: &syn::Variant| {
+        let rename = SerdeAttributes::parse(&variant.attrs)?.rename;
         Ok(rename.unwrap_or_else(|| variant.ident.to_string()))
     };
-    let texts = data
+    let serialized_names = data
         .variants
         .iter()
-        .map(spelling)
+        .map(serialized_name)
         .collect::<syn::Result<Vec<_>>>()?;
     Ok(quote! {
         impl #ident {
             /// Returns the value as the API spells it.
             pub fn as_str(self) -> &'static str {
                 match self {
-                    #(Self::#variants => #texts,)*
+                    #(Self::#variants => #serialized_names,)*
                 }
             }
 
             /// Parses the value as the API spells it.
             pub fn parse(text: &str) -> Option<Self> {
                 match text {
-                    #(#texts => Some(Self::#variants),)*
+                    #(#serialized_names => Some(Self::#variants),)*
                     _ => None,
                 }
             }
@@ -140,13 +140,13 @@ fn derive_for_enum(ident: &Ident, data: &DataEnum) -> syn::Result<TokenStream> {
 
 /// The `#[serde]` attributes that decide where a value is in the JSON.
 #[derive(Default)]
-struct Serde {
+struct SerdeAttributes {
     rename: Option<String>,
     is_flattened: bool,
     is_camel_case: bool,
 }
 
-impl Serde {
+impl SerdeAttributes {
     fn parse(attributes: &[Attribute]) -> syn::Result<Self> {
         let mut serde = Self::default();
         for attribute in attributes

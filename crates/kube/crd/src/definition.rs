@@ -138,8 +138,8 @@ impl Crd<'_> {
 
     fn validate(&self) -> Result<(), Error> {
         let crd = self.name();
-        let mut seen = BTreeSet::new();
-        if let Some(repeated) = self.versions.iter().find(|it| !seen.insert(it.name)) {
+        let mut version_names = BTreeSet::new();
+        if let Some(repeated) = self.versions.iter().find(|it| !version_names.insert(it.name)) {
             let version = repeated.name.to_owned();
             return Err(Error::DuplicateVersion { crd, version });
         }

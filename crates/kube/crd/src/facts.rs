@@ -32,8 +32,8 @@ pub fn derive(crd: &Value) -> String {
         facts.add(name, "served", &version["served"]);
         facts.add(name, "storage", &version["storage"]);
         facts.add(name, "deprecated", &version["deprecated"]);
-        for subresource in version["subresources"].as_object().into_iter().flatten() {
-            facts.add(name, &format!("subresource {}", subresource.0), subresource.1);
+        for (subresource, settings) in version["subresources"].as_object().into_iter().flatten() {
+            facts.add(name, &format!("subresource {subresource}"), settings);
         }
         for (index, column) in list(&version["additionalPrinterColumns"]).iter().enumerate() {
             let text = |field: &str| column[field].as_str().unwrap_or_default();
@@ -49,7 +49,7 @@ pub fn derive(crd: &Value) -> String {
         facts.add_schema(&format!("{name}:"), &version["schema"]["openAPIV3Schema"]);
     }
     facts
-        .0
+        .values
         .iter()
         .map(|((path, fact), value)| format!("{path}\t{fact}\t{value}\n"))
         .collect()
@@ -97,12 +97,15 @@ fn list(value: &Value) -> &[Value] {
 }
 
 #[derive(Default)]
-struct Facts(BTreeMap<(String, String), String>);
+struct Facts {
+    /// The values by path and fact name.
+    values: BTreeMap<(String, String), String>,
+}
 
 impl Facts {
     fn add(&mut self, path: &str, fact: &str, value: &Value) {
         if !value.is_null() {
-            self.0.insert(
+            self.values.insert(
                 (path.to_owned(), fact.to_owned()),
                 sort_if_unordered(fact, value).to_string(),
             );
@@ -167,24 +170,27 @@ mod tests {
 
     #[test]
     fn finds_missing_facts_and_stricter_constraints() {
-        let plain = crd(json!({"type": "string"}), json!({"type": "integer"}));
+        let lenient = crd(json!({"type": "string"}), json!({"type": "integer"}));
         let strict = crd(
             json!({"type": "string", "enum": ["B", "A"]}),
             json!({"type": "integer", "minimum": 0}),
         );
-        assert!(plain.contains("v1:kinds[]\ttype\t\"string\"\n"), "{plain}");
-        assert!(plain.contains("names\tshortNames\t[\"a\",\"b\"]\n"), "{plain}");
-        assert!(!plain.contains("words"));
+        assert!(lenient.contains("v1:kinds[]\ttype\t\"string\"\n"), "{lenient}");
+        assert!(
+            lenient.contains("names\tshortNames\t[\"a\",\"b\"]\n"),
+            "{lenient}"
+        );
+        assert!(!lenient.contains("words"));
         assert_eq!(missing(&strict, &strict), Vec::<String>::new());
         assert_eq!(
-            missing(&strict, &plain),
+            missing(&strict, &lenient),
             [
                 "v1:kinds[] enum: want [\"A\",\"B\"], have nothing",
                 "v1:sizes{} minimum: want 0, have nothing"
             ]
         );
         assert_eq!(
-            missing(&plain, &strict),
+            missing(&lenient, &strict),
             [
                 "v1:kinds[] enum: want nothing, have [\"A\",\"B\"]",
                 "v1:sizes{} minimum: want nothing, have 0"
@@ -195,7 +201,7 @@ mod tests {
             json!({"type": "integer"}),
         );
         assert_eq!(
-            missing(&plain, &other),
+            missing(&lenient, &other),
             ["v1:kinds[] type: want \"string\", have \"object\""]
         );
     }

@@ -5,7 +5,7 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 /// The pattern of a quantity string (`k8s.io/apimachinery`, `resource.Quantity`).
-const QUANTITY: &str = "^(\\+|-)?(([0-9]+(\\.[0-9]*)?)|(\\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\\+|-)?(([0-9]+(\\.[0-9]*)?)|(\\.[0-9]+))))?$";
+const QUANTITY_PATTERN: &str = "^(\\+|-)?(([0-9]+(\\.[0-9]*)?)|(\\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\\+|-)?(([0-9]+(\\.[0-9]*)?)|(\\.[0-9]+))))?$";
 
 /// Lists of Kubernetes' own types that are replaced as a whole.
 const ATOMIC_LISTS: &[&str] = &[
@@ -79,7 +79,7 @@ fn make_structural(schema: &mut Value, name: &str) {
             "anyOf".to_owned(),
             json!([{"type": "integer"}, {"type": "string"}]),
         );
-        map.insert("pattern".to_owned(), json!(QUANTITY));
+        map.insert("pattern".to_owned(), json!(QUANTITY_PATTERN));
         map.remove("description");
     }
     if let Some(properties) = map.get_mut("properties").and_then(Value::as_object_mut) {
@@ -87,9 +87,9 @@ fn make_structural(schema: &mut Value, name: &str) {
             make_structural(schema, name);
         }
         let has = |name: &str| properties.contains_key(name);
-        let selector =
+        let is_selector =
             properties.len() == 2 && has("matchExpressions") && (has("matchLabels") || has("matchFields"));
-        if selector || (properties.len() == 1 && has("nodeSelectorTerms")) {
+        if is_selector || (properties.len() == 1 && has("nodeSelectorTerms")) {
             map.insert("x-kubernetes-map-type".to_owned(), json!("atomic"));
         }
     }

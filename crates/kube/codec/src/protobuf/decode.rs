@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use serde_json::{Map, Number, Value};
 
-use super::table::{Cardinality, Field, Kind, Shape, Table, Zero};
+use super::table::{Cardinality, Field, FieldType, JsonForm, MessageTable, ZeroHandling};
 use super::{Error, special};
 use crate::{MemoryBudget, wire};
 
@@ -16,13 +16,13 @@ pub(super) fn decode_message(
     depth: usize,
 ) -> Result<(), Error> {
     let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
-    let descriptor = Table::get().message(message_index);
-    while let Some((number, wire)) = wire::read_tag(&mut input)? {
+    let descriptor = MessageTable::get().message(message_index);
+    while let Some((number, wire_type)) = wire::read_tag(&mut input)? {
         match descriptor.field(number) {
-            None => wire::skip(&mut input, wire, number, depth)?,
+            None => wire::skip(&mut input, wire_type, number, depth)?,
             Some(field) => {
-                decode_field(budget, field, wire, &mut input, object, depth)
-                    .map_err(|error| error.within(field.json))?;
+                decode_field(budget, field, wire_type, &mut input, object, depth)
+                    .map_err(|error| error.in_field(field.json_name))?;
             }
         }
     }
@@ -32,68 +32,89 @@ pub(super) fn decode_message(
 fn decode_field(
     budget: &MemoryBudget,
     field: &Field,
-    wire: u8,
+    wire_type: u8,
     input: &mut &[u8],
     object: &mut Map<String, Value>,
     depth: usize,
 ) -> Result<(), Error> {
-    match (field.cardinality, field.kind) {
-        (Cardinality::One, Kind::Message(message_index)) => {
-            let bytes = read_delimited(wire, input)?;
+    match (field.cardinality, field.field_type) {
+        (Cardinality::One, FieldType::Message(message_index)) => {
+            let bytes = read_delimited(wire_type, input)?;
             if field.is_inline() {
                 return decode_message(budget, message_index, bytes, object, depth);
             }
-            let value = decode_value(budget, message_index, bytes, object.remove(field.json), depth)?;
+            let value = decode_value(
+                budget,
+                message_index,
+                bytes,
+                object.remove(field.json_name),
+                depth,
+            )?;
             let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
-            let is_omitted = match field.zero {
-                Zero::OmittedMessage => empty,
-                Zero::Set | Zero::SetOrNull => value.is_null(),
-                Zero::Omitted | Zero::Shown => value.is_null() && is_raw(message_index),
+            let is_omitted = match field.zero_handling {
+                ZeroHandling::OmitZero => empty,
+                ZeroHandling::Pointer | ZeroHandling::NullablePointer => value.is_null(),
+                ZeroHandling::OmitEmpty | ZeroHandling::AlwaysSerialized => {
+                    value.is_null() && holds_raw_json(message_index)
+                }
             };
             if !is_omitted {
-                budget.insert(object, field.json.to_owned(), value)?;
+                budget.insert(object, field.json_name.to_owned(), value)?;
             }
         }
-        (Cardinality::One, kind) => {
-            let value = decode_scalar(kind, wire, input)?;
-            let is_omitted = matches!(field.zero, Zero::Omitted | Zero::OmittedMessage) && is_zero(&value);
+        (Cardinality::One, field_type) => {
+            let value = decode_scalar(field_type, wire_type, input)?;
+            let is_omitted = matches!(
+                field.zero_handling,
+                ZeroHandling::OmitEmpty | ZeroHandling::OmitZero
+            ) && is_zero(&value);
             if is_omitted {
-                object.remove(field.json);
+                object.remove(field.json_name);
             } else {
-                budget.insert(object, field.json.to_owned(), value)?;
+                budget.insert(object, field.json_name.to_owned(), value)?;
             }
         }
-        (Cardinality::List, kind) => {
-            let slot = get_or_insert(budget, object, field.json, Value::Array(Vec::new()))?;
+        (Cardinality::List, field_type) => {
+            let slot = get_or_insert(budget, object, field.json_name, Value::Array(Vec::new()))?;
             let Value::Array(items) = slot else {
                 return Err(Error::Malformed);
             };
-            match kind {
-                Kind::Message(message_index) => budget.push(
+            match field_type {
+                FieldType::Message(message_index) => budget.push(
                     items,
-                    decode_value(budget, message_index, read_delimited(wire, input)?, None, depth)?,
+                    decode_value(
+                        budget,
+                        message_index,
+                        read_delimited(wire_type, input)?,
+                        None,
+                        depth,
+                    )?,
                 )?,
-                Kind::Text | Kind::Bytes => budget.push(items, decode_scalar(kind, wire, input)?)?,
+                FieldType::Text | FieldType::Bytes => {
+                    budget.push(items, decode_scalar(field_type, wire_type, input)?)?
+                }
                 // Repeated numbers may be packed.
-                Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double if wire == wire::BYTES => {
+                FieldType::Bool | FieldType::Int32 | FieldType::Int64 | FieldType::Double
+                    if wire_type == wire::BYTES =>
+                {
                     let mut packed = wire::read_bytes(input)?;
-                    let inner = if kind == Kind::Double {
+                    let inner = if field_type == FieldType::Double {
                         wire::FIXED64
                     } else {
                         wire::VARINT
                     };
                     while !packed.is_empty() {
-                        budget.push(items, decode_scalar(kind, inner, &mut packed)?)?;
+                        budget.push(items, decode_scalar(field_type, inner, &mut packed)?)?;
                     }
                 }
-                Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Double => {
-                    budget.push(items, decode_scalar(kind, wire, input)?)?
+                FieldType::Bool | FieldType::Int32 | FieldType::Int64 | FieldType::Double => {
+                    budget.push(items, decode_scalar(field_type, wire_type, input)?)?
                 }
             }
         }
-        (Cardinality::Map, kind) => {
-            let (key, value) = decode_entry(budget, kind, read_delimited(wire, input)?, depth)?;
-            let slot = get_or_insert(budget, object, field.json, Value::Object(Map::new()))?;
+        (Cardinality::Map, field_type) => {
+            let (key, value) = decode_entry(budget, field_type, read_delimited(wire_type, input)?, depth)?;
+            let slot = get_or_insert(budget, object, field.json_name, Value::Object(Map::new()))?;
             let Value::Object(entries) = slot else {
                 return Err(Error::Malformed);
             };
@@ -115,10 +136,10 @@ fn get_or_insert<'a>(
     Ok(&mut object[name])
 }
 
-fn is_raw(message_index: usize) -> bool {
+fn holds_raw_json(message_index: usize) -> bool {
     matches!(
-        Table::get().message(message_index).shape,
-        Shape::RawExtension | Shape::Json
+        MessageTable::get().message(message_index).json_form,
+        JsonForm::RawExtension | JsonForm::Json
     )
 }
 
@@ -135,65 +156,65 @@ pub(super) fn is_zero(value: &Value) -> bool {
 
 fn decode_entry(
     budget: &MemoryBudget,
-    kind: Kind,
+    field_type: FieldType,
     mut input: &[u8],
     depth: usize,
 ) -> Result<(String, Value), Error> {
     let mut key = String::new();
     let mut decoded = None;
-    while let Some((number, wire)) = wire::read_tag(&mut input)? {
-        match (number, kind) {
-            (1, _) => wire::text(read_delimited(wire, &mut input)?)?.clone_into(&mut key),
-            (2, Kind::Message(message_index)) => {
+    while let Some((number, wire_type)) = wire::read_tag(&mut input)? {
+        match (number, field_type) {
+            (1, _) => wire::text(read_delimited(wire_type, &mut input)?)?.clone_into(&mut key),
+            (2, FieldType::Message(message_index)) => {
                 decoded = Some(decode_value(
                     budget,
                     message_index,
-                    read_delimited(wire, &mut input)?,
+                    read_delimited(wire_type, &mut input)?,
                     None,
                     depth,
                 )?)
             }
-            (2, kind) => decoded = Some(decode_scalar(kind, wire, &mut input)?),
-            _ => wire::skip(&mut input, wire, number, depth)?,
+            (2, field_type) => decoded = Some(decode_scalar(field_type, wire_type, &mut input)?),
+            _ => wire::skip(&mut input, wire_type, number, depth)?,
         }
     }
-    let value = match (decoded, kind) {
+    let value = match (decoded, field_type) {
         (Some(value), _) => value,
-        (None, Kind::Message(message_index)) => decode_value(budget, message_index, &[], None, depth)?,
-        (None, kind) => zero_value(kind),
+        (None, FieldType::Message(message_index)) => decode_value(budget, message_index, &[], None, depth)?,
+        (None, field_type) => zero_value(field_type),
     };
     Ok((key, value))
 }
 
-fn zero_value(kind: Kind) -> Value {
-    match kind {
-        Kind::Text | Kind::Bytes => Value::String(String::new()),
-        Kind::Bool => Value::Bool(false),
-        Kind::Int32 | Kind::Int64 | Kind::Double => Value::from(0),
-        Kind::Message(_) => Value::Null,
+fn zero_value(field_type: FieldType) -> Value {
+    match field_type {
+        FieldType::Text | FieldType::Bytes => Value::String(String::new()),
+        FieldType::Bool => Value::Bool(false),
+        FieldType::Int32 | FieldType::Int64 | FieldType::Double => Value::from(0),
+        FieldType::Message(_) => Value::Null,
     }
 }
 
-fn read_delimited<'a>(wire: u8, input: &mut &'a [u8]) -> Result<&'a [u8], Error> {
-    if wire == wire::BYTES {
+fn read_delimited<'a>(wire_type: u8, input: &mut &'a [u8]) -> Result<&'a [u8], Error> {
+    if wire_type == wire::BYTES {
         wire::read_bytes(input)
     } else {
         Err(Error::Malformed)
     }
 }
 
-fn decode_scalar(kind: Kind, wire: u8, input: &mut &[u8]) -> Result<Value, Error> {
-    match (kind, wire) {
-        (Kind::Text, wire::BYTES) => Ok(Value::String(wire::text(wire::read_bytes(input)?)?.to_owned())),
-        (Kind::Bytes, wire::BYTES) => Ok(Value::String(
+fn decode_scalar(field_type: FieldType, wire_type: u8, input: &mut &[u8]) -> Result<Value, Error> {
+    match (field_type, wire_type) {
+        (FieldType::Text, wire::BYTES) => Ok(Value::String(wire::text(wire::read_bytes(input)?)?.to_owned())),
+        (FieldType::Bytes, wire::BYTES) => Ok(Value::String(
             base64::engine::general_purpose::STANDARD.encode(wire::read_bytes(input)?),
         )),
-        (Kind::Bool, wire::VARINT) => Ok(Value::Bool(wire::read_varint(input)? != 0)),
-        (Kind::Int64, wire::VARINT) => Ok(Value::from(wire::read_varint(input)?.cast_signed())),
-        (Kind::Int32, wire::VARINT) => Ok(Value::from(special::low_32(
+        (FieldType::Bool, wire::VARINT) => Ok(Value::Bool(wire::read_varint(input)? != 0)),
+        (FieldType::Int64, wire::VARINT) => Ok(Value::from(wire::read_varint(input)?.cast_signed())),
+        (FieldType::Int32, wire::VARINT) => Ok(Value::from(special::truncate_to_i32(
             wire::read_varint(input)?.cast_signed(),
         ))),
-        (Kind::Double, wire::FIXED64) => {
+        (FieldType::Double, wire::FIXED64) => {
             let number = f64::from_bits(wire::read_fixed64(input)?);
             // A whole number is written without a fraction, as Go prints it.
             if number.fract() == 0.0 && number.abs() < 9e15 {
@@ -210,22 +231,22 @@ fn decode_scalar(kind: Kind, wire: u8, input: &mut &[u8]) -> Result<Value, Error
     }
 }
 
-/// Decodes a message to its JSON form. `before` is the value from an earlier occurrence of the same field.
+/// Decodes a message to its JSON form. `previous` is the value from an earlier occurrence of the same field.
 pub(super) fn decode_value(
     budget: &MemoryBudget,
     message_index: usize,
     bytes: &[u8],
-    before: Option<Value>,
+    previous: Option<Value>,
     depth: usize,
 ) -> Result<Value, Error> {
-    let shape = Table::get().message(message_index).shape;
-    if shape == Shape::Object {
-        let mut object = match before {
+    let json_form = MessageTable::get().message(message_index).json_form;
+    if json_form == JsonForm::Object {
+        let mut object = match previous {
             Some(Value::Object(object)) => object,
             _ => Map::new(),
         };
         decode_message(budget, message_index, bytes, &mut object, depth)?;
         return Ok(Value::Object(object));
     }
-    special::read(budget, message_index, shape, bytes, depth)
+    special::decode_custom_json_form(budget, message_index, json_form, bytes, depth)
 }

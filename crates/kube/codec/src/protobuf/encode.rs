@@ -3,13 +3,13 @@
 use base64::Engine as _;
 use serde_json::{Map, Value};
 
-use super::table::{Cardinality, Field, Kind, Shape, Table, Zero};
+use super::table::{Cardinality, Field, FieldType, JsonForm, MessageTable, ZeroHandling};
 use super::{Error, special};
 use crate::wire;
 
 /// Appends an object's known fields in field number order.
 pub(super) fn encode_message(
-    table: &Table,
+    table: &MessageTable,
     message_index: usize,
     object: &Map<String, Value>,
     out: &mut Vec<u8>,
@@ -17,7 +17,7 @@ pub(super) fn encode_message(
 ) -> Result<(), Error> {
     let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
     for field in &table.message(message_index).fields {
-        if let (true, Kind::Message(inner)) = (field.is_inline(), field.kind) {
+        if let (true, FieldType::Message(inner)) = (field.is_inline(), field.field_type) {
             let start = out.len();
             let mut written = 0;
             wire::put_message(out, field.number, |out| {
@@ -31,41 +31,50 @@ pub(super) fn encode_message(
             }
             continue;
         }
-        match object.get(field.json) {
+        match object.get(field.json_name) {
             None => {}
             Some(Value::Null) => encode_null(table, field, out),
             Some(value) => self::encode_field(table, field, value, out, depth)
-                .map_err(|error| error.within(field.json))?,
+                .map_err(|error| error.in_field(field.json_name))?,
         }
     }
     Ok(())
 }
 
 /// Encodes `null`, which is an empty message for a non-pointer time.
-fn encode_null(table: &Table, field: &Field, out: &mut Vec<u8>) {
-    let Kind::Message(message_index) = field.kind else {
+fn encode_null(table: &MessageTable, field: &Field, out: &mut Vec<u8>) {
+    let FieldType::Message(message_index) = field.field_type else {
         return;
     };
-    let is_time = matches!(table.message(message_index).shape, Shape::Time | Shape::MicroTime);
-    if is_time && field.cardinality == Cardinality::One && matches!(field.zero, Zero::Shown | Zero::Omitted) {
+    let is_time = matches!(
+        table.message(message_index).json_form,
+        JsonForm::Time | JsonForm::MicroTime
+    );
+    if is_time
+        && field.cardinality == Cardinality::One
+        && matches!(
+            field.zero_handling,
+            ZeroHandling::AlwaysSerialized | ZeroHandling::OmitEmpty
+        )
+    {
         wire::put_bytes(out, field.number, b"");
     }
 }
 
 fn encode_field(
-    table: &Table,
+    table: &MessageTable,
     field: &Field,
     value: &Value,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), Error> {
     match field.cardinality {
-        Cardinality::One => encode_single(table, field.number, field.kind, value, out, depth),
+        Cardinality::One => encode_single(table, field.number, field.field_type, value, out, depth),
         Cardinality::List => {
             let items = value.as_array().ok_or(Error::field("must be a list"))?;
             for (i, item) in items.iter().enumerate() {
-                encode_single(table, field.number, field.kind, item, out, depth)
-                    .map_err(|error| error.at(i))?;
+                encode_single(table, field.number, field.field_type, item, out, depth)
+                    .map_err(|error| error.at_index(i))?;
             }
             Ok(())
         }
@@ -76,9 +85,9 @@ fn encode_field(
             for (key, value) in entries {
                 wire::put_message(out, field.number, |out| {
                     wire::put_bytes(out, 1, key.as_bytes());
-                    encode_single(table, 2, field.kind, value, out, depth)
+                    encode_single(table, 2, field.field_type, value, out, depth)
                 })
-                .map_err(|error| error.within(key))?;
+                .map_err(|error| error.in_field(key))?;
             }
             Ok(())
         }
@@ -87,57 +96,59 @@ fn encode_field(
 
 /// Appends one value; `null` in a list or a map is the type's zero value.
 pub(super) fn encode_single(
-    table: &Table,
+    table: &MessageTable,
     number: u32,
-    kind: Kind,
+    field_type: FieldType,
     value: &Value,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), Error> {
-    match (kind, value) {
-        (Kind::Message(message_index), value) => {
-            let shape = table.message(message_index).shape;
-            wire::put_message(out, number, |out| match (shape, value) {
-                (Shape::Object, Value::Object(object)) => {
+    match (field_type, value) {
+        (FieldType::Message(message_index), value) => {
+            let json_form = table.message(message_index).json_form;
+            wire::put_message(out, number, |out| match (json_form, value) {
+                (JsonForm::Object, Value::Object(object)) => {
                     encode_message(table, message_index, object, out, depth)
                 }
-                (Shape::Object, Value::Null) => Ok(()),
-                (Shape::Object, _) => Err(Error::field("must be an object")),
-                (shape, value) => special::write(table, message_index, shape, value, out, depth),
+                (JsonForm::Object, Value::Null) => Ok(()),
+                (JsonForm::Object, _) => Err(Error::field("must be an object")),
+                (json_form, value) => {
+                    special::encode_custom_json_form(table, message_index, json_form, value, out, depth)
+                }
             })
         }
-        (Kind::Text, Value::String(text)) => {
+        (FieldType::Text, Value::String(text)) => {
             wire::put_bytes(out, number, text.as_bytes());
             Ok(())
         }
-        (Kind::Text | Kind::Bytes, Value::Null) => {
+        (FieldType::Text | FieldType::Bytes, Value::Null) => {
             wire::put_bytes(out, number, b"");
             Ok(())
         }
-        (Kind::Text, _) => Err(Error::field("must be a string")),
-        (Kind::Bytes, Value::String(text)) => {
+        (FieldType::Text, _) => Err(Error::field("must be a string")),
+        (FieldType::Bytes, Value::String(text)) => {
             let decoded = base64::engine::general_purpose::STANDARD.decode(text);
             let bytes = decoded.map_err(|_| Error::field("must be base64"))?;
             wire::put_bytes(out, number, &bytes);
             Ok(())
         }
-        (Kind::Bytes, _) => Err(Error::field("must be a string in base64")),
-        (Kind::Bool, Value::Bool(value)) => {
+        (FieldType::Bytes, _) => Err(Error::field("must be a string in base64")),
+        (FieldType::Bool, Value::Bool(value)) => {
             wire::put_int(out, number, i64::from(*value));
             Ok(())
         }
-        (Kind::Bool | Kind::Int32 | Kind::Int64, Value::Null) => {
+        (FieldType::Bool | FieldType::Int32 | FieldType::Int64, Value::Null) => {
             wire::put_int(out, number, 0);
             Ok(())
         }
-        (Kind::Bool, _) => Err(Error::field("must be a boolean")),
-        (Kind::Int32, value) => {
+        (FieldType::Bool, _) => Err(Error::field("must be a boolean")),
+        (FieldType::Int32, value) => {
             let value = as_integer(value).and_then(|value| i32::try_from(value).ok());
             let value = value.ok_or(Error::field("must be an integer of 32 bits"))?;
             wire::put_int(out, number, i64::from(value));
             Ok(())
         }
-        (Kind::Int64, value) => {
+        (FieldType::Int64, value) => {
             wire::put_int(
                 out,
                 number,
@@ -145,7 +156,7 @@ pub(super) fn encode_single(
             );
             Ok(())
         }
-        (Kind::Double, value) => {
+        (FieldType::Double, value) => {
             let value = if value.is_null() {
                 Some(0.0)
             } else {

@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 use crate::{MemoryBudget, TooLarge, wire};
 use normalizer::Normalizer;
 pub use normalizer::{Quantities, Stage};
-use table::Table;
+use table::MessageTable;
 pub use unknown::has_unknown_fields;
 
 /// The media type of one object.
@@ -30,7 +30,7 @@ pub const MAGIC: [u8; 4] = *b"k8s\0";
 /// How deep messages may nest.
 const MAX_DEPTH: usize = 200;
 /// The largest watch frame that is read, in bytes.
-const MAX_FRAME: usize = 64 << 20;
+const MAX_FRAME_BYTES: usize = 64 << 20;
 
 /// An error in decoding or encoding protobuf.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -61,7 +61,7 @@ pub enum Error {
         expected: &'static str,
     },
     /// A watch frame claims to be larger than any event.
-    #[error("a watch frame of {0} bytes is over the limit of {MAX_FRAME}")]
+    #[error("a watch frame of {0} bytes is over the limit of {MAX_FRAME_BYTES}")]
     FrameTooLarge(usize),
 }
 
@@ -74,7 +74,7 @@ impl Error {
     }
 
     /// Prepends a field name to the path of a [`Error::Field`].
-    fn within(self, name: &str) -> Self {
+    fn in_field(self, name: &str) -> Self {
         match self {
             Self::Field { path, expected } if path.is_empty() => Self::Field {
                 path: name.to_owned(),
@@ -98,8 +98,8 @@ impl Error {
         }
     }
 
-    fn at(self, index: usize) -> Self {
-        self.within(&format!("[{index}]"))
+    fn at_index(self, index: usize) -> Self {
+        self.in_field(&format!("[{index}]"))
     }
 }
 
@@ -121,15 +121,15 @@ pub struct Envelope<'a> {
 pub fn envelope(body: &[u8]) -> Result<Envelope<'_>, Error> {
     let mut rest = body.strip_prefix(&MAGIC).ok_or(Error::NoMagic)?;
     let mut envelope = Envelope::default();
-    while let Some((number, wire)) = wire::read_tag(&mut rest)? {
-        match (number, wire) {
+    while let Some((number, wire_type)) = wire::read_tag(&mut rest)? {
+        match (number, wire_type) {
             (1, wire::BYTES) => {
                 let mut meta = wire::read_bytes(&mut rest)?;
-                while let Some((number, wire)) = wire::read_tag(&mut meta)? {
-                    match (number, wire) {
+                while let Some((number, wire_type)) = wire::read_tag(&mut meta)? {
+                    match (number, wire_type) {
                         (1, wire::BYTES) => envelope.api_version = wire::text(wire::read_bytes(&mut meta)?)?,
                         (2, wire::BYTES) => envelope.kind = wire::text(wire::read_bytes(&mut meta)?)?,
-                        _ => wire::skip(&mut meta, wire, number, MAX_DEPTH)?,
+                        _ => wire::skip(&mut meta, wire_type, number, MAX_DEPTH)?,
                     }
                 }
             }
@@ -141,7 +141,7 @@ pub fn envelope(body: &[u8]) -> Result<Envelope<'_>, Error> {
                 }
             }
             (4, wire::BYTES) => envelope.content_type = wire::text(wire::read_bytes(&mut rest)?)?,
-            _ => wire::skip(&mut rest, wire, number, MAX_DEPTH)?,
+            _ => wire::skip(&mut rest, wire_type, number, MAX_DEPTH)?,
         }
     }
     Ok(envelope)
@@ -150,7 +150,9 @@ pub fn envelope(body: &[u8]) -> Result<Envelope<'_>, Error> {
 /// Whether a kind has a protobuf form.
 #[must_use]
 pub fn supports(api_version: &str, kind: &str) -> bool {
-    Table::get().kind(api_version, kind).is_some()
+    MessageTable::get()
+        .message_index_for_kind(api_version, kind)
+        .is_some()
 }
 
 /// Decodes a protobuf body with its envelope to the JSON form that a Go client would print.
@@ -173,8 +175,8 @@ pub fn decode(body: &[u8]) -> Result<Value, Error> {
 /// # Errors
 /// As [`decode()`].
 pub fn decode_as(raw: &[u8], api_version: &str, kind: &str) -> Result<Value, Error> {
-    let table = Table::get();
-    let Some(message) = table.kind(api_version, kind) else {
+    let table = MessageTable::get();
+    let Some(message) = table.message_index_for_kind(api_version, kind) else {
         return Err(Error::UnknownKind {
             api_version: api_version.to_owned(),
             kind: kind.to_owned(),
@@ -189,7 +191,7 @@ pub fn decode_as(raw: &[u8], api_version: &str, kind: &str) -> Result<Value, Err
             .message(message)
             .fields
             .iter()
-            .any(|field| field.json == "items")
+            .any(|field| field.json_name == "items")
     {
         object.entry("items").or_insert_with(|| Value::Array(Vec::new()));
     }
@@ -212,8 +214,9 @@ pub fn encode(object: &Value) -> Result<Bytes, Error> {
 pub fn encode_list(object: &Value, items: impl IntoIterator<Item = Value>) -> Result<Bytes, Error> {
     let text = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
     let (api_version, kind) = (text("apiVersion"), text("kind"));
-    let table = Table::get();
-    let (Some(message), Value::Object(fields)) = (table.kind(api_version, kind), object) else {
+    let table = MessageTable::get();
+    let (Some(message), Value::Object(fields)) = (table.message_index_for_kind(api_version, kind), object)
+    else {
         return Err(Error::UnknownKind {
             api_version: api_version.to_owned(),
             kind: kind.to_owned(),
@@ -246,14 +249,14 @@ pub fn encode_list(object: &Value, items: impl IntoIterator<Item = Value>) -> Re
 /// [`Error::Field`] for a value that its field's type cannot hold, [`Error::TooDeep`].
 pub fn normalize(object: &mut Value, quantities: Quantities, stage: Stage) -> Result<(), Error> {
     let text = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
-    let table = Table::get();
-    let builtin_index = table.own_kind(text("apiVersion"), text("kind"));
+    let table = MessageTable::get();
+    let builtin_index = table.non_meta_message_index(text("apiVersion"), text("kind"));
     match (
-        builtin_index.or_else(|| table.own_kind("meta.k8s.io/v1", "PartialObjectMetadata")),
+        builtin_index.or_else(|| table.non_meta_message_index("meta.k8s.io/v1", "PartialObjectMetadata")),
         object,
     ) {
         (Some(message_index), Value::Object(fields)) => {
-            Normalizer::new(quantities, stage).message(message_index, fields, MAX_DEPTH)
+            Normalizer::new(quantities, stage).normalize_message(message_index, fields, MAX_DEPTH)
         }
         _ => Ok(()),
     }
@@ -300,7 +303,7 @@ pub fn next_watch_frame(stream: &[u8]) -> Result<Option<WatchFrame<'_>>, Error> 
         return Ok(None);
     };
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    if length > MAX_FRAME {
+    if length > MAX_FRAME_BYTES {
         return Err(Error::FrameTooLarge(length));
     }
     let Some(mut message) = rest.get(..length) else {
@@ -311,19 +314,19 @@ pub fn next_watch_frame(stream: &[u8]) -> Result<Option<WatchFrame<'_>>, Error> 
         object: &[],
         consumed: length + 4,
     };
-    while let Some((number, wire)) = wire::read_tag(&mut message)? {
-        match (number, wire) {
+    while let Some((number, wire_type)) = wire::read_tag(&mut message)? {
+        match (number, wire_type) {
             (1, wire::BYTES) => frame.event = wire::text(wire::read_bytes(&mut message)?)?,
             (2, wire::BYTES) => {
                 let mut inner = wire::read_bytes(&mut message)?;
-                while let Some((number, wire)) = wire::read_tag(&mut inner)? {
-                    match (number, wire) {
+                while let Some((number, wire_type)) = wire::read_tag(&mut inner)? {
+                    match (number, wire_type) {
                         (1, wire::BYTES) => frame.object = wire::read_bytes(&mut inner)?,
-                        _ => wire::skip(&mut inner, wire, number, MAX_DEPTH)?,
+                        _ => wire::skip(&mut inner, wire_type, number, MAX_DEPTH)?,
                     }
                 }
             }
-            _ => wire::skip(&mut message, wire, number, MAX_DEPTH)?,
+            _ => wire::skip(&mut message, wire_type, number, MAX_DEPTH)?,
         }
     }
     Ok(Some(frame))

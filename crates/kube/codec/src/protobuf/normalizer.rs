@@ -7,12 +7,12 @@ use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use serde_json::{Map, Value};
 
 use super::decode::is_zero;
-use super::table::{Cardinality, Field, Kind, Shape, Table, Zero};
+use super::table::{Cardinality, Field, FieldType, JsonForm, MessageTable, ZeroHandling};
 use super::{Error, encode, special};
 use crate::MemoryBudget;
 
 /// The maximum number of zero values added to one object, so that a long list of `{}` cannot grow a hundredfold.
-const MAX_ZEROS: usize = 100_000;
+const MAX_ZERO_VALUES: usize = 100_000;
 /// The maximum number of empty messages in an object's lists. Defaults and managed fields expand each to kilobytes.
 const MAX_EMPTY_ITEMS: usize = 1_000;
 
@@ -36,26 +36,26 @@ pub enum Stage {
 
 /// The state for normalizing one object.
 pub(super) struct Normalizer {
-    table: &'static Table,
+    table: &'static MessageTable,
     quantities: Quantities,
     stage: Stage,
-    zeros_left: usize,
+    zero_values_left: usize,
     empty_items_left: usize,
 }
 
 impl Normalizer {
     pub(super) fn new(quantities: Quantities, stage: Stage) -> Self {
         Self {
-            table: Table::get(),
+            table: MessageTable::get(),
             quantities,
             stage,
-            zeros_left: MAX_ZEROS,
+            zero_values_left: MAX_ZERO_VALUES,
             empty_items_left: MAX_EMPTY_ITEMS,
         }
     }
 
     /// Normalizes the JSON object of a message.
-    pub(super) fn message(
+    pub(super) fn normalize_message(
         &mut self,
         message_index: usize,
         object: &mut Map<String, Value>,
@@ -63,31 +63,36 @@ impl Normalizer {
     ) -> Result<(), Error> {
         let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
         // Most fields are absent. A bitmask of the present keys' lengths detects that without a lookup.
-        let bit = |name: &str| 1_u64 << (name.len() % 64);
-        let lengths = object.keys().fold(0, |lengths, name| lengths | bit(name));
+        let length_bit = |name: &str| 1_u64 << (name.len() % 64);
+        let key_length_mask = object
+            .keys()
+            .fold(0, |key_length_mask, name| key_length_mask | length_bit(name));
         for field in &self.table.message(message_index).fields {
-            if let (true, Kind::Message(inner)) = (field.is_inline(), field.kind) {
-                self.message(inner, object, depth)?;
-            } else if lengths & bit(field.json) != 0
-                && let Some(value) = object.get_mut(field.json)
+            if let (true, FieldType::Message(inner)) = (field.is_inline(), field.field_type) {
+                self.normalize_message(inner, object, depth)?;
+            } else if key_length_mask & length_bit(field.json_name) != 0
+                && let Some(value) = object.get_mut(field.json_name)
             {
                 self.normalize_field(field, value, depth)
-                    .map_err(|error| error.within(field.json))?;
+                    .map_err(|error| error.in_field(field.json_name))?;
                 if is_omitted(field, value) {
-                    object.remove(field.json);
+                    object.remove(field.json_name);
                 }
             } else if is_always_serialized(field) {
-                decrement_budget(&mut self.zeros_left)?;
+                decrement_budget(&mut self.zero_values_left)?;
                 let mut zero = Value::Null;
                 self.normalize_field(field, &mut zero, depth)?;
-                object.insert(field.json.to_owned(), zero);
+                object.insert(field.json_name.to_owned(), zero);
             }
         }
         Ok(())
     }
 
     fn normalize_field(&mut self, field: &Field, value: &mut Value, depth: usize) -> Result<(), Error> {
-        let may_be_nil = matches!(field.zero, Zero::Set | Zero::SetOrNull) || field.kind == Kind::Bytes;
+        let may_be_nil = matches!(
+            field.zero_handling,
+            ZeroHandling::Pointer | ZeroHandling::NullablePointer
+        ) || field.field_type == FieldType::Bytes;
         match (field.cardinality, &mut *value) {
             (Cardinality::One, Value::Null) if may_be_nil => {}
             (Cardinality::One, value) => self.normalize_single(field, value, depth)?,
@@ -101,21 +106,22 @@ impl Normalizer {
                 *value = Value::Null
             }
             (Cardinality::List, Value::Array(items)) => {
-                for (at, item) in items.iter_mut().enumerate() {
+                for (index, item) in items.iter_mut().enumerate() {
                     self.normalize_single(field, item, depth)
-                        .map_err(|error| error.at(at))?;
+                        .map_err(|error| error.at_index(index))?;
                     if item
                         .as_object()
                         .is_some_and(|fields| fields.values().all(is_zero))
                     {
-                        decrement_budget(&mut self.empty_items_left).map_err(|error| error.at(at))?;
+                        decrement_budget(&mut self.empty_items_left)
+                            .map_err(|error| error.at_index(index))?;
                     }
                 }
             }
             (Cardinality::Map, Value::Object(entries)) => {
                 for (key, item) in entries {
                     self.normalize_single(field, item, depth)
-                        .map_err(|error| error.within(key))?;
+                        .map_err(|error| error.in_field(key))?;
                 }
             }
             (Cardinality::List, _) => return Err(Error::field("must be a list")),
@@ -125,55 +131,57 @@ impl Normalizer {
     }
 
     fn normalize_single(&mut self, field: &Field, value: &mut Value, depth: usize) -> Result<(), Error> {
-        match (field.kind, &mut *value) {
-            (Kind::Message(message_index), _) => {
-                self.normalize_by_shape(message_index, field.cardinality, value, depth)?
+        match (field.field_type, &mut *value) {
+            (FieldType::Message(message_index), _) => {
+                self.normalize_by_json_form(message_index, field.cardinality, value, depth)?
             }
-            (Kind::Text, Value::String(_))
-            | (Kind::Bool, Value::Bool(_))
-            | (Kind::Double, Value::Number(_)) => {}
-            (Kind::Text | Kind::Bytes, Value::Null) => *value = "".into(),
-            (Kind::Bool, Value::Null) => *value = false.into(),
-            (Kind::Int32 | Kind::Int64 | Kind::Double, Value::Null) => *value = 0.into(),
-            (Kind::Bytes, _) => {
+            (FieldType::Text, Value::String(_))
+            | (FieldType::Bool, Value::Bool(_))
+            | (FieldType::Double, Value::Number(_)) => {}
+            (FieldType::Text | FieldType::Bytes, Value::Null) => *value = "".into(),
+            (FieldType::Bool, Value::Null) => *value = false.into(),
+            (FieldType::Int32 | FieldType::Int64 | FieldType::Double, Value::Null) => *value = 0.into(),
+            (FieldType::Bytes, _) => {
                 *value = canonical_base64(value)
                     .ok_or(Error::field("must be base64"))?
                     .into()
             }
-            (Kind::Int32, _) => {
+            (FieldType::Int32, _) => {
                 *value = int32(value)
                     .ok_or(Error::field("must be an integer of 32 bits"))?
                     .into()
             }
-            (Kind::Int64, _) => {
+            (FieldType::Int64, _) => {
                 *value = encode::as_integer(value)
                     .ok_or(Error::field("must be an integer"))?
                     .into()
             }
-            (Kind::Text, _) => return Err(Error::field("must be a string")),
-            (Kind::Bool, _) => return Err(Error::field("must be a boolean")),
-            (Kind::Double, _) => return Err(Error::field("must be a number")),
+            (FieldType::Text, _) => return Err(Error::field("must be a string")),
+            (FieldType::Bool, _) => return Err(Error::field("must be a boolean")),
+            (FieldType::Double, _) => return Err(Error::field("must be a number")),
         }
         Ok(())
     }
 
-    fn normalize_by_shape(
+    fn normalize_by_json_form(
         &mut self,
         message_index: usize,
         cardinality: Cardinality,
         value: &mut Value,
         depth: usize,
     ) -> Result<(), Error> {
-        const QUANTITY: &str =
+        const INVALID_QUANTITY: &str =
             "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
-        let shape = self.table.message(message_index).shape;
-        match (shape, &mut *value) {
-            (Shape::Object, Value::Object(object)) => self.message(message_index, object, depth)?,
-            (Shape::Object, Value::Null) => {
-                *value = Map::new().into();
-                self.normalize_by_shape(message_index, cardinality, value, depth)?;
+        let json_form = self.table.message(message_index).json_form;
+        match (json_form, &mut *value) {
+            (JsonForm::Object, Value::Object(object)) => {
+                self.normalize_message(message_index, object, depth)?
             }
-            (Shape::Quantity, _) => {
+            (JsonForm::Object, Value::Null) => {
+                *value = Map::new().into();
+                self.normalize_by_json_form(message_index, cardinality, value, depth)?;
+            }
+            (JsonForm::Quantity, _) => {
                 let Quantities {
                     single,
                     in_resource_list,
@@ -183,28 +191,48 @@ impl Normalizer {
                 } else {
                     single(value)
                 };
-                *value = canonical.ok_or(Error::field(QUANTITY))?.into();
+                *value = canonical.ok_or(Error::field(INVALID_QUANTITY))?.into();
             }
-            (Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrStrings, Value::Object(object)) => {
-                self.message(special::schema_of(self.table, message_index)?, object, depth)?;
+            (
+                JsonForm::SchemaOrArray | JsonForm::SchemaOrBool | JsonForm::SchemaOrStrings,
+                Value::Object(object),
+            ) => {
+                self.normalize_message(
+                    special::schema_message_index(self.table, message_index)?,
+                    object,
+                    depth,
+                )?;
             }
-            (Shape::SchemaOrArray, Value::Array(items)) => {
-                let schema = special::schema_of(self.table, message_index)?;
-                for (at, item) in items.iter_mut().enumerate() {
-                    self.normalize_by_shape(schema, cardinality, item, depth)
-                        .map_err(|error| error.at(at))?;
+            (JsonForm::SchemaOrArray, Value::Array(items)) => {
+                let schema = special::schema_message_index(self.table, message_index)?;
+                for (index, item) in items.iter_mut().enumerate() {
+                    self.normalize_by_json_form(schema, cardinality, item, depth)
+                        .map_err(|error| error.at_index(index))?;
                 }
             }
-            (Shape::Json | Shape::RawExtension, _) => {}
-            (Shape::Time, Value::String(text)) if is_plain_time(text) => {}
-            (Shape::Time | Shape::MicroTime, Value::String(text)) if text.starts_with(ZERO_TIME) => {
+            (JsonForm::Json | JsonForm::RawExtension, _) => {}
+            (JsonForm::Time, Value::String(text)) if is_canonical_time(text) => {}
+            (JsonForm::Time | JsonForm::MicroTime, Value::String(text)) if text.starts_with(ZERO_TIME) => {
                 *value = Value::Null
             }
             // Rare cases are normalized by a protobuf round trip.
             (_, _) => {
-                let mut wire = Vec::new();
-                special::write(self.table, message_index, shape, value, &mut wire, depth)?;
-                *value = special::read(&MemoryBudget::default(), message_index, shape, &wire, depth)?;
+                let mut encoded = Vec::new();
+                special::encode_custom_json_form(
+                    self.table,
+                    message_index,
+                    json_form,
+                    value,
+                    &mut encoded,
+                    depth,
+                )?;
+                *value = special::decode_custom_json_form(
+                    &MemoryBudget::default(),
+                    message_index,
+                    json_form,
+                    &encoded,
+                    depth,
+                )?;
             }
         }
         Ok(())
@@ -221,7 +249,7 @@ fn decrement_budget(remaining: &mut usize) -> Result<(), Error> {
 /// Go's zero time, which serializes as null.
 const ZERO_TIME: &str = "0001-01-01T00:00:00";
 
-fn is_plain_time(text: &str) -> bool {
+fn is_canonical_time(text: &str) -> bool {
     matches!(
         text.as_bytes(),
         [b'1'..=b'9', .., b'T', _, _, b':', _, _, b':', ..=b'5', _, b'Z']
@@ -255,14 +283,17 @@ fn canonical_base64(value: &Value) -> Option<String> {
 
 /// Whether a field is written even if it is empty: `omitempty` has no effect on a struct.
 fn is_always_serialized(field: &Field) -> bool {
-    match field.zero {
-        Zero::Shown | Zero::SetOrNull => true,
-        Zero::Omitted => field.cardinality == Cardinality::One && matches!(field.kind, Kind::Message(_)),
-        Zero::Set | Zero::OmittedMessage => false,
+    match field.zero_handling {
+        ZeroHandling::AlwaysSerialized | ZeroHandling::NullablePointer => true,
+        ZeroHandling::OmitEmpty => {
+            field.cardinality == Cardinality::One && matches!(field.field_type, FieldType::Message(_))
+        }
+        ZeroHandling::Pointer | ZeroHandling::OmitZero => false,
     }
 }
 
 /// Returns whether Go omits a field with this value.
 fn is_omitted(field: &Field, value: &Value) -> bool {
-    !is_always_serialized(field) && (value.is_null() || field.zero != Zero::Set && is_zero(value))
+    !is_always_serialized(field)
+        && (value.is_null() || field.zero_handling != ZeroHandling::Pointer && is_zero(value))
 }

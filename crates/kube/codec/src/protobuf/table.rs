@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::LazyLock;
 
 /// The output of `cargo xtask codegen protobuf`. Its header documents the format.
-const TEXT: &str = include_str!("table.txt");
+const TABLE_TEXT: &str = include_str!("table.txt");
 
-static TABLE: LazyLock<Table> = LazyLock::new(|| Table::parse(TEXT));
+static TABLE: LazyLock<MessageTable> = LazyLock::new(|| MessageTable::parse(TABLE_TEXT));
 
 /// The `meta.v1` kinds that exist in every group version.
 const META_KINDS: [&str; 12] = [
@@ -25,7 +25,7 @@ const META_KINDS: [&str; 12] = [
 ];
 
 /// All messages, with an index by kind.
-pub(super) struct Table {
+pub(super) struct MessageTable {
     messages: Vec<Message>,
     kinds: BTreeMap<&'static str, BTreeMap<&'static str, usize>>,
     meta_kinds: BTreeMap<&'static str, usize>,
@@ -33,14 +33,14 @@ pub(super) struct Table {
 
 pub(super) struct Message {
     /// The message's JSON form.
-    pub(super) shape: Shape,
+    pub(super) json_form: JsonForm,
     /// The fields, sorted by number.
     pub(super) fields: Vec<Field>,
 }
 
 /// The JSON form of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum JsonForm {
     /// An object of its fields.
     Object,
     /// A number, or a string with a suffix.
@@ -69,7 +69,7 @@ pub(super) enum Shape {
 
 /// The type of a field's single value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FieldType {
     Text,
     Bytes,
     Bool,
@@ -90,40 +90,40 @@ pub(super) enum Cardinality {
 
 /// When an empty or zero value appears in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Zero {
+pub(super) enum ZeroHandling {
     /// A pointer: any value on the wire is serialized.
-    Set,
+    Pointer,
     /// A pointer that is serialized as null if it is unset.
-    SetOrNull,
+    NullablePointer,
     /// Required: always serialized.
-    Shown,
+    AlwaysSerialized,
     /// Omitted, except for empty messages.
-    Omitted,
+    OmitEmpty,
     /// Omitted, including empty messages.
-    OmittedMessage,
+    OmitZero,
 }
 
 #[derive(Debug)]
 pub(super) struct Field {
     pub(super) number: u32,
     /// The JSON name; empty for an inlined message.
-    pub(super) json: &'static str,
-    pub(super) kind: Kind,
+    pub(super) json_name: &'static str,
+    pub(super) field_type: FieldType,
     pub(super) cardinality: Cardinality,
-    pub(super) zero: Zero,
+    pub(super) zero_handling: ZeroHandling,
 }
 
 impl Field {
     /// Whether the message's fields are inlined in the parent's JSON object.
     pub(super) fn is_inline(&self) -> bool {
-        self.json.is_empty()
+        self.json_name.is_empty()
     }
 }
 
 impl Message {
     pub(super) fn field(&self, number: u32) -> Option<&Field> {
-        let guess = usize::try_from(number).ok()?.checked_sub(1)?;
-        match self.fields.get(guess) {
+        let likely_index = usize::try_from(number).ok()?.checked_sub(1)?;
+        match self.fields.get(likely_index) {
             Some(field) if field.number == number => Some(field),
             _ => {
                 let at = self
@@ -136,7 +136,7 @@ impl Message {
     }
 }
 
-impl Table {
+impl MessageTable {
     pub(super) fn get() -> &'static Self {
         &TABLE
     }
@@ -155,16 +155,17 @@ impl Table {
     }
 
     /// Returns the index of a kind's message.
-    pub(super) fn kind(&self, api_version: &str, kind: &str) -> Option<usize> {
-        self.own_kind(api_version, kind)
+    pub(super) fn message_index_for_kind(&self, api_version: &str, kind: &str) -> Option<usize> {
+        self.non_meta_message_index(api_version, kind)
             .or_else(|| self.meta_kinds.get(kind).copied())
     }
 
-    /// Like [`Self::kind`], but excludes [`META_KINDS`].
-    pub(super) fn own_kind(&self, api_version: &str, kind: &str) -> Option<usize> {
+    /// Like [`Self::message_index_for_kind`], but excludes [`META_KINDS`].
+    pub(super) fn non_meta_message_index(&self, api_version: &str, kind: &str) -> Option<usize> {
         self.kinds.get(api_version)?.get(kind).copied()
     }
 
+    /// Parses the table: a header `= PACKAGE APIVERSION`, then one line per message. `*` after its name marks a kind.
     fn parse(text: &'static str) -> Self {
         let lines = || {
             text.lines()
@@ -175,10 +176,10 @@ impl Table {
         let mut package = "";
         for line in lines() {
             match line.strip_prefix("= ") {
-                Some(head) => package = head.split(' ').next().unwrap_or_default(),
+                Some(header) => package = header.split(' ').next().unwrap_or_default(),
                 None => {
                     let next_index = indexes.len();
-                    indexes.insert((package, name_of(line)), next_index);
+                    indexes.insert((package, message_name(line)), next_index);
                 }
             }
         }
@@ -189,11 +190,11 @@ impl Table {
         };
         let mut version = "";
         for line in lines() {
-            if let Some(head) = line.strip_prefix("= ") {
-                (package, version) = head.split_once(' ').unwrap_or((head, "-"));
+            if let Some(header) = line.strip_prefix("= ") {
+                (package, version) = header.split_once(' ').unwrap_or((header, "-"));
                 continue;
             }
-            let name = name_of(line);
+            let name = message_name(line);
             let next_index = table.messages.len();
             if line.split(' ').next().is_some_and(|word| word.ends_with('*')) {
                 table.kinds.entry(version).or_default().insert(name, next_index);
@@ -207,7 +208,7 @@ impl Table {
                 .map(|text| parse_field(text, package, &indexes))
                 .collect();
             table.messages.push(Message {
-                shape: shape_of(package, name),
+                json_form: json_form_of(package, name),
                 fields,
             });
         }
@@ -215,57 +216,60 @@ impl Table {
     }
 }
 
-fn name_of(line: &'static str) -> &'static str {
+fn message_name(line: &'static str) -> &'static str {
     line.split([' ', '*']).next().unwrap_or_default()
 }
 
-fn shape_of(package: &str, name: &str) -> Shape {
+fn json_form_of(package: &str, name: &str) -> JsonForm {
     match (package.split('.').next().unwrap_or_default(), name) {
-        ("api", "Quantity" | "QuantityValue") => Shape::Quantity,
-        ("util", "IntOrString") => Shape::IntOrString,
-        ("meta", "Time") => Shape::Time,
-        ("meta", "MicroTime") => Shape::MicroTime,
-        ("meta", "Duration") => Shape::Duration,
-        ("meta", "FieldsV1") | ("apiextensions", "JSON") => Shape::Json,
-        ("pkg", "RawExtension") => Shape::RawExtension,
+        ("api", "Quantity" | "QuantityValue") => JsonForm::Quantity,
+        ("util", "IntOrString") => JsonForm::IntOrString,
+        ("meta", "Time") => JsonForm::Time,
+        ("meta", "MicroTime") => JsonForm::MicroTime,
+        ("meta", "Duration") => JsonForm::Duration,
+        ("meta", "FieldsV1") | ("apiextensions", "JSON") => JsonForm::Json,
+        ("pkg", "RawExtension") => JsonForm::RawExtension,
         ("meta", "Verbs") | ("authentication" | "authorization" | "certificates", "ExtraValue") => {
-            Shape::Strings
+            JsonForm::Strings
         }
-        ("apiextensions", "JSONSchemaPropsOrArray") => Shape::SchemaOrArray,
-        ("apiextensions", "JSONSchemaPropsOrBool") => Shape::SchemaOrBool,
-        ("apiextensions", "JSONSchemaPropsOrStringArray") => Shape::SchemaOrStrings,
-        _ => Shape::Object,
+        ("apiextensions", "JSONSchemaPropsOrArray") => JsonForm::SchemaOrArray,
+        ("apiextensions", "JSONSchemaPropsOrBool") => JsonForm::SchemaOrBool,
+        ("apiextensions", "JSONSchemaPropsOrStringArray") => JsonForm::SchemaOrStrings,
+        _ => JsonForm::Object,
     }
 }
 
 /// Reads `NUMBER:JSONNAME:TYPE`; a test checks that the committed table is well formed.
+///
+/// `TYPE` is a one-letter scalar type or a message name. Its prefix `[` means repeated and `{` a map. Its suffix `?`
+/// means a pointer, `!` always serialized, `z` omitted even as an empty message, and `^` inlined in the parent.
 fn parse_field(text: &'static str, package: &'static str, indexes: &HashMap<(&str, &str), usize>) -> Field {
     let mut parts = text.splitn(3, ':');
     let mut part = || parts.next().unwrap_or_default();
-    let (number, json, code) = (part(), part(), part());
-    let (cardinality, code) = match code.as_bytes().first() {
-        Some(b'[') => (Cardinality::List, &code[1..]),
-        Some(b'{') => (Cardinality::Map, &code[1..]),
-        _ => (Cardinality::One, code),
+    let (number, json_name, type_code) = (part(), part(), part());
+    let (cardinality, type_code) = match type_code.as_bytes().first() {
+        Some(b'[') => (Cardinality::List, &type_code[1..]),
+        Some(b'{') => (Cardinality::Map, &type_code[1..]),
+        _ => (Cardinality::One, type_code),
     };
-    let name = code.trim_end_matches(['?', '!', 'z', '^']);
-    let zero = match &code[name.len()..] {
-        "?" | "?z" => Zero::Set,
-        "?!" => Zero::SetOrNull,
-        "!" => Zero::Shown,
-        "z" => Zero::OmittedMessage,
-        _ => Zero::Omitted,
+    let name = type_code.trim_end_matches(['?', '!', 'z', '^']);
+    let zero_handling = match &type_code[name.len()..] {
+        "?" | "?z" => ZeroHandling::Pointer,
+        "?!" => ZeroHandling::NullablePointer,
+        "!" => ZeroHandling::AlwaysSerialized,
+        "z" => ZeroHandling::OmitZero,
+        _ => ZeroHandling::OmitEmpty,
     };
-    let kind = match name {
-        "s" => Kind::Text,
-        "b" => Kind::Bytes,
-        "t" => Kind::Bool,
-        "i" => Kind::Int32,
-        "l" => Kind::Int64,
-        "d" => Kind::Double,
+    let field_type = match name {
+        "s" => FieldType::Text,
+        "b" => FieldType::Bytes,
+        "t" => FieldType::Bool,
+        "i" => FieldType::Int32,
+        "l" => FieldType::Int64,
+        "d" => FieldType::Double,
         name => {
             let key = name.split_once('/').unwrap_or((package, name));
-            Kind::Message(
+            FieldType::Message(
                 indexes
                     .get(&key)
                     .copied()
@@ -276,9 +280,9 @@ fn parse_field(text: &'static str, package: &'static str, indexes: &HashMap<(&st
     let number = number.parse().expect("the table's field numbers are numbers");
     Field {
         number,
-        json,
-        kind,
+        json_name,
+        field_type,
         cardinality,
-        zero,
+        zero_handling,
     }
 }

@@ -1,7 +1,7 @@
 use base64::Engine as _;
 use serde_json::json;
 
-use super::table::Table;
+use super::table::MessageTable;
 use super::*;
 
 /// Objects filled at random: their protobuf form and the JSON that Go prints for it (client-go v0.34.0).
@@ -41,7 +41,7 @@ fn without_empty_values(value: &Value) -> Value {
 
 #[test]
 fn every_kind_has_a_message() {
-    let kinds: Vec<_> = Table::get().all_kinds().collect();
+    let kinds: Vec<_> = MessageTable::get().all_kinds().collect();
     assert!(kinds.len() > 300, "{}", kinds.len());
     for (version, kind) in [
         ("v1", "Pod"),
@@ -188,22 +188,22 @@ fn omits_the_same_fields_as_go() {
 #[test]
 fn truncates_times_to_their_precision() {
     let lease = |at: &str| json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {"renewTime": at}});
-    for (written, read) in [
+    for (input, decoded) in [
         ("2026-01-02T03:04:05.123456789Z", "2026-01-02T03:04:05.123456Z"),
         ("2026-01-02T03:04:05+01:00", "2026-01-02T02:04:05.000000Z"),
         ("1969-12-31T23:59:59.25Z", "1969-12-31T23:59:59.250000Z"),
     ] {
         assert_eq!(
-            decode(&encode(&lease(written)).unwrap()).unwrap(),
-            lease(read),
-            "{written}"
+            decode(&encode(&lease(input)).unwrap()).unwrap(),
+            lease(decoded),
+            "{input}"
         );
     }
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "status": {"startTime": "2026-01-02T03:04:05.9Z"},
         "metadata": {"creationTimestamp": null}});
-    let read = decode(&encode(&pod).unwrap()).unwrap();
-    assert_eq!(read["status"]["startTime"], "2026-01-02T03:04:05Z");
-    assert_eq!(read["metadata"], json!({}));
+    let decoded = decode(&encode(&pod).unwrap()).unwrap();
+    assert_eq!(decoded["status"]["startTime"], "2026-01-02T03:04:05Z");
+    assert_eq!(decoded["metadata"], json!({}));
 }
 
 #[test]
@@ -336,10 +336,10 @@ fn embedded_json_stays_json() {
 #[test]
 fn small_values_take_bounded_memory() {
     let fits_budget = |object: Value| {
-        let pod_index = Table::get().kind("v1", "Pod").unwrap();
+        let pod_index = MessageTable::get().message_index_for_kind("v1", "Pod").unwrap();
         let mut raw = Vec::new();
         encode::encode_message(
-            Table::get(),
+            MessageTable::get(),
             pod_index,
             object.as_object().unwrap(),
             &mut raw,

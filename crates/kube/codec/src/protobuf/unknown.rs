@@ -1,6 +1,6 @@
 //! Detects the fields of a newer Kubernetes, which decoding skips.
 
-use super::table::{Cardinality, Kind, Shape, Table};
+use super::table::{Cardinality, FieldType, JsonForm, MessageTable};
 use super::{Error, MAX_DEPTH, envelope};
 use crate::wire;
 
@@ -8,7 +8,7 @@ use crate::wire;
 /// set, so a zero value does not count.
 pub fn has_unknown_fields(body: &[u8]) -> bool {
     envelope(body).is_ok_and(|envelope| {
-        let message = Table::get().kind(envelope.api_version, envelope.kind);
+        let message = MessageTable::get().message_index_for_kind(envelope.api_version, envelope.kind);
         message.is_some()
             && envelope.content_type.is_empty()
             && has_unknown(message, envelope.raw, MAX_DEPTH) == Ok(true)
@@ -17,16 +17,19 @@ pub fn has_unknown_fields(body: &[u8]) -> bool {
 
 /// `message` is `None` inside an unknown field.
 fn has_unknown(message: Option<usize>, mut bytes: &[u8], depth: usize) -> Result<bool, Error> {
-    let (table, depth) = (Table::get(), depth.checked_sub(1).ok_or(Error::TooDeep)?);
-    while let Some((number, wire)) = wire::read_tag(&mut bytes)? {
+    let (table, depth) = (MessageTable::get(), depth.checked_sub(1).ok_or(Error::TooDeep)?);
+    while let Some((number, wire_type)) = wire::read_tag(&mut bytes)? {
         let field = message.and_then(|index| table.message(index).field(number));
-        let is_unknown = match (field.map(|field| (field.cardinality, field.kind)), wire) {
-            (Some((Cardinality::One | Cardinality::List, Kind::Message(inner))), wire::BYTES)
-                if table.message(inner).shape == Shape::Object =>
+        let is_unknown = match (
+            field.map(|field| (field.cardinality, field.field_type)),
+            wire_type,
+        ) {
+            (Some((Cardinality::One | Cardinality::List, FieldType::Message(inner))), wire::BYTES)
+                if table.message(inner).json_form == JsonForm::Object =>
             {
                 has_unknown(Some(inner), wire::read_bytes(&mut bytes)?, depth)?
             }
-            (Some(_), _) => wire::skip(&mut bytes, wire, number, depth).map(|()| false)?,
+            (Some(_), _) => wire::skip(&mut bytes, wire_type, number, depth).map(|()| false)?,
             (None, wire::VARINT) => wire::read_varint(&mut bytes)? != 0,
             // Bytes that do not parse as a message are a string.
             (None, wire::BYTES) => has_unknown(None, wire::read_bytes(&mut bytes)?, depth).unwrap_or(true),

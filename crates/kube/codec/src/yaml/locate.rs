@@ -13,13 +13,13 @@ pub fn locate(text: &str, document: usize, path: &str) -> Option<(usize, usize)>
     for _ in 0..=document {
         let root =
             events.find(|event| matches!(event.0, Event::MappingStart(..) | Event::SequenceStart(..)))?;
-        location = search(&mut events, root, Some(path));
+        location = locate_in_node(&mut events, root, Some(path));
     }
     location.map(|span| (span.start.line(), span.start.col() + 1))
 }
 
 /// Consumes a node. `path` is relative to it, and `None` if the field is elsewhere.
-fn search<'a>(
+fn locate_in_node<'a>(
     events: &mut dyn Iterator<Item = (Event<'a>, Span)>,
     (start, span): (Event<'a>, Span),
     path: Option<&str>,
@@ -30,13 +30,13 @@ fn search<'a>(
     }
     for index in 0_usize.. {
         let next = events.next()?;
-        let (step, value) = match (&start, &next.0) {
+        let (segment, value) = match (&start, &next.0) {
             (_, Event::MappingEnd | Event::SequenceEnd) => break,
             (Event::MappingStart(..), Event::Scalar(key, ..)) => (format!(".{key}"), events.next()?),
             _ => (format!("[{index}]"), next),
         };
-        let rest = path.and_then(|path| path.strip_prefix(&step));
-        location = search(
+        let rest = path.and_then(|path| path.strip_prefix(&segment));
+        location = locate_in_node(
             events,
             value,
             rest.filter(|path| path.is_empty() || path.starts_with(['.', '['])),

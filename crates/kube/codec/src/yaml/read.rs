@@ -11,7 +11,7 @@ use super::{Duplicates, Error};
 use crate::{MemoryBudget, TooLarge};
 
 /// The most text, in bytes, that aliases may add to a document.
-const ALIASED_BYTES: usize = 64 << 20;
+const MAX_ALIASED_BYTES: usize = 64 << 20;
 
 /// Reads up to `limit` documents.
 pub(super) fn read_documents(
@@ -141,7 +141,7 @@ impl<'a> Reader<'a> {
         };
         self.aliased.add(*size);
         self.nodes = self.nodes.saturating_add(size.nodes);
-        if has_excessive_aliasing(self.aliased.nodes, self.nodes) || self.aliased.bytes > ALIASED_BYTES {
+        if has_excessive_aliasing(self.aliased.nodes, self.nodes) || self.aliased.bytes > MAX_ALIASED_BYTES {
             return Err(error_at(span, "document contains excessive aliasing".to_owned()));
         }
         self.budget.charge_copy(value).map_err(too_large(span))?;
@@ -197,24 +197,24 @@ impl<'a> Reader<'a> {
     }
 
     fn read_key(&mut self, event: Event<'a>, span: Span) -> Result<KeyNode, Error> {
-        let mut float = None;
+        let mut float_key_text = None;
         if let Event::Scalar(text, style, _, tag) = &event {
             let may_merge = tag.as_deref().is_none_or(|tag| core_tag(tag) == Some("merge"));
             if text == "<<" && *style == ScalarStyle::Plain && may_merge {
                 return Ok(KeyNode::Merge);
             }
             // Float keys have their own formatting, so handle them before the conversion to a JSON number.
-            float = float_key(text, *style, tag.as_deref());
+            float_key_text = float_key(text, *style, tag.as_deref());
         }
         let (value, _) = self.read_node(event, span)?;
-        if let Some(name) = float {
+        if let Some(name) = float_key_text {
             return Ok(KeyNode::Name(name));
         }
         match value {
             Value::String(name) => Ok(KeyNode::Name(name)),
             Value::Bool(value) => Ok(KeyNode::Name(value.to_string())),
             Value::Number(number) => Ok(KeyNode::Name(match (number.is_f64(), number.as_f64()) {
-                (true, Some(value)) => scalar::go_float(value),
+                (true, Some(value)) => scalar::format_go_float(value),
                 _ => number.to_string(),
             })),
             Value::Null => Err(error_at(span, "unsupported map key of type null".to_owned())),
@@ -230,7 +230,7 @@ fn float_key(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Option<String
         return None;
     }
     if let Scalar::Float(value) = scalar::resolve(text) {
-        return value.is_finite().then(|| scalar::go_float(value));
+        return value.is_finite().then(|| scalar::format_go_float(value));
     }
     None
 }
@@ -249,13 +249,14 @@ fn error_at(span: Span, message: String) -> Error {
 
 /// Whether too large a share of the decoded nodes came out of aliases; small documents are exempt.
 fn has_excessive_aliasing(aliased: usize, total: usize) -> bool {
-    const SMALL: f64 = 400_000.0;
-    const LARGE: f64 = 4_000_000.0;
+    const SMALL_DOCUMENT_NODES: f64 = 400_000.0;
+    const LARGE_DOCUMENT_NODES: f64 = 4_000_000.0;
     if aliased <= 100 || total <= 1_000 {
         return false;
     }
     let (aliased, total) = (as_f64(aliased), as_f64(total));
-    let slope = ((total - SMALL) / (LARGE - SMALL)).clamp(0.0, 1.0);
+    let slope =
+        ((total - SMALL_DOCUMENT_NODES) / (LARGE_DOCUMENT_NODES - SMALL_DOCUMENT_NODES)).clamp(0.0, 1.0);
     aliased / total > 0.99 - slope * (0.99 - 0.10)
 }
 
@@ -306,14 +307,17 @@ fn scalar_value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Val
     };
     let tag_mismatch = |resolved: Scalar, expected: &str| {
         // Unlike Go's message, without the value: it may be a credential.
-        Err(format!("cannot decode !!{} as a !!{expected}", name_of(resolved)))
+        Err(format!(
+            "cannot decode !!{} as a !!{expected}",
+            tag_name(resolved)
+        ))
     };
     let resolved = scalar::resolve(text);
     match (core_tag(tag), resolved) {
         (Some("null"), Scalar::Null)
         | (Some("bool"), Scalar::Bool(_))
-        | (Some("int"), Scalar::Int(_) | Scalar::Large(_))
-        | (Some("float"), Scalar::Float(_) | Scalar::Int(_) | Scalar::Large(_)) => {
+        | (Some("int"), Scalar::Int(_) | Scalar::Uint(_))
+        | (Some("float"), Scalar::Float(_) | Scalar::Int(_) | Scalar::Uint(_)) => {
             scalar_to_json(resolved, text)
         }
         (Some("timestamp"), Scalar::Timestamp) => string(),
@@ -331,11 +335,11 @@ fn scalar_value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Val
     }
 }
 
-fn name_of(scalar: Scalar) -> &'static str {
+fn tag_name(scalar: Scalar) -> &'static str {
     match scalar {
         Scalar::Null => "null",
         Scalar::Bool(_) => "bool",
-        Scalar::Int(_) | Scalar::Large(_) => "int",
+        Scalar::Int(_) | Scalar::Uint(_) => "int",
         Scalar::Float(_) => "float",
         Scalar::Timestamp => "timestamp",
         Scalar::Text => "str",
@@ -347,7 +351,7 @@ fn scalar_to_json(scalar: Scalar, text: &str) -> Result<Value, String> {
         Scalar::Null => Ok(Value::Null),
         Scalar::Bool(value) => Ok(Value::Bool(value)),
         Scalar::Int(value) => Ok(Value::from(value)),
-        Scalar::Large(value) => Ok(Value::from(value)),
+        Scalar::Uint(value) => Ok(Value::from(value)),
         Scalar::Float(value) => json_number(value).ok_or_else(|| format!("unsupported value: {text}")),
         Scalar::Timestamp | Scalar::Text => Ok(Value::String(text.to_owned())),
     }
@@ -355,9 +359,9 @@ fn scalar_to_json(scalar: Scalar, text: &str) -> Result<Value, String> {
 
 /// Converts a float to JSON. A whole number in the integer range becomes an integer.
 fn json_number(value: f64) -> Option<Value> {
-    const EXACT: f64 = 9_007_199_254_740_992.0;
+    const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
     if value.fract() == 0.0 && value.abs() < 1e19 {
-        if value.abs() <= EXACT {
+        if value.abs() <= MAX_EXACT_INTEGER {
             return format!("{value:.0}").parse::<i64>().ok().map(Value::from);
         }
         // Above 2^53, Go writes the shortest digits that round-trip, padded with zeros.

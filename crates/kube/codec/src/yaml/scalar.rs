@@ -6,7 +6,8 @@ pub(super) enum Scalar {
     Null,
     Bool(bool),
     Int(i64),
-    Large(u64),
+    /// An integer above `i64::MAX`.
+    Uint(u64),
     Float(f64),
     /// Looks like a date or a time: read as text, but quoted when written.
     Timestamp,
@@ -100,7 +101,7 @@ fn parse_integer(plain: &str) -> Option<Scalar> {
     match i64::try_from(magnitude) {
         Ok(value) => Some(Scalar::Int(value)),
         Err(_) if signed => None,
-        Err(_) => Some(Scalar::Large(magnitude)),
+        Err(_) => Some(Scalar::Uint(magnitude)),
     }
 }
 
@@ -142,16 +143,16 @@ pub(super) fn is_timestamp(text: &str) -> bool {
 fn parse_timestamp(text: &str) -> Option<()> {
     let year: i16 = text.get(..4)?.parse().ok()?;
     let rest = text.get(5..)?;
-    let (month, rest) = parse_two_digits(rest)?;
-    let (day, rest) = parse_two_digits(rest.strip_prefix('-')?)?;
+    let (month, rest) = parse_up_to_two_digits(rest)?;
+    let (day, rest) = parse_up_to_two_digits(rest.strip_prefix('-')?)?;
     jiff::civil::Date::new(year, i8::try_from(month).ok()?, i8::try_from(day).ok()?).ok()?;
     if rest.is_empty() {
         return Some(());
     }
-    let spaced = rest.starts_with(' ');
-    let (hour, rest) = parse_two_digits(rest.strip_prefix(['T', 't', ' '])?)?;
-    let (minute, rest) = parse_two_digits(rest.strip_prefix(':')?)?;
-    let (second, mut rest) = parse_two_digits(rest.strip_prefix(':')?)?;
+    let has_space_separator = rest.starts_with(' ');
+    let (hour, rest) = parse_up_to_two_digits(rest.strip_prefix(['T', 't', ' '])?)?;
+    let (minute, rest) = parse_up_to_two_digits(rest.strip_prefix(':')?)?;
+    let (second, mut rest) = parse_up_to_two_digits(rest.strip_prefix(':')?)?;
     if hour > 23 || minute > 59 || second > 59 {
         return None;
     }
@@ -164,13 +165,13 @@ fn parse_timestamp(text: &str) -> Option<()> {
         }
         rest = &fraction[end..];
     }
-    if spaced {
+    if has_space_separator {
         return rest.is_empty().then_some(());
     }
-    is_zone(rest).then_some(())
+    is_time_zone(rest).then_some(())
 }
 
-fn is_zone(text: &str) -> bool {
+fn is_time_zone(text: &str) -> bool {
     if text == "Z" {
         return true;
     }
@@ -187,7 +188,7 @@ fn is_zone(text: &str) -> bool {
 }
 
 /// Parses one or two digits, and returns them with the remaining input.
-fn parse_two_digits(text: &str) -> Option<(u32, &str)> {
+fn parse_up_to_two_digits(text: &str) -> Option<(u32, &str)> {
     let length = text.bytes().take(2).take_while(u8::is_ascii_digit).count();
     let value = text.get(..length)?.parse().ok()?;
     Some((value, &text[length..]))
@@ -224,7 +225,7 @@ pub(super) fn is_base_60(text: &str) -> bool {
 }
 
 /// Formats a finite number with the fewest digits, as Go's `'g'` format writes it: `1.5`, `1e+06`, `1e-05`.
-pub(super) fn go_float(value: f64) -> String {
+pub(super) fn format_go_float(value: f64) -> String {
     let scientific = format!("{value:e}");
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);

@@ -7,11 +7,11 @@ use serde_json::{Map, Number, Value};
 use super::scalar::{self, Scalar};
 
 /// Columns after which a line is folded at its next space.
-const WIDTH: usize = 80;
+const FOLD_COLUMN: usize = 80;
 /// Columns that one level is indented by.
 const INDENT: usize = 2;
 /// The longest key, in bytes, that is written on one line with its value.
-const SIMPLE_KEY: usize = 128;
+const MAX_SIMPLE_KEY_BYTES: usize = 128;
 
 pub(super) fn write_document(value: &Value) -> String {
     let mut writer = Writer {
@@ -19,7 +19,7 @@ pub(super) fn write_document(value: &Value) -> String {
         column: 0,
     };
     writer.write_node(value, 0, Position::Root);
-    writer.fresh_line();
+    writer.finish_line();
     writer.out
 }
 
@@ -54,13 +54,13 @@ impl Writer {
         self.column = 0;
     }
 
-    fn fresh_line(&mut self) {
+    fn finish_line(&mut self) {
         if self.column > 0 {
             self.line_break();
         }
     }
 
-    /// Starts an indented line, unless the current line holds only this node's indicators.
+    /// Pads the current line with spaces up to column `to`.
     fn indent(&mut self, to: usize) {
         while self.column < to {
             self.push(' ');
@@ -100,7 +100,7 @@ impl Writer {
         let indent = match position {
             Position::Root => indent,
             Position::Value => {
-                self.fresh_line();
+                self.finish_line();
                 indent + INDENT
             }
             Position::Indicator => indent + INDENT,
@@ -109,18 +109,18 @@ impl Writer {
         entries.sort_by(|a, b| natural_order(a.0, b.0));
         for (i, (key, value)) in entries.into_iter().enumerate() {
             if i > 0 {
-                self.fresh_line();
+                self.finish_line();
             }
             self.indent(indent);
-            let analysis = Analysis::new(key);
-            if key.len() <= SIMPLE_KEY && !analysis.multiline {
-                self.write_simple_key(key, &analysis);
+            let allowed_styles = AllowedStyles::new(key);
+            if key.len() <= MAX_SIMPLE_KEY_BYTES && !allowed_styles.is_multiline {
+                self.write_simple_key(key, &allowed_styles);
                 self.push(':');
                 self.write_node(value, indent, Position::Value);
             } else {
                 self.push_str("? ");
                 self.write_text(key, indent + INDENT);
-                self.fresh_line();
+                self.finish_line();
                 self.indent(indent);
                 self.push(':');
                 self.write_node(value, indent, Position::Indicator);
@@ -133,14 +133,14 @@ impl Writer {
             Position::Root => indent,
             Position::Value => {
                 // A list is not indented relative to its key.
-                self.fresh_line();
+                self.finish_line();
                 indent
             }
             Position::Indicator => indent + INDENT,
         };
         for (i, item) in items.iter().enumerate() {
             if i > 0 {
-                self.fresh_line();
+                self.finish_line();
             }
             self.indent(indent);
             self.push('-');
@@ -148,8 +148,8 @@ impl Writer {
         }
     }
 
-    fn write_simple_key(&mut self, key: &str, analysis: &Analysis) {
-        match choose_style(key, analysis, true) {
+    fn write_simple_key(&mut self, key: &str, allowed_styles: &AllowedStyles) {
+        match choose_style(key, allowed_styles, true) {
             Style::Plain => self.write_folded(key, None),
             Style::Single => self.write_single_quoted(key, None),
             Style::Double | Style::Literal => self.write_double_quoted(key, None),
@@ -157,7 +157,7 @@ impl Writer {
     }
 
     fn write_text(&mut self, text: &str, indent: usize) {
-        match choose_style(text, &Analysis::new(text), false) {
+        match choose_style(text, &AllowedStyles::new(text), false) {
             Style::Plain => self.write_folded(text, Some(indent)),
             Style::Single => self.write_single_quoted(text, Some(indent)),
             Style::Double => self.write_double_quoted(text, Some(indent)),
@@ -170,13 +170,15 @@ impl Writer {
         self.indent(indent);
     }
 
-    fn write_folded(&mut self, text: &str, fold_to: Option<usize>) {
+    fn write_folded(&mut self, text: &str, fold_indent: Option<usize>) {
         let mut after_space = false;
         let mut chars = text.chars().peekable();
         while let Some(c) = chars.next() {
             if c == ' ' {
-                match fold_to {
-                    Some(indent) if !after_space && self.column > WIDTH && chars.peek() != Some(&' ') => {
+                match fold_indent {
+                    Some(indent)
+                        if !after_space && self.column > FOLD_COLUMN && chars.peek() != Some(&' ') =>
+                    {
                         self.fold(indent)
                     }
                     _ => self.push(c),
@@ -189,16 +191,18 @@ impl Writer {
         }
     }
 
-    fn write_single_quoted(&mut self, text: &str, fold_to: Option<usize>) {
+    fn write_single_quoted(&mut self, text: &str, fold_indent: Option<usize>) {
         self.push('\'');
         let mut after_space = false;
         let mut first = true;
         let mut chars = text.chars().peekable();
         while let Some(c) = chars.next() {
             if c == ' ' {
-                let inner = !first && chars.peek().is_some_and(|next| *next != ' ');
-                match fold_to {
-                    Some(indent) if !after_space && self.column > WIDTH && inner => self.fold(indent),
+                let is_inner_space = !first && chars.peek().is_some_and(|next| *next != ' ');
+                match fold_indent {
+                    Some(indent) if !after_space && self.column > FOLD_COLUMN && is_inner_space => {
+                        self.fold(indent)
+                    }
                     _ => self.push(c),
                 }
                 after_space = true;
@@ -214,18 +218,18 @@ impl Writer {
         self.push('\'');
     }
 
-    fn write_double_quoted(&mut self, text: &str, fold_to: Option<usize>) {
+    fn write_double_quoted(&mut self, text: &str, fold_indent: Option<usize>) {
         self.push('"');
         let mut after_space = false;
         let mut first = true;
         let mut chars = text.chars().peekable();
         while let Some(c) = chars.next() {
             if c == ' ' {
-                match (fold_to, chars.peek()) {
-                    (Some(indent), Some(next)) if !after_space && self.column > WIDTH && !first => {
-                        let spaced = *next == ' ';
+                match (fold_indent, chars.peek()) {
+                    (Some(indent), Some(next)) if !after_space && self.column > FOLD_COLUMN && !first => {
+                        let next_is_space = *next == ' ';
                         self.fold(indent);
-                        if spaced {
+                        if next_is_space {
                             self.push('\\');
                         }
                     }
@@ -280,7 +284,7 @@ fn number_text(number: &Number) -> String {
             if is_integer && whole != "-0" {
                 whole
             } else {
-                scalar::go_float(value)
+                scalar::format_go_float(value)
             }
         }
         _ => number.to_string(),
@@ -329,23 +333,24 @@ enum Style {
 }
 
 /// The scalar styles that a string may use in block context.
-struct Analysis {
+struct AllowedStyles {
     plain: bool,
     single: bool,
     literal: bool,
-    multiline: bool,
+    is_multiline: bool,
 }
 
-impl Analysis {
+impl AllowedStyles {
     fn new(text: &str) -> Self {
-        let mut indicators = text.starts_with("---") || text.starts_with("...");
-        let (mut special, mut space_break, mut break_space) = (false, false, false);
-        let (mut multiline, mut previous) = (false, None);
+        let mut has_indicators = text.starts_with("---") || text.starts_with("...");
+        let (mut has_unprintable, mut has_space_before_newline, mut has_space_after_newline) =
+            (false, false, false);
+        let (mut is_multiline, mut previous) = (false, None);
         let mut chars = text.chars().peekable();
         while let Some(c) = chars.next() {
             let blank_before = previous.is_none_or(|b| matches!(b, ' ' | '\t' | '\n'));
             let blank_after = chars.peek().is_none_or(|n| matches!(n, ' ' | '\t' | '\n'));
-            indicators |= match c {
+            has_indicators |= match c {
                 '#' => blank_before,
                 ':' => blank_after,
                 '-' | '?' => previous.is_none() && blank_after,
@@ -354,27 +359,31 @@ impl Analysis {
                 }
                 _ => false,
             };
-            special |= !is_printable(c) || matches!(c, '\u{2028}' | '\u{2029}');
-            multiline |= matches!(c, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}');
-            space_break |= c == '\n' && previous == Some(' ');
-            break_space |= c == ' ' && previous == Some('\n');
+            has_unprintable |= !is_printable(c) || matches!(c, '\u{2028}' | '\u{2029}');
+            is_multiline |= matches!(c, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}');
+            has_space_before_newline |= c == '\n' && previous == Some(' ');
+            has_space_after_newline |= c == ' ' && previous == Some('\n');
             previous = Some(c);
         }
         let edges = [text.chars().next(), text.chars().next_back()];
         let has_edge_whitespace = edges.iter().flatten().any(|c| matches!(c, ' ' | '\n'));
-        let needs_escapes = special || space_break;
+        let needs_escapes = has_unprintable || has_space_before_newline;
         Self {
-            plain: !(indicators || has_edge_whitespace || multiline || break_space || needs_escapes),
-            single: !(break_space || needs_escapes),
+            plain: !(has_indicators
+                || has_edge_whitespace
+                || is_multiline
+                || has_space_after_newline
+                || needs_escapes),
+            single: !(has_space_after_newline || needs_escapes),
             literal: !needs_escapes && !text.is_empty() && !text.ends_with(' '),
-            multiline,
+            is_multiline,
         }
     }
 }
 
-fn choose_style(text: &str, analysis: &Analysis, simple_key: bool) -> Style {
+fn choose_style(text: &str, allowed_styles: &AllowedStyles, simple_key: bool) -> Style {
     if text.contains('\n') {
-        return if analysis.literal && !simple_key {
+        return if allowed_styles.literal && !simple_key {
             Style::Literal
         } else {
             Style::Double
@@ -383,7 +392,7 @@ fn choose_style(text: &str, analysis: &Analysis, simple_key: bool) -> Style {
     if scalar::resolve(text) != Scalar::Text || scalar::is_base_60(text) {
         return Style::Double;
     }
-    match (analysis.plain, analysis.single) {
+    match (allowed_styles.plain, allowed_styles.single) {
         (true, _) => Style::Plain,
         (false, true) => Style::Single,
         (false, false) => Style::Double,
@@ -409,7 +418,7 @@ fn natural_order(a: &str, b: &str) -> Ordering {
             .rev()
             .take_while(|c| c.is_numeric())
             .any(|c| *c != '0');
-    let run = |text: &[char]| {
+    let digit_run = |text: &[char]| {
         let digits = text[at..].iter().take_while(|c| c.is_ascii_digit());
         let mut value = u128::from(follows_nonzero_digit);
         let mut length = 0usize;
@@ -421,5 +430,5 @@ fn natural_order(a: &str, b: &str) -> Ordering {
         }
         (value, length)
     };
-    run(&a).cmp(&run(&b)).then_with(|| a[at].cmp(&b[at]))
+    digit_run(&a).cmp(&digit_run(&b)).then_with(|| a[at].cmp(&b[at]))
 }
