@@ -12,8 +12,8 @@ pub fn is_routable(address: IpAddr) -> bool {
 }
 
 fn is_routable_v4(address: Ipv4Addr) -> bool {
-    let this_network = address.octets()[0] == 0;
-    !(this_network
+    let is_in_zero_network = address.octets()[0] == 0;
+    !(is_in_zero_network
         || address.is_loopback()
         || address.is_link_local()
         || address.is_multicast()

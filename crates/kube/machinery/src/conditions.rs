@@ -12,14 +12,15 @@ pub fn merge(conditions: &[Value], new: Value) -> Vec<Value> {
     {
         None => merged.push(new),
         Some(old) => {
-            let same = ["status", "reason", "message", "observedGeneration"]
+            let is_equivalent = ["status", "reason", "message", "observedGeneration"]
                 .into_iter()
                 .all(|field| old[field] == new[field]);
-            if !same {
-                let since = (old["status"] == new["status"]).then(|| old["lastTransitionTime"].clone());
+            if !is_equivalent {
+                let transition_time =
+                    (old["status"] == new["status"]).then(|| old["lastTransitionTime"].clone());
                 *old = new;
-                if let Some(since) = since {
-                    old["lastTransitionTime"] = since;
+                if let Some(transition_time) = transition_time {
+                    old["lastTransitionTime"] = transition_time;
                 }
             }
         }
@@ -32,8 +33,8 @@ pub fn time(time: Timestamp) -> String {
     format!("{time:.0}")
 }
 
-pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    crate::json::items(&object["status"]["conditions"]).find(|condition| condition["type"] == kind)
+pub fn condition<'a>(object: &'a Value, condition_type: &str) -> Option<&'a Value> {
+    crate::json::items(&object["status"]["conditions"]).find(|condition| condition["type"] == condition_type)
 }
 
 #[cfg(test)]
@@ -54,7 +55,7 @@ mod tests {
     /// A heartbeat does not change the transition time.
     #[test]
     fn the_time_changes_only_with_the_status() {
-        let ready = |status: &str, message: &str, since: &str| json!({"type": "Ready", "status": status, "reason": "R", "message": message, "lastTransitionTime": since});
+        let ready = |status: &str, message: &str, time: &str| json!({"type": "Ready", "status": status, "reason": "R", "message": message, "lastTransitionTime": time});
         let other = json!({"type": "Other", "status": "True"});
         let mut conditions = vec![other.clone()];
         for (new, expected) in [

@@ -40,8 +40,8 @@ pub fn sum_terms(text: &str, units: &[(&str, i64)]) -> Option<i128> {
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let (_, length) = units.iter().find(|(name, _)| *name == unit)?;
-        total = total.checked_add(scale(number, i128::from(*length))?)?;
+        let (_, unit_length) = units.iter().find(|(name, _)| *name == unit)?;
+        total = total.checked_add(multiply_decimal(number, i128::from(*unit_length))?)?;
         if after.is_empty() {
             return Some(total);
         }
@@ -50,7 +50,7 @@ pub fn sum_terms(text: &str, units: &[(&str, i64)]) -> Option<i128> {
 }
 
 /// Multiplies a number of digits and dots by a unit's length, rounding down.
-fn scale(number: &str, length: i128) -> Option<i128> {
+fn multiply_decimal(number: &str, unit_length: i128) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return None;
@@ -58,7 +58,7 @@ fn scale(number: &str, length: i128) -> Option<i128> {
     let fraction = &fraction[..fraction.len().min(MAX_FRACTION_DIGITS)];
     let scaled = |digits: &str| match digits {
         "" => Some(0),
-        _ => digits.parse::<i128>().ok()?.checked_mul(length),
+        _ => digits.parse::<i128>().ok()?.checked_mul(unit_length),
     };
     scaled(whole)?.checked_add(scaled(fraction)? / 10_i128.pow(fraction.len() as u32))
 }

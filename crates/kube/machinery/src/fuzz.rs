@@ -14,10 +14,10 @@ use crate::schema::{self, Schema};
 use crate::selector::{FieldSelector, LabelSelector};
 
 /// A fuzz target with the name of its corpus.
-pub type Body = (&'static str, fn(&[u8]));
+pub type FuzzTarget = (&'static str, fn(&[u8]));
 
 /// All fuzz targets of this crate.
-pub const BODIES: [Body; 8] = [
+pub const FUZZ_TARGETS: [FuzzTarget; 8] = [
     ("cel", fuzz_cel),
     ("names", fuzz_names),
     ("selectors", fuzz_selectors),
@@ -132,7 +132,7 @@ pub fn fuzz_cel(bytes: &[u8]) {
             optional: &["oldSelf"],
         };
         ignore(program.compile(&scope));
-        program.mentions("oldSelf");
+        program.references_variable("oldSelf");
     }
 }
 
@@ -145,10 +145,10 @@ pub fn fuzz_patches(bytes: &[u8]) {
     let mut patched = document.clone();
     patch::merge_patch(&mut patched, &patch::merge_diff(&document, &current));
     patch::json_merge_diff(&document, &patch, &current);
-    let info = schema::object_meta();
-    ignore(patch::strategic_merge(&document, &patch, info));
-    if let Ok(change) = patch::strategic_diff(&document, &patch, &current, info) {
-        ignore(patch::strategic_merge(&current, &change, info));
+    let metadata_schema = schema::object_meta();
+    ignore(patch::strategic_merge(&document, &patch, metadata_schema));
+    if let Ok(change) = patch::strategic_diff(&document, &patch, &current, metadata_schema) {
+        ignore(patch::strategic_merge(&current, &change, metadata_schema));
     }
     patch::changed_paths(&document, &current, &["/metadata/*", "/a~1b"]);
 }

@@ -1,17 +1,17 @@
 //! Validates names, label keys, label values and the like, with Kubernetes' messages. `NAME_problems` lists the
 //! violations, and `is_NAME` joins them into one error.
 
-const QUALIFIED: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-const LABEL_VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
-const DNS1123_LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
-const DNS1123_SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const DNS1035_LABEL: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
-const WILDCARD: &str = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const C_IDENTIFIER: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')";
-const CONFIG_KEY: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
-const ENV_NAME: &str =
+const QUALIFIED_NAME_MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
+const LABEL_VALUE_MESSAGE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
+const DNS1123_LABEL_MESSAGE: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
+const DNS1123_SUBDOMAIN_MESSAGE: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
+const DNS1035_LABEL_MESSAGE: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
+const WILDCARD_MESSAGE: &str = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
+const C_IDENTIFIER_MESSAGE: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')";
+const CONFIG_KEY_MESSAGE: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
+const ENV_NAME_MESSAGE: &str =
     "a valid environment variable name must consist only of printable ASCII characters other than '='";
-const EMPTY: &str = "must be non-empty";
+const EMPTY_MESSAGE: &str = "must be non-empty";
 
 fn too_long(limit: usize) -> String {
     format!("must be no more than {limit} characters")
@@ -71,7 +71,7 @@ pub fn dns1123_label_problems(text: &str) -> Vec<String> {
         problems.push(if matches_subdomain_pattern(text) {
             "must not contain dots".to_owned()
         } else {
-            DNS1123_LABEL.to_owned()
+            DNS1123_LABEL_MESSAGE.to_owned()
         });
     }
     problems
@@ -92,7 +92,7 @@ pub fn dns1123_subdomain_problems(text: &str) -> Vec<String> {
         problems.push(too_long(253));
     }
     if !matches_subdomain_pattern(text) {
-        problems.push(DNS1123_SUBDOMAIN.to_owned());
+        problems.push(DNS1123_SUBDOMAIN_MESSAGE.to_owned());
     }
     problems
 }
@@ -112,7 +112,7 @@ pub fn dns1035_label_problems(text: &str) -> Vec<String> {
         problems.push(too_long(63));
     }
     if !matches_label_pattern(text) || text.starts_with(|first: char| first.is_ascii_digit()) {
-        problems.push(DNS1035_LABEL.to_owned());
+        problems.push(DNS1035_LABEL_MESSAGE.to_owned());
     }
     problems
 }
@@ -132,7 +132,7 @@ pub fn wildcard_subdomain_problems(text: &str) -> Vec<String> {
         problems.push(too_long(253));
     }
     if !text.strip_prefix("*.").is_some_and(matches_subdomain_pattern) {
-        problems.push(WILDCARD.to_owned());
+        problems.push(WILDCARD_MESSAGE.to_owned());
     }
     problems
 }
@@ -144,7 +144,7 @@ pub fn qualified_name_problems(text: &str) -> Vec<String> {
     let name = match (parts.next(), parts.next(), parts.next()) {
         (Some(prefix), Some(name), None) => {
             if prefix.is_empty() {
-                problems.push(format!("prefix part {EMPTY}"));
+                problems.push(format!("prefix part {EMPTY_MESSAGE}"));
             } else {
                 problems.extend(
                     dns1123_subdomain_problems(prefix)
@@ -156,19 +156,19 @@ pub fn qualified_name_problems(text: &str) -> Vec<String> {
         }
         (_, _, Some(_)) => {
             return vec![format!(
-                "a qualified name {QUALIFIED} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
+                "a qualified name {QUALIFIED_NAME_MESSAGE} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
             )];
         }
         (name, None, None) => name.unwrap_or_default(),
         (None, Some(_), None) => "",
     };
     if name.is_empty() {
-        problems.push(format!("name part {EMPTY}"));
+        problems.push(format!("name part {EMPTY_MESSAGE}"));
     } else if name.len() > 63 {
         problems.push(format!("name part {}", too_long(63)));
     }
     if !matches_qualified_pattern(name) {
-        problems.push(format!("name part {QUALIFIED}"));
+        problems.push(format!("name part {QUALIFIED_NAME_MESSAGE}"));
     }
     problems
 }
@@ -196,7 +196,7 @@ pub fn label_value_problems(text: &str) -> Vec<String> {
         problems.push(too_long(63));
     }
     if !text.is_empty() && !matches_qualified_pattern(text) {
-        problems.push(LABEL_VALUE.to_owned());
+        problems.push(LABEL_VALUE_MESSAGE.to_owned());
     }
     problems
 }
@@ -245,7 +245,7 @@ pub fn config_key_problems(text: &str) -> Vec<String> {
     }
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if text.is_empty() || !text.bytes().all(is_allowed) {
-        problems.push(CONFIG_KEY.to_owned());
+        problems.push(CONFIG_KEY_MESSAGE.to_owned());
     }
     if text == "." {
         problems.push("must not be '.'".to_owned());
@@ -260,7 +260,7 @@ pub fn config_key_problems(text: &str) -> Vec<String> {
 /// Validates an environment variable name: printable ASCII other than `=`.
 pub fn env_name_problems(text: &str) -> Vec<String> {
     if text.is_empty() {
-        return vec![EMPTY.to_owned()];
+        return vec![EMPTY_MESSAGE.to_owned()];
     }
     if text
         .bytes()
@@ -268,7 +268,7 @@ pub fn env_name_problems(text: &str) -> Vec<String> {
     {
         Vec::new()
     } else {
-        vec![ENV_NAME.to_owned()]
+        vec![ENV_NAME_MESSAGE.to_owned()]
     }
 }
 
@@ -285,7 +285,7 @@ pub fn c_identifier_problems(text: &str) -> Vec<String> {
     {
         Vec::new()
     } else {
-        vec![C_IDENTIFIER.to_owned()]
+        vec![C_IDENTIFIER_MESSAGE.to_owned()]
     }
 }
 

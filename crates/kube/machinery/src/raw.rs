@@ -21,9 +21,9 @@ impl<'a> Fields<'a> {
     pub fn from_json(json: &'a (impl AsRef<[u8]> + ?Sized)) -> Result<Self> {
         let text = str::from_utf8(json.as_ref()).map_err(Error::custom)?;
         let mut fields = BTreeMap::new();
-        split(text, '{', '}', |rest| {
+        for_each_entry(text, '{', '}', |rest| {
             let (key, _) = take_value(rest)?;
-            expect(rest, ':')?;
+            expect_token(rest, ':')?;
             fields.insert(key, take_value::<IgnoredAny>(rest)?.1);
             Ok(())
         })?;
@@ -57,7 +57,7 @@ impl<'a> Fields<'a> {
 pub fn items(json: &str) -> Result<Vec<&str>> {
     let mut items = Vec::new();
     if json != "null" {
-        split(json, '[', ']', |rest| {
+        for_each_entry(json, '[', ']', |rest| {
             items.push(take_value::<IgnoredAny>(rest)?.1);
             Ok(())
         })?;
@@ -65,24 +65,24 @@ pub fn items(json: &str) -> Result<Vec<&str>> {
     Ok(items)
 }
 
-const SPACE: [char; 4] = [' ', '\t', '\n', '\r'];
+const WHITESPACE: [char; 4] = [' ', '\t', '\n', '\r'];
 
 /// Calls `entry` to consume each comma-separated entry between the brackets.
-fn split<'a>(
+fn for_each_entry<'a>(
     mut rest: &'a str,
     open: char,
     close: char,
     mut entry: impl FnMut(&mut &'a str) -> Result<()>,
 ) -> Result<()> {
-    expect(&mut rest, open)?;
-    if !skip(&mut rest, close) {
+    expect_token(&mut rest, open)?;
+    if !skip_token(&mut rest, close) {
         entry(&mut rest)?;
-        while skip(&mut rest, ',') {
+        while skip_token(&mut rest, ',') {
             entry(&mut rest)?;
         }
-        expect(&mut rest, close)?;
+        expect_token(&mut rest, close)?;
     }
-    match rest.trim_start_matches(SPACE) {
+    match rest.trim_start_matches(WHITESPACE) {
         "" => Ok(()),
         _ => Err(Error::custom("trailing characters")),
     }
@@ -90,7 +90,7 @@ fn split<'a>(
 
 /// Consumes one value, and returns it with its text.
 fn take_value<'a, T: Deserialize<'a>>(rest: &mut &'a str) -> Result<(T, &'a str)> {
-    let start = rest.trim_start_matches(SPACE);
+    let start = rest.trim_start_matches(WHITESPACE);
     let mut values = Deserializer::from_str(start).into_iter();
     let value = values
         .next()
@@ -100,13 +100,13 @@ fn take_value<'a, T: Deserialize<'a>>(rest: &mut &'a str) -> Result<(T, &'a str)
     Ok((value, text))
 }
 
-fn skip(rest: &mut &str, token: char) -> bool {
-    let after = rest.trim_start_matches(SPACE).strip_prefix(token);
+fn skip_token(rest: &mut &str, token: char) -> bool {
+    let after = rest.trim_start_matches(WHITESPACE).strip_prefix(token);
     after.map(|after| *rest = after).is_some()
 }
 
-fn expect(rest: &mut &str, token: char) -> Result<()> {
-    let consumed = skip(rest, token).then_some(());
+fn expect_token(rest: &mut &str, token: char) -> Result<()> {
+    let consumed = skip_token(rest, token).then_some(());
     consumed.ok_or_else(|| Error::custom(format!("expected `{token}`")))
 }
 

@@ -186,7 +186,7 @@ impl Plan {
 /// The patch that adds a finalizer, if it is missing.
 pub fn add_finalizer(object: &Value, finalizer: &str) -> Option<Value> {
     let mut changed = object.clone();
-    meta::add_finalizer(&mut changed, finalizer).then(|| with_finalizers(object, &changed))
+    meta::add_finalizer(&mut changed, finalizer).then(|| finalizers_patch(object, &changed))
 }
 
 /// The patch that removes finalizers, if any of them is present.
@@ -196,10 +196,10 @@ pub fn remove_finalizers(object: &Value, names: &[&str]) -> Option<Value> {
         .iter()
         .filter(|finalizer| meta::remove_finalizer(&mut changed, finalizer))
         .count();
-    (removed > 0).then(|| with_finalizers(object, &changed))
+    (removed > 0).then(|| finalizers_patch(object, &changed))
 }
 
-fn with_finalizers(object: &Value, changed: &Value) -> Value {
+fn finalizers_patch(object: &Value, changed: &Value) -> Value {
     let finalizers: Vec<&str> = meta::finalizers(changed).collect();
     let mut metadata = json!({"finalizers": finalizers});
     if !meta::resource_version(object).is_empty() {

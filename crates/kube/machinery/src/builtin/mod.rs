@@ -12,7 +12,7 @@ mod tests;
 pub use resources::{Resource, Subresource, group_versions, resource, resource_of_kind, resources};
 pub use types::schema;
 
-pub(crate) use types::{Body, Field, Library, Plain, Shape, TypeDef, default_value};
+pub(crate) use types::{BuiltinTypes, Field, FieldType, Primitive, TypeBody, TypeDef, default_value};
 
 /// The minor version of Kubernetes that these tables describe.
 pub const MINOR: u32 = 34;

@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 
 /// The output of `cargo xtask codegen resources`. Its header documents the format.
-const TEXT: &str = include_str!("resources.txt");
+const RESOURCES_TABLE: &str = include_str!("resources.txt");
 
-static RESOURCES: LazyLock<Vec<Resource>> = LazyLock::new(|| parse(TEXT));
+static RESOURCES: LazyLock<Vec<Resource>> = LazyLock::new(|| parse(RESOURCES_TABLE));
 
 /// A built-in resource of one version.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +88,8 @@ pub fn group_versions() -> Vec<(&'static str, &'static str)> {
     versions
 }
 
+/// Parses the table: a header `= GROUP/VERSION`, then one line per resource. The scope `n` means namespaced, and `-`
+/// is an empty list.
 fn parse(text: &'static str) -> Vec<Resource> {
     let (mut group, mut version) = ("", "");
     let mut parsed = Vec::new();
@@ -100,7 +102,9 @@ fn parse(text: &'static str) -> Vec<Resource> {
         let mut word = || words.next().unwrap_or_default();
         let (plural, singular, kind, scope) = (word(), word(), word(), word());
         let (short_names, categories, verb_letters) = (parse_list(word()), parse_list(word()), word());
-        let subresources = words.map(|word| subresource(word, group, version)).collect();
+        let subresources = words
+            .map(|word| parse_subresource(word, group, version))
+            .collect();
         parsed.push(Resource {
             group,
             version,
@@ -117,7 +121,7 @@ fn parse(text: &'static str) -> Vec<Resource> {
     parsed
 }
 
-fn subresource(text: &'static str, group: &'static str, version: &'static str) -> Subresource {
+fn parse_subresource(text: &'static str, group: &'static str, version: &'static str) -> Subresource {
     let mut parts = text.splitn(3, ':');
     let mut part = || parts.next().unwrap_or_default();
     let (name, qualified_kind, letters) = (part(), part(), part());

@@ -30,11 +30,11 @@ fn every_resource_has_its_types() {
 
 #[test]
 fn every_type_can_be_built() {
-    let library = Library::get();
+    let builtin_types = BuiltinTypes::get();
     let mut seen = BTreeSet::new();
-    for index in 0..library.len() {
-        let name = library.full_name(index);
-        assert_eq!(library.index_by_name(&name), Some(index), "{name}");
+    for index in 0..builtin_types.len() {
+        let name = builtin_types.full_name(index);
+        assert_eq!(builtin_types.index_by_name(&name), Some(index), "{name}");
         let schema = super::types::resolve(index);
         assert_eq!(schema.name, name);
         for (field, link) in &schema.properties {

@@ -11,9 +11,9 @@ use crate::schema::formats;
 use crate::schema::{Additional, Kind, Link, ListType, PatchStrategy, Schema};
 
 /// The output of `cargo xtask codegen types`. Its header documents the format.
-const TEXT: &str = include_str!("types.txt");
+const TYPES_TABLE: &str = include_str!("types.txt");
 
-static LIBRARY: LazyLock<Library> = LazyLock::new(|| Library::read(TEXT));
+static BUILTIN_TYPES: LazyLock<BuiltinTypes> = LazyLock::new(|| BuiltinTypes::read(TYPES_TABLE));
 
 /// Status types, whose required fields are not enforced.
 const STATUS_TYPES: [&str; 9] = [
@@ -34,30 +34,36 @@ const STATUS_TYPES: [&str; 9] = [
 /// (strings, objects and a pod's containers). The published OpenAPI also requires fields that merely lack `omitempty`.
 #[must_use]
 pub fn schema(gvk: &Gvk) -> Option<&'static Schema> {
-    let library = Library::get();
-    library.kind(&gvk.group, &gvk.version, &gvk.kind).map(resolve)
+    let builtin_types = BuiltinTypes::get();
+    builtin_types
+        .index_by_kind(&gvk.group, &gvk.version, &gvk.kind)
+        .map(resolve)
 }
 
 /// Returns the schema of the type at a table index.
 pub(super) fn resolve(index: u32) -> &'static Schema {
     static EMPTY: LazyLock<Schema> = LazyLock::new(Schema::default);
-    let library = Library::get();
-    match usize::try_from(index).ok().and_then(|at| library.cells.get(at)) {
-        Some(cell) => cell.get_or_init(|| library.build(index)),
+    let builtin_types = BuiltinTypes::get();
+    match usize::try_from(index)
+        .ok()
+        .and_then(|at| builtin_types.schema_cache.get(at))
+    {
+        Some(cell) => cell.get_or_init(|| builtin_types.build_schema(index)),
         None => &EMPTY,
     }
 }
 
 /// All built-in types. Each type's line is parsed on demand.
-pub(crate) struct Library {
-    lines: Vec<Line>,
-    by_alias: HashMap<(&'static str, &'static str), u32>,
+pub(crate) struct BuiltinTypes {
+    lines: Vec<TypeLine>,
+    index_by_alias_and_name: HashMap<(&'static str, &'static str), u32>,
     kinds: BTreeMap<(&'static str, &'static str, &'static str), u32>,
-    cells: Vec<OnceLock<Schema>>,
+    schema_cache: Vec<OnceLock<Schema>>,
 }
 
-struct Line {
-    alias: &'static str,
+/// The unparsed line of one type. `package_alias` is the short package name that type references use.
+struct TypeLine {
+    package_alias: &'static str,
     package: &'static str,
     text: &'static str,
 }
@@ -71,20 +77,20 @@ pub(crate) struct TypeDef {
     /// The GVKs that use this type.
     pub(crate) kinds: Vec<(&'static str, &'static str, &'static str)>,
     /// Its fields or primitive type.
-    pub(crate) body: Body,
+    pub(crate) body: TypeBody,
 }
 
 /// The structure of a type.
-pub(crate) enum Body {
+pub(crate) enum TypeBody {
     /// A struct.
     Fields(Vec<Field>),
     /// A type without fields.
-    Plain(Plain),
+    Primitive(Primitive),
 }
 
 /// A type without fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Plain {
+pub(crate) enum Primitive {
     Text,
     Int32,
     Int64,
@@ -99,20 +105,20 @@ pub(crate) enum Plain {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Shape {
-    Plain(Plain),
-    List(Box<Shape>),
-    Map(Box<Shape>),
+pub(crate) enum FieldType {
+    Primitive(Primitive),
+    List(Box<FieldType>),
+    Map(Box<FieldType>),
     /// A type by its index in the table.
-    Type(u32),
+    Named(u32),
 }
 
 pub(crate) struct Field {
     pub(crate) name: &'static str,
     pub(crate) required: bool,
-    pub(crate) shape: Shape,
+    pub(crate) field_type: FieldType,
     /// The enum values of the field or its items.
-    pub(crate) allowed: Vec<String>,
+    pub(crate) enum_values: Vec<String>,
     pub(crate) default: Option<&'static str>,
     pub(crate) list_type: Option<&'static str>,
     pub(crate) list_map_keys: Vec<&'static str>,
@@ -121,13 +127,13 @@ pub(crate) struct Field {
     pub(crate) patch_merge_key: Option<&'static str>,
 }
 
-impl Library {
+impl BuiltinTypes {
     pub(crate) fn get() -> &'static Self {
-        &LIBRARY
+        &BUILTIN_TYPES
     }
 
     /// The index of a kind's type.
-    pub(crate) fn kind(&self, group: &str, version: &str, kind: &str) -> Option<u32> {
+    pub(crate) fn index_by_kind(&self, group: &str, version: &str, kind: &str) -> Option<u32> {
         self.kinds.get(&(group, version, kind)).copied()
     }
 
@@ -135,58 +141,64 @@ impl Library {
     pub(crate) fn index_by_name(&self, full: &str) -> Option<u32> {
         let (package, name) = full.rsplit_once('.')?;
         let alias_at = package.rmatch_indices('.').nth(1).map_or(0, |(at, _)| at + 1);
-        let index = *self.by_alias.get(&(&package[alias_at..], name))?;
+        let index = *self.index_by_alias_and_name.get(&(&package[alias_at..], name))?;
         (self.line(index).package == package).then_some(index)
     }
 
     /// The name of a type in OpenAPI.
     pub(crate) fn full_name(&self, index: u32) -> String {
         let line = self.line(index);
-        format!("{}.{}", line.package, name_of(line.text))
+        format!("{}.{}", line.package, type_name_of(line.text))
     }
 
-    fn line(&self, index: u32) -> &Line {
+    fn line(&self, index: u32) -> &TypeLine {
         &self.lines[usize::try_from(index).unwrap_or(usize::MAX)]
     }
 
     fn read(text: &'static str) -> Self {
-        let (mut alias, mut package) = ("", "");
+        let (mut package_alias, mut package) = ("", "");
         let mut lines = Vec::new();
-        let mut by_alias = HashMap::new();
+        let mut index_by_alias_and_name = HashMap::new();
         let mut kinds = BTreeMap::new();
         for text in text.lines().filter(|line| !line.starts_with('#')) {
             if let Some(head) = text.strip_prefix("= ") {
-                (alias, package) = head.split_once(' ').unwrap_or((head, ""));
+                (package_alias, package) = head.split_once(' ').unwrap_or((head, ""));
                 continue;
             }
             let index = u32::try_from(lines.len()).unwrap_or(u32::MAX);
-            by_alias.insert((alias, name_of(text)), index);
+            index_by_alias_and_name.insert((package_alias, type_name_of(text)), index);
             for kind in kinds_of(text) {
                 kinds.insert(kind, index);
             }
-            lines.push(Line { alias, package, text });
+            lines.push(TypeLine {
+                package_alias,
+                package,
+                text,
+            });
         }
-        let cells = lines.iter().map(|_| OnceLock::new()).collect();
+        let schema_cache = lines.iter().map(|_| OnceLock::new()).collect();
         Self {
             lines,
-            by_alias,
+            index_by_alias_and_name,
             kinds,
-            cells,
+            schema_cache,
         }
     }
 
-    /// Reads a type's line.
+    /// Parses a type's line: its name (`#` marks an atomic map, `@` precedes each GVK), then its fields or `=TYPE`.
     pub(crate) fn type_def(&self, index: u32) -> TypeDef {
         let line = self.line(index);
         let (head, rest) = line.text.split_once(' ').unwrap_or((line.text, ""));
         let body = match rest.strip_prefix('=') {
-            Some(code) => match self.parse_shape(line.alias, code) {
-                Shape::Plain(plain) => Body::Plain(plain),
-                Shape::List(_) | Shape::Map(_) | Shape::Type(_) => Body::Plain(Plain::Any),
+            Some(type_code) => match self.parse_field_type(line.package_alias, type_code) {
+                FieldType::Primitive(primitive) => TypeBody::Primitive(primitive),
+                FieldType::List(_) | FieldType::Map(_) | FieldType::Named(_) => {
+                    TypeBody::Primitive(Primitive::Any)
+                }
             },
-            None => Body::Fields(
+            None => TypeBody::Fields(
                 rest.split(' ')
-                    .filter_map(|text| self.parse_field(line.alias, text))
+                    .filter_map(|text| self.parse_field(line.package_alias, text))
                     .collect(),
             ),
         };
@@ -198,14 +210,17 @@ impl Library {
         }
     }
 
-    fn parse_field(&self, alias: &str, text: &'static str) -> Option<Field> {
+    /// Parses `NAME:TYPE;ATTRIBUTE;…`. `*` after the name marks a required field. The attributes are `E=` enum values
+    /// (`~` for a space), `D=` default, `L=` list type and map keys, `P=` patch strategy, `K=` patch merge key, and `M`
+    /// for an atomic map.
+    fn parse_field(&self, package_alias: &str, text: &'static str) -> Option<Field> {
         let mut parts = text.split(';');
-        let (name, code) = parts.next()?.split_once(':')?;
+        let (name, type_code) = parts.next()?.split_once(':')?;
         let mut field = Field {
             name: name.trim_end_matches('*'),
             required: name.ends_with('*'),
-            shape: self.parse_shape(alias, code),
-            allowed: Vec::new(),
+            field_type: self.parse_field_type(package_alias, type_code),
+            enum_values: Vec::new(),
             default: None,
             list_type: None,
             list_map_keys: Vec::new(),
@@ -216,7 +231,7 @@ impl Library {
         for attribute in parts {
             match attribute.split_once('=') {
                 Some(("E", values)) => {
-                    field.allowed = values.split(',').map(|value| value.replace('~', " ")).collect()
+                    field.enum_values = values.split(',').map(|value| value.replace('~', " ")).collect()
                 }
                 Some(("D", value)) => field.default = Some(value),
                 Some(("L", list)) => {
@@ -232,50 +247,53 @@ impl Library {
         Some(field)
     }
 
-    fn parse_shape(&self, alias: &str, code: &str) -> Shape {
-        if let Some(inner) = code.strip_prefix('[') {
-            return Shape::List(Box::new(self.parse_shape(alias, inner)));
+    /// Parses a primitive type's code or a type name. The prefix `[` means a list of that type, and `{` a map.
+    fn parse_field_type(&self, package_alias: &str, type_code: &str) -> FieldType {
+        if let Some(inner) = type_code.strip_prefix('[') {
+            return FieldType::List(Box::new(self.parse_field_type(package_alias, inner)));
         }
-        if let Some(inner) = code.strip_prefix('{') {
-            return Shape::Map(Box::new(self.parse_shape(alias, inner)));
+        if let Some(inner) = type_code.strip_prefix('{') {
+            return FieldType::Map(Box::new(self.parse_field_type(package_alias, inner)));
         }
-        Shape::Plain(match code {
-            "s" => Plain::Text,
-            "i" => Plain::Int32,
-            "l" => Plain::Int64,
-            "t" => Plain::Bool,
-            "d" => Plain::Double,
-            "b" => Plain::Base64,
-            "time" => Plain::Time,
-            "o" => Plain::Object,
-            "a" => Plain::Any,
-            "q" => Plain::Quantity,
-            "n" => Plain::IntOrString,
+        FieldType::Primitive(match type_code {
+            "s" => Primitive::Text,
+            "i" => Primitive::Int32,
+            "l" => Primitive::Int64,
+            "t" => Primitive::Bool,
+            "d" => Primitive::Double,
+            "b" => Primitive::Base64,
+            "time" => Primitive::Time,
+            "o" => Primitive::Object,
+            "a" => Primitive::Any,
+            "q" => Primitive::Quantity,
+            "n" => Primitive::IntOrString,
             name => {
-                let key = name.split_once('/').unwrap_or((alias, name));
+                let key = name.split_once('/').unwrap_or((package_alias, name));
                 // A test checks that every type reference in the table resolves.
                 return self
-                    .by_alias
+                    .index_by_alias_and_name
                     .get(&key)
-                    .map_or(Shape::Plain(Plain::Any), |index| Shape::Type(*index));
+                    .map_or(FieldType::Primitive(Primitive::Any), |index| {
+                        FieldType::Named(*index)
+                    });
             }
         })
     }
 
-    fn build(&self, index: u32) -> Schema {
+    fn build_schema(&self, index: u32) -> Schema {
         let definition = self.type_def(index);
         let mut node = match definition.body {
-            Body::Plain(plain) => plain_schema(plain),
-            Body::Fields(fields) => {
+            TypeBody::Primitive(primitive) => primitive_schema(primitive),
+            TypeBody::Fields(fields) => {
                 let mut node = Schema {
                     kind: Kind::Object,
                     nullable: true,
                     ..Schema::default()
                 };
-                let type_name = name_of(self.line(index).text);
+                let type_name = type_name_of(self.line(index).text);
                 let required: Vec<SmolStr> = fields
                     .iter()
-                    .filter(|field| is_enforced(type_name, field))
+                    .filter(|field| is_required_by_validation(type_name, field))
                     .map(|field| field.name.into())
                     .collect();
                 if !required.is_empty() {
@@ -297,7 +315,7 @@ impl Library {
 }
 
 /// Whether a server rejects an object without the field.
-fn is_enforced(type_name: &str, field: &Field) -> bool {
+fn is_required_by_validation(type_name: &str, field: &Field) -> bool {
     let is_status_or_list = ["Status", "Condition", "List"]
         .iter()
         .any(|suffix| type_name.ends_with(suffix));
@@ -307,34 +325,36 @@ fn is_enforced(type_name: &str, field: &Field) -> bool {
     {
         return false;
     }
-    match &field.shape {
-        Shape::Plain(Plain::Text | Plain::Base64 | Plain::Quantity | Plain::IntOrString) => true,
-        Shape::Plain(_) | Shape::Map(_) => false,
-        Shape::List(_) => type_name == "PodSpec" && field.name == "containers",
-        Shape::Type(index) => !matches!(
-            name_of(Library::get().line(*index).text),
+    match &field.field_type {
+        FieldType::Primitive(
+            Primitive::Text | Primitive::Base64 | Primitive::Quantity | Primitive::IntOrString,
+        ) => true,
+        FieldType::Primitive(_) | FieldType::Map(_) => false,
+        FieldType::List(_) => type_name == "PodSpec" && field.name == "containers",
+        FieldType::Named(index) => !matches!(
+            type_name_of(BuiltinTypes::get().line(*index).text),
             "Time" | "MicroTime" | "ObjectMeta"
         ),
     }
 }
 
-fn plain_schema(plain: Plain) -> Schema {
-    let (kind, format) = match plain {
-        Plain::Text => (Kind::String, ""),
-        Plain::Int32 => (Kind::Integer, "int32"),
-        Plain::Int64 => (Kind::Integer, "int64"),
-        Plain::Bool => (Kind::Boolean, ""),
-        Plain::Double => (Kind::Number, "double"),
-        Plain::Base64 => (Kind::String, formats::BYTES),
-        Plain::Time => (Kind::String, "date-time"),
-        Plain::Object => (Kind::Object, ""),
-        Plain::Any | Plain::Quantity => (Kind::Any, ""),
-        Plain::IntOrString => (Kind::IntOrString, ""),
+fn primitive_schema(primitive: Primitive) -> Schema {
+    let (kind, format) = match primitive {
+        Primitive::Text => (Kind::String, ""),
+        Primitive::Int32 => (Kind::Integer, "int32"),
+        Primitive::Int64 => (Kind::Integer, "int64"),
+        Primitive::Bool => (Kind::Boolean, ""),
+        Primitive::Double => (Kind::Number, "double"),
+        Primitive::Base64 => (Kind::String, formats::BYTES_OR_EMPTY),
+        Primitive::Time => (Kind::String, "date-time"),
+        Primitive::Object => (Kind::Object, ""),
+        Primitive::Any | Primitive::Quantity => (Kind::Any, ""),
+        Primitive::IntOrString => (Kind::IntOrString, ""),
     };
     let mut node = Schema {
         kind,
         nullable: true,
-        preserve_unknown: matches!(plain, Plain::Object | Plain::Any),
+        preserve_unknown: matches!(primitive, Primitive::Object | Primitive::Any),
         ..Schema::default()
     };
     if !format.is_empty() {
@@ -343,35 +363,41 @@ fn plain_schema(plain: Plain) -> Schema {
     node
 }
 
-fn shape_link(shape: &Shape, allowed: &[String]) -> Link {
-    match shape {
-        Shape::Type(index) => Link::named(resolve, *index),
-        Shape::Plain(_) | Shape::List(_) | Shape::Map(_) => Link::inline(shape_schema(shape, allowed)),
+fn field_type_link(field_type: &FieldType, enum_values: &[String]) -> Link {
+    match field_type {
+        FieldType::Named(index) => Link::named(resolve, *index),
+        FieldType::Primitive(_) | FieldType::List(_) | FieldType::Map(_) => {
+            Link::inline(field_type_schema(field_type, enum_values))
+        }
     }
 }
 
-fn shape_schema(shape: &Shape, allowed: &[String]) -> Schema {
-    match shape {
+fn field_type_schema(field_type: &FieldType, enum_values: &[String]) -> Schema {
+    match field_type {
         // The clone is shallow: its fields remain links.
-        Shape::Type(index) => resolve(*index).clone(),
-        Shape::Plain(plain) => {
-            let mut node = plain_schema(*plain);
-            if !allowed.is_empty() {
-                node.rules_mut().allowed =
-                    Some(allowed.iter().map(|value| Value::from(value.as_str())).collect());
+        FieldType::Named(index) => resolve(*index).clone(),
+        FieldType::Primitive(primitive) => {
+            let mut node = primitive_schema(*primitive);
+            if !enum_values.is_empty() {
+                node.rules_mut().allowed = Some(
+                    enum_values
+                        .iter()
+                        .map(|value| Value::from(value.as_str()))
+                        .collect(),
+                );
             }
             node
         }
-        Shape::List(inner) => Schema {
+        FieldType::List(inner) => Schema {
             kind: Kind::Array,
             nullable: true,
-            items: Some(shape_link(inner, allowed)),
+            items: Some(field_type_link(inner, enum_values)),
             ..Schema::default()
         },
-        Shape::Map(inner) => Schema {
+        FieldType::Map(inner) => Schema {
             kind: Kind::Object,
             nullable: true,
-            additional: Additional::Values(shape_link(inner, allowed)),
+            additional: Additional::Values(field_type_link(inner, enum_values)),
             ..Schema::default()
         },
     }
@@ -381,9 +407,11 @@ fn field_link(field: &Field) -> Link {
     // `claimRef` is the only field that is granular although its type is atomic.
     let is_granular = field.name == "claimRef";
     // A field without `omitempty` defaults to its zero value, which an applied list item uses for a missing key.
-    let zero = [(Plain::Text, ""), (Plain::Int32, "0")]
+    let zero = [(Primitive::Text, ""), (Primitive::Int32, "0")]
         .into_iter()
-        .find_map(|(plain, zero)| (field.required && field.shape == Shape::Plain(plain)).then_some(zero));
+        .find_map(|(primitive, zero)| {
+            (field.required && field.field_type == FieldType::Primitive(primitive)).then_some(zero)
+        });
     let default = field.default.or(zero);
     let has_attributes = is_granular
         || field.list_type.is_some()
@@ -392,9 +420,9 @@ fn field_link(field: &Field) -> Link {
         || field.patch_strategy.is_some()
         || field.patch_merge_key.is_some();
     if !has_attributes {
-        return shape_link(&field.shape, &field.allowed);
+        return field_type_link(&field.field_type, &field.enum_values);
     }
-    let mut node = shape_schema(&field.shape, &field.allowed);
+    let mut node = field_type_schema(&field.field_type, &field.enum_values);
     node.list_type = match field.list_type {
         Some("map") => Some(ListType::Map),
         Some("set") => Some(ListType::Set),
@@ -407,7 +435,7 @@ fn field_link(field: &Field) -> Link {
         .map(|key| SmolStr::new_static(key))
         .collect();
     node.atomic_map = field.atomic_map || node.atomic_map && !is_granular;
-    node.default = default.map(|text| Arc::new(default_value(&field.shape, text)));
+    node.default = default.map(|text| Arc::new(default_value(&field.field_type, text)));
     node.patch_strategy = field
         .patch_strategy
         .map_or(PatchStrategy::Unset, PatchStrategy::parse);
@@ -416,15 +444,19 @@ fn field_link(field: &Field) -> Link {
 }
 
 /// Parses a default value according to the field's type.
-pub(crate) fn default_value(shape: &Shape, text: &str) -> Value {
-    match shape {
-        Shape::Plain(Plain::Int32 | Plain::Int64) => text.parse::<i64>().map_or(Value::Null, Value::from),
-        Shape::Plain(Plain::Bool) => Value::from(text == "true"),
-        Shape::Plain(_) | Shape::List(_) | Shape::Map(_) | Shape::Type(_) => Value::from(text),
+pub(crate) fn default_value(field_type: &FieldType, text: &str) -> Value {
+    match field_type {
+        FieldType::Primitive(Primitive::Int32 | Primitive::Int64) => {
+            text.parse::<i64>().map_or(Value::Null, Value::from)
+        }
+        FieldType::Primitive(Primitive::Bool) => Value::from(text == "true"),
+        FieldType::Primitive(_) | FieldType::List(_) | FieldType::Map(_) | FieldType::Named(_) => {
+            Value::from(text)
+        }
     }
 }
 
-fn name_of(line: &'static str) -> &'static str {
+fn type_name_of(line: &'static str) -> &'static str {
     line.split([' ', '#', '@']).next().unwrap_or_default()
 }
 
@@ -438,7 +470,7 @@ fn kinds_of(line: &'static str) -> impl Iterator<Item = (&'static str, &'static 
 }
 
 #[cfg(test)]
-impl Library {
+impl BuiltinTypes {
     pub(crate) fn len(&self) -> u32 {
         u32::try_from(self.lines.len()).unwrap()
     }

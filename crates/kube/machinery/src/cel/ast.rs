@@ -4,27 +4,27 @@
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Expr {
     /// The byte offset in the source.
-    pub(super) at: usize,
-    pub(super) form: Form,
+    pub(super) offset: usize,
+    pub(super) kind: ExprKind,
     /// Operands, arguments or items; a method's receiver comes first.
-    pub(super) parts: Vec<Expr>,
+    pub(super) children: Vec<Expr>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Form {
+pub(super) enum ExprKind {
     Literal(Literal),
     Ident(String),
     /// A field selection on the only child.
     Select(Access, String),
     /// A function, or an operator under its name in the CEL specification: `_+_`, `_[_]`, `@in`.
-    Call(Style, String),
+    Call(CallStyle, String),
     /// A macro with its variables. The children are the range, an optional filter, and the body.
     Macro(Macro, Vec<String>),
     List,
     /// A map literal, whose children alternate between keys and values.
     Map,
     /// An optional list item or map entry, omitted if it has no value: `[?a]`, `{?k: a}`.
-    IfPresent,
+    OptionalElement,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -45,11 +45,11 @@ pub(super) enum Access {
     /// `a.?b`
     Optional,
     /// `has(a.b)`
-    Test,
+    PresenceTest,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Style {
+pub(super) enum CallStyle {
     Function,
     Method,
 }
@@ -71,7 +71,7 @@ pub(super) enum Macro {
 
 impl Expr {
     pub(super) fn literal(&self) -> Option<&Literal> {
-        let Form::Literal(literal) = &self.form else {
+        let ExprKind::Literal(literal) = &self.kind else {
             return None;
         };
         Some(literal)
@@ -86,45 +86,49 @@ impl Expr {
 
     /// Whether it is a literal, or a list or map of constants.
     pub(super) fn is_constant(&self) -> bool {
-        matches!(self.form, Form::Literal(_) | Form::List | Form::Map)
-            && self.parts.iter().all(Self::is_constant)
+        matches!(self.kind, ExprKind::Literal(_) | ExprKind::List | ExprKind::Map)
+            && self.children.iter().all(Self::is_constant)
     }
 
     /// Returns a macro's range, optional filter and body.
     pub(super) fn comprehension(&self) -> (&Self, Option<&Self>, &Self) {
-        let last = self.parts.len() - 1;
-        (&self.parts[0], self.parts[1..last].first(), &self.parts[last])
+        let last = self.children.len() - 1;
+        (
+            &self.children[0],
+            self.children[1..last].first(),
+            &self.children[last],
+        )
     }
 
     /// Iterates over this node and its descendants.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &Self> {
         let mut stack = vec![self];
-        std::iter::from_fn(move || stack.pop().inspect(|node| stack.extend(&node.parts)))
+        std::iter::from_fn(move || stack.pop().inspect(|node| stack.extend(&node.children)))
     }
 }
 
 /// A compile error at a source offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Issue {
-    pub(super) at: usize,
+    pub(super) offset: usize,
     pub(super) message: String,
 }
 
 impl Issue {
-    pub(super) fn new(at: usize, message: impl Into<String>) -> Self {
+    pub(super) fn new(offset: usize, message: impl Into<String>) -> Self {
         Self {
-            at,
+            offset,
             message: message.into(),
         }
     }
 
-    pub(super) fn syntax(at: usize, what: impl std::fmt::Display) -> Self {
-        Self::new(at, format!("Syntax error: {what}"))
+    pub(super) fn syntax(offset: usize, what: impl std::fmt::Display) -> Self {
+        Self::new(offset, format!("Syntax error: {what}"))
     }
 
     /// Formats the error with its line and column, and the source line unless that is long.
     pub(super) fn render(&self, source: &str) -> String {
-        let before = &source[..self.at];
+        let before = &source[..self.offset];
         let start = before.rfind('\n').map_or(0, |end| end + 1);
         let (row, column) = (before.matches('\n').count() + 1, before[start..].chars().count());
         let head = format!("ERROR: <input>:{row}:{}: {}", column + 1, self.message);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::ast::{Access, Expr, Form, Issue, Macro, Style};
+use super::ast::{Access, CallStyle, Expr, ExprKind, Issue, Macro};
 use super::types::{BOOL, INT, OPTIONAL, Type, format_types};
 use super::value::{Val, find_type_name};
 use super::{Program, literals, signatures};
@@ -11,19 +11,19 @@ pub(super) const AUTHORIZER: &str = "kubernetes.authorization.Authorizer";
 /// The maximum number of issues reported per expression.
 const MAX_ISSUES: usize = 20;
 /// A type with more nodes than this counts as `dyn`, because a short expression can grow one exponentially.
-const MAX_TYPE: usize = 32;
+const MAX_TYPE_NODES: usize = 32;
 
 /// The types of an expression's nodes, by source offset.
-pub(super) type Types<'a> = BTreeMap<usize, Type<'a>>;
+pub(super) type ExprTypes<'a> = BTreeMap<usize, Type<'a>>;
 
 /// Type-checks a program with these variables. Returns its node types, or all errors.
 pub(super) fn check_types<'a>(
     program: &'a Program,
-    names: Vec<(&'a str, Type<'a>)>,
-) -> Result<Types<'a>, String> {
+    declarations: Vec<(&'a str, Type<'a>)>,
+) -> Result<ExprTypes<'a>, String> {
     let mut checker = Checker {
-        names,
-        types: Types::new(),
+        declarations,
+        types: ExprTypes::new(),
         issues: Vec::new(),
     };
     checker.check_expr(&program.root);
@@ -33,7 +33,7 @@ pub(super) fn check_types<'a>(
     if issues.is_empty() {
         issues = literals::check_literals(&program.root, &types);
     }
-    issues.sort_by_key(|issue| issue.at);
+    issues.sort_by_key(|issue| issue.offset);
     let messages: Vec<String> = issues
         .iter()
         .take(MAX_ISSUES)
@@ -46,8 +46,8 @@ pub(super) fn check_types<'a>(
     }
 }
 
-pub(super) fn type_mismatch(at: usize, expected: &Type<'_>, actual: &Type<'_>) -> Issue {
-    Issue::new(at, format!("expected type '{expected}' but found '{actual}'"))
+pub(super) fn type_mismatch(offset: usize, expected: &Type<'_>, actual: &Type<'_>) -> Issue {
+    Issue::new(offset, format!("expected type '{expected}' but found '{actual}'"))
 }
 
 fn undeclared_reference(name: &str) -> String {
@@ -57,108 +57,121 @@ fn undeclared_reference(name: &str) -> String {
 type TypeResult<'a> = Result<Type<'a>, String>;
 
 struct Checker<'a> {
-    names: Vec<(&'a str, Type<'a>)>,
-    types: Types<'a>,
+    declarations: Vec<(&'a str, Type<'a>)>,
+    types: ExprTypes<'a>,
     issues: Vec<Issue>,
 }
 
 impl<'a> Checker<'a> {
     /// Checks a node recursively. Other work is in separate functions, to keep this stack frame small.
     fn check_expr(&mut self, expr: &'a Expr) -> Type<'a> {
-        let (outer_scope_len, mut parts) = (self.names.len(), Vec::new());
+        let (outer_scope_len, mut child_types) = (self.declarations.len(), Vec::new());
         let bound_name = self.bind_name(expr);
-        for part in expr.parts.iter().skip(bound_name.map_or(0, |_| 2)) {
-            parts.push(self.check_expr(part));
-            if let (Form::Macro(which, variables), [range]) = (&expr.form, parts.as_slice()) {
-                self.declare(*which, variables, range, part.at);
+        for child in expr.children.iter().skip(bound_name.map_or(0, |_| 2)) {
+            child_types.push(self.check_expr(child));
+            if let (ExprKind::Macro(macro_kind, variables), [range]) = (&expr.kind, child_types.as_slice()) {
+                self.declare_macro_variables(*macro_kind, variables, range, child.offset);
             }
-            if let (Some(name), [value]) = (bound_name, parts.as_slice()) {
-                self.names.push((name, value.clone()));
+            if let (Some(name), [value]) = (bound_name, child_types.as_slice()) {
+                self.declarations.push((name, value.clone()));
             }
         }
-        let expr_type = bound_name.map_or_else(|| self.node_type(expr, &parts), |_| Ok(parts[1].clone()));
-        let expr_type = self.record(expr.at, expr_type);
-        self.names.truncate(outer_scope_len);
-        self.types.insert(expr.at, expr_type.clone());
+        let expr_type = bound_name.map_or_else(
+            || self.node_type(expr, &child_types),
+            |_| Ok(child_types[1].clone()),
+        );
+        let expr_type = self.type_or_dyn(expr.offset, expr_type);
+        self.declarations.truncate(outer_scope_len);
+        self.types.insert(expr.offset, expr_type.clone());
         expr_type
     }
 
     /// Returns the `NAME` of `cel.bind(NAME, VALUE, BODY)` if `cel` is declared. Only device selectors declare it; they
     /// are checked here and evaluated elsewhere.
     fn bind_name(&self, expr: &'a Expr) -> Option<&'a str> {
-        let [receiver, name, _, _] = &expr.parts[..] else {
+        let [receiver, name, _, _] = &expr.children[..] else {
             return None;
         };
-        let (Form::Ident(receiver), Form::Call(Style::Method, function), Form::Ident(name)) =
-            (&receiver.form, &expr.form, &name.form)
+        let (ExprKind::Ident(receiver), ExprKind::Call(CallStyle::Method, function), ExprKind::Ident(name)) =
+            (&receiver.kind, &expr.kind, &name.kind)
         else {
             return None;
         };
         (receiver == "cel"
             && function == "bind"
-            && self.names.iter().any(|(declared, _)| declared == receiver))
+            && self.declarations.iter().any(|(declared, _)| declared == receiver))
         .then_some(name)
     }
 
-    fn record(&mut self, at: usize, inferred: TypeResult<'a>) -> Type<'a> {
-        let inferred = inferred.map_err(|message| self.issues.push(Issue { at, message }));
+    fn type_or_dyn(&mut self, offset: usize, inferred: TypeResult<'a>) -> Type<'a> {
+        let inferred = inferred.map_err(|message| self.issues.push(Issue { offset, message }));
         inferred
             .ok()
-            .filter(|inferred| inferred.weight() <= MAX_TYPE)
+            .filter(|inferred| inferred.node_count() <= MAX_TYPE_NODES)
             .unwrap_or(Type::Dyn)
     }
 
-    fn expect(&mut self, expr: &Expr, expected: &Type<'a>) {
-        let actual = &self.types[&expr.at];
-        if expected.join(actual).is_none() {
-            self.issues.push(type_mismatch(expr.at, expected, actual));
+    fn expect_expr_type(&mut self, expr: &Expr, expected: &Type<'a>) {
+        let actual = &self.types[&expr.offset];
+        if expected.unify(actual).is_none() {
+            self.issues.push(type_mismatch(expr.offset, expected, actual));
         }
     }
 
-    fn node_type(&mut self, expr: &'a Expr, parts: &[Type<'a>]) -> TypeResult<'a> {
+    fn node_type(&mut self, expr: &'a Expr, child_types: &[Type<'a>]) -> TypeResult<'a> {
         let common_type = |skip, step| {
-            let mut types = parts.iter().skip(skip).step_by(step);
+            let mut types = child_types.iter().skip(skip).step_by(step);
             types
-                .try_fold(Type::Unbound, |joined, next| joined.join(next))
+                .try_fold(Type::Unbound, |unified, next| unified.unify(next))
                 .unwrap_or(Type::Dyn)
         };
-        match &expr.form {
-            Form::Literal(literal) => Ok(Type::plain(
-                Val::literal(literal).kind().trim_end_matches("_type"),
+        match &expr.kind {
+            ExprKind::Literal(literal) => Ok(Type::simple(
+                Val::literal(literal).type_name().trim_end_matches("_type"),
             )),
-            Form::Ident(name) => match self.names.iter().rfind(|(declared, _)| declared == name) {
+            ExprKind::Ident(name) => match self.declarations.iter().rfind(|(declared, _)| declared == name) {
                 Some((_, variable_type)) => Ok(variable_type.clone()),
                 None => Ok(Type::Named(
                     "type",
-                    vec![Type::plain(
+                    vec![Type::simple(
                         find_type_name(name).ok_or_else(|| undeclared_reference(name))?,
                     )],
                 )),
             },
-            Form::Select(access, field) => select_type(&parts[0], *access, field),
-            Form::Call(_, name) if name == "_&&_" || name == "_||_" => {
-                expr.parts.iter().for_each(|part| self.expect(part, &BOOL));
+            ExprKind::Select(access, field) => select_type(&child_types[0], *access, field),
+            ExprKind::Call(_, name) if name == "_&&_" || name == "_||_" => {
+                expr.children
+                    .iter()
+                    .for_each(|child| self.expect_expr_type(child, &BOOL));
                 Ok(BOOL)
             }
-            Form::Call(style, name) => call_type(name, *style, parts),
-            Form::Macro(which, variables) => self.macro_type(expr, *which, variables.len(), parts),
-            Form::List => Ok(Type::list(common_type(0, 1))),
-            Form::Map => Ok(Type::map(common_type(0, 2), common_type(1, 2))),
-            Form::IfPresent => {
-                self.expect(
-                    &expr.parts[0],
-                    &Type::optional(parts[0].unwrap_optional().clone()),
+            ExprKind::Call(style, name) => call_type(name, *style, child_types),
+            ExprKind::Macro(macro_kind, variables) => {
+                self.macro_type(expr, *macro_kind, variables.len(), child_types)
+            }
+            ExprKind::List => Ok(Type::list(common_type(0, 1))),
+            ExprKind::Map => Ok(Type::map(common_type(0, 2), common_type(1, 2))),
+            ExprKind::OptionalElement => {
+                self.expect_expr_type(
+                    &expr.children[0],
+                    &Type::optional(child_types[0].unwrap_optional().clone()),
                 );
-                Ok(parts[0].unwrap_optional().clone())
+                Ok(child_types[0].unwrap_optional().clone())
             }
         }
     }
 
     /// Declares a macro's variables.
-    fn declare(&mut self, which: Macro, variables: &'a [String], range: &Type<'a>, at: usize) {
-        let first = match (range.parts(), variables) {
-            _ if matches!(which, Macro::OptMap | Macro::OptFlatMap) => {
-                call_type("value", Style::Method, std::slice::from_ref(range))
+    fn declare_macro_variables(
+        &mut self,
+        macro_kind: Macro,
+        variables: &'a [String],
+        range: &Type<'a>,
+        offset: usize,
+    ) {
+        let first = match (range.name_and_parameters(), variables) {
+            _ if matches!(macro_kind, Macro::OptMap | Macro::OptFlatMap) => {
+                call_type("value", CallStyle::Method, std::slice::from_ref(range))
             }
             (("list", [first]), [_]) | (("map", [first, _]), _) => Ok(first.clone()),
             (("list", _), _) => Ok(INT),
@@ -168,49 +181,50 @@ impl<'a> Checker<'a> {
             )),
         };
         let types = [
-            self.record(at, first),
-            range.parts().1.last().cloned().unwrap_or(Type::Dyn),
+            self.type_or_dyn(offset, first),
+            range.parameters().last().cloned().unwrap_or(Type::Dyn),
         ];
-        self.names.extend(variables.iter().map(String::as_str).zip(types));
+        self.declarations
+            .extend(variables.iter().map(String::as_str).zip(types));
     }
 
     /// Returns a macro's result type. A non-boolean condition is reported against the `?:` that the macro expands to.
     fn macro_type(
         &mut self,
         expr: &Expr,
-        which: Macro,
+        macro_kind: Macro,
         variables: usize,
-        parts: &[Type<'a>],
+        child_types: &[Type<'a>],
     ) -> TypeResult<'a> {
-        let first_variable_type = self.names[self.names.len() - variables].1.clone();
-        let (body, body_expr) = (parts[parts.len() - 1].clone(), expr.comprehension().2);
+        let loop_variable_type = self.declarations[self.declarations.len() - variables].1.clone();
+        let (body, body_expr) = (child_types[child_types.len() - 1].clone(), expr.comprehension().2);
         let conditional_type = |test: &Type<'a>, result_type: Type<'a>| {
             call_type(
                 "_?_:_",
-                Style::Function,
+                CallStyle::Function,
                 &[test.clone(), result_type.clone(), result_type],
             )
         };
         let mut expect_type = |expected: Type<'a>| {
-            self.expect(body_expr, &expected);
+            self.expect_expr_type(body_expr, &expected);
             expected
-                .join(&body)
-                .filter(|joined| joined.name() != "dyn")
+                .unify(&body)
+                .filter(|unified| unified.name() != "dyn")
                 .unwrap_or(expected)
         };
-        let result_type = match which {
+        let result_type = match macro_kind {
             Macro::All | Macro::Exists => expect_type(BOOL),
             Macro::ExistsOne => conditional_type(&body, INT).map(|_| BOOL)?,
-            Macro::Filter => conditional_type(&body, Type::list(first_variable_type))?,
+            Macro::Filter => conditional_type(&body, Type::list(loop_variable_type))?,
             Macro::Map => Type::list(body),
-            Macro::TransformMap => Type::map(first_variable_type, body),
+            Macro::TransformMap => Type::map(loop_variable_type, body),
             Macro::TransformMapEntry => expect_type(Type::map(Type::Unbound, Type::Unbound)),
-            Macro::SortBy => call_type("sort", Style::Method, &[Type::list(body)])
-                .map(|_| Type::list(first_variable_type))?,
+            Macro::SortBy => call_type("sort", CallStyle::Method, &[Type::list(body)])
+                .map(|_| Type::list(loop_variable_type))?,
             Macro::OptMap => Type::optional(body),
             Macro::OptFlatMap => expect_type(Type::optional(Type::Unbound)),
         };
-        if let [_, filter, _] = parts {
+        if let [_, filter, _] = child_types {
             conditional_type(filter, result_type)
         } else {
             Ok(result_type)
@@ -220,7 +234,7 @@ impl<'a> Checker<'a> {
 
 fn select_type<'a>(operand: &Type<'a>, access: Access, field: &str) -> TypeResult<'a> {
     let container = operand.unwrap_optional();
-    let field_type = match (container, container.parts()) {
+    let field_type = match (container, container.name_and_parameters()) {
         (Type::Object(node), _) => {
             let field_type = node.field(field).and_then(|field| field.cel_type());
             field_type.ok_or_else(|| format!("undefined field '{field}'"))?
@@ -228,31 +242,31 @@ fn select_type<'a>(operand: &Type<'a>, access: Access, field: &str) -> TypeResul
         (_, ("map", [_, value])) => value.clone(),
         (_, ("dyn", _)) => Type::Dyn,
         (_, (AUTHORIZER, _)) if field == "requestResource" => {
-            Type::plain("kubernetes.authorization.ResourceCheck")
+            Type::simple("kubernetes.authorization.ResourceCheck")
         }
         _ => return Err(format!("type '{container}' does not support field selection")),
     };
     Ok(match access {
-        Access::Test => BOOL,
+        Access::PresenceTest => BOOL,
         Access::Plain if operand.name() != OPTIONAL => field_type,
         Access::Plain | Access::Optional => Type::optional(field_type),
     })
 }
 
 /// Returns a call's result type, or `dyn` if several overloads with different result types match.
-fn call_type<'a>(name: &str, style: Style, types: &[Type<'a>]) -> TypeResult<'a> {
+fn call_type<'a>(name: &str, style: CallStyle, types: &[Type<'a>]) -> TypeResult<'a> {
     signatures::overloads(name)
         .next()
         .ok_or_else(|| undeclared_reference(name))?;
-    let results = signatures::overloads(name).filter_map(|signature| signature.result(style, types));
+    let results = signatures::overloads(name).filter_map(|signature| signature.result_type_for(style, types));
     let is_same =
         |first: &Type<'a>, other: &Type<'a>| first.name() == other.name() && first.is_homogeneous_with(other);
     results
         .reduce(|first, other| if is_same(&first, &other) { first } else { Type::Dyn })
         .ok_or_else(|| {
             let applied = match style {
-                Style::Function => format!("({})", format_types(types)),
-                Style::Method => format!("{}.({})", types[0], format_types(&types[1..])),
+                CallStyle::Function => format!("({})", format_types(types)),
+                CallStyle::Method => format!("{}.({})", types[0], format_types(&types[1..])),
             };
             format!("found no matching overload for '{name}' applied to '{applied}'")
         })

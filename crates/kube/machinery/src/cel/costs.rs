@@ -3,27 +3,27 @@
 
 use super::ast::Macro;
 
-pub(super) const LIST: u64 = 10;
-pub(super) const MAP: u64 = 30;
+pub(super) const LIST_CREATION: u64 = 10;
+pub(super) const MAP_CREATION: u64 = 30;
 
 /// The properties of an operand that determine a call's cost.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Operand {
     /// The name of its type.
-    pub(super) kind: &'static str,
+    pub(super) type_name: &'static str,
     /// Its length in characters, bytes, items or entries.
     pub(super) size: u64,
     /// The size of its items, where they are strings or bytes.
-    pub(super) item: u64,
+    pub(super) item_size: u64,
 }
 
 impl Operand {
-    fn may_be(self, kind: &str) -> bool {
-        self.kind == kind || self.kind == "dyn"
+    fn may_have_type(self, type_name: &str) -> bool {
+        self.type_name == type_name || self.type_name == "dyn"
     }
 
     pub(super) fn is_text(self) -> bool {
-        self.may_be("string") || self.may_be("bytes")
+        self.may_have_type("string") || self.may_have_type("bytes")
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn joined_length(list: Operand, separator: &[Operand]) -> u64 {
         .first()
         .map_or(0, |it| it.size.saturating_mul(list.size.saturating_sub(1)));
     list.size
-        .saturating_mul(list.item)
+        .saturating_mul(list.item_size)
         .saturating_add(separator_bytes)
 }
 
@@ -60,30 +60,30 @@ pub(super) fn call_cost(name: &str, operands: &[Operand]) -> u64 {
         ("_&&_" | "_||_" | "_?_:_", _) => 0,
         ("_==_", &[a, _])
             if matches!(
-                a.kind,
+                a.type_name,
                 "kubernetes.Quantity" | "kubernetes.Semver" | "kubernetes.URL"
             ) =>
         {
             1
         }
-        ("_==_", &[a, _]) if matches!(a.kind, "net.IP" | "net.CIDR" | "kubernetes.NamedFormat") => 1,
+        ("_==_", &[a, _]) if matches!(a.type_name, "net.IP" | "net.CIDR" | "kubernetes.NamedFormat") => 1,
         ("_==_" | "_!=_", &[a, b]) => traversal_cost(a.size.min(b.size)),
         ("_<_" | "_<=_" | "_>_" | "_>=_", &[a, b]) if a.is_text() && b.is_text() => {
             traversal_cost(a.size.min(b.size))
         }
         ("_+_", &[a, b]) if a.is_text() && b.is_text() => traversal_cost(a.size.saturating_add(b.size)),
-        ("@in", &[_, list]) if list.may_be("list") => list.size,
-        ("bytes" | "ip", &[a]) if a.may_be("string") => traversal_cost(a.size),
-        ("string", &[a]) if a.may_be("bytes") => traversal_cost(a.size),
+        ("@in", &[_, list]) if list.may_have_type("list") => list.size,
+        ("bytes" | "ip", &[a]) if a.may_have_type("string") => traversal_cost(a.size),
+        ("string", &[a]) if a.may_have_type("bytes") => traversal_cost(a.size),
         ("startsWith" | "endsWith", &[_, part]) => traversal_cost(part.size),
         ("contains", &[a, part]) => traversal_cost(a.size).saturating_mul(traversal_cost(part.size)),
         ("matches" | "find" | "findAll", &[a, pattern, ..]) => {
             traversal_cost(a.size.saturating_add(1)).saturating_mul(scale_cost(pattern.size, 0.25))
         }
         ("isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf", &[list, ..])
-            if list.kind == "list" =>
+            if list.type_name == "list" =>
         {
-            list.size.saturating_mul(1 + traversal_cost(list.item))
+            list.size.saturating_mul(1 + traversal_cost(list.item_size))
         }
         (
             "indexOf" | "lastIndexOf" | "lowerAscii" | "upperAscii" | "substring" | "trim" | "format",
@@ -114,17 +114,17 @@ pub(super) struct LoopCost {
     pub(super) per_result: u64,
 }
 
-pub(super) fn for_macro(which: Macro) -> LoopCost {
-    let (once, per_element, per_result) = match which {
+pub(super) fn macro_cost(macro_kind: Macro) -> LoopCost {
+    let (once, per_element, per_result) = match macro_kind {
         Macro::All => (1, 3, 0),
         Macro::Exists => (1, 4, 0),
         Macro::ExistsOne => (2, 0, 2),
-        Macro::Filter => (LIST + 1, 0, LIST + 3),
-        Macro::Map | Macro::SortBy => (LIST + 1, 0, LIST + 2),
-        Macro::TransformMap => (MAP + 1, 0, 3),
-        Macro::TransformMapEntry => (MAP + 1, 0, 2),
-        Macro::OptMap => (LIST + 1, 0, 2),
-        Macro::OptFlatMap => (LIST + 1, 0, 1),
+        Macro::Filter => (LIST_CREATION + 1, 0, LIST_CREATION + 3),
+        Macro::Map | Macro::SortBy => (LIST_CREATION + 1, 0, LIST_CREATION + 2),
+        Macro::TransformMap => (MAP_CREATION + 1, 0, 3),
+        Macro::TransformMapEntry => (MAP_CREATION + 1, 0, 2),
+        Macro::OptMap => (LIST_CREATION + 1, 0, 2),
+        Macro::OptFlatMap => (LIST_CREATION + 1, 0, 1),
     };
     LoopCost {
         once,

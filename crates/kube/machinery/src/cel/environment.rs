@@ -12,7 +12,7 @@ use super::{CelError, Program, eval};
 use crate::schema::Schema;
 
 /// The cost of an authorization check. The limit allows two per expression.
-const CHECK_COST: u64 = 350_000;
+const AUTHORIZATION_CHECK_COST: u64 = 350_000;
 
 /// The declared type of a variable.
 #[derive(Debug, Clone, Copy)]
@@ -65,18 +65,18 @@ impl<'a> Environment<'a> {
             let (variables, current_variable) = (self.variables, self.pending.last().copied());
             let next = current_variable.map_or(Ok(program), |index| variables[index].1.as_ref());
             let outcome = next.map_err(Clone::clone).and_then(|next| {
-                let names = self
+                let bindings = self
                     .values
                     .iter()
                     .map(|(name, value)| (*name, Val::from_json(value, None)));
-                budget.isolated(|budget| eval::run(next, names.collect(), Some(self), budget))
+                budget.with_expression_limit(|budget| eval::run(next, bindings.collect(), Some(self), budget))
             });
             if self.pending.last().copied() != current_variable {
                 continue;
             }
             match (self.pending.pop(), outcome) {
                 (None, outcome) => return outcome.map(Val::into_json),
-                (Some(_), Err(error)) if error.is_final() => return Err(error),
+                (Some(_), Err(error)) if error.aborts_evaluation() => return Err(error),
                 (Some(index), outcome) => self.computed.insert(index, outcome),
             };
         }
@@ -105,7 +105,7 @@ impl<'a> Environment<'a> {
     }
 
     /// Calls a method of the authorizer, a check or a decision. Returns `None` for other functions.
-    pub(super) fn call(
+    pub(super) fn call_authorizer_method(
         &self,
         name: &str,
         values: &[Val<'a>],
@@ -119,7 +119,7 @@ impl<'a> Environment<'a> {
         let check_request = || {
             let entry = (Val::text(name), Val::list(arguments.to_vec()));
             Val::Map(Rc::new(
-                receiver.each().into_iter().flatten().chain([entry]).collect(),
+                receiver.entries().into_iter().flatten().chain([entry]).collect(),
             ))
         };
         Ok(match name {
@@ -130,7 +130,7 @@ impl<'a> Environment<'a> {
             "serviceAccount" | "path" | "group" | "resource" | "subresource" | "namespace" | "name"
             | "fieldSelector" | "labelSelector" => Some(check_request()),
             "check" => {
-                meter.charge(CHECK_COST)?;
+                meter.charge_cost(AUTHORIZATION_CHECK_COST)?;
                 let decision = (self.authorize)(&check_request().into_json()).ok_or(CelError::Pending)?;
                 Some(Val::from_json(decision, None))
             }

@@ -1,10 +1,10 @@
 //! Estimates a rule's worst-case cost from its schema's size limits. It reproduces Kubernetes' estimate even where that
 //! is not a true bound, so that exactly the same CRDs are accepted.
 
-use super::ast::{Access, Expr, Form, Literal, Macro, Style};
-use super::check::Types;
+use super::ast::{Access, CallStyle, Expr, ExprKind, Literal, Macro};
+use super::check::ExprTypes;
 use super::costs::{self, Operand};
-use super::types::{Node, Type};
+use super::types::{SchemaNode, Type};
 use crate::schema::Kind;
 
 /// The maximum request body size, which bounds values that have no limit in the schema.
@@ -14,7 +14,7 @@ const UNBOUNDED: u64 = u64::MAX;
 /// The source of a value, which determines its estimated size.
 #[derive(Clone, Copy)]
 enum Origin<'a> {
-    Schema(Node<'a>),
+    Schema(SchemaNode<'a>),
     /// A map key, whose size counts as 0.
     Key,
     /// A computed value. Kubernetes estimates its direct children with the size of `self`.
@@ -23,26 +23,26 @@ enum Origin<'a> {
 }
 
 #[derive(Clone, Copy)]
-struct Bound<'a> {
+struct Estimate<'a> {
     cost: u64,
     size: u64,
     /// The size of a computed collection's elements.
-    element: Option<u64>,
+    element_size: Option<u64>,
     origin: Origin<'a>,
 }
 
-pub(super) fn cost<'a>(root: &'a Expr, this: Node<'a>, types: &'a Types<'a>) -> u64 {
+pub(super) fn cost<'a>(root: &'a Expr, self_schema: SchemaNode<'a>, types: &'a ExprTypes<'a>) -> u64 {
     Estimator {
-        this,
+        self_schema,
         types,
-        names: Vec::new(),
+        macro_variables: Vec::new(),
     }
     .estimate_expr(root)
     .cost
 }
 
 /// Returns a value's minimum JSON size in bytes.
-pub(super) fn min_bytes(node: Node<'_>) -> u64 {
+pub(super) fn min_bytes(node: SchemaNode<'_>) -> u64 {
     match (node.schema.kind, node.format()) {
         (Kind::Any | Kind::IntOrString | Kind::Integer | Kind::Number, _) => 1,
         (Kind::Boolean, _) => 4,
@@ -66,7 +66,7 @@ pub(super) fn min_bytes(node: Node<'_>) -> u64 {
 }
 
 /// Returns a value's maximum length in bytes, items or entries.
-fn max_size(node: Node<'_>) -> u64 {
+fn max_size(node: SchemaNode<'_>) -> u64 {
     let (rules, available) = (node.schema.rules.as_deref(), MAX_REQUEST_BYTES - 2);
     let length = rules.and_then(|rules| rules.max_length);
     let max_per_request = |overhead: u64| {
@@ -112,159 +112,188 @@ impl<'a> Origin<'a> {
         }
     }
 
-    fn from_node(node: Option<Node<'a>>) -> Self {
+    fn from_node(node: Option<SchemaNode<'a>>) -> Self {
         node.map_or(Self::Unknown, Self::Schema)
     }
 }
 
-fn total_cost(parts: &[Bound<'_>]) -> u64 {
-    parts.iter().map(|part| part.cost).fold(0, u64::saturating_add)
+fn total_cost(child_estimates: &[Estimate<'_>]) -> u64 {
+    child_estimates
+        .iter()
+        .map(|child| child.cost)
+        .fold(0, u64::saturating_add)
 }
 
 struct Estimator<'a> {
-    this: Node<'a>,
-    types: &'a Types<'a>,
+    self_schema: SchemaNode<'a>,
+    types: &'a ExprTypes<'a>,
     /// The variables of macros.
-    names: Vec<(&'a str, Origin<'a>)>,
+    macro_variables: Vec<(&'a str, Origin<'a>)>,
 }
 
 impl<'a> Estimator<'a> {
-    fn estimate_expr(&mut self, expr: &'a Expr) -> Bound<'a> {
-        let (outer_scope_len, mut parts) = (self.names.len(), Vec::new());
-        for part in &expr.parts {
-            parts.push(self.estimate_expr(part));
-            if let (Form::Macro(_, variables), [range]) = (&expr.form, parts.as_slice()) {
-                self.declare(variables, range, &self.types[&part.at]);
+    fn estimate_expr(&mut self, expr: &'a Expr) -> Estimate<'a> {
+        let (outer_scope_len, mut child_estimates) = (self.macro_variables.len(), Vec::new());
+        for child in &expr.children {
+            child_estimates.push(self.estimate_expr(child));
+            if let (ExprKind::Macro(_, variables), [range]) = (&expr.kind, child_estimates.as_slice()) {
+                self.declare_macro_variables(variables, range, &self.types[&child.offset]);
             }
         }
-        self.names.truncate(outer_scope_len);
-        self.estimate_node(expr, &parts)
+        self.macro_variables.truncate(outer_scope_len);
+        self.estimate_node(expr, &child_estimates)
     }
 
-    fn child_origin(&self, bound: &Bound<'a>, step: impl FnOnce(Node<'a>) -> Origin<'a>) -> Origin<'a> {
-        match bound.origin {
+    fn child_origin(
+        &self,
+        estimate: &Estimate<'a>,
+        step: impl FnOnce(SchemaNode<'a>) -> Origin<'a>,
+    ) -> Origin<'a> {
+        match estimate.origin {
             Origin::Schema(node) => step(node),
-            Origin::Computed => Origin::Schema(self.this),
+            Origin::Computed => Origin::Schema(self.self_schema),
             Origin::Key | Origin::Unknown => Origin::Unknown,
         }
     }
 
-    fn element(&self, bound: &Bound<'a>) -> Origin<'a> {
-        self.child_origin(bound, |node| Origin::from_node(node.element()))
+    fn element_origin(&self, estimate: &Estimate<'a>) -> Origin<'a> {
+        self.child_origin(estimate, |node| Origin::from_node(node.element()))
     }
 
-    fn declare(&mut self, variables: &'a [String], range: &Bound<'a>, ty: &Type<'_>) {
+    fn declare_macro_variables(&mut self, variables: &'a [String], range: &Estimate<'a>, ty: &Type<'_>) {
         let first = match (ty.name(), variables) {
-            ("list", [_]) => self.element(range),
+            ("list", [_]) => self.element_origin(range),
             ("list", _) => self.child_origin(range, |_| Origin::Unknown),
             (super::types::OPTIONAL, _) => Origin::Computed,
             _ => self.child_origin(range, |_| Origin::Key),
         };
-        let origins = [first, self.element(range)];
-        self.names
+        let origins = [first, self.element_origin(range)];
+        self.macro_variables
             .extend(variables.iter().map(String::as_str).zip(origins));
     }
 
-    fn estimate_node(&self, expr: &Expr, parts: &[Bound<'a>]) -> Bound<'a> {
-        let from = |origin: Origin<'a>, own_cost: u64| Bound {
-            cost: total_cost(parts).saturating_add(own_cost),
-            size: origin.size(&self.types[&expr.at]),
-            element: None,
+    fn estimate_node(&self, expr: &Expr, child_estimates: &[Estimate<'a>]) -> Estimate<'a> {
+        let with_origin = |origin: Origin<'a>, own_cost: u64| Estimate {
+            cost: total_cost(child_estimates).saturating_add(own_cost),
+            size: origin.size(&self.types[&expr.offset]),
+            element_size: None,
             origin,
         };
-        let sized = |own_cost, size: usize| Bound {
+        let with_size = |own_cost, size: usize| Estimate {
             size: size as u64,
-            ..from(Origin::Computed, own_cost)
+            ..with_origin(Origin::Computed, own_cost)
         };
-        let collection = |own_cost, step: usize| Bound {
-            element: Some(
-                parts
+        let collection = |own_cost, step: usize| Estimate {
+            element_size: Some(
+                child_estimates
                     .iter()
                     .skip(step - 1)
                     .step_by(step)
-                    .map(|part| part.size)
+                    .map(|child| child.size)
                     .fold(0, u64::max),
             ),
-            ..sized(own_cost, parts.len() / step)
+            ..with_size(own_cost, child_estimates.len() / step)
         };
-        let operand_type_name = || self.types[&expr.parts[0].at].name();
-        match &expr.form {
-            Form::Literal(Literal::Text(text)) => sized(0, text.chars().count()),
-            Form::Literal(Literal::Bytes(bytes)) => sized(0, bytes.len()),
-            Form::Literal(_) | Form::Select(Access::Test, _) | Form::IfPresent => from(Origin::Computed, 0),
-            Form::Ident(name) => {
-                let variable = self.names.iter().rfind(|(declared, _)| declared == name);
-                from(
-                    variable.map_or(Origin::Schema(self.this), |(_, origin)| *origin),
+        let operand_type_name = || self.types[&expr.children[0].offset].name();
+        match &expr.kind {
+            ExprKind::Literal(Literal::Text(text)) => with_size(0, text.chars().count()),
+            ExprKind::Literal(Literal::Bytes(bytes)) => with_size(0, bytes.len()),
+            ExprKind::Literal(_) | ExprKind::Select(Access::PresenceTest, _) | ExprKind::OptionalElement => {
+                with_origin(Origin::Computed, 0)
+            }
+            ExprKind::Ident(name) => {
+                let variable = self
+                    .macro_variables
+                    .iter()
+                    .rfind(|(declared, _)| declared == name);
+                with_origin(
+                    variable.map_or(Origin::Schema(self.self_schema), |(_, origin)| *origin),
                     1,
                 )
             }
-            Form::Select(Access::Optional, _) => from(Origin::Computed, 1),
-            Form::Select(Access::Plain, field) => {
-                let origin = self.child_origin(&parts[0], |node| Origin::from_node(node.field(field)));
-                from(origin, matches!(operand_type_name(), "object" | "map").into())
+            ExprKind::Select(Access::Optional, _) => with_origin(Origin::Computed, 1),
+            ExprKind::Select(Access::Plain, field) => {
+                let origin =
+                    self.child_origin(&child_estimates[0], |node| Origin::from_node(node.field(field)));
+                with_origin(origin, matches!(operand_type_name(), "object" | "map").into())
             }
-            Form::List => collection(costs::LIST, 1),
-            Form::Map => collection(costs::MAP, 2),
-            Form::Macro(which, _) => {
-                self.comprehension(*which, parts, from(Origin::Computed, 0), &self.types[&expr.at])
-            }
-            Form::Call(_, name) if name == "_[_]" && operand_type_name() != super::types::OPTIONAL => {
-                let element_bound = from(self.element(&parts[0]), 1);
-                Bound {
-                    size: parts[0].element.unwrap_or(element_bound.size),
-                    ..element_bound
+            ExprKind::List => collection(costs::LIST_CREATION, 1),
+            ExprKind::Map => collection(costs::MAP_CREATION, 2),
+            ExprKind::Macro(macro_kind, _) => self.estimate_comprehension(
+                *macro_kind,
+                child_estimates,
+                with_origin(Origin::Computed, 0),
+                &self.types[&expr.offset],
+            ),
+            ExprKind::Call(_, name) if name == "_[_]" && operand_type_name() != super::types::OPTIONAL => {
+                let element_estimate = with_origin(self.element_origin(&child_estimates[0]), 1);
+                Estimate {
+                    size: child_estimates[0].element_size.unwrap_or(element_estimate.size),
+                    ..element_estimate
                 }
             }
             // Only the method form of `matches` has a size-dependent cost.
-            Form::Call(Style::Function, name) if name == "matches" => from(Origin::Computed, 1),
-            Form::Call(_, name) => self.estimate_call(name, expr, parts, from(Origin::Computed, 0)),
+            ExprKind::Call(CallStyle::Function, name) if name == "matches" => {
+                with_origin(Origin::Computed, 1)
+            }
+            ExprKind::Call(_, name) => {
+                self.estimate_call(name, expr, child_estimates, with_origin(Origin::Computed, 0))
+            }
         }
     }
 
-    fn comprehension(
+    fn estimate_comprehension(
         &self,
-        which: Macro,
-        parts: &[Bound<'a>],
-        result: Bound<'a>,
+        macro_kind: Macro,
+        child_estimates: &[Estimate<'a>],
+        result: Estimate<'a>,
         ty: &Type<'_>,
-    ) -> Bound<'a> {
-        let (range, own_cost) = (&parts[0], costs::for_macro(which));
-        let iteration = total_cost(&parts[1..]).saturating_add(own_cost.per_element + own_cost.per_result);
+    ) -> Estimate<'a> {
+        let (range, own_cost) = (&child_estimates[0], costs::macro_cost(macro_kind));
+        let iteration =
+            total_cost(&child_estimates[1..]).saturating_add(own_cost.per_element + own_cost.per_result);
         let iterations = iteration.saturating_mul(range.size);
-        let item = || ty.parts().1.first().map(|item| self.element(range).size(item));
-        let (iterations, size, element) = match which {
+        let item = || {
+            ty.parameters()
+                .first()
+                .map(|item| self.element_origin(range).size(item))
+        };
+        let (iterations, size, element_size) = match macro_kind {
             Macro::All | Macro::Exists | Macro::ExistsOne => (iterations, 1, None),
             Macro::Filter | Macro::SortBy => (iterations, range.size, item()),
-            Macro::Map => (iterations, range.size, parts.last().map(|body| body.size)),
+            Macro::Map => (
+                iterations,
+                range.size,
+                child_estimates.last().map(|body| body.size),
+            ),
             Macro::TransformMap | Macro::TransformMapEntry => (iterations, range.size, None),
             // The optional value is charged twice, once for the presence test.
             Macro::OptMap | Macro::OptFlatMap => (iteration.saturating_add(range.cost), result.size, None),
         };
-        Bound {
+        Estimate {
             cost: iterations
                 .saturating_add(range.cost)
                 .saturating_add(own_cost.once),
             size,
-            element,
+            element_size,
             ..result
         }
     }
 
-    fn operand(&self, expr: &Expr, bound: &Bound<'a>) -> Operand {
-        let (kind, parameters) = self.types[&expr.at].parts();
+    fn operand(&self, expr: &Expr, estimate: &Estimate<'a>) -> Operand {
+        let (type_name, parameters) = self.types[&expr.offset].name_and_parameters();
         let text = parameters
             .first()
             .filter(|item| matches!(item.name(), "string" | "bytes"));
-        let origin = if let Origin::Computed = bound.origin {
+        let origin = if let Origin::Computed = estimate.origin {
             Origin::Unknown
         } else {
-            self.element(bound)
+            self.element_origin(estimate)
         };
         Operand {
-            kind,
-            size: bound.size,
-            item: text.map_or(0, |item| origin.size(item)),
+            type_name,
+            size: estimate.size,
+            item_size: text.map_or(0, |item| origin.size(item)),
         }
     }
 
@@ -272,22 +301,22 @@ impl<'a> Estimator<'a> {
         &self,
         name: &str,
         expr: &Expr,
-        parts: &[Bound<'a>],
-        mut result: Bound<'a>,
-    ) -> Bound<'a> {
+        child_estimates: &[Estimate<'a>],
+        mut result: Estimate<'a>,
+    ) -> Estimate<'a> {
         let operands = Vec::from_iter(
-            expr.parts
+            expr.children
                 .iter()
-                .zip(parts)
-                .map(|(part, bound)| self.operand(part, bound)),
+                .zip(child_estimates)
+                .map(|(child, estimate)| self.operand(child, estimate)),
         );
         result.cost = result.cost.saturating_add(costs::call_cost(name, &operands));
-        result.size = result_size(name, &operands, &expr.parts).unwrap_or(result.size);
-        if let ("_?_:_", [test, then, otherwise]) = (name, parts) {
+        result.size = result_size(name, &operands, &expr.children).unwrap_or(result.size);
+        if let ("_?_:_", [test, then, otherwise]) = (name, child_estimates) {
             result.cost = test.cost.saturating_add(then.cost.max(otherwise.cost));
         }
-        if let ("_?_:_" | "_+_", [.., a, b]) | ("dyn", [a @ b]) = (name, parts) {
-            result.element = a.element.zip(b.element).map(|(a, b)| a.max(b));
+        if let ("_?_:_" | "_+_", [.., a, b]) | ("dyn", [a @ b]) = (name, child_estimates) {
+            result.element_size = a.element_size.zip(b.element_size).map(|(a, b)| a.max(b));
         }
         result
     }
@@ -295,11 +324,11 @@ impl<'a> Estimator<'a> {
 
 /// Returns the maximum size of a function's result, if its operands determine it.
 fn result_size(name: &str, operands: &[Operand], arguments: &[Expr]) -> Option<u64> {
-    let has_length = |it: Operand| it.is_text() || it.kind == "list";
+    let has_length = |it: Operand| it.is_text() || it.type_name == "list";
     Some(match (name, operands) {
         ("_?_:_", &[_, a, b]) => a.size.max(b.size),
         ("_+_", &[a, b]) if has_length(a) && has_length(b) => a.size.saturating_add(b.size),
-        ("string", &[a]) if matches!(a.kind, "bytes" | "dyn") => a.size,
+        ("string", &[a]) if matches!(a.type_name, "bytes" | "dyn") => a.size,
         ("bytes", &[a]) => a.size.saturating_mul(4),
         ("strings.quote", &[a]) => a.size.saturating_add(1).saturating_mul(2),
         (

@@ -26,14 +26,14 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<(usize, Token<'_>)>, Issue> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
-        let at = text.len() - rest.len();
+        let offset = text.len() - rest.len();
         if rest.starts_with("//") {
             rest = rest.split_once('\n').map_or("", |(_, rest)| rest.trim_start());
             continue;
         }
-        let unknown = || Issue::syntax(at, format_args!("token recognition error at: '{rest:.2}'"));
+        let unknown = || Issue::syntax(offset, format_args!("token recognition error at: '{rest:.2}'"));
         let (token, after) = lex_token(rest).ok_or_else(unknown)?;
-        tokens.push((at, token));
+        tokens.push((offset, token));
         rest = after.trim_start();
     }
     tokens.push((text.len(), Token::End));

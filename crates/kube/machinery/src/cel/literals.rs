@@ -3,43 +3,48 @@
 
 use std::collections::BTreeSet;
 
-use super::ast::{Expr, Form, Issue};
-use super::check::{Types, type_mismatch};
+use super::ast::{Expr, ExprKind, Issue};
+use super::check::{ExprTypes, type_mismatch};
 use super::functions::{self, printing};
-use super::meter::{Budget, Meter, Patterns};
+use super::meter::{Budget, LiteralPatterns, Meter};
 use super::value::Val;
 use crate::schema::Pattern;
 
-pub(super) fn check_literals(root: &Expr, types: &Types<'_>) -> Vec<Issue> {
+pub(super) fn check_literals(root: &Expr, types: &ExprTypes<'_>) -> Vec<Issue> {
     let (mut issues, mut format_arguments) = (Vec::new(), BTreeSet::new());
-    let mixed_type_issue = |parts: &[Expr], step: usize| {
-        let first = &types[&parts.first()?.at];
-        let other = parts
+    let mixed_type_issue = |children: &[Expr], step: usize| {
+        let first = &types[&children.first()?.offset];
+        let other = children
             .iter()
             .step_by(step)
-            .find(|part| !types[&part.at].is_homogeneous_with(first))?;
-        Some(type_mismatch(other.at, first, &types[&other.at]))
+            .find(|child| !types[&child.offset].is_homogeneous_with(first))?;
+        Some(type_mismatch(other.offset, first, &types[&other.offset]))
     };
     for node in root.nodes() {
-        match (&node.form, node.parts.as_slice()) {
-            (Form::List | Form::Map, _) if format_arguments.contains(&node.at) => {}
-            (Form::List, items) => issues.extend(mixed_type_issue(items, 1)),
-            (Form::Map, [_, values @ ..]) => issues.extend(
-                mixed_type_issue(&node.parts, 2)
+        match (&node.kind, node.children.as_slice()) {
+            (ExprKind::List | ExprKind::Map, _) if format_arguments.contains(&node.offset) => {}
+            (ExprKind::List, items) => issues.extend(mixed_type_issue(items, 1)),
+            (ExprKind::Map, [_, values @ ..]) => issues.extend(
+                mixed_type_issue(&node.children, 2)
                     .into_iter()
                     .chain(mixed_type_issue(values, 2)),
             ),
-            (Form::Call(_, name), [template, arguments]) if name == "format" => {
-                format_arguments.extend(arguments.nodes().map(|node| node.at));
-                if let (Some(template), Form::List) = (template.text(), &arguments.form) {
-                    issues.extend(check_format_string(node.at, template, &arguments.parts, types));
+            (ExprKind::Call(_, name), [template, arguments]) if name == "format" => {
+                format_arguments.extend(arguments.nodes().map(|node| node.offset));
+                if let (Some(template), ExprKind::List) = (template.text(), &arguments.kind) {
+                    issues.extend(check_format_string(
+                        node.offset,
+                        template,
+                        &arguments.children,
+                        types,
+                    ));
                 }
             }
-            (Form::Call(_, name), [.., last])
+            (ExprKind::Call(_, name), [.., last])
                 if matches!(name.as_str(), "duration" | "timestamp" | "matches") =>
             {
                 issues.extend(
-                    constant_error(node).map(|_| Issue::new(last.at, format!("invalid {name} argument"))),
+                    constant_error(node).map(|_| Issue::new(last.offset, format!("invalid {name} argument"))),
                 );
             }
             _ => {}
@@ -50,41 +55,52 @@ pub(super) fn check_literals(root: &Expr, types: &Types<'_>) -> Vec<Issue> {
 
 /// Returns the error of a node that always fails: an invalid literal conversion, or an invalid regular expression.
 pub(super) fn constant_error(node: &Expr) -> Option<String> {
-    let Form::Call(_, name) = &node.form else {
+    let ExprKind::Call(_, name) = &node.kind else {
         return None;
     };
-    match (name.as_str(), node.parts.as_slice()) {
+    match (name.as_str(), node.children.as_slice()) {
         ("matches" | "find" | "findAll", [_, pattern, ..]) => Pattern::syntax_error(pattern.text()?),
         ("bool" | "int" | "uint" | "double" | "string" | "duration" | "timestamp", [only]) => {
             let (value, mut budget) = (Val::literal(only.literal()?), Budget::default());
-            let result = functions::call(name, &[value], &mut Meter::new(&mut budget, &Patterns::new()));
+            let result = functions::call(
+                name,
+                &[value],
+                &mut Meter::new(&mut budget, &LiteralPatterns::new()),
+            );
             result.err().map(|error| error.to_string())
         }
         _ => None,
     }
 }
 
-fn check_format_string(at: usize, template: &str, arguments: &[Expr], types: &Types<'_>) -> Option<Issue> {
-    let mut used = 0;
-    for piece in printing::pieces(template) {
+fn check_format_string(
+    offset: usize,
+    template: &str,
+    arguments: &[Expr],
+    types: &ExprTypes<'_>,
+) -> Option<Issue> {
+    let mut clause_count = 0;
+    for piece in printing::split_format_string(template) {
         let clause = match piece {
             Ok((_, Some(clause))) => clause,
             Ok((_, None)) => continue,
-            Err(why) => return Some(Issue::new(at, why)),
+            Err(why) => return Some(Issue::new(offset, why)),
         };
-        let Some(argument) = arguments.get(used) else {
-            return Some(Issue::new(at, format!("index {used} out of range")));
+        let Some(argument) = arguments.get(clause_count) else {
+            return Some(Issue::new(offset, format!("index {clause_count} out of range")));
         };
-        if let Err(why) = clause.check_type(types[&argument.at].name()) {
-            return Some(Issue::new(argument.at, why));
+        if let Err(why) = clause.check_type(types[&argument.offset].name()) {
+            return Some(Issue::new(argument.offset, why));
         }
-        used += 1;
+        clause_count += 1;
     }
     let argument_count = arguments.len();
-    (used < argument_count).then(|| {
+    (clause_count < argument_count).then(|| {
         Issue::new(
-            at,
-            format!("too many arguments supplied to string.format (expected {used}, got {argument_count})"),
+            offset,
+            format!(
+                "too many arguments supplied to string.format (expected {clause_count}, got {argument_count})"
+            ),
         )
     })
 }

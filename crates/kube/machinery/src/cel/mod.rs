@@ -26,11 +26,11 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::schema::Schema;
-use ast::{Expr, Form};
+use ast::{Expr, ExprKind};
 pub use environment::{Authorize, Declared, Environment};
 pub use meter::Budget;
-use meter::Patterns;
-use types::{Node, Type};
+use meter::LiteralPatterns;
+use types::{SchemaNode, Type};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CelError {
@@ -56,7 +56,7 @@ pub enum CelError {
 
 impl CelError {
     /// Returns whether the error aborts the evaluation, so that short-circuiting cannot suppress it.
-    fn is_final(&self) -> bool {
+    fn aborts_evaluation(&self) -> bool {
         matches!(self, Self::TooExpensive | Self::OutOfBudget | Self::Pending)
     }
 }
@@ -66,7 +66,7 @@ pub struct Program {
     source: String,
     root: Expr,
     /// The cache of the expression's literal patterns.
-    patterns: Arc<Patterns>,
+    patterns: Arc<LiteralPatterns>,
 }
 
 /// The value of a variable.
@@ -90,11 +90,11 @@ pub struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    fn node(&self) -> Node<'a> {
-        Node {
+    fn node(&self) -> SchemaNode<'a> {
+        SchemaNode {
             schema: self.schema,
             is_resource: self.is_root || self.schema.embedded_resource,
-            is_closed: true,
+            hides_undeclared_fields: true,
         }
     }
 
@@ -120,11 +120,11 @@ impl Program {
     /// [`CelError::Syntax`]
     pub fn parse(text: &str) -> Result<Self, CelError> {
         let root = parse::parse_program(text).map_err(|issue| CelError::Syntax(issue.render(text)))?;
-        let is_regex_call = |node: &&Expr| matches!(&node.form, Form::Call(_, name) if matches!(&**name, "matches" | "find" | "findAll"));
+        let is_regex_call = |node: &&Expr| matches!(&node.kind, ExprKind::Call(_, name) if matches!(&**name, "matches" | "find" | "findAll"));
         let literal_patterns = root
             .nodes()
             .filter(is_regex_call)
-            .filter_map(|call| call.parts.get(1)?.text());
+            .filter_map(|call| call.children.get(1)?.text());
         let patterns = Arc::new(
             literal_patterns
                 .map(|text| (text.to_owned(), Default::default()))
@@ -150,7 +150,7 @@ impl Program {
             .map(|name| (*name, Type::optional(variable_type.clone())));
         let types = check::check_types(self, required.chain(optional).collect())?;
         Ok(Compiled {
-            result_type: types[&self.root.at].name(),
+            result_type: types[&self.root.offset].name(),
             cost: estimate::cost(&self.root, scope.node(), &types),
         })
     }
@@ -165,19 +165,19 @@ impl Program {
     /// # Errors
     /// The compiler's error messages.
     pub fn result_type_in(&self, variables: &[(&str, Declared<'_>)]) -> Result<String, String> {
-        let names = variables.iter().map(|(name, declared)| match *declared {
+        let declarations = variables.iter().map(|(name, declared)| match *declared {
             Declared::Dyn => (*name, Type::Dyn),
             Declared::Shaped(schema) => {
-                let node = Node {
+                let node = SchemaNode {
                     schema,
                     is_resource: false,
-                    is_closed: false,
+                    hides_undeclared_fields: false,
                 };
                 (*name, node.cel_type().unwrap_or(Type::Dyn))
             }
-            Declared::Authorizer => (*name, Type::plain(check::AUTHORIZER)),
+            Declared::Authorizer => (*name, Type::simple(check::AUTHORIZER)),
         });
-        Ok(check::check_types(self, names.collect())?[&self.root.at].to_string())
+        Ok(check::check_types(self, declarations.collect())?[&self.root.offset].to_string())
     }
 
     /// Evaluates the expression with variables of the given schema, and charges the cost to the budget.
@@ -194,9 +194,9 @@ impl Program {
     }
 
     /// Returns whether the expression references a variable.
-    pub fn mentions(&self, variable: &str) -> bool {
+    pub fn references_variable(&self, variable: &str) -> bool {
         self.root
             .nodes()
-            .any(|node| matches!(&node.form, Form::Ident(name) if name == variable))
+            .any(|node| matches!(&node.kind, ExprKind::Ident(name) if name == variable))
     }
 }

@@ -1,6 +1,6 @@
 //! The CEL parser.
 
-use super::ast::{Access, Expr, Form, Issue, Literal, Macro, Style};
+use super::ast::{Access, CallStyle, Expr, ExprKind, Issue, Literal, Macro};
 use super::lex::{Token, tokenize};
 use super::signatures;
 use super::value::find_type_name;
@@ -35,7 +35,7 @@ pub(super) fn parse_program(text: &str) -> Result<Expr, Issue> {
     };
     let tree = parser.parse_expr()?;
     if parser.peek() != &Token::End {
-        return Err(parser.expected("an operator"));
+        return Err(parser.expected_error("an operator"));
     }
     Ok(tree.expr)
 }
@@ -50,30 +50,38 @@ struct Tree {
 
 type Parsed = Result<Tree, Issue>;
 
-fn build_tree(at: usize, form: Form, parts: Vec<Tree>) -> Parsed {
-    let depth = 1 + parts.iter().map(|part| part.depth).max().unwrap_or(0);
-    let value_depth = if let (Form::Macro(..), [range, rest @ ..]) = (&form, parts.as_slice()) {
+fn build_tree(offset: usize, kind: ExprKind, children: Vec<Tree>) -> Parsed {
+    let depth = 1 + children.iter().map(|child| child.depth).max().unwrap_or(0);
+    let value_depth = if let (ExprKind::Macro(..), [range, rest @ ..]) = (&kind, children.as_slice()) {
         // A macro's body wraps the range's elements, so their depths add up although they are siblings in the tree.
-        range.value_depth.max(1) + rest.iter().map(|part| part.value_depth).max().unwrap_or(0)
+        range.value_depth.max(1) + rest.iter().map(|child| child.value_depth).max().unwrap_or(0)
     } else {
-        parts.iter().map(|part| part.value_depth + 1).max().unwrap_or(0)
+        children
+            .iter()
+            .map(|child| child.value_depth + 1)
+            .max()
+            .unwrap_or(0)
     };
     if depth.max(value_depth) > MAX_DEPTH {
         return Err(Issue::new(
-            at,
+            offset,
             format!("expression recursion limit exceeded: {MAX_DEPTH}"),
         ));
     }
-    let parts = parts.into_iter().map(|part| part.expr).collect();
+    let children = children.into_iter().map(|child| child.expr).collect();
     Ok(Tree {
-        expr: Expr { at, form, parts },
+        expr: Expr {
+            offset,
+            kind,
+            children,
+        },
         depth,
         value_depth,
     })
 }
 
-fn build_operator(at: usize, name: impl Into<String>, operands: Vec<Tree>) -> Parsed {
-    build_tree(at, Form::Call(Style::Function, name.into()), operands)
+fn build_operator(offset: usize, name: impl Into<String>, operands: Vec<Tree>) -> Parsed {
+    build_tree(offset, ExprKind::Call(CallStyle::Function, name.into()), operands)
 }
 
 /// Builds a balanced tree from the operands of an associative operator.
@@ -102,25 +110,25 @@ impl<'a> Parser<'a> {
         self.tokens[self.next].0
     }
 
-    fn expected(&self, what: &str) -> Issue {
+    fn expected_error(&self, what: &str) -> Issue {
         Issue::syntax(self.position(), format_args!("expected {what}"))
     }
 
     /// Consumes a punctuation token if it is next, and returns its offset.
     fn take_punct(&mut self, punct: &'static str) -> Option<usize> {
-        let at = (self.peek() == &Token::Punct(punct)).then(|| self.position())?;
+        let offset = (self.peek() == &Token::Punct(punct)).then(|| self.position())?;
         self.next += 1;
-        Some(at)
+        Some(offset)
     }
 
     fn expect(&mut self, punct: &'static str) -> Result<usize, Issue> {
         self.take_punct(punct)
-            .ok_or_else(|| self.expected(&format!("'{punct}'")))
+            .ok_or_else(|| self.expected_error(&format!("'{punct}'")))
     }
 
     fn expect_identifier(&mut self, what: &str) -> Result<&'a str, Issue> {
         let Token::Ident(word) = *self.peek() else {
-            return Err(self.expected(what));
+            return Err(self.expected_error(what));
         };
         self.next += 1;
         Ok(word)
@@ -137,14 +145,14 @@ impl<'a> Parser<'a> {
         // Chained conditionals do not count as nesting.
         let mut branches = Vec::new();
         let mut last = self.parse_logical("||")?;
-        while let Some(at) = self.take_punct("?") {
-            branches.push((at, last, self.parse_logical("||")?));
+        while let Some(offset) = self.take_punct("?") {
+            branches.push((offset, last, self.parse_logical("||")?));
             self.expect(":")?;
             last = self.parse_logical("||")?;
         }
         self.nesting -= 1;
         let conditional =
-            |otherwise, (at, test, then)| build_operator(at, "_?_:_", vec![test, then, otherwise]);
+            |otherwise, (offset, test, then)| build_operator(offset, "_?_:_", vec![test, then, otherwise]);
         branches.into_iter().try_rfold(last, conditional)
     }
 
@@ -157,18 +165,18 @@ impl<'a> Parser<'a> {
                 self.parse_binary(&PRECEDENCE_LEVELS)
             }?);
             match self.take_punct(operator) {
-                Some(at) => positions.push(at),
+                Some(offset) => positions.push(offset),
                 None => return build_balanced(operator, &positions, operands),
             }
         }
     }
 
     fn parse_binary(&mut self, levels: &[&[&'static str]]) -> Parsed {
-        let Some((operators, tighter)) = levels.split_first() else {
+        let Some((operators, higher_precedence_levels)) = levels.split_first() else {
             return self.parse_unary();
         };
-        let mut left = self.parse_binary(tighter)?;
-        while let Some((at, operator)) = operators
+        let mut left = self.parse_binary(higher_precedence_levels)?;
+        while let Some((offset, operator)) = operators
             .iter()
             .find_map(|operator| Some((self.take_punct(operator)?, *operator)))
         {
@@ -177,44 +185,48 @@ impl<'a> Parser<'a> {
             } else {
                 format!("_{operator}_")
             };
-            left = build_operator(at, name, vec![left, self.parse_binary(tighter)?])?;
+            left = build_operator(
+                offset,
+                name,
+                vec![left, self.parse_binary(higher_precedence_levels)?],
+            )?;
         }
         Ok(left)
     }
 
     /// Parses unary operators. Pairs cancel out, and a minus before a number is part of the literal.
     fn parse_unary(&mut self) -> Parsed {
-        let at = self.position();
+        let offset = self.position();
         let operator = if self.peek() == &Token::Punct("!") {
             "!"
         } else {
             "-"
         };
-        let is_odd = std::iter::from_fn(|| self.take_punct(operator)).count() % 2 == 1;
+        let has_odd_operator_count = std::iter::from_fn(|| self.take_punct(operator)).count() % 2 == 1;
         let is_number = matches!(
             self.peek(),
             Token::Integer(_) | Token::Literal(Literal::Double(_))
         );
-        let is_negative = is_odd && operator == "-" && is_number;
+        let is_negative = has_odd_operator_count && operator == "-" && is_number;
         let mut operand = if is_number {
-            self.parse_number(at, if is_negative { -1 } else { 1 })
+            self.parse_number(offset, if is_negative { -1 } else { 1 })
         } else {
             self.parse_primary()
         }?;
         while matches!(self.peek(), Token::Punct("." | "[")) {
             operand = match self.take_punct("[") {
-                Some(at) => self.parse_index(at, operand),
+                Some(offset) => self.parse_index(offset, operand),
                 None => self.parse_member(operand),
             }?;
         }
-        if is_odd && !is_negative {
-            build_operator(at, format!("{operator}_"), vec![operand])
+        if has_odd_operator_count && !is_negative {
+            build_operator(offset, format!("{operator}_"), vec![operand])
         } else {
             Ok(operand)
         }
     }
 
-    fn parse_number(&mut self, at: usize, sign: i8) -> Parsed {
+    fn parse_number(&mut self, offset: usize, sign: i8) -> Parsed {
         let literal = match *self.peek() {
             Token::Integer(magnitude) => i64::try_from(i128::from(magnitude) * i128::from(sign))
                 .ok()
@@ -222,35 +234,36 @@ impl<'a> Parser<'a> {
             Token::Literal(Literal::Double(float)) => Some(Literal::Double(float * f64::from(sign))),
             Token::Literal(_) | Token::Ident(_) | Token::Punct(_) | Token::End => None,
         };
-        let literal = literal.ok_or_else(|| Issue::new(at, "invalid int literal"))?;
+        let literal = literal.ok_or_else(|| Issue::new(offset, "invalid int literal"))?;
         self.next += 1;
-        build_tree(at, Form::Literal(literal), Vec::new())
+        build_tree(offset, ExprKind::Literal(literal), Vec::new())
     }
 
-    fn parse_index(&mut self, at: usize, target: Tree) -> Parsed {
+    fn parse_index(&mut self, offset: usize, target: Tree) -> Parsed {
         let name = self.take_punct("?").map_or("_[_]", |_| "_[?_]");
         let index = self.parse_expr()?;
         self.expect("]")?;
-        build_operator(at, name, vec![target, index])
+        build_operator(offset, name, vec![target, index])
     }
 
     fn parse_member(&mut self, target: Tree) -> Parsed {
-        let at = self.expect(".")?;
+        let offset = self.expect(".")?;
         let access = self.take_punct("?").map_or(Access::Plain, |_| Access::Optional);
         let name = self.expect_identifier("a name")?;
         if access == Access::Plain
-            && let Some(at) = self.take_punct("(")
+            && let Some(offset) = self.take_punct("(")
         {
-            return build_method(at, target, name, self.parse_arguments()?);
+            return build_method(offset, target, name, self.parse_arguments()?);
         }
-        build_select(at, target, access, name)
+        build_select(offset, target, access, name)
     }
 
     fn parse_arguments(&mut self) -> Result<Vec<Tree>, Issue> {
         let mut arguments = Vec::new();
         while self.take_punct(")").is_none() {
             if !arguments.is_empty() {
-                self.take_punct(",").ok_or_else(|| self.expected("',' or ')'"))?;
+                self.take_punct(",")
+                    .ok_or_else(|| self.expected_error("',' or ')'"))?;
             }
             arguments.push(self.parse_expr()?);
         }
@@ -259,7 +272,7 @@ impl<'a> Parser<'a> {
 
     fn parse_primary(&mut self) -> Parsed {
         if let Token::Literal(literal) = self.peek() {
-            return build_tree(self.position(), Form::Literal(literal.clone()), Vec::new())
+            return build_tree(self.position(), ExprKind::Literal(literal.clone()), Vec::new())
                 .inspect(|_| self.next += 1);
         }
         if self.take_punct("(").is_some() {
@@ -267,38 +280,38 @@ impl<'a> Parser<'a> {
                 .parse_expr()
                 .and_then(|inner| self.expect(")").map(|_| inner));
         }
-        if let Some(at) = self.take_punct("[") {
-            return self.parse_collection(at, Form::List, "]");
+        if let Some(offset) = self.take_punct("[") {
+            return self.parse_collection(offset, ExprKind::List, "]");
         }
-        if let Some(at) = self.take_punct("{") {
-            return self.parse_collection(at, Form::Map, "}");
+        if let Some(offset) = self.take_punct("{") {
+            return self.parse_collection(offset, ExprKind::Map, "}");
         }
         self.parse_identifier()
     }
 
     fn parse_identifier(&mut self) -> Parsed {
         self.take_punct(".");
-        let (at, name) = (self.position(), self.expect_identifier("a value")?);
+        let (offset, name) = (self.position(), self.expect_identifier("a value")?);
         if is_reserved(name) {
-            return Err(Issue::new(at, format!("reserved identifier: {name}")));
+            return Err(Issue::new(offset, format!("reserved identifier: {name}")));
         }
         match self.take_punct("(") {
-            Some(at) => build_function(at, name, self.parse_arguments()?),
-            None => build_tree(at, Form::Ident(name.to_owned()), Vec::new()),
+            Some(offset) => build_function(offset, name, self.parse_arguments()?),
+            None => build_tree(offset, ExprKind::Ident(name.to_owned()), Vec::new()),
         }
     }
 
-    fn parse_collection(&mut self, at: usize, form: Form, close: &'static str) -> Parsed {
-        let mut parts = Vec::new();
+    fn parse_collection(&mut self, offset: usize, kind: ExprKind, close: &'static str) -> Parsed {
+        let mut children = Vec::new();
         while self.take_punct(close).is_none() {
             let optional = self.take_punct("?");
-            if form == Form::Map {
-                parts.push(self.parse_expr()?);
+            if kind == ExprKind::Map {
+                children.push(self.parse_expr()?);
                 self.expect(":")?;
             }
             let value = self.parse_expr()?;
-            parts.push(match optional {
-                Some(at) => build_tree(at, Form::IfPresent, vec![value])?,
+            children.push(match optional {
+                Some(offset) => build_tree(offset, ExprKind::OptionalElement, vec![value])?,
                 None => value,
             });
             if self.take_punct(",").is_none() {
@@ -306,17 +319,17 @@ impl<'a> Parser<'a> {
                 break;
             }
         }
-        build_tree(at, form, parts)
+        build_tree(offset, kind, children)
     }
 }
 
 /// `a.b`: a field, or a type whose name has dots.
-fn build_select(at: usize, target: Tree, access: Access, name: &str) -> Parsed {
+fn build_select(offset: usize, target: Tree, access: Access, name: &str) -> Parsed {
     fn qualified_name(expr: &Expr) -> Option<String> {
-        if let Form::Select(Access::Plain, field) = &expr.form {
-            return Some(format!("{}.{field}", qualified_name(&expr.parts[0])?));
+        if let ExprKind::Select(Access::Plain, field) = &expr.kind {
+            return Some(format!("{}.{field}", qualified_name(&expr.children[0])?));
         }
-        let Form::Ident(name) = &expr.form else {
+        let ExprKind::Ident(name) = &expr.kind else {
             return None;
         };
         Some(name.clone())
@@ -325,38 +338,38 @@ fn build_select(at: usize, target: Tree, access: Access, name: &str) -> Parsed {
         && let Some(type_name) =
             qualified_name(&target.expr).and_then(|target| find_type_name(&format!("{target}.{name}")))
     {
-        return build_tree(at, Form::Ident(type_name.to_owned()), Vec::new());
+        return build_tree(offset, ExprKind::Ident(type_name.to_owned()), Vec::new());
     }
-    build_tree(at, Form::Select(access, unescape(name)), vec![target])
+    build_tree(offset, ExprKind::Select(access, unescape(name)), vec![target])
 }
 
-fn build_function(at: usize, name: &str, mut arguments: Vec<Tree>) -> Parsed {
+fn build_function(offset: usize, name: &str, mut arguments: Vec<Tree>) -> Parsed {
     if name != "has" || arguments.len() != 1 {
-        return build_operator(at, name, arguments);
+        return build_operator(offset, name, arguments);
     }
     let mut test = arguments.remove(0);
-    let Form::Select(access @ Access::Plain, _) = &mut test.expr.form else {
-        return Err(Issue::new(test.expr.at, "invalid argument to has() macro"));
+    let ExprKind::Select(access @ Access::Plain, _) = &mut test.expr.kind else {
+        return Err(Issue::new(test.expr.offset, "invalid argument to has() macro"));
     };
-    (*access, test.expr.at) = (Access::Test, at);
+    (*access, test.expr.offset) = (Access::PresenceTest, offset);
     Ok(test)
 }
 
 /// `a.f(…)`: a method, a macro, or a function whose name has a dot.
-fn build_method(at: usize, receiver: Tree, name: &str, mut arguments: Vec<Tree>) -> Parsed {
-    if let Form::Ident(namespace) = &receiver.expr.form
+fn build_method(offset: usize, receiver: Tree, name: &str, mut arguments: Vec<Tree>) -> Parsed {
+    if let ExprKind::Ident(namespace) = &receiver.expr.kind
         && signatures::overloads(&format!("{namespace}.{name}"))
             .next()
             .is_some()
     {
-        return build_operator(at, format!("{namespace}.{name}"), arguments);
+        return build_operator(offset, format!("{namespace}.{name}"), arguments);
     }
-    let form = match macro_of(name, arguments.len()) {
-        Some((which, count)) => Form::Macro(which, macro_variables(arguments.drain(..count))?),
-        None => Form::Call(Style::Method, name.to_owned()),
+    let kind = match macro_of(name, arguments.len()) {
+        Some((macro_kind, count)) => ExprKind::Macro(macro_kind, macro_variables(arguments.drain(..count))?),
+        None => ExprKind::Call(CallStyle::Method, name.to_owned()),
     };
     arguments.insert(0, receiver);
-    build_tree(at, form, arguments)
+    build_tree(offset, kind, arguments)
 }
 
 /// Looks up a macro by name and argument count. Also returns its number of variables.
@@ -380,11 +393,14 @@ fn macro_of(name: &str, arguments: usize) -> Option<(Macro, usize)> {
 fn macro_variables(arguments: impl Iterator<Item = Tree>) -> Result<Vec<String>, Issue> {
     let mut names = Vec::new();
     for Tree { expr, .. } in arguments {
-        let Form::Ident(name) = expr.form else {
-            return Err(Issue::new(expr.at, "argument must be a simple name"));
+        let ExprKind::Ident(name) = expr.kind else {
+            return Err(Issue::new(expr.offset, "argument must be a simple name"));
         };
         if names.contains(&name) {
-            return Err(Issue::new(expr.at, format!("duplicate variable name: {name}")));
+            return Err(Issue::new(
+                expr.offset,
+                format!("duplicate variable name: {name}"),
+            ));
         }
         names.push(name);
     }

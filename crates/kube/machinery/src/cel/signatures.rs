@@ -2,19 +2,21 @@
 
 use std::sync::LazyLock;
 
-use super::ast::Style;
+use super::ast::CallStyle;
 use super::types::{OPTIONAL, Type};
 
 /// One overload from the table. A method's receiver is its first parameter.
 pub(super) struct Signature {
     name: &'static str,
-    style: Style,
+    style: CallStyle,
     parameter_types: &'static str,
     result_type: &'static str,
     /// The type that is substituted for `T`.
     substitution: &'static str,
 }
 
+/// The parsed table, whose lines are `NAMES : TYPES -> TYPE [for TYPES]`. A name with a leading dot is a method. `A`
+/// and `B` are type parameters, and `T` stands for each of the types after `for`.
 static SIGNATURES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
     let mut all = Vec::new();
     let lines = include_str!("signatures.txt").lines();
@@ -25,7 +27,7 @@ static SIGNATURES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
         for name in names.split(' ') {
             let (style, name) = name
                 .strip_prefix('.')
-                .map_or((Style::Function, name), |name| (Style::Method, name));
+                .map_or((CallStyle::Function, name), |name| (CallStyle::Method, name));
             all.extend(substitution.split(' ').map(|substitution| Signature {
                 name,
                 style,
@@ -48,20 +50,20 @@ type Bindings<'a> = [Type<'a>; 2];
 
 impl Signature {
     /// Returns the result type if the overload matches these argument types.
-    pub(super) fn result<'a>(&self, style: Style, types: &[Type<'a>]) -> Option<Type<'a>> {
+    pub(super) fn result_type_for<'a>(&self, style: CallStyle, types: &[Type<'a>]) -> Option<Type<'a>> {
         let parameter_types = self.parameter_types.split_whitespace();
         if style != self.style || parameter_types.clone().count() != types.len() {
             return None;
         }
         let mut bindings = [Type::Unbound, Type::Unbound];
         for (type_name, argument_type) in parameter_types.zip(types) {
-            self.bind(type_name, argument_type, &mut bindings)?;
+            self.bind_type_parameters(type_name, argument_type, &mut bindings)?;
         }
-        Some(self.build(self.result_type, &bindings))
+        Some(self.build_type(self.result_type, &bindings))
     }
 
     /// Splits a type into its name and type parameters.
-    fn split(&self, type_name: &'static str) -> (&'static str, Vec<&'static str>) {
+    fn split_type_name(&self, type_name: &'static str) -> (&'static str, Vec<&'static str>) {
         let type_name = if type_name == "T" {
             self.substitution
         } else {
@@ -78,33 +80,35 @@ impl Signature {
         }
     }
 
-    fn bind<'a>(
+    fn bind_type_parameters<'a>(
         &self,
         type_name: &'static str,
         argument_type: &Type<'a>,
         bindings: &mut Bindings<'a>,
     ) -> Option<()> {
-        let (name, type_parameters) = self.split(type_name);
+        let (name, type_parameters) = self.split_type_name(type_name);
         if let "A" | "B" = name {
             let bound = &mut bindings[usize::from(name == "B")];
-            *bound = bound.join(argument_type)?;
+            *bound = bound.unify(argument_type)?;
             return Some(());
         }
-        self.build(type_name, &[Type::Unbound, Type::Unbound])
-            .join(argument_type)?;
-        let mut parameters = type_parameters.into_iter().zip(argument_type.parts().1);
-        parameters.try_for_each(|(type_name, argument_type)| self.bind(type_name, argument_type, bindings))
+        self.build_type(type_name, &[Type::Unbound, Type::Unbound])
+            .unify(argument_type)?;
+        let mut parameters = type_parameters.into_iter().zip(argument_type.parameters());
+        parameters.try_for_each(|(type_name, argument_type)| {
+            self.bind_type_parameters(type_name, argument_type, bindings)
+        })
     }
 
-    fn build<'a>(&self, type_name: &'static str, bindings: &Bindings<'a>) -> Type<'a> {
-        match self.split(type_name) {
+    fn build_type<'a>(&self, type_name: &'static str, bindings: &Bindings<'a>) -> Type<'a> {
+        match self.split_type_name(type_name) {
             (name @ ("A" | "B"), _) => bindings[usize::from(name == "B")].clone(),
             ("dyn", _) => Type::Dyn,
             (name, type_parameters) => Type::Named(
                 name,
                 type_parameters
                     .into_iter()
-                    .map(|type_name| self.build(type_name, bindings))
+                    .map(|type_name| self.build_type(type_name, bindings))
                     .collect(),
             ),
         }

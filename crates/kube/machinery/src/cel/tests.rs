@@ -131,7 +131,7 @@ fn supports_kubernetes_functions() {
     }
 }
 
-fn cron_schema() -> Schema {
+fn sample_schema() -> Schema {
     Schema::from_openapi(&json!({"type": "object", "properties": {
         "n": {"type": "integer"}, "f": {"type": "number"}, "name": {"type": "string"}, "b": {"type": "boolean"},
         "at": {"type": "string", "format": "date-time"}, "every": {"type": "string", "format": "duration"},
@@ -145,7 +145,7 @@ fn cron_schema() -> Schema {
 
 #[test]
 fn converts_formatted_strings() {
-    let schema = cron_schema();
+    let schema = sample_schema();
     let this = json!({"at": "2024-01-01T00:00:00Z", "every": "90s", "f": 1, "n": 2});
     for text in [
         "self.at < timestamp('2024-01-02T00:00:00Z') && self.at.getFullYear() == 2024",
@@ -186,7 +186,7 @@ fn deep_expressions(extra_levels: usize) -> Vec<String> {
 
 /// Runs every pass that recurses over an expression.
 fn run_all_passes(text: &str) {
-    let schema = cron_schema();
+    let schema = sample_schema();
     let scope = Scope {
         schema: &schema,
         is_root: true,
@@ -196,7 +196,7 @@ fn run_all_passes(text: &str) {
     let Ok(program) = Program::parse(text) else { return };
     let copy = program.clone();
     drop(program.compile(&scope));
-    assert!(!program.mentions("nobody"));
+    assert!(!program.references_variable("nobody"));
     drop(run(text));
     drop((format!("{program:?}"), program, copy));
 }
@@ -363,7 +363,7 @@ fn evaluations_share_one_budget() {
 
 #[test]
 fn checker_and_evaluator_agree_on_types() {
-    let schema = cron_schema();
+    let schema = sample_schema();
     let scope = Scope {
         schema: &schema,
         is_root: true,
@@ -451,16 +451,16 @@ fn caches_patterns_up_to_capacity() {
     static CAPACITY: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(40 << 10);
     let pattern = Arc::new(crate::schema::Pattern::new("a").unwrap());
     for _after_release in 0..2 {
-        let cached = [(); 3].map(|()| meter::CachedPattern::within(&CAPACITY, pattern.clone()));
+        let cached = [(); 3].map(|()| meter::CachedPattern::try_reserve(&CAPACITY, pattern.clone()));
         assert_eq!(cached.map(|cached| cached.is_some()), [true, true, false]);
     }
 }
 
 #[test]
 fn a_very_long_duration_stays_a_string() {
-    let (schema, long) = (cron_schema(), Value::from("1s".repeat(100)));
+    let (schema, long) = (sample_schema(), Value::from("1s".repeat(100)));
     assert_eq!(
-        value::Val::from_json(&long, schema.property("every")).kind(),
+        value::Val::from_json(&long, schema.property("every")).type_name(),
         "string"
     );
 }

@@ -71,7 +71,7 @@ impl Url {
             text: text.to_owned(),
             scheme: scheme.to_ascii_lowercase(),
             host: host.to_owned(),
-            path: escape(path),
+            path: percent_encode(path),
             query: query.to_owned(),
         };
         let port = url.port();
@@ -95,23 +95,26 @@ impl Url {
     }
 
     /// Returns the undecoded pairs of the query.
-    pub(super) fn pairs(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn query_pairs(&self) -> impl Iterator<Item = &str> {
         self.query.split('&').filter(|pair| !pair.is_empty())
     }
 
     /// The query's keys, each with its values.
     pub(super) fn query(&self) -> BTreeMap<String, Vec<String>> {
         let mut parameters: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for pair in self.pairs() {
+        for pair in self.query_pairs() {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            parameters.entry(unescape(key)).or_default().push(unescape(value));
+            parameters
+                .entry(percent_decode(key))
+                .or_default()
+                .push(percent_decode(value));
         }
         parameters
     }
 }
 
 /// Percent-encodes a path.
-fn escape(path: &str) -> String {
+fn percent_encode(path: &str) -> String {
     let mut out = String::new();
     for byte in path.bytes() {
         if byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte) {
@@ -123,7 +126,7 @@ fn escape(path: &str) -> String {
     out
 }
 
-fn unescape(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     let bytes = text.as_bytes();
     let mut at = 0;
@@ -213,7 +216,7 @@ impl Semver {
     }
 
     /// Compares by precedence: a pre-release sorts before its release, and numeric identifiers before others.
-    pub(super) fn order(&self, other: &Self) -> Ordering {
+    pub(super) fn compare_precedence(&self, other: &Self) -> Ordering {
         self.numbers.cmp(&other.numbers).then_with(|| {
             match (self.prerelease.is_empty(), other.prerelease.is_empty()) {
                 (true, true) => Ordering::Equal,
@@ -258,7 +261,7 @@ pub(super) fn clear_host_bits(address: IpAddr, bits: u8) -> IpAddr {
 }
 
 /// Returns whether a CIDR contains an address.
-pub(super) fn contains((net, bits): (IpAddr, u8), address: IpAddr) -> bool {
+pub(super) fn cidr_contains((net, bits): (IpAddr, u8), address: IpAddr) -> bool {
     net.is_ipv4() == address.is_ipv4() && clear_host_bits(net, bits) == clear_host_bits(address, bits)
 }
 
@@ -301,7 +304,13 @@ mod tests {
                 unreachable!("pairs")
             };
             let (left, right) = (Semver::parse(left).unwrap(), Semver::parse(right).unwrap());
-            assert_eq!(left.order(&right), Ordering::Less, "{} {}", left.text, right.text);
+            assert_eq!(
+                left.compare_precedence(&right),
+                Ordering::Less,
+                "{} {}",
+                left.text,
+                right.text
+            );
         }
         for bad in ["1.0", "01.0.0", "1.0.0-", "v1.0.0", "1.0.0.0", "1.0.0+"] {
             assert!(Semver::parse(bad).is_none(), "{bad}");

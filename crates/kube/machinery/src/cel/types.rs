@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 use crate::schema::{Additional, Kind, Link, Schema};
 
 pub(super) const OPTIONAL: &str = "optional_type";
-pub(super) const BOOL: Type<'static> = Type::plain("bool");
-pub(super) const INT: Type<'static> = Type::plain("int");
-pub(super) const STRING: Type<'static> = Type::plain("string");
+pub(super) const BOOL: Type<'static> = Type::simple("bool");
+pub(super) const INT: Type<'static> = Type::simple("int");
+pub(super) const STRING: Type<'static> = Type::simple("string");
 
 #[derive(Debug, Clone)]
 pub(super) enum Type<'a> {
@@ -18,17 +18,17 @@ pub(super) enum Type<'a> {
     Unbound,
     /// A named type with its parameters: `int`, `map(string, int)`.
     Named(&'static str, Vec<Type<'a>>),
-    Object(Node<'a>),
+    Object(SchemaNode<'a>),
 }
 
 /// A schema node, viewed as a CEL type.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Node<'a> {
+pub(super) struct SchemaNode<'a> {
     pub(super) schema: &'a Schema,
     /// Whether it has `apiVersion`, `kind` and a name, whatever its schema says.
     pub(super) is_resource: bool,
     /// Whether undeclared fields are inaccessible, as in CRD rules. Otherwise they are `dyn`.
-    pub(super) is_closed: bool,
+    pub(super) hides_undeclared_fields: bool,
 }
 
 /// The schema of the fields that every resource has.
@@ -46,7 +46,7 @@ static RESOURCE: LazyLock<Schema> = LazyLock::new(|| {
     resource
 });
 
-impl<'a> Node<'a> {
+impl<'a> SchemaNode<'a> {
     fn child(self, schema: &'a Schema) -> Self {
         Self {
             schema,
@@ -86,15 +86,15 @@ impl<'a> Node<'a> {
 
     /// Returns the node's CEL type, or `None` if expressions cannot access it.
     pub(super) fn cel_type(self) -> Option<Type<'a>> {
-        let unknown = (!self.is_closed).then_some(Type::Dyn);
+        let unknown = (!self.hides_undeclared_fields).then_some(Type::Dyn);
         let is_free_form = self.schema.preserve_unknown || matches!(self.schema.additional, Additional::Any);
         Some(match self.schema.kind {
             Kind::Any => unknown?,
             Kind::IntOrString => Type::Dyn,
             Kind::Boolean => BOOL,
             Kind::Integer => INT,
-            Kind::Number => Type::plain("double"),
-            Kind::String => Type::plain(match self.format() {
+            Kind::Number => Type::simple("double"),
+            Kind::String => Type::simple(match self.format() {
                 "date" | "date-time" => "timestamp",
                 "duration" => "duration",
                 "byte" => "bytes",
@@ -110,7 +110,8 @@ impl<'a> Node<'a> {
 }
 
 impl<'a> Type<'a> {
-    pub(super) const fn plain(name: &'static str) -> Self {
+    /// Creates a named type without parameters.
+    pub(super) const fn simple(name: &'static str) -> Self {
         Self::Named(name, Vec::new())
     }
 
@@ -127,7 +128,7 @@ impl<'a> Type<'a> {
     }
 
     /// Returns the type's name and parameters.
-    pub(super) fn parts(&self) -> (&'static str, &[Self]) {
+    pub(super) fn name_and_parameters(&self) -> (&'static str, &[Self]) {
         match self {
             Self::Dyn | Self::Unbound => ("dyn", &[]),
             Self::Named(name, parameters) => (name, parameters),
@@ -135,13 +136,17 @@ impl<'a> Type<'a> {
         }
     }
 
+    pub(super) fn parameters(&self) -> &[Self] {
+        self.name_and_parameters().1
+    }
+
     pub(super) fn name(&self) -> &'static str {
-        self.parts().0
+        self.name_and_parameters().0
     }
 
     /// Returns an optional's inner type, or any other type unchanged.
     pub(super) fn unwrap_optional(&self) -> &Self {
-        if let (OPTIONAL, [inner]) = self.parts() {
+        if let (OPTIONAL, [inner]) = self.name_and_parameters() {
             inner
         } else {
             self
@@ -149,8 +154,8 @@ impl<'a> Type<'a> {
     }
 
     /// Returns the number of nodes in the type.
-    pub(super) fn weight(&self) -> usize {
-        1 + self.parts().1.iter().map(Self::weight).sum::<usize>()
+    pub(super) fn node_count(&self) -> usize {
+        1 + self.parameters().iter().map(Self::node_count).sum::<usize>()
     }
 
     fn is_nullable(&self) -> bool {
@@ -158,7 +163,7 @@ impl<'a> Type<'a> {
     }
 
     /// Returns the common type of two compatible types.
-    pub(super) fn join(&self, other: &Self) -> Option<Self> {
+    pub(super) fn unify(&self, other: &Self) -> Option<Self> {
         match (self, other) {
             (Self::Unbound, ty) | (ty, Self::Unbound) => Some(ty.clone()),
             (Self::Dyn, _) | (_, Self::Dyn) => Some(Self::Dyn),
@@ -167,7 +172,7 @@ impl<'a> Type<'a> {
             }
             (Self::Named("type", _), Self::Named("type", _)) => Some(self.clone()),
             (Self::Named(name, left), Self::Named(other_name, right)) if name == other_name => {
-                let parameters = left.iter().zip(right).map(|(left, right)| left.join(right));
+                let parameters = left.iter().zip(right).map(|(left, right)| left.unify(right));
                 Some(Self::Named(name, parameters.collect::<Option<_>>()?))
             }
             (Self::Object(left), Self::Object(right)) => {
@@ -180,11 +185,11 @@ impl<'a> Type<'a> {
 
     /// Returns whether two types may share a list literal, where `dyn` is not a wildcard.
     pub(super) fn is_homogeneous_with(&self, other: &Self) -> bool {
-        let ((name, left), (other_name, right)) = (self.parts(), other.parts());
+        let ((name, left), (other_name, right)) = (self.name_and_parameters(), other.name_and_parameters());
         let is_unbound = matches!(self, Self::Unbound) || matches!(other, Self::Unbound);
         is_unbound
             || (name == other_name
-                && self.join(other).is_some()
+                && self.unify(other).is_some()
                 && left.iter().zip(right).all(|(a, b)| a.is_homogeneous_with(b)))
     }
 }
@@ -196,7 +201,7 @@ pub(super) fn format_types(types: &[Type<'_>]) -> String {
 
 impl fmt::Display for Type<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self, self.parts()) {
+        match (self, self.name_and_parameters()) {
             (Self::Object(node), _) if !node.schema.name.is_empty() => out.write_str(&node.schema.name),
             (_, (name, [])) => out.write_str(name),
             (_, (name, parameters)) => write!(out, "{name}({})", format_types(parameters)),

@@ -17,7 +17,7 @@ use crate::quantity::Quantity;
 use crate::schema::{Kind, ListType, Schema, formats};
 
 /// The type names, which are also identifiers in expressions.
-const TYPES: [&str; 19] = [
+const TYPE_NAMES: [&str; 19] = [
     "bool",
     "int",
     "uint",
@@ -40,13 +40,13 @@ const TYPES: [&str; 19] = [
 ];
 
 pub(super) fn find_type_name(name: &str) -> Option<&'static str> {
-    TYPES.into_iter().find(|known| *known == name)
+    TYPE_NAMES.into_iter().find(|known| *known == name)
 }
 
 /// A string, borrowed from the input or computed. Clones share it.
 #[derive(Debug, Clone)]
 pub(super) enum Text<'a> {
-    Data(&'a str),
+    Borrowed(&'a str),
     Owned(Rc<str>),
 }
 
@@ -55,7 +55,7 @@ impl Deref for Text<'_> {
 
     fn deref(&self) -> &str {
         match self {
-            Self::Data(text) => text,
+            Self::Borrowed(text) => text,
             Self::Owned(text) => text,
         }
     }
@@ -71,7 +71,7 @@ pub(super) enum Val<'a> {
     Text(Text<'a>),
     Bytes(Rc<[u8]>),
     /// A list or map from the input, with its schema.
-    Data(&'a Value, Option<&'a Schema>),
+    Json(&'a Value, Option<&'a Schema>),
     /// A computed list, with the schema of the set or map list that it derives from.
     List(Rc<Vec<Val<'a>>>, Option<&'a Schema>),
     Map(Rc<Vec<(Val<'a>, Val<'a>)>>),
@@ -101,8 +101,8 @@ impl<'a> Val<'a> {
             Value::String(text) => schema
                 .filter(|schema| schema.kind == Kind::String)
                 .and_then(|schema| parse_formatted(text, schema.rules.as_ref()?.format.as_str()))
-                .unwrap_or(Self::Text(Text::Data(text))),
-            Value::Array(_) | Value::Object(_) => Self::Data(value, schema),
+                .unwrap_or(Self::Text(Text::Borrowed(text))),
+            Value::Array(_) | Value::Object(_) => Self::Json(value, schema),
         }
     }
 
@@ -123,7 +123,7 @@ impl<'a> Val<'a> {
         Self::Text(Text::Owned(text.into()))
     }
 
-    pub(super) fn size(size: usize) -> Self {
+    pub(super) fn from_usize(size: usize) -> Self {
         Self::Int(i64::try_from(size).unwrap_or(i64::MAX))
     }
 
@@ -131,7 +131,7 @@ impl<'a> Val<'a> {
         Self::List(Rc::new(items), None)
     }
 
-    pub(super) fn some(value: Self) -> Self {
+    pub(super) fn optional_of(value: Self) -> Self {
         Self::Optional(Some(Rc::new(value)))
     }
 
@@ -146,7 +146,7 @@ impl<'a> Val<'a> {
             Literal::Int(integer) => Self::Int(*integer),
             Literal::Uint(integer) => Self::Uint(*integer),
             Literal::Double(float) => Self::Double(*float),
-            Literal::Text(text) => Self::Text(Text::Data(text)),
+            Literal::Text(text) => Self::Text(Text::Borrowed(text)),
             Literal::Bytes(bytes) => Self::Bytes(bytes.as_slice().into()),
         }
     }
@@ -155,22 +155,22 @@ impl<'a> Val<'a> {
     pub(super) fn operand(&self) -> Operand {
         let size = self.as_bytes().map(<[u8]>::len).or(self.len()).unwrap_or(1);
         Operand {
-            kind: self.kind(),
+            type_name: self.type_name(),
             size: size as u64,
-            item: 0,
+            item_size: 0,
         }
     }
 
     /// Returns the schema if this is an unordered list: a set or map list.
     pub(super) fn unordered_list_schema(&self) -> Option<&'a Schema> {
-        let (Self::List(_, schema) | Self::Data(Value::Array(_), schema)) = self else {
+        let (Self::List(_, schema) | Self::Json(Value::Array(_), schema)) = self else {
             return None;
         };
         schema.filter(|schema| matches!(schema.list_type, Some(ListType::Set | ListType::Map)))
     }
 
     /// An `int` or a `uint`.
-    pub(super) fn integer(&self) -> Option<i128> {
+    pub(super) fn as_i128(&self) -> Option<i128> {
         if let Self::Uint(integer) = self {
             return Some((*integer).into());
         }
@@ -203,60 +203,60 @@ impl<'a> Val<'a> {
         if let Self::Map(entries) = self {
             return Some(entries.len());
         }
-        if let Self::Data(Value::Array(items), _) = self {
+        if let Self::Json(Value::Array(items), _) = self {
             return Some(items.len());
         }
-        let Self::Data(Value::Object(map), _) = self else {
+        let Self::Json(Value::Object(map), _) = self else {
             return None;
         };
         Some(map.len())
     }
 
     pub(super) fn is_list(&self) -> bool {
-        matches!(self, Self::List(..) | Self::Data(Value::Array(_), _))
+        matches!(self, Self::List(..) | Self::Json(Value::Array(_), _))
     }
 
     pub(super) fn is_map(&self) -> bool {
-        matches!(self, Self::Map(_) | Self::Data(Value::Object(_), _))
+        matches!(self, Self::Map(_) | Self::Json(Value::Object(_), _))
     }
 
     /// Iterates over a list's indexes and items, or a map's keys and values.
-    pub(super) fn each(&self) -> Option<Box<dyn Iterator<Item = (Self, Self)> + '_>> {
+    pub(super) fn entries(&self) -> Option<Box<dyn Iterator<Item = (Self, Self)> + '_>> {
         if let Self::List(items, _) = self {
             let numbered = items.iter().enumerate();
             return Some(Box::new(
-                numbered.map(|(at, item)| (Self::size(at), item.clone())),
+                numbered.map(|(at, item)| (Self::from_usize(at), item.clone())),
             ));
         }
         if let Self::Map(entries) = self {
             return Some(Box::new(entries.iter().cloned()));
         }
-        let Self::Data(data, schema) = self else {
+        let Self::Json(data, schema) = self else {
             return None;
         };
         let (data, schema): (&'a Value, Option<&'a Schema>) = (data, *schema);
         if let Value::Array(items) = data {
             let schema = schema.and_then(Schema::item);
             let numbered = items.iter().enumerate();
-            return Some(Box::new(
-                numbered.map(move |(at, item)| (Self::size(at), Self::from_json(item, schema))),
-            ));
+            return Some(Box::new(numbered.map(move |(at, item)| {
+                (Self::from_usize(at), Self::from_json(item, schema))
+            })));
         }
         let Value::Object(map) = data else { return None };
         Some(Box::new(map.iter().map(move |(key, value)| {
             let schema = schema.and_then(|schema| schema.property(key));
-            (Self::Text(Text::Data(key)), Self::from_json(value, schema))
+            (Self::Text(Text::Borrowed(key)), Self::from_json(value, schema))
         })))
     }
 
     pub(super) fn items(&self) -> Option<Vec<Self>> {
-        let each = self.each().filter(|_| self.is_list())?;
-        Some(each.map(|(_, item)| item).collect())
+        let entries = self.entries().filter(|_| self.is_list())?;
+        Some(entries.map(|(_, item)| item).collect())
     }
 
     /// A field or an entry of a map.
     pub(super) fn field(&self, name: &str) -> Option<Self> {
-        if let Self::Data(Value::Object(map), schema) = self {
+        if let Self::Json(Value::Object(map), schema) = self {
             // A null object field counts as unset, but a null map entry does not.
             let is_field = || schema.is_some_and(|schema| schema.properties.contains_key(name));
             let value = map.get(name).filter(|value| !(value.is_null() && is_field()))?;
@@ -273,7 +273,7 @@ impl<'a> Val<'a> {
     }
 
     /// Returns the element at an index or key.
-    pub(super) fn at(&self, index: &Self) -> Option<Self> {
+    pub(super) fn element_at(&self, index: &Self) -> Option<Self> {
         if let Self::Map(entries) = self {
             let entry = entries.iter().find(|(key, _)| values_equal(key, index));
             return entry.map(|(_, value)| value.clone());
@@ -285,7 +285,7 @@ impl<'a> Val<'a> {
         if let Self::List(items, _) = self {
             return items.get(index).cloned();
         }
-        let Self::Data(Value::Array(items), schema) = self else {
+        let Self::Json(Value::Array(items), schema) = self else {
             return None;
         };
         items
@@ -305,7 +305,7 @@ impl<'a> Val<'a> {
         (float.fract() == 0.0 && float.abs() < 9e15).then_some(*float as i64)
     }
 
-    pub(super) fn float(&self) -> Option<f64> {
+    pub(super) fn as_f64(&self) -> Option<f64> {
         if let Self::Int(integer) = self {
             return Some(*integer as f64);
         }
@@ -321,30 +321,32 @@ impl<'a> Val<'a> {
 
     /// Counts this value and its descendants; long strings count as several. It stops soon after `limit`, because
     /// shared values can make the count exponential.
-    pub(super) fn weight(&self, limit: usize) -> usize {
-        let mut sum = 0;
-        self.weigh(&mut sum, limit);
-        sum
+    pub(super) fn traversal_size(&self, limit: usize) -> usize {
+        let mut total = 0;
+        self.add_traversal_size(&mut total, limit);
+        total
     }
 
-    fn weigh(&self, sum: &mut usize, limit: usize) {
-        if *sum > limit {
+    fn add_traversal_size(&self, total: &mut usize, limit: usize) {
+        if *total > limit {
             return;
         }
-        *sum += 1 + self.as_bytes().map_or(0, |text| text.len() / 64);
+        *total += 1 + self.as_bytes().map_or(0, |text| text.len() / 64);
         match self {
-            Self::Data(value, _) => weigh_data(value, sum, limit),
-            Self::List(items, _) => items.iter().for_each(|item| item.weigh(sum, limit)),
+            Self::Json(value, _) => add_json_traversal_size(value, total, limit),
+            Self::List(items, _) => items
+                .iter()
+                .for_each(|item| item.add_traversal_size(total, limit)),
             Self::Map(entries) => {
-                *sum += self.lookup_cost() * entries.len();
+                *total += self.lookup_cost() * entries.len();
                 for (key, value) in entries.iter() {
-                    key.weigh(sum, limit);
-                    value.weigh(sum, limit);
+                    key.add_traversal_size(total, limit);
+                    value.add_traversal_size(total, limit);
                 }
             }
-            Self::Optional(Some(value)) => value.weigh(sum, limit),
-            Self::Url(url) => *sum += url.text.len() / 64,
-            Self::Semver(version) => *sum += version.text.len() / 8,
+            Self::Optional(Some(value)) => value.add_traversal_size(total, limit),
+            Self::Url(url) => *total += url.text.len() / 64,
+            Self::Semver(version) => *total += version.text.len() / 8,
             Self::Null
             | Self::Bool(_)
             | Self::Int(_)
@@ -384,8 +386,8 @@ impl<'a> Val<'a> {
         }
     }
 
-    /// Estimates the maximum output size of [`Val::show`].
-    pub(super) fn max_show_bytes(&self) -> usize {
+    /// Estimates the maximum output size of [`Val::to_display_string`].
+    pub(super) fn max_display_bytes(&self) -> usize {
         /// The size of a 64-byte node with every character escaped.
         const MAX_NODE_BYTES: usize = 400;
         /// More nodes than this exceed the string length limit anyway.
@@ -400,25 +402,25 @@ impl<'a> Val<'a> {
             return version.text.len();
         }
         if let Self::Optional(Some(value)) = self {
-            return value.max_show_bytes();
+            return value.max_display_bytes();
         }
         match self.len() {
-            Some(_) => self.weight(MAX_NODES) * MAX_NODE_BYTES,
+            Some(_) => self.traversal_size(MAX_NODES) * MAX_NODE_BYTES,
             None => 32,
         }
     }
 
     /// Summarizes the value for error messages: truncates strings, and omits the content of lists and maps.
     pub(super) fn summarize(&self) -> String {
-        match (self.as_text(), self.max_show_bytes()) {
+        match (self.as_text(), self.max_display_bytes()) {
             (Some(text), _) => text.chars().take(256).collect(),
-            (None, 0..=256) => self.show(),
-            (None, _) => self.kind().to_owned(),
+            (None, 0..=256) => self.to_display_string(),
+            (None, _) => self.type_name().to_owned(),
         }
     }
 
     /// The name of its type.
-    pub(super) fn kind(&self) -> &'static str {
+    pub(super) fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null_type",
             Self::Bool(_) => "bool",
@@ -427,8 +429,8 @@ impl<'a> Val<'a> {
             Self::Double(_) => "double",
             Self::Text(_) => "string",
             Self::Bytes(_) => "bytes",
-            Self::Data(Value::Array(_), _) | Self::List(..) => "list",
-            Self::Data(_, _) | Self::Map(_) => "map",
+            Self::Json(Value::Array(_), _) | Self::List(..) => "list",
+            Self::Json(_, _) | Self::Map(_) => "map",
             Self::Duration(_) => "google.protobuf.Duration",
             Self::Timestamp(_) => "google.protobuf.Timestamp",
             Self::Quantity(_) => "kubernetes.Quantity",
@@ -443,7 +445,7 @@ impl<'a> Val<'a> {
     }
 
     /// Formats the value for `string()` and messages.
-    pub(super) fn show(&self) -> String {
+    pub(super) fn to_display_string(&self) -> String {
         match self {
             Self::Null => "null".to_owned(),
             Self::Bool(boolean) => boolean.to_string(),
@@ -461,8 +463,8 @@ impl<'a> Val<'a> {
             Self::Semver(version) => version.text.clone(),
             Self::Format(name) | Self::Type(name) => (*name).to_owned(),
             Self::Optional(None) => "optional.none()".to_owned(),
-            Self::Optional(Some(value)) => value.show(),
-            Self::Data(_, _) | Self::List(..) | Self::Map(_) => self.clone().into_json().to_string(),
+            Self::Optional(Some(value)) => value.to_display_string(),
+            Self::Json(_, _) | Self::List(..) | Self::Map(_) => self.clone().into_json().to_string(),
         }
     }
 
@@ -475,12 +477,12 @@ impl<'a> Val<'a> {
             Self::Uint(integer) => Value::from(integer),
             Self::Double(float) => Value::from(float),
             Self::Bytes(bytes) => BASE64_STANDARD.encode(bytes).into(),
-            Self::Data(value, _) => value.clone(),
+            Self::Json(value, _) => value.clone(),
             Self::List(items, _) => items.iter().cloned().map(Self::into_json).collect(),
             Self::Map(entries) => Value::Object(
                 entries
                     .iter()
-                    .map(|(key, value)| (key.show(), value.clone().into_json()))
+                    .map(|(key, value)| (key.to_display_string(), value.clone().into_json()))
                     .collect::<Map<_, _>>(),
             ),
             Self::Optional(Some(value)) => (*value).clone().into_json(),
@@ -493,24 +495,22 @@ impl<'a> Val<'a> {
             | Self::Cidr(_, _)
             | Self::Semver(_)
             | Self::Format(_)
-            | Self::Type(_) => Value::String(self.show()),
+            | Self::Type(_) => Value::String(self.to_display_string()),
         }
     }
 }
 
-fn weigh_data(value: &Value, sum: &mut usize, limit: usize) {
-    let mut weigh_child = |key: &str, value: &Value| {
-        if *sum <= limit {
-            *sum += 1 + key.len() / 64;
-            weigh_data(value, sum, limit);
+fn add_json_traversal_size(value: &Value, total: &mut usize, limit: usize) {
+    let mut add_child = |key: &str, value: &Value| {
+        if *total <= limit {
+            *total += 1 + key.len() / 64;
+            add_json_traversal_size(value, total, limit);
         }
     };
     match value {
-        Value::Array(items) => items.iter().for_each(|item| weigh_child("", item)),
-        Value::Object(map) => map
-            .iter()
-            .for_each(|(key, value)| weigh_child(key.as_str(), value)),
-        Value::String(text) => *sum += text.len() / 64,
+        Value::Array(items) => items.iter().for_each(|item| add_child("", item)),
+        Value::Object(map) => map.iter().for_each(|(key, value)| add_child(key.as_str(), value)),
+        Value::String(text) => *total += text.len() / 64,
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
@@ -535,11 +535,11 @@ fn parse_formatted<'a>(text: &str, format: &str) -> Option<Val<'a>> {
 /// Returns the key that identifies an item of a set or map list.
 pub(super) fn item_key(item: &Val<'_>, list: &Schema) -> Vec<Option<String>> {
     if list.list_map_keys.is_empty() {
-        return vec![Some(item.show())];
+        return vec![Some(item.to_display_string())];
     }
     list.list_map_keys
         .iter()
-        .map(|key| Some(item.field(key)?.show()))
+        .map(|key| Some(item.field(key)?.to_display_string()))
         .collect()
 }
 
@@ -556,7 +556,7 @@ pub(super) fn values_equal(left: &Val<'_>, right: &Val<'_>) -> bool {
         };
         return items.len() == others.len() && others.iter().all(has_equal_item);
     }
-    if let (Some(mut entries), Some(others)) = (left.each(), right.each())
+    if let (Some(mut entries), Some(others)) = (left.entries(), right.entries())
         && (left.is_list() == right.is_list())
     {
         return left.len() == right.len()
@@ -564,7 +564,7 @@ pub(super) fn values_equal(left: &Val<'_>, right: &Val<'_>) -> bool {
                 entries
                     .zip(others)
                     .all(|((_, left), (_, right))| values_equal(&left, &right))
-            } else if let (Val::Data(Value::Object(_), _), Val::Data(Value::Object(map), schema)) =
+            } else if let (Val::Json(Value::Object(_), _), Val::Json(Value::Object(map), schema)) =
                 (left, right)
             {
                 // For equality, a null field counts as present.
@@ -580,7 +580,11 @@ pub(super) fn values_equal(left: &Val<'_>, right: &Val<'_>) -> bool {
                         .is_some_and(|right| values_equal(&left, &right))
                 })
             } else {
-                entries.all(|(key, left)| right.at(&key).is_some_and(|right| values_equal(&left, &right)))
+                entries.all(|(key, left)| {
+                    right
+                        .element_at(&key)
+                        .is_some_and(|right| values_equal(&left, &right))
+                })
             };
     }
     match (left, right) {
@@ -595,28 +599,28 @@ pub(super) fn values_equal(left: &Val<'_>, right: &Val<'_>) -> bool {
         (Val::Cidr(left, left_bits), Val::Cidr(right, right_bits)) => {
             left == right && left_bits == right_bits
         }
-        (Val::Semver(left), Val::Semver(right)) => left.order(right) == Ordering::Equal,
+        (Val::Semver(left), Val::Semver(right)) => left.compare_precedence(right) == Ordering::Equal,
         (Val::Type(left), Val::Type(right)) | (Val::Format(left), Val::Format(right)) => left == right,
         (Val::Optional(left), Val::Optional(right)) => match (left, right) {
             (Some(left), Some(right)) => values_equal(left, right),
             (None, None) => true,
             (Some(_), None) | (None, Some(_)) => false,
         },
-        (left, right) => order(left, right) == Some(Ordering::Equal),
+        (left, right) => compare_values(left, right) == Some(Ordering::Equal),
     }
 }
 
 /// Orders two values. Returns `None` if they are not comparable.
-pub(super) fn order(left: &Val<'_>, right: &Val<'_>) -> Option<Ordering> {
+pub(super) fn compare_values(left: &Val<'_>, right: &Val<'_>) -> Option<Ordering> {
     match (left, right) {
         (Val::Int(_) | Val::Uint(_), Val::Int(_) | Val::Uint(_)) => {
-            Some(left.integer().cmp(&right.integer()))
+            Some(left.as_i128().cmp(&right.as_i128()))
         }
         (Val::Bytes(left), Val::Bytes(right)) => Some(left.cmp(right)),
         (Val::Text(left), Val::Text(right)) => Some((**left).cmp(&**right)),
         (Val::Bool(left), Val::Bool(right)) => Some(left.cmp(right)),
         (Val::Duration(left), Val::Duration(right)) => Some(left.cmp(right)),
         (Val::Timestamp(left), Val::Timestamp(right)) => Some(left.cmp(right)),
-        (left, right) => left.float()?.partial_cmp(&right.float()?),
+        (left, right) => left.as_f64()?.partial_cmp(&right.as_f64()?),
     }
 }

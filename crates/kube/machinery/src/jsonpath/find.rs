@@ -21,7 +21,7 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-pub(super) fn walk<'a>(
+pub(super) fn evaluate_steps<'a>(
     mut values: Vec<&'a Value>,
     steps: &[Step],
     root: &'a Value,
@@ -52,7 +52,7 @@ fn apply_step<'a>(
                 match value.as_object().and_then(|map| map.get(key)) {
                     Some(value) => results.push(value),
                     None if path.is_empty() => {}
-                    None => results.extend(walk(vec![value], path, root)?),
+                    None => results.extend(evaluate_steps(vec![value], path, root)?),
                 }
             }
         }
@@ -79,7 +79,7 @@ fn apply_step<'a>(
         }
         Step::Union(branches) => {
             for branch in branches {
-                results.extend(walk(values.clone(), branch, root)?);
+                results.extend(evaluate_steps(values.clone(), branch, root)?);
             }
         }
         Step::Filter(conditions) => {
@@ -138,7 +138,7 @@ fn apply_slice<'a>(
     let length = i64::try_from(items.len()).unwrap_or(i64::MAX);
     let from_end = |index: i64| if index < 0 { index + length } else { index };
     let start = from_end(slice.start.unwrap_or(0));
-    let end = if slice.single {
+    let end = if slice.is_single_index {
         start + 1
     } else {
         slice.end.map_or(length, from_end)
@@ -184,7 +184,9 @@ fn matches_condition(item: &Value, condition: &Condition) -> Result<bool, JsonPa
     let Some((comparison, right)) = &condition.right else {
         return Ok(match &condition.left {
             Operand::Literal(_) => true,
-            Operand::Path(steps) => walk(vec![item], steps, item).is_ok_and(|results| !results.is_empty()),
+            Operand::Path(steps) => {
+                evaluate_steps(vec![item], steps, item).is_ok_and(|results| !results.is_empty())
+            }
         });
     };
     let (Some(left), Some(right)) = (value_of(item, &condition.left)?, value_of(item, right)?) else {
@@ -204,7 +206,7 @@ fn matches_condition(item: &Value, condition: &Condition) -> Result<bool, JsonPa
 fn value_of<'a>(item: &'a Value, operand: &'a Operand) -> Result<Option<&'a Value>, JsonPathError> {
     match operand {
         Operand::Literal(value) => Ok(Some(value)),
-        Operand::Path(steps) => match walk(vec![item], steps, item)?.as_slice() {
+        Operand::Path(steps) => match evaluate_steps(vec![item], steps, item)?.as_slice() {
             [] => Ok(None),
             [one] => Ok(Some(one)),
             _ => fail("can only compare one element at a time"),

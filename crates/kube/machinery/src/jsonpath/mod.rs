@@ -54,7 +54,7 @@ struct Slice {
     end: Option<i64>,
     step: Option<i64>,
     /// A single index: the end follows from the start.
-    single: bool,
+    is_single_index: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -107,7 +107,7 @@ impl JsonPath {
     /// [`JsonPathError::Evaluate`] for an index out of bounds, an index or filter on a non-list, a comparison of
     /// different types, or too many results.
     pub fn find<'a>(&self, value: &'a Value) -> Result<Vec<&'a Value>, JsonPathError> {
-        find::walk(vec![value], &self.steps, value)
+        find::evaluate_steps(vec![value], &self.steps, value)
     }
 
     /// Returns the first match, or `None` if there is none or evaluation fails.

@@ -157,7 +157,7 @@ fn until_closing_bracket(text: &str) -> Result<&str, JsonPathError> {
 }
 
 /// Splits outside of quotes and brackets.
-fn split_at<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
+fn split_top_level<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
     let mut parts = Vec::new();
     let (mut start, mut skip, mut depth, mut quote, mut escaped) = (0, 0, 0_usize, None, false);
     for (at, c) in text.char_indices() {
@@ -185,7 +185,7 @@ fn split_at<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
 }
 
 fn parse_subscript(inner: &str, depth: usize, steps: &mut Vec<Step>) -> Result<(), JsonPathError> {
-    let parts = split_at(inner, ",");
+    let parts = split_top_level(inner, ",");
     if parts.len() > 1 {
         let mut union = Vec::new();
         for part in parts {
@@ -223,7 +223,7 @@ fn parse_slice(text: &str) -> Result<Slice, JsonPathError> {
             start: None,
             end: None,
             step: None,
-            single: false,
+            is_single_index: false,
         });
     }
     let parts: Vec<&str> = text.split(':').collect();
@@ -242,7 +242,7 @@ fn parse_slice(text: &str) -> Result<Slice, JsonPathError> {
                 start: Some(index),
                 end: None,
                 step: None,
-                single: true,
+                is_single_index: true,
             }),
             None => syntax_error(format!("invalid array index {text}")),
         },
@@ -250,20 +250,20 @@ fn parse_slice(text: &str) -> Result<Slice, JsonPathError> {
             start: number(start)?,
             end: number(end)?,
             step: None,
-            single: false,
+            is_single_index: false,
         }),
         [start, end, step] => Ok(Slice {
             start: number(start)?,
             end: number(end)?,
             step: number(step)?,
-            single: false,
+            is_single_index: false,
         }),
         _ => syntax_error(format!("invalid array index {text}")),
     }
 }
 
 fn parse_filter(text: &str, depth: usize) -> Result<Vec<Condition>, JsonPathError> {
-    split_at(text, "&&")
+    split_top_level(text, "&&")
         .into_iter()
         .map(|term| parse_condition(term.trim(), depth))
         .collect()
@@ -278,7 +278,7 @@ fn parse_condition(text: &str, depth: usize) -> Result<Condition, JsonPathError>
         ("<", Comparison::Less),
         (">", Comparison::Greater),
     ] {
-        if let [left, right] = split_at(text, operator).as_slice() {
+        if let [left, right] = split_top_level(text, operator).as_slice() {
             if left.trim().is_empty() || right.trim().is_empty() {
                 return syntax_error(format!("incomplete filter {text}"));
             }
@@ -288,7 +288,7 @@ fn parse_condition(text: &str, depth: usize) -> Result<Condition, JsonPathError>
             });
         }
     }
-    if split_at(text, "=").len() > 1 {
+    if split_top_level(text, "=").len() > 1 {
         return syntax_error("unrecognized filter operator =");
     }
     Ok(Condition {

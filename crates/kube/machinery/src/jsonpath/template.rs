@@ -114,12 +114,12 @@ fn render(parts: &[Part], value: &Value, out: &mut String) -> Result<(), JsonPat
         match part {
             Part::Text(text) => out.push_str(text),
             Part::Path(steps) => {
-                let results = find::walk(vec![value], steps, value)?;
+                let results = find::evaluate_steps(vec![value], steps, value)?;
                 let texts: Vec<String> = results.into_iter().map(to_text).collect();
                 out.push_str(&texts.join(" "));
             }
             Part::Range(steps, inner) => {
-                for item in find::walk(vec![value], steps, value)? {
+                for item in find::evaluate_steps(vec![value], steps, value)? {
                     render(inner, item, out)?;
                 }
             }

@@ -11,7 +11,7 @@ use crate::{conditions, field, meta};
 
 /// The maximum number of `Update` entries. Beyond it, the oldest are merged.
 const MAX_UPDATERS: usize = 10;
-const ANCIENT: &str = "ancient-changes";
+const MERGED_UPDATERS_NAME: &str = "ancient-changes";
 
 /// The operation by which a manager acquired its fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ pub(super) struct Manager {
     /// Empty for an applier.
     version: String,
     /// Whether it wrote the main resource. Subresources sort first.
-    is_main: bool,
+    is_main_resource: bool,
     subresource: String,
 }
 
@@ -41,7 +41,7 @@ impl Manager {
                 Operation::Apply => String::new(),
                 Operation::Update => api_version.to_owned(),
             },
-            is_main: subresource.is_empty(),
+            is_main_resource: subresource.is_empty(),
             subresource: subresource.to_owned(),
         }
     }
@@ -61,13 +61,13 @@ impl Manager {
 
 /// The fields that one manager owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Managed {
-    pub(super) set: FieldSet,
+pub(super) struct Ownership {
+    pub(super) fields: FieldSet,
     pub(super) api_version: String,
     pub(super) time: Option<Timestamp>,
 }
 
-pub(super) type Managers = BTreeMap<Manager, Managed>;
+pub(super) type Managers = BTreeMap<Manager, Ownership>;
 
 /// Decodes a request's `metadata.managedFields`. Returns `None` if any entry is invalid.
 pub(super) fn decode(object: &Value) -> Option<Managers> {
@@ -84,7 +84,7 @@ fn entries(object: &Value) -> impl Iterator<Item = &Value> {
     crate::json::items(&object["metadata"]["managedFields"])
 }
 
-fn decode_one(entry: &Value) -> Option<(Manager, Managed)> {
+fn decode_one(entry: &Value) -> Option<(Manager, Ownership)> {
     let text = |name: &str| entry.get(name).and_then(Value::as_str).unwrap_or_default();
     let operation = match text("operation") {
         "Apply" => Operation::Apply,
@@ -97,31 +97,31 @@ fn decode_one(entry: &Value) -> Option<(Manager, Managed)> {
     }
     let mut manager = Manager::new(text("manager"), operation, api_version, text("subresource"));
     text("manager").clone_into(&mut manager.name);
-    let managed = Managed {
-        set: FieldSet::from_value(entry.get("fieldsV1").unwrap_or(&Value::Null)).ok()?,
+    let ownership = Ownership {
+        fields: FieldSet::from_value(entry.get("fieldsV1").unwrap_or(&Value::Null)).ok()?,
         api_version: api_version.to_owned(),
         time: text("time").parse().ok(),
     };
-    Some((manager, managed))
+    Some((manager, ownership))
 }
 
 /// Writes `metadata.managedFields`, in Kubernetes' order: appliers first, then by age, then by name.
 pub(super) fn encode<'a>(object: &mut Value, managers: &'a Managers) {
-    let mut entries: Vec<(&'a Manager, &'a Managed)> = managers.iter().collect();
-    let rank = |(manager, managed): &(&Manager, &Managed)| {
-        let age = managed.time.map_or(0, Timestamp::as_second);
-        (manager.operation, age)
+    let mut entries: Vec<(&'a Manager, &'a Ownership)> = managers.iter().collect();
+    let operation_and_time = |(manager, ownership): &(&Manager, &Ownership)| {
+        let seconds = ownership.time.map_or(0, Timestamp::as_second);
+        (manager.operation, seconds)
     };
-    let texts = |(manager, managed): &(&'a Manager, &'a Managed)| {
-        (&manager.name, &managed.api_version, &manager.subresource)
+    let name_version_subresource = |(manager, ownership): &(&'a Manager, &'a Ownership)| {
+        (&manager.name, &ownership.api_version, &manager.subresource)
     };
     entries.sort_by(|one, other| {
-        let by_age = rank(one).cmp(&rank(other));
-        by_age.then_with(|| texts(one).cmp(&texts(other)))
+        let by_age = operation_and_time(one).cmp(&operation_and_time(other));
+        by_age.then_with(|| name_version_subresource(one).cmp(&name_version_subresource(other)))
     });
     let entries: Vec<Value> = entries
         .into_iter()
-        .map(|(manager, managed)| {
+        .map(|(manager, ownership)| {
             let mut entry = Map::new();
             entry.insert("manager".to_owned(), json!(manager.name));
             let operation = match manager.operation {
@@ -129,12 +129,12 @@ pub(super) fn encode<'a>(object: &mut Value, managers: &'a Managers) {
                 Operation::Update => "Update",
             };
             entry.insert("operation".to_owned(), json!(operation));
-            entry.insert("apiVersion".to_owned(), json!(managed.api_version));
-            if let Some(time) = managed.time {
+            entry.insert("apiVersion".to_owned(), json!(ownership.api_version));
+            if let Some(time) = ownership.time {
                 entry.insert("time".to_owned(), conditions::time(time).into());
             }
             entry.insert("fieldsType".to_owned(), json!("FieldsV1"));
-            entry.insert("fieldsV1".to_owned(), managed.set.to_value());
+            entry.insert("fieldsV1".to_owned(), ownership.fields.to_value());
             if !manager.subresource.is_empty() {
                 entry.insert("subresource".to_owned(), json!(manager.subresource));
             }
@@ -156,7 +156,7 @@ pub(super) fn strip(object: &mut Value) {
 }
 
 /// Whether a request clears all managers: an empty list, or one empty entry.
-pub(super) fn is_reset(object: &Value) -> bool {
+pub(super) fn clears_managers(object: &Value) -> bool {
     let list = object
         .get("metadata")
         .and_then(|metadata| metadata.get("managedFields"))
@@ -169,9 +169,12 @@ pub(super) fn is_reset(object: &Value) -> bool {
 }
 
 /// Reconciles each field set with a schema that may have changed.
-pub(super) fn reconcile(managers: &mut Managers, writer: &Writer<'_>) {
-    for managed in managers.values_mut() {
-        walk::reconcile(&mut managed.set, writer.version(&managed.api_version).root_type());
+pub(super) fn adapt_to_schema(managers: &mut Managers, writer: &Writer<'_>) {
+    for ownership in managers.values_mut() {
+        walk::collapse_atomic_fields(
+            &mut ownership.fields,
+            writer.version(&ownership.api_version).root_type(),
+        );
     }
 }
 
@@ -186,7 +189,7 @@ pub(super) fn cap_update_entries(managers: &mut Managers) {
         .cloned()
         .collect();
     updaters.sort_by_key(|manager| {
-        let time = managers.get(manager).and_then(|managed| managed.time);
+        let time = managers.get(manager).and_then(|ownership| ownership.time);
         (time.map_or(0, Timestamp::as_second), manager.clone())
     });
     let mut updater_count = updaters.len();
@@ -195,29 +198,32 @@ pub(super) fn cap_update_entries(managers: &mut Managers) {
         if updater_count <= MAX_UPDATERS {
             return;
         }
-        let Some(version) = managers.get(&manager).map(|managed| managed.api_version.clone()) else {
+        let Some(version) = managers
+            .get(&manager)
+            .map(|ownership| ownership.api_version.clone())
+        else {
             continue;
         };
         let Some(oldest) = oldest_by_version.get(&version) else {
             oldest_by_version.insert(version, manager);
             continue;
         };
-        let bucket = Manager::new(ANCIENT, Operation::Update, &version, "");
-        if !managers.contains_key(&bucket)
-            && let Some(managed) = managers.remove(oldest)
+        let merged_manager = Manager::new(MERGED_UPDATERS_NAME, Operation::Update, &version, "");
+        if !managers.contains_key(&merged_manager)
+            && let Some(ownership) = managers.remove(oldest)
         {
-            managers.insert(bucket.clone(), managed);
+            managers.insert(merged_manager.clone(), ownership);
         }
-        if let Some(managed) = managers.remove(&manager) {
+        if let Some(ownership) = managers.remove(&manager) {
             let older = managers
-                .remove(&bucket)
-                .map(|older| older.set)
+                .remove(&merged_manager)
+                .map(|older| older.fields)
                 .unwrap_or_default();
             managers.insert(
-                bucket,
-                Managed {
-                    set: older.union(&managed.set),
-                    ..managed
+                merged_manager,
+                Ownership {
+                    fields: older.union(&ownership.fields),
+                    ..ownership
                 },
             );
         }

@@ -30,12 +30,12 @@ pub(super) fn unresolved_conflicts(
         .difference(&diff.removed);
     conflicts
         .into_iter()
-        .filter(|conflict| !unchanged_fields.contains(&conflict.steps))
+        .filter(|conflict| !unchanged_fields.contains(&conflict.elements))
         .collect()
 }
 
 /// Updates an existing last-applied annotation to the applied configuration.
-pub(super) fn refresh(object: &mut Value, config: &Value) {
+pub(super) fn update_annotation(object: &mut Value, config: &Value) {
     if meta::annotation(object, ANNOTATION).is_none_or(str::is_empty) {
         return;
     }

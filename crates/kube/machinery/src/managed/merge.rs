@@ -6,22 +6,26 @@ use serde_json::{Map, Value};
 
 use super::path::PathElement;
 use super::set::FieldSet;
-use super::shape::{ListShape, MapShape, Relation, Type};
+use super::shape::{ItemRelationship, ListShape, MapShape, MergeType};
 use super::walk::items_of;
 
 /// Merges a configuration into an object. No field is removed, and the configuration's leaves win.
 ///
 /// # Errors
 /// A list item has no valid key.
-pub(super) fn merge(object: &Value, config: &Value, ty: Type<'_>) -> Result<Value, String> {
+pub(super) fn merge(object: &Value, config: &Value, ty: MergeType<'_>) -> Result<Value, String> {
     let merged = merge_values(Some(object), Some(config), ty)?;
     Ok(merged.unwrap_or_else(|| Value::Object(Map::new())))
 }
 
-fn merge_values(left: Option<&Value>, right: Option<&Value>, ty: Type<'_>) -> Result<Option<Value>, String> {
+fn merge_values(
+    left: Option<&Value>,
+    right: Option<&Value>,
+    ty: MergeType<'_>,
+) -> Result<Option<Value>, String> {
     let leaf = || Ok(right.or(left).cloned());
-    let atom = ty.atom().for_value(right.or(left));
-    if let Some(shape) = atom.map {
+    let forms = ty.allowed_forms().for_value(right.or(left));
+    if let Some(shape) = forms.map {
         let empty = Map::new();
         let has_entries = |value: Option<&'_ Value>| {
             value
@@ -34,11 +38,13 @@ fn merge_values(left: Option<&Value>, right: Option<&Value>, ty: Type<'_>) -> Re
         let left = left.and_then(Value::as_object).unwrap_or(&empty);
         let right = right.and_then(Value::as_object).unwrap_or(&empty);
         merge_maps(left, right, &shape)
-    } else if atom.scalar.is_some() {
+    } else if forms.scalar.is_some() {
         leaf()
-    } else if let Some(shape) = atom.list {
+    } else if let Some(shape) = forms.list {
         let (before, after) = (items_of(left), items_of(right));
-        if matches!(shape.relation, Relation::Atomic) || (before.is_empty() && after.is_empty()) {
+        if matches!(shape.item_relationship, ItemRelationship::Atomic)
+            || (before.is_empty() && after.is_empty())
+        {
             return leaf();
         }
         merge_lists(before, after, &shape)
@@ -55,7 +61,7 @@ fn merge_maps(
     let keys: BTreeSet<&String> = left.keys().chain(right.keys()).collect();
     let mut out = Map::new();
     for key in keys {
-        let ty = shape.field(key).unwrap_or(Type::Deduced);
+        let ty = shape.field(key).unwrap_or(MergeType::Deduced);
         if let Some(value) = merge_values(left.get(key), right.get(key), ty)? {
             out.insert(key.clone(), value);
         }
@@ -67,35 +73,35 @@ fn merge_maps(
 /// positions.
 fn merge_lists(left: &[Value], right: &[Value], shape: &ListShape<'_>) -> Result<Option<Value>, String> {
     let mut right_items = BTreeMap::new();
-    let mut right_steps = Vec::with_capacity(right.len());
+    let mut right_elements = Vec::with_capacity(right.len());
     for (index, item) in right.iter().enumerate() {
-        let step = shape
+        let element = shape
             .path_element(item)
             .map_err(|problem| format!("element {index}: {problem}"))?;
-        if right_items.insert(step.clone(), item).is_some() {
-            return Err(format!("duplicate entries for key {step}"));
+        if right_items.insert(element.clone(), item).is_some() {
+            return Err(format!("duplicate entries for key {element}"));
         }
-        right_steps.push(step);
+        right_elements.push(element);
     }
     // Duplicate items are not merged.
     let mut left_items: BTreeMap<PathElement, &Value> = BTreeMap::new();
-    let mut left_steps = Vec::with_capacity(left.len());
+    let mut left_elements = Vec::with_capacity(left.len());
     for (index, item) in left.iter().enumerate() {
-        let step = shape
+        let element = shape
             .path_element(item)
             .map_err(|problem| format!("element {index}: {problem}"))?;
         left_items
-            .entry(step.clone())
+            .entry(element.clone())
             .and_modify(|value| *value = &Value::Null)
             .or_insert(item);
-        left_steps.push(step);
+        left_elements.push(element);
     }
-    let mut shared: VecDeque<&PathElement> = right_steps
+    let mut shared: VecDeque<&PathElement> = right_elements
         .iter()
-        .filter(|step| left_items.contains_key(step))
+        .filter(|element| left_items.contains_key(element))
         .collect();
     let mut next_shared = shared.pop_front();
-    let mut merged_steps: BTreeSet<&PathElement> = BTreeSet::new();
+    let mut merged_elements: BTreeSet<&PathElement> = BTreeSet::new();
     let mut out = Vec::with_capacity(left.len().max(right.len()));
     let (mut left_index, mut right_index) = (0, 0);
     let push_merged =
@@ -103,47 +109,48 @@ fn merge_lists(left: &[Value], right: &[Value], shape: &ListShape<'_>) -> Result
             out.extend(merge_values(left, right, shape.item)?);
             Ok(())
         };
-    while left_index < left_steps.len() || right_index < right_steps.len() {
-        if let (Some(left_step), Some(right_step)) =
-            (left_steps.get(left_index), right_steps.get(right_index))
+    while left_index < left_elements.len() || right_index < right_elements.len() {
+        if let (Some(left_element), Some(right_element)) =
+            (left_elements.get(left_index), right_elements.get(right_index))
         {
-            if left_step == right_step {
-                merged_steps.insert(right_step);
+            if left_element == right_element {
+                merged_elements.insert(right_element);
                 push_merged(
                     &mut out,
-                    left_items.get(right_step).copied(),
-                    right_items.get(right_step).copied(),
+                    left_items.get(right_element).copied(),
+                    right_items.get(right_element).copied(),
                 )?;
                 left_index += 1;
                 right_index += 1;
                 next_shared = shared.pop_front();
                 continue;
             }
-            if right_items.contains_key(left_step) && next_shared.is_some_and(|next| next != left_step) {
+            if right_items.contains_key(left_element) && next_shared.is_some_and(|next| next != left_element)
+            {
                 // Both lists have this item, but it is not next in the configuration's order.
                 left_index += 1;
                 continue;
             }
         }
-        if let Some(left_step) = left_steps.get(left_index) {
-            if !right_items.contains_key(left_step) {
+        if let Some(left_element) = left_elements.get(left_index) {
+            if !right_items.contains_key(left_element) {
                 push_merged(&mut out, Some(&left[left_index]), None)?;
                 left_index += 1;
                 continue;
             }
-            if merged_steps.contains(left_step) {
+            if merged_elements.contains(left_element) {
                 left_index += 1;
             }
         }
-        if let Some(right_step) = right_steps.get(right_index) {
-            merged_steps.insert(right_step);
+        if let Some(right_element) = right_elements.get(right_index) {
+            merged_elements.insert(right_element);
             push_merged(
                 &mut out,
-                left_items.get(right_step).copied(),
-                right_items.get(right_step).copied(),
+                left_items.get(right_element).copied(),
+                right_items.get(right_element).copied(),
             )?;
             right_index += 1;
-            if next_shared == Some(right_step) {
+            if next_shared == Some(right_element) {
                 next_shared = shared.pop_front();
             }
         }
@@ -152,9 +159,9 @@ fn merge_lists(left: &[Value], right: &[Value], shape: &ListShape<'_>) -> Result
 }
 
 /// Removes a field set from a value. A map or list that this empties becomes null.
-pub(super) fn remove(value: &Value, set: &FieldSet, ty: Type<'_>) -> Value {
-    let atom = ty.atom().for_value(Some(value));
-    if let Some(shape) = atom.map {
+pub(super) fn remove(value: &Value, set: &FieldSet, ty: MergeType<'_>) -> Value {
+    let forms = ty.allowed_forms().for_value(Some(value));
+    if let Some(shape) = forms.map {
         let Value::Object(map) = value else {
             return Value::Null;
         };
@@ -163,12 +170,12 @@ pub(super) fn remove(value: &Value, set: &FieldSet, ty: Type<'_>) -> Value {
         }
         let mut out = Map::new();
         for (key, value) in map {
-            let step = PathElement::field(key);
-            if set.members.contains(&step) {
+            let element = PathElement::field(key);
+            if set.members.contains(&element) {
                 continue;
             }
-            let pruned = match set.child(&step) {
-                Some(child_set) => remove(value, child_set, shape.field(key).unwrap_or(Type::Deduced)),
+            let pruned = match set.child(&element) {
+                Some(child_set) => remove(value, child_set, shape.field(key).unwrap_or(MergeType::Deduced)),
                 None => value.clone(),
             };
             out.insert(key.clone(), pruned);
@@ -178,25 +185,25 @@ pub(super) fn remove(value: &Value, set: &FieldSet, ty: Type<'_>) -> Value {
         } else {
             Value::Object(out)
         }
-    } else if atom.scalar.is_some() {
+    } else if forms.scalar.is_some() {
         value.clone()
-    } else if let Some(shape) = atom.list {
+    } else if let Some(shape) = forms.list {
         let Value::Array(items) = value else {
             return Value::Null;
         };
-        if items.is_empty() || matches!(shape.relation, Relation::Atomic) {
+        if items.is_empty() || matches!(shape.item_relationship, ItemRelationship::Atomic) {
             return Value::Null;
         }
         let mut out = Vec::new();
         for item in items {
-            let Ok(step) = shape.path_element(item) else {
+            let Ok(element) = shape.path_element(item) else {
                 out.push(item.clone());
                 continue;
             };
-            if set.members.contains(&step) {
+            if set.members.contains(&element) {
                 continue;
             }
-            out.push(match set.child(&step) {
+            out.push(match set.child(&element) {
                 Some(child_set) => remove(item, child_set, shape.item),
                 None => item.clone(),
             });

@@ -29,14 +29,14 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use self::entries::{Managed, Manager, Managers, Operation};
-use self::shape::Type;
+use self::entries::{Manager, Managers, Operation, Ownership};
+use self::shape::MergeType;
 use self::walk::Comparison;
 use crate::schema::Schema;
 use crate::{ApiError, Cause, Reason, meta};
 
 pub use merge::drop_new_nulls;
-pub use path::{PathElement, Scalar};
+pub use path::{KeyValue, PathElement};
 pub use set::FieldSet;
 
 /// The field manager and context of a write.
@@ -86,8 +86,8 @@ impl Convert for fn(&mut Value, &str) {
 }
 
 impl<'a> Version<'a> {
-    fn root_type(&self) -> Type<'a> {
-        Type::root(self.schema)
+    fn root_type(&self) -> MergeType<'a> {
+        MergeType::root(self.schema)
     }
 
     /// Converts an object to this version.
@@ -135,8 +135,8 @@ impl<'a> Writer<'a> {
         })
     }
 
-    fn root_type(&self) -> Type<'a> {
-        Type::root(self.schema)
+    fn root_type(&self) -> MergeType<'a> {
+        MergeType::root(self.schema)
     }
 }
 
@@ -160,15 +160,15 @@ pub struct Conflict {
     pub manager: String,
     /// The field, such as `.spec.replicas`.
     pub path: String,
-    steps: Vec<PathElement>,
+    elements: Vec<PathElement>,
 }
 
 /// The maximum number of conflicts or errors listed per request.
-const MAX_SHOWN: usize = 100;
+const MAX_LISTED: usize = 100;
 
-/// Returns the number of items beyond [`MAX_SHOWN`], if any.
+/// Returns the number of items beyond [`MAX_LISTED`], if any.
 fn omitted_count(count: usize) -> Option<usize> {
-    count.checked_sub(MAX_SHOWN).filter(|more| *more > 0)
+    count.checked_sub(MAX_LISTED).filter(|more| *more > 0)
 }
 
 fn conflict_message(conflicts: &[Conflict]) -> String {
@@ -180,7 +180,7 @@ fn conflict_message(conflicts: &[Conflict]) -> String {
     }
     let mut lines: Vec<String> = Vec::new();
     let mut last = None;
-    for conflict in conflicts.iter().take(MAX_SHOWN) {
+    for conflict in conflicts.iter().take(MAX_LISTED) {
         if last != Some(&conflict.manager) {
             lines.push(format!("conflicts with {}:", conflict.manager));
             last = Some(&conflict.manager);
@@ -209,7 +209,7 @@ impl From<ApplyError> for ApiError {
                     message: format!("and {more} more"),
                     field: "…".to_owned(),
                 });
-                let listed = conflicts.into_iter().take(MAX_SHOWN).map(|conflict| Cause {
+                let listed = conflicts.into_iter().take(MAX_LISTED).map(|conflict| Cause {
                     reason: reason.to_owned(),
                     message: format!("conflict with {}", conflict.manager),
                     field: conflict.path,
@@ -252,7 +252,7 @@ pub fn update(live: &Value, mut object: Value, writer: &Writer<'_>) -> Value {
     let from_live = || entries::decode_stored(live);
     let mut managers = if !writer.subresource.is_empty() {
         from_live()
-    } else if entries::is_reset(&object) {
+    } else if entries::clears_managers(&object) {
         Managers::new()
     } else {
         match entries::decode(&object) {
@@ -274,7 +274,7 @@ pub fn update(live: &Value, mut object: Value, writer: &Writer<'_>) -> Value {
 
 /// Makes the writer the owner of the changed fields.
 fn record_update(live: &Value, new: &Value, managers: &mut Managers, writer: &Writer<'_>) {
-    entries::reconcile(managers, writer);
+    entries::adapt_to_schema(managers, writer);
     let diff = transfer_ownership(live, new, managers, None, true, writer).unwrap_or_default();
     let Comparison { modified, added, .. } = diff;
     let mut acquired = if modified.is_empty() {
@@ -294,12 +294,12 @@ fn record_update(live: &Value, new: &Value, managers: &mut Managers, writer: &Wr
     );
     let previous_fields = managers
         .remove(&manager)
-        .map(|managed| managed.set)
+        .map(|ownership| ownership.fields)
         .unwrap_or_default();
     managers.insert(
         manager,
-        Managed {
-            set: if previous_fields.is_empty() {
+        Ownership {
+            fields: if previous_fields.is_empty() {
                 acquired
             } else {
                 previous_fields.union(&acquired)
@@ -323,11 +323,11 @@ fn transfer_ownership(
     let request_version_diff = writer.version(writer.api_version).compare(live, new);
     let mut by_version = BTreeMap::new();
     let mut conflicts = Vec::new();
-    for (manager, managed) in managers
+    for (manager, ownership) in managers
         .iter_mut()
         .filter(|(manager, _)| Some(*manager) != except)
     {
-        let version = writer.version(&managed.api_version);
+        let version = writer.version(&ownership.api_version);
         let diff = if version.api_version == writer.api_version {
             &request_version_diff
         } else {
@@ -335,21 +335,21 @@ fn transfer_ownership(
                 .entry(version.api_version)
                 .or_insert_with(|| version.compare(live, new))
         };
-        let lost = managed
-            .set
+        let lost = ownership
+            .fields
             .intersection(&diff.modified)
-            .union(&managed.set.intersection(&diff.added));
+            .union(&ownership.fields.intersection(&diff.added));
         if !force {
-            conflicts.extend(lost.paths().into_iter().map(|steps| Conflict {
+            conflicts.extend(lost.paths().into_iter().map(|elements| Conflict {
                 manager: manager.describe(),
-                path: path::format_path(&steps),
-                steps,
+                path: path::format_path(&elements),
+                elements,
             }));
         }
-        managed.set.subtract(&lost);
-        managed.set.subtract(&diff.removed);
+        ownership.fields.subtract(&lost);
+        ownership.fields.subtract(&diff.removed);
     }
-    managers.retain(|_, managed| !managed.set.is_empty());
+    managers.retain(|_, ownership| !ownership.fields.is_empty());
     if conflicts.is_empty() {
         Ok(request_version_diff)
     } else {
@@ -397,7 +397,7 @@ pub fn apply(live: &Value, config: &Value, force: bool, writer: &Writer<'_>) -> 
     };
     let mut object = applied?;
     if writer.manager == "kubectl" {
-        last_applied::refresh(&mut object, config);
+        last_applied::update_annotation(&mut object, config);
     }
     Ok(object)
 }
@@ -436,7 +436,7 @@ fn apply_once(
             return Err(ApplyError::Typed(join_problems(&problems)));
         }
     }
-    entries::reconcile(&mut managers, writer);
+    entries::adapt_to_schema(&mut managers, writer);
     let merged = merge::merge(live, config, root_type)
         .map_err(|problem| ApplyError::Typed(format!("failed to merge config: {problem}")))?;
     let manager = Manager::new(
@@ -446,31 +446,31 @@ fn apply_once(
         writer.subresource,
     );
     let last_applied_entry = managers.get(&manager).cloned();
-    let set = walk::field_set(config, root_type).recursive_difference(writer.reset);
+    let fields = walk::field_set(config, root_type).recursive_difference(writer.reset);
 
     managers.insert(
         manager.clone(),
-        Managed {
-            set,
+        Ownership {
+            fields,
             api_version: writer.api_version.to_owned(),
-            time: last_applied_entry.as_ref().and_then(|managed| managed.time),
+            time: last_applied_entry.as_ref().and_then(|ownership| ownership.time),
         },
     );
     let mut object = match &last_applied_entry {
-        Some(last_applied_entry) if !last_applied_entry.set.is_empty() => {
+        Some(last_applied_entry) if !last_applied_entry.fields.is_empty() => {
             prune(&merged, &managers, last_applied_entry, writer)
         }
         Some(_) | None => merged,
     };
     transfer_ownership(live, &object, &mut managers, Some(&manager), force, writer)?;
     let changed = !walk::equal(live, &object);
-    if let Some(managed) = managers.get_mut(&manager) {
-        managed.set = managed.set.difference(&NEVER_TRACKED);
+    if let Some(ownership) = managers.get_mut(&manager) {
+        ownership.fields = ownership.fields.difference(&NEVER_TRACKED);
         if changed {
-            managed.time = Some(writer.now);
+            ownership.time = Some(writer.now);
         }
     }
-    managers.retain(|_, managed| !managed.set.is_empty());
+    managers.retain(|_, ownership| !ownership.fields.is_empty());
     entries::encode(&mut object, &managers);
     Ok(object)
 }
@@ -481,7 +481,7 @@ fn join_problems(problems: &[String]) -> String {
         many => {
             let mut lines: Vec<String> = many
                 .iter()
-                .take(MAX_SHOWN)
+                .take(MAX_LISTED)
                 .map(|problem| format!("  {problem}"))
                 .collect();
             if let Some(more) = omitted_count(many.len()) {
@@ -493,37 +493,41 @@ fn join_problems(problems: &[String]) -> String {
 }
 
 /// Removes previously applied fields that the configuration omits and no other manager owns.
-fn prune(merged: &Value, managers: &Managers, last: &Managed, writer: &Writer<'_>) -> Value {
-    let with_ancestors =
-        |set: &FieldSet, version: Version<'_>| walk::with_named_fields(set, Some(version.root_type()));
+fn prune(merged: &Value, managers: &Managers, last: &Ownership, writer: &Writer<'_>) -> Value {
+    let with_ancestors = |fields: &FieldSet, version: Version<'_>| {
+        walk::with_declared_ancestors(fields, Some(version.root_type()))
+    };
     let fields_of = |value: &Value, version: Version<'_>| {
         with_ancestors(
             &walk::field_set(&version.convert_object(value), version.root_type()),
             version,
         )
     };
-    let remove_fields = |set: &FieldSet, version: Version<'_>| {
-        merge::remove(&version.convert_object(merged), set, version.root_type())
+    let remove_fields = |fields: &FieldSet, version: Version<'_>| {
+        merge::remove(&version.convert_object(merged), fields, version.root_type())
     };
     let last_version = writer.version(&last.api_version);
     let (last, all_fields) = (
-        with_ancestors(&last.set, last_version),
+        with_ancestors(&last.fields, last_version),
         fields_of(merged, last_version),
     );
     let mut pruned = remove_fields(&last, last_version);
     // Add back the fields that any manager owns, starting with the version of the last apply.
-    let mut managed: BTreeMap<(bool, &str), FieldSet> = BTreeMap::new();
-    for Managed { set, api_version, .. } in managers.values() {
+    let mut fields_by_version: BTreeMap<(bool, &str), FieldSet> = BTreeMap::new();
+    for Ownership {
+        fields, api_version, ..
+    } in managers.values()
+    {
         let version = writer.version(api_version).api_version;
-        let version_fields = managed
+        let version_fields = fields_by_version
             .entry((version != last_version.api_version, version))
             .or_default();
-        *version_fields = std::mem::take(version_fields).union(set);
+        *version_fields = std::mem::take(version_fields).union(fields);
     }
-    for ((is_other, version), managed) in managed {
+    for ((is_other_version, version), owned_fields) in fields_by_version {
         let version = writer.version(version);
-        let retained = fields_of(&pruned, version).union(&with_ancestors(&managed, version));
-        let all_fields = if is_other {
+        let retained = fields_of(&pruned, version).union(&with_ancestors(&owned_fields, version));
+        let all_fields = if is_other_version {
             &fields_of(merged, version)
         } else {
             &all_fields

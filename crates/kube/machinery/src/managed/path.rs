@@ -1,4 +1,5 @@
-//! Field path elements as `managedFields` encodes them: `f:spec`, `k:{"name":"a"}`, `v:"x"`, `i:0`.
+//! Field path elements as `managedFields` encodes them: `f:spec`, `k:{"name":"a"}`, `v:"x"`, `i:0` (a field, a
+//! list item by key, by value, and by index).
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,10 +11,10 @@ use crate::field;
 
 /// A value that identifies a list item, with a total order.
 #[derive(Debug, Clone)]
-pub struct Scalar(Value);
+pub struct KeyValue(Value);
 
-impl Scalar {
-    fn rank(&self) -> u8 {
+impl KeyValue {
+    fn type_order(&self) -> u8 {
         match self.0 {
             Value::Number(_) => 0,
             Value::String(_) => 1,
@@ -25,13 +26,13 @@ impl Scalar {
     }
 }
 
-impl From<&Value> for Scalar {
+impl From<&Value> for KeyValue {
     fn from(value: &Value) -> Self {
         Self(value.clone())
     }
 }
 
-impl Ord for Scalar {
+impl Ord for KeyValue {
     fn cmp(&self, other: &Self) -> Ordering {
         match (&self.0, &other.0) {
             (Value::Number(left), Value::Number(right)) => match (left.as_i64(), right.as_i64()) {
@@ -44,26 +45,26 @@ impl Ord for Scalar {
             (Value::String(left), Value::String(right)) => left.cmp(right),
             (Value::Bool(left), Value::Bool(right)) => left.cmp(right),
             (left, right) => self
-                .rank()
-                .cmp(&other.rank())
+                .type_order()
+                .cmp(&other.type_order())
                 .then_with(|| left.to_string().cmp(&right.to_string())),
         }
     }
 }
 
-impl PartialOrd for Scalar {
+impl PartialOrd for KeyValue {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Scalar {
+impl PartialEq for KeyValue {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Scalar {}
+impl Eq for KeyValue {}
 
 /// One element of a field path. Elements sort in Kubernetes' serialization order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,9 +72,9 @@ pub enum PathElement {
     /// A map's key.
     Field(SmolStr),
     /// The list item with these key fields, which are sorted.
-    Key(Vec<(SmolStr, Scalar)>),
+    Key(Vec<(SmolStr, KeyValue)>),
     /// The list item that is this scalar.
-    Value(Scalar),
+    Value(KeyValue),
     /// The list item at this index.
     Index(i64),
 }
@@ -94,13 +95,13 @@ impl PathElement {
         let json = || serde_json::from_str::<Value>(rest).map_err(|error| error.to_string());
         Ok(Some(match kind {
             "f" => Self::Field(rest.into()),
-            "v" => Self::Value(Scalar(json()?)),
+            "v" => Self::Value(KeyValue(json()?)),
             "i" => Self::Index(rest.parse().map_err(|_| format!("bad index: {text}"))?),
             "k" => match json()? {
                 // The map is sorted already.
                 Value::Object(map) => Self::Key(
                     map.into_iter()
-                        .map(|(name, value)| (name.into(), Scalar(value)))
+                        .map(|(name, value)| (name.into(), KeyValue(value)))
                         .collect(),
                 ),
                 Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
@@ -118,11 +119,13 @@ impl PathElement {
             Self::Key(fields) => {
                 let fields: Vec<String> = fields
                     .iter()
-                    .map(|(name, Scalar(value))| format!("{}:{}", Value::from(name.as_str()), go_json(value)))
+                    .map(|(name, KeyValue(value))| {
+                        format!("{}:{}", Value::from(name.as_str()), go_json(value))
+                    })
                     .collect();
                 format!("k:{{{}}}", fields.join(","))
             }
-            Self::Value(Scalar(value)) => format!("v:{}", go_json(value)),
+            Self::Value(KeyValue(value)) => format!("v:{}", go_json(value)),
             Self::Index(index) => format!("i:{index}"),
         }
     }
@@ -149,11 +152,11 @@ impl fmt::Display for PathElement {
             Self::Key(fields) => {
                 let fields: Vec<String> = fields
                     .iter()
-                    .map(|(name, Scalar(value))| format!("{name}={}", field::format_value(value)))
+                    .map(|(name, KeyValue(value))| format!("{name}={}", field::format_value(value)))
                     .collect();
                 write!(f, "[{}]", fields.join(","))
             }
-            Self::Value(Scalar(value)) => write!(f, "[={}]", field::format_value(value)),
+            Self::Value(KeyValue(value)) => write!(f, "[={}]", field::format_value(value)),
             Self::Index(index) => write!(f, "[{index}]"),
         }
     }

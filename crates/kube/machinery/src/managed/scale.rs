@@ -3,37 +3,42 @@
 
 use serde_json::Value;
 
-use super::entries::{self, Managed, Managers};
+use super::entries::{self, Managers, Ownership};
 use super::{FieldSet, PathElement};
 use crate::meta;
 
-fn scale_field() -> FieldSet {
+fn scale_replicas_field() -> FieldSet {
     FieldSet::from_paths(&["spec.replicas"])
 }
 
 /// Returns the path of the replicas field in an `apiVersion`, or `None` if it has no scale subresource.
-pub type Replicas<'a> = &'a dyn Fn(&str) -> Option<Vec<String>>;
+pub type ReplicasPathLookup<'a> = &'a dyn Fn(&str) -> Option<Vec<String>>;
 
-fn object_field(replicas: Replicas<'_>, api_version: &str) -> FieldSet {
-    let mut set = FieldSet::default();
-    if let Some(path) = replicas(api_version) {
-        set.insert(
+fn object_replicas_field(replicas_path: ReplicasPathLookup<'_>, api_version: &str) -> FieldSet {
+    let mut fields = FieldSet::default();
+    if let Some(path) = replicas_path(api_version) {
+        fields.insert(
             &path
                 .iter()
                 .map(|name| PathElement::field(name))
                 .collect::<Vec<_>>(),
         );
     }
-    set
+    fields
 }
 
 /// Maps the managers of `field` in `from`, whose path depends on their version, to managers of `set` in `to`.
-fn map_managers(from: &Value, field: impl Fn(&str) -> FieldSet, to: &Value, set: &FieldSet) -> Managers {
+fn map_managers(from: &Value, field: impl Fn(&str) -> FieldSet, to: &Value, fields: &FieldSet) -> Managers {
     let mut managers = entries::decode_stored(from);
-    managers.retain(|_, managed| !managed.set.intersection(&field(&managed.api_version)).is_empty());
-    for managed in managers.values_mut() {
-        *managed = Managed {
-            set: set.clone(),
+    managers.retain(|_, ownership| {
+        !ownership
+            .fields
+            .intersection(&field(&ownership.api_version))
+            .is_empty()
+    });
+    for ownership in managers.values_mut() {
+        *ownership = Ownership {
+            fields: fields.clone(),
             api_version: meta::api_version(to).to_owned(),
             time: None,
         };
@@ -42,29 +47,29 @@ fn map_managers(from: &Value, field: impl Fn(&str) -> FieldSet, to: &Value, set:
 }
 
 /// Copies the managers of an object's replicas field to its `Scale`.
-pub fn copy_to_scale(object: &Value, replicas: Replicas<'_>, scale: &mut Value) {
+pub fn copy_to_scale(object: &Value, replicas_path: ReplicasPathLookup<'_>, scale: &mut Value) {
     let managers = map_managers(
         object,
-        |version| object_field(replicas, version),
+        |version| object_replicas_field(replicas_path, version),
         scale,
-        &scale_field(),
+        &scale_replicas_field(),
     );
     entries::encode(scale, &managers);
 }
 
 /// Copies ownership of the replicas field from a `Scale` back to its object. As in Kubernetes, new entries have no
 /// timestamp, and an updater that keeps the field gets a separate entry.
-pub fn copy_from_scale(object: &mut Value, replicas: Replicas<'_>, scale: &Value) {
-    let field = object_field(replicas, meta::api_version(object));
-    let mut owners = map_managers(scale, |_| scale_field(), object, &field);
+pub fn copy_from_scale(object: &mut Value, replicas_path: ReplicasPathLookup<'_>, scale: &Value) {
+    let field = object_replicas_field(replicas_path, meta::api_version(object));
+    let mut owners = map_managers(scale, |_| scale_replicas_field(), object, &field);
     let mut managers = entries::decode_stored(object);
-    managers.retain(|manager, managed| {
+    managers.retain(|manager, ownership| {
         if owners.remove(manager).is_none() {
-            managed
-                .set
-                .subtract(&object_field(replicas, &managed.api_version));
+            ownership
+                .fields
+                .subtract(&object_replicas_field(replicas_path, &ownership.api_version));
         }
-        !managed.set.is_empty()
+        !ownership.fields.is_empty()
     });
     managers.append(&mut owners);
     entries::encode(object, &managers);

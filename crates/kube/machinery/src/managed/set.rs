@@ -52,8 +52,8 @@ impl FieldSet {
     }
 
     /// Returns the nested set under a path element.
-    pub fn child(&self, step: &PathElement) -> Option<&Self> {
-        self.children.get(step)
+    pub fn child(&self, element: &PathElement) -> Option<&Self> {
+        self.children.get(element)
     }
 
     #[must_use]
@@ -62,8 +62,8 @@ impl FieldSet {
             return other.clone();
         }
         self.members.extend(other.members.iter().cloned());
-        for (step, set) in &other.children {
-            let own_child = self.children.entry(step.clone()).or_default();
+        for (element, set) in &other.children {
+            let own_child = self.children.entry(element.clone()).or_default();
             *own_child = std::mem::take(own_child).union(set);
         }
         self
@@ -75,9 +75,9 @@ impl FieldSet {
             members: self.members.intersection(&other.members).cloned().collect(),
             children: BTreeMap::new(),
         };
-        for (step, set) in &self.children {
-            if let Some(other_child) = other.children.get(step) {
-                result.insert_child(step, set.intersection(other_child));
+        for (element, set) in &self.children {
+            if let Some(other_child) = other.children.get(element) {
+                result.insert_child(element, set.intersection(other_child));
             }
         }
         result
@@ -90,10 +90,10 @@ impl FieldSet {
             members: self.members.difference(&other.members).cloned().collect(),
             children: BTreeMap::new(),
         };
-        for (step, set) in &self.children {
-            match other.children.get(step) {
-                Some(other_child) => result.insert_child(step, set.difference(other_child)),
-                None => result.insert_child(step, set.clone()),
+        for (element, set) in &self.children {
+            match other.children.get(element) {
+                Some(other_child) => result.insert_child(element, set.difference(other_child)),
+                None => result.insert_child(element, set.clone()),
             }
         }
         result
@@ -102,8 +102,8 @@ impl FieldSet {
     /// Removes the members of another set.
     pub fn subtract(&mut self, other: &Self) {
         self.members.retain(|member| !other.members.contains(member));
-        self.children.retain(|step, own_child| {
-            if let Some(other_child) = other.children.get(step) {
+        self.children.retain(|element, own_child| {
+            if let Some(other_child) = other.children.get(element) {
                 own_child.subtract(other_child);
             }
             !own_child.is_empty()
@@ -117,21 +117,21 @@ impl FieldSet {
             members: self.members.difference(&other.members).cloned().collect(),
             children: BTreeMap::new(),
         };
-        for (step, set) in &self.children {
-            if other.members.contains(step) {
+        for (element, set) in &self.children {
+            if other.members.contains(element) {
                 continue;
             }
-            match other.children.get(step) {
-                Some(other_child) => result.insert_child(step, set.recursive_difference(other_child)),
-                None => result.insert_child(step, set.clone()),
+            match other.children.get(element) {
+                Some(other_child) => result.insert_child(element, set.recursive_difference(other_child)),
+                None => result.insert_child(element, set.clone()),
             }
         }
         result
     }
 
-    fn insert_child(&mut self, step: &PathElement, set: Self) {
+    fn insert_child(&mut self, element: &PathElement, set: Self) {
         if !set.is_empty() {
-            self.children.insert(step.clone(), set);
+            self.children.insert(element.clone(), set);
         }
     }
 
@@ -148,8 +148,8 @@ impl FieldSet {
             path.push(member.clone());
             paths.push(path);
         }
-        for (step, set) in &self.children {
-            prefix.push(step.clone());
+        for (element, set) in &self.children {
+            prefix.push(element.clone());
             set.collect(prefix, paths);
             prefix.pop();
         }
@@ -172,24 +172,24 @@ impl FieldSet {
             if key == "." {
                 continue;
             }
-            let Some(step) = PathElement::parse(key)? else {
+            let Some(element) = PathElement::parse(key)? else {
                 continue;
             };
             let inner = Self::from_value(child)?;
             if inner.is_empty() || child.get(".").is_some() {
-                set.members.insert(step.clone());
+                set.members.insert(element.clone());
             }
-            set.insert_child(&step, inner);
+            set.insert_child(&element, inner);
         }
         Ok(set)
     }
 
     /// Encodes the set as `fieldsV1`.
     pub fn to_value(&self) -> Value {
-        self.value_with(false)
+        self.encode_node(false)
     }
 
-    fn value_with(&self, is_member: bool) -> Value {
+    fn encode_node(&self, is_member: bool) -> Value {
         let mut map = Map::new();
         if is_member && !self.is_empty() {
             map.insert(".".to_owned(), Value::Object(Map::new()));
@@ -199,8 +199,11 @@ impl FieldSet {
                 map.insert(member.serialize(), Value::Object(Map::new()));
             }
         }
-        for (step, set) in &self.children {
-            map.insert(step.serialize(), set.value_with(self.members.contains(step)));
+        for (element, set) in &self.children {
+            map.insert(
+                element.serialize(),
+                set.encode_node(self.members.contains(element)),
+            );
         }
         Value::Object(map)
     }
@@ -227,11 +230,11 @@ impl FieldSet {
             key(out, ".");
             out.push_str("{}");
         }
-        let steps: BTreeSet<&PathElement> = self.members.iter().chain(self.children.keys()).collect();
-        for step in steps {
-            key(out, &step.serialize());
-            match self.children.get(step) {
-                Some(set) => set.write(self.members.contains(step), out),
+        let elements: BTreeSet<&PathElement> = self.members.iter().chain(self.children.keys()).collect();
+        for element in elements {
+            key(out, &element.serialize());
+            match self.children.get(element) {
+                Some(set) => set.write(self.members.contains(element), out),
                 None => out.push_str("{}"),
             }
         }

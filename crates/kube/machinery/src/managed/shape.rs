@@ -4,16 +4,17 @@
 use serde_json::{Map, Value};
 use smol_str::SmolStr;
 
-use super::path::{PathElement, Scalar};
+use super::path::{KeyValue, PathElement};
 use crate::schema::{self, Additional, Kind, Link, ListType, Schema};
 
 /// The merge type of a value.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Type<'a> {
-    /// Declared by a schema. `open`: an ancestor preserves unknown fields. `is_resource`: a complete resource.
+pub(super) enum MergeType<'a> {
+    /// Declared by a schema. `preserves_unknown`: an ancestor preserves unknown fields. `is_resource`: the
+    /// value is a complete resource.
     Declared {
         node: &'a Schema,
-        open: bool,
+        preserves_unknown: bool,
         is_resource: bool,
     },
     /// Deduced from the value.
@@ -24,7 +25,7 @@ pub(super) enum Type<'a> {
 
 /// The forms that a type allows: scalar, list or map.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Atom<'a> {
+pub(super) struct AllowedForms<'a> {
     pub(super) map: Option<MapShape<'a>>,
     pub(super) scalar: Option<Kind>,
     pub(super) list: Option<ListShape<'a>>,
@@ -33,18 +34,18 @@ pub(super) struct Atom<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MapShape<'a> {
     pub(super) atomic: bool,
-    ty: Type<'a>,
+    ty: MergeType<'a>,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ListShape<'a> {
-    pub(super) relation: Relation<'a>,
-    pub(super) item: Type<'a>,
+    pub(super) item_relationship: ItemRelationship<'a>,
+    pub(super) item: MergeType<'a>,
 }
 
 /// How a list's items relate to each other.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Relation<'a> {
+pub(super) enum ItemRelationship<'a> {
     /// The list is replaced as a whole.
     Atomic,
     /// Scalars, each at most once.
@@ -68,55 +69,57 @@ impl<'a> Keys<'a> {
     }
 }
 
-impl<'a> Atom<'a> {
-    /// Narrows the atom to the form of `value`, if given.
+impl<'a> AllowedForms<'a> {
+    /// Narrows the allowed forms to that of `value`, if given.
     pub(super) fn for_value(self, value: Option<&Value>) -> Self {
-        let none = Atom {
+        let none = AllowedForms {
             map: None,
             scalar: None,
             list: None,
         };
         match value {
-            Some(Value::Object(_)) if self.map.is_some() => Atom {
+            Some(Value::Object(_)) if self.map.is_some() => AllowedForms {
                 map: self.map,
                 ..none
             },
-            Some(Value::Array(_)) if self.list.is_some() => Atom {
+            Some(Value::Array(_)) if self.list.is_some() => AllowedForms {
                 list: self.list,
                 ..none
             },
-            Some(Value::Bool(_) | Value::Number(_) | Value::String(_)) if self.scalar.is_some() => Atom {
-                scalar: self.scalar,
-                ..none
-            },
+            Some(Value::Bool(_) | Value::Number(_) | Value::String(_)) if self.scalar.is_some() => {
+                AllowedForms {
+                    scalar: self.scalar,
+                    ..none
+                }
+            }
             Some(_) | None => self,
         }
     }
 
-    /// Whether two atoms of one type were narrowed to the same form.
-    pub(super) fn has_same_shape(&self, other: &Self) -> bool {
+    /// Whether the forms of one type were narrowed to the same one.
+    pub(super) fn has_same_form(&self, other: &Self) -> bool {
         (self.map.is_some(), self.scalar.is_some(), self.list.is_some())
             == (other.map.is_some(), other.scalar.is_some(), other.list.is_some())
     }
 }
 
-impl<'a> Type<'a> {
+impl<'a> MergeType<'a> {
     /// Returns a resource's root type, which is deduced if there is no schema.
     pub(super) fn root(schema: Option<&'a Schema>) -> Self {
         match schema {
             Some(node) => Self::Declared {
                 node,
-                open: node.preserve_unknown,
+                preserves_unknown: node.preserve_unknown,
                 is_resource: true,
             },
             None => Self::Deduced,
         }
     }
 
-    fn link(link: &'a Link, open: bool) -> Self {
+    fn link(link: &'a Link, preserves_unknown: bool) -> Self {
         let node: &Schema = link;
-        let open = match link {
-            Link::Inline(_) => open,
+        let preserves_unknown = match link {
+            Link::Inline(_) => preserves_unknown,
             Link::Named(_, _) => false,
         };
         if node.name.ends_with("runtime.RawExtension") {
@@ -124,22 +127,27 @@ impl<'a> Type<'a> {
         }
         Self::Declared {
             node,
-            open: open || node.preserve_unknown,
+            preserves_unknown: preserves_unknown || node.preserve_unknown,
             is_resource: node.embedded_resource,
         }
     }
 
-    pub(super) fn atom(self) -> Atom<'a> {
+    pub(super) fn allowed_forms(self) -> AllowedForms<'a> {
         let map = MapShape {
             atomic: matches!(self, Self::Atomic),
             ty: self,
         };
-        let Self::Declared { node, open, .. } = self else {
-            return Atom {
+        let Self::Declared {
+            node,
+            preserves_unknown,
+            ..
+        } = self
+        else {
+            return AllowedForms {
                 map: Some(map),
                 scalar: Some(Kind::Any),
                 list: Some(ListShape {
-                    relation: Relation::Atomic,
+                    item_relationship: ItemRelationship::Atomic,
                     item: Self::Atomic,
                 }),
             };
@@ -149,44 +157,46 @@ impl<'a> Type<'a> {
             ..map
         };
         let list = ListShape {
-            relation: relation(node),
+            item_relationship: item_relationship(node),
             item: match &node.items {
-                Some(link) => Self::link(link, open),
+                Some(link) => Self::link(link, preserves_unknown),
                 None => Self::Atomic,
             },
         };
-        let none = Atom {
+        let none = AllowedForms {
             map: None,
             scalar: None,
             list: None,
         };
         match node.kind {
-            Kind::Any => Atom {
+            Kind::Any => AllowedForms {
                 map: Some(map),
                 scalar: Some(Kind::Any),
                 list: Some(list),
             },
-            Kind::Object => Atom {
+            Kind::Object => AllowedForms {
                 map: Some(map),
                 ..none
             },
-            Kind::Array => Atom {
+            Kind::Array => AllowedForms {
                 list: Some(list),
                 ..none
             },
-            Kind::IntOrString => Atom {
+            Kind::IntOrString => AllowedForms {
                 scalar: Some(Kind::Any),
                 ..none
             },
-            Kind::String if node.rules.as_ref().is_some_and(|rules| !rules.format.is_empty()) => Atom {
+            Kind::String if node.rules.as_ref().is_some_and(|rules| !rules.format.is_empty()) => {
+                AllowedForms {
+                    scalar: Some(Kind::Any),
+                    ..none
+                }
+            }
+            Kind::String if node.name.ends_with("resource.Quantity") => AllowedForms {
                 scalar: Some(Kind::Any),
                 ..none
             },
-            Kind::String if node.name.ends_with("resource.Quantity") => Atom {
-                scalar: Some(Kind::Any),
-                ..none
-            },
-            kind @ (Kind::String | Kind::Integer | Kind::Number | Kind::Boolean) => Atom {
+            kind @ (Kind::String | Kind::Integer | Kind::Number | Kind::Boolean) => AllowedForms {
                 scalar: Some(kind),
                 ..none
             },
@@ -194,17 +204,17 @@ impl<'a> Type<'a> {
     }
 }
 
-fn relation(node: &Schema) -> Relation<'_> {
+fn item_relationship(node: &Schema) -> ItemRelationship<'_> {
     match node.list_type {
-        Some(ListType::Atomic) => Relation::Atomic,
-        Some(ListType::Set) => Relation::Set,
-        Some(ListType::Map) if node.list_map_keys.is_empty() => Relation::Atomic,
-        Some(ListType::Map) => Relation::Keys(Keys::List(&node.list_map_keys)),
+        Some(ListType::Atomic) => ItemRelationship::Atomic,
+        Some(ListType::Set) => ItemRelationship::Set,
+        Some(ListType::Map) if node.list_map_keys.is_empty() => ItemRelationship::Atomic,
+        Some(ListType::Map) => ItemRelationship::Keys(Keys::List(&node.list_map_keys)),
         None if node.patch_strategy.merges() => match &node.patch_merge_key {
-            Some(key) => Relation::Keys(Keys::One(key)),
-            None => Relation::Set,
+            Some(key) => ItemRelationship::Keys(Keys::One(key)),
+            None => ItemRelationship::Set,
         },
-        None => Relation::Atomic,
+        None => ItemRelationship::Atomic,
     }
 }
 
@@ -212,21 +222,21 @@ impl<'a> MapShape<'a> {
     /// Returns whether the schema declares `key` as a property.
     pub(super) fn declares(&self, key: &str) -> bool {
         match self.ty {
-            Type::Declared {
+            MergeType::Declared {
                 node, is_resource, ..
             } => {
                 node.properties.contains_key(key)
                     || (is_resource && matches!(key, "apiVersion" | "kind" | "metadata"))
             }
-            Type::Deduced | Type::Atomic => false,
+            MergeType::Deduced | MergeType::Atomic => false,
         }
     }
 
     /// The type of a field; `None` if the schema has no such field.
-    pub(super) fn field(&self, key: &str) -> Option<Type<'a>> {
-        let Type::Declared {
+    pub(super) fn field(&self, key: &str) -> Option<MergeType<'a>> {
+        let MergeType::Declared {
             node,
-            open,
+            preserves_unknown,
             is_resource,
         } = self.ty
         else {
@@ -237,19 +247,23 @@ impl<'a> MapShape<'a> {
             && key == "metadata"
             && declared.is_none_or(|link| node.name.is_empty() || link.properties.is_empty())
         {
-            return Some(Type::Declared {
+            return Some(MergeType::Declared {
                 node: schema::object_meta(),
-                open: false,
+                preserves_unknown: false,
                 is_resource: false,
             });
         }
         match (declared, &node.additional) {
-            (Some(link), _) | (None, Additional::Values(link)) => Some(Type::link(link, open)),
-            (None, Additional::Any) => Some(Type::Deduced),
+            (Some(link), _) | (None, Additional::Values(link)) => {
+                Some(MergeType::link(link, preserves_unknown))
+            }
+            (None, Additional::Any) => Some(MergeType::Deduced),
             (None, Additional::Forbidden) => None,
-            (None, Additional::Unset) if open || node.properties.is_empty() => Some(Type::Deduced),
+            (None, Additional::Unset) if preserves_unknown || node.properties.is_empty() => {
+                Some(MergeType::Deduced)
+            }
             (None, Additional::Unset) if is_resource && matches!(key, "apiVersion" | "kind") => {
-                Some(Type::Deduced)
+                Some(MergeType::Deduced)
             }
             (None, Additional::Unset) => None,
         }
@@ -259,9 +273,9 @@ impl<'a> MapShape<'a> {
 impl ListShape<'_> {
     /// Returns the path element for an item of a set or map list.
     pub(super) fn path_element(&self, item: &Value) -> Result<PathElement, String> {
-        match self.relation {
-            Relation::Atomic => Err("invalid indexing of non-associative list".to_owned()),
-            Relation::Set => match item {
+        match self.item_relationship {
+            ItemRelationship::Atomic => Err("invalid indexing of non-associative list".to_owned()),
+            ItemRelationship::Set => match item {
                 Value::Object(_) => {
                     Err("associative list without keys has an element that's a map type".to_owned())
                 }
@@ -270,10 +284,10 @@ impl ListShape<'_> {
                     Err("associative list without keys has an element that's an explicit null".to_owned())
                 }
                 Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-                    Ok(PathElement::Value(Scalar::from(item)))
+                    Ok(PathElement::Value(KeyValue::from(item)))
                 }
             },
-            Relation::Keys(keys) => match item {
+            ItemRelationship::Keys(keys) => match item {
                 Value::Object(map) => self.key_element(map, keys),
                 Value::Null => Err("associative list with keys may not have a null element".to_owned()),
                 Value::Array(_) | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
@@ -285,14 +299,14 @@ impl ListShape<'_> {
 
     fn key_element(&self, map: &Map<String, Value>, keys: Keys<'_>) -> Result<PathElement, String> {
         let node = match self.item {
-            Type::Declared { node, .. } => Some(node),
-            Type::Deduced | Type::Atomic => None,
+            MergeType::Declared { node, .. } => Some(node),
+            MergeType::Deduced | MergeType::Atomic => None,
         };
         let mut fields = Vec::new();
         for name in keys.names() {
             let default = || node?.properties.get(name)?.default.as_deref();
             if let Some(value) = map.get(name).or_else(default) {
-                fields.push((SmolStr::new(name), Scalar::from(value)));
+                fields.push((SmolStr::new(name), KeyValue::from(value)));
             }
         }
         if fields.is_empty() {

@@ -421,7 +421,7 @@ fn truncates_long_conflict_lists() {
         apply(live, &config_with("b"), false, writer)
     });
     let error = ApiError::from(rejected.expect_err("a conflict"));
-    assert_eq!(error.causes.len(), MAX_SHOWN + 1);
+    assert_eq!(error.causes.len(), MAX_LISTED + 1);
     assert!(
         error.message.starts_with("Apply failed with 20000 conflicts: "),
         "{}",

@@ -6,13 +6,13 @@ use serde_json::{Map, Value};
 
 use super::path::PathElement;
 use super::set::FieldSet;
-use super::shape::{Atom, ListShape, MapShape, Relation, Type};
+use super::shape::{AllowedForms, ItemRelationship, ListShape, MapShape, MergeType};
 use crate::field;
 pub(super) use crate::json::equal;
 use crate::schema::Kind;
 
 /// Collects a value's type errors.
-pub(super) fn validate(value: &Value, ty: Type<'_>, path: &str, problems: &mut Vec<String>) {
+pub(super) fn validate(value: &Value, ty: MergeType<'_>, path: &str, problems: &mut Vec<String>) {
     let mut report = |text: String| {
         problems.push(if path.is_empty() {
             text
@@ -20,8 +20,8 @@ pub(super) fn validate(value: &Value, ty: Type<'_>, path: &str, problems: &mut V
             format!("{path}: {text}")
         });
     };
-    let atom = ty.atom().for_value(Some(value));
-    if let Some(shape) = atom.map {
+    let forms = ty.allowed_forms().for_value(Some(value));
+    if let Some(shape) = forms.map {
         match value {
             Value::Null => {}
             Value::Object(map) => {
@@ -37,7 +37,7 @@ pub(super) fn validate(value: &Value, ty: Type<'_>, path: &str, problems: &mut V
                 report(format!("expected map, got {}", field::format_value(value)));
             }
         }
-    } else if let Some(kind) = atom.scalar {
+    } else if let Some(kind) = forms.scalar {
         let has_type = match kind {
             Kind::Integer | Kind::Number => value.is_number(),
             Kind::String => value.is_string(),
@@ -55,7 +55,7 @@ pub(super) fn validate(value: &Value, ty: Type<'_>, path: &str, problems: &mut V
             };
             report(format!("expected {expected}, got {}", field::format_value(value)));
         }
-    } else if let Some(shape) = atom.list {
+    } else if let Some(shape) = forms.list {
         match value {
             Value::Null => {}
             Value::Array(items) => validate_items(items, &shape, path, problems),
@@ -69,40 +69,40 @@ pub(super) fn validate(value: &Value, ty: Type<'_>, path: &str, problems: &mut V
 fn validate_items(items: &[Value], shape: &ListShape<'_>, path: &str, problems: &mut Vec<String>) {
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
-        let step = match shape.relation {
-            Relation::Atomic => PathElement::Index(i64::try_from(index).unwrap_or(i64::MAX)),
-            Relation::Set | Relation::Keys(_) => match shape.path_element(item) {
-                Ok(step) => step,
+        let element = match shape.item_relationship {
+            ItemRelationship::Atomic => PathElement::Index(i64::try_from(index).unwrap_or(i64::MAX)),
+            ItemRelationship::Set | ItemRelationship::Keys(_) => match shape.path_element(item) {
+                Ok(element) => element,
                 Err(problem) => {
                     problems.push(format!("{path}: element {index}: {problem}"));
                     return;
                 }
             },
         };
-        let item_path = format!("{path}{step}");
-        if !seen.insert(step.clone()) {
-            problems.push(format!("{path}: duplicate entries for key {step}"));
+        let item_path = format!("{path}{element}");
+        if !seen.insert(element.clone()) {
+            problems.push(format!("{path}: duplicate entries for key {element}"));
         }
         validate(item, shape.item, &item_path, problems);
     }
 }
 
 /// Returns the paths of all leaves and list items in a value.
-pub(super) fn field_set(value: &Value, ty: Type<'_>) -> FieldSet {
+pub(super) fn field_set(value: &Value, ty: MergeType<'_>) -> FieldSet {
     let mut set = FieldSet::default();
     collect(value, ty, &mut Vec::new(), &mut set);
     set
 }
 
-fn collect(value: &Value, ty: Type<'_>, path: &mut Vec<PathElement>, set: &mut FieldSet) {
-    let atom = ty.atom().for_value(Some(value));
-    if let Some(shape) = atom.map {
+fn collect(value: &Value, ty: MergeType<'_>, path: &mut Vec<PathElement>, set: &mut FieldSet) {
+    let forms = ty.allowed_forms().for_value(Some(value));
+    if let Some(shape) = forms.map {
         if shape.atomic {
             set.insert(path);
         } else if let Value::Object(map) = value {
             for (key, value) in map {
                 path.push(PathElement::field(key));
-                collect(value, shape.field(key).unwrap_or(Type::Deduced), path, set);
+                collect(value, shape.field(key).unwrap_or(MergeType::Deduced), path, set);
                 let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
                 if empty || !shape.declares(key) {
                     set.insert(path);
@@ -110,15 +110,15 @@ fn collect(value: &Value, ty: Type<'_>, path: &mut Vec<PathElement>, set: &mut F
                 path.pop();
             }
         }
-    } else if atom.scalar.is_some() {
+    } else if forms.scalar.is_some() {
         set.insert(path);
-    } else if let Some(shape) = atom.list {
-        match (shape.relation, value) {
-            (Relation::Atomic, _) => set.insert(path),
-            (Relation::Set | Relation::Keys(_), Value::Array(items)) => {
+    } else if let Some(shape) = forms.list {
+        match (shape.item_relationship, value) {
+            (ItemRelationship::Atomic, _) => set.insert(path),
+            (ItemRelationship::Set | ItemRelationship::Keys(_), Value::Array(items)) => {
                 collect_items(items, &shape, path, set)
             }
-            (Relation::Set | Relation::Keys(_), _) => {}
+            (ItemRelationship::Set | ItemRelationship::Keys(_), _) => {}
         }
     }
 }
@@ -127,16 +127,16 @@ fn collect(value: &Value, ty: Type<'_>, path: &mut Vec<PathElement>, set: &mut F
 fn group_items<'a>(items: &'a [Value], shape: &ListShape<'_>) -> BTreeMap<PathElement, Vec<&'a Value>> {
     let mut groups: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     for item in items {
-        if let Ok(step) = shape.path_element(item) {
-            groups.entry(step).or_default().push(item);
+        if let Ok(element) = shape.path_element(item) {
+            groups.entry(element).or_default().push(item);
         }
     }
     groups
 }
 
 fn collect_items(items: &[Value], shape: &ListShape<'_>, path: &mut Vec<PathElement>, set: &mut FieldSet) {
-    for (step, group) in group_items(items, shape) {
-        path.push(step);
+    for (element, group) in group_items(items, shape) {
+        path.push(element);
         if let [one] = group.as_slice() {
             collect(one, shape.item, path, set);
         }
@@ -170,8 +170,8 @@ impl Comparison {
 }
 
 /// Compares two values of one type.
-pub(super) fn compare(left: &Value, right: &Value, ty: Type<'_>) -> Comparison {
-    let mut walk = Compare {
+pub(super) fn compare(left: &Value, right: &Value, ty: MergeType<'_>) -> Comparison {
+    let mut walk = Comparer {
         path: Vec::new(),
         diff: Comparison::default(),
     };
@@ -179,7 +179,7 @@ pub(super) fn compare(left: &Value, right: &Value, ty: Type<'_>) -> Comparison {
     walk.diff
 }
 
-struct Compare {
+struct Comparer {
     path: Vec<PathElement>,
     diff: Comparison,
 }
@@ -191,17 +191,17 @@ pub(super) fn items_of(value: Option<&Value>) -> &[Value] {
 
 type Pair<'a> = (Option<&'a Value>, Option<&'a Value>);
 
-impl Compare {
-    fn visit(&mut self, left: Option<&Value>, right: Option<&Value>, ty: Type<'_>) {
-        let atom = ty.atom();
-        let (left_atom, right_atom) = (atom.for_value(left), atom.for_value(right));
+impl Comparer {
+    fn visit(&mut self, left: Option<&Value>, right: Option<&Value>, ty: MergeType<'_>) {
+        let forms = ty.allowed_forms();
+        let (left_forms, right_forms) = (forms.for_value(left), forms.for_value(right));
         let is_leaf = if right.is_none() {
-            self.compare_pair((left, right), &left_atom)
+            self.compare_pair((left, right), &left_forms)
         } else {
-            if left.is_some() && !left_atom.has_same_shape(&right_atom) {
-                self.compare_pair((left, right), &left_atom);
+            if left.is_some() && !left_forms.has_same_form(&right_forms) {
+                self.compare_pair((left, right), &left_forms);
             }
-            self.compare_pair((left, right), &right_atom)
+            self.compare_pair((left, right), &right_forms)
         };
         if !is_leaf {
             if left.is_none() {
@@ -213,10 +213,10 @@ impl Compare {
     }
 
     /// Compares a pair of values, and returns whether they were treated as a leaf.
-    fn compare_pair(&mut self, pair: Pair<'_>, atom: &Atom<'_>) -> bool {
-        if let Some(shape) = atom.map {
+    fn compare_pair(&mut self, pair: Pair<'_>, forms: &AllowedForms<'_>) -> bool {
+        if let Some(shape) = forms.map {
             self.compare_maps(pair, &shape)
-        } else if let (None, Some(shape)) = (atom.scalar, atom.list) {
+        } else if let (None, Some(shape)) = (forms.scalar, forms.list) {
             self.compare_lists(pair, &shape)
         } else {
             self.compare_leaf(pair);
@@ -256,7 +256,7 @@ impl Compare {
             .filter(|(_, before, after)| before != after)
         {
             self.path.push(PathElement::field(key));
-            self.visit(before, after, shape.field(key).unwrap_or(Type::Deduced));
+            self.visit(before, after, shape.field(key).unwrap_or(MergeType::Deduced));
             self.path.pop();
         }
         false
@@ -264,16 +264,21 @@ impl Compare {
 
     fn compare_lists(&mut self, pair: Pair<'_>, shape: &ListShape<'_>) -> bool {
         let (left, right) = (items_of(pair.0), items_of(pair.1));
-        if matches!(shape.relation, Relation::Atomic) || (left.is_empty() && right.is_empty()) {
+        if matches!(shape.item_relationship, ItemRelationship::Atomic)
+            || (left.is_empty() && right.is_empty())
+        {
             self.compare_leaf(pair);
             return true;
         }
         let (left, right) = (group_items(left, shape), group_items(right, shape));
-        let steps: BTreeSet<&PathElement> = left.keys().chain(right.keys()).collect();
-        for step in steps {
-            self.path.push(step.clone());
+        let elements: BTreeSet<&PathElement> = left.keys().chain(right.keys()).collect();
+        for element in elements {
+            self.path.push(element.clone());
             let none = Vec::new();
-            let (left, right) = (left.get(step).unwrap_or(&none), right.get(step).unwrap_or(&none));
+            let (left, right) = (
+                left.get(element).unwrap_or(&none),
+                right.get(element).unwrap_or(&none),
+            );
             self.compare_items(left, right, shape.item);
             self.path.pop();
         }
@@ -281,7 +286,7 @@ impl Compare {
     }
 
     /// Compares the items with one key. Duplicates are treated as one atomic value.
-    fn compare_items(&mut self, left: &[&Value], right: &[&Value], ty: Type<'_>) {
+    fn compare_items(&mut self, left: &[&Value], right: &[&Value], ty: MergeType<'_>) {
         match (left, right) {
             ([] | [_], [] | [_]) => self.visit(left.first().copied(), right.first().copied(), ty),
             ([_, _, ..], [_, _, ..]) => {
@@ -308,18 +313,21 @@ impl Compare {
 }
 
 /// Adds each member's declared ancestors, so that owning `a.b` implies owning `a`, unless `a` is a map key.
-pub(super) fn with_named_fields(set: &FieldSet, ty: Option<Type<'_>>) -> FieldSet {
-    let atom = ty.map(Type::atom);
+pub(super) fn with_declared_ancestors(set: &FieldSet, ty: Option<MergeType<'_>>) -> FieldSet {
+    let forms = ty.map(MergeType::allowed_forms);
     let mut result = FieldSet {
         members: set.members.clone(),
         children: BTreeMap::new(),
     };
-    for (step, child_set) in &set.children {
-        let (map, list) = (atom.and_then(|atom| atom.map), atom.and_then(|atom| atom.list));
-        let child_type = match step {
+    for (element, child_set) in &set.children {
+        let (map, list) = (
+            forms.and_then(|forms| forms.map),
+            forms.and_then(|forms| forms.list),
+        );
+        let child_type = match element {
             PathElement::Field(name) => {
                 if map.is_some_and(|shape| shape.declares(name)) {
-                    result.members.insert(step.clone());
+                    result.members.insert(element.clone());
                 }
                 map.and_then(|shape| shape.field(name))
             }
@@ -328,37 +336,37 @@ pub(super) fn with_named_fields(set: &FieldSet, ty: Option<Type<'_>>) -> FieldSe
         };
         result
             .children
-            .insert(step.clone(), with_named_fields(child_set, child_type));
+            .insert(element.clone(), with_declared_ancestors(child_set, child_type));
     }
     result
 }
 
 /// Replaces the descendants of a field that has become atomic with the field itself.
-pub(super) fn reconcile(set: &mut FieldSet, ty: Type<'_>) {
-    let atom = ty.atom();
-    let mut atomics = Vec::new();
-    for (step, child_set) in &mut set.children {
-        let child_type = match step {
-            PathElement::Field(name) => atom.map.and_then(|shape| shape.field(name)),
-            PathElement::Key(_) | PathElement::Value(_) => atom.list.map(|shape| shape.item),
+pub(super) fn collapse_atomic_fields(set: &mut FieldSet, ty: MergeType<'_>) {
+    let forms = ty.allowed_forms();
+    let mut atomic_elements = Vec::new();
+    for (element, child_set) in &mut set.children {
+        let child_type = match element {
+            PathElement::Field(name) => forms.map.and_then(|shape| shape.field(name)),
+            PathElement::Key(_) | PathElement::Value(_) => forms.list.map(|shape| shape.item),
             PathElement::Index(_) => None,
         };
         let Some(child_type) = child_type else { continue };
-        let inner = child_type.atom();
-        let is_declared = matches!(child_type, Type::Declared { .. });
+        let inner = child_type.allowed_forms();
+        let is_declared = matches!(child_type, MergeType::Declared { .. });
         let is_atomic = match (inner.map, inner.scalar, inner.list) {
             (Some(map), None, None) => map.atomic,
-            (None, None, Some(list)) => matches!(list.relation, Relation::Atomic),
+            (None, None, Some(list)) => matches!(list.item_relationship, ItemRelationship::Atomic),
             (_, _, _) => false,
         };
         if is_declared && is_atomic {
-            atomics.push(step.clone());
+            atomic_elements.push(element.clone());
         } else {
-            reconcile(child_set, child_type);
+            collapse_atomic_fields(child_set, child_type);
         }
     }
-    for step in atomics {
-        set.children.remove(&step);
-        set.members.insert(step);
+    for element in atomic_elements {
+        set.children.remove(&element);
+        set.members.insert(element);
     }
 }

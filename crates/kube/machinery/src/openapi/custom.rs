@@ -2,15 +2,15 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{CustomKind, Dialect};
+use super::{CustomKind, OpenApiVersion};
 
 /// The name of `ObjectMeta` in OpenAPI.
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 /// The name of `ListMeta` in OpenAPI.
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
-const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";
 /// The maximum schema depth that is processed.
-const DEPTH: usize = 128;
+const MAX_DEPTH: usize = 128;
 
 /// The name in OpenAPI of a kind of a custom group: `io.example.stable.v1.CronTab`.
 pub(super) fn type_name(group: &str, version: &str, kind: &str) -> String {
@@ -21,22 +21,26 @@ pub(super) fn type_name(group: &str, version: &str, kind: &str) -> String {
 }
 
 /// Adds the schemas of a kind and of its list.
-pub(super) fn add_schemas(kind: &CustomKind<'_>, dialect: Dialect, into: &mut Map<String, Value>) {
+pub(super) fn add_schemas(
+    kind: &CustomKind<'_>,
+    openapi_version: OpenApiVersion,
+    into: &mut Map<String, Value>,
+) {
     let name = type_name(kind.group, kind.version, kind.kind);
     let mut schema = match kind.schema {
         Some(Value::Object(schema)) => schema.clone(),
         _ => Map::from_iter([
-            (PRESERVE.to_owned(), json!(true)),
+            (PRESERVE_UNKNOWN_FIELDS.to_owned(), json!(true)),
             ("type".to_owned(), json!("object")),
         ]),
     };
-    if dialect == Dialect::V2 && is_true(&schema, PRESERVE) {
+    if openapi_version == OpenApiVersion::V2 && is_true(&schema, PRESERVE_UNKNOWN_FIELDS) {
         // OpenAPI v2 clients reject unknown fields once any property is declared.
         schema.retain(|keyword, _| keyword == "x-kubernetes-selectable-fields");
         schema.insert("type".to_owned(), json!("object"));
     } else {
-        expand_extensions(&mut schema, dialect, DEPTH);
-        add_object_fields(&mut schema, dialect, OBJECT_META);
+        expand_extensions(&mut schema, openapi_version, MAX_DEPTH);
+        add_object_fields(&mut schema, openapi_version, OBJECT_META);
     }
     schema.insert("x-kubernetes-group-version-kind".to_owned(), gvk(kind, kind.kind));
     let mut list = Map::new();
@@ -44,9 +48,9 @@ pub(super) fn add_schemas(kind: &CustomKind<'_>, dialect: Dialect, into: &mut Ma
     list.insert("required".to_owned(), json!(["items"]));
     list.insert(
         "properties".to_owned(),
-        json!({"items": {"type": "array", "items": dialect.reference(&name)}}),
+        json!({"items": {"type": "array", "items": openapi_version.reference(&name)}}),
     );
-    add_object_fields(&mut list, dialect, LIST_META);
+    add_object_fields(&mut list, openapi_version, LIST_META);
     list.insert(
         "description".to_owned(),
         json!(format!("{} is a list of {}", kind.list_kind, kind.kind)),
@@ -67,7 +71,7 @@ fn gvk(kind: &CustomKind<'_>, name: &str) -> Value {
 }
 
 /// Adds the `apiVersion`, `kind` and `metadata` properties.
-fn add_object_fields(schema: &mut Map<String, Value>, dialect: Dialect, meta: &str) {
+fn add_object_fields(schema: &mut Map<String, Value>, openapi_version: OpenApiVersion, meta: &str) {
     let properties = schema.entry("properties").or_insert_with(|| json!({}));
     let Some(properties) = properties.as_object_mut() else {
         return;
@@ -81,10 +85,10 @@ fn add_object_fields(schema: &mut Map<String, Value>, dialect: Dialect, meta: &s
         json!({"type": "string", "description": "The kind of the object. Cannot be updated."}),
     );
     let description = "Standard object's metadata.";
-    let reference = dialect.reference(meta);
-    let metadata = match dialect {
-        Dialect::V3 => json!({"allOf": [reference], "description": description}),
-        Dialect::V2 => json!({"$ref": reference["$ref"], "description": description}),
+    let reference = openapi_version.reference(meta);
+    let metadata = match openapi_version {
+        OpenApiVersion::V3 => json!({"allOf": [reference], "description": description}),
+        OpenApiVersion::V2 => json!({"$ref": reference["$ref"], "description": description}),
     };
     properties.insert("metadata".to_owned(), metadata);
 }
@@ -127,7 +131,7 @@ fn list_mut<'a>(schema: &'a mut Map<String, Value>, keyword: &str) -> Option<&'a
 }
 
 /// Expands Kubernetes' extensions into the standard keywords that the OpenAPI version supports.
-fn expand_extensions(schema: &mut Map<String, Value>, dialect: Dialect, depth: usize) {
+fn expand_extensions(schema: &mut Map<String, Value>, openapi_version: OpenApiVersion, depth: usize) {
     let Some(depth) = depth.checked_sub(1) else {
         return schema.clear();
     };
@@ -135,14 +139,14 @@ fn expand_extensions(schema: &mut Map<String, Value>, dialect: Dialect, depth: u
     if is_true(schema, "x-kubernetes-int-or-string") {
         expand_int_or_string(schema);
     }
-    if dialect == Dialect::V2 {
+    if openapi_version == OpenApiVersion::V2 {
         downgrade_to_v2(schema);
     }
-    for_each_child(schema, |inner| expand_extensions(inner, dialect, depth));
+    for_each_child(schema, |inner| expand_extensions(inner, openapi_version, depth));
     if is_true(schema, "x-kubernetes-embedded-resource")
-        && !(dialect == Dialect::V2 && is_true(schema, PRESERVE))
+        && !(openapi_version == OpenApiVersion::V2 && is_true(schema, PRESERVE_UNKNOWN_FIELDS))
     {
-        add_object_fields(schema, dialect, OBJECT_META);
+        add_object_fields(schema, openapi_version, OBJECT_META);
         for field in [json!("kind"), json!("apiVersion")] {
             if let Some(required) = list_mut(schema, "required").filter(|required| !required.contains(&field))
             {
@@ -153,12 +157,14 @@ fn expand_extensions(schema: &mut Map<String, Value>, dialect: Dialect, depth: u
 }
 
 fn expand_int_or_string(schema: &mut Map<String, Value>) {
-    let either = json!([{"type": "integer"}, {"type": "string"}]);
-    if schema.get("allOf").is_none_or(|all| all[0]["anyOf"] != either)
-        && *schema.entry("anyOf").or_insert_with(|| either.clone()) != either
+    let int_or_string = json!([{"type": "integer"}, {"type": "string"}]);
+    if schema
+        .get("allOf")
+        .is_none_or(|all| all[0]["anyOf"] != int_or_string)
+        && *schema.entry("anyOf").or_insert_with(|| int_or_string.clone()) != int_or_string
         && let Some(all) = list_mut(schema, "allOf")
     {
-        all.insert(0, json!({"anyOf": either}));
+        all.insert(0, json!({"anyOf": int_or_string}));
     }
 }
 
@@ -172,7 +178,10 @@ fn downgrade_to_v2(schema: &mut Map<String, Value>) {
             .or(schema.get("additionalProperties"))
             .is_some_and(|field| field["nullable"] == true)
     };
-    let (nullable, preserves_unknown) = (is_true(schema, "nullable"), is_true(schema, PRESERVE));
+    let (nullable, preserves_unknown) = (
+        is_true(schema, "nullable"),
+        is_true(schema, PRESERVE_UNKNOWN_FIELDS),
+    );
     let required = schema
         .get("required")
         .and_then(Value::as_array)

@@ -36,12 +36,12 @@ pub struct CustomKind<'a> {
 
 /// The OpenAPI version to generate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Dialect {
+enum OpenApiVersion {
     V2,
     V3,
 }
 
-impl Dialect {
+impl OpenApiVersion {
     /// A reference to a schema.
     fn reference(self, name: &str) -> Value {
         match self {
@@ -85,7 +85,7 @@ pub fn v3(group: &str, version: &str, custom: &[CustomKind<'_>]) -> Value {
         &served,
         &custom,
         &[(group, version)],
-        Dialect::V3,
+        OpenApiVersion::V3,
     ))
 }
 
@@ -105,7 +105,7 @@ pub fn v3_mirrored(
         &served,
         custom,
         &[(group, version)],
-        Dialect::V3,
+        OpenApiVersion::V3,
     ))
 }
 
@@ -128,7 +128,7 @@ pub fn v2(custom: &[CustomKind<'_>]) -> Value {
     let served = served_resources(custom, |_, _| true);
     let mut versions: Vec<(&str, &str)> = builtin::group_versions();
     versions.extend(custom.iter().map(|kind| (kind.group, kind.version)));
-    let (paths, definitions) = paths_and_schemas(&served, custom, &versions, Dialect::V2);
+    let (paths, definitions) = paths_and_schemas(&served, custom, &versions, OpenApiVersion::V2);
     json!({
         "swagger": "2.0",
         "info": {"title": "Kubernetes", "version": "1.34"},
@@ -156,26 +156,26 @@ fn paths_and_schemas(
     served: &[ServedResource],
     custom: &[CustomKind<'_>],
     versions: &[(&str, &str)],
-    dialect: Dialect,
+    openapi_version: OpenApiVersion,
 ) -> (Map<String, Value>, Map<String, Value>) {
     let mut paths = Map::new();
     for (group, version) in versions {
-        let (path, item) = operations::group_version(group, version, dialect);
+        let (path, item) = operations::discovery_path(group, version, openapi_version);
         paths.insert(path, item);
     }
-    let mut schemas = schemas::Schemas::new(dialect);
+    let mut schemas = schemas::SchemaCollector::new(openapi_version);
     for resource in served {
-        for name in resource.types() {
+        for name in resource.type_names() {
             schemas.add(name);
         }
-        operations::add_paths(resource, dialect, &mut paths);
+        operations::add_paths(resource, openapi_version, &mut paths);
     }
     for name in operations::COMMON_TYPES {
         schemas.add(name);
     }
     let mut schemas = schemas.finish();
     for kind in custom {
-        custom::add_schemas(kind, dialect, &mut schemas);
+        custom::add_schemas(kind, openapi_version, &mut schemas);
     }
     (paths, schemas)
 }

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{CustomKind, Dialect, custom, path_of};
-use crate::builtin::{Library, Resource};
+use super::{CustomKind, OpenApiVersion, custom, path_of};
+use crate::builtin::{BuiltinTypes, Resource};
 use crate::resource::ALL_VERBS;
 
 /// Types that operations refer to, whatever the resource.
@@ -23,7 +23,7 @@ const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 /// A query parameter and its type.
 type Parameter = (&'static str, &'static str);
 
-const LIST: [Parameter; 10] = [
+const LIST_PARAMETERS: [Parameter; 10] = [
     ("allowWatchBookmarks", "boolean"),
     ("continue", "string"),
     ("fieldSelector", "string"),
@@ -35,28 +35,28 @@ const LIST: [Parameter; 10] = [
     ("timeoutSeconds", "integer"),
     ("watch", "boolean"),
 ];
-const DELETE: [Parameter; 5] = [
+const DELETE_PARAMETERS: [Parameter; 5] = [
     ("dryRun", "string"),
     ("gracePeriodSeconds", "integer"),
     ("ignoreStoreReadErrorWithClusterBreakingPotential", "boolean"),
     ("orphanDependents", "boolean"),
     ("propagationPolicy", "string"),
 ];
-const WRITE: [Parameter; 3] = [
+const WRITE_PARAMETERS: [Parameter; 3] = [
     ("dryRun", "string"),
     ("fieldManager", "string"),
     ("fieldValidation", "string"),
 ];
-const FORCE: Parameter = ("force", "boolean");
+const FORCE_PARAMETER: Parameter = ("force", "boolean");
 
-const JSON_TYPES: [&str; 2] = ["application/json", "application/yaml"];
+const TEXT_MEDIA_TYPES: [&str; 2] = ["application/json", "application/yaml"];
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-const PATCH_TYPES: [&str; 3] = [
+const PATCH_MEDIA_TYPES: [&str; 3] = [
     "application/apply-patch+yaml",
     "application/json-patch+json",
     "application/merge-patch+json",
 ];
-const STRATEGIC: &str = "application/strategic-merge-patch+json";
+const STRATEGIC_MERGE_PATCH: &str = "application/strategic-merge-patch+json";
 
 /// A resource whose paths are published.
 pub(super) struct ServedResource {
@@ -86,10 +86,10 @@ struct ServedSubresource {
 impl ServedResource {
     pub(super) fn builtin(resource: &Resource) -> Self {
         let type_of = |group: &str, version: &str, kind: &str| {
-            let library = Library::get();
-            library
-                .kind(group, version, kind)
-                .map(|index| library.full_name(index))
+            let builtin_types = BuiltinTypes::get();
+            builtin_types
+                .index_by_kind(group, version, kind)
+                .map(|index| builtin_types.full_name(index))
         };
         let type_in_group = |kind: &str| type_of(resource.group, resource.version, kind).unwrap_or_default();
         let subresources = resource.subresources.iter().map(|sub| ServedSubresource {
@@ -162,7 +162,7 @@ impl ServedResource {
     }
 
     /// The names of the types that its operations refer to.
-    pub(super) fn types(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn type_names(&self) -> impl Iterator<Item = &str> {
         let main_types = [self.type_name.as_str(), self.list_type_name.as_str()];
         main_types.into_iter().chain(
             self.subresources
@@ -173,9 +173,9 @@ impl ServedResource {
 }
 
 /// Builds the group version's discovery path.
-pub(super) fn group_version(group: &str, version: &str, dialect: Dialect) -> (String, Value) {
-    let writer = Writer {
-        dialect,
+pub(super) fn discovery_path(group: &str, version: &str, openapi_version: OpenApiVersion) -> (String, Value) {
+    let writer = OperationWriter {
+        openapi_version,
         custom: false,
         tag: tag(group, version),
     };
@@ -197,11 +197,15 @@ pub(super) fn group_version(group: &str, version: &str, dialect: Dialect) -> (St
 }
 
 /// Adds all paths of a resource.
-pub(super) fn add_paths(resource: &ServedResource, dialect: Dialect, into: &mut Map<String, Value>) {
+pub(super) fn add_paths(
+    resource: &ServedResource,
+    openapi_version: OpenApiVersion,
+    into: &mut Map<String, Value>,
+) {
     let builder = OperationBuilder {
         resource,
-        writer: Writer {
-            dialect,
+        writer: OperationWriter {
+            openapi_version,
             custom: resource.custom,
             tag: tag(&resource.url_group_version.0, &resource.url_group_version.1),
         },
@@ -226,23 +230,23 @@ pub(super) fn add_paths(resource: &ServedResource, dialect: Dialect, into: &mut 
         let list = Map::from_iter([("get".to_owned(), builder.list(true))]);
         add(format!("{base}/{plural}"), list);
     }
-    add(format!("{prefix}/{plural}"), builder.collection());
-    add(format!("{prefix}/{plural}/{{name}}"), builder.item());
+    add(format!("{prefix}/{plural}"), builder.collection_operations());
+    add(format!("{prefix}/{plural}/{{name}}"), builder.object_operations());
     for sub in &resource.subresources {
         add(
             format!("{prefix}/{plural}/{{name}}/{}", sub.name),
-            builder.subresource(sub),
+            builder.subresource_operations(sub),
         );
     }
 }
 
 struct OperationBuilder<'a> {
     resource: &'a ServedResource,
-    writer: Writer,
+    writer: OperationWriter,
 }
 
 impl OperationBuilder<'_> {
-    fn id(&self, verb: &str, infix: &str, suffix: &str) -> String {
+    fn operation_id(&self, verb: &str, infix: &str, suffix: &str) -> String {
         let ServedResource {
             url_group_version: (group, version),
             kind,
@@ -260,7 +264,11 @@ impl OperationBuilder<'_> {
         (&self.resource.group, &self.resource.version, &self.resource.kind)
     }
 
-    fn with_kind(mut operation: Map<String, Value>, action: &str, gvk: (&str, &str, &str)) -> Value {
+    fn with_action_and_gvk(
+        mut operation: Map<String, Value>,
+        action: &str,
+        gvk: (&str, &str, &str),
+    ) -> Value {
         operation.insert("x-kubernetes-action".to_owned(), json!(action));
         let gvk = json!({"group": gvk.0, "version": gvk.1, "kind": gvk.2});
         operation.insert("x-kubernetes-group-version-kind".to_owned(), gvk);
@@ -279,36 +287,41 @@ impl OperationBuilder<'_> {
                 camel_case_group_version(group, version)
             )
         } else {
-            self.id("list", "", "")
+            self.operation_id("list", "", "")
         };
         let list_type = Some(self.resource.list_type_name.as_str());
-        let operation =
-            self.writer
-                .operation(&id, &LIST, None, &["200"], list_type, &self.writer.watch_types());
-        Self::with_kind(operation, "list", self.gvk())
+        let operation = self.writer.operation(
+            &id,
+            &LIST_PARAMETERS,
+            None,
+            &["200"],
+            list_type,
+            &self.writer.watch_media_types(),
+        );
+        Self::with_action_and_gvk(operation, "list", self.gvk())
     }
 
-    fn collection(&self) -> Map<String, Value> {
-        let has = |verb: &str| self.resource.verbs.contains(&verb);
+    fn collection_operations(&self) -> Map<String, Value> {
+        let has_verb = |verb: &str| self.resource.verbs.contains(&verb);
         let type_name = self.resource.type_name.as_str();
         let mut operations = Map::new();
-        if has("list") {
+        if has_verb("list") {
             operations.insert("get".to_owned(), self.list(false));
         }
-        if has("create") {
+        if has_verb("create") {
             operations.insert(
                 "post".to_owned(),
-                self.create(&self.id("create", "", ""), type_name, self.gvk()),
+                self.create(&self.operation_id("create", "", ""), type_name, self.gvk()),
             );
         }
-        if has("deletecollection") {
-            let mut parameters: Vec<Parameter> = LIST
+        if has_verb("deletecollection") {
+            let mut parameters: Vec<Parameter> = LIST_PARAMETERS
                 .into_iter()
                 .filter(|(name, _)| !matches!(*name, "watch" | "allowWatchBookmarks"))
                 .collect();
-            parameters.extend(DELETE);
+            parameters.extend(DELETE_PARAMETERS);
             parameters.sort_unstable();
-            let id = self.id("delete", "Collection", "");
+            let id = self.operation_id("delete", "Collection", "");
             let body = Some((DELETE_OPTIONS, false));
             let operation = self.writer.operation(
                 &id,
@@ -316,49 +329,54 @@ impl OperationBuilder<'_> {
                 body,
                 &["200"],
                 Some(STATUS),
-                &self.writer.types(),
+                &self.writer.media_types(),
             );
             operations.insert(
                 "delete".to_owned(),
-                Self::with_kind(operation, "deletecollection", self.gvk()),
+                Self::with_action_and_gvk(operation, "deletecollection", self.gvk()),
             );
         }
         operations
     }
 
-    fn item(&self) -> Map<String, Value> {
-        let has = |verb: &str| self.resource.verbs.contains(&verb);
+    fn object_operations(&self) -> Map<String, Value> {
+        let has_verb = |verb: &str| self.resource.verbs.contains(&verb);
         let type_name = self.resource.type_name.as_str();
         let mut operations = Map::new();
-        if has("get") {
+        if has_verb("get") {
             operations.insert(
                 "get".to_owned(),
-                self.get(&self.id("read", "", ""), type_name, self.gvk()),
+                self.get(&self.operation_id("read", "", ""), type_name, self.gvk()),
             );
         }
-        if has("update") {
+        if has_verb("update") {
             operations.insert(
                 "put".to_owned(),
-                self.update(&self.id("replace", "", ""), type_name, self.gvk()),
+                self.update(&self.operation_id("replace", "", ""), type_name, self.gvk()),
             );
         }
-        if has("patch") {
+        if has_verb("patch") {
             operations.insert(
                 "patch".to_owned(),
-                self.patch(&self.id("patch", "", ""), type_name, self.gvk()),
+                self.patch(&self.operation_id("patch", "", ""), type_name, self.gvk()),
             );
         }
-        if has("delete") {
-            let id = self.id("delete", "", "");
+        if has_verb("delete") {
+            let id = self.operation_id("delete", "", "");
             // Some kinds, such as pods, return the deleted object.
             let body = Some((DELETE_OPTIONS, false));
             let codes = ["200", "202"];
-            let operation =
-                self.writer
-                    .operation(&id, &DELETE, body, &codes, Some(STATUS), &self.writer.types());
+            let operation = self.writer.operation(
+                &id,
+                &DELETE_PARAMETERS,
+                body,
+                &codes,
+                Some(STATUS),
+                &self.writer.media_types(),
+            );
             operations.insert(
                 "delete".to_owned(),
-                Self::with_kind(operation, "delete", self.gvk()),
+                Self::with_action_and_gvk(operation, "delete", self.gvk()),
             );
         }
         operations
@@ -366,49 +384,60 @@ impl OperationBuilder<'_> {
 
     fn create(&self, id: &str, type_name: &str, gvk: (&str, &str, &str)) -> Value {
         let codes = ["200", "201", "202"];
-        let types = self.writer.types();
+        let media_types = self.writer.media_types();
         let body = Some((type_name, true));
-        Self::with_kind(
+        Self::with_action_and_gvk(
             self.writer
-                .operation(id, &WRITE, body, &codes, Some(type_name), &types),
+                .operation(id, &WRITE_PARAMETERS, body, &codes, Some(type_name), &media_types),
             "post",
             gvk,
         )
     }
 
     fn get(&self, id: &str, type_name: &str, gvk: (&str, &str, &str)) -> Value {
-        let types = self.writer.types();
-        Self::with_kind(
+        let media_types = self.writer.media_types();
+        Self::with_action_and_gvk(
             self.writer
-                .operation(id, &[], None, &["200"], Some(type_name), &types),
+                .operation(id, &[], None, &["200"], Some(type_name), &media_types),
             "get",
             gvk,
         )
     }
 
     fn update(&self, id: &str, type_name: &str, gvk: (&str, &str, &str)) -> Value {
-        let types = self.writer.types();
+        let media_types = self.writer.media_types();
         let body = Some((type_name, true));
-        Self::with_kind(
-            self.writer
-                .operation(id, &WRITE, body, &["200", "201"], Some(type_name), &types),
+        Self::with_action_and_gvk(
+            self.writer.operation(
+                id,
+                &WRITE_PARAMETERS,
+                body,
+                &["200", "201"],
+                Some(type_name),
+                &media_types,
+            ),
             "put",
             gvk,
         )
     }
 
     fn patch(&self, id: &str, type_name: &str, gvk: (&str, &str, &str)) -> Value {
-        let [dry_run, manager, validation] = WRITE;
-        let parameters = [dry_run, manager, validation, FORCE];
-        let types = self.writer.types();
+        let [dry_run, manager, validation] = WRITE_PARAMETERS;
+        let parameters = [dry_run, manager, validation, FORCE_PARAMETER];
+        let media_types = self.writer.media_types();
         let body = Some((PATCH, true));
-        let operation =
-            self.writer
-                .operation(id, &parameters, body, &["200", "201"], Some(type_name), &types);
-        Self::with_kind(operation, "patch", gvk)
+        let operation = self.writer.operation(
+            id,
+            &parameters,
+            body,
+            &["200", "201"],
+            Some(type_name),
+            &media_types,
+        );
+        Self::with_action_and_gvk(operation, "patch", gvk)
     }
 
-    fn subresource(&self, sub: &ServedSubresource) -> Map<String, Value> {
+    fn subresource_operations(&self, sub: &ServedSubresource) -> Map<String, Value> {
         let gvk = (sub.gvk.0.as_str(), sub.gvk.1.as_str(), sub.gvk.2.as_str());
         let suffix = capitalize(&sub.name);
         let mut operations = Map::new();
@@ -423,15 +452,15 @@ impl OperationBuilder<'_> {
             };
             let operation = match &sub.type_name {
                 None => {
-                    let id = self.id("connect", &capitalize(method), &suffix);
-                    Self::with_kind(
+                    let id = self.operation_id("connect", &capitalize(method), &suffix);
+                    Self::with_action_and_gvk(
                         self.writer.operation(&id, &[], None, &["200"], None, &["*/*"]),
                         "connect",
                         gvk,
                     )
                 }
                 Some(name) => {
-                    let id = self.id(id_verb, "", &suffix);
+                    let id = self.operation_id(id_verb, "", &suffix);
                     match *verb {
                         "create" => self.create(&id, name, gvk),
                         "get" => self.get(&id, name, gvk),
@@ -447,35 +476,35 @@ impl OperationBuilder<'_> {
 }
 
 /// Writes the parts of an operation for one OpenAPI version.
-struct Writer {
-    dialect: Dialect,
+struct OperationWriter {
+    openapi_version: OpenApiVersion,
     custom: bool,
     tag: String,
 }
 
-impl Writer {
-    fn types(&self) -> Vec<&'static str> {
-        let mut types = JSON_TYPES.to_vec();
+impl OperationWriter {
+    fn media_types(&self) -> Vec<&'static str> {
+        let mut media_types = TEXT_MEDIA_TYPES.to_vec();
         if !self.custom {
-            types.push(PROTOBUF);
+            media_types.push(PROTOBUF);
         }
-        types
+        media_types
     }
 
     /// The media types of lists that can be watched.
-    fn watch_types(&self) -> Vec<&'static str> {
-        let mut types = self.types();
-        types.push("application/json;stream=watch");
+    fn watch_media_types(&self) -> Vec<&'static str> {
+        let mut media_types = self.media_types();
+        media_types.push("application/json;stream=watch");
         if !self.custom {
-            types.push("application/vnd.kubernetes.protobuf;stream=watch");
+            media_types.push("application/vnd.kubernetes.protobuf;stream=watch");
         }
-        types
+        media_types
     }
 
-    fn query(&self, (name, kind): Parameter) -> Value {
-        match self.dialect {
-            Dialect::V2 => json!({"in": "query", "name": name, "type": kind, "uniqueItems": true}),
-            Dialect::V3 => {
+    fn query_parameter(&self, (name, kind): Parameter) -> Value {
+        match self.openapi_version {
+            OpenApiVersion::V2 => json!({"in": "query", "name": name, "type": kind, "uniqueItems": true}),
+            OpenApiVersion::V3 => {
                 json!({"in": "query", "name": name, "schema": {"type": kind, "uniqueItems": true}})
             }
         }
@@ -485,16 +514,17 @@ impl Writer {
         let mut parameters = Vec::new();
         for name in ["name", "namespace"] {
             if path.contains(&format!("{{{name}}}")) {
-                let mut parameter = self.query((name, "string"));
+                let mut parameter = self.query_parameter((name, "string"));
                 parameter["in"] = json!("path");
                 parameter["required"] = json!(true);
                 parameters.push(parameter);
             }
         }
-        parameters.push(self.query(("pretty", "string")));
+        parameters.push(self.query_parameter(("pretty", "string")));
         Value::Array(parameters)
     }
 
+    /// Builds one operation. `body` is the request body's type name, and whether the body is required.
     fn operation(
         &self,
         id: &str,
@@ -502,42 +532,50 @@ impl Writer {
         body: Option<(&str, bool)>,
         codes: &[&str],
         response_type: Option<&str>,
-        types: &[&'static str],
+        media_types: &[&'static str],
     ) -> Map<String, Value> {
         let mut operation = Map::new();
         operation.insert("operationId".to_owned(), json!(id));
         operation.insert("tags".to_owned(), json!([self.tag]));
         let mut parameters: Vec<Value> = parameters
             .iter()
-            .map(|parameter| self.query(*parameter))
+            .map(|parameter| self.query_parameter(*parameter))
             .collect();
-        let types = if types.is_empty() {
-            self.types()
+        let media_types = if media_types.is_empty() {
+            self.media_types()
         } else {
-            types.to_vec()
+            media_types.to_vec()
         };
-        let schema = response_type.map(|name| self.dialect.reference(name));
+        let schema = response_type.map(|name| self.openapi_version.reference(name));
         let is_patch = body.is_some_and(|(name, _)| name == PATCH);
-        match self.dialect {
-            Dialect::V2 => {
+        match self.openapi_version {
+            OpenApiVersion::V2 => {
                 if let Some((name, required)) = body {
                     let mut parameter =
-                        json!({"in": "body", "name": "body", "schema": self.dialect.reference(name)});
+                        json!({"in": "body", "name": "body", "schema": self.openapi_version.reference(name)});
                     if required {
                         parameter["required"] = json!(true);
                     }
                     parameters.insert(0, parameter);
                 }
-                let consumes = if is_patch { self.patch_types() } else { vec!["*/*"] };
+                let consumes = if is_patch {
+                    self.patch_media_types()
+                } else {
+                    vec!["*/*"]
+                };
                 operation.insert("consumes".to_owned(), json!(consumes));
-                operation.insert("produces".to_owned(), json!(types));
+                operation.insert("produces".to_owned(), json!(media_types));
                 operation.insert("schemes".to_owned(), json!(["https"]));
             }
-            Dialect::V3 => {
+            OpenApiVersion::V3 => {
                 if let Some((name, required)) = body {
-                    let consumed = if is_patch { self.patch_types() } else { vec!["*/*"] };
-                    let mut request =
-                        json!({"content": self.content(&consumed, Some(&self.dialect.reference(name)))});
+                    let consumed = if is_patch {
+                        self.patch_media_types()
+                    } else {
+                        vec!["*/*"]
+                    };
+                    let body_schema = self.openapi_version.reference(name);
+                    let mut request = json!({"content": self.content(&consumed, Some(&body_schema))});
                     if required {
                         request["required"] = json!(true);
                     }
@@ -556,10 +594,12 @@ impl Writer {
                 _ => "Accepted",
             };
             let mut response = json!({"description": text});
-            match (self.dialect, &schema) {
-                (Dialect::V2, Some(schema)) => response["schema"] = schema.clone(),
-                (Dialect::V2, None) => response["schema"] = json!({"type": "string"}),
-                (Dialect::V3, schema) => response["content"] = self.content(&types, schema.as_ref()),
+            match (self.openapi_version, &schema) {
+                (OpenApiVersion::V2, Some(schema)) => response["schema"] = schema.clone(),
+                (OpenApiVersion::V2, None) => response["schema"] = json!({"type": "string"}),
+                (OpenApiVersion::V3, schema) => {
+                    response["content"] = self.content(&media_types, schema.as_ref())
+                }
             }
             responses.insert((*code).to_owned(), response);
         }
@@ -568,17 +608,17 @@ impl Writer {
         operation
     }
 
-    fn patch_types(&self) -> Vec<&'static str> {
-        let mut types = PATCH_TYPES.to_vec();
+    fn patch_media_types(&self) -> Vec<&'static str> {
+        let mut media_types = PATCH_MEDIA_TYPES.to_vec();
         if !self.custom {
-            types.push(STRATEGIC);
+            media_types.push(STRATEGIC_MERGE_PATCH);
         }
-        types
+        media_types
     }
 
-    fn content(&self, types: &[&str], schema: Option<&Value>) -> Value {
+    fn content(&self, media_types: &[&str], schema: Option<&Value>) -> Value {
         let schema = schema.cloned().unwrap_or_else(|| json!({"type": "string"}));
-        let content = types
+        let content = media_types
             .iter()
             .map(|name| ((*name).to_owned(), json!({"schema": schema})));
         Value::Object(content.collect())

@@ -4,43 +4,43 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::Dialect;
-use crate::builtin::{Body, Field, Library, Plain, Shape, TypeDef, default_value};
+use super::OpenApiVersion;
+use crate::builtin::{BuiltinTypes, Field, FieldType, Primitive, TypeBody, TypeDef, default_value};
 
 /// Collects the types that a document references.
-pub(super) struct Schemas {
-    dialect: Dialect,
+pub(super) struct SchemaCollector {
+    openapi_version: OpenApiVersion,
     pending: Vec<u32>,
-    seen: BTreeSet<u32>,
+    enqueued: BTreeSet<u32>,
 }
 
-impl Schemas {
-    pub(super) fn new(dialect: Dialect) -> Self {
+impl SchemaCollector {
+    pub(super) fn new(openapi_version: OpenApiVersion) -> Self {
         Self {
-            dialect,
+            openapi_version,
             pending: Vec::new(),
-            seen: BTreeSet::new(),
+            enqueued: BTreeSet::new(),
         }
     }
 
     /// Adds a built-in type by name, ignoring unknown names.
     pub(super) fn add(&mut self, name: &str) {
-        if let Some(index) = Library::get().index_by_name(name) {
+        if let Some(index) = BuiltinTypes::get().index_by_name(name) {
             self.enqueue(index);
         }
     }
 
     fn enqueue(&mut self, index: u32) {
-        if self.seen.insert(index) {
+        if self.enqueued.insert(index) {
             self.pending.push(index);
         }
     }
 
-    fn enqueue_shape(&mut self, shape: &Shape) {
-        match shape {
-            Shape::Type(index) => self.enqueue(*index),
-            Shape::List(inner) | Shape::Map(inner) => self.enqueue_shape(inner),
-            Shape::Plain(_) => {}
+    fn enqueue_named_types(&mut self, field_type: &FieldType) {
+        match field_type {
+            FieldType::Named(index) => self.enqueue(*index),
+            FieldType::List(inner) | FieldType::Map(inner) => self.enqueue_named_types(inner),
+            FieldType::Primitive(_) => {}
         }
     }
 
@@ -48,30 +48,30 @@ impl Schemas {
     pub(super) fn finish(mut self) -> Map<String, Value> {
         let mut schemas = Map::new();
         while let Some(index) = self.pending.pop() {
-            let type_def = Library::get().type_def(index);
-            if let Body::Fields(fields) = &type_def.body {
+            let type_def = BuiltinTypes::get().type_def(index);
+            if let TypeBody::Fields(fields) = &type_def.body {
                 for field in fields {
-                    self.enqueue_shape(&field.shape);
+                    self.enqueue_named_types(&field.field_type);
                 }
             }
-            let schema = type_schema(&type_def, self.dialect);
+            let schema = type_schema(&type_def, self.openapi_version);
             schemas.insert(type_def.full_name, schema);
         }
         schemas
     }
 }
 
-fn type_schema(type_def: &TypeDef, dialect: Dialect) -> Value {
+fn type_schema(type_def: &TypeDef, openapi_version: OpenApiVersion) -> Value {
     let mut schema = match &type_def.body {
         // `RawExtension` is published as an object, although it accepts any value.
-        Body::Plain(Plain::Any) if type_def.full_name.ends_with(".RawExtension") => {
+        TypeBody::Primitive(Primitive::Any) if type_def.full_name.ends_with(".RawExtension") => {
             object([("type", json!("object"))])
         }
-        Body::Plain(plain) => plain_schema(*plain, dialect),
-        Body::Fields(fields) => {
+        TypeBody::Primitive(primitive) => primitive_schema(*primitive, openapi_version),
+        TypeBody::Fields(fields) => {
             let properties: Map<String, Value> = fields
                 .iter()
-                .map(|field| (field.name.to_owned(), field_schema(field, dialect)))
+                .map(|field| (field.name.to_owned(), field_schema(field, openapi_version)))
                 .collect();
             let required: Vec<&str> = fields
                 .iter()
@@ -109,23 +109,23 @@ fn object<const N: usize>(entries: [(&str, Value); N]) -> Map<String, Value> {
         .collect()
 }
 
-fn plain_schema(plain: Plain, dialect: Dialect) -> Map<String, Value> {
-    let (kind, format) = match (plain, dialect) {
-        (Plain::Text, _) => ("string", ""),
-        (Plain::Int32, _) => ("integer", "int32"),
-        (Plain::Int64, _) => ("integer", "int64"),
-        (Plain::Bool, _) => ("boolean", ""),
-        (Plain::Double, _) => ("number", "double"),
-        (Plain::Base64, _) => ("string", "byte"),
-        (Plain::Time, _) => ("string", "date-time"),
-        (Plain::Object, _) => ("object", ""),
-        (Plain::Any, _) => return Map::new(),
-        (Plain::Quantity, Dialect::V2) => ("string", ""),
-        (Plain::IntOrString, Dialect::V2) => ("string", "int-or-string"),
-        (Plain::Quantity, Dialect::V3) => {
+fn primitive_schema(primitive: Primitive, openapi_version: OpenApiVersion) -> Map<String, Value> {
+    let (kind, format) = match (primitive, openapi_version) {
+        (Primitive::Text, _) => ("string", ""),
+        (Primitive::Int32, _) => ("integer", "int32"),
+        (Primitive::Int64, _) => ("integer", "int64"),
+        (Primitive::Bool, _) => ("boolean", ""),
+        (Primitive::Double, _) => ("number", "double"),
+        (Primitive::Base64, _) => ("string", "byte"),
+        (Primitive::Time, _) => ("string", "date-time"),
+        (Primitive::Object, _) => ("object", ""),
+        (Primitive::Any, _) => return Map::new(),
+        (Primitive::Quantity, OpenApiVersion::V2) => ("string", ""),
+        (Primitive::IntOrString, OpenApiVersion::V2) => ("string", "int-or-string"),
+        (Primitive::Quantity, OpenApiVersion::V3) => {
             return object([("oneOf", json!([{"type": "string"}, {"type": "number"}]))]);
         }
-        (Plain::IntOrString, Dialect::V3) => {
+        (Primitive::IntOrString, OpenApiVersion::V3) => {
             let one_of = json!([{"type": "integer"}, {"type": "string"}]);
             return object([("format", json!("int-or-string")), ("oneOf", one_of)]);
         }
@@ -137,33 +137,37 @@ fn plain_schema(plain: Plain, dialect: Dialect) -> Map<String, Value> {
     schema
 }
 
-fn shape_schema(shape: &Shape, allowed: &[String], dialect: Dialect) -> Map<String, Value> {
-    match shape {
-        Shape::Plain(plain) => {
-            let mut schema = plain_schema(*plain, dialect);
-            if !allowed.is_empty() {
-                schema.insert("enum".to_owned(), json!(allowed));
+fn field_type_schema(
+    field_type: &FieldType,
+    enum_values: &[String],
+    openapi_version: OpenApiVersion,
+) -> Map<String, Value> {
+    match field_type {
+        FieldType::Primitive(primitive) => {
+            let mut schema = primitive_schema(*primitive, openapi_version);
+            if !enum_values.is_empty() {
+                schema.insert("enum".to_owned(), json!(enum_values));
             }
             schema
         }
-        Shape::List(inner) => {
-            let items = Value::Object(shape_schema(inner, allowed, dialect));
+        FieldType::List(inner) => {
+            let items = Value::Object(field_type_schema(inner, enum_values, openapi_version));
             object([("type", json!("array")), ("items", items)])
         }
-        Shape::Map(inner) => {
-            let values = Value::Object(shape_schema(inner, allowed, dialect));
+        FieldType::Map(inner) => {
+            let values = Value::Object(field_type_schema(inner, enum_values, openapi_version));
             object([("type", json!("object")), ("additionalProperties", values)])
         }
-        Shape::Type(index) => {
-            let name = Library::get().full_name(*index);
-            let reference = dialect.reference(&name);
+        FieldType::Named(index) => {
+            let name = BuiltinTypes::get().full_name(*index);
+            let reference = openapi_version.reference(&name);
             object([("$ref", reference["$ref"].clone())])
         }
     }
 }
 
-fn field_schema(field: &Field, dialect: Dialect) -> Value {
-    let mut schema = shape_schema(&field.shape, &field.allowed, dialect);
+fn field_schema(field: &Field, openapi_version: OpenApiVersion) -> Value {
+    let mut schema = field_type_schema(&field.field_type, &field.enum_values, openapi_version);
     let mut attributes = Map::new();
     let mut attribute = |name: &str, value: Option<Value>| {
         if let Some(value) = value {
@@ -171,8 +175,11 @@ fn field_schema(field: &Field, dialect: Dialect) -> Value {
         }
     };
     // Omit defaults from v2, because its clients would write them into objects.
-    let default = field.default.filter(|_| dialect == Dialect::V3);
-    attribute("default", default.map(|text| default_value(&field.shape, text)));
+    let default = field.default.filter(|_| openapi_version == OpenApiVersion::V3);
+    attribute(
+        "default",
+        default.map(|text| default_value(&field.field_type, text)),
+    );
     attribute("x-kubernetes-list-type", field.list_type.map(Value::from));
     let keys = &field.list_map_keys;
     attribute(
@@ -189,7 +196,7 @@ fn field_schema(field: &Field, dialect: Dialect) -> Value {
         field.patch_merge_key.map(Value::from),
     );
     // In v3, `$ref` may have no sibling keywords.
-    if dialect == Dialect::V3 && !attributes.is_empty() && schema.contains_key("$ref") {
+    if openapi_version == OpenApiVersion::V3 && !attributes.is_empty() && schema.contains_key("$ref") {
         schema = object([("allOf", json!([schema]))]);
     }
     schema.extend(attributes);

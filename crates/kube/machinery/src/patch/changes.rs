@@ -15,13 +15,13 @@ pub fn changed_paths(left: &Value, right: &Value, ignored: &[&str]) -> Vec<Strin
                 .collect()
         })
         .collect();
-    let mut walk = Walk {
+    let mut finder = ChangeFinder {
         ignored,
         path: Vec::new(),
         changed: Vec::new(),
     };
-    walk.visit(Some(left), Some(right));
-    walk.changed
+    finder.visit(Some(left), Some(right));
+    finder.changed
 }
 
 /// Whether two values are equal outside the ignored paths.
@@ -29,13 +29,13 @@ pub fn equal_except(left: &Value, right: &Value, ignored: &[&str]) -> bool {
     changed_paths(left, right, ignored).is_empty()
 }
 
-struct Walk {
+struct ChangeFinder {
     ignored: Vec<Vec<String>>,
     path: Vec<String>,
     changed: Vec<String>,
 }
 
-impl Walk {
+impl ChangeFinder {
     fn is_ignored(&self) -> bool {
         self.ignored.iter().any(|pattern| {
             pattern.len() == self.path.len()
@@ -57,7 +57,7 @@ impl Walk {
         })
     }
 
-    fn step(&mut self, key: String, left: Option<&Value>, right: Option<&Value>) {
+    fn visit_child(&mut self, key: String, left: Option<&Value>, right: Option<&Value>) {
         self.path.push(key);
         if !self.is_ignored() {
             self.visit(left, right);
@@ -76,7 +76,7 @@ impl Walk {
                 keys.sort_unstable();
                 keys.dedup();
                 for key in keys {
-                    self.step(key.clone(), left.get(key), right.get(key));
+                    self.visit_child(key.clone(), left.get(key), right.get(key));
                 }
             }
             // Treat a missing map as empty, because the other map may hold only ignored paths.
@@ -88,7 +88,7 @@ impl Walk {
             }
             (Some(Value::Array(left)), Some(Value::Array(right))) if left.len() == right.len() => {
                 for (index, (left, right)) in left.iter().zip(right).enumerate() {
-                    self.step(index.to_string(), Some(left), Some(right));
+                    self.visit_child(index.to_string(), Some(left), Some(right));
                 }
             }
             (_, _) => {

@@ -9,28 +9,29 @@ use crate::json::{equal, items};
 /// How many operations one patch may have.
 pub const MAX_OPERATIONS: usize = 10_000;
 /// The maximum total that `copy` operations may add, in bytes of JSON.
-const MAX_COPIED: usize = 3 * 1024 * 1024;
+const MAX_COPIED_JSON_BYTES: usize = 3 * 1024 * 1024;
 /// The memory limit for all copied or moved values, in bytes. Small values take many times their JSON size.
-const MAX_RELOCATED: usize = 64 << 20;
+const MAX_COPY_AND_MOVE_MEMORY: usize = 64 << 20;
 /// The maximum depth of a path, and of a value copied or moved there, because values are traversed recursively.
 const MAX_DEPTH: usize = 256;
 
-/// The running totals for [`MAX_COPIED`] and [`MAX_RELOCATED`].
+/// The running totals for [`MAX_COPIED_JSON_BYTES`] and [`MAX_COPY_AND_MOVE_MEMORY`].
 #[derive(Default)]
 struct CopyTotals {
-    copied: usize,
-    relocated: usize,
+    copied_json_bytes: usize,
+    memory_bytes: usize,
 }
 
 impl CopyTotals {
     /// Charges for a copied or moved value, which may nest at most `levels` deep.
     fn charge_copy_or_move(&mut self, value: &Value, levels: usize) -> Result<(), PatchError> {
         let levels = levels.checked_sub(1).ok_or_else(too_deep)?;
-        self.relocated += if value.is_object() { 640 } else { 64 };
-        if self.relocated > MAX_RELOCATED {
+        // The approximate bytes that a map, or any other value, allocates.
+        self.memory_bytes += if value.is_object() { 640 } else { 64 };
+        if self.memory_bytes > MAX_COPY_AND_MOVE_MEMORY {
             return Err(PatchError::DoesNotApply(format!(
                 "the values that a patch copies and moves may take {} MiB of memory",
-                MAX_RELOCATED >> 20
+                MAX_COPY_AND_MOVE_MEMORY >> 20
             )));
         }
         let fields = value.as_object().into_iter().flat_map(Map::values);
@@ -59,7 +60,7 @@ pub fn json_patch(doc: &Value, operations: &Value) -> Result<Value, PatchError> 
     if operations.len() > MAX_OPERATIONS {
         return Err(PatchError::TooManyOperations {
             limit: MAX_OPERATIONS,
-            found: operations.len(),
+            count: operations.len(),
         });
     }
     let mut doc = doc.clone();
@@ -79,58 +80,63 @@ fn operation_error(text: String, cause: &str) -> PatchError {
     PatchError::DoesNotApply(format!("{text}: {cause}"))
 }
 
-const MISSING: &str = "missing value";
+const MISSING_VALUE: &str = "missing value";
 
 fn apply(doc: &mut Value, operation: &Map<String, Value>, totals: &mut CopyTotals) -> Result<(), PatchError> {
     let kind = operation.get("op").and_then(Value::as_str).unwrap_or("unknown");
-    let text = |field: &str, what: &str| match operation.get(field) {
+    let path_field = |field: &str, what: &str| match operation.get(field) {
         Some(Value::String(text)) if text.matches('/').count() > MAX_DEPTH => Err(too_deep()),
         Some(Value::String(text)) => Ok(text.as_str()),
         Some(_) | None => Err(operation_error(
             format!("{kind} operation failed to decode {what}"),
-            MISSING,
+            MISSING_VALUE,
         )),
     };
     let value = || operation.get("value").cloned().unwrap_or(Value::Null);
     match kind {
         "add" => {
-            let path = text("path", "path")?;
+            let path = path_field("path", "path")?;
             let Some((container, key)) = find_parent(doc, path) else {
                 let text = format!("add operation does not apply: doc is missing path: \"{path}\"");
-                return Err(operation_error(text, MISSING));
+                return Err(operation_error(text, MISSING_VALUE));
             };
             add(container, &key, value())
                 .map_err(|cause| operation_error(format!("error in add for path: '{path}'"), &cause))
         }
         "remove" => {
-            let path = text("path", "path")?;
+            let path = path_field("path", "path")?;
             let Some((container, key)) = find_parent(doc, path) else {
                 let text = format!("remove operation does not apply: doc is missing path: \"{path}\"");
-                return Err(operation_error(text, MISSING));
+                return Err(operation_error(text, MISSING_VALUE));
             };
             remove(container, &key)
                 .map(drop)
                 .map_err(|cause| operation_error(format!("error in remove for path: '{path}'"), &cause))
         }
-        "replace" => replace(doc, text("path", "path")?, value()),
+        "replace" => replace(doc, path_field("path", "path")?, value()),
         "move" => {
-            let (from, path) = (text("from", "from")?, text("path", "path")?);
+            let (from, path) = (path_field("from", "from")?, path_field("path", "path")?);
             let Some((container, key)) = find_parent(doc, from) else {
                 let text = format!("move operation does not apply: doc is missing from path: {from}");
-                return Err(operation_error(text, MISSING));
+                return Err(operation_error(text, MISSING_VALUE));
             };
             let moved = remove(container, &key)
                 .map_err(|cause| operation_error(format!("error in move for path: '{key}'"), &cause))?;
             totals.charge_copy_or_move(&moved, MAX_DEPTH)?;
             let Some((container, key)) = find_parent(doc, path) else {
                 let text = format!("move operation does not apply: doc is missing destination path: {path}");
-                return Err(operation_error(text, MISSING));
+                return Err(operation_error(text, MISSING_VALUE));
             };
             add(container, &key, moved)
                 .map_err(|cause| operation_error(format!("error in move for path: '{path}'"), &cause))
         }
-        "copy" => copy(doc, text("from", "from")?, text("path", "path")?, totals),
-        "test" => test(doc, text("path", "path")?, &value()),
+        "copy" => copy(
+            doc,
+            path_field("from", "from")?,
+            path_field("path", "path")?,
+            totals,
+        ),
+        "test" => test(doc, path_field("path", "path")?, &value()),
         other => Err(PatchError::DoesNotApply(format!("Unexpected kind: {other}"))),
     }
 }
@@ -147,7 +153,7 @@ fn replace(doc: &mut Value, path: &str, value: Value) -> Result<(), PatchError> 
     }
     let Some((container, key)) = find_parent(doc, path) else {
         let text = format!("replace operation does not apply: doc is missing path: {path}");
-        return Err(operation_error(text, MISSING));
+        return Err(operation_error(text, MISSING_VALUE));
     };
     match container {
         Value::Array(items) => match parse_index(&key, items.len(), items.len()) {
@@ -157,7 +163,7 @@ fn replace(doc: &mut Value, path: &str, value: Value) -> Result<(), PatchError> 
             }
             Ok(_) | Err(_) => {
                 let text = format!("replace operation does not apply: doc is missing key: {path}");
-                Err(operation_error(text, MISSING))
+                Err(operation_error(text, MISSING_VALUE))
             }
         },
         Value::Object(map) => {
@@ -171,22 +177,22 @@ fn replace(doc: &mut Value, path: &str, value: Value) -> Result<(), PatchError> 
 fn copy(doc: &mut Value, from: &str, path: &str, totals: &mut CopyTotals) -> Result<(), PatchError> {
     let Some((container, key)) = find_parent(doc, from) else {
         let text = format!("copy operation does not apply: doc is missing from path: {from}");
-        return Err(operation_error(text, MISSING));
+        return Err(operation_error(text, MISSING_VALUE));
     };
     let value = get(container, &key)
         .map_err(|cause| operation_error(format!("error in copy for from: '{from}'"), &cause))?
         .unwrap_or(&Value::Null);
     totals.charge_copy_or_move(value, MAX_DEPTH)?;
-    totals.copied += value.to_string().len();
-    let (value, copied) = (value.clone(), totals.copied);
-    if copied > MAX_COPIED {
+    totals.copied_json_bytes += value.to_string().len();
+    let (value, copied_json_bytes) = (value.clone(), totals.copied_json_bytes);
+    if copied_json_bytes > MAX_COPIED_JSON_BYTES {
         return Err(PatchError::DoesNotApply(format!(
-            "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit {MAX_COPIED}"
+            "Unable to complete the copy, the accumulated size increase of copy is {copied_json_bytes}, exceeding the limit {MAX_COPIED_JSON_BYTES}"
         )));
     }
     let Some((container, key)) = find_parent(doc, path) else {
         let text = format!("copy operation does not apply: doc is missing destination path: {path}");
-        return Err(operation_error(text, MISSING));
+        return Err(operation_error(text, MISSING_VALUE));
     };
     add(container, &key, value)
         .map_err(|cause| operation_error("error while adding value during copy".to_owned(), &cause))
@@ -198,7 +204,7 @@ fn test(doc: &mut Value, path: &str, expected: &Value) -> Result<(), PatchError>
     } else {
         let Some((container, key)) = find_parent(doc, path) else {
             let text = format!("test operation does not apply: is missing path: {path}");
-            return Err(operation_error(text, MISSING));
+            return Err(operation_error(text, MISSING_VALUE));
         };
         let actual = get(container, &key)
             .map_err(|cause| operation_error(format!("error in test for path: '{path}'"), &cause))?;
@@ -297,7 +303,7 @@ fn remove(container: &mut Value, key: &str) -> Result<Value, String> {
         Value::Array(items) => parse_index(key, items.len(), items.len()).map(|at| items.remove(at)),
         Value::Object(map) => map
             .remove(key)
-            .ok_or_else(|| format!("Unable to remove nonexistent key: {key}: {MISSING}")),
+            .ok_or_else(|| format!("Unable to remove nonexistent key: {key}: {MISSING_VALUE}")),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(Value::Null),
     }
 }

@@ -29,11 +29,11 @@ pub enum PatchError {
     #[error("{0}")]
     Malformed(String),
     /// The patch has more operations than allowed (413).
-    #[error("The allowed maximum operations in a JSON patch is {limit}, got {found}")]
+    #[error("The allowed maximum operations in a JSON patch is {limit}, got {count}")]
     TooManyOperations {
         limit: usize,
         /// The number of operations.
-        found: usize,
+        count: usize,
     },
     /// The patch does not apply to the object (422).
     #[error("{0}")]

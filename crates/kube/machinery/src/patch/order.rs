@@ -23,31 +23,31 @@ pub(super) fn position(list: &[Value], item: &Value, merge_key: Option<&str>) ->
 }
 
 /// Maps list items to their indexes, for repeated lookups.
-pub(super) struct Positions<'a> {
+pub(super) struct IndexByIdentity<'a> {
     merge_key: Option<&'a str>,
-    at: BTreeMap<String, usize>,
+    indexes: BTreeMap<String, usize>,
 }
 
-impl<'a> Positions<'a> {
+impl<'a> IndexByIdentity<'a> {
     pub(super) fn new(list: &[Value], merge_key: Option<&'a str>) -> Self {
         let mut positions = Self {
             merge_key,
-            at: BTreeMap::new(),
+            indexes: BTreeMap::new(),
         };
-        for (at, item) in list.iter().enumerate() {
-            positions.add(item, at);
+        for (index, item) in list.iter().enumerate() {
+            positions.add(item, index);
         }
         positions
     }
 
     /// Records an item's first index. Returns `false` for a duplicate or an item without an identity.
-    pub(super) fn add(&mut self, item: &Value, at: usize) -> bool {
+    pub(super) fn add(&mut self, item: &Value, index: usize) -> bool {
         let Some(identity) = identity(item, self.merge_key) else {
             return false;
         };
-        match self.at.entry(identity.to_string()) {
+        match self.indexes.entry(identity.to_string()) {
             Entry::Vacant(entry) => {
-                entry.insert(at);
+                entry.insert(index);
                 true
             }
             Entry::Occupied(_) => false,
@@ -57,7 +57,7 @@ impl<'a> Positions<'a> {
     pub(super) fn find(&self, item: &Value) -> Option<usize> {
         // Merging removes a null merge key, so a missing key counts as null.
         let identity = identity(item, self.merge_key).unwrap_or(&Value::Null);
-        self.at.get(&identity.to_string()).copied()
+        self.indexes.get(&identity.to_string()).copied()
     }
 }
 
@@ -68,32 +68,32 @@ pub(super) fn order_merged_list(
     server_order: &[Value],
     merge_key: Option<&str>,
 ) -> Vec<Value> {
-    let patch_order = Positions::new(patch_order, merge_key);
-    let server_order = Positions::new(server_order, merge_key);
+    let patch_order = IndexByIdentity::new(patch_order, merge_key);
+    let server_order = IndexByIdentity::new(server_order, merge_key);
     // Pair each item with its index in the patch order or the server order.
     let mut patch_items: Vec<(usize, Value)> = Vec::new();
-    let mut server: Vec<(usize, Value)> = Vec::new();
+    let mut server_items: Vec<(usize, Value)> = Vec::new();
     for item in merged {
         match patch_order.find(&item) {
-            Some(at) => patch_items.push((at, item)),
+            Some(index) => patch_items.push((index, item)),
             None => {
-                let at = server_order.find(&item).unwrap_or(usize::MAX);
-                server.push((at, item));
+                let index = server_order.find(&item).unwrap_or(usize::MAX);
+                server_items.push((index, item));
             }
         }
     }
-    patch_items.sort_by_key(|(at, _)| *at);
-    server.sort_by_key(|(at, _)| *at);
-    let mut ordered = Vec::with_capacity(patch_items.len() + server.len());
-    let mut server = server.into_iter().peekable();
+    patch_items.sort_by_key(|(index, _)| *index);
+    server_items.sort_by_key(|(index, _)| *index);
+    let mut ordered = Vec::with_capacity(patch_items.len() + server_items.len());
+    let mut server_items = server_items.into_iter().peekable();
     for (_, item) in patch_items {
         if let Some(server_index) = server_order.find(&item) {
-            while let Some((_, before)) = server.next_if(|(at, _)| *at < server_index) {
+            while let Some((_, before)) = server_items.next_if(|(index, _)| *index < server_index) {
                 ordered.push(before);
             }
         }
         ordered.push(item);
     }
-    ordered.extend(server.map(|(_, item)| item));
+    ordered.extend(server_items.map(|(_, item)| item));
     ordered
 }

@@ -3,14 +3,14 @@
 
 use serde_json::{Map, Value};
 
-use super::order::{Positions, identity, order_merged_list, position};
+use super::order::{IndexByIdentity, identity, order_merged_list, position};
 use super::{PatchError, TypeInfo};
 use crate::schema::PatchStrategy;
 
-pub(super) const PATCH: &str = "$patch";
+pub(super) const PATCH_DIRECTIVE: &str = "$patch";
 pub(super) const RETAIN_KEYS: &str = "$retainKeys";
-pub(super) const SET_ORDER: &str = "$setElementOrder/";
-pub(super) const DELETE_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
+pub(super) const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
+pub(super) const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList/";
 
 /// Applies a strategic merge patch to an object of this type. Fields that the type does not know are treated as
 /// JSON merge patch treats them.
@@ -19,11 +19,11 @@ pub(super) const DELETE_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 /// [`PatchError::Malformed`] for directives of the wrong form, [`PatchError::DoesNotApply`] for lists of lists and keys
 /// that are not retained, [`PatchError::Unmergeable`] for unknown directives, items out of order or without their merge
 /// key, lists of mixed types and nested values in embedded JSON.
-pub fn strategic_merge(doc: &Value, patch: &Value, info: &TypeInfo) -> Result<Value, PatchError> {
+pub fn strategic_merge(doc: &Value, patch: &Value, schema: &TypeInfo) -> Result<Value, PatchError> {
     let (Value::Object(doc), Value::Object(patch)) = (doc, patch) else {
         return Err(malformed("invalid JSON document"));
     };
-    merge_map(doc.clone(), patch, Some(info)).map(Value::Object)
+    merge_map(doc.clone(), patch, Some(schema)).map(Value::Object)
 }
 
 fn malformed(text: impl Into<String>) -> PatchError {
@@ -31,7 +31,10 @@ fn malformed(text: impl Into<String>) -> PatchError {
 }
 
 fn is_directive(key: &str) -> bool {
-    key == PATCH || key == RETAIN_KEYS || key.starts_with(SET_ORDER) || key.starts_with(DELETE_PRIMITIVES)
+    key == PATCH_DIRECTIVE
+        || key == RETAIN_KEYS
+        || key.starts_with(SET_ELEMENT_ORDER)
+        || key.starts_with(DELETE_FROM_PRIMITIVE_LIST)
 }
 
 fn type_name(value: &Value) -> &'static str {
@@ -45,25 +48,25 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-fn strategy(info: Option<&TypeInfo>) -> PatchStrategy {
-    info.map_or(PatchStrategy::Unset, |info| info.patch_strategy)
+fn strategy(schema: Option<&TypeInfo>) -> PatchStrategy {
+    schema.map_or(PatchStrategy::Unset, |schema| schema.patch_strategy)
 }
 
-fn merge_key(info: Option<&TypeInfo>) -> Option<&str> {
-    info.and_then(|info| info.patch_merge_key.as_deref())
+fn merge_key(schema: Option<&TypeInfo>) -> Option<&str> {
+    schema.and_then(|schema| schema.patch_merge_key.as_deref())
 }
 
 fn merge_map(
     mut original: Map<String, Value>,
     patch: &Map<String, Value>,
-    info: Option<&TypeInfo>,
+    schema: Option<&TypeInfo>,
 ) -> Result<Map<String, Value>, PatchError> {
-    match patch.get(PATCH) {
+    match patch.get(PATCH_DIRECTIVE) {
         None => {}
         Some(Value::String(directive)) => match directive.as_str() {
             "replace" => {
                 let mut replacement = patch.clone();
-                replacement.remove(PATCH);
+                replacement.remove(PATCH_DIRECTIVE);
                 return Ok(replacement);
             }
             "delete" => return Ok(Map::new()),
@@ -86,7 +89,7 @@ fn merge_map(
         retain_keys(&mut original, patch, keys)?;
     }
     for (key, values) in patch {
-        if let Some(field) = key.strip_prefix(DELETE_PRIMITIVES) {
+        if let Some(field) = key.strip_prefix(DELETE_FROM_PRIMITIVE_LIST) {
             let Value::Array(values) = values else {
                 return Err(malformed("invalid patch format of primitive list"));
             };
@@ -99,7 +102,7 @@ fn merge_map(
         if is_directive(key) {
             continue;
         }
-        if info.is_some_and(|info| info.name.ends_with("runtime.RawExtension"))
+        if schema.is_some_and(|schema| schema.name.ends_with("runtime.RawExtension"))
             && (value.is_object() || value.is_array())
             && original.get(key).map(type_name) == Some(type_name(value))
         {
@@ -107,13 +110,13 @@ fn merge_map(
                 "{key:?} is in embedded JSON, which has no patch strategy: use a merge patch"
             )));
         }
-        let node = info.and_then(|info| info.property(key));
-        let order = patch.get(&format!("{SET_ORDER}{key}"));
-        merge_field(&mut original, key, value, node, order)?;
+        let field_schema = schema.and_then(|schema| schema.property(key));
+        let order = patch.get(&format!("{SET_ELEMENT_ORDER}{key}"));
+        merge_field(&mut original, key, value, field_schema, order)?;
     }
     // Lists that the patch only reorders.
     for (key, order) in patch {
-        let Some(field) = key.strip_prefix(SET_ORDER) else {
+        let Some(field) = key.strip_prefix(SET_ELEMENT_ORDER) else {
             continue;
         };
         let Value::Array(order) = order else {
@@ -122,10 +125,10 @@ fn merge_map(
         if patch.contains_key(field) {
             continue;
         }
-        let node = info.and_then(|info| info.property(field));
+        let field_schema = schema.and_then(|schema| schema.property(field));
         if let Some(Value::Array(items)) = original.get_mut(field) {
             let before = items.clone();
-            *items = order_merged_list(std::mem::take(items), order, &before, merge_key(node));
+            *items = order_merged_list(std::mem::take(items), order, &before, merge_key(field_schema));
         }
     }
     Ok(original)
@@ -162,7 +165,7 @@ fn merge_field(
     original: &mut Map<String, Value>,
     key: &str,
     value: &Value,
-    node: Option<&TypeInfo>,
+    field_schema: Option<&TypeInfo>,
     order: Option<&Value>,
 ) -> Result<(), PatchError> {
     if value.is_null() {
@@ -176,22 +179,22 @@ fn merge_field(
     };
     let merged = match (original.remove(key), value) {
         (Some(Value::Object(existing)), Value::Object(patch)) => {
-            if strategy(node) == PatchStrategy::Replace {
+            if strategy(field_schema) == PatchStrategy::Replace {
                 value.clone()
             } else {
-                Value::Object(merge_map(existing, patch, node)?)
+                Value::Object(merge_map(existing, patch, field_schema)?)
             }
         }
         (Some(Value::Array(existing)), Value::Array(patch)) => {
-            if strategy(node).merges() {
-                Value::Array(merge_list(existing, patch, node, order)?)
+            if strategy(field_schema).merges() {
+                Value::Array(merge_list(existing, patch, field_schema, order)?)
             } else {
                 value.clone()
             }
         }
         (existing, _) => {
             if let (Some(order), Value::Array(patch)) = (order, value) {
-                check_order(patch, order, merge_key(node))?;
+                check_order(patch, order, merge_key(field_schema))?;
             }
             let mut inserted = value.clone();
             if !strip_directives(&mut inserted) {
@@ -212,7 +215,7 @@ fn merge_field(
 fn check_order(patch: &[Value], order: &[Value], merge_key: Option<&str>) -> Result<(), PatchError> {
     let mut from = 0;
     for item in patch {
-        if item.get(PATCH).is_some() && item[PATCH] == "delete" {
+        if item.get(PATCH_DIRECTIVE).is_some() && item[PATCH_DIRECTIVE] == "delete" {
             continue;
         }
         match position(&order[from..], item, merge_key) {
@@ -221,7 +224,7 @@ fn check_order(patch: &[Value], order: &[Value], merge_key: Option<&str>) -> Res
                 return Err(PatchError::Unmergeable(format!(
                     "The order in patch list:\n{}\n doesn't match {} list:\n{}\n",
                     Value::from(patch.to_vec()),
-                    SET_ORDER.trim_end_matches('/'),
+                    SET_ELEMENT_ORDER.trim_end_matches('/'),
                     Value::from(order.to_vec()),
                 )));
             }
@@ -233,7 +236,7 @@ fn check_order(patch: &[Value], order: &[Value], merge_key: Option<&str>) -> Res
 fn merge_list(
     original: Vec<Value>,
     patch: &[Value],
-    node: Option<&TypeInfo>,
+    field_schema: Option<&TypeInfo>,
     order: Option<&[Value]>,
 ) -> Result<Vec<Value>, PatchError> {
     if original.is_empty() && patch.is_empty() {
@@ -254,14 +257,18 @@ fn merge_list(
             "lists of lists are not supported".into(),
         ));
     }
-    let key = if map_count > 0 { merge_key(node) } else { None };
+    let key = if map_count > 0 {
+        merge_key(field_schema)
+    } else {
+        None
+    };
     if let Some(order) = order {
         check_order(patch, order, key)?;
     }
     let mut server_order = original.clone();
     let (merged, patch_items) = if map_count == 0 {
         let mut merged: Vec<Value> = Vec::with_capacity(original.len() + patch.len());
-        let mut positions = Positions::new(&[], None);
+        let mut positions = IndexByIdentity::new(&[], None);
         for item in original.into_iter().chain(patch.iter().cloned()) {
             if positions.add(&item, merged.len()) {
                 merged.push(item);
@@ -270,12 +277,12 @@ fn merge_list(
         (merged, patch.to_vec())
     } else {
         let Some(key) = key else {
-            let name = node.map_or("", |node| node.name.as_str());
+            let name = field_schema.map_or("", |field_schema| field_schema.name.as_str());
             return Err(PatchError::Unmergeable(format!(
                 "cannot merge lists without merge key for {name}"
             )));
         };
-        merge_maps(original, patch, key, node.and_then(TypeInfo::item))?
+        merge_list_of_maps(original, patch, key, field_schema.and_then(TypeInfo::item))?
     };
     // With `$setElementOrder`, Kubernetes appends one new item to the server order for each deleted item.
     if order.is_some() && map_count > 0 {
@@ -290,18 +297,18 @@ fn merge_list(
 }
 
 /// Merges a list of maps. Also returns the patch items that are not directives.
-fn merge_maps(
+fn merge_list_of_maps(
     mut original: Vec<Value>,
     patch: &[Value],
     key: &str,
-    item_info: Option<&TypeInfo>,
+    item_schema: Option<&TypeInfo>,
 ) -> Result<(Vec<Value>, Vec<Value>), PatchError> {
     let mut patch_items = Vec::new();
     let mut replace = false;
-    let mut deleted = Positions::new(&[], Some(key));
+    let mut deleted = IndexByIdentity::new(&[], Some(key));
     for item in patch {
         match item
-            .get(PATCH)
+            .get(PATCH_DIRECTIVE)
             .map(|directive| directive.as_str().unwrap_or_default())
         {
             None => patch_items.push(item.clone()),
@@ -328,7 +335,7 @@ fn merge_maps(
     if replace {
         original.clear();
     }
-    let mut positions = Positions::new(&original, Some(key));
+    let mut positions = IndexByIdentity::new(&original, Some(key));
     for item in &patch_items {
         if identity(item, Some(key)).is_none() {
             return Err(no_merge_key(item, key));
@@ -336,7 +343,7 @@ fn merge_maps(
         match positions.find(item) {
             Some(at) => {
                 if let (Value::Object(existing), Value::Object(patch)) = (original[at].take(), item) {
-                    original[at] = Value::Object(merge_map(existing, patch, item_info)?);
+                    original[at] = Value::Object(merge_map(existing, patch, item_schema)?);
                 }
             }
             None => {
@@ -363,7 +370,10 @@ fn no_merge_key(item: &Value, key: &str) -> PatchError {
 fn strip_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(map) => {
-            if map.get(PATCH).is_some_and(|directive| directive == "delete") {
+            if map
+                .get(PATCH_DIRECTIVE)
+                .is_some_and(|directive| directive == "delete")
+            {
                 return false;
             }
             map.retain(|key, value| !is_directive(key) && !value.is_null() && strip_directives(value));
@@ -374,7 +384,7 @@ fn strip_directives(value: &mut Value) -> bool {
                 // `- $patch: replace` is a list item of its own.
                 let is_directive_only = item
                     .as_object()
-                    .is_some_and(|map| map.len() == 1 && map.contains_key(PATCH));
+                    .is_some_and(|map| map.len() == 1 && map.contains_key(PATCH_DIRECTIVE));
                 !is_directive_only && strip_directives(item)
             });
             true

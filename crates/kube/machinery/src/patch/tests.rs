@@ -483,19 +483,19 @@ proptest! {
 
     #[test]
     fn strategic_diff_reaches_the_desired_state(from in pod_like(), to in pod_like()) {
-        let info = deployment();
-        let patch = strategic_diff(&from, &to, &from, &info).expect("a patch");
-        let patched = strategic_merge(&from, &patch, &info).expect("it applies");
+        let schema = deployment();
+        let patch = strategic_diff(&from, &to, &from, &schema).expect("a patch");
+        let patched = strategic_merge(&from, &patch, &schema).expect("it applies");
         prop_assert_eq!(&patched, &to, "patch: {}", patch);
-        prop_assert_eq!(strategic_diff(&to, &to, &patched, &info), Ok(json!({})));
+        prop_assert_eq!(strategic_diff(&to, &to, &patched, &schema), Ok(json!({})));
     }
 
     #[test]
     fn strategic_diff_keeps_fields_of_other_writers(before in pod_like(), to in pod_like(), live in pod_like()) {
-        let info = deployment();
-        let patch = strategic_diff(&before, &to, &live, &info).expect("a patch");
-        let patched = strategic_merge(&live, &patch, &info).expect("it applies");
-        prop_assert_eq!(strategic_diff(&to, &to, &patched, &info), Ok(json!({})), "result: {}, patch: {}", patched, patch);
+        let schema = deployment();
+        let patch = strategic_diff(&before, &to, &live, &schema).expect("a patch");
+        let patched = strategic_merge(&live, &patch, &schema).expect("it applies");
+        prop_assert_eq!(strategic_diff(&to, &to, &patched, &schema), Ok(json!({})), "result: {}, patch: {}", patched, patch);
         for item in live["spec"]["containers"].as_array().expect("a list") {
             let has_container = |doc: &Value| doc["spec"]["containers"].as_array().is_some_and(|list| list.iter().any(|other| other["name"] == item["name"]));
             prop_assert_eq!(has_container(&patched), has_container(&to) || !has_container(&before));

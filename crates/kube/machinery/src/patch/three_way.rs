@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::order::{identity, position};
-use super::strategic::{DELETE_PRIMITIVES, PATCH, RETAIN_KEYS, SET_ORDER};
+use super::strategic::{DELETE_FROM_PRIMITIVE_LIST, PATCH_DIRECTIVE, RETAIN_KEYS, SET_ELEMENT_ORDER};
 use super::{PatchError, TypeInfo};
 use crate::schema::PatchStrategy;
 
@@ -17,21 +17,21 @@ pub fn strategic_diff(
     original: &Value,
     modified: &Value,
     current: &Value,
-    info: &TypeInfo,
+    schema: &TypeInfo,
 ) -> Result<Value, PatchError> {
     let empty = Map::new();
     let (Value::Object(modified), Value::Object(current)) = (modified, current) else {
         return Err(PatchError::Malformed("invalid JSON document".to_owned()));
     };
     let original = original.as_object().unwrap_or(&empty);
-    diff_maps(original, modified, current, Some(info)).map(Value::Object)
+    diff_maps(original, modified, current, Some(schema)).map(Value::Object)
 }
 
 fn diff_maps(
     original: &Map<String, Value>,
     modified: &Map<String, Value>,
     current: &Map<String, Value>,
-    info: Option<&TypeInfo>,
+    schema: Option<&TypeInfo>,
 ) -> Result<Map<String, Value>, PatchError> {
     let mut patch = Map::new();
     for key in original.keys() {
@@ -40,16 +40,16 @@ fn diff_maps(
         }
     }
     for (key, desired) in modified {
-        let node = info.and_then(|info| info.property(key));
-        let strategy = node.map_or(PatchStrategy::Unset, |node| node.patch_strategy);
-        let before = original.get(key);
+        let field_schema = schema.and_then(|schema| schema.property(key));
+        let strategy = field_schema.map_or(PatchStrategy::Unset, |field_schema| field_schema.patch_strategy);
+        let last_applied = original.get(key);
         match (desired, current.get(key)) {
             (Value::Null, None) => {}
-            (desired, Some(live)) if desired == live && before.is_none() => {}
+            (desired, Some(live)) if desired == live && last_applied.is_none() => {}
             (Value::Object(desired), Some(Value::Object(live))) if strategy != PatchStrategy::Replace => {
                 let empty = Map::new();
-                let before = before.and_then(Value::as_object).unwrap_or(&empty);
-                let mut change = diff_maps(before, desired, live, node)?;
+                let last_applied = last_applied.and_then(Value::as_object).unwrap_or(&empty);
+                let mut change = diff_maps(last_applied, desired, live, field_schema)?;
                 if !change.is_empty() {
                     if strategy.retains_keys() {
                         let keys: Vec<&String> = desired.keys().collect();
@@ -59,13 +59,13 @@ fn diff_maps(
                 }
             }
             (Value::Array(desired), Some(Value::Array(live))) if strategy.merges() => {
-                let before = before.and_then(Value::as_array).map(Vec::as_slice);
-                let lists = Lists {
-                    before: before.unwrap_or_default(),
+                let last_applied = last_applied.and_then(Value::as_array).map(Vec::as_slice);
+                let lists = ListVersions {
+                    last_applied: last_applied.unwrap_or_default(),
                     desired,
                     live,
                 };
-                diff_lists(key, &lists, node, &mut patch)?;
+                diff_lists(key, &lists, field_schema, &mut patch)?;
             }
             (desired, Some(live)) if desired == live => {}
             (desired, _) => {
@@ -76,31 +76,35 @@ fn diff_maps(
     Ok(patch)
 }
 
-struct Lists<'a> {
-    before: &'a [Value],
+struct ListVersions<'a> {
+    last_applied: &'a [Value],
     desired: &'a [Value],
     live: &'a [Value],
 }
 
 fn diff_lists(
     key: &str,
-    lists: &Lists<'_>,
-    node: Option<&TypeInfo>,
+    lists: &ListVersions<'_>,
+    field_schema: Option<&TypeInfo>,
     patch: &mut Map<String, Value>,
 ) -> Result<(), PatchError> {
-    let Lists {
-        before,
+    let ListVersions {
+        last_applied,
         desired,
         live,
     } = lists;
-    let has_maps = before.iter().chain(*desired).chain(*live).any(Value::is_object);
+    let has_maps = last_applied
+        .iter()
+        .chain(*desired)
+        .chain(*live)
+        .any(Value::is_object);
     let merge_key = if has_maps {
-        node.and_then(|node| node.patch_merge_key.as_deref())
+        field_schema.and_then(|field_schema| field_schema.patch_merge_key.as_deref())
     } else {
         None
     };
     let removed = || {
-        before.iter().filter(|item| {
+        last_applied.iter().filter(|item| {
             position(desired, item, merge_key).is_none() && position(live, item, merge_key).is_some()
         })
     };
@@ -120,11 +124,11 @@ fn diff_lists(
         }
         Some(merge_key) => {
             for item in *desired {
-                changes.extend(diff_item(item, merge_key, lists, node)?);
+                changes.extend(diff_item(item, merge_key, lists, field_schema)?);
             }
             for item in removed() {
                 let value = identity(item, Some(merge_key)).cloned().unwrap_or_default();
-                changes.push(json!({PATCH: "delete", merge_key: value}));
+                changes.push(json!({PATCH_DIRECTIVE: "delete", merge_key: value}));
             }
         }
     }
@@ -144,13 +148,16 @@ fn diff_lists(
                 (_, _) => item.clone(),
             })
             .collect();
-        patch.insert(format!("{SET_ORDER}{key}"), Value::Array(order));
+        patch.insert(format!("{SET_ELEMENT_ORDER}{key}"), Value::Array(order));
     }
     if !changes.is_empty() {
         patch.insert(key.to_owned(), Value::Array(changes));
     }
     if !deletions.is_empty() {
-        patch.insert(format!("{DELETE_PRIMITIVES}{key}"), Value::Array(deletions));
+        patch.insert(
+            format!("{DELETE_FROM_PRIMITIVE_LIST}{key}"),
+            Value::Array(deletions),
+        );
     }
     Ok(())
 }
@@ -159,8 +166,8 @@ fn diff_lists(
 fn diff_item(
     item: &Value,
     merge_key: &str,
-    lists: &Lists<'_>,
-    node: Option<&TypeInfo>,
+    lists: &ListVersions<'_>,
+    field_schema: Option<&TypeInfo>,
 ) -> Result<Option<Value>, PatchError> {
     let (Value::Object(desired), Some(value)) = (item, identity(item, Some(merge_key))) else {
         let excerpt: String = item.to_string().chars().take(256).collect();
@@ -176,13 +183,18 @@ fn diff_item(
     let Some(live) = find(lists.live) else {
         return Ok(Some(item.clone()));
     };
-    let before = find(lists.before).unwrap_or_default();
-    let mut change = diff_maps(&before, desired, &live, node.and_then(TypeInfo::item))?;
+    let last_applied = find(lists.last_applied).unwrap_or_default();
+    let mut change = diff_maps(
+        &last_applied,
+        desired,
+        &live,
+        field_schema.and_then(TypeInfo::item),
+    )?;
     if change.is_empty() {
         return Ok(None);
     }
     change.insert(merge_key.to_owned(), value.clone());
-    if node.is_some_and(|node| node.patch_strategy.retains_keys()) {
+    if field_schema.is_some_and(|field_schema| field_schema.patch_strategy.retains_keys()) {
         let keys: Vec<&String> = desired.keys().collect();
         change.insert(RETAIN_KEYS.to_owned(), json!(keys));
     }

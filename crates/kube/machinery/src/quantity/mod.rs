@@ -88,7 +88,7 @@ impl Quantity {
     /// Creates a normalized quantity, or `None` if the mantissa is too long.
     fn new(mut mantissa: i128, mut exponent: i32, format: Format) -> Option<Self> {
         if exponent < MIN_EXPONENT {
-            mantissa = divide_up(mantissa, MIN_EXPONENT.abs_diff(exponent));
+            mantissa = divide_by_power_of_ten(mantissa, MIN_EXPONENT.abs_diff(exponent));
             exponent = MIN_EXPONENT;
         }
         if mantissa == 0 {
@@ -138,9 +138,9 @@ impl Quantity {
 
     /// Returns the value in units of `10^exponent`, rounded away from zero and saturating.
     fn scaled_value(&self, exponent: i32) -> i128 {
-        let cap = if self.mantissa < 0 { i128::MIN } else { i128::MAX };
+        let saturated = if self.mantissa < 0 { i128::MIN } else { i128::MAX };
         if self.exponent < exponent {
-            return divide_up(self.mantissa, self.exponent.abs_diff(exponent));
+            return divide_by_power_of_ten(self.mantissa, self.exponent.abs_diff(exponent));
         }
         if self.mantissa == 0 {
             return 0;
@@ -148,7 +148,7 @@ impl Quantity {
         10_i128
             .checked_pow(self.exponent.abs_diff(exponent))
             .and_then(|factor| self.mantissa.checked_mul(factor))
-            .unwrap_or(cap)
+            .unwrap_or(saturated)
     }
 
     /// Converts to a float, which may lose precision.
@@ -215,7 +215,7 @@ impl Quantity {
 }
 
 /// Divides by a power of ten, rounding away from zero.
-fn divide_up(mantissa: i128, digits: u32) -> i128 {
+fn divide_by_power_of_ten(mantissa: i128, digits: u32) -> i128 {
     match 10_i128.checked_pow(digits) {
         Some(factor) => {
             let whole = mantissa / factor;

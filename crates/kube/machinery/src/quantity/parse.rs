@@ -8,7 +8,7 @@ use super::{BINARY_LIMIT, Format, MANTISSA_LIMIT, Quantity, QuantityError};
 /// canonical form.
 const FAST_PATH_DIGITS: usize = 18;
 
-struct Parts<'a> {
+struct QuantityParts<'a> {
     negative: bool,
     /// Whether there is any digit, even a zero.
     has_digits: bool,
@@ -22,7 +22,7 @@ fn count_digits(text: &str) -> usize {
     text.bytes().take_while(u8::is_ascii_digit).count()
 }
 
-fn split(text: &str) -> Result<Parts<'_>, QuantityError> {
+fn split(text: &str) -> Result<QuantityParts<'_>, QuantityError> {
     let (negative, rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),
@@ -46,7 +46,7 @@ fn split(text: &str) -> Result<Parts<'_>, QuantityError> {
     if count_digits(tail) < tail.len() {
         return Err(QuantityError::Format);
     }
-    Ok(Parts {
+    Ok(QuantityParts {
         negative,
         has_digits,
         whole,
@@ -166,18 +166,18 @@ fn scale_binary(mantissa: i128, decimal_exponent: i32, power: i32) -> Result<(i1
     }
 }
 
-fn whole_digits<'a>(parts: &Parts<'a>) -> &'a str {
+fn whole_digits<'a>(parts: &QuantityParts<'a>) -> &'a str {
     if parts.whole.is_empty() { "0" } else { parts.whole }
 }
 
 /// The power of ten of the last digit.
-fn scale(parts: &Parts<'_>, power: i32) -> i32 {
+fn last_digit_exponent(parts: &QuantityParts<'_>, power: i32) -> i32 {
     power.saturating_sub(i32::try_from(parts.fraction.len()).unwrap_or(i32::MAX / 2))
 }
 
 /// Returns whether Kubernetes parses the number on its fast path, which treats missing digits as zero and may keep the
 /// input string.
-fn is_fast_path(parts: &Parts<'_>, format: Format, power: i32) -> bool {
+fn is_fast_path(parts: &QuantityParts<'_>, format: Format, power: i32) -> bool {
     let whole = whole_digits(parts);
     match format {
         Format::BinarySi => {
@@ -185,13 +185,13 @@ fn is_fast_path(parts: &Parts<'_>, format: Format, power: i32) -> bool {
             parts.fraction.is_empty() && spare_digits >= 0
         }
         Format::DecimalSi | Format::DecimalExponent => {
-            whole.len() + parts.fraction.len() <= FAST_PATH_DIGITS && scale(parts, power) >= -9
+            whole.len() + parts.fraction.len() <= FAST_PATH_DIGITS && last_digit_exponent(parts, power) >= -9
         }
     }
 }
 
 /// Returns whether Kubernetes serializes this input unchanged.
-fn keeps_text(parts: &Parts<'_>, format: Format, power: i32) -> bool {
+fn keeps_text(parts: &QuantityParts<'_>, format: Format, power: i32) -> bool {
     if !is_fast_path(parts, format, power) {
         return false;
     }
@@ -202,7 +202,9 @@ fn keeps_text(parts: &Parts<'_>, format: Format, power: i32) -> bool {
             .is_ok_and(|number| number & 7 != 0 && number.checked_mul(1_i64 << power).is_some()),
         Format::DecimalSi | Format::DecimalExponent => {
             let all_digits = format!("{whole}{}", parts.fraction);
-            scale(parts, power) % 3 == 0 && !all_digits.ends_with("000") && !all_digits.starts_with('0')
+            last_digit_exponent(parts, power) % 3 == 0
+                && !all_digits.ends_with("000")
+                && !all_digits.starts_with('0')
         }
     }
 }

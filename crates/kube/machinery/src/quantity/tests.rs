@@ -95,7 +95,7 @@ fn converts_to_units_and_millis() {
 
 #[test]
 fn adds_and_subtracts_in_the_first_format() {
-    let q = |text: &str| Quantity::parse(text).expect(text);
+    let quantity = |text: &str| Quantity::parse(text).expect(text);
     for (left, right, sum, difference) in [
         ("1Gi", "1Mi", "1025Mi", "1023Mi"),
         ("100m", "1", "1100m", "-900m"),
@@ -103,15 +103,21 @@ fn adds_and_subtracts_in_the_first_format() {
         ("1e3", "1", "1001", "999"),
     ] {
         assert_eq!(
-            q(left).checked_add(&q(right)).expect("no overflow").to_string(),
+            quantity(left)
+                .checked_add(&quantity(right))
+                .expect("no overflow")
+                .to_string(),
             sum
         );
         assert_eq!(
-            q(left).checked_sub(&q(right)).expect("no overflow").to_string(),
+            quantity(left)
+                .checked_sub(&quantity(right))
+                .expect("no overflow")
+                .to_string(),
             difference
         );
     }
-    assert_eq!(q("1e60").checked_add(&q("1n")), None);
+    assert_eq!(quantity("1e60").checked_add(&quantity("1n")), None);
 }
 
 #[test]

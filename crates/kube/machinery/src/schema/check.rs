@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::correlate::Correlator;
 use super::field_path::FieldPath;
-use super::{Additional, Kind, Link, MAX_CAUSES, Rules, Schema, extensions, formats, rules};
+use super::{Additional, Constraints, Kind, Link, MAX_CAUSES, Schema, extensions, formats, rules};
 use crate::cel::Budget;
 use crate::{Cause, field};
 
@@ -36,13 +36,13 @@ impl Schema {
     /// The second phase of validation: appends CEL rule violations to `causes`, unless those already invalidate the
     /// rules' type and cost assumptions. Returns the ratcheted violations of unchanged values.
     pub fn validate_rules(&self, object: &Value, old: Option<&Value>, causes: &mut Vec<Cause>) -> Vec<Cause> {
-        let blocks_rules = |cause: &Cause| {
+        let blocks_cel_rules = |cause: &Cause| {
             matches!(
                 cause.reason.trim_start_matches("FieldValue"),
                 "NotSupported" | "Required" | "TooLong" | "TooMany" | "TypeInvalid"
             )
         };
-        if self.features().rules && causes.iter().any(blocks_rules) {
+        if self.features().rules && causes.iter().any(blocks_cel_rules) {
             let why = "some validation rules were not checked because the object was invalid; correct the existing errors \
                        to complete validation";
             causes.push(Cause::invalid("<nil>", &Value::Null, why));
@@ -77,18 +77,18 @@ impl Schema {
 
 /// Validation errors, and the number of passed checks, which ranks alternative subschemas.
 #[derive(Default)]
-struct Report {
+struct ValidationReport {
     causes: Vec<Cause>,
-    passed: usize,
+    passed_checks: usize,
 }
 
-impl Report {
+impl ValidationReport {
     fn merge(&mut self, other: Self) {
         self.causes.extend(other.causes);
-        self.passed += other.passed;
+        self.passed_checks += other.passed_checks;
     }
 
-    fn is_full(&self) -> bool {
+    fn has_max_causes(&self) -> bool {
         self.causes.len() >= MAX_CAUSES
     }
 
@@ -135,14 +135,14 @@ fn has_kind(value: &Value, kind: Kind) -> bool {
     }
 }
 
-static NO_RULES: LazyLock<Rules> = LazyLock::new(Rules::default);
+static NO_CONSTRAINTS: LazyLock<Constraints> = LazyLock::new(Constraints::default);
 
 /// Returns a value's violations of a schema node and its descendants.
 pub(super) fn violations(value: &Value, schema: &Schema, path: &FieldPath<'_>) -> Vec<Cause> {
-    check_new(value, schema, path).causes
+    check_without_old_value(value, schema, path).causes
 }
 
-fn check_new(value: &Value, schema: &Schema, path: &FieldPath<'_>) -> Report {
+fn check_without_old_value(value: &Value, schema: &Schema, path: &FieldPath<'_>) -> ValidationReport {
     check(value, None, &mut Correlator::default(), schema, path)
 }
 
@@ -152,8 +152,8 @@ fn check(
     correlator: &mut Correlator,
     schema: &Schema,
     path: &FieldPath<'_>,
-) -> Report {
-    let mut report = Report::default();
+) -> ValidationReport {
+    let mut report = ValidationReport::default();
     if old == Some(value) && !path.is_resource(value) {
         return report;
     }
@@ -170,35 +170,37 @@ fn check(
             &format!("{path} in body must be of type {expected_type}: \"{actual_type}\""),
         ));
     } else {
-        report.passed += 1;
+        report.passed_checks += 1;
     }
-    let rules = schema.rules.as_deref().unwrap_or(&NO_RULES);
+    let constraints = schema.rules.as_deref().unwrap_or(&NO_CONSTRAINTS);
     if value.is_null() {
-        check_enum(value, rules, path, &mut report);
+        check_enum(value, constraints, path, &mut report);
         return report;
     }
-    check_alternatives(value, rules, path, &mut report);
+    check_alternatives(value, constraints, path, &mut report);
     match value {
-        Value::String(text) => check_string(value, text, rules, path, &mut report),
-        Value::Number(_) => check_number(value, rules, path, &mut report),
-        Value::Array(items) => check_list(items, old, correlator, schema, rules, path, &mut report),
+        Value::String(text) => check_string(value, text, constraints, path, &mut report),
+        Value::Number(_) => check_number(value, constraints, path, &mut report),
+        Value::Array(items) => check_list(items, old, correlator, schema, constraints, path, &mut report),
         Value::Null | Value::Bool(_) | Value::Object(_) => {}
     }
-    check_enum(value, rules, path, &mut report);
+    check_enum(value, constraints, path, &mut report);
     if let Value::Object(map) = value {
-        check_object(map, old, correlator, schema, rules, path, &mut report);
+        check_object(map, old, correlator, schema, constraints, path, &mut report);
     }
-    report.passed += 1;
+    report.passed_checks += 1;
     report
 }
 
-fn check_enum(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut Report) {
-    let Some(values) = &rules.allowed else { return };
+fn check_enum(value: &Value, constraints: &Constraints, path: &FieldPath<'_>, report: &mut ValidationReport) {
+    let Some(values) = &constraints.allowed else {
+        return;
+    };
     let same = |other: &Value| {
         other == value || (other.is_number() && value.is_number() && other.as_f64() == value.as_f64())
     };
     if values.iter().any(same) {
-        report.passed += 1;
+        report.passed_checks += 1;
         return;
     }
     let list: Vec<String> = values
@@ -216,31 +218,41 @@ fn check_enum(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut R
         .push(Cause::not_supported(&path.to_string(), value, &list));
 }
 
-fn check_string(value: &Value, text: &str, rules: &Rules, path: &FieldPath<'_>, report: &mut Report) {
-    let length = if rules.max_length.is_some() || rules.min_length.is_some() {
+fn check_string(
+    value: &Value,
+    text: &str,
+    constraints: &Constraints,
+    path: &FieldPath<'_>,
+    report: &mut ValidationReport,
+) {
+    let length = if constraints.max_length.is_some() || constraints.min_length.is_some() {
         text.chars().count() as u64
     } else {
         0
     };
-    if let Some(limit) = rules.max_length.filter(|&limit| length > limit) {
+    if let Some(limit) = constraints.max_length.filter(|&limit| length > limit) {
         report.causes.push(Cause::too_long(&path.to_string(), limit));
-    } else if let Some(limit) = rules.min_length.filter(|&limit| length < limit) {
+    } else if let Some(limit) = constraints.min_length.filter(|&limit| length < limit) {
         let detail = format!("{path} in body should be at least {limit} chars long");
         report
             .causes
             .push(Cause::invalid(&path.to_string(), value, &detail));
-    } else if let Some(pattern) = rules.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
+    } else if let Some(pattern) = constraints
+        .pattern
+        .as_ref()
+        .filter(|pattern| !pattern.is_match(text))
+    {
         let detail = format!("{path} in body should match '{}'", pattern.as_str());
         report
             .causes
             .push(Cause::invalid(&path.to_string(), value, &detail));
     } else {
-        report.passed += 1;
+        report.passed_checks += 1;
     }
-    if !rules.format.is_empty() && !formats::is_valid(&rules.format, text) {
+    if !constraints.format.is_empty() && !formats::is_valid(&constraints.format, text) {
         let detail = format!(
             "{path} in body must be of type {}: {}",
-            rules.format,
+            constraints.format,
             field::quote(text)
         );
         report
@@ -249,7 +261,12 @@ fn check_string(value: &Value, text: &str, rules: &Rules, path: &FieldPath<'_>, 
     }
 }
 
-fn check_number(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut Report) {
+fn check_number(
+    value: &Value,
+    constraints: &Constraints,
+    path: &FieldPath<'_>,
+    report: &mut ValidationReport,
+) {
     let Some(float) = value.as_f64() else { return };
     // Kubernetes compares an integer with the integer part of a limit.
     let effective_limit = |limit: f64| if value.is_f64() { limit } else { limit.trunc() };
@@ -259,7 +276,7 @@ fn check_number(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut
             .causes
             .push(Cause::invalid(&path.to_string(), value, &detail))
     };
-    if let Some(factor) = rules.multiple_of {
+    if let Some(factor) = constraints.multiple_of {
         if factor <= 0.0 {
             report_invalid(format!(
                 "factor MultipleOf declared for {path} must be positive: {}",
@@ -279,8 +296,8 @@ fn check_number(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut
             }
         }
     }
-    if let Some(limit) = rules.maximum.map(effective_limit) {
-        if rules.exclusive_maximum && float >= limit {
+    if let Some(limit) = constraints.maximum.map(effective_limit) {
+        if constraints.exclusive_maximum && float >= limit {
             report_invalid(format!(
                 "{path} in body should be less than {}",
                 format_limit(limit)
@@ -292,8 +309,8 @@ fn check_number(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut
             ));
         }
     }
-    if let Some(limit) = rules.minimum.map(effective_limit) {
-        if rules.exclusive_minimum && float <= limit {
+    if let Some(limit) = constraints.minimum.map(effective_limit) {
+        if constraints.exclusive_minimum && float <= limit {
             report_invalid(format!(
                 "{path} in body should be greater than {}",
                 format_limit(limit)
@@ -312,13 +329,13 @@ fn check_list(
     old: Option<&Value>,
     correlator: &mut Correlator,
     schema: &Schema,
-    rules: &Rules,
+    constraints: &Constraints,
     path: &FieldPath<'_>,
-    report: &mut Report,
+    report: &mut ValidationReport,
 ) {
     if let Some(node) = schema.item() {
         for (index, item) in items.iter().enumerate() {
-            if report.is_full() {
+            if report.has_max_causes() {
                 break;
             }
             let old = correlator.old_item(item, old, schema);
@@ -326,18 +343,18 @@ fn check_list(
         }
     }
     let size = items.len() as u64;
-    if let Some(limit) = rules.min_items.filter(|&limit| size < limit) {
+    if let Some(limit) = constraints.min_items.filter(|&limit| size < limit) {
         let detail = format!("{path} in body should have at least {limit} items");
         report
             .causes
             .push(Cause::invalid(&path.to_string(), &json!(size), &detail));
     }
-    if let Some(limit) = rules.max_items.filter(|&limit| size > limit) {
+    if let Some(limit) = constraints.max_items.filter(|&limit| size > limit) {
         report
             .causes
             .push(Cause::too_many(&path.to_string(), size, limit));
     }
-    if rules.unique_items {
+    if constraints.unique_items {
         let mut seen = BTreeSet::new();
         if !items.iter().all(|item| seen.insert(item.to_string())) {
             let detail = format!("{path} in body shouldn't contain duplicates");
@@ -353,24 +370,24 @@ fn check_object(
     old: Option<&Value>,
     correlator: &mut Correlator,
     schema: &Schema,
-    rules: &Rules,
+    constraints: &Constraints,
     path: &FieldPath<'_>,
-    report: &mut Report,
+    report: &mut ValidationReport,
 ) {
     let size = map.len() as u64;
-    if let Some(limit) = rules.min_properties.filter(|&limit| size < limit) {
+    if let Some(limit) = constraints.min_properties.filter(|&limit| size < limit) {
         let detail = format!("{path} in body should have at least {limit} properties");
         report
             .causes
             .push(Cause::invalid(&path.to_string(), &json!(size), &detail));
     }
-    if let Some(limit) = rules.max_properties.filter(|&limit| size > limit) {
+    if let Some(limit) = constraints.max_properties.filter(|&limit| size > limit) {
         report
             .causes
             .push(Cause::too_many(&path.to_string(), size, limit));
     }
     for (key, value) in map {
-        if report.is_full() {
+        if report.has_max_causes() {
             break;
         }
         match (schema.properties.get(key.as_str()), &schema.additional) {
@@ -390,7 +407,7 @@ fn check_object(
             (None, Additional::Unset | Additional::Any) => {}
         }
     }
-    for key in &rules.required {
+    for key in &constraints.required {
         if !map.contains_key(key.as_str()) {
             report
                 .causes
@@ -399,12 +416,17 @@ fn check_object(
     }
 }
 
-fn check_alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report: &mut Report) {
-    let report_at_root = |report: &mut Report, text: String| {
+fn check_alternatives(
+    value: &Value,
+    constraints: &Constraints,
+    path: &FieldPath<'_>,
+    report: &mut ValidationReport,
+) {
+    let report_at_root = |report: &mut ValidationReport, text: String| {
         report.causes.push(Cause::invalid("<nil>", &json!(""), &text));
     };
-    if !rules.any_of.is_empty() {
-        let (best, valid_count) = best_alternative(value, &rules.any_of, path);
+    if !constraints.any_of.is_empty() {
+        let (best, valid_count) = best_alternative(value, &constraints.any_of, path);
         if valid_count == 0 {
             report_at_root(
                 report,
@@ -413,8 +435,8 @@ fn check_alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report
         }
         report.merge(best);
     }
-    if !rules.one_of.is_empty() {
-        let (best, valid_count) = best_alternative(value, &rules.one_of, path);
+    if !constraints.one_of.is_empty() {
+        let (best, valid_count) = best_alternative(value, &constraints.one_of, path);
         if valid_count != 1 {
             let summary = if valid_count == 0 {
                 "Found none valid".to_owned()
@@ -428,14 +450,14 @@ fn check_alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report
         }
         report.merge(best);
     }
-    if !rules.all_of.is_empty() {
+    if !constraints.all_of.is_empty() {
         let mut valid_count = 0;
-        for link in &rules.all_of {
-            let result = check_new(value, link, path);
+        for link in &constraints.all_of {
+            let result = check_without_old_value(value, link, path);
             valid_count += usize::from(result.is_valid());
             report.merge(result);
         }
-        if valid_count < rules.all_of.len() {
+        if valid_count < constraints.all_of.len() {
             let none = if valid_count == 0 { ". None validated" } else { "" };
             report_at_root(
                 report,
@@ -443,8 +465,8 @@ fn check_alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report
             );
         }
     }
-    if let Some(link) = &rules.not
-        && check_new(value, link, path).is_valid()
+    if let Some(link) = &constraints.not
+        && check_without_old_value(value, link, path).is_valid()
     {
         report_at_root(report, format!("\"{path}\" must not validate the schema (not)"));
     }
@@ -452,17 +474,17 @@ fn check_alternatives(value: &Value, rules: &Rules, path: &FieldPath<'_>, report
 
 /// Returns the report of the first valid alternative, or else of the one that passed the most checks, and the number of
 /// valid alternatives.
-fn best_alternative(value: &Value, links: &[Link], path: &FieldPath<'_>) -> (Report, usize) {
-    let mut best: Option<Report> = None;
+fn best_alternative(value: &Value, links: &[Link], path: &FieldPath<'_>) -> (ValidationReport, usize) {
+    let mut best: Option<ValidationReport> = None;
     let mut valid_count = 0;
     for link in links {
-        let result = check_new(value, link, path);
+        let result = check_without_old_value(value, link, path);
         let better = match &best {
             None => true,
             Some(best) => match (best.is_valid(), result.is_valid()) {
                 (true, _) => false,
                 (false, true) => true,
-                (false, false) => result.passed > best.passed,
+                (false, false) => result.passed_checks > best.passed_checks,
             },
         };
         valid_count += usize::from(result.is_valid());

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::keywords::NodeContext;
-use super::structural::{branches, text};
+use super::structural::{array_field, string_field};
 use super::{MAX_CAUSES, Schema};
 use crate::Cause;
 use crate::cel::{Program, Scope};
@@ -23,19 +23,25 @@ struct CostTracker {
     expensive: Vec<(u64, String)>,
 }
 
-/// Returns the errors of the rules at `sites` in the schema `root`, which is at `path`.
-pub(super) fn compile_rules(sites: &[NodeContext<'_>], root: &Schema, path: &str) -> Vec<Cause> {
+/// Returns the errors of the rules at `nodes_with_rules` in the schema `root`, which is at `path`.
+pub(super) fn compile_rules(nodes_with_rules: &[NodeContext<'_>], root: &Schema, path: &str) -> Vec<Cause> {
     let mut tracker = CostTracker::default();
-    for (site, schema) in sites.iter().filter_map(|site| Some((site, site.parsed?))) {
-        if site.is_untyped {
+    for (context, schema) in nodes_with_rules
+        .iter()
+        .filter_map(|context| Some((context, context.parsed?)))
+    {
+        if context.has_untyped_ancestor {
             tracker.causes.push(Cause {
                 reason: "InternalError".to_owned(),
                 message: "Internal error: rules cannot be compiled below an unknown type".to_owned(),
-                field: format!("{}.x-kubernetes-validations", site.path),
+                field: format!("{}.x-kubernetes-validations", context.path),
             });
             continue;
         }
-        for (index, rule) in branches(site.raw, "x-kubernetes-validations").iter().enumerate() {
+        for (index, rule) in array_field(context.raw, "x-kubernetes-validations")
+            .iter()
+            .enumerate()
+        {
             let (variables, optional) =
                 ["self", "oldSelf"].split_at(if rule["optionalOldSelf"] == true { 1 } else { 2 });
             let scope = Scope {
@@ -48,8 +54,8 @@ pub(super) fn compile_rules(sites: &[NodeContext<'_>], root: &Schema, path: &str
                 tracker.compile_rule(
                     rule,
                     &scope,
-                    site,
-                    &format!("{}.x-kubernetes-validations[{index}]", site.path),
+                    context,
+                    &format!("{}.x-kubernetes-validations[{index}]", context.path),
                 );
             }
         }
@@ -75,26 +81,26 @@ pub(super) fn compile_rules(sites: &[NodeContext<'_>], root: &Schema, path: &str
 }
 
 impl CostTracker {
-    fn compile_rule(&mut self, rule: &Value, scope: &Scope<'_>, site: &NodeContext<'_>, path: &str) {
+    fn compile_rule(&mut self, rule: &Value, scope: &Scope<'_>, context: &NodeContext<'_>, path: &str) {
         let at = |field: &str| format!("{path}.{field}");
         let program = compile_expression(
-            text(rule, "rule"),
+            string_field(rule, "rule"),
             scope,
             "bool",
             ["", "cel expression ", "program "],
         );
-        let uses_old = program
+        let uses_old_self = program
             .as_ref()
-            .is_ok_and(|(program, _)| program.mentions("oldSelf"));
+            .is_ok_and(|(program, _)| program.references_variable("oldSelf"));
         match &program {
             Ok((_, cost)) => self.add_cost(
                 path,
                 "rule",
-                cost.saturating_mul(site.cardinality.unwrap_or_else(|| scope.max_cardinality())),
+                cost.saturating_mul(context.cardinality.unwrap_or_else(|| scope.max_cardinality())),
             ),
             Err(why) => self.causes.push(Cause::invalid(&at("rule"), rule, why)),
         }
-        let message = text(rule, "messageExpression");
+        let message = string_field(rule, "messageExpression");
         if program.is_ok() && !message.is_empty() {
             match compile_expression(message, scope, "string", ["messageExpression "; 3]) {
                 Ok((_, cost)) => self.add_cost(path, "messageExpression", cost),
@@ -103,12 +109,12 @@ impl CostTracker {
                     .push(Cause::invalid(&at("messageExpression"), rule, &why)),
             }
         }
-        if let Some(list) = site.uncorrelatable.as_ref().filter(|_| uses_old) {
+        if let Some(list) = context.uncorrelatable_list.as_ref().filter(|_| uses_old_self) {
             let why =
                 format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
             self.causes.push(Cause::invalid(&at("rule"), &rule["rule"], &why));
         }
-        if !uses_old && !rule["optionalOldSelf"].is_null() {
+        if !uses_old_self && !rule["optionalOldSelf"].is_null() {
             let why = "may not be set if oldSelf is not used in rule";
             self.causes.push(Cause::invalid(
                 &at("optionalOldSelf"),
@@ -135,22 +141,22 @@ impl CostTracker {
     }
 }
 
-/// Compiles an expression of an expected type and estimates its cost. `subjects` are the prefixes of its three error
-/// messages.
+/// Compiles an expression of an expected type and estimates its cost. `message_prefixes` start the messages for a
+/// compile error, a wrong result type and an invalid constant, in that order.
 fn compile_expression(
     text: &str,
     scope: &Scope<'_>,
     expected: &str,
-    subjects: [&str; 3],
+    message_prefixes: [&str; 3],
 ) -> Result<(Program, u64), String> {
-    let failed = |why: String| format!("{}compilation failed: {why}", subjects[0]);
+    let failed = |why: String| format!("{}compilation failed: {why}", message_prefixes[0]);
     let program = Program::parse(text).map_err(|error| failed(error.to_string()))?;
     let compiled = program.compile(scope).map_err(failed)?;
     if compiled.result_type != expected {
-        return Err(format!("{}must evaluate to a {expected}", subjects[1]));
+        return Err(format!("{}must evaluate to a {expected}", message_prefixes[1]));
     }
     match program.constant_failure() {
-        Some(why) => Err(format!("{}instantiation failed: {why}", subjects[2])),
+        Some(why) => Err(format!("{}instantiation failed: {why}", message_prefixes[2])),
         None => Ok((program, compiled.cost)),
     }
 }

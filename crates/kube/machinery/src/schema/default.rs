@@ -8,21 +8,21 @@ use super::{Kind, Schema};
 const MAX_DEPTH: usize = 256;
 
 /// The maximum bytes of JSON that defaults add to one object, because each item of a long list may get a large default.
-const MAX_ADDED: usize = 3 << 20;
+const MAX_ADDED_BYTES: usize = 3 << 20;
 
 impl Schema {
     /// Applies defaults as for a custom resource: a non-nullable `null` is dropped or replaced by its default, then
     /// missing fields are defaulted recursively. Returns `false` if it stopped at the limit of 3 MiB.
     pub fn fill_defaults(&self, value: &mut Value) -> bool {
         drop_nulls(value, self, 0);
-        let mut added = 0;
-        fill(value, self, 0, &mut added);
-        added <= MAX_ADDED
+        let mut added_bytes = 0;
+        apply_defaults(value, self, 0, &mut added_bytes);
+        added_bytes <= MAX_ADDED_BYTES
     }
 
     /// Like [`Self::fill_defaults`], without dropping any `null`.
     pub fn add_defaults(&self, value: &mut Value) {
-        fill(value, self, 0, &mut 0);
+        apply_defaults(value, self, 0, &mut 0);
     }
 
     /// Handles nulls as Go's decoder for built-in kinds does, ignoring `nullable`: a null field is removed, and a null
@@ -107,43 +107,48 @@ fn zero_value(node: &Schema) -> Option<Value> {
     }
 }
 
-fn fill(value: &mut Value, schema: &Schema, depth: usize, added: &mut usize) {
-    if depth > MAX_DEPTH || *added > MAX_ADDED {
+fn apply_defaults(value: &mut Value, schema: &Schema, depth: usize, added_bytes: &mut usize) {
+    if depth > MAX_DEPTH || *added_bytes > MAX_ADDED_BYTES {
         return;
     }
-    let fill_child = |value: &mut Value, node: &Schema, added: &mut usize| {
+    let default_child = |value: &mut Value, node: &Schema, added_bytes: &mut usize| {
         if value.is_null() && node.rejects_null() {
-            *value = default_of(node, added).unwrap_or_default();
+            *value = default_of(node, added_bytes).unwrap_or_default();
         }
-        fill(value, node, depth + 1, added);
+        apply_defaults(value, node, depth + 1, added_bytes);
     };
     match value {
         Value::Object(map) => {
             for (key, node) in &schema.properties {
                 let needs_default = node.default.is_some() && !map.contains_key(key.as_str());
-                if needs_default && let Some(default) = default_of(node, added) {
-                    *added += key.len();
+                if needs_default && let Some(default) = default_of(node, added_bytes) {
+                    *added_bytes += key.len();
                     map.insert(key.to_string(), default);
                 }
             }
             for (key, value) in map {
                 if let Some(node) = schema.property(key) {
-                    fill_child(value, node, added);
+                    default_child(value, node, added_bytes);
                 }
             }
         }
         Value::Array(items) => {
             if let Some(node) = schema.item() {
-                items.iter_mut().for_each(|item| fill_child(item, node, added));
+                items
+                    .iter_mut()
+                    .for_each(|item| default_child(item, node, added_bytes));
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
-fn default_of(node: &Schema, added: &mut usize) -> Option<Value> {
-    let default = node.default.as_deref().filter(|_| *added <= MAX_ADDED)?;
-    *added += default.to_string().len();
+fn default_of(node: &Schema, added_bytes: &mut usize) -> Option<Value> {
+    let default = node
+        .default
+        .as_deref()
+        .filter(|_| *added_bytes <= MAX_ADDED_BYTES)?;
+    *added_bytes += default.to_string().len();
     Some(default.clone())
 }
 
@@ -161,7 +166,7 @@ mod tests {
             let schema = json!({"type": "object", "properties": {"list": {"type": "array", "items": items}}});
             let mut object = json!({"list": vec![item; 20_000]});
             assert!(!Schema::from_openapi(&schema).unwrap().fill_defaults(&mut object));
-            assert!(object.to_string().len() < 2 * MAX_ADDED);
+            assert!(object.to_string().len() < 2 * MAX_ADDED_BYTES);
         }
     }
 }

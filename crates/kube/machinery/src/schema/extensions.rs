@@ -46,11 +46,11 @@ impl Schema {
         value: &mut Value,
         edit: &mut impl FnMut(&mut Value, &str) -> Result<(), E>,
     ) -> Result<(), E> {
-        edit_below(value, Some(self), &FieldPath::Root, edit)
+        edit_embedded_in_subtree(value, Some(self), &FieldPath::Root, edit)
     }
 }
 
-fn edit_below<E>(
+fn edit_embedded_in_subtree<E>(
     value: &mut Value,
     schema: Option<&Schema>,
     path: &FieldPath<'_>,
@@ -63,10 +63,12 @@ fn edit_below<E>(
         edit(value, &path.to_string())?;
     }
     for (key, field) in value.as_object_mut().into_iter().flatten() {
-        edit_below(field, schema.property(key), &FieldPath::Field(path, key), edit)?;
+        edit_embedded_in_subtree(field, schema.property(key), &FieldPath::Field(path, key), edit)?;
     }
     let mut items = value.as_array_mut().into_iter().flatten().enumerate();
-    items.try_for_each(|(index, item)| edit_below(item, schema.item(), &FieldPath::Index(path, index), edit))
+    items.try_for_each(|(index, item)| {
+        edit_embedded_in_subtree(item, schema.item(), &FieldPath::Index(path, index), edit)
+    })
 }
 
 /// Checks `apiVersion`, `kind` and `metadata` of embedded resources.
@@ -205,10 +207,10 @@ fn report_duplicates(
     if items.len() < 2 {
         return;
     }
-    let mut seen: BTreeMap<String, usize> = BTreeMap::new();
+    let mut occurrences: BTreeMap<String, usize> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
         let key = key(item);
-        let count = seen.entry(key.to_string()).or_default();
+        let count = occurrences.entry(key.to_string()).or_default();
         *count += 1;
         if *count == 2 && causes.len() < MAX_CAUSES {
             causes.push(Cause::duplicate(&FieldPath::Index(path, index).to_string(), &key));

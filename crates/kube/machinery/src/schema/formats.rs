@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use super::Pattern;
 
 /// The format of byte strings in built-in kinds. Unlike a CRD's `byte`, it allows empty values, as Secrets do.
-pub(crate) const BYTES: &str = "bytes or none";
+pub(crate) const BYTES_OR_EMPTY: &str = "bytes or none";
 
 /// Returns whether a string matches a format. Unknown formats match everything.
 pub(crate) fn is_valid(format: &str, text: &str) -> bool {
@@ -32,7 +32,7 @@ fn check(format: &str, text: &str) -> Option<bool> {
         "uuid4" => is_uuid(text, Some(b'4')),
         "uuid5" => is_uuid(text, Some(b'5')),
         "byte" => !text.is_empty() && is_base64(text),
-        BYTES => is_base64(text),
+        BYTES_OR_EMPTY => is_base64(text),
         "date" => text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),
         "datetime" => is_datetime(text),
         "duration" => parse_duration(text).is_some(),
@@ -111,12 +111,12 @@ fn is_email(text: &str) -> bool {
 }
 
 fn is_hostname(text: &str) -> bool {
-    static SHAPE: OnceLock<Option<Pattern>> = OnceLock::new();
+    static COMPILED: OnceLock<Option<Pattern>> = OnceLock::new();
     const PATTERN: &str = r"^([a-zA-Z0-9\p{S}\p{L}]((-?[a-zA-Z0-9\p{S}\p{L}]{0,62})?)|([a-zA-Z0-9\p{S}\p{L}](([a-zA-Z0-9-\p{S}\p{L}]{0,61}[a-zA-Z0-9\p{S}\p{L}])?)(\.)){1,}([a-zA-Z\p{L}]){2,63})$";
-    let shape = SHAPE.get_or_init(|| Pattern::new(PATTERN).ok());
+    let pattern = COMPILED.get_or_init(|| Pattern::new(PATTERN).ok());
     text.len() <= 255
         && text.split('.').all(|label| label.len() <= 63)
-        && shape.as_ref().is_some_and(|shape| shape.is_match(text))
+        && pattern.as_ref().is_some_and(|pattern| pattern.is_match(text))
 }
 
 fn is_cidr(text: &str) -> bool {
@@ -159,12 +159,12 @@ fn is_uuid(text: &str, version: Option<u8>) -> bool {
             }
         }
     }
-    let variant = || matches!(digits[16].to_ascii_lowercase(), b'8' | b'9' | b'a' | b'b');
+    let has_rfc_variant = || matches!(digits[16].to_ascii_lowercase(), b'8' | b'9' | b'a' | b'b');
     bytes.next().is_none()
         && match version {
             None => true,
             Some(b'3') => digits[12] == b'3',
-            Some(version) => digits[12] == version && variant(),
+            Some(version) => digits[12] == version && has_rfc_variant(),
         }
 }
 
@@ -287,7 +287,7 @@ mod tests {
             ),
             ("byte", "aGk=", "a"),
             ("byte", "IA==", ""),
-            (BYTES, "", "a"),
+            (BYTES_OR_EMPTY, "", "a"),
             ("date", "2024-02-29", "2023-02-29"),
             ("date-time", "2024-02-29T01:02:03Z", "2024-02-29"),
             ("duration", "1h30m", "1x"),

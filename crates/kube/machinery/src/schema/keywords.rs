@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::field_path::truncate;
-use super::structural::{branches, flag, logical_subschemas, properties, text};
+use super::structural::{array_field, bool_field, logical_subschemas, properties, string_field};
 use super::{Additional, MAX_CAUSES, Schema, rules};
 use crate::Cause;
 
@@ -12,7 +12,7 @@ const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "str
 
 /// Returns a node's `type` if it is unsupported.
 pub(super) fn unknown_type(node: &Value) -> Option<&str> {
-    Some(text(node, "type")).filter(|name| !name.is_empty() && !TYPES.contains(name))
+    Some(string_field(node, "type")).filter(|name| !name.is_empty() && !TYPES.contains(name))
 }
 
 /// A schema node with the context inherited from its ancestors.
@@ -25,30 +25,30 @@ pub(super) struct NodeContext<'a> {
     /// The maximum number of values of this node in one object, if all enclosing lists and maps are bounded.
     pub(super) cardinality: Option<u64>,
     /// The outermost enclosing list whose items cannot be correlated on update.
-    pub(super) uncorrelatable: Option<String>,
+    pub(super) uncorrelatable_list: Option<String>,
     /// Whether an ancestor has CEL rules.
     has_rules_above: bool,
     /// Whether an ancestor that CEL rules can access has an unknown type.
-    pub(super) is_untyped: bool,
+    pub(super) has_untyped_ancestor: bool,
     /// Whether it is in `apiVersion`, `kind` or `metadata` of a resource.
-    is_meta: bool,
+    is_in_resource_meta: bool,
     /// The reason why a default is forbidden here, if it is.
-    no_default: Option<String>,
+    default_forbidden_reason: Option<String>,
 }
 
 #[derive(Default)]
-pub(super) struct Findings<'a> {
+pub(super) struct KeywordReport<'a> {
     pub(super) causes: Vec<Cause>,
     /// Whether the schema uses keywords that structural schemas do not support.
     pub(super) is_unsupported: bool,
     /// The nodes that have CEL rules and no errors in their subtree.
-    pub(super) sites: Vec<NodeContext<'a>>,
+    pub(super) nodes_with_rules: Vec<NodeContext<'a>>,
 }
 
-pub(super) fn check<'a>(raw: &'a Value, parsed: Option<&'a Schema>, path: &str) -> Findings<'a> {
-    let mut findings = Findings::default();
-    if flag(raw, "nullable") {
-        findings.causes.push(Cause::forbidden(
+pub(super) fn check<'a>(raw: &'a Value, parsed: Option<&'a Schema>, path: &str) -> KeywordReport<'a> {
+    let mut report = KeywordReport::default();
+    if bool_field(raw, "nullable") {
+        report.causes.push(Cause::forbidden(
             &format!("{path}.nullable"),
             "nullable cannot be true at the root",
         ));
@@ -58,24 +58,24 @@ pub(super) fn check<'a>(raw: &'a Value, parsed: Option<&'a Schema>, path: &str) 
         parsed,
         path: path.to_owned(),
         cardinality: Some(1),
-        uncorrelatable: None,
+        uncorrelatable_list: None,
         has_rules_above: false,
-        is_untyped: false,
-        is_meta: false,
-        no_default: None,
+        has_untyped_ancestor: false,
+        is_in_resource_meta: false,
+        default_forbidden_reason: None,
     };
-    findings.visit(root, raw);
+    report.visit(root, raw);
     // `$schema` is the only unsupported keyword that is not reported at its own path.
-    if findings.is_unsupported && findings.causes.is_empty() {
-        findings
+    if report.is_unsupported && report.causes.is_empty() {
+        report
             .causes
             .push(Cause::invalid(path, &json!(""), "$schema is not supported"));
     }
-    findings
+    report
 }
 
 impl<'a> NodeContext<'a> {
-    fn at(&self, keyword: &str) -> String {
+    fn keyword_path(&self, keyword: &str) -> String {
         format!("{}.{keyword}", self.path)
     }
 
@@ -85,7 +85,7 @@ impl<'a> NodeContext<'a> {
                 .as_i64()
                 .map(|limit| limit.max(0).cast_unsigned())
         };
-        let max_elements = match text(self.raw, "type") {
+        let max_elements = match string_field(self.raw, "type") {
             "array" => limit("maxItems"),
             "object" if !self.raw["additionalProperties"].is_null() => limit("maxProperties"),
             _ => Some(1),
@@ -95,31 +95,37 @@ impl<'a> NodeContext<'a> {
             .zip(max_elements)
             .map(|(cardinality, max_elements)| cardinality.saturating_mul(max_elements));
         let has_rules_above =
-            self.has_rules_above || !branches(self.raw, "x-kubernetes-validations").is_empty();
+            self.has_rules_above || !array_field(self.raw, "x-kubernetes-validations").is_empty();
         Self {
             raw,
             parsed,
             path,
             cardinality,
             has_rules_above,
-            is_untyped: self.is_untyped || has_rules_above && unknown_type(self.raw).is_some(),
+            has_untyped_ancestor: self.has_untyped_ancestor
+                || has_rules_above && unknown_type(self.raw).is_some(),
             ..self.clone()
         }
     }
 
     fn field(&self, name: &str, raw: &'a Value, root: &Value) -> Self {
         let parsed = self.parsed.and_then(|parsed| parsed.property(name));
-        let mut field = self.child(raw, parsed, self.at(&format!("properties[{}]", truncate(name))));
+        let mut field = self.child(
+            raw,
+            parsed,
+            self.keyword_path(&format!("properties[{}]", truncate(name))),
+        );
         if !matches!(
             self.raw["x-kubernetes-map-type"].as_str(),
             None | Some("atomic" | "granular")
         ) {
-            field.uncorrelatable.get_or_insert_with(|| self.path.clone());
+            field.uncorrelatable_list.get_or_insert_with(|| self.path.clone());
         }
         if matches!(name, "apiVersion" | "kind" | "metadata") {
-            field.is_meta |= flag(self.raw, "x-kubernetes-embedded-resource");
+            field.is_in_resource_meta |= bool_field(self.raw, "x-kubernetes-embedded-resource");
             if std::ptr::eq(self.raw, root) {
-                (field.is_meta, field.no_default) = (true, Some(format!("in top-level {name}")));
+                (field.is_in_resource_meta, field.default_forbidden_reason) =
+                    (true, Some(format!("in top-level {name}")));
             }
         }
         field
@@ -139,67 +145,72 @@ impl<'a> NodeContext<'a> {
         } else {
             None
         };
-        let mut values = self.child(raw, parsed, self.at("additionalProperties"));
-        if self.is_meta {
-            values.no_default = Some("inside additionalProperties applying to object metadata".to_owned());
+        let mut values = self.child(raw, parsed, self.keyword_path("additionalProperties"));
+        if self.is_in_resource_meta {
+            values.default_forbidden_reason =
+                Some("inside additionalProperties applying to object metadata".to_owned());
         }
         Some(values)
     }
 
     fn items(&self) -> Option<Self> {
         let raw = self.raw.get("items").filter(|raw| raw.is_object())?;
-        let mut items = self.child(raw, self.parsed.and_then(Schema::item), self.at("items"));
-        if text(self.raw, "x-kubernetes-list-type") != "map" {
-            items.uncorrelatable.get_or_insert_with(|| self.path.clone());
+        let mut items = self.child(
+            raw,
+            self.parsed.and_then(Schema::item),
+            self.keyword_path("items"),
+        );
+        if string_field(self.raw, "x-kubernetes-list-type") != "map" {
+            items.uncorrelatable_list.get_or_insert_with(|| self.path.clone());
         }
         Some(items)
     }
 }
 
-impl<'a> Findings<'a> {
-    fn visit(&mut self, site: NodeContext<'a>, root: &Value) {
+impl<'a> KeywordReport<'a> {
+    fn visit(&mut self, context: NodeContext<'a>, root: &Value) {
         let before = self.causes.len();
         if before >= MAX_CAUSES {
             return;
         }
-        check_unsupported(&site, &mut self.causes);
-        self.is_unsupported |= self.causes.len() > before || !site.raw["$schema"].is_null();
-        check_misplaced(&site, &mut self.causes);
-        let fields = properties(site.raw)
+        check_unsupported(&context, &mut self.causes);
+        self.is_unsupported |= self.causes.len() > before || !context.raw["$schema"].is_null();
+        check_misplaced(&context, &mut self.causes);
+        let fields = properties(context.raw)
             .into_iter()
             .flatten()
-            .map(|(name, raw)| site.field(name, raw, root));
-        let restrictions =
-            logical_subschemas(site.raw, &site.path).map(|(path, raw)| site.child(raw, None, path));
-        for child in site
+            .map(|(name, raw)| context.field(name, raw, root));
+        let subschemas =
+            logical_subschemas(context.raw, &context.path).map(|(path, raw)| context.child(raw, None, path));
+        for child in context
             .values()
             .into_iter()
             .chain(fields)
-            .chain(restrictions)
-            .chain(site.items())
+            .chain(subschemas)
+            .chain(context.items())
         {
             self.visit(child, root);
         }
-        check_lists(site.raw, &site.path, &mut self.causes);
-        let rules = branches(site.raw, "x-kubernetes-validations");
+        check_lists(context.raw, &context.path, &mut self.causes);
+        let rules = array_field(context.raw, "x-kubernetes-validations");
         for (index, rule) in rules.iter().enumerate() {
             if self.causes.len() < MAX_CAUSES {
                 check_rule(
                     rule,
-                    site.parsed,
-                    &site.at(&format!("x-kubernetes-validations[{index}]")),
+                    context.parsed,
+                    &context.keyword_path(&format!("x-kubernetes-validations[{index}]")),
                     &mut self.causes,
                 );
             }
         }
         if !rules.is_empty() && self.causes.len() == before {
-            self.sites.push(site);
+            self.nodes_with_rules.push(context);
         }
     }
 }
 
-fn check_unsupported(site: &NodeContext<'_>, causes: &mut Vec<Cause>) {
-    const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+fn check_unsupported(context: &NodeContext<'_>, causes: &mut Vec<Cause>) {
+    const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";
     for keyword in [
         "id",
         "additionalItems",
@@ -208,29 +219,29 @@ fn check_unsupported(site: &NodeContext<'_>, causes: &mut Vec<Cause>) {
         "dependencies",
         "$ref",
     ] {
-        if !site.raw[keyword].is_null() {
+        if !context.raw[keyword].is_null() {
             causes.push(Cause::forbidden(
-                &site.at(keyword),
+                &context.keyword_path(keyword),
                 &format!("{keyword} is not supported"),
             ));
         }
     }
-    if !branches(site.raw, "items").is_empty() {
+    if !array_field(context.raw, "items").is_empty() {
         causes.push(Cause::forbidden(
-            &site.at("items"),
+            &context.keyword_path("items"),
             "items must be a schema object and not an array",
         ));
     }
-    if site.raw[PRESERVE] == false {
+    if context.raw[PRESERVE_UNKNOWN_FIELDS] == false {
         causes.push(Cause::invalid(
-            &site.at(PRESERVE),
+            &context.keyword_path(PRESERVE_UNKNOWN_FIELDS),
             &json!(false),
             "must be true or undefined",
         ));
     }
 }
 
-fn check_one_of(node: &Value, keyword: &str, supported: &[&str], path: &str) -> Option<Cause> {
+fn check_supported_value(node: &Value, keyword: &str, supported: &[&str], path: &str) -> Option<Cause> {
     node[keyword].as_str().filter(|word| !supported.contains(word))?;
     Some(Cause::not_supported(
         &format!("{path}.{keyword}"),
@@ -239,17 +250,22 @@ fn check_one_of(node: &Value, keyword: &str, supported: &[&str], path: &str) -> 
     ))
 }
 
-fn check_misplaced(site: &NodeContext<'_>, causes: &mut Vec<Cause>) {
-    let raw = site.raw;
+fn check_misplaced(context: &NodeContext<'_>, causes: &mut Vec<Cause>) {
+    let raw = context.raw;
     for (keyword, supported) in [
         ("type", TYPES),
         ("x-kubernetes-map-type", &["atomic", "granular"]),
         ("x-kubernetes-list-type", &["atomic", "set", "map"]),
     ] {
-        causes.extend(check_one_of(raw, keyword, supported, &site.path));
+        causes.extend(check_supported_value(raw, keyword, supported, &context.path));
     }
-    let mut forbid = |keyword: &str, why: &str| causes.push(Cause::forbidden(&site.at(keyword), why));
-    if let Some(why) = site.no_default.as_ref().filter(|_| !raw["default"].is_null()) {
+    let mut forbid =
+        |keyword: &str, why: &str| causes.push(Cause::forbidden(&context.keyword_path(keyword), why));
+    if let Some(why) = context
+        .default_forbidden_reason
+        .as_ref()
+        .filter(|_| !raw["default"].is_null())
+    {
         forbid("default", &format!("must not be set {why}"));
     }
     if raw["type"] == "null" {
@@ -258,13 +274,13 @@ fn check_misplaced(site: &NodeContext<'_>, causes: &mut Vec<Cause>) {
             "type cannot be set to null, use nullable as an alternative",
         );
     }
-    if site.is_meta && flag(raw, "x-kubernetes-embedded-resource") {
+    if context.is_in_resource_meta && bool_field(raw, "x-kubernetes-embedded-resource") {
         forbid(
             "x-kubernetes-embedded-resource",
             "must not be used inside of resource meta",
         );
     }
-    if flag(raw, "uniqueItems") {
+    if bool_field(raw, "uniqueItems") {
         forbid(
             "uniqueItems",
             "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
@@ -287,24 +303,24 @@ fn check_rule(rule: &Value, node: Option<&Schema>, path: &str, causes: &mut Vec<
         "FieldValueInvalid",
         "FieldValueRequired",
     ];
-    let trimmed = |field: &str| text(rule, field).trim();
-    let is_blank = |field: &str| trimmed(field).is_empty() && !text(rule, field).is_empty();
-    let has_lines = |field: &str| trimmed(field).contains(['\n', '\r']);
+    let trimmed = |field: &str| string_field(rule, field).trim();
+    let is_blank = |field: &str| trimmed(field).is_empty() && !string_field(rule, field).is_empty();
+    let has_line_breaks = |field: &str| trimmed(field).contains(['\n', '\r']);
     let required = |field: &str, why| Cause::required(&format!("{path}.{field}"), why);
     let invalid = |field: &str, why| Cause::invalid(&format!("{path}.{field}"), &rule[field], why);
-    let one_line = |field| {
+    let check_single_line = |field| {
         let blank = is_blank(field).then(|| invalid(field, "must be non-empty if specified"));
-        blank.or_else(|| has_lines(field).then(|| invalid(field, "must not contain line breaks")))
+        blank.or_else(|| has_line_breaks(field).then(|| invalid(field, "must not contain line breaks")))
     };
     causes.extend(if trimmed("rule").is_empty() {
         Some(required("rule", "rule is not specified"))
-    } else if has_lines("rule") && text(rule, "message").is_empty() {
+    } else if has_line_breaks("rule") && string_field(rule, "message").is_empty() {
         Some(required(
             "message",
             "message must be specified if rule contains line breaks",
         ))
     } else {
-        one_line("message")
+        check_single_line("message")
     });
     if is_blank("messageExpression") {
         causes.push(required(
@@ -312,18 +328,18 @@ fn check_rule(rule: &Value, node: Option<&Schema>, path: &str, causes: &mut Vec<
             "messageExpression must be non-empty if specified",
         ));
     }
-    causes.extend(check_one_of(rule, "reason", &REASONS, path));
-    causes.extend(one_line("fieldPath"));
-    if node.is_some_and(|node| rules::field_path(text(rule, "fieldPath"), node).is_none()) {
+    causes.extend(check_supported_value(rule, "reason", &REASONS, path));
+    causes.extend(check_single_line("fieldPath"));
+    if node.is_some_and(|node| rules::field_path(string_field(rule, "fieldPath"), node).is_none()) {
         causes.push(invalid("fieldPath", "must be a valid path"));
     }
 }
 
 fn check_lists(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
     let at = |key: &str| format!("{path}.{key}");
-    let kind = text(schema, "type");
-    let list_type = text(schema, "x-kubernetes-list-type");
-    let keys = branches(schema, "x-kubernetes-list-map-keys");
+    let kind = string_field(schema, "type");
+    let list_type = string_field(schema, "x-kubernetes-list-type");
+    let keys = array_field(schema, "x-kubernetes-list-map-keys");
     for (keyword, want) in [
         ("x-kubernetes-map-type", "object"),
         ("x-kubernetes-list-type", "array"),
@@ -347,7 +363,7 @@ fn check_lists(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
         });
     }
     let items = &schema["items"];
-    if matches!(list_type, "set" | "map") && flag(items, "nullable") {
+    if matches!(list_type, "set" | "map") && bool_field(items, "nullable") {
         let why = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
         causes.push(Cause::forbidden(&at("items.nullable"), &why));
     }
@@ -360,7 +376,7 @@ fn check_lists(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
             let is_atomic = items[keyword]
                 .as_str()
                 .map_or(kind == "array", |declared| declared == "atomic");
-            if text(items, "type") == kind && !is_atomic {
+            if string_field(items, "type") == kind && !is_atomic {
                 let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
                 causes.push(Cause::invalid(
                     &at(&format!("items.{keyword}")),
@@ -387,11 +403,11 @@ fn check_list_map_keys(schema: &Value, keys: &[Value], path: &str, causes: &mut 
         causes.push(Cause::required(&at("items"), why));
         return;
     }
-    if text(items, "type") != "object" {
+    if string_field(items, "type") != "object" {
         let why = "must be object if parent array's x-kubernetes-list-type is map";
         causes.push(Cause::invalid(
             &at("items.type"),
-            &text(items, "type").into(),
+            &string_field(items, "type").into(),
             why,
         ));
         return;
@@ -409,7 +425,7 @@ fn check_list_map_keys(schema: &Value, keys: &[Value], path: &str, causes: &mut 
             continue;
         };
         let property_path = at(&format!("items.properties[{name}]"));
-        if matches!(text(field, "type"), "array" | "object") {
+        if matches!(string_field(field, "type"), "array" | "object") {
             let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
             causes.push(Cause::invalid(
                 &format!("{property_path}.type"),
@@ -417,11 +433,11 @@ fn check_list_map_keys(schema: &Value, keys: &[Value], path: &str, causes: &mut 
                 why,
             ));
         }
-        if !branches(items, "required").contains(key) && field.get("default").is_none() {
+        if !array_field(items, "required").contains(key) && field.get("default").is_none() {
             let why = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
             causes.push(Cause::required(&format!("{property_path}.default"), why));
         }
-        if flag(field, "nullable") {
+        if bool_field(field, "nullable") {
             let why = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
             causes.push(Cause::forbidden(&format!("{property_path}.nullable"), why));
         }

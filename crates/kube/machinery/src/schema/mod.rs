@@ -200,7 +200,7 @@ pub struct Schema {
     /// The key by which a strategic merge patch finds a list's items.
     pub patch_merge_key: Option<SmolStr>,
     /// Value constraints, absent for most nodes.
-    pub rules: Option<Box<Rules>>,
+    pub rules: Option<Box<Constraints>>,
     /// Lazily computed properties of this subtree.
     pub(crate) derived: DerivedCache,
 }
@@ -232,7 +232,7 @@ impl Clone for DerivedCache {
 
 /// A node's value constraints.
 #[derive(Debug, Clone, Default)]
-pub struct Rules {
+pub struct Constraints {
     pub format: SmolStr,
     /// The required fields.
     pub required: Vec<SmolStr>,
@@ -241,10 +241,10 @@ pub struct Rules {
     /// The pattern that a string must match.
     pub pattern: Option<Pattern>,
     pub minimum: Option<f64>,
-    /// Whether [`Rules::minimum`] itself is forbidden.
+    /// Whether [`Constraints::minimum`] itself is forbidden.
     pub exclusive_minimum: bool,
     pub maximum: Option<f64>,
-    /// Whether [`Rules::maximum`] itself is forbidden.
+    /// Whether [`Constraints::maximum`] itself is forbidden.
     pub exclusive_maximum: bool,
     /// A number must be a multiple of this.
     pub multiple_of: Option<f64>,
@@ -290,7 +290,7 @@ impl Schema {
     }
 
     /// Returns the mutable constraints, creating them if needed.
-    pub fn rules_mut(&mut self) -> &mut Rules {
+    pub fn rules_mut(&mut self) -> &mut Constraints {
         self.rules.get_or_insert_default()
     }
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 use smol_str::SmolStr;
 
-use super::{Additional, Kind, Link, ListType, PatchStrategy, Pattern, Rule, Rules, Schema};
+use super::{Additional, Constraints, Kind, Link, ListType, PatchStrategy, Pattern, Rule, Schema};
 
 /// How deep a schema may nest.
 pub const MAX_DEPTH: usize = 128;
 /// How many nodes a schema may have.
 pub const MAX_NODES: usize = 100_000;
 /// The memory limit for the distinct patterns of new schemas, over all versions of a CRD.
-const PATTERNS_MIB: usize = 256;
+const MAX_PATTERNS_MIB: usize = 256;
 
 /// An error in parsing a schema.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,7 +38,7 @@ impl Schema {
 
     /// Like [`Self::from_openapi`] for a schema that is not accepted yet. Its patterns' memory is added to
     /// `used_bytes`, which must stay within the limit.
-    pub(super) fn from_proposed(value: &Value, used_bytes: &mut usize) -> Result<Self, SchemaError> {
+    pub(super) fn from_new_openapi(value: &Value, used_bytes: &mut usize) -> Result<Self, SchemaError> {
         let mut reader = Reader {
             pattern_bytes: Some(*used_bytes),
             ..Reader::default()
@@ -171,7 +171,7 @@ impl Reader {
         &mut self,
         map: &Map<String, Value>,
         node: &Schema,
-    ) -> Result<Option<Box<Rules>>, SchemaError> {
+    ) -> Result<Option<Box<Constraints>>, SchemaError> {
         const KEYWORDS: [&str; 21] = [
             "format",
             "required",
@@ -198,7 +198,7 @@ impl Reader {
         if !KEYWORDS.iter().any(|keyword| map.contains_key(*keyword)) {
             return Ok(None);
         }
-        let mut rules = Rules {
+        let mut rules = Constraints {
             format: self.read_text(map, "format")?.into(),
             required: self.read_texts(map, "required")?,
             allowed: self.read_list(map, "enum")?.map(<[Value]>::to_vec),
@@ -220,7 +220,7 @@ impl Reader {
                 .iter()
                 .map(|rule| Rule::from_value(rule, node))
                 .collect(),
-            ..Rules::default()
+            ..Constraints::default()
         };
         let pattern = self.read_text(map, "pattern")?;
         if !pattern.is_empty() {
@@ -252,9 +252,9 @@ impl Reader {
         if let Some(cached) = self.patterns.get(text) {
             return Ok(cached.clone());
         }
-        if self.pattern_bytes > Some(PATTERNS_MIB << 20) {
+        if self.pattern_bytes > Some(MAX_PATTERNS_MIB << 20) {
             let why = format!(
-                "Too many: the CRD's patterns take more than {PATTERNS_MIB} MiB; bound lengths by maxLength instead"
+                "Too many: the CRD's patterns take more than {MAX_PATTERNS_MIB} MiB; bound lengths by maxLength instead"
             );
             return self.error("pattern", why);
         }
@@ -354,9 +354,9 @@ mod tests {
     #[test]
     fn distinct_patterns_of_new_schemas_share_one_memory_limit() {
         let schema = serde_json::json!({"pattern": "a+", "items": {"pattern": "a+"}});
-        let mut used_bytes = PATTERNS_MIB << 20;
-        assert!(Schema::from_proposed(&schema, &mut used_bytes).is_ok());
-        let error = Schema::from_proposed(&schema, &mut used_bytes).unwrap_err();
+        let mut used_bytes = MAX_PATTERNS_MIB << 20;
+        assert!(Schema::from_new_openapi(&schema, &mut used_bytes).is_ok());
+        let error = Schema::from_new_openapi(&schema, &mut used_bytes).unwrap_err();
         assert!(error.problem.starts_with("Too many"), "{error}");
 
         let mut stored = Reader::default();

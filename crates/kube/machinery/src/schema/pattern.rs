@@ -107,9 +107,9 @@ fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len() + 16);
     let mut chars = pattern.chars().peekable();
     // Inside a character class, the number of characters so far.
-    let mut class: Option<usize> = None;
+    let mut class_length: Option<usize> = None;
     while let Some(c) = chars.next() {
-        match (c, class) {
+        match (c, class_length) {
             ('\\', _) => {
                 let Some(next) = chars.next() else {
                     out.push('\\');
@@ -122,8 +122,8 @@ fn translate(pattern: &str) -> String {
                     'W' => out.push_str("[^0-9A-Za-z_]"),
                     's' => out.push_str(r"[\t\n\x0c\r ]"),
                     'S' => out.push_str(r"[^\t\n\x0c\r ]"),
-                    'b' if class.is_none() => out.push_str(r"(?-u:\b)"),
-                    'B' if class.is_none() => out.push_str(r"(?-u:\B)"),
+                    'b' if class_length.is_none() => out.push_str(r"(?-u:\b)"),
+                    'B' if class_length.is_none() => out.push_str(r"(?-u:\B)"),
                     'Q' => {
                         let mut literal = String::new();
                         while let Some(c) = chars.next() {
@@ -147,10 +147,10 @@ fn translate(pattern: &str) -> String {
                         out.push(other);
                     }
                 }
-                class = class.map(|n| n + 1);
+                class_length = class_length.map(|n| n + 1);
             }
             ('[', None) => {
-                class = Some(0);
+                class_length = Some(0);
                 out.push('[');
                 if chars.peek() == Some(&'^') {
                     out.push('^');
@@ -170,37 +170,37 @@ fn translate(pattern: &str) -> String {
                 } else {
                     out.push_str(r"\[");
                 }
-                class = Some(n + 1);
+                class_length = Some(n + 1);
             }
             // A leading `]` is a literal.
             (']', Some(0)) => {
                 out.push_str(r"\]");
-                class = Some(1);
+                class_length = Some(1);
             }
             (']', Some(_)) => {
                 out.push(']');
-                class = None;
+                class_length = None;
             }
             ('&' | '~', Some(n)) => {
                 out.push('\\');
                 out.push(c);
-                class = Some(n + 1);
+                class_length = Some(n + 1);
             }
             // A leading dash is a literal, as is the second of two, which ends a range.
             ('-', Some(0)) => {
                 out.push_str(r"\-");
-                class = Some(1);
+                class_length = Some(1);
             }
             ('-', Some(n)) => {
                 out.push('-');
                 if chars.next_if_eq(&'-').is_some() {
                     out.push_str(r"\-");
                 }
-                class = Some(n + 1);
+                class_length = Some(n + 1);
             }
             (_, Some(n)) => {
                 out.push(c);
-                class = Some(n + 1);
+                class_length = Some(n + 1);
             }
             ('{', None) if !is_repetition(chars.clone()) => out.push_str(r"\{"),
             (_, None) => out.push(c),

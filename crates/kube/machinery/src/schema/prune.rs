@@ -37,7 +37,7 @@ pub fn object_meta() -> &'static Schema {
         }
         let mut fields = Schema::new(Kind::Object);
         fields.preserve_unknown = true;
-        let mut managed = Schema::new(Kind::Object);
+        let mut managed_fields_entry = Schema::new(Kind::Object);
         for field in [
             "apiVersion",
             "fieldsType",
@@ -46,11 +46,13 @@ pub fn object_meta() -> &'static Schema {
             "subresource",
             "time",
         ] {
-            managed
+            managed_fields_entry
                 .properties
                 .insert(field.into(), Link::inline(Schema::new(Kind::String)));
         }
-        managed.properties.insert("fieldsV1".into(), Link::inline(fields));
+        managed_fields_entry
+            .properties
+            .insert("fieldsV1".into(), Link::inline(fields));
         let mut meta = Schema::new(Kind::Object);
         for field in [
             "creationTimestamp",
@@ -84,7 +86,7 @@ pub fn object_meta() -> &'static Schema {
         meta.properties
             .insert("ownerReferences".into(), Link::inline(owners));
         meta.properties
-            .insert("managedFields".into(), Link::inline(list(managed)));
+            .insert("managedFields".into(), Link::inline(list(managed_fields_entry)));
         meta
     })
 }
@@ -114,7 +116,7 @@ impl Schema {
 }
 
 /// The maximum number of unknown fields reported per object.
-const MAX_UNKNOWN: usize = 1_000;
+const MAX_UNKNOWN_FIELDS: usize = 1_000;
 
 #[derive(Default)]
 struct Pruner {
@@ -135,7 +137,7 @@ impl Pruner {
     }
 
     fn report(&mut self, key: &str) {
-        if self.unknown.len() >= MAX_UNKNOWN {
+        if self.unknown.len() >= MAX_UNKNOWN_FIELDS {
             return;
         }
         self.with_key(key, |pruner| {

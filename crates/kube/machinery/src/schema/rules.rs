@@ -10,7 +10,7 @@ use crate::Cause;
 use crate::cel::{Binding, Budget, CelError, Program};
 
 /// The maximum length of a `messageExpression` result, in bytes. Longer ones are ignored.
-const MAX_MESSAGE: usize = 5 * 1_024;
+const MAX_MESSAGE_BYTES: usize = 5 * 1_024;
 
 /// A CEL validation rule. One that does not parse rejects every value.
 #[derive(Debug, Clone)]
@@ -22,8 +22,8 @@ pub struct Rule {
     reason: String,
     /// The path at which violations are reported, relative to the rule's node.
     field_path: String,
-    transition: bool,
-    optional_old: bool,
+    is_transition_rule: bool,
+    optional_old_self: bool,
 }
 
 /// Converts a `fieldPath` such as `.a['b.c']` to an error path. Returns `None` if `node` has no such field.
@@ -47,7 +47,7 @@ pub(super) fn field_path(mut rest: &str, mut node: &Schema) -> Option<String> {
 }
 
 /// The rule violations and the remaining budget of one object.
-struct Findings<'a> {
+struct EvaluationState<'a> {
     causes: &'a mut Vec<Cause>,
     /// The violations of unchanged values.
     ratcheted: Vec<Cause>,
@@ -63,37 +63,39 @@ impl Rule {
         let text = |field: &str| value[field].as_str().unwrap_or_default().trim();
         let program = Program::parse(text("rule"));
         Self {
-            transition: program.as_ref().is_ok_and(|program| program.mentions("oldSelf")),
+            is_transition_rule: program
+                .as_ref()
+                .is_ok_and(|program| program.references_variable("oldSelf")),
             program,
             message: text("message").to_owned(),
             message_expression: Program::parse(text("messageExpression")).ok(),
             reason: text("reason").to_owned(),
             field_path: field_path(text("fieldPath"), node).unwrap_or_default(),
-            optional_old: value["optionalOldSelf"] == true,
+            optional_old_self: value["optionalOldSelf"] == true,
             text: text("rule").to_owned(),
         }
     }
 
     fn check(
         &self,
-        current: &Correlated<'_>,
+        current: &CorrelatedValue<'_>,
         schema: &Schema,
         location: &FieldPath<'_>,
-        findings: &mut Findings<'_>,
+        state: &mut EvaluationState<'_>,
     ) {
-        if findings.is_exhausted
-            || findings.causes.len() >= MAX_CAUSES
-            || (self.transition && current.old.is_none() && !self.optional_old)
+        if state.is_exhausted
+            || state.causes.len() >= MAX_CAUSES
+            || (self.is_transition_rule && current.old.is_none() && !self.optional_old_self)
         {
             return;
         }
         let mut variables = vec![("self", Binding::Value(current.value))];
-        if self.optional_old {
+        if self.optional_old_self {
             variables.push(("oldSelf", Binding::Optional(current.old)));
         } else if let Some(old) = current.old {
             variables.push(("oldSelf", Binding::Value(old)));
         }
-        let mut evaluate = |program: &Program| program.evaluate(&variables, Some(schema), findings.budget);
+        let mut evaluate = |program: &Program| program.evaluate(&variables, Some(schema), state.budget);
         let field = |suffix: &str| match format!("{location}.{suffix}").trim_matches('.') {
             "" => "<nil>".to_owned(),
             field => field.to_owned(),
@@ -116,16 +118,16 @@ impl Rule {
                     &kind(),
                     computed_message.as_ref().and_then(Value::as_str),
                 );
-                if !self.transition && current.is_unchanged {
-                    findings.ratcheted.push(cause);
-                    findings.ratcheted.truncate(MAX_CAUSES);
+                if !self.is_transition_rule && current.is_unchanged {
+                    state.ratcheted.push(cause);
+                    state.ratcheted.truncate(MAX_CAUSES);
                 } else {
-                    findings.causes.push(cause);
+                    state.causes.push(cause);
                 }
             }
             Err(error) => {
-                findings.is_exhausted = findings.budget.is_spent();
-                findings
+                state.is_exhausted = state.budget.is_spent();
+                state
                     .causes
                     .push(Cause::invalid(&field(""), &kind(), &self.format_error(&error)));
             }
@@ -134,7 +136,7 @@ impl Rule {
 
     /// Builds the error for a violated rule, using the `messageExpression` result if it is usable.
     fn violation(&self, field: &str, kind: &Value, computed_message: Option<&str>) -> Cause {
-        let is_usable = |text: &&str| (1..=MAX_MESSAGE).contains(&text.len()) && !text.contains('\n');
+        let is_usable = |text: &&str| (1..=MAX_MESSAGE_BYTES).contains(&text.len()) && !text.contains('\n');
         let detail = match computed_message.map(str::trim).filter(is_usable) {
             Some(text) => text,
             None if self.message.is_empty() => &format!("failed rule: {}", self.text),
@@ -171,7 +173,7 @@ impl Rule {
 }
 
 /// A value paired with its old version.
-struct Correlated<'a> {
+struct CorrelatedValue<'a> {
     value: &'a Value,
     /// The old value, if it can be correlated and was not null.
     old: Option<&'a Value>,
@@ -179,11 +181,11 @@ struct Correlated<'a> {
     is_unchanged: bool,
 }
 
-impl<'a> Correlated<'a> {
+impl<'a> CorrelatedValue<'a> {
     /// Pairs a child value with its old version.
     fn child(&self, value: &'a Value, old: Option<&'a Value>) -> Self {
         let old = old.filter(|old| !old.is_null());
-        Correlated {
+        CorrelatedValue {
             value,
             old,
             is_unchanged: old.map_or(self.is_unchanged, |old| old == value),
@@ -199,34 +201,34 @@ pub(super) fn check(
     budget: &mut Budget,
     causes: &mut Vec<Cause>,
 ) -> Vec<Cause> {
-    let current = Correlated {
+    let current = CorrelatedValue {
         value: object,
         old,
         is_unchanged: !FieldPath::Root.is_resource(object) && old == Some(object),
     };
-    let mut findings = Findings {
+    let mut state = EvaluationState {
         causes,
         ratcheted: Vec::new(),
         budget,
         correlator: Correlator::default(),
         is_exhausted: false,
     };
-    check_subtree(&current, schema, &FieldPath::Root, &mut findings);
-    findings.ratcheted
+    check_subtree(&current, schema, &FieldPath::Root, &mut state);
+    state.ratcheted
 }
 
 fn check_subtree(
-    current: &Correlated<'_>,
+    current: &CorrelatedValue<'_>,
     schema: &Schema,
     location: &FieldPath<'_>,
-    findings: &mut Findings<'_>,
+    state: &mut EvaluationState<'_>,
 ) {
     if current.value.is_null() || !schema.features().rules {
         return;
     }
     if let Some(rules) = &schema.rules {
         for rule in &rules.validations {
-            rule.check(current, schema, location, findings);
+            rule.check(current, schema, location, state);
         }
     }
     match current.value {
@@ -241,15 +243,14 @@ fn check_subtree(
                 if location.is_type_meta() {
                     child_value.is_unchanged = false;
                 }
-                check_subtree(&child_value, link, &location, findings);
+                check_subtree(&child_value, link, &location, state);
             }
         }
         Value::Array(items) => {
             let Some(node) = schema.item() else { return };
             for (index, item) in items.iter().enumerate() {
-                let child_value =
-                    current.child(item, findings.correlator.old_item(item, current.old, schema));
-                check_subtree(&child_value, node, &FieldPath::Index(location, index), findings);
+                let child_value = current.child(item, state.correlator.old_item(item, current.old, schema));
+                check_subtree(&child_value, node, &FieldPath::Index(location, index), state);
             }
         }
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Null => {}

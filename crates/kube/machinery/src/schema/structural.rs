@@ -20,7 +20,7 @@ enum Level {
 /// `spec.versions[0].schema.openAPIV3Schema`). Keywords are always checked. Structure, defaults and CEL rules are each
 /// checked only if the earlier stages pass. Patterns, and rules evaluated on defaults, are charged to the budget.
 pub fn structural_problems(openapi: &Value, path: &str, budget: &mut Budget) -> Vec<Cause> {
-    let parsed = Schema::from_proposed(openapi, &mut budget.pattern_bytes);
+    let parsed = Schema::from_new_openapi(openapi, &mut budget.pattern_bytes);
     let keywords = keywords::check(openapi, parsed.as_ref().ok(), path);
     let mut causes = Vec::new();
     if keywords.is_unsupported {
@@ -35,7 +35,9 @@ pub fn structural_problems(openapi: &Value, path: &str, budget: &mut Budget) -> 
     let is_valid = causes.is_empty();
     causes.extend(keywords.causes);
     match parsed {
-        Ok(ref parsed) if is_valid => causes.extend(compile::compile_rules(&keywords.sites, parsed, path)),
+        Ok(ref parsed) if is_valid => {
+            causes.extend(compile::compile_rules(&keywords.nodes_with_rules, parsed, path))
+        }
         Err(ref error) if causes.is_empty() => causes.push(parse_error_cause(error.clone(), path)),
         Ok(_) | Err(_) => {}
     }
@@ -65,11 +67,11 @@ fn reason_of(problem: &str) -> &'static str {
     }
 }
 
-pub(super) fn flag(node: &Value, key: &str) -> bool {
+pub(super) fn bool_field(node: &Value, key: &str) -> bool {
     node.get(key).and_then(Value::as_bool).unwrap_or_default()
 }
 
-pub(super) fn text<'a>(node: &'a Value, key: &str) -> &'a str {
+pub(super) fn string_field<'a>(node: &'a Value, key: &str) -> &'a str {
     node.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
@@ -77,7 +79,7 @@ pub(super) fn properties(node: &Value) -> Option<&Map<String, Value>> {
     node.get("properties").and_then(Value::as_object)
 }
 
-pub(super) fn branches<'a>(node: &'a Value, keyword: &str) -> &'a [Value] {
+pub(super) fn array_field<'a>(node: &'a Value, keyword: &str) -> &'a [Value] {
     crate::json::list(&node[keyword])
 }
 
@@ -87,7 +89,7 @@ pub(super) fn logical_subschemas<'a>(
     path: &str,
 ) -> impl Iterator<Item = (String, &'a Value)> {
     let listed = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(move |keyword| {
-        let numbered = branches(node, keyword).iter().enumerate();
+        let numbered = array_field(node, keyword).iter().enumerate();
         numbered.map(move |(index, branch)| (format!("{path}.{keyword}[{index}]"), branch))
     });
     let not = node.get("not").filter(|not| not.is_object());
@@ -95,8 +97,8 @@ pub(super) fn logical_subschemas<'a>(
 }
 
 /// Detects `anyOf: [{type: integer}, {type: string}]`, the only case in which such subschemas may have types.
-fn is_int_or_string(branches: &[Value]) -> bool {
-    branches == [json!({"type": "integer"}), json!({"type": "string"})]
+fn is_int_or_string(subschemas: &[Value]) -> bool {
+    subschemas == [json!({"type": "integer"}), json!({"type": "string"})]
 }
 
 /// Validates a node and its descendants.
@@ -126,15 +128,15 @@ fn check_node(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>)
             check_node(&schema[key], level, &at(key), causes);
         }
     }
-    let skip_any = is_int_or_string(branches(schema, "anyOf"));
-    let skip_all = branches(schema, "allOf")
+    let skip_any_of = is_int_or_string(array_field(schema, "anyOf"));
+    let skip_first_all_of = array_field(schema, "allOf")
         .first()
-        .is_some_and(|first| is_int_or_string(branches(first, "anyOf")));
+        .is_some_and(|first| is_int_or_string(array_field(first, "anyOf")));
     for (child_path, branch) in logical_subschemas(schema, path) {
-        if skip_any && child_path.starts_with(&at("anyOf")) {
+        if skip_any_of && child_path.starts_with(&at("anyOf")) {
             continue;
         }
-        let skip = skip_all && child_path == at("allOf[0]");
+        let skip = skip_first_all_of && child_path == at("allOf[0]");
         check_value_validation(branch, skip, &child_path, causes);
     }
 }
@@ -152,15 +154,15 @@ fn check_pattern(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
 
 fn check_type(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>) {
     let field = format!("{path}.type");
-    let kind = text(schema, "type");
+    let kind = string_field(schema, "type");
     let (int_or_string, preserves_unknown) = (
-        flag(schema, "x-kubernetes-int-or-string"),
-        flag(schema, "x-kubernetes-preserve-unknown-fields"),
+        bool_field(schema, "x-kubernetes-int-or-string"),
+        bool_field(schema, "x-kubernetes-preserve-unknown-fields"),
     );
     if kind.is_empty()
         && !int_or_string
         && !preserves_unknown
-        && !flag(schema, "x-kubernetes-embedded-resource")
+        && !bool_field(schema, "x-kubernetes-embedded-resource")
     {
         let why = match level {
             Level::Root => "must not be empty at the root",
@@ -179,7 +181,7 @@ fn check_type(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>)
         ("x-kubernetes-preserve-unknown-fields", preserves_unknown),
         (
             "x-kubernetes-embedded-resource",
-            flag(schema, "x-kubernetes-embedded-resource"),
+            bool_field(schema, "x-kubernetes-embedded-resource"),
         ),
     ] {
         if int_or_string && set {
@@ -190,9 +192,9 @@ fn check_type(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>)
 }
 
 fn check_embedded(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cause>) {
-    let embedded = flag(schema, "x-kubernetes-embedded-resource");
+    let embedded = bool_field(schema, "x-kubernetes-embedded-resource");
     if embedded {
-        let kind = text(schema, "type");
+        let kind = string_field(schema, "type");
         let why = "must be object if x-kubernetes-embedded-resource is true";
         if kind.is_empty() {
             causes.push(Cause::required(&format!("{path}.type"), why));
@@ -203,7 +205,7 @@ fn check_embedded(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cau
             let why = "must not be used if x-kubernetes-embedded-resource is set";
             causes.push(Cause::forbidden(&format!("{path}.additionalProperties"), why));
         }
-        let preserves_unknown = flag(schema, "x-kubernetes-preserve-unknown-fields");
+        let preserves_unknown = bool_field(schema, "x-kubernetes-preserve-unknown-fields");
         if !preserves_unknown && properties(schema).is_none_or(Map::is_empty) {
             let why = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
             causes.push(Cause::required(&format!("{path}.properties"), why));
@@ -216,11 +218,11 @@ fn check_embedded(schema: &Value, level: Level, path: &str, causes: &mut Vec<Cau
             ("metadata", "object"),
         ] {
             let declared = properties(schema).and_then(|fields| fields.get(key));
-            if let Some(field) = declared.filter(|field| text(field, "type") != want) {
+            if let Some(field) = declared.filter(|field| string_field(field, "type") != want) {
                 let at = format!("{path}.properties[{key}].type");
                 causes.push(Cause::invalid(
                     &at,
-                    &text(field, "type").into(),
+                    &string_field(field, "type").into(),
                     &format!("must be {want}"),
                 ));
             }
@@ -247,7 +249,7 @@ fn check_metadata(schema: &Value, path: &str, causes: &mut Vec<Cause>) {
 }
 
 /// Checks that a subschema of `allOf`, `anyOf`, `oneOf` or `not` has only value constraints.
-fn check_value_validation(schema: &Value, skip_any: bool, path: &str, causes: &mut Vec<Cause>) {
+fn check_value_validation(schema: &Value, skip_any_of: bool, path: &str, causes: &mut Vec<Cause>) {
     if causes.len() >= MAX_CAUSES {
         return;
     }
@@ -296,7 +298,7 @@ fn check_value_validation(schema: &Value, skip_any: bool, path: &str, causes: &m
         check_value_validation(items, false, &format!("{path}.items"), causes);
     }
     for (child_path, branch) in logical_subschemas(schema, path) {
-        if !(skip_any && child_path.starts_with(&format!("{path}.anyOf"))) {
+        if !(skip_any_of && child_path.starts_with(&format!("{path}.anyOf"))) {
             check_value_validation(branch, false, &child_path, causes);
         }
     }

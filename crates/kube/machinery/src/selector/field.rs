@@ -61,7 +61,7 @@ impl FieldSelector {
             if term.is_empty() {
                 continue;
             }
-            let Some((path, op, value)) = split(term) else {
+            let Some((path, op, value)) = split_at_operator(term) else {
                 return Err(SelectorError::Syntax(format!(
                     "invalid selector: '{text}'; can't understand '{term}'"
                 )));
@@ -145,7 +145,7 @@ fn split_terms(text: &str) -> Vec<&str> {
     terms
 }
 
-fn split(term: &str) -> Option<(&str, FieldOp, &str)> {
+fn split_at_operator(term: &str) -> Option<(&str, FieldOp, &str)> {
     for (at, _) in term.char_indices() {
         let rest = &term[at..];
         for (operator, op) in [("!=", FieldOp::NotEq), ("==", FieldOp::Eq), ("=", FieldOp::Eq)] {

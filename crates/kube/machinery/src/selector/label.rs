@@ -103,7 +103,7 @@ impl LabelRequirement {
         self.op
     }
 
-    fn has(&self, value: &str) -> bool {
+    fn contains_value(&self, value: &str) -> bool {
         self.values.binary_search_by_key(&value, String::as_str).is_ok()
     }
 
@@ -116,9 +116,9 @@ impl LabelRequirement {
     pub fn matches(&self, value: Option<&str>) -> bool {
         match self.op {
             LabelOp::Equals | LabelOp::DoubleEquals | LabelOp::In => {
-                value.is_some_and(|value| self.has(value))
+                value.is_some_and(|value| self.contains_value(value))
             }
-            LabelOp::NotEquals | LabelOp::NotIn => value.is_none_or(|value| !self.has(value)),
+            LabelOp::NotEquals | LabelOp::NotIn => value.is_none_or(|value| !self.contains_value(value)),
             LabelOp::Exists => value.is_some(),
             LabelOp::DoesNotExist => value.is_none(),
             LabelOp::GreaterThan => self.compare(value, |actual, threshold| actual > threshold),
@@ -161,7 +161,7 @@ impl fmt::Display for LabelRequirement {
 /// no object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LabelSelector {
-    nothing: bool,
+    matches_nothing: bool,
     requirements: Vec<LabelRequirement>,
 }
 
@@ -172,7 +172,7 @@ impl LabelSelector {
 
     pub fn nothing() -> Self {
         Self {
-            nothing: true,
+            matches_nothing: true,
             requirements: Vec::new(),
         }
     }
@@ -182,7 +182,7 @@ impl LabelSelector {
         let mut requirements: Vec<_> = requirements.into_iter().collect();
         requirements.sort_by(|left, right| left.key.cmp(&right.key));
         Self {
-            nothing: false,
+            matches_nothing: false,
             requirements,
         }
     }
@@ -212,7 +212,7 @@ impl LabelSelector {
         }
         let expressions = value["matchExpressions"].as_array().map(Vec::as_slice);
         for expression in expressions.unwrap_or_default() {
-            requirements.push(from_expression(expression, "label", set_operator)?);
+            requirements.push(from_expression(expression, "label", parse_set_operator)?);
         }
         Ok(Self::new(requirements))
     }
@@ -225,7 +225,7 @@ impl LabelSelector {
         let operator = |word: &str| match word {
             "Gt" => Some(LabelOp::GreaterThan),
             "Lt" => Some(LabelOp::LessThan),
-            other => set_operator(other),
+            other => parse_set_operator(other),
         };
         let requirements = expressions
             .iter()
@@ -250,12 +250,12 @@ impl LabelSelector {
 
     /// Whether the selector matches every object.
     pub fn is_everything(&self) -> bool {
-        !self.nothing && self.requirements.is_empty()
+        !self.matches_nothing && self.requirements.is_empty()
     }
 
     /// Returns whether the selector matches. `label` looks up a value by key.
     pub fn matches<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
-        !self.nothing
+        !self.matches_nothing
             && self
                 .requirements
                 .iter()
@@ -265,7 +265,7 @@ impl LabelSelector {
     /// Returns whether the selector matches labels that are sorted by key, in a single pass.
     pub fn matches_sorted<'a>(&self, labels: impl Iterator<Item = (&'a str, &'a str)>) -> bool {
         let mut labels = labels.peekable();
-        !self.nothing
+        !self.matches_nothing
             && self.requirements.iter().all(|requirement| {
                 while labels.next_if(|(key, _)| *key < requirement.key()).is_some() {}
                 let label = labels.peek().filter(|(key, _)| *key == requirement.key());
@@ -292,7 +292,7 @@ impl fmt::Display for LabelSelector {
 }
 
 /// Parses the operators that label selectors and node selectors share.
-fn set_operator(word: &str) -> Option<LabelOp> {
+fn parse_set_operator(word: &str) -> Option<LabelOp> {
     match word {
         "In" => Some(LabelOp::In),
         "NotIn" => Some(LabelOp::NotIn),

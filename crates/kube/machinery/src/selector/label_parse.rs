@@ -7,8 +7,8 @@ use super::label::{LabelOp, LabelRequirement};
 use crate::names;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Word,
+enum TokenKind {
+    Identifier,
     In,
     NotIn,
     Equals,
@@ -17,14 +17,14 @@ enum Kind {
     Greater,
     Less,
     Bang,
-    Open,
-    Close,
+    OpenParen,
+    CloseParen,
     Comma,
     End,
 }
 
 struct Token<'a> {
-    kind: Kind,
+    kind: TokenKind,
     text: &'a str,
 }
 
@@ -49,15 +49,15 @@ fn tokenize(text: &str) -> Vec<Token<'_>> {
                 at += 1;
                 continue;
             }
-            b'(' => Kind::Open,
-            b')' => Kind::Close,
-            b',' => Kind::Comma,
-            b'>' => Kind::Greater,
-            b'<' => Kind::Less,
-            b'=' if bytes.get(at + 1) == Some(&b'=') => Kind::DoubleEquals,
-            b'=' => Kind::Equals,
-            b'!' if bytes.get(at + 1) == Some(&b'=') => Kind::NotEquals,
-            b'!' => Kind::Bang,
+            b'(' => TokenKind::OpenParen,
+            b')' => TokenKind::CloseParen,
+            b',' => TokenKind::Comma,
+            b'>' => TokenKind::Greater,
+            b'<' => TokenKind::Less,
+            b'=' if bytes.get(at + 1) == Some(&b'=') => TokenKind::DoubleEquals,
+            b'=' => TokenKind::Equals,
+            b'!' if bytes.get(at + 1) == Some(&b'=') => TokenKind::NotEquals,
+            b'!' => TokenKind::Bang,
             _ => {
                 while bytes
                     .get(at)
@@ -66,14 +66,14 @@ fn tokenize(text: &str) -> Vec<Token<'_>> {
                     at += 1;
                 }
                 match &text[start..at] {
-                    "in" => Kind::In,
-                    "notin" => Kind::NotIn,
-                    _ => Kind::Word,
+                    "in" => TokenKind::In,
+                    "notin" => TokenKind::NotIn,
+                    _ => TokenKind::Identifier,
                 }
             }
         };
         if at == start {
-            at += if matches!(kind, Kind::DoubleEquals | Kind::NotEquals) {
+            at += if matches!(kind, TokenKind::DoubleEquals | TokenKind::NotEquals) {
                 2
             } else {
                 1
@@ -92,19 +92,19 @@ struct Parser<'a> {
     at: usize,
 }
 
-type Lexeme<'a> = (Kind, &'a str);
+type Lexeme<'a> = (TokenKind, &'a str);
 
 impl<'a> Parser<'a> {
     fn peek_raw(&self) -> Lexeme<'a> {
         self.tokens
             .get(self.at)
-            .map_or((Kind::End, ""), |token| (token.kind, token.text))
+            .map_or((TokenKind::End, ""), |token| (token.kind, token.text))
     }
 
     /// Peeks at the next token, treating `in` and `notin` as identifiers.
     fn peek(&self) -> Lexeme<'a> {
         match self.peek_raw() {
-            (Kind::In | Kind::NotIn, text) => (Kind::Word, text),
+            (TokenKind::In | TokenKind::NotIn, text) => (TokenKind::Identifier, text),
             other => other,
         }
     }
@@ -123,32 +123,37 @@ impl<'a> Parser<'a> {
 
     fn parse_requirement(&mut self) -> Result<LabelRequirement, SelectorError> {
         let mut next = self.take();
-        let absent = next.0 == Kind::Bang;
-        if absent {
+        let is_negated = next.0 == TokenKind::Bang;
+        if is_negated {
             next = self.take();
         }
-        let (Kind::Word, key) = next else {
+        let (TokenKind::Identifier, key) = next else {
             return Err(syntax_error(format!("found '{}', expected: identifier", next.1)));
         };
         names::validate_label_key(key).map_err(|problem| {
             SelectorError::Requirement(format!("<nil>: Invalid value: {key:?}: {problem}"))
         })?;
-        if absent {
+        if is_negated {
             return LabelRequirement::new(key, LabelOp::DoesNotExist, []);
         }
-        if matches!(self.peek().0, Kind::End | Kind::Comma) {
+        if matches!(self.peek().0, TokenKind::End | TokenKind::Comma) {
             return LabelRequirement::new(key, LabelOp::Exists, []);
         }
         let (kind, text) = self.take_operator();
         let op = match kind {
-            Kind::In => LabelOp::In,
-            Kind::NotIn => LabelOp::NotIn,
-            Kind::Equals => LabelOp::Equals,
-            Kind::DoubleEquals => LabelOp::DoubleEquals,
-            Kind::NotEquals => LabelOp::NotEquals,
-            Kind::Greater => LabelOp::GreaterThan,
-            Kind::Less => LabelOp::LessThan,
-            Kind::Word | Kind::Bang | Kind::Open | Kind::Close | Kind::Comma | Kind::End => {
+            TokenKind::In => LabelOp::In,
+            TokenKind::NotIn => LabelOp::NotIn,
+            TokenKind::Equals => LabelOp::Equals,
+            TokenKind::DoubleEquals => LabelOp::DoubleEquals,
+            TokenKind::NotEquals => LabelOp::NotEquals,
+            TokenKind::Greater => LabelOp::GreaterThan,
+            TokenKind::Less => LabelOp::LessThan,
+            TokenKind::Identifier
+            | TokenKind::Bang
+            | TokenKind::OpenParen
+            | TokenKind::CloseParen
+            | TokenKind::Comma
+            | TokenKind::End => {
                 return Err(syntax_error(format!(
                     "found '{text}', expected: in, notin, =, ==, !=, gt, lt"
                 )));
@@ -163,29 +168,29 @@ impl<'a> Parser<'a> {
     }
 
     fn parse_single_value(&mut self) -> Result<String, SelectorError> {
-        if matches!(self.peek().0, Kind::End | Kind::Comma) {
+        if matches!(self.peek().0, TokenKind::End | TokenKind::Comma) {
             return Ok(String::new());
         }
         match self.take() {
-            (Kind::Word, text) => Ok(text.to_owned()),
+            (TokenKind::Identifier, text) => Ok(text.to_owned()),
             (_, text) => Err(syntax_error(format!("found '{text}', expected: identifier"))),
         }
     }
 
     fn parse_set(&mut self) -> Result<BTreeSet<String>, SelectorError> {
         let (kind, text) = self.take();
-        if kind != Kind::Open {
+        if kind != TokenKind::OpenParen {
             return Err(syntax_error(format!("found '{text}' expected: '('")));
         }
         match self.peek() {
-            (Kind::Close, _) => {
+            (TokenKind::CloseParen, _) => {
                 self.at += 1;
                 Ok(BTreeSet::new())
             }
-            (Kind::Word | Kind::Comma, _) => {
+            (TokenKind::Identifier | TokenKind::Comma, _) => {
                 let values = self.parse_values()?;
                 match self.take() {
-                    (Kind::Close, _) => Ok(values),
+                    (TokenKind::CloseParen, _) => Ok(values),
                     (_, text) => Err(syntax_error(format!("found '{text}', expected: ')'"))),
                 }
             }
@@ -200,26 +205,26 @@ impl<'a> Parser<'a> {
         let mut values = BTreeSet::new();
         loop {
             match self.take() {
-                (Kind::Word, text) => {
+                (TokenKind::Identifier, text) => {
                     values.insert(text.to_owned());
                     match self.peek() {
-                        (Kind::Comma, _) => {}
-                        (Kind::Close, _) => return Ok(values),
+                        (TokenKind::Comma, _) => {}
+                        (TokenKind::CloseParen, _) => return Ok(values),
                         (_, text) => {
                             return Err(syntax_error(format!("found '{text}', expected: ',' or ')'")));
                         }
                     }
                 }
-                (Kind::Comma, _) => {
+                (TokenKind::Comma, _) => {
                     if values.is_empty() {
                         values.insert(String::new());
                     }
                     let next = self.peek().0;
-                    if next == Kind::Close {
+                    if next == TokenKind::CloseParen {
                         values.insert(String::new());
                         return Ok(values);
                     }
-                    if next == Kind::Comma {
+                    if next == TokenKind::Comma {
                         self.at += 1;
                         values.insert(String::new());
                     }
@@ -247,8 +252,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<LabelRequirement>, SelectorError> 
     let mut requirements = Vec::new();
     loop {
         match parser.peek() {
-            (Kind::End, _) => return Ok(requirements),
-            (Kind::Word | Kind::Bang, _) => {}
+            (TokenKind::End, _) => return Ok(requirements),
+            (TokenKind::Identifier | TokenKind::Bang, _) => {}
             (_, text) => {
                 return Err(syntax_error(format!(
                     "found '{text}', expected: !, identifier, or 'end of string'"
@@ -265,9 +270,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<LabelRequirement>, SelectorError> 
         })?;
         requirements.push(requirement);
         match parser.take() {
-            (Kind::End, _) => return Ok(requirements),
-            (Kind::Comma, _) => match parser.peek() {
-                (Kind::Word | Kind::Bang, _) => {}
+            (TokenKind::End, _) => return Ok(requirements),
+            (TokenKind::Comma, _) => match parser.peek() {
+                (TokenKind::Identifier | TokenKind::Bang, _) => {}
                 (_, text) => {
                     return Err(syntax_error(format!(
                         "found '{text}', expected: identifier after ','"

@@ -214,7 +214,8 @@ fn reads_field_selectors_with_escapes() {
 
 #[test]
 fn takes_one_label_out_of_a_selector() {
-    const F: &str = "search.clusterpedia.io/forward";
+    const LABEL: &str = "search.clusterpedia.io/forward";
+    // `F` in the cases stands for the label.
     for (text, rest, had_label) in [
         ("foo=bar", "foo=bar", false),
         ("F", "", true),
@@ -226,8 +227,12 @@ fn takes_one_label_out_of_a_selector() {
         ("a=1,F-something=true", "a=1,F-something=true", false),
         ("F,,=", "F,,=", false),
     ] {
-        let text = text.replace('F', F);
-        assert_eq!(take_label(&text, F), (rest.replace('F', F), had_label), "{text}");
+        let text = text.replace('F', LABEL);
+        assert_eq!(
+            take_label(&text, LABEL),
+            (rest.replace('F', LABEL), had_label),
+            "{text}"
+        );
     }
 }
 

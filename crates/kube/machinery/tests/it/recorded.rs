@@ -25,6 +25,7 @@ fn load_cases(name: &str, committed: &str) -> Vec<Value> {
 }
 
 /// Runs over all cases and shows the first few that differ.
+/// `run` returns pairs of actual and expected results.
 fn check(name: &str, committed: &str, run: impl Fn(&Value) -> Vec<(String, String)>) {
     let mut mismatches = Vec::new();
     let cases = load_cases(name, committed);
@@ -83,28 +84,35 @@ fn sort_lists(value: &Value, include_object_lists: bool) -> Value {
 
 #[test]
 fn strategic_patches() {
-    let info = builtin::schema(&Gvk::new("apps/v1", "Deployment")).expect("a built-in kind");
+    let deployment_schema = builtin::schema(&Gvk::new("apps/v1", "Deployment")).expect("a built-in kind");
     check("strategic", include_str!("../data/strategic.jsonl"), |case| {
         let [original, modified, current] = ["original", "modified", "current"].map(|name| &case[name]);
         let mut results = Vec::new();
         let has_deletions = case["patch"].to_string().contains("\"$patch\":\"delete\"");
         let normalize = |value: &Value| sort_lists(&strip_directives(value), has_deletions).to_string();
-        let show = |value: Result<Value, _>| match value {
+        let format_result = |value: Result<Value, _>| match value {
             Ok(value) => normalize(&value),
             Err(error) => format!("{error:?}"),
         };
         if case["error"].is_null() {
             let expected = normalize(&case["result"]);
             results.push((
-                show(strategic_merge(current, &case["patch"], info)),
+                format_result(strategic_merge(current, &case["patch"], deployment_schema)),
                 expected.clone(),
             ));
-            let patch = strategic_diff(original, modified, current, info).expect("a patch");
-            results.push((show(strategic_merge(current, &patch, info)), expected));
+            let patch = strategic_diff(original, modified, current, deployment_schema).expect("a patch");
+            results.push((
+                format_result(strategic_merge(current, &patch, deployment_schema)),
+                expected,
+            ));
         }
+        // `plain` is the result of using `modified` itself as the patch.
         if case["plainError"].is_null() {
             let expected = normalize(&case["plain"]);
-            results.push((show(strategic_merge(current, modified, info)), expected));
+            results.push((
+                format_result(strategic_merge(current, modified, deployment_schema)),
+                expected,
+            ));
         }
         let mut with_recorded_patch = current.clone();
         merge_patch(&mut with_recorded_patch, &case["merge"]);
@@ -120,6 +128,7 @@ fn strategic_patches() {
 
 #[test]
 fn quantities() {
+    // A case is `[input, canonical form or null if invalid, other quantity, comparison, sum, millis]`.
     check("quantity", include_str!("../data/quantity.jsonl"), |case| {
         let text = case[0].as_str().expect("a string");
         let Some(expected) = case[1].as_str() else {
@@ -145,6 +154,7 @@ fn quantities() {
 
 #[test]
 fn json_patches() {
+    // A case is `[document, patch, result, error]`.
     check("json-patch", include_str!("../data/json-patch.jsonl"), |case| {
         let actual = match json_patch(&case[0], &case[1]) {
             Ok(value) => value.to_string(),
@@ -159,6 +169,7 @@ fn json_patches() {
 
 #[test]
 fn label_selectors() {
+    // A case is `[input, canonical form, labels, whether they match]` or `[input, null, error]`.
     check("labels", include_str!("../data/labels.jsonl"), |case| {
         let text = case[0].as_str().expect("a string");
         match (LabelSelector::parse(text), case[1].as_str()) {
@@ -175,6 +186,7 @@ fn label_selectors() {
 
 #[test]
 fn field_selectors() {
+    // A case is `[input, canonical form]` or `[input, null, error]`.
     check("fields", include_str!("../data/fields.jsonl"), |case| {
         let text = case[0].as_str().expect("a string");
         match (FieldSelector::parse(text), case[1].as_str()) {

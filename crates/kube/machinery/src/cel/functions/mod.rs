@@ -13,13 +13,13 @@ use std::rc::Rc;
 use super::CelError;
 use super::meter::Meter;
 use super::text::Semver;
-use super::value::{Val, order, values_equal};
+use super::value::{Val, compare_values, values_equal};
 use crate::quantity::{Format, Quantity};
 use network::{call_format_function, call_network_function};
 use strings::call_string_function;
 use times::call_time_function;
 
-pub(super) use operators::operate;
+pub(super) use operators::apply_operator;
 
 /// A function's result, or `None` if no overload matches.
 type CallResult<'a> = Result<Option<Val<'a>>, CelError>;
@@ -34,7 +34,7 @@ pub(super) fn call<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) ->
         return Ok(result);
     }
     for library in [
-        call_common,
+        call_size_or_conversion_function,
         call_string_function,
         call_list_function,
         call_network_function,
@@ -45,7 +45,7 @@ pub(super) fn call<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) ->
             return Ok(result);
         }
     }
-    for library in [call_number_function, call_format_function] {
+    for library in [call_quantity_function, call_format_function] {
         if let Some(result) = library(name, values)? {
             return Ok(result);
         }
@@ -53,13 +53,17 @@ pub(super) fn call<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) ->
     Err(CelError::NoOverload)
 }
 
-fn call_common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
+fn call_size_or_conversion_function<'a>(
+    name: &str,
+    values: &[Val<'a>],
+    meter: &mut Meter<'_>,
+) -> CallResult<'a> {
     let result = match (name, values) {
-        ("size", [Val::Text(text)]) => Some(Val::size(text.chars().count())),
-        ("size", [Val::Bytes(bytes)]) => Some(Val::size(bytes.len())),
-        ("size", [collection]) => collection.len().map(Val::size),
+        ("size", [Val::Text(text)]) => Some(Val::from_usize(text.chars().count())),
+        ("size", [Val::Bytes(bytes)]) => Some(Val::from_usize(bytes.len())),
+        ("size", [collection]) => collection.len().map(Val::from_usize),
         ("dyn", [value]) => Some(value.clone()),
-        ("type", [value]) => Some(Val::Type(value.kind())),
+        ("type", [value]) => Some(Val::Type(value.type_name())),
         ("bool", [Val::Bool(boolean)]) => Some(Val::Bool(*boolean)),
         ("bool", [Val::Text(text)]) => match &**text {
             "true" | "True" | "TRUE" | "t" | "T" | "1" => Some(Val::Bool(true)),
@@ -78,9 +82,9 @@ fn call_common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Cal
         ("int" | "uint", [Val::Double(float)]) if float.is_nan() => return fail("integer overflow"),
         ("int", [Val::Double(float)]) => Some(operators::checked_int(*float as i128)?),
         ("uint", [Val::Double(float)]) => Some(operators::checked_uint(float.floor() as i128)?),
-        ("int", [number]) => number.integer().map(operators::checked_int).transpose()?,
+        ("int", [number]) => number.as_i128().map(operators::checked_int).transpose()?,
         ("uint", [number @ (Val::Int(_) | Val::Uint(_))]) => {
-            number.integer().map(operators::checked_uint).transpose()?
+            number.as_i128().map(operators::checked_uint).transpose()?
         }
         ("uint", [Val::Text(text)]) => match text.parse() {
             Ok(integer) => Some(Val::Uint(integer)),
@@ -90,12 +94,12 @@ fn call_common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Cal
             Ok(float) => Some(Val::Double(float)),
             Err(_) => return fail("type conversion error from 'string' to 'double'"),
         },
-        ("double", [number]) => number.float().map(Val::Double),
+        ("double", [number]) => number.as_f64().map(Val::Double),
         ("bytes", [value]) => value.as_bytes().map(|bytes| Val::Bytes(bytes.into())),
         ("string", [Val::Bytes(bytes)]) if str::from_utf8(bytes).is_err() => {
             return fail("invalid UTF-8 in bytes, cannot convert to string");
         }
-        ("string", [value]) if value.len().is_none() => Some(Val::text(meter.show(value)?)),
+        ("string", [value]) if value.len().is_none() => Some(Val::text(meter.format_value(value)?)),
         _ => None,
     };
     Ok(result)
@@ -103,7 +107,7 @@ fn call_common<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> Cal
 
 fn call_list_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
     if let ("lists.range", [Val::Int(size)]) = (name, values) {
-        meter.step(usize::try_from(*size).unwrap_or(0))?;
+        meter.charge_steps(usize::try_from(*size).unwrap_or(0))?;
         return Ok(Some(Val::list((0..*size).map(Val::Int).collect())));
     }
     let Some((items, rest)) = values
@@ -116,12 +120,12 @@ fn call_list_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
         let other = other.clone();
         move |item: &Val<'a>| values_equal(item, &other)
     };
-    let index_or_minus_one = |position: Option<usize>| position.map_or(Val::Int(-1), Val::size);
+    let index_or_minus_one = |position: Option<usize>| position.map_or(Val::Int(-1), Val::from_usize);
     let result = match (name, rest) {
         ("isSorted", []) => Val::Bool(items.windows(2).all(|pair| {
             pair.first()
                 .zip(pair.last())
-                .is_some_and(|(left, right)| order(left, right).is_some_and(Ordering::is_le))
+                .is_some_and(|(left, right)| compare_values(left, right).is_some_and(Ordering::is_le))
         })),
         ("min" | "max", []) => {
             let expected = if name == "min" {
@@ -131,7 +135,7 @@ fn call_list_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
             };
             let mut best: Option<&Val<'a>> = None;
             for item in &items {
-                match best.map(|best| order(item, best)) {
+                match best.map(|best| compare_values(item, best)) {
                     None => best = Some(item),
                     Some(Some(ordering)) if ordering == expected => best = Some(item),
                     Some(Some(_)) => {}
@@ -198,7 +202,7 @@ fn call_list_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>)
 fn join_strings(items: &[Val<'_>], separator: &str, meter: &mut Meter<'_>) -> Result<String, CelError> {
     let separator_bytes = items.len().saturating_sub(1).saturating_mul(separator.len());
     meter.charge_string(items.iter().fold(separator_bytes, |sum, item| {
-        sum.saturating_add(item.max_show_bytes())
+        sum.saturating_add(item.max_display_bytes())
     }))?;
     let mut out = String::new();
     for (at, item) in items.iter().enumerate() {
@@ -207,7 +211,7 @@ fn join_strings(items: &[Val<'_>], separator: &str, meter: &mut Meter<'_>) -> Re
         }
         match item.as_text() {
             Some(text) => out.push_str(text),
-            None => out.push_str(&item.show()),
+            None => out.push_str(&item.to_display_string()),
         }
     }
     Ok(out)
@@ -246,7 +250,7 @@ pub(super) fn sort_by_keys<'a>(
     keys: Vec<Val<'a>>,
     meter: &mut Meter<'_>,
 ) -> Result<Val<'a>, CelError> {
-    const ORDERED: [&str; 8] = [
+    const COMPARABLE_TYPES: [&str; 8] = [
         "bytes",
         "int",
         "uint",
@@ -258,20 +262,20 @@ pub(super) fn sort_by_keys<'a>(
     ];
     let rounds = keys.len().checked_ilog2().unwrap_or(0) as usize + 1;
     for key in &keys {
-        meter.step(key.weight(meter.remaining_steps()).saturating_mul(rounds))?;
+        meter.charge_steps(key.traversal_size(meter.remaining_steps()).saturating_mul(rounds))?;
     }
     if let Some(first) = keys.first() {
-        if !ORDERED.contains(&first.kind()) {
+        if !COMPARABLE_TYPES.contains(&first.type_name()) {
             return fail("list elements must be comparable");
         }
-        if keys.iter().any(|key| key.kind() != first.kind()) {
+        if keys.iter().any(|key| key.type_name() != first.type_name()) {
             return fail("list elements must have the same type");
         }
     }
     let mut pairs: Vec<(Val<'a>, Val<'a>)> = keys.into_iter().zip(items).collect();
     pairs.sort_by(|(left, _), (right, _)| match (left, right) {
         (Val::Double(left), Val::Double(right)) => left.total_cmp(right),
-        (left, right) => order(left, right).unwrap_or(Ordering::Equal),
+        (left, right) => compare_values(left, right).unwrap_or(Ordering::Equal),
     });
     Ok(Val::list(pairs.into_iter().map(|(_, item)| item).collect()))
 }
@@ -284,7 +288,7 @@ fn sum(items: Vec<Val<'_>>) -> Result<Val<'_>, CelError> {
     })
 }
 
-fn call_number_function<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
+fn call_quantity_function<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
     let result = match (name, values) {
         ("isQuantity", [Val::Text(text)]) => Val::Bool(Quantity::parse(text).is_ok()),
         ("quantity", [Val::Text(text)]) => match Quantity::parse(text) {
@@ -303,7 +307,7 @@ fn call_number_function<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
         },
         ("add" | "sub", [left, Val::Int(integer)]) => {
             let right = Val::Quantity(Quantity::from_units(*integer, Format::DecimalSi));
-            return call_number_function(name, &[left.clone(), right]);
+            return call_quantity_function(name, &[left.clone(), right]);
         }
         ("add" | "sub", [Val::Quantity(left), Val::Quantity(right)]) => {
             let result = if name == "add" {
@@ -341,7 +345,7 @@ fn comparison_result<'a>(name: &str, order: Ordering) -> Option<Val<'a>> {
 
 fn call_semver_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
     let mut parse_version = |text: &str, lenient: bool| {
-        meter.step(text.len() / 8)?;
+        meter.charge_steps(text.len() / 8)?;
         Ok::<_, CelError>(Semver::parse(&if lenient {
             Semver::normalize(text)
         } else {
@@ -364,10 +368,12 @@ fn call_semver_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_
         ("major", [Val::Semver(version)]) => Val::Int(version.numbers[0]),
         ("minor", [Val::Semver(version)]) => Val::Int(version.numbers[1]),
         ("patch", [Val::Semver(version)]) => Val::Int(version.numbers[2]),
-        (_, [Val::Semver(left), Val::Semver(right)]) => match comparison_result(name, left.order(right)) {
-            Some(result) => result,
-            None => return Ok(None),
-        },
+        (_, [Val::Semver(left), Val::Semver(right)]) => {
+            match comparison_result(name, left.compare_precedence(right)) {
+                Some(result) => result,
+                None => return Ok(None),
+            }
+        }
         _ => return Ok(None),
     };
     Ok(Some(result))
@@ -376,20 +382,23 @@ fn call_semver_function<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_
 fn call_optional_function<'a>(name: &str, values: &[Val<'a>]) -> CallResult<'a> {
     let is_zero = |value: &Val<'a>| {
         matches!(value, Val::Null | Val::Bool(false) | Val::Optional(None))
-            || value.float() == Some(0.0)
+            || value.as_f64() == Some(0.0)
             || value.as_bytes() == Some(b"")
             || matches!(value, Val::Duration(duration) if duration.is_zero())
             || value.len() == Some(0)
     };
     let result = match (name, values) {
         ("optional.none", []) => Val::Optional(None),
-        ("optional.of", [value]) => Val::some(value.clone()),
+        ("optional.of", [value]) => Val::optional_of(value.clone()),
         ("optional.ofNonZeroValue", [value]) if is_zero(value) => Val::Optional(None),
-        ("optional.ofNonZeroValue", [value]) => Val::some(value.clone()),
-        ("first", [list]) if list.is_list() => Val::Optional(list.at(&Val::Int(0)).map(Rc::new)),
+        ("optional.ofNonZeroValue", [value]) => Val::optional_of(value.clone()),
+        ("first", [list]) if list.is_list() => Val::Optional(list.element_at(&Val::Int(0)).map(Rc::new)),
         ("last", [list]) if list.is_list() => {
             let last = list.len().and_then(|size| size.checked_sub(1));
-            Val::Optional(last.and_then(|last| list.at(&Val::size(last))).map(Rc::new))
+            Val::Optional(
+                last.and_then(|last| list.element_at(&Val::from_usize(last)))
+                    .map(Rc::new),
+            )
         }
         ("hasValue", [Val::Optional(value)]) => Val::Bool(value.is_some()),
         ("value", [Val::Optional(Some(value))]) => (**value).clone(),

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use super::super::meter::Meter;
-use super::super::text::{Url, clear_host_bits, contains, parse_address, parse_cidr};
+use super::super::text::{Url, cidr_contains, clear_host_bits, parse_address, parse_cidr};
 use super::super::value::Val;
 use super::{CallResult, call, fail};
 use crate::names;
@@ -14,7 +14,7 @@ pub(super) fn call_format_function<'a>(name: &str, values: &[Val<'a>]) -> CallRe
     let result = match (name, values) {
         ("format.named", [Val::Text(name)]) => {
             match FORMATS.into_iter().find(|format_name| *format_name == &**name) {
-                Some(format_name) => Val::some(Val::Format(format_name)),
+                Some(format_name) => Val::optional_of(Val::Format(format_name)),
                 None => Val::Optional(None),
             }
         }
@@ -86,7 +86,7 @@ pub(super) fn call_network_function<'a>(
             }
         },
         ("getQuery", [Val::Url(url)]) => {
-            meter.step(url.pairs().count().saturating_mul(4))?;
+            meter.charge_steps(url.query_pairs().count().saturating_mul(4))?;
             let entry = |(key, values): (String, Vec<String>)| {
                 let values = values.into_iter().map(Val::text).collect();
                 (Val::text(key), Val::list(values))
@@ -138,10 +138,10 @@ pub(super) fn call_network_function<'a>(
         ("masked", [Val::Cidr(address, bits)]) => Val::Cidr(clear_host_bits(*address, *bits), *bits),
         ("prefixLength", [Val::Cidr(_, bits)]) => Val::Int((*bits).into()),
         ("containsIP", [Val::Cidr(net, bits), Val::Ip(address)]) => {
-            Val::Bool(contains((*net, *bits), *address))
+            Val::Bool(cidr_contains((*net, *bits), *address))
         }
         ("containsCIDR", [Val::Cidr(net, bits), Val::Cidr(address, other_bits)]) => {
-            Val::Bool(other_bits >= bits && contains((*net, *bits), *address))
+            Val::Bool(other_bits >= bits && cidr_contains((*net, *bits), *address))
         }
         ("containsIP" | "containsCIDR", [net @ Val::Cidr(_, _), text @ Val::Text(_)]) => {
             let other = call(

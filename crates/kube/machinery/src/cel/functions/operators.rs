@@ -8,27 +8,33 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::super::CelError;
 use super::super::meter::Meter;
-use super::super::value::{Val, item_key, order, values_equal};
+use super::super::value::{Val, compare_values, item_key, values_equal};
 use super::{CallResult, fail, times};
 
 /// Applies an operator, and charges for the values that it traverses.
-pub(in crate::cel) fn operate<'a>(name: &str, values: &[Val<'a>], meter: &mut Meter<'_>) -> CallResult<'a> {
+pub(in crate::cel) fn apply_operator<'a>(
+    name: &str,
+    values: &[Val<'a>],
+    meter: &mut Meter<'_>,
+) -> CallResult<'a> {
     let result = match (name, values) {
         ("!_", [Val::Bool(boolean)]) => Val::Bool(!boolean),
         ("-_", [Val::Int(integer)]) => checked_int(-i128::from(*integer))?,
         ("-_", [Val::Double(float)]) => Val::Double(-float),
         ("_==_" | "_!=_", [left, right]) => Val::Bool(equal(left, right, meter)? == (name == "_==_")),
-        ("_<_" | "_<=_" | "_>_" | "_>=_", [left, right]) => Val::Bool(match order(left, right) {
+        ("_<_" | "_<=_" | "_>_" | "_>=_", [left, right]) => Val::Bool(match compare_values(left, right) {
             Some(Ordering::Less) => name.contains('<'),
             Some(Ordering::Equal) => name.contains('='),
             Some(Ordering::Greater) => name.contains('>'),
-            None if left.float().and(right.float()).is_some() => return fail("NaN values cannot be ordered"),
+            None if left.as_f64().and(right.as_f64()).is_some() => {
+                return fail("NaN values cannot be ordered");
+            }
             None => return Ok(None),
         }),
         ("@in", [key, map]) if map.is_map() => Val::Bool(look_up(map, key, meter)?.is_some()),
         ("@in", [needle, list]) if list.is_list() => {
             let mut equals = list
-                .each()
+                .entries()
                 .into_iter()
                 .flatten()
                 .map(|(_, item)| equal(needle, &item, meter));
@@ -79,18 +85,18 @@ fn look_up<'a>(
     index: &Val<'a>,
     meter: &mut Meter<'_>,
 ) -> Result<Option<Val<'a>>, CelError> {
-    meter.step(container.lookup_cost())?;
+    meter.charge_steps(container.lookup_cost())?;
     meter.charge_comparison(index)?;
-    if matches!(container, Val::Data(_, Some(_))) && container.is_list() && index.kind() != "int" {
+    if matches!(container, Val::Json(_, Some(_))) && container.is_list() && index.type_name() != "int" {
         return fail(format!("unsupported index: {}", index.summarize()));
     }
-    Ok(container.at(index))
+    Ok(container.element_at(index))
 }
 
 /// Concatenates two lists. A set or map list keeps its list type: an existing item is replaced in place.
 fn concatenate<'a>(left: &Val<'a>, right: &Val<'a>, meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {
-    meter.weigh(left)?;
-    meter.weigh(right)?;
+    meter.charge_traversal(left)?;
+    meter.charge_traversal(right)?;
     let all = [left, right].into_iter().filter_map(Val::items).flatten();
     let Some(schema) = left.unordered_list_schema() else {
         return Ok(Val::list(all.collect()));

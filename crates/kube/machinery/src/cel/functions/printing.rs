@@ -6,18 +6,19 @@ use super::super::meter::Meter;
 use super::super::value::Val;
 use crate::field;
 
-/// A formatting clause, such as `%.2f`.
+/// A formatting clause, such as `%.2f`. Its verb is `s` (string), `d` (decimal), `f` (fixed-point), `e` (scientific),
+/// `b` (binary), `o` (octal), or `x` or `X` (hexadecimal).
 #[derive(Clone, Copy)]
-pub(in crate::cel) struct Clause {
+pub(in crate::cel) struct FormatClause {
     verb: char,
     digits: usize,
 }
 
 /// Plain text, and the clause that follows it.
-type Piece<'a> = (&'a str, Option<Clause>);
+type Piece<'a> = (&'a str, Option<FormatClause>);
 
 /// Splits a format string into pieces, stopping at the first malformed one.
-pub(in crate::cel) fn pieces(mut rest: &str) -> impl Iterator<Item = Result<Piece<'_>, String>> {
+pub(in crate::cel) fn split_format_string(mut rest: &str) -> impl Iterator<Item = Result<Piece<'_>, String>> {
     std::iter::from_fn(move || {
         let text = Some(std::mem::take(&mut rest)).filter(|text| !text.is_empty())?;
         let Some((plain, clause)) = text.split_once('%') else {
@@ -32,7 +33,7 @@ pub(in crate::cel) fn pieces(mut rest: &str) -> impl Iterator<Item = Result<Piec
         });
         let piece = match clause.chars().next() {
             Some('%') => Ok((&text[..=plain.len()], None)),
-            Some(verb) if "sdfeboxX".contains(verb) => Ok((plain, Some(Clause { verb, digits }))),
+            Some(verb) if "sdfeboxX".contains(verb) => Ok((plain, Some(FormatClause { verb, digits }))),
             Some(verb) => Err(format!(
                 "could not parse formatting clause: unrecognized formatting clause \"{verb}\""
             )),
@@ -42,10 +43,10 @@ pub(in crate::cel) fn pieces(mut rest: &str) -> impl Iterator<Item = Result<Piec
     })
 }
 
-impl Clause {
+impl FormatClause {
     /// Checks that the clause can format values of a type.
-    pub(in crate::cel) fn check_type(self, kind: &str) -> Result<(), String> {
-        let why = match (self.verb, kind) {
+    pub(in crate::cel) fn check_type(self, type_name: &str) -> Result<(), String> {
+        let why = match (self.verb, type_name) {
             ('s', _) | (_, "dyn") | ('b', "bool") | ('x' | 'X', "string" | "bytes") => return Ok(()),
             ('f' | 'e', "double" | "string") => return Ok(()),
             ('f', _) => "fixed-point clause can only be used on doubles",
@@ -56,15 +57,15 @@ impl Clause {
             ('b', _) => "only integers and bools can be formatted as binary",
             _ => "only integers, byte buffers, and strings can be formatted as hex",
         };
-        Err(format!("error during formatting: {why}, was given {kind}"))
+        Err(format!("error during formatting: {why}, was given {type_name}"))
     }
 
-    fn print(self, value: &Val<'_>) -> String {
+    fn format_value(self, value: &Val<'_>) -> String {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        let integer = value.integer().unwrap_or_default();
+        let integer = value.as_i128().unwrap_or_default();
         let (sign, integer) = (if integer < 0 { "-" } else { "" }, integer.unsigned_abs());
         match (self.verb, value) {
-            ('X', _) => Self { verb: 'x', ..self }.print(value).to_uppercase(),
+            ('X', _) => Self { verb: 'x', ..self }.format_value(value).to_uppercase(),
             ('x', Val::Text(text)) => hex(text.as_bytes()),
             ('x', Val::Bytes(bytes)) => hex(bytes),
             ('x', _) => format!("{sign}{integer:x}"),
@@ -74,7 +75,7 @@ impl Clause {
             ('f', Val::Double(float)) => group_thousands(format!("{float:.*}", self.digits)),
             ('e', Val::Double(float)) => format_scientific(*float),
             _ if value.len().is_some() => format_literal(value),
-            _ => value.show(),
+            _ => value.to_display_string(),
         }
     }
 }
@@ -114,21 +115,21 @@ fn format_literal(value: &Val<'_>) -> String {
             Vec::from_iter(items.iter().map(format_literal)).join(", ")
         );
     }
-    if let Some(entries) = value.each() {
+    if let Some(entries) = value.entries() {
         let mut entries = Vec::from_iter(
             entries.map(|(key, value)| format!("{}:{}", format_literal(&key), format_literal(&value))),
         );
         entries.sort();
         return format!("{{{}}}", entries.join(", "));
     }
-    let quoted = || field::quote(&value.show());
-    match value.kind() {
-        "double" => format!("{:.6}", value.float().unwrap_or_default()),
+    let quoted = || field::quote(&value.to_display_string());
+    match value.type_name() {
+        "double" => format!("{:.6}", value.as_f64().unwrap_or_default()),
         "string" => quoted(),
         "bytes" => format!("b{}", quoted()),
         "google.protobuf.Duration" => format!("duration({})", quoted()),
         "google.protobuf.Timestamp" => format!("timestamp({})", quoted()),
-        _ => value.show(),
+        _ => value.to_display_string(),
     }
 }
 
@@ -137,19 +138,19 @@ pub(super) fn format(
     arguments: &[Val<'_>],
     meter: &mut Meter<'_>,
 ) -> Result<String, CelError> {
-    let (mut out, mut used) = (String::new(), 0);
-    for piece in pieces(template) {
+    let (mut out, mut argument_index) = (String::new(), 0);
+    for piece in split_format_string(template) {
         let (plain, clause) = piece.map_err(CelError::Evaluate)?;
         out.push_str(plain);
         let Some(clause) = clause else { continue };
-        let Some(value) = arguments.get(used) else {
-            return super::fail(format!("index {used} out of range"));
+        let Some(value) = arguments.get(argument_index) else {
+            return super::fail(format!("index {argument_index} out of range"));
         };
-        clause.check_type(value.kind()).map_err(CelError::Evaluate)?;
-        meter.charge_string(value.max_show_bytes())?;
-        out.push_str(&clause.print(value));
+        clause.check_type(value.type_name()).map_err(CelError::Evaluate)?;
+        meter.charge_string(value.max_display_bytes())?;
+        out.push_str(&clause.format_value(value));
         meter.check_length(out.len())?;
-        used += 1;
+        argument_index += 1;
     }
     meter.charge_string(out.len())?;
     Ok(out)

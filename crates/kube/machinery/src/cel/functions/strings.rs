@@ -17,7 +17,7 @@ fn char_index(value: &Val<'_>, limit: usize) -> Result<usize, CelError> {
 /// Converts a match's byte offset to a character index.
 fn index_result<'a>(at: Option<usize>, text: &str) -> Val<'a> {
     match at {
-        Some(at) => Val::size(text[..at].chars().count()),
+        Some(at) => Val::from_usize(text[..at].chars().count()),
         None => Val::Int(-1),
     }
 }
@@ -40,8 +40,10 @@ pub(super) fn call_string_function<'a>(
         ("contains", [Val::Text(other)]) => Val::Bool(text.contains(&**other)),
         ("startsWith", [Val::Text(other)]) => Val::Bool(text.starts_with(&**other)),
         ("endsWith", [Val::Text(other)]) => Val::Bool(text.ends_with(&**other)),
-        ("matches", [Val::Text(other)]) => Val::Bool(meter.pattern(other, text)?.is_match(text)),
-        ("find", [Val::Text(other)]) => Val::text(meter.pattern(other, text)?.find_all(text, 1).concat()),
+        ("matches", [Val::Text(other)]) => Val::Bool(meter.compiled_pattern(other, text)?.is_match(text)),
+        ("find", [Val::Text(other)]) => {
+            Val::text(meter.compiled_pattern(other, text)?.find_all(text, 1).concat())
+        }
         ("findAll", [Val::Text(other)]) => find_all(text, other, usize::MAX, meter)?,
         ("findAll", [Val::Text(other), limit]) => {
             let limit = usize::try_from(limit.as_i64().unwrap_or(-1));
@@ -104,9 +106,9 @@ pub(super) fn call_string_function<'a>(
 }
 
 fn find_all<'a>(text: &str, pattern: &str, limit: usize, meter: &mut Meter<'_>) -> Result<Val<'a>, CelError> {
-    let pattern = meter.pattern(pattern, text)?;
+    let pattern = meter.compiled_pattern(pattern, text)?;
     let matches = pattern.find_all(text, limit.min(meter.remaining_steps().saturating_add(1)));
-    meter.step(matches.len())?;
+    meter.charge_steps(matches.len())?;
     Ok(Val::list(matches.into_iter().map(Val::text).collect()))
 }
 
@@ -129,7 +131,7 @@ fn split<'a>(text: &str, separator: &str, limit: i64, meter: &mut Meter<'_>) -> 
     if limit == 0 {
         return Ok(Val::list(parts));
     }
-    meter.step(text.matches(separator).take(limit).count())?;
+    meter.charge_steps(text.matches(separator).take(limit).count())?;
     if separator.is_empty() {
         let mut rest = text;
         while let Some(c) = rest.chars().next() {

@@ -9,12 +9,12 @@ use super::super::value::Val;
 use super::{CallResult, fail};
 
 /// The start of the year 1, in seconds of Unix time.
-const EARLIEST: i64 = -62_135_596_800;
+const MIN_TIMESTAMP_SECONDS: i64 = -62_135_596_800;
 /// The work of loading a time zone, in evaluation steps.
-const ZONE_STEPS: usize = 50;
+const TIME_ZONE_LOAD_STEPS: usize = 50;
 
 pub(super) fn checked_timestamp<'a>(time: Option<Timestamp>) -> Result<Val<'a>, CelError> {
-    let time = time.filter(|time| time.as_second() >= EARLIEST);
+    let time = time.filter(|time| time.as_second() >= MIN_TIMESTAMP_SECONDS);
     time.map_or_else(|| fail("timestamp overflow"), |time| Ok(Val::Timestamp(time)))
 }
 
@@ -72,7 +72,10 @@ pub(super) fn call_time_function<'a>(
             None => return Ok(None),
         },
         (_, [Val::Timestamp(time), text @ Val::Text(zone)]) => {
-            match meter.step(ZONE_STEPS).map(|()| to_time_zone(*time, zone))? {
+            match meter
+                .charge_steps(TIME_ZONE_LOAD_STEPS)
+                .map(|()| to_time_zone(*time, zone))?
+            {
                 Some(time) => match part_of_time(name, &time) {
                     Some(part) => part,
                     None => return Ok(None),
