@@ -1,6 +1,6 @@
 //! Allocates unique cluster IPs and node ports to Services.
 //!
-//! Stored Services are the source of truth. The [`Ledger`] is a superset of the addresses and ports that they
+//! Stored Services are the source of truth. The [`AllocationCache`] is a superset of the addresses and ports that they
 //! and in-flight writes hold.
 //! Entries are never removed individually, so a failed or cancelled request has nothing to undo. It is reloaded before
 //! a conflict is reported, and when it has doubled in size.
@@ -14,35 +14,38 @@ use serde_json::Value;
 use storage_api::{Key, Object, ObjectSource, Resource};
 use tokio::sync::Mutex;
 
-use crate::handlers::Call;
+use crate::handlers::ApiCall;
 use crate::stored::{self, parse};
 use crate::{error, handlers};
 
 /// The name of the default ServiceCIDR and of the server's own Service.
 pub(crate) const KUBERNETES: &str = "kubernetes";
 /// The network of the default ServiceCIDR, which applies even while that object is missing.
-pub(crate) const DEFAULT_NETWORK: &str = "10.96.0.0/16";
+pub(crate) const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
 pub(crate) const SERVICES: &str = "services";
 pub(crate) const SERVICE_CIDRS: &str = "networking.k8s.io/servicecidrs";
 pub(crate) const IP_ADDRESSES: &str = "networking.k8s.io/ipaddresses";
-/// The label of the IPAddresses that mirror Services. Any other IPAddress reserves its address.
-pub(crate) const MIRROR_LABEL: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
-/// A ledger may grow to this size, however few Services there are.
-const MIN_LEDGER_LIMIT: usize = 1_024;
+/// The label, and its value, of the IPAddresses that mirror Services. Any other IPAddress reserves its address.
+pub(crate) const MANAGED_BY_LABEL: &str = "ipaddress.kubernetes.io/managed-by";
+pub(crate) const MANAGED_BY_ALLOCATOR: &str = "ipallocator.k8s.io";
+/// The cache may grow to this size, however few Services there are.
+const MIN_RELOAD_SIZE: usize = 1_024;
 
 /// The addresses and ports reserved for a request until this is dropped. Hold it until the write completes.
 pub(crate) type Allocation = Arc<BTreeSet<Claim>>;
 
 /// Allocates cluster IPs and node ports.
 #[derive(Debug, Default)]
-pub(crate) struct Allocator(Mutex<Ledger>);
+pub(crate) struct Allocator {
+    cache: Mutex<AllocationCache>,
+}
 
 #[derive(Debug, Default)]
-struct Ledger {
+struct AllocationCache {
     taken: BTreeSet<Claim>,
     /// The size at which `taken` is reloaded; 0 before the first load.
-    limit: usize,
-    allocations: Vec<Weak<BTreeSet<Claim>>>,
+    reload_size: usize,
+    in_flight: Vec<Weak<BTreeSet<Claim>>>,
 }
 
 /// Assigns a prepared Service its IP families, cluster IP and node ports. Does nothing for other kinds, or if
@@ -51,7 +54,7 @@ struct Ledger {
 /// # Errors
 /// 422 if a requested address or port is unavailable, 500 if the range is exhausted.
 pub(crate) async fn allocate(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     object: &mut Value,
     old: Option<&Value>,
 ) -> Result<Option<Allocation>, ApiError> {
@@ -87,15 +90,15 @@ pub(crate) async fn allocate(
 }
 
 async fn assign(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     spec: &Value,
     old_spec: &Value,
 ) -> Result<Result<(Value, Allocation), AllocationError>, storage_api::Error> {
     let (server, dry_run) = (call.server, call.options.dry_run);
     let source = server.source().as_ref();
-    let networks = &networks(source).await?;
+    let networks = &ready_networks(source).await?;
     let random = u32::try_from(server.env().random_u64() >> 32).unwrap_or_default();
-    let attempt = |taken: &BTreeSet<Claim>| {
+    let try_assign = |taken: &BTreeSet<Claim>| {
         let mut spec = spec.clone();
         let candidates = Pool {
             networks,
@@ -107,85 +110,98 @@ async fn assign(
         Ok((spec, Arc::new(candidates)))
     };
     // Skip the lock if the Service needs no new allocation, or is invalid regardless of what is free.
-    let first_try = attempt(&BTreeSet::new());
+    let first_try = try_assign(&BTreeSet::new());
     if !first_try
         .as_ref()
         .is_ok_and(|(_, allocation)| !allocation.is_empty())
     {
         return Ok(first_try);
     }
-    let mut ledger = server.allocator.0.lock().await;
-    let mut outcome = attempt(&ledger.taken);
+    let mut cache = server.allocator.cache.lock().await;
+    let mut outcome = try_assign(&cache.taken);
     let is_conclusive = match &outcome {
-        Ok((_, allocation)) => ledger.taken.len() < ledger.limit && !is_reserved(source, allocation).await?,
+        Ok((_, allocation)) => {
+            cache.taken.len() < cache.reload_size && !is_reserved_by_ip_address(source, allocation).await?
+        }
         Err(_) => false,
     };
     if !is_conclusive {
-        ledger.reload(source).await?;
-        outcome = attempt(&ledger.taken);
+        cache.reload(source).await?;
+        outcome = try_assign(&cache.taken);
     }
     if !dry_run && let Ok((_, allocation)) = &outcome {
-        ledger.record(allocation);
+        cache.record(allocation);
     }
     Ok(outcome)
 }
 
-impl Ledger {
+impl AllocationCache {
     fn record(&mut self, allocation: &Allocation) {
         self.taken.extend(allocation.iter());
-        self.allocations
-            .retain(|allocation| allocation.strong_count() > 0);
-        self.allocations.push(Arc::downgrade(allocation));
+        self.in_flight.retain(|allocation| allocation.strong_count() > 0);
+        self.in_flight.push(Arc::downgrade(allocation));
     }
 
     async fn reload(&mut self, source: &dyn ObjectSource) -> Result<(), storage_api::Error> {
         let mut taken = BTreeSet::new();
         // Read in-flight allocations first: a write that has completed by now either failed or is in the list below.
-        for allocation in self.allocations.iter().filter_map(Weak::upgrade) {
+        for allocation in self.in_flight.iter().filter_map(Weak::upgrade) {
             taken.extend(allocation.iter().copied());
         }
         for service in list_all(source, SERVICES).await? {
             taken.extend(claims(&parse(&service)["spec"]));
         }
         let addresses = list_all(source, IP_ADDRESSES).await?;
-        let reserved = addresses.iter().filter(|address| !is_mirror(address));
+        let reserved = addresses.iter().filter(|address| !mirrors_service(address));
         taken.extend(reserved.filter_map(|address| Claim::address(&address.key.name)));
-        self.limit = MIN_LEDGER_LIMIT.max(2 * taken.len());
+        self.reload_size = MIN_RELOAD_SIZE.max(2 * taken.len());
         self.taken = taken;
         Ok(())
     }
 }
 
 /// Whether an IPAddress only mirrors a Service's cluster IP.
-pub(crate) fn is_mirror(address: &Object) -> bool {
-    address.head.label(MIRROR_LABEL.0) == Some(MIRROR_LABEL.1)
+pub(crate) fn mirrors_service(address: &Object) -> bool {
+    address.head.label(MANAGED_BY_LABEL) == Some(MANAGED_BY_ALLOCATOR)
 }
 
-async fn is_reserved(source: &dyn ObjectSource, allocation: &Allocation) -> Result<bool, storage_api::Error> {
+async fn is_reserved_by_ip_address(
+    source: &dyn ObjectSource,
+    allocation: &Allocation,
+) -> Result<bool, storage_api::Error> {
     // An allocation has one address at most, and addresses sort first.
     let Some(Claim::Address(address)) = allocation.first() else {
         return Ok(false);
     };
     let key = Key::new(&IP_ADDRESSES.into(), "", &address.to_string());
-    Ok(source.get(&key).await?.is_some_and(|found| !is_mirror(&found)))
+    Ok(source
+        .get(&key)
+        .await?
+        .is_some_and(|found| !mirrors_service(&found)))
 }
 
 /// The networks of the ServiceCIDRs that are ready, the default one first.
-async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, storage_api::Error> {
-    let mut ranges = list_all(source, SERVICE_CIDRS).await?;
-    ranges.sort_by_key(|range| range.key.name != KUBERNETES);
+async fn ready_networks(source: &dyn ObjectSource) -> Result<Vec<String>, storage_api::Error> {
+    let mut service_cidrs = list_all(source, SERVICE_CIDRS).await?;
+    service_cidrs.sort_by_key(|service_cidr| service_cidr.key.name != KUBERNETES);
     let mut networks = Vec::new();
-    if ranges.first().is_none_or(|range| range.key.name != KUBERNETES) {
-        networks.push(DEFAULT_NETWORK.to_owned());
-    }
-    for range in ranges
-        .iter()
-        .filter(|range| !range.head.deleting)
-        .map(|range| parse(range))
+    if service_cidrs
+        .first()
+        .is_none_or(|service_cidr| service_cidr.key.name != KUBERNETES)
     {
-        let mut conditions = range["status"]["conditions"].as_array().into_iter().flatten();
+        networks.push(DEFAULT_SERVICE_CIDR.to_owned());
+    }
+    for service_cidr in service_cidrs
+        .iter()
+        .filter(|service_cidr| !service_cidr.head.deleting)
+        .map(|service_cidr| parse(service_cidr))
+    {
+        let mut conditions = service_cidr["status"]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten();
         if conditions.all(|condition| condition["type"] != "Ready" || condition["status"] == "True") {
-            let cidrs = range["spec"]["cidrs"].as_array().into_iter().flatten();
+            let cidrs = service_cidr["spec"]["cidrs"].as_array().into_iter().flatten();
             networks.extend(cidrs.filter_map(Value::as_str).map(str::to_owned));
         }
     }
@@ -193,5 +209,5 @@ async fn networks(source: &dyn ObjectSource) -> Result<Vec<String>, storage_api:
 }
 
 async fn list_all(source: &dyn ObjectSource, resource: &str) -> Result<Vec<Arc<Object>>, storage_api::Error> {
-    Ok(stored::all(source, &Resource::from(resource)).await?.objects)
+    Ok(stored::list_all(source, &Resource::from(resource)).await?.objects)
 }

@@ -3,20 +3,20 @@
 use machinery::{ApiError, Cause, Reason};
 use storage_api::Error;
 
-use crate::registry::Served;
+use crate::registry::ServedResource;
 
 pub(crate) use kube_http::error::{no_such_path, no_such_verb};
 
 /// The message of a resourceVersion conflict.
-pub(crate) const MODIFIED: &str =
+pub(crate) const CONFLICT_MESSAGE: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
 
 /// Converts a source's error about one object of a resource.
-pub(crate) fn for_object(served: &Served, name: &str, error: Error) -> ApiError {
+pub(crate) fn for_object(served: &ServedResource, name: &str, error: Error) -> ApiError {
     match error {
         Error::AlreadyExists(_) => ApiError::already_exists(&served.group, &served.plural, name),
         Error::NotFound(_) => ApiError::not_found(&served.group, &served.plural, name),
-        Error::Conflict { .. } => ApiError::conflict(&served.group, &served.plural, name, MODIFIED),
+        Error::Conflict { .. } => ApiError::conflict(&served.group, &served.plural, name, CONFLICT_MESSAGE),
         other @ (Error::Expired { .. }
         | Error::Future { .. }
         | Error::Full

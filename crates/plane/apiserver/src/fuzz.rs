@@ -5,7 +5,7 @@ use kube_http::options::{DeleteOptions, ForwardOptions, ListOptions, LogOptions,
 use kube_http::query::Query;
 use kube_http::request_info::RequestInfo;
 
-use crate::handlers::list_token;
+use crate::handlers::is_valid_continue_token;
 use crate::impersonate;
 use crate::registry::Registry;
 use crate::selection::Selection;
@@ -15,9 +15,9 @@ pub use crate::handlers::fuzz::fuzz_object;
 /// Fuzzes a request's method and address (`METHOD PATH?QUERY`), its options and its page token.
 pub fn fuzz_request(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    let (method, address) = text.split_once(' ').unwrap_or(("GET", &text));
+    let (method, uri) = text.split_once(' ').unwrap_or(("GET", &text));
     let method = Method::from_bytes(method.as_bytes()).unwrap_or(Method::GET);
-    let (path, query) = address.split_once('?').unwrap_or((address, ""));
+    let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
     let query = Query::parse(query);
     let info = RequestInfo::parse(&method, path, &query);
     let snapshot = Registry::new().snapshot();
@@ -35,7 +35,7 @@ pub fn fuzz_request(bytes: &[u8]) {
     drop(DeleteOptions::from_query(&query));
     drop(LogOptions::from_query("", &query));
     drop(ForwardOptions::from_query(&query));
-    list_token(query.get("continue").unwrap_or_default());
+    is_valid_continue_token(query.get("continue").unwrap_or_default());
 }
 
 /// Fuzzes request headers, one per line. Checks that the impersonated user has a name, that no value breaks a header

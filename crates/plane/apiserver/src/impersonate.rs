@@ -12,11 +12,11 @@ use machinery::names::{is_dns1123_label, is_dns1123_subdomain};
 use crate::audit;
 use crate::authz::{Attributes, Authorizer, require};
 
-const USER: &str = "impersonate-user";
-const UID: &str = "impersonate-uid";
-const GROUP: &str = "impersonate-group";
-const EXTRA: &str = "impersonate-extra-";
-const AUTHENTICATION: &str = "authentication.k8s.io";
+const USER_HEADER: &str = "impersonate-user";
+const UID_HEADER: &str = "impersonate-uid";
+const GROUP_HEADER: &str = "impersonate-group";
+const EXTRA_HEADER_PREFIX: &str = "impersonate-extra-";
+const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 const ANONYMOUS: &str = "system:anonymous";
 /// The maximum number of impersonation values. Each costs an authorization check.
 const MAX_VALUES: usize = 512;
@@ -42,7 +42,7 @@ pub async fn apply(
     let Some(requested) = take_headers(headers)? else {
         return Ok(caller);
     };
-    let account = service_account(&requested.name);
+    let account = parse_service_account(&requested.name);
     for attributes in required_permissions(&requested, account) {
         require(authorizer, &caller, &attributes).await?;
     }
@@ -78,11 +78,11 @@ pub(crate) fn take_headers(headers: &mut HeaderMap) -> Result<Option<Impersonati
             )));
         }
         match name.as_str() {
-            USER => requested.name = values.swap_remove(0),
-            UID => requested.uid = values.swap_remove(0),
-            GROUP => requested.groups = values,
+            USER_HEADER => requested.name = values.swap_remove(0),
+            UID_HEADER => requested.uid = values.swap_remove(0),
+            GROUP_HEADER => requested.groups = values,
             other => {
-                if let Some(key) = other.strip_prefix(EXTRA).map(extra_key) {
+                if let Some(key) = other.strip_prefix(EXTRA_HEADER_PREFIX).map(extra_key) {
                     // Control characters would corrupt the header when the key is forwarded.
                     if key.contains(char::is_control) {
                         return Err(ApiError::bad_request(format!(
@@ -121,7 +121,7 @@ fn required_permissions(requested: &Impersonation, account: Option<(&str, &str)>
             .map(|group| impersonate("", "groups", "", group)),
     );
     if !requested.uid.is_empty() {
-        permissions.push(impersonate(AUTHENTICATION, "uids", "", &requested.uid));
+        permissions.push(impersonate(AUTHENTICATION_GROUP, "uids", "", &requested.uid));
     }
     for (key, values) in &requested.extra {
         let resource = format!("userextras/{key}");
@@ -129,7 +129,7 @@ fn required_permissions(requested: &Impersonation, account: Option<(&str, &str)>
         permissions.extend(
             values
                 .iter()
-                .map(|value| impersonate(AUTHENTICATION, resource, "", value)),
+                .map(|value| impersonate(AUTHENTICATION_GROUP, resource, "", value)),
         );
     }
     permissions
@@ -142,15 +142,15 @@ fn into_user(requested: Impersonation) -> UserInfo {
         mut groups,
         extra,
     } = requested;
-    if let (true, Some((namespace, account))) = (groups.is_empty(), service_account(&name)) {
+    if let (true, Some((namespace, account))) = (groups.is_empty(), parse_service_account(&name)) {
         groups = UserInfo::service_account(namespace, account).groups;
     }
-    let has = |group: &str| groups.iter().any(|member_of| member_of == group);
+    let has_group = |group: &str| groups.iter().any(|member_of| member_of == group);
     if name == ANONYMOUS {
-        if !has(UNAUTHENTICATED) {
+        if !has_group(UNAUTHENTICATED) {
             groups.push(UNAUTHENTICATED.to_owned());
         }
-    } else if !has(AUTHENTICATED) && !has(UNAUTHENTICATED) {
+    } else if !has_group(AUTHENTICATED) && !has_group(UNAUTHENTICATED) {
         groups.push(AUTHENTICATED.to_owned());
     }
     UserInfo {
@@ -162,7 +162,7 @@ fn into_user(requested: Impersonation) -> UserInfo {
 }
 
 /// Namespace and name of a service account's user name.
-pub(crate) fn service_account(user: &str) -> Option<(&str, &str)> {
+pub(crate) fn parse_service_account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
     (is_dns1123_label(namespace).is_ok() && is_dns1123_subdomain(name).is_ok()).then_some((namespace, name))
 }
@@ -186,7 +186,8 @@ mod tests {
                 {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"], "resourceNames": ["clusternet", "jörg"]},
                 {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["groups"], "resourceNames": ["dev"]},
                 {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["serviceaccounts"]},
-                {"verbs": ["impersonate"], "apiGroups": [AUTHENTICATION], "resources": ["userextras/clusternet-token"]},
+                {"verbs": ["impersonate"], "apiGroups": [AUTHENTICATION_GROUP],
+                 "resources": ["userextras/clusternet-token"]},
             ]}),
         );
         source.put(
@@ -215,11 +216,15 @@ mod tests {
     #[tokio::test]
     async fn impersonates_when_authorized() {
         check(&[], "system:anonymous [system:unauthenticated] {}").await;
-        check(&[(USER, "clusternet")], "clusternet [system:authenticated] {}").await;
-        check(&[(USER, "jörg")], "jörg [system:authenticated] {}").await;
+        check(
+            &[(USER_HEADER, "clusternet")],
+            "clusternet [system:authenticated] {}",
+        )
+        .await;
+        check(&[(USER_HEADER, "jörg")], "jörg [system:authenticated] {}").await;
         check(
             &[
-                (USER, "clusternet"),
+                (USER_HEADER, "clusternet"),
                 ("impersonate-extra-Clusternet-Token", "a"),
                 ("impersonate-extra-clusternet%2dtoken", "b"),
             ],
@@ -227,12 +232,12 @@ mod tests {
         )
         .await;
         check(
-            &[(USER, "clusternet"), (GROUP, "dev")],
+            &[(USER_HEADER, "clusternet"), (GROUP_HEADER, "dev")],
             "clusternet [dev system:authenticated] {}",
         )
         .await;
         check(
-            &[(USER, "system:serviceaccount:shop:robot")],
+            &[(USER_HEADER, "system:serviceaccount:shop:robot")],
             "system:serviceaccount:shop:robot [system:serviceaccounts system:serviceaccounts:shop system:authenticated] {}",
         )
         .await;
@@ -241,32 +246,32 @@ mod tests {
     #[tokio::test]
     async fn rejects_unauthorized_impersonation() {
         check(
-            &[(USER, "root")],
+            &[(USER_HEADER, "root")],
             r#"403 users "root" is forbidden: User "system:anonymous" cannot impersonate resource "users" in API group "" at the cluster scope"#,
         )
         .await;
         check(
-            &[(USER, "clusternet"), (GROUP, "dev"), (GROUP, "system:masters")],
+            &[(USER_HEADER, "clusternet"), (GROUP_HEADER, "dev"), (GROUP_HEADER, "system:masters")],
             r#"403 groups "system:masters" is forbidden: User "system:anonymous" cannot impersonate resource "groups" in API group "" at the cluster scope"#,
         )
         .await;
         check(
-            &[(USER, "clusternet"), ("impersonate-extra-", "x")],
+            &[(USER_HEADER, "clusternet"), ("impersonate-extra-", "x")],
             r#"403 userextras.authentication.k8s.io "x" is forbidden: User "system:anonymous" cannot impersonate resource "userextras" in API group "authentication.k8s.io" at the cluster scope"#,
         )
         .await;
         check(
-            &[(USER, "clusternet"), ("impersonate-extra-other", "x")],
+            &[(USER_HEADER, "clusternet"), ("impersonate-extra-other", "x")],
             r#"403 userextras.authentication.k8s.io "x" is forbidden: User "system:anonymous" cannot impersonate resource "userextras/other" in API group "authentication.k8s.io" at the cluster scope"#,
         )
         .await;
         check(
-            &[(USER, "clusternet"), ("impersonate-extra-a%0Ab", "x")],
+            &[(USER_HEADER, "clusternet"), ("impersonate-extra-a%0Ab", "x")],
             "400 the header impersonate-extra-a%0ab decodes to a key with control characters: remove them",
         )
         .await;
         check(
-            &[(GROUP, "dev")],
+            &[(GROUP_HEADER, "dev")],
             "400 the request asks to impersonate groups, a uid or extra values without impersonating a user",
         )
         .await;

@@ -9,12 +9,12 @@ use serde_json::{Map, Value};
 use smol_str::SmolStr;
 use storage_api::{Draft, Head, Object};
 
-use crate::registry::Served;
+use crate::registry::ServedResource;
 
 /// Writes an object for storage: `apiVersion` and `kind` first, so that the `apiVersion` can be replaced
 /// without parsing, and an empty `metadata.resourceVersion` at a known offset. The object's own
 /// resourceVersion is ignored.
-pub(crate) fn draft(served: &Served, object: &Value) -> Draft {
+pub(crate) fn draft(served: &ServedResource, object: &Value) -> Draft {
     // A custom resource's view converts it to the storage version later.
     let version = if served.custom.is_some() {
         &served.api_version
@@ -24,7 +24,7 @@ pub(crate) fn draft(served: &Served, object: &Value) -> Draft {
     draft_as(version, &served.kind, object, head(served, object))
 }
 
-/// Like [`draft`], for callers without a [`Served`].
+/// Like [`draft`], for callers without a [`ServedResource`].
 pub(crate) fn draft_as(api_version: &str, kind: &str, object: &Value, head: Head) -> Draft {
     let mut json = Vec::with_capacity(2_048);
     json.extend_from_slice(b"{\"apiVersion\":\"");
@@ -65,7 +65,7 @@ pub(crate) fn draft_as(api_version: &str, kind: &str, object: &Value, head: Head
 }
 
 /// The offset after `apiVersion` and `kind`, in JSON that [`draft`] wrote.
-pub(crate) fn metadata_offset(served: &Served, json: &[u8]) -> Option<usize> {
+pub(crate) fn metadata_offset(served: &ServedResource, json: &[u8]) -> Option<usize> {
     let offset = r#"{"apiVersion":"","kind":"","#.len() + served.api_version.len() + served.kind.len();
     json.get(offset..)?
         .starts_with(b"\"metadata\":")
@@ -79,8 +79,8 @@ pub(crate) fn write_field(json: &mut Vec<u8>, key: &str, value: &Value) {
     serde_json::to_writer(&mut *json, value).expect("a JSON value can be written to memory");
 }
 
-/// Extracts the fields that selectors and the garbage collector need.
-pub(crate) fn head(served: &Served, object: &Value) -> Head {
+/// Extracts an object's head: the indexed metadata that selectors and the garbage collector need.
+pub(crate) fn head(served: &ServedResource, object: &Value) -> Head {
     let metadata = &object["metadata"];
     let mut labels: Vec<(SmolStr, SmolStr)> = entries(&metadata["labels"])
         .map(|(key, value)| {
@@ -113,7 +113,7 @@ pub(crate) fn head(served: &Served, object: &Value) -> Head {
 }
 
 /// A selectable field's value as text; absent ones read as Kubernetes' zero values.
-fn field_text(served: &Served, object: &Value, path: &str) -> SmolStr {
+fn field_text(served: &ServedResource, object: &Value, path: &str) -> SmolStr {
     let path = match path {
         _ if served.custom.is_some() => path,
         "source" if object["source"]["component"].is_null() => "reportingComponent",
@@ -138,7 +138,7 @@ fn field_text(served: &Served, object: &Value, path: &str) -> SmolStr {
 }
 
 /// Parses stored bytes into the requested version.
-pub(crate) fn parse(served: &Served, json: &[u8]) -> Result<Value, ApiError> {
+pub(crate) fn parse(served: &ServedResource, json: &[u8]) -> Result<Value, ApiError> {
     let mut value: Value = serde_json::from_slice(json)
         .map_err(|error| ApiError::internal(format!("a stored object cannot be read: {error}")))?;
     if served.api_version != served.storage_version || value["apiVersion"] != served.api_version.as_str() {
@@ -151,7 +151,7 @@ pub(crate) fn parse(served: &Served, json: &[u8]) -> Result<Value, ApiError> {
 }
 
 /// Like [`parse`], without the kind's hidden fields.
-pub(crate) fn parse_visible(served: &Served, json: &[u8]) -> Result<Value, ApiError> {
+pub(crate) fn parse_visible(served: &ServedResource, json: &[u8]) -> Result<Value, ApiError> {
     let mut value = parse(served, json)?;
     if let Some(hidden) = served.strategy.hidden {
         (hidden.hide)(&mut value);
@@ -160,13 +160,13 @@ pub(crate) fn parse_visible(served: &Served, json: &[u8]) -> Result<Value, ApiEr
 }
 
 /// Whether an object may have fields that its kind hides.
-pub(crate) fn may_have_hidden_fields(served: &Served, json: &[u8]) -> bool {
+pub(crate) fn may_have_hidden_fields(served: &ServedResource, json: &[u8]) -> bool {
     let hidden = served.strategy.hidden;
     hidden.is_some_and(|hidden| memchr::memmem::find(json, hidden.marker.as_bytes()).is_some())
 }
 
 /// Returns an object's JSON in the requested version, usually the stored bytes unchanged.
-pub(crate) fn in_version<'a>(served: &Served, object: &'a Object) -> Cow<'a, [u8]> {
+pub(crate) fn in_version<'a>(served: &ServedResource, object: &'a Object) -> Cow<'a, [u8]> {
     const START: &[u8] = b"{\"apiVersion\":\"";
     let json = &object.json;
     if let Some(rest) = json
@@ -199,7 +199,7 @@ pub(crate) fn in_version<'a>(served: &Served, object: &'a Object) -> Cow<'a, [u8
 }
 
 /// Whether the stored bytes are in the requested version.
-pub(crate) fn is_stored_in_version(served: &Served, object: &Object) -> bool {
+pub(crate) fn is_stored_in_version(served: &ServedResource, object: &Object) -> bool {
     matches!(in_version(served, object), Cow::Borrowed(_))
 }
 

@@ -22,7 +22,7 @@ use machinery::openapi::{CustomKind, path_of, v2, v3};
 use serde_json::Value;
 
 use crate::error;
-use crate::registry::{Served, Snapshot};
+use crate::registry::{RegistrySnapshot, ServedResource};
 use crate::server::ApiServer;
 
 const JSON: &str = "application/json";
@@ -47,7 +47,7 @@ pub(crate) async fn handle(
                 ["apis", group, version] => (*group, *version),
                 _ => return Err(error::no_such_path()),
             };
-            let mut response = match server.group(group, version) {
+            let mut response = match server.virtual_group(group, version) {
                 Some(handler) => group_document(handler.as_ref(), headers).await,
                 None => serve_v3(server, &snapshot, group, version, headers)?,
             };
@@ -68,35 +68,44 @@ pub(crate) async fn handle(
 
 /// Cached documents by name.
 #[derive(Debug, Default)]
-pub(crate) struct DocumentCache(Mutex<BTreeMap<String, CacheEntry>>);
+pub(crate) struct DocumentCache {
+    entries: Mutex<BTreeMap<String, CacheEntry>>,
+}
 
 /// A document, and a version string for its inputs other than the served resources.
-type CacheEntry = (String, Arc<OnceLock<Bytes>>);
+#[derive(Debug, Default)]
+struct CacheEntry {
+    version: String,
+    document: Arc<OnceLock<Bytes>>,
+}
 
 impl DocumentCache {
-    fn get(&self, name: &str, make: impl FnOnce() -> Bytes) -> Bytes {
-        self.get_versioned(name, "", make)
+    fn get(&self, name: &str, build: impl FnOnce() -> Bytes) -> Bytes {
+        self.get_versioned(name, "", build)
     }
 
     /// Only the most recently requested version is cached.
-    fn get_versioned(&self, name: &str, version: &str, make: impl FnOnce() -> Bytes) -> Bytes {
-        let mut documents = self.0.locked();
+    fn get_versioned(&self, name: &str, version: &str, build: impl FnOnce() -> Bytes) -> Bytes {
+        let mut documents = self.entries.locked();
         let cached = documents.entry(name.to_owned()).or_default();
-        if cached.0 != version {
-            *cached = (version.to_owned(), Arc::default());
+        if cached.version != version {
+            *cached = CacheEntry {
+                version: version.to_owned(),
+                document: Arc::default(),
+            };
         }
-        let document = cached.1.clone();
+        let document = cached.document.clone();
         // Release the lock, so that a slow build does not block other documents.
         drop(documents);
         document
             .get()
-            .unwrap_or_else(|| run_blocking(|| document.get_or_init(make)))
+            .unwrap_or_else(|| run_blocking(|| document.get_or_init(build)))
             .clone()
     }
 }
 
 /// A document's ETag. It changes with the resources' schemas and with the program version.
-fn document_etag<'a>(content_type: &str, resources: impl Iterator<Item = &'a Arc<Served>>) -> String {
+fn document_etag<'a>(content_type: &str, resources: impl Iterator<Item = &'a Arc<ServedResource>>) -> String {
     let mut text = format!("{content_type} {GIT_VERSION} {}", env!("CARGO_PKG_VERSION"));
     for served in resources {
         let fingerprint = served
@@ -112,7 +121,7 @@ fn document_etag<'a>(content_type: &str, resources: impl Iterator<Item = &'a Arc
 }
 
 /// Every group and version, with its document's URL. The hash changes with the group's CRDs.
-fn index(server: &ApiServer, snapshot: &Snapshot) -> Value {
+fn index(server: &ApiServer, snapshot: &RegistrySnapshot) -> Value {
     let mut documents = Vec::new();
     for (group, versions) in snapshot.groups() {
         for version in versions {
@@ -122,22 +131,28 @@ fn index(server: &ApiServer, snapshot: &Snapshot) -> Value {
     }
     documents.extend(
         server
-            .groups()
+            .virtual_groups()
             .iter()
             .map(|handler| index_entry(handler.as_ref())),
     );
-    documents.extend(server.aggregator.all().iter().filter_map(|registration| {
-        Some((
-            path_of(&registration.group, &registration.version),
-            registration.catalog()?.openapi_hash.clone()?,
-        ))
-    }));
+    documents.extend(
+        server
+            .aggregator
+            .registrations()
+            .iter()
+            .filter_map(|registration| {
+                Some((
+                    path_of(&registration.group, &registration.version),
+                    registration.discovered_api()?.openapi_hash.clone()?,
+                ))
+            }),
+    );
     document_index(&documents)
 }
 
 fn serve_v3(
     server: &ApiServer,
-    snapshot: &Snapshot,
+    snapshot: &RegistrySnapshot,
     group: &str,
     version: &str,
     headers: &HeaderMap,
@@ -168,7 +183,7 @@ fn add_descriptions(server: &ApiServer, schemas: Option<&mut Value>) {
 
 fn serve_v2(
     server: &ApiServer,
-    snapshot: &Snapshot,
+    snapshot: &RegistrySnapshot,
     headers: &HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
     let accept = headers
@@ -181,20 +196,25 @@ fn serve_v2(
     } else {
         RESPONSE_CONTENT_TYPE
     };
-    let registered = server.aggregator.all();
+    let registrations = server.aggregator.registrations();
     let fragments = || {
-        registered
+        registrations
             .iter()
-            .filter_map(|registration| registration.catalog()?.swagger.as_ref())
+            .filter_map(|registration| registration.discovered_api()?.swagger.as_ref())
     };
-    let cache_version: String = fragments().map(|fragment| fragment.tag.as_str()).collect();
-    let tag = document_etag(&format!("{content_type}{cache_version}"), snapshot.all().iter());
+    let cache_version: String = fragments()
+        .map(|fragment| fragment.content_hash.as_str())
+        .collect();
+    let tag = document_etag(
+        &format!("{content_type}{cache_version}"),
+        snapshot.resources().iter(),
+    );
     Ok(conditional(headers, content_type, &tag, || {
         snapshot
             .documents
             .get_versioned(content_type, &cache_version, || {
                 let custom: Vec<CustomKind<'_>> = snapshot
-                    .all()
+                    .resources()
                     .iter()
                     .filter_map(|served| custom_kind(served))
                     .collect();
@@ -226,12 +246,12 @@ mod tests {
                     {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": kind}}}]},
                 "status": {"conditions": [{"type": "Established", "status": "True"}]},
             });
-            let served = Served::versions(&crd);
+            let served = ServedResource::versions(&crd);
             registry.set_custom("widgets.example.com", served);
             registry.snapshot()
         };
         let (first, second) = (install_crd("object"), install_crd("string"));
-        let tags = |snapshot: &Snapshot| {
+        let tags = |snapshot: &RegistrySnapshot| {
             ["example.com", "apps"].map(|group| document_etag(JSON, snapshot.in_version(group, "v1")))
         };
         let ([first_tag, first_apps_tag], [second_tag, second_apps_tag]) = (tags(&first), tags(&second));

@@ -1,5 +1,5 @@
 //! Outbound calls to webhooks, aggregated API servers and identity providers, always over verified TLS. Resolves
-//! Services and treats payloads as opaque. The entry type is [`Remote`].
+//! Services and treats payloads as opaque. The entry type is [`HttpsClient`].
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -31,17 +31,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The label by which an EndpointSlice names its Service.
-pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
+pub(crate) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// An outbound call failure.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The URL or the Service name is invalid.
     #[error("{0:?} is not a valid address")]
-    Address(String),
+    InvalidAddress(String),
     /// The CA bundle is invalid.
     #[error("the CA bundle is invalid")]
-    Trust(#[from] PkiError),
+    InvalidCaBundle(#[from] PkiError),
     #[error("service {:?} not found", .0.name)]
     NoService(Key),
     /// The Service has no such port.
@@ -49,7 +49,7 @@ pub enum Error {
     NoPort(Key, u16),
     /// The Service has no EndpointSlices.
     #[error("no endpoints available for service {:?}", .0.name)]
-    NoSlices(Key),
+    NoEndpointSlices(Key),
     /// The named Service port has no ready endpoints.
     #[error("no endpoints available for service {:?}", .0.name)]
     NoEndpoints(Key, String),
@@ -57,7 +57,7 @@ pub enum Error {
     Source(#[from] storage_api::Error),
     /// Connection, handshake or request failed.
     #[error("the request to {0} failed")]
-    Call(Uri, #[source] hyper_util::client::legacy::Error),
+    Request(Uri, #[source] hyper_util::client::legacy::Error),
     /// The response has a non-success status.
     #[error("the response status is {0}")]
     Status(StatusCode),
@@ -109,7 +109,7 @@ impl Address {
         let parts = uri
             .as_ref()
             .and_then(|uri| uri.authority().zip(uri.path_and_query()));
-        let (host, path) = parts.ok_or_else(|| Error::Address(url.to_owned()))?;
+        let (host, path) = parts.ok_or_else(|| Error::InvalidAddress(url.to_owned()))?;
         Ok((Self::Host(host.to_string()), path.to_string()))
     }
 }
@@ -125,14 +125,14 @@ impl fmt::Display for Address {
 
 /// A client for one peer, with a connection pool. Reuse it while its configuration is unchanged.
 #[derive(Debug)]
-pub(crate) struct Remote {
+pub(crate) struct HttpsClient {
     source: Arc<dyn ObjectSource>,
     address: Address,
     client: Client<HttpsConnector<HttpConnector>, Body>,
-    calls: AtomicUsize,
+    round_robin_counter: AtomicUsize,
 }
 
-impl Remote {
+impl HttpsClient {
     /// Creates a client that resolves Services in `source`. It uses HTTP/1.1: it can be upgraded, and spreads calls
     /// over endpoints.
     pub(crate) fn new(
@@ -143,7 +143,7 @@ impl Remote {
         let mut https = HttpsConnectorBuilder::new().with_tls_config(tls).https_only();
         if let Address::Service { key, .. } = &address {
             let name = format!("{}.{}.svc", key.name, key.namespace);
-            let name = name.clone().try_into().map_err(|_| Error::Address(name))?;
+            let name = name.clone().try_into().map_err(|_| Error::InvalidAddress(name))?;
             https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
         }
         let mut tcp = HttpConnector::new();
@@ -158,7 +158,7 @@ impl Remote {
             source,
             address,
             client,
-            calls: AtomicUsize::new(0),
+            round_robin_counter: AtomicUsize::new(0),
         })
     }
 
@@ -189,15 +189,17 @@ impl Remote {
             .map_or("/", |path| path.as_str())
             .to_owned();
         let url = format!("https://{}{path}", self.next_host().await?);
-        let uri: Uri = url.parse().map_err(|_| Error::Address(url))?;
+        let uri: Uri = url.parse().map_err(|_| Error::InvalidAddress(url))?;
         *request.uri_mut() = uri.clone();
         *request.version_mut() = http::Version::HTTP_11;
         let response = self.client.request(request).await;
-        Ok(response.map_err(|error| Error::Call(uri, error))?.map(Body::new))
+        Ok(response
+            .map_err(|error| Error::Request(uri, error))?
+            .map(Body::new))
     }
 
     /// Sends a POST with JSON, or a GET without a payload. Reads a JSON response of at most `limit` bytes.
-    pub(crate) async fn json(
+    pub(crate) async fn call_json(
         &self,
         path: &str,
         body: Option<&Value>,
@@ -216,7 +218,7 @@ impl Remote {
             .header(header::ACCEPT, "application/json")
             .header(header::CONTENT_TYPE, "application/json")
             .body(payload.map_or_else(Body::empty, Into::into))
-            .map_err(|_| Error::Address(path.to_owned()))?;
+            .map_err(|_| Error::InvalidAddress(path.to_owned()))?;
         self.request_json(request, timeout, limit, budget).await
     }
 
@@ -264,13 +266,14 @@ impl Remote {
         let service_port = items(&spec["ports"]).find(|service_port| service_port["port"] == port);
         let service_port = service_port.ok_or_else(|| Error::NoPort(key.clone(), port))?;
         let resource = Resource::new("discovery.k8s.io", "endpointslices");
-        let belongs_to_service = |slice: &Object| slice.head.label(SERVICE_NAME) == Some(key.name.as_str());
+        let belongs_to_service =
+            |slice: &Object| slice.head.label(SERVICE_NAME_LABEL) == Some(key.name.as_str());
         let namespace = Some(key.namespace.as_str());
         let slices = stored::list_matching(self.source.as_ref(), &resource, namespace, &belongs_to_service)
             .await?
             .objects;
         if slices.is_empty() {
-            return Err(Error::NoSlices(key.clone()));
+            return Err(Error::NoEndpointSlices(key.clone()));
         }
         let mut ready = Vec::new();
         for slice in slices {
@@ -280,7 +283,7 @@ impl Remote {
             ));
         }
         let index = self
-            .calls
+            .round_robin_counter
             .fetch_add(1, Ordering::Relaxed)
             .checked_rem(ready.len());
         index.map(|index| ready[index].to_string()).ok_or_else(|| {

@@ -41,13 +41,13 @@ pub(crate) async fn handle(
     if info.path == "/metrics/slis" {
         return Ok(server.health().slis().await);
     }
-    if let Some(handler) = server.path(&info.path) {
+    if let Some(handler) = server.path_handler(&info.path) {
         return Ok(handler());
     }
     let headers = &request.headers;
     let path = info.path.trim_matches('/');
     let segments: Vec<&str> = path.split('/').collect();
-    let discovery = || discover(server);
+    let discovery = || build_discovery(server);
     let document = match segments[..] {
         ["api" | "apis"] if wants_aggregated(headers) => {
             let document = discovery().aggregated(path == "api");
@@ -109,28 +109,28 @@ pub(crate) async fn handle(
 }
 
 /// Builds discovery for the stored, virtual and aggregated groups.
-fn discover(server: &ApiServer) -> Discovery {
-    let registered = server.aggregator.all();
+fn build_discovery(server: &ApiServer) -> Discovery {
+    let registrations = server.aggregator.registrations();
     let stored = server
         .registry
         .snapshot()
-        .all()
+        .resources()
         .iter()
         .map(|served| served.descriptor.clone())
         .collect();
-    let proxied = registered
+    let proxied = registrations
         .iter()
         .filter(|entry| entry.backend.is_some())
         .cloned()
         .map(|entry| RemoteVersion {
             group: entry.group.clone(),
             version: entry.version.clone(),
-            resources: Box::new(move || Some(json!({"resources": entry.catalog()?.resources}))),
+            resources: Box::new(move || Some(json!({"resources": entry.discovered_api()?.resources}))),
         });
-    Discovery::new(stored, server.groups())
+    Discovery::new(stored, server.virtual_groups())
         .with_remote(proxied.collect())
         .with_priority(move |group, version| {
-            let registration = registered.iter().find(|entry| entry.serves(group, version));
+            let registration = registrations.iter().find(|entry| entry.serves(group, version));
             registration.map_or_else(|| local::priority(group, version), |entry| entry.priority)
         })
 }

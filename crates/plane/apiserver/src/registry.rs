@@ -1,7 +1,7 @@
 //! The registry of served resources, built-in and custom.
 //!
-//! [`Served`] is one resource in one version, and a [`Snapshot`] is all of them at one moment. The registry swaps
-//! snapshots when CRDs change, so a request sees one state throughout.
+//! [`ServedResource`] is one resource in one version, and a [`RegistrySnapshot`] is all of them at one moment. The
+//! registry swaps snapshots when CRDs change, so a request sees one state throughout.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, RwLock};
@@ -12,22 +12,22 @@ use machinery::Gvk;
 use serde_json::Value;
 use smol_str::SmolStr;
 
-use crate::crds::View;
+use crate::crds::VersionView;
 use crate::openapi::DocumentCache;
 
 /// One resource in one version, as this server stores it.
 #[derive(Debug, Clone)]
-pub(crate) struct Served {
+pub(crate) struct ServedResource {
     pub(crate) descriptor: Arc<Descriptor>,
     /// The objects of a custom resource, in this version.
-    pub(crate) view: Option<View>,
+    pub(crate) view: Option<VersionView>,
     /// A hash of the resource's OpenAPI content, computed lazily.
     pub(crate) openapi_fingerprint: OnceLock<String>,
     /// The kind's zero value, computed lazily.
-    pub(crate) empty: OnceLock<Value>,
+    pub(crate) zero_value: OnceLock<Value>,
 }
 
-impl std::ops::Deref for Served {
+impl std::ops::Deref for ServedResource {
     type Target = Descriptor;
 
     fn deref(&self) -> &Descriptor {
@@ -35,13 +35,13 @@ impl std::ops::Deref for Served {
     }
 }
 
-impl Served {
+impl ServedResource {
     fn new(descriptor: Arc<Descriptor>) -> Self {
         Self {
             descriptor,
             view: None,
             openapi_fingerprint: OnceLock::new(),
-            empty: OnceLock::new(),
+            zero_value: OnceLock::new(),
         }
     }
 
@@ -51,12 +51,12 @@ impl Served {
         versions.map(|version| Self::new(Arc::new(version))).collect()
     }
 
-    pub(crate) fn view(&self) -> Option<&View> {
+    pub(crate) fn view(&self) -> Option<&VersionView> {
         self.view.as_ref()
     }
 
     pub(crate) fn converts_by_webhook(&self) -> bool {
-        self.view().is_some_and(View::has_webhook)
+        self.view().is_some_and(VersionView::has_webhook)
     }
 
     fn sort_key(&self) -> (&str, &str, &str) {
@@ -66,15 +66,15 @@ impl Served {
 
 /// Everything served at one moment.
 #[derive(Debug, Default)]
-pub(crate) struct Snapshot {
+pub(crate) struct RegistrySnapshot {
     /// Sorted by group, version and plural.
-    served: Vec<Arc<Served>>,
+    served: Vec<Arc<ServedResource>>,
     /// The OpenAPI documents for this snapshot.
     pub(crate) documents: DocumentCache,
 }
 
-impl Snapshot {
-    fn new(mut served: Vec<Arc<Served>>) -> Self {
+impl RegistrySnapshot {
+    fn new(mut served: Vec<Arc<ServedResource>>) -> Self {
         served.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         served.dedup_by(|a, b| a.sort_key() == b.sort_key());
         Self {
@@ -83,7 +83,7 @@ impl Snapshot {
         }
     }
 
-    pub(crate) fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Served>> {
+    pub(crate) fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<ServedResource>> {
         let index = self
             .served
             .binary_search_by(|served| served.sort_key().cmp(&(group, version, plural)))
@@ -92,7 +92,7 @@ impl Snapshot {
     }
 
     /// Every resource, by group, version and plural.
-    pub(crate) fn all(&self) -> &[Arc<Served>] {
+    pub(crate) fn resources(&self) -> &[Arc<ServedResource>] {
         &self.served
     }
 
@@ -101,14 +101,14 @@ impl Snapshot {
         &'a self,
         group: &'a str,
         version: &'a str,
-    ) -> impl Iterator<Item = &'a Arc<Served>> {
+    ) -> impl Iterator<Item = &'a Arc<ServedResource>> {
         self.served
             .iter()
             .filter(move |served| served.group == group && served.version == version)
     }
 
     /// Returns the resource that serves a kind in the given version.
-    pub(crate) fn find_kind(&self, gvk: &Gvk) -> Option<&Arc<Served>> {
+    pub(crate) fn find_kind(&self, gvk: &Gvk) -> Option<&Arc<ServedResource>> {
         self.served.iter().find(|served| {
             served.kind == gvk.kind && served.group == gvk.group && served.version == gvk.version
         })
@@ -141,22 +141,22 @@ impl Snapshot {
 /// The current snapshot, and the custom resources in it.
 #[derive(Debug)]
 pub(crate) struct Registry {
-    builtin: Vec<Arc<Served>>,
+    builtin: Vec<Arc<ServedResource>>,
     /// The served versions of each CRD.
-    custom: RwLock<BTreeMap<String, Vec<Arc<Served>>>>,
-    current: RwLock<Arc<Snapshot>>,
+    custom: RwLock<BTreeMap<String, Vec<Arc<ServedResource>>>>,
+    current: RwLock<Arc<RegistrySnapshot>>,
 }
 
 impl Registry {
     /// Creates a registry with only the built-in resources.
     pub(crate) fn new() -> Self {
-        let builtin: Vec<Arc<Served>> = builtin::all()
+        let builtin: Vec<Arc<ServedResource>> = builtin::all()
             .iter()
             .cloned()
-            .map(Served::new)
+            .map(ServedResource::new)
             .map(Arc::new)
             .collect();
-        let current = Arc::new(Snapshot::new(builtin.clone()));
+        let current = Arc::new(RegistrySnapshot::new(builtin.clone()));
         Self {
             builtin,
             custom: RwLock::default(),
@@ -165,18 +165,18 @@ impl Registry {
     }
 
     /// Returns the current snapshot.
-    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+    pub(crate) fn snapshot(&self) -> Arc<RegistrySnapshot> {
         self.current.read_locked().clone()
     }
 
     /// Sets a CRD's served versions; empty if it is deleted or not established.
-    pub(crate) fn set_custom(&self, crd: &str, served: Vec<Served>) {
+    pub(crate) fn set_custom(&self, crd: &str, served: Vec<ServedResource>) {
         let mut custom = self.custom.write_locked();
         custom.insert(crd.to_owned(), served.into_iter().map(Arc::new).collect());
         custom.retain(|_, served| !served.is_empty());
         let custom_versions = custom.values().flatten();
         let all = self.builtin.iter().chain(custom_versions).cloned().collect();
-        *self.current.write_locked() = Arc::new(Snapshot::new(all));
+        *self.current.write_locked() = Arc::new(RegistrySnapshot::new(all));
     }
 }
 

@@ -42,17 +42,17 @@ pub(crate) async fn handle(
     Ok(review)
 }
 
-fn read<T: DeserializeOwned + Default>(value: &Value) -> T {
+fn parse_or_default<T: DeserializeOwned + Default>(value: &Value) -> T {
     T::deserialize(value).unwrap_or_default()
 }
 
 /// The user that a review checks.
 fn subject(spec: &Value) -> UserInfo {
     UserInfo {
-        name: read(&spec["user"]),
-        uid: read(&spec["uid"]),
-        groups: read(&spec["groups"]),
-        extra: read(&spec["extra"]),
+        name: parse_or_default(&spec["user"]),
+        uid: parse_or_default(&spec["uid"]),
+        groups: parse_or_default(&spec["groups"]),
+        extra: parse_or_default(&spec["extra"]),
     }
 }
 
@@ -97,13 +97,13 @@ fn selector_problem(
     spec: &Value,
     name: &str,
     parses: fn(&str) -> bool,
-    is_known: fn(&Value) -> bool,
+    is_supported: fn(&Value) -> bool,
 ) -> Option<String> {
     let selector = &spec["resourceAttributes"][name];
-    if parses(text(&selector["rawSelector"])) && requirements(selector).all(is_known) {
+    if parses(text(&selector["rawSelector"])) && requirements(selector).all(is_supported) {
         return None;
     }
-    let how = if requirements(selector).any(is_known) {
+    let how = if requirements(selector).any(is_supported) {
         "partially ignored"
     } else {
         "ignored"
@@ -188,7 +188,7 @@ async fn review_token(auth: &AuthFilter, spec: &Value, request_status: &Value) -
             "this server does not authenticate tokens",
         ));
     };
-    let mut audiences: Vec<String> = read(&spec["audiences"]);
+    let mut audiences: Vec<String> = parse_or_default(&spec["audiences"]);
     if audiences.is_empty() {
         audiences = authenticator.tokens().audiences().to_vec();
     }

@@ -1,4 +1,4 @@
-//! The selectors of a list, watch or deletecollection, evaluated on heads and keys only.
+//! The selectors of a list, watch or deletecollection, evaluated on keys and heads (indexed metadata) only.
 
 use std::cell::LazyCell;
 
@@ -7,8 +7,8 @@ use machinery::ApiError;
 use machinery::selector::{FieldSelector, LabelSelector};
 use storage_api::Object;
 
-use crate::crds::View;
-use crate::registry::Served;
+use crate::crds::VersionView;
+use crate::registry::ServedResource;
 
 /// The selectable fields of `events.k8s.io`, each with its name in the core group, under which it is stored.
 const EVENT_FIELD_ALIASES: &[(&str, &str)] = &[
@@ -45,7 +45,7 @@ impl Selection {
     ///
     /// # Errors
     /// 400 for a field that is not selectable, or too many terms.
-    pub(crate) fn new(served: &Served, options: &ListOptions) -> Result<Self, ApiError> {
+    pub(crate) fn new(served: &ServedResource, options: &ListOptions) -> Result<Self, ApiError> {
         let terms = options.labels.requirements().len() + options.fields.requirements().len();
         if terms > MAX_TERMS {
             return Err(ApiError::bad_request(format!(
@@ -102,7 +102,7 @@ impl Selection {
     }
 
     /// The view of a custom resource for this selection.
-    pub(crate) fn view(&self, served: &Served) -> Option<View> {
+    pub(crate) fn view(&self, served: &ServedResource) -> Option<VersionView> {
         Some(served.view()?.for_name(self.fields.exact_name()))
     }
 

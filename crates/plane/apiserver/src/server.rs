@@ -29,7 +29,7 @@ use machinery::ApiError;
 use serde_json::{Value, json};
 use storage_api::{Change, Object, ObjectSource, Write};
 
-use crate::admission::Admission;
+use crate::admission::AdmissionState;
 use crate::aggregation::Aggregator;
 use crate::allocator::Allocator;
 use crate::audit::{self, Auditor};
@@ -37,10 +37,10 @@ use crate::authn::{AuthFilter, Authenticator};
 use crate::authz::{Authorizer, check_binding, check_node_write, check_role};
 use crate::backend::PodBackend;
 use crate::crds;
-use crate::flow::{BacklogAccount, Class, FlowControl, RequestLimits};
+use crate::flow::{BacklogAccount, FlowControl, MatchedSchema, RequestLimits};
 use crate::handlers;
 use crate::paths;
-use crate::registry::{Registry, Served};
+use crate::registry::{Registry, ServedResource};
 
 pub struct Config {
     /// The object storage.
@@ -113,22 +113,22 @@ pub struct ApiServer {
     pub(crate) crds: crds::ActiveCrds,
     pub(crate) aggregator: Aggregator,
     pub(crate) auth: AuthFilter,
-    pub(crate) admission: Admission,
+    pub(crate) admission: AdmissionState,
     pub(crate) metrics: Metrics,
     health: Health,
     auditor: OnceLock<Arc<Auditor>>,
     pub(crate) allocator: Allocator,
-    pub(crate) bulk: BulkLimiter,
+    pub(crate) bulk_limiter: BulkLimiter,
     pub(crate) flow: Arc<FlowControl>,
     rejection_log: ThrottledLog,
-    groups: RwLock<Vec<Arc<dyn GroupHandler>>>,
+    virtual_groups: RwLock<Vec<Arc<dyn GroupHandler>>>,
     paths: RwLock<BTreeMap<&'static str, PathHandler>>,
 }
 
 /// A request's flow control classification, which also applies to its error response.
 #[derive(Default)]
 struct Classification {
-    class: Option<Arc<Class>>,
+    matched_schema: Option<Arc<MatchedSchema>>,
     account: Option<BacklogAccount>,
 }
 
@@ -157,15 +157,15 @@ impl ApiServer {
             crds: crds::ActiveCrds::default(),
             aggregator: Aggregator::default(),
             auth,
-            admission: Admission::default(),
+            admission: AdmissionState::default(),
             metrics,
             health: Health::default(),
             auditor: OnceLock::new(),
             allocator: Allocator::default(),
-            bulk: BulkLimiter::default(),
+            bulk_limiter: BulkLimiter::default(),
             flow,
             rejection_log: ThrottledLog::default(),
-            groups: RwLock::default(),
+            virtual_groups: RwLock::default(),
             paths: RwLock::default(),
         });
         crds::load(&server).await?;
@@ -196,12 +196,12 @@ impl ApiServer {
         &self.auth
     }
 
-    pub(crate) fn groups(&self) -> Vec<Arc<dyn GroupHandler>> {
-        self.groups.read_locked().clone()
+    pub(crate) fn virtual_groups(&self) -> Vec<Arc<dyn GroupHandler>> {
+        self.virtual_groups.read_locked().clone()
     }
 
-    pub(crate) fn group(&self, group: &str, version: &str) -> Option<Arc<dyn GroupHandler>> {
-        let groups = self.groups.read_locked();
+    pub(crate) fn virtual_group(&self, group: &str, version: &str) -> Option<Arc<dyn GroupHandler>> {
+        let groups = self.virtual_groups.read_locked();
         let mut groups = groups.iter();
         groups
             .find(|handler| handler.group() == group && handler.version() == version)
@@ -210,12 +210,12 @@ impl ApiServer {
 
     /// Adds or replaces a virtual API group.
     pub fn add_group(&self, group: Arc<dyn GroupHandler>) {
-        let mut groups = self.groups.write_locked();
+        let mut groups = self.virtual_groups.write_locked();
         groups.retain(|other| (other.group(), other.version()) != (group.group(), group.version()));
         groups.push(group);
     }
 
-    pub(crate) fn path(&self, path: &str) -> Option<PathHandler> {
+    pub(crate) fn path_handler(&self, path: &str) -> Option<PathHandler> {
         self.paths.read_locked().get(path).cloned()
     }
 
@@ -244,7 +244,7 @@ impl ApiServer {
             let respond = |request, caller| server.respond(request, caller);
             let response = match server.auditor.get() {
                 None => respond(request, caller).await,
-                Some(auditor) => auditor.observe(request, caller, respond).await,
+                Some(auditor) => auditor.audit_request(request, caller, respond).await,
             };
             // Pretty-print after auditing, so that whitespace does not push a response over the audit size limit.
             if is_pretty {
@@ -256,12 +256,12 @@ impl ApiServer {
     }
 
     async fn respond(self: &Arc<Self>, request: Request<Body>, caller: Caller) -> Response<Body> {
-        let running = self.metrics.begin();
+        let in_flight = self.metrics.begin();
         let start = tokio::time::Instant::now();
         let accept = request.headers().get(http::header::ACCEPT).cloned();
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let mut info = RequestInfo::parse(request.method(), request.uri().path(), &query);
-        let handler = self.group(&info.group, &info.version);
+        let handler = self.virtual_group(&info.group, &info.version);
         info.stays_open = handler.is_some_and(|group| group.is_long_running(&info, &query));
         let mut classification = Classification::default();
         let result = AssertUnwindSafe(self.process(&info, &query, request, caller, &mut classification))
@@ -285,11 +285,11 @@ impl ApiServer {
                 )
             }
         };
-        if let Some(class) = classification.class {
-            class.set_headers(response.headers_mut());
+        if let Some(matched_schema) = classification.matched_schema {
+            matched_schema.set_headers(response.headers_mut());
         }
         if let Some(account) = classification.account {
-            response = response.map(|body| account.count(body));
+            response = response.map(|body| account.charge_body(body));
         }
         let status = response.status();
         // A proxied status code comes from the proxy's target.
@@ -308,7 +308,7 @@ impl ApiServer {
         };
         self.metrics
             .observe(&info, labeling, status.as_u16(), start.elapsed());
-        drop(running);
+        drop(in_flight);
         response
     }
 
@@ -329,19 +329,25 @@ impl ApiServer {
         query: &Query,
         mut request: Request<Body>,
         caller: Caller,
-        Classification { class, account }: &mut Classification,
+        Classification {
+            matched_schema,
+            account,
+        }: &mut Classification,
     ) -> Result<Response<Body>, ApiError> {
         let limits = RequestLimits::for_request(&caller, info, query, request.body())?;
         let client_ip = caller.ip();
-        let admitted = self.auth.check(caller, request.headers_mut(), info).await;
-        let user = admitted.map_err(shorten_error)?;
-        *class = self.flow.classify(info, &user);
+        let authorized = self.auth.check(caller, request.headers_mut(), info).await;
+        let user = authorized.map_err(shorten_error)?;
+        *matched_schema = self.flow.classify(info, &user);
         *account = self
             .flow
-            .backlog_account(limits, class.as_deref(), &user, client_ip)?;
+            .backlog_account(limits, matched_schema.as_deref(), &user, client_ip)?;
         let backend = self.aggregator.backend_for(info);
         let limits = backend.as_ref().map_or(limits, |_| limits.for_proxy());
-        let mut permit = self.flow.admit(limits, class.as_deref(), info, &user).await?;
+        let mut permit = self
+            .flow
+            .admit(limits, matched_schema.as_deref(), info, &user)
+            .await?;
         let name = user.name.clone();
         // Boxed, so that requests that wait in a queue are small.
         let handler = match backend {
@@ -362,7 +368,7 @@ impl ApiServer {
             let (parts, _) = request.into_parts();
             return paths::handle(self, info, query, &parts).await;
         }
-        match self.group(&info.group, &info.version) {
+        match self.virtual_group(&info.group, &info.version) {
             Some(group) => Ok(group.handle(info.clone(), user, request).await),
             None => handlers::dispatch(self, info, query, &user, request).await,
         }
@@ -392,9 +398,9 @@ impl ApiServer {
     }
 
     /// Records a CSR's requester, and rejects privilege escalation.
-    pub(crate) async fn check_writer(
+    pub(crate) async fn check_write_privileges(
         &self,
-        served: &Served,
+        served: &ServedResource,
         user: &UserInfo,
         name_in_path: &str,
         old: Option<&Value>,

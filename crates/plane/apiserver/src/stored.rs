@@ -22,12 +22,12 @@ pub(crate) async fn list_matching(
 }
 
 /// All objects of a resource.
-pub(crate) async fn all(source: &dyn ObjectSource, resource: &Resource) -> Result<Page, Error> {
+pub(crate) async fn list_all(source: &dyn ObjectSource, resource: &Resource) -> Result<Page, Error> {
     list_matching(source, resource, None, &|_| true).await
 }
 
-/// Like [`all`], but the objects' JSON may be empty.
-pub(crate) async fn heads(source: &dyn ObjectSource, resource: &Resource) -> Result<Page, Error> {
+/// Like [`list_all`], but the objects' JSON may be empty.
+pub(crate) async fn list_heads(source: &dyn ObjectSource, resource: &Resource) -> Result<Page, Error> {
     let request = ListRequest {
         resource,
         namespace: None,

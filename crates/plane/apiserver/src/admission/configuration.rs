@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
-use admission::{Binding, Policy, Request, Webhook};
+use admission::{Binding, Matcher, Policy, Request, Webhook};
 use clock::RwLockExt as _;
 use machinery::ApiError;
 use serde_json::Value;
@@ -30,25 +30,34 @@ pub(crate) fn is_configuration(resource: &Resource) -> bool {
 }
 
 /// The compiled objects of one resource, sorted by name.
-type Compiled<T> = BTreeMap<(SmolStr, Revision), Arc<T>>;
+type CompiledObjects<T> = BTreeMap<(SmolStr, Revision), Arc<T>>;
 
 /// A snapshot of all webhooks, policies and bindings.
 #[derive(Debug, Default)]
 pub(super) struct Configuration {
     /// The number of completed writes when this snapshot was loaded; `None` before the first load.
-    writes: Option<u64>,
-    mutating: Compiled<Vec<WebhookClient>>,
-    validating: Compiled<Vec<WebhookClient>>,
-    policies: Compiled<Policy>,
-    bindings: Compiled<Binding>,
+    completed_writes: Option<u64>,
+    mutating: CompiledObjects<Vec<WebhookClient>>,
+    validating: CompiledObjects<Vec<WebhookClient>>,
+    policies: CompiledObjects<Policy>,
+    bindings: CompiledObjects<Binding>,
     /// Bound policies, grouped by their match rules. An unrelated request then needs one check per group,
     /// even if hundreds of policies in it differ only in a selector.
-    bound: Vec<Vec<BoundPolicy>>,
+    policy_groups: Vec<Vec<BoundPolicy>>,
 }
 
 type BoundPolicy = (Arc<Policy>, Vec<Arc<Binding>>);
 
-fn group_bound_policies(policies: &Compiled<Policy>, bindings: &Compiled<Binding>) -> Vec<Vec<BoundPolicy>> {
+/// The matcher of a group's first policy. All policies of a group have the same match rules.
+fn shared_matcher(group: &[BoundPolicy]) -> &Matcher {
+    let (policy, _) = &group[0];
+    &policy.matcher
+}
+
+fn group_bound_policies(
+    policies: &CompiledObjects<Policy>,
+    bindings: &CompiledObjects<Binding>,
+) -> Vec<Vec<BoundPolicy>> {
     let mut by_policy: BTreeMap<&str, Vec<Arc<Binding>>> = BTreeMap::new();
     for binding in bindings.values() {
         by_policy
@@ -64,7 +73,7 @@ fn group_bound_policies(policies: &Compiled<Policy>, bindings: &Compiled<Binding
         let bound = (Arc::clone(policy), bindings);
         match groups
             .iter_mut()
-            .find(|group| group[0].0.matcher.has_same_rules(&policy.matcher))
+            .find(|group| shared_matcher(group).has_same_rules(&policy.matcher))
         {
             Some(group) => group.push(bound),
             None => groups.push(vec![bound]),
@@ -84,15 +93,15 @@ impl Configuration {
 
     /// The policies that are bound and may match a request, each with its bindings.
     pub(super) fn policies(&self, request: &Request<'_>) -> Vec<&BoundPolicy> {
-        let mut policies = Vec::from_iter(self.groups(request).flatten());
+        let mut policies = Vec::from_iter(self.matching_groups(request).flatten());
         policies.sort_by_key(|(policy, _)| &policy.name);
         policies
     }
 
-    fn groups(&self, request: &Request<'_>) -> impl Iterator<Item = &Vec<BoundPolicy>> {
-        self.bound
+    fn matching_groups(&self, request: &Request<'_>) -> impl Iterator<Item = &Vec<BoundPolicy>> {
+        self.policy_groups
             .iter()
-            .filter(move |group| !Policy::is_exempt(request) && group[0].0.matcher.may_match(request))
+            .filter(move |group| !Policy::is_exempt(request) && shared_matcher(group).may_match(request))
     }
 
     fn may_match(&self, request: &Request<'_>) -> bool {
@@ -100,7 +109,7 @@ impl Configuration {
         hooks
             .flat_map(|hooks| hooks.iter())
             .any(|hook| hook.webhook.matcher.may_match(request))
-            || self.groups(request).next().is_some()
+            || self.matching_groups(request).next().is_some()
     }
 }
 
@@ -137,7 +146,7 @@ impl ConfigurationCache {
         request: &Request<'_>,
     ) -> Result<Option<Arc<Configuration>>, ApiError> {
         let mut current = self.current();
-        if current.writes != Some(self.writes_begun.load(Ordering::SeqCst)) {
+        if current.completed_writes != Some(self.writes_begun.load(Ordering::SeqCst)) {
             current = Box::pin(self.reload(source)).await.map_err(error::from_source)?;
         }
         Ok(current.may_match(request).then_some(current))
@@ -149,7 +158,7 @@ impl ConfigurationCache {
 
     async fn reload(&self, source: &dyn ObjectSource) -> Result<Arc<Configuration>, storage_api::Error> {
         let _guard = self.reload_lock.lock().await;
-        let (old, writes) = (self.current(), self.writes_ended.load(Ordering::SeqCst));
+        let (old, completed_writes) = (self.current(), self.writes_ended.load(Ordering::SeqCst));
         let hooks = |configuration: &Value| {
             Webhook::from_configuration(configuration)
                 .map(WebhookClient::new)
@@ -158,10 +167,10 @@ impl ConfigurationCache {
         let policies = compile(source, POLICIES, &old.policies, Policy::new).await?;
         let bindings = compile(source, BINDINGS, &old.bindings, Binding::new).await?;
         let new = Arc::new(Configuration {
-            writes: Some(writes),
+            completed_writes: Some(completed_writes),
             mutating: compile(source, MUTATING, &old.mutating, hooks).await?,
             validating: compile(source, VALIDATING, &old.validating, hooks).await?,
-            bound: group_bound_policies(&policies, &bindings),
+            policy_groups: group_bound_policies(&policies, &bindings),
             policies,
             bindings,
         });
@@ -174,13 +183,17 @@ impl ConfigurationCache {
 async fn compile<T>(
     source: &dyn ObjectSource,
     plural: &str,
-    old: &Compiled<T>,
-    make: fn(&Value) -> T,
-) -> Result<Compiled<T>, storage_api::Error> {
-    let page = stored::all(source, &Resource::new(admission::GROUP, plural)).await?;
+    old: &CompiledObjects<T>,
+    compile_one: fn(&Value) -> T,
+) -> Result<CompiledObjects<T>, storage_api::Error> {
+    let page = stored::list_all(source, &Resource::new(admission::GROUP, plural)).await?;
     let compiled = page.objects.iter().map(|object| {
         let key = (object.key.name.clone(), object.revision);
-        let recompile = || Arc::new(make(&serde_json::from_slice(&object.json).unwrap_or_default()));
+        let recompile = || {
+            Arc::new(compile_one(
+                &serde_json::from_slice(&object.json).unwrap_or_default(),
+            ))
+        };
         let entry = old.get(&key).cloned().unwrap_or_else(recompile);
         (key, entry)
     });

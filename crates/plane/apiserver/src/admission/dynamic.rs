@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use admission::{Attributes, Diagnostics, Endpoint, Matcher, Operation, Request, Review};
+use admission::{Attributes, Diagnostics, EquivalentResource, Matcher, Operation, Request, Review};
 use futures::future::join_all;
 use kube_http::canonical;
 use machinery::{ApiError, Gvk};
@@ -13,46 +13,46 @@ use serde_json::{Value, json};
 use super::configuration::Configuration;
 use super::facts::Evaluator;
 use super::webhooks::WebhookClient;
-use crate::handlers::{Call, admit};
-use crate::registry::{Served, Snapshot};
+use crate::handlers::{ApiCall, admit};
+use crate::registry::{RegistrySnapshot, ServedResource};
 use crate::{audit, error};
 
 /// Some clients accept at most 100 headers.
 const WARNINGS_LIMIT: usize = 50;
 
-/// The request's review for each endpoint matched so far, so that it is converted once per endpoint.
-type Reviews<'a> = BTreeMap<usize, Review<'a>>;
+/// The request's review for each equivalent resource matched so far, so that it is converted once for each.
+type ReviewsByVersion<'a> = BTreeMap<usize, Review<'a>>;
 
 /// Runs the mutating or the validating phase of one request.
-pub(super) struct Dynamic<'a, 'c> {
-    call: &'a mut Call<'c>,
+pub(super) struct DynamicAdmission<'a, 'c> {
+    call: &'a mut ApiCall<'c>,
     attributes: Attributes<'a>,
-    /// The resource behind each endpoint of the attributes.
-    versions: Vec<&'a Served>,
+    /// The served version behind each equivalent resource of the attributes.
+    versions: Vec<&'a ServedResource>,
     evaluator: Evaluator<'a>,
 }
 
-impl<'a, 'c> Dynamic<'a, 'c> {
+impl<'a, 'c> DynamicAdmission<'a, 'c> {
     /// `served` is the requested resource version; the snapshot supplies the other versions.
     pub(super) fn new(
-        call: &'a mut Call<'c>,
-        served: &'a Served,
-        snapshot: &'a Snapshot,
+        call: &'a mut ApiCall<'c>,
+        served: &'a ServedResource,
+        snapshot: &'a RegistrySnapshot,
         request: Request<'a>,
-        options: impl Fn(&Call<'_>, Operation) -> Value,
+        options: impl Fn(&ApiCall<'_>, Operation) -> Value,
     ) -> Self {
-        let others = snapshot.all().iter().map(AsRef::as_ref);
-        let others = others.filter(|other: &&Served| {
+        let others = snapshot.resources().iter().map(AsRef::as_ref);
+        let others = others.filter(|other: &&ServedResource| {
             other.storage == served.storage && other.api_version != served.api_version
         });
         let all = std::iter::once(served).chain(others);
-        let (versions, endpoints) = all
-            .filter_map(|version| Some((version, endpoint(version, request.subresource)?)))
+        let (versions, equivalent_resources) = all
+            .filter_map(|version| Some((version, equivalent_resource(version, request.subresource)?)))
             .unzip();
         Self {
             attributes: Attributes {
                 request,
-                endpoints,
+                equivalent_resources,
                 user: json!(call.user),
                 options: options(call, request.operation),
             },
@@ -107,17 +107,17 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         object: &mut Value,
     ) -> Result<Option<bool>, ApiError> {
         let (webhook, request) = (&hook.webhook, self.attributes.request);
-        let mut reviews = Reviews::new();
-        let Some(endpoint_index) = self
-            .match_endpoint(&webhook.matcher, object, &mut reviews)
+        let mut reviews = ReviewsByVersion::new();
+        let Some(resource_index) = self
+            .match_resource(&webhook.matcher, object, &mut reviews)
             .await?
         else {
             return Ok(None);
         };
-        let review = &reviews[&endpoint_index];
+        let review = &reviews[&resource_index];
         if !self
             .evaluator
-            .evaluate(|facts| webhook.should_call(&request, review, facts))
+            .evaluate(|lookups| webhook.should_call(&request, review, lookups))
             .await?
         {
             return Ok(None);
@@ -143,9 +143,9 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         });
         let key = format!("patch.webhook.admission.k8s.io/{invocation}");
         audit::annotate_at_level(audit::Level::Request, &key, &annotation.to_string());
-        admit::normalize_mutated(self.call, self.versions[endpoint_index], object, &mut patched)?;
+        admit::normalize_mutated(self.call, self.versions[resource_index], object, &mut patched)?;
         *object = self
-            .convert_to_endpoint(Cow::Owned(patched), endpoint_index, 0)
+            .convert_version(Cow::Owned(patched), resource_index, 0)
             .await?
             .into_owned();
         Ok(Some(true))
@@ -158,16 +158,16 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         object: &'a Value,
     ) -> Result<(), ApiError> {
         let (server, request) = (self.call.server, self.attributes.request);
-        let mut reviews = Reviews::new();
+        let mut reviews = ReviewsByVersion::new();
         let mut denial = None;
         for (policy, bindings) in configuration.policies(&request) {
-            let Some(index) = self.match_endpoint(&policy.matcher, object, &mut reviews).await? else {
+            let Some(index) = self.match_resource(&policy.matcher, object, &mut reviews).await? else {
                 continue;
             };
             let bindings = Vec::from_iter(bindings.iter().map(AsRef::as_ref));
             let evaluation = self
                 .evaluator
-                .evaluate(|facts| policy.evaluate(&bindings, &self.attributes, &reviews[&index], facts))
+                .evaluate(|lookups| policy.evaluate(&bindings, &self.attributes, &reviews[&index], lookups))
                 .await?;
             for (binding, action) in &evaluation.enforced {
                 super::metrics(server).record_enforcement(&policy.name, binding, action);
@@ -179,11 +179,11 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         let mut matched = Vec::new();
         for hook in configuration.validating_webhooks() {
             if let Some(index) = self
-                .match_endpoint(&hook.webhook.matcher, object, &mut reviews)
+                .match_resource(&hook.webhook.matcher, object, &mut reviews)
                 .await?
                 && self
                     .evaluator
-                    .evaluate(|facts| hook.webhook.should_call(&request, &reviews[&index], facts))
+                    .evaluate(|lookups| hook.webhook.should_call(&request, &reviews[&index], lookups))
                     .await?
             {
                 matched.push((hook, index, format!("round_0_index_{}", matched.len())));
@@ -200,39 +200,42 @@ impl<'a, 'c> Dynamic<'a, 'c> {
         outcome
     }
 
-    /// Returns the matching endpoint, if any, and ensures that `reviews` has its review.
-    async fn match_endpoint<'o>(
+    /// Returns the index of the matching equivalent resource, if any, and ensures that `reviews` has its review.
+    async fn match_resource<'o>(
         &mut self,
         matcher: &Matcher,
         object: &'o Value,
-        reviews: &mut Reviews<'o>,
+        reviews: &mut ReviewsByVersion<'o>,
     ) -> Result<Option<usize>, ApiError>
     where
         'a: 'o,
     {
         let matched = self
             .evaluator
-            .evaluate(|facts| matcher.matches(&self.attributes, object, facts))
+            .evaluate(|lookups| matcher.matches(&self.attributes, object, lookups))
             .await?;
         if let Some(index) = matched
             && let Entry::Vacant(entry) = reviews.entry(index)
         {
             let mut review = self.attributes.review(index, object);
-            review.object = self.convert_to_endpoint(review.object, 0, index).await?;
-            review.old = self.convert_to_endpoint(review.old, 0, index).await?;
+            review.object = self.convert_version(review.object, 0, index).await?;
+            review.old = self.convert_version(review.old, 0, index).await?;
             entry.insert(review);
         }
         Ok(matched)
     }
 
-    /// Converts an object from one endpoint's version to another's.
-    async fn convert_to_endpoint<'o>(
+    /// Converts an object from one equivalent resource's version to another's.
+    async fn convert_version<'o>(
         &self,
         object: Cow<'o, Value>,
         from: usize,
         to: usize,
     ) -> Result<Cow<'o, Value>, ApiError> {
-        if object.is_null() || self.attributes.endpoints[from].kind == self.attributes.endpoints[to].kind {
+        if object.is_null()
+            || self.attributes.equivalent_resources[from].kind
+                == self.attributes.equivalent_resources[to].kind
+        {
             return Ok(object);
         }
         let (mut object, served) = (object.into_owned(), self.versions[to]);
@@ -260,8 +263,8 @@ impl<'a, 'c> Dynamic<'a, 'c> {
     }
 }
 
-/// Returns the endpoint of a subresource, or of the resource if `subresource` is empty; `None` if it is not served.
-fn endpoint<'a>(served: &'a Served, subresource: &str) -> Option<Endpoint<'a>> {
+/// Describes a subresource for matching, or the resource if `subresource` is empty; `None` if it is not served.
+fn equivalent_resource<'a>(served: &'a ServedResource, subresource: &str) -> Option<EquivalentResource<'a>> {
     let mut kind = Gvk::new(&served.api_version, &served.kind);
     if !subresource.is_empty() {
         let subresource = served.subresource(subresource)?;
@@ -270,7 +273,7 @@ fn endpoint<'a>(served: &'a Served, subresource: &str) -> Option<Endpoint<'a>> {
             (kind.group, kind.version) = (group.to_string(), version.to_string());
         }
     }
-    Some(Endpoint {
+    Some(EquivalentResource {
         group: &served.group,
         version: &served.version,
         kind,

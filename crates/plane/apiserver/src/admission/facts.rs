@@ -1,6 +1,6 @@
 //! Looks up the objects and authorization decisions that admission needs.
 
-use admission::{AccessCheck, Facts, Lookup, ObjectFilter, Request, Stop, plugins};
+use admission::{AccessCheck, EarlyExit, Lookup, LookupResults, ObjectFilter, Request, plugins};
 use kube_http::user::UserInfo;
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use storage_api::{Key, Object, ObjectSource};
 
 use crate::authz::Attributes;
-use crate::registry::Served;
+use crate::registry::ServedResource;
 use crate::server::ApiServer;
 use crate::{error, object, stored};
 
@@ -16,7 +16,7 @@ use crate::{error, object, stored};
 pub(super) struct Evaluator<'a> {
     server: &'a ApiServer,
     user: &'a UserInfo,
-    facts: Facts,
+    lookups: LookupResults,
 }
 
 impl<'a> Evaluator<'a> {
@@ -24,23 +24,23 @@ impl<'a> Evaluator<'a> {
         Self {
             server,
             user,
-            facts: Facts::default(),
+            lookups: LookupResults::default(),
         }
     }
 
     /// Runs `decision`, fetching each lookup that it requests and running it again, until it returns a result.
     pub(super) async fn evaluate<T>(
         &mut self,
-        mut decision: impl FnMut(&Facts) -> Result<T, Stop>,
+        mut decision: impl FnMut(&LookupResults) -> Result<T, EarlyExit>,
     ) -> Result<T, ApiError> {
         loop {
-            let lookup = match decision(&self.facts) {
+            let lookup = match decision(&self.lookups) {
                 Ok(result) => return Ok(result),
-                Err(Stop::Denied(error)) => return Err(*error),
-                Err(Stop::Needs(lookup)) => lookup,
+                Err(EarlyExit::Denied(error)) => return Err(*error),
+                Err(EarlyExit::NeedsLookup(lookup)) => lookup,
             };
             let outcome = self.look_up(&lookup).await?;
-            self.facts.insert(lookup, outcome);
+            self.lookups.insert(lookup, outcome);
         }
     }
 
@@ -50,7 +50,7 @@ impl<'a> Evaluator<'a> {
         object: &mut Value,
     ) -> Result<(), ApiError> {
         for plugin in plugins::mutators(request) {
-            self.evaluate(|facts| plugin(request, object, facts)).await?;
+            self.evaluate(|lookups| plugin(request, object, lookups)).await?;
         }
         Ok(())
     }
@@ -61,13 +61,13 @@ impl<'a> Evaluator<'a> {
         object: &Value,
     ) -> Result<(), ApiError> {
         for plugin in plugins::validators(request) {
-            self.evaluate(|facts| plugin(request, object, facts)).await?;
+            self.evaluate(|lookups| plugin(request, object, lookups)).await?;
         }
         Ok(())
     }
 
     async fn look_up(&self, lookup: &Lookup) -> Result<Value, ApiError> {
-        let served = |api_version, kind| {
+        let find_resource = |api_version, kind| {
             self.server
                 .registry
                 .snapshot()
@@ -80,21 +80,21 @@ impl<'a> Evaluator<'a> {
                 kind,
                 namespace,
                 filter,
-            } => match served(api_version, kind) {
-                Some(served) => self.objects(&served, namespace, filter).await?,
+            } => match find_resource(api_version, kind) {
+                Some(served) => self.list_objects(&served, namespace, filter).await?,
                 None => json!([]),
             },
-            Lookup::Resource { api_version, kind } => served(api_version, kind)
+            Lookup::Resource { api_version, kind } => find_resource(api_version, kind)
                 .map(|served| json!({"resource": *served.plural, "namespaced": served.namespaced}))
                 .unwrap_or_default(),
             Lookup::AccessCheck(access) => self.authorize(access).await,
-            Lookup::Suffix => Value::from(self.server.env().suffix(5)),
+            Lookup::RandomSuffix => Value::from(self.server.env().suffix(5)),
         })
     }
 
-    async fn objects(
+    async fn list_objects(
         &self,
-        served: &Served,
+        served: &ServedResource,
         namespace: &str,
         filter: &ObjectFilter,
     ) -> Result<Value, ApiError> {
@@ -103,7 +103,7 @@ impl<'a> Evaluator<'a> {
             None => self.server.source().as_ref(),
         };
         let (selector, substring) = match filter {
-            ObjectFilter::Named(name) => {
+            ObjectFilter::Name(name) => {
                 let result = source.get(&Key::new(&served.storage, namespace, name)).await;
                 let found = result.map_err(error::from_source)?;
                 return found
@@ -111,8 +111,8 @@ impl<'a> Evaluator<'a> {
                     .map(|stored| object::parse(served, &stored.json))
                     .collect();
             }
-            ObjectFilter::Selected(selector) => (selector.as_str(), ""),
-            ObjectFilter::Containing(substring) => ("", *substring),
+            ObjectFilter::LabelSelector(selector) => (selector.as_str(), ""),
+            ObjectFilter::JsonSubstring(substring) => ("", *substring),
         };
         let selector =
             LabelSelector::parse(selector).map_err(|error| ApiError::internal(error.to_string()))?;

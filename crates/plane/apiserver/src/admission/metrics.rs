@@ -23,7 +23,7 @@ pub(super) struct AdmissionMetrics {
     durations: Family<Labels, Histogram>,
     rejections: Family<Labels, Counter>,
     failed_open: Family<Labels, Counter>,
-    enforced: Family<Labels, Counter>,
+    policy_enforcements: Family<Labels, Counter>,
 }
 
 impl AdmissionMetrics {
@@ -34,13 +34,13 @@ impl AdmissionMetrics {
             }),
             rejections: Family::default(),
             failed_open: Family::default(),
-            enforced: Family::default(),
+            policy_enforcements: Family::default(),
         };
         metrics.register(|registry| {
             registry.register(
                 "apiserver_validating_admission_policy_check",
                 "Failed policy validations, by enforcement action",
-                families.enforced.clone(),
+                families.policy_enforcements.clone(),
             );
             let webhooks = registry.sub_registry_with_prefix("apiserver_admission_webhook");
             webhooks.register(
@@ -100,7 +100,7 @@ impl AdmissionMetrics {
             ("policy_binding", binding),
             ("enforcement_action", action),
         ]);
-        self.enforced.get_or_create(&labels).inc();
+        self.policy_enforcements.get_or_create(&labels).inc();
     }
 }
 

@@ -1,5 +1,5 @@
 //! Runs admission control for a request. The `admission` crate makes the decisions; the handlers choose when
-//! each phase runs. The entry type is [`Chain`].
+//! each phase runs. The entry type is [`AdmissionChain`].
 
 mod configuration;
 mod dynamic;
@@ -17,30 +17,30 @@ use serde_json::Value;
 use storage_api::{Key, Resource};
 
 use crate::error;
-use crate::handlers::Call;
+use crate::handlers::ApiCall;
 use crate::server::ApiServer;
 pub(crate) use configuration::is_configuration;
 use configuration::{Configuration, ConfigurationCache};
-use dynamic::Dynamic;
+use dynamic::DynamicAdmission;
 use facts::Evaluator;
 use metrics::AdmissionMetrics;
 
 tokio::task_local! {
-    static STARTING: ();
+    static IS_STARTING: ();
 }
 
 /// Runs startup work whose in-process requests bypass webhooks and policies, because a webhook or policy that
 /// blocked startup could never be deleted. Requests from tasks that `work` spawns do not bypass them.
 pub fn during_startup<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    STARTING.scope((), work)
+    IS_STARTING.scope((), work)
 }
 
 /// A server's admission state.
 #[derive(Default)]
-pub(crate) struct Admission {
+pub(crate) struct AdmissionState {
     pub(crate) cache: ConfigurationCache,
     metrics: OnceLock<AdmissionMetrics>,
-    failures: ThrottledLog,
+    failure_log: ThrottledLog,
 }
 
 fn metrics(server: &ApiServer) -> &AdmissionMetrics {
@@ -70,11 +70,13 @@ pub(crate) async fn check_namespace(
 
 /// A request's admission chain: the plugins, plus webhooks and policies if any may match. Request options are built
 /// only for webhooks and policies.
-pub(crate) struct Chain(Option<Arc<Configuration>>);
+pub(crate) struct AdmissionChain {
+    dynamic_config: Option<Arc<Configuration>>,
+}
 
-impl Chain {
+impl AdmissionChain {
     /// A chain with only the built-in plugins.
-    pub(crate) const PLUGINS: Self = Self(None);
+    pub(crate) const PLUGINS_ONLY: Self = Self { dynamic_config: None };
 
     /// Returns `None` if no plugin, webhook or policy applies, as for most requests.
     pub(crate) async fn for_request(
@@ -86,44 +88,46 @@ impl Chain {
             .cache
             .for_request(server.source().as_ref(), request)
             .await?
-            .filter(|_| STARTING.try_with(|_| ()).is_err());
+            .filter(|_| IS_STARTING.try_with(|_| ()).is_err());
         let has_plugins = !plugins::mutators(request).is_empty() || !plugins::validators(request).is_empty();
-        Ok((has_plugins || configuration.is_some()).then_some(Self(configuration)))
+        Ok((has_plugins || configuration.is_some()).then_some(Self {
+            dynamic_config: configuration,
+        }))
     }
 
     pub(crate) async fn mutate(
         &self,
-        call: &mut Call<'_>,
+        call: &mut ApiCall<'_>,
         request: Request<'_>,
-        options: impl Fn(&Call<'_>, Operation) -> Value,
+        options: impl Fn(&ApiCall<'_>, Operation) -> Value,
         object: &mut Value,
     ) -> Result<(), ApiError> {
         Evaluator::new(call.server, call.user)
             .run_mutators(&request, object)
             .await?;
-        let Some(configuration) = &self.0 else {
+        let Some(configuration) = &self.dynamic_config else {
             return Ok(());
         };
         let (served, snapshot) = (call.served.clone(), call.server.registry.snapshot());
-        let dynamic = Dynamic::new(call, &served, &snapshot, request, options);
+        let dynamic = DynamicAdmission::new(call, &served, &snapshot, request, options);
         Box::pin(dynamic.mutate(configuration, object)).await
     }
 
     pub(crate) async fn validate(
         &self,
-        call: &mut Call<'_>,
+        call: &mut ApiCall<'_>,
         request: Request<'_>,
-        options: impl Fn(&Call<'_>, Operation) -> Value,
+        options: impl Fn(&ApiCall<'_>, Operation) -> Value,
         object: &Value,
     ) -> Result<(), ApiError> {
         Evaluator::new(call.server, call.user)
             .run_validators(&request, object)
             .await?;
-        let Some(configuration) = &self.0 else {
+        let Some(configuration) = &self.dynamic_config else {
             return Ok(());
         };
         let (served, snapshot) = (call.served.clone(), call.server.registry.snapshot());
-        let dynamic = Dynamic::new(call, &served, &snapshot, request, options);
+        let dynamic = DynamicAdmission::new(call, &served, &snapshot, request, options);
         Box::pin(dynamic.validate(configuration, object)).await
     }
 }

@@ -9,7 +9,7 @@ use machinery::ApiError;
 use serde_json::Value;
 
 use super::metrics::CallOutcome;
-use crate::outbound::{self, Remote};
+use crate::outbound::{self, HttpsClient};
 use crate::server::ApiServer;
 
 /// The response size limit. Many webhooks echo the request, including its old and new object, along with
@@ -20,7 +20,7 @@ const RESPONSE_LIMIT: usize = 4 * BODY_LIMIT;
 #[derive(Debug)]
 pub(super) struct WebhookClient {
     pub(super) webhook: Webhook,
-    remote: OnceLock<Result<(Remote, String), outbound::Error>>,
+    client: OnceLock<Result<(HttpsClient, String), outbound::Error>>,
 }
 
 /// A JSON patch (null for none) or a denial, with the warnings and audit annotations.
@@ -30,7 +30,7 @@ impl WebhookClient {
     pub(super) fn new(webhook: Webhook) -> Self {
         Self {
             webhook,
-            remote: OnceLock::new(),
+            client: OnceLock::new(),
         }
     }
 
@@ -51,7 +51,7 @@ impl WebhookClient {
                 let description = format!("{}: {why:.256}", webhook.name);
                 server
                     .admission
-                    .failures
+                    .failure_log
                     .warn("an admission webhook failed", &description);
                 let mut diagnostics = Diagnostics::default();
                 match webhook.apply_failure_policy(&why) {
@@ -71,16 +71,16 @@ impl WebhookClient {
 
     async fn send_review(&self, server: &ApiServer, review: &Review<'_>) -> Result<CallResult, String> {
         let webhook = &self.webhook;
-        let remote = self
-            .remote
-            .get_or_init(|| Remote::for_webhook(server.source().clone(), &webhook.client_config));
-        let (remote, path) = remote
+        let client = self
+            .client
+            .get_or_init(|| HttpsClient::for_webhook(server.source().clone(), &webhook.client_config));
+        let (client, path) = client
             .as_ref()
             .map_err(|error| format!("could not get REST client: {}", error.with_causes()))?;
         let review_request = webhook.review_request(review, &server.env().uuid());
         let path = format!("{path}?timeout={}s", webhook.timeout.as_secs());
-        let response = remote
-            .json(&path, Some(&review_request), webhook.timeout, RESPONSE_LIMIT)
+        let response = client
+            .call_json(&path, Some(&review_request), webhook.timeout, RESPONSE_LIMIT)
             .await;
         let response =
             response.map_err(|error| format!("failed to call webhook: {}", error.with_causes()))?;

@@ -13,12 +13,14 @@ pub(super) type Permit = Arc<()>;
 
 /// The open requests by user.
 #[derive(Debug, Default)]
-pub(super) struct RequestLimiter(Mutex<BTreeMap<String, Weak<()>>>);
+pub(super) struct RequestLimiter {
+    permits_by_user: Mutex<BTreeMap<String, Weak<()>>>,
+}
 
 impl RequestLimiter {
     /// Returns a permit if the user holds fewer permits than are still free, so that no user can take them all.
     pub(super) fn try_acquire(&self, user: &str) -> Option<Permit> {
-        let mut users = self.0.locked();
+        let mut users = self.permits_by_user.locked();
         users.retain(|_, permits| permits.strong_count() > 0);
         let total_open: usize = users.values().map(Weak::strong_count).sum();
         let user_permits = users.entry(user.to_owned()).or_default();

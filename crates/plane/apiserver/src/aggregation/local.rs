@@ -11,7 +11,7 @@ pub(crate) const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automa
 const OWN_GROUP: &str = "apiregistration.k8s.io";
 
 /// Each row is a group, a version, the group priority and the version priority.
-const BUILT_IN: [(&str, &str, i64, i64); 22] = [
+const BUILT_IN_PRIORITIES: [(&str, &str, i64, i64); 22] = [
     ("", "v1", 18_000, 1),
     (OWN_GROUP, "v1", i64::MAX, 15),
     ("apps", "v1", 17_800, 15),
@@ -38,7 +38,9 @@ const BUILT_IN: [(&str, &str, i64, i64); 22] = [
 
 /// The priority of a built-in version; `None` for any other.
 pub(crate) fn built_in_priority(group: &str, version: &str) -> Option<Priority> {
-    let &(.., group, version) = BUILT_IN.iter().find(|row| (row.0, row.1) == (group, version))?;
+    let &(.., group, version) = BUILT_IN_PRIORITIES
+        .iter()
+        .find(|&&(known_group, known_version, ..)| (known_group, known_version) == (group, version))?;
     Some(Priority { group, version })
 }
 
@@ -52,13 +54,15 @@ pub(crate) fn priority(group: &str, version: &str) -> Priority {
 
 /// The built-in groups and versions that have an APIService.
 pub(crate) fn built_in_versions() -> impl Iterator<Item = (&'static str, &'static str)> {
-    BUILT_IN
+    BUILT_IN_PRIORITIES
         .iter()
         .map(|&(group, version, ..)| (group, version))
         .filter(|(group, _)| *group != OWN_GROUP)
 }
 
 pub(crate) fn api_service(group: &str, version: &str) -> Value {
+    // As in kube-apiserver, `onstart` marks an APIService that is synced only at startup, and `true` one that is
+    // kept in sync.
     let managed = built_in_priority(group, version).map_or("true", |_| "onstart");
     let priority = priority(group, version);
     let mut spec = json!({

@@ -20,23 +20,23 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use storage_api::ObjectSource;
 
-use crate::outbound::{self, Address, Remote};
-use probe::{Catalog, Unavailable};
+use crate::outbound::{self, Address, HttpsClient};
+use probe::{DiscoveredApi, Unavailable};
 
 /// The storage name of APIServices.
 pub(crate) const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
 /// The collection path of APIServices.
-pub(crate) const COLLECTION: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+pub(crate) const API_SERVICES_PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 
 /// The server behind an APIService, as of its last probe.
 #[derive(Debug, Clone)]
 pub(crate) struct Backend {
     /// The backend's client, or the reason why it cannot be called.
-    pub(crate) remote: Result<Arc<Remote>, Unavailable>,
+    pub(crate) client: Result<Arc<HttpsClient>, Unavailable>,
     limiter: Arc<limiter::RequestLimiter>,
     pub(crate) available: bool,
     /// The result of the last successful probe; `None` if there was none since this process started.
-    pub(crate) catalog: Option<Arc<Catalog>>,
+    pub(crate) discovered_api: Option<Arc<DiscoveredApi>>,
 }
 
 impl Backend {
@@ -49,9 +49,9 @@ impl Backend {
         let connect = || {
             let mut tls = outbound::tls_config(outbound::ca_bundle(&spec["caBundle"]).as_deref(), None)?;
             tls.client_auth_cert_resolver = certificate;
-            Remote::new(source, Address::from_service(&spec["service"]), tls)
+            HttpsClient::new(source, Address::from_service(&spec["service"]), tls)
         };
-        let remote = if spec["insecureSkipTLSVerify"] == true {
+        let client = if spec["insecureSkipTLSVerify"] == true {
             Err(Unavailable {
                 reason: "InsecureSkipTLSVerify",
                 message:
@@ -63,10 +63,10 @@ impl Backend {
             connect().map(Arc::new).map_err(Unavailable::from)
         };
         Self {
-            remote,
+            client,
             limiter: Arc::default(),
             available: false,
-            catalog: None,
+            discovered_api: None,
         }
     }
 }
@@ -108,26 +108,28 @@ impl Registration {
     }
 
     /// The backend's resources, while it is available.
-    pub(crate) fn catalog(&self) -> Option<&Catalog> {
+    pub(crate) fn discovered_api(&self) -> Option<&DiscoveredApi> {
         self.backend
             .as_ref()
             .filter(|backend| backend.available)?
-            .catalog
+            .discovered_api
             .as_deref()
     }
 }
 
 /// The APIServices with a backend or non-default priorities, by name.
 #[derive(Debug, Default)]
-pub(crate) struct Aggregator(RwLock<BTreeMap<SmolStr, Arc<Registration>>>);
+pub(crate) struct Aggregator {
+    by_name: RwLock<BTreeMap<SmolStr, Arc<Registration>>>,
+}
 
 impl Aggregator {
-    pub(crate) fn all(&self) -> Vec<Arc<Registration>> {
-        self.0.read_locked().values().cloned().collect()
+    pub(crate) fn registrations(&self) -> Vec<Arc<Registration>> {
+        self.by_name.read_locked().values().cloned().collect()
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Registration>> {
-        self.0.read_locked().get(name).cloned()
+        self.by_name.read_locked().get(name).cloned()
     }
 
     /// Sets an APIService's registration; `None` removes it.
@@ -135,7 +137,7 @@ impl Aggregator {
         let is_relevant = |entry: &Registration| {
             entry.backend.is_some() || entry.priority != local::priority(&entry.group, &entry.version)
         };
-        let mut registrations = self.0.write_locked();
+        let mut registrations = self.by_name.write_locked();
         match registration.filter(is_relevant) {
             Some(registration) => registrations.insert(name.into(), Arc::new(registration)),
             None => registrations.remove(name),
@@ -152,7 +154,7 @@ impl Aggregator {
                 .trim_end_matches('/')
                 .split_once('/')?
         };
-        let registrations = self.0.read_locked();
+        let registrations = self.by_name.read_locked();
         registrations
             .values()
             .find(|registration| registration.serves(group, version))?

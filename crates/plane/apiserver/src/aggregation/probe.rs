@@ -10,14 +10,14 @@ use kube_http::user::{MASTERS, UserInfo};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::swagger::Fragment;
+use super::swagger::SwaggerFragment;
 use super::{Backend, proxy};
-use crate::outbound::{Error, Remote};
+use crate::outbound::{Error, HttpsClient};
 
 /// The timeout for fetching one document.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const LIST_LIMIT: usize = 1 << 20;
-const SWAGGER_LIMIT: usize = 16 << 20;
+const DISCOVERY_LIMIT_BYTES: usize = 1 << 20;
+const SWAGGER_LIMIT_BYTES: usize = 16 << 20;
 const MAX_MESSAGE_CHARS: usize = 1_024;
 
 /// Why a backend is not available, as reported in the `Available` condition.
@@ -37,7 +37,7 @@ impl From<Error> for Unavailable {
                 "ServicePortError",
                 format!("{} is not listening on port {port}", describe(service)),
             ),
-            Error::NoSlices(service) => (
+            Error::NoEndpointSlices(service) => (
                 "EndpointsNotFound",
                 format!("cannot find endpointslices for {}", describe(service)),
             ),
@@ -49,9 +49,9 @@ impl From<Error> for Unavailable {
                 ),
             ),
             Error::Source(_) => ("ServiceAccessError", error.with_causes()),
-            Error::Address(_)
-            | Error::Trust(_)
-            | Error::Call(..)
+            Error::InvalidAddress(_)
+            | Error::InvalidCaBundle(_)
+            | Error::Request(..)
             | Error::Status(_)
             | Error::Body(_)
             | Error::Json(_)
@@ -83,12 +83,12 @@ pub(crate) struct Resource {
 }
 
 impl Resource {
-    pub(crate) fn allows(&self, verb: &str) -> bool {
+    pub(crate) fn supports_verb(&self, verb: &str) -> bool {
         self.verbs.iter().flatten().any(|allowed| allowed == verb)
     }
 }
 
-/// The maximum number of resources, roughly what fits into `LIST_LIMIT`. A byte limit alone is not enough,
+/// The maximum number of resources, roughly what fits into `DISCOVERY_LIMIT_BYTES`. A byte limit alone is not enough,
 /// because an empty `{}` entry grows fiftyfold in the discovery document.
 const MAX_RESOURCES: usize = 10_000;
 
@@ -120,25 +120,27 @@ fn parse_resources(list: &Value) -> Result<Vec<Resource>, serde_json::Error> {
 
 /// The resources and OpenAPI documents that a backend serves in one version.
 #[derive(Debug)]
-pub(crate) struct Catalog {
+pub(crate) struct DiscoveredApi {
     pub(crate) resources: Vec<Resource>,
     /// The hash of its OpenAPI v3 document, if it has one.
     pub(crate) openapi_hash: Option<String>,
     /// The backend's part of the OpenAPI v2 document, if it has one.
-    pub(crate) swagger: Option<Fragment>,
+    pub(crate) swagger: Option<SwaggerFragment>,
 }
 
 impl Backend {
     /// Fetches the backend's discovery and OpenAPI documents.
-    pub(crate) async fn probe(&self, group: &str, version: &str) -> Result<Arc<Catalog>, Unavailable> {
-        let remote = self.remote.clone()?;
+    pub(crate) async fn probe(&self, group: &str, version: &str) -> Result<Arc<DiscoveredApi>, Unavailable> {
+        let client = self.client.clone()?;
         let path = format!("/apis/{group}/{version}");
         // Calls go to endpoints round-robin, and one success is enough.
-        let attempts = [(); 3].map(|()| Box::pin(get(&remote, &path, LIST_LIMIT)));
+        let attempts = [(); 3].map(|()| Box::pin(get(&client, &path, DISCOVERY_LIMIT_BYTES)));
         let (list, _) = futures::future::select_ok(attempts).await?;
         let resources = parse_resources(&list).map_err(Error::Json)?;
         // A server without OpenAPI documents is still available.
-        let index = get(&remote, "/openapi/v3", LIST_LIMIT).await.unwrap_or_default();
+        let index = get(&client, "/openapi/v3", DISCOVERY_LIMIT_BYTES)
+            .await
+            .unwrap_or_default();
         let openapi_hash = index["paths"][&path[1..]]["serverRelativeURL"]
             .as_str()
             .map(|url| {
@@ -148,15 +150,15 @@ impl Backend {
                     .take(256)
                     .collect()
             });
-        if let Some(cached) = &self.catalog
+        if let Some(cached) = &self.discovered_api
             && cached.swagger.is_some()
             && (&cached.resources, &cached.openapi_hash) == (&resources, &openapi_hash)
         {
             return Ok(cached.clone());
         }
-        let swagger = get(&remote, "/openapi/v2", SWAGGER_LIMIT).await.ok();
-        let swagger = swagger.and_then(|document| Fragment::from_document(document, group, version));
-        Ok(Arc::new(Catalog {
+        let swagger = get(&client, "/openapi/v2", SWAGGER_LIMIT_BYTES).await.ok();
+        let swagger = swagger.and_then(|document| SwaggerFragment::from_document(document, group, version));
+        Ok(Arc::new(DiscoveredApi {
             resources,
             openapi_hash,
             swagger,
@@ -164,13 +166,13 @@ impl Backend {
     }
 }
 
-async fn get(remote: &Remote, path: &str, limit: usize) -> Result<Value, Error> {
+async fn get(client: &HttpsClient, path: &str, limit: usize) -> Result<Value, Error> {
     let request = Request::get(path).header(http::header::ACCEPT, "application/json");
     let request = proxy::with_user_headers(request, &UserInfo::new("system:kube-aggregator", &[MASTERS]));
     let request = request
         .body(Body::empty())
-        .map_err(|_| Error::Address(path.to_owned()))?;
-    remote
+        .map_err(|_| Error::InvalidAddress(path.to_owned()))?;
+    client
         .request_json(request, TIMEOUT, limit, codec::MemoryBudget::default())
         .await
 }

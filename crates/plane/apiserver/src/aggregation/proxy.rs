@@ -15,7 +15,7 @@ use machinery::{ApiError, Reason};
 use super::Backend;
 
 /// The timeout for a backend's response headers.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Backend {
     /// Forwards an authorized request. Request and response are streamed; upgraded connections are relayed as raw
@@ -26,7 +26,7 @@ impl Backend {
         client_ip: Option<IpAddr>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
-        let (Ok(remote), true) = (self.remote, self.available) else {
+        let (Ok(client), true) = (self.client, self.available) else {
             return Err(ApiError::new(Reason::ServiceUnavailable, "service unavailable"));
         };
         let permit = self.limiter.try_acquire(&user.name).ok_or_else(|| {
@@ -37,10 +37,11 @@ impl Backend {
             error.retry_after_seconds = 1;
             error
         })?;
-        let caller = relay::requested_upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
+        let client_upgrade =
+            relay::requested_upgrade(request.headers()).map(|_| hyper::upgrade::on(&mut request));
         let result = tokio::time::timeout(
-            HEAD_TIMEOUT,
-            remote.send(backend_request(&user, client_ip, request)?),
+            RESPONSE_HEADER_TIMEOUT,
+            client.send(backend_request(&user, client_ip, request)?),
         )
         .await;
         let mut response = result
@@ -57,11 +58,11 @@ impl Backend {
         }
         relay::filter_response(&mut response);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let caller = caller
+            let client_upgrade = client_upgrade
                 .ok_or_else(|| bad_gateway("the backend switched protocols without an upgrade request"))?;
             let backend = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
-                relay::splice(caller, backend).await;
+                relay::splice(client_upgrade, backend).await;
                 drop(permit);
             });
             return Ok(response);
@@ -83,13 +84,17 @@ fn bad_gateway(message: &str) -> ApiError {
 
 /// Appends an address to `X-Forwarded-For`, merged into one header because backends read only the first.
 fn append_forwarded_for(headers: &mut HeaderMap, client_ip: IpAddr) {
-    const NAME: &str = "x-forwarded-for";
+    const FORWARDED_FOR: &str = "x-forwarded-for";
     let client_ip = client_ip.to_string();
-    let mut hops: Vec<&[u8]> = headers.get_all(NAME).iter().map(HeaderValue::as_bytes).collect();
+    let mut hops: Vec<&[u8]> = headers
+        .get_all(FORWARDED_FOR)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     hops.push(client_ip.as_bytes());
     let hops = HeaderValue::from_bytes(&hops.join(b", ".as_slice()));
     headers.insert(
-        NAME,
+        FORWARDED_FOR,
         hops.expect("joined header values form a valid header value"),
     );
 }

@@ -9,13 +9,13 @@ const SECTIONS: [&str; 3] = ["paths", "definitions", "parameters"];
 
 /// A backend's OpenAPI v2 entries. They are rarely requested, so they are kept as text.
 #[derive(Debug)]
-pub(crate) struct Fragment {
+pub(crate) struct SwaggerFragment {
     json: String,
     /// A hash of the content.
-    pub(crate) tag: String,
+    pub(crate) content_hash: String,
 }
 
-impl Fragment {
+impl SwaggerFragment {
     /// Extracts the fragment from a backend's document; `None` if it is invalid.
     pub(super) fn from_document(mut document: Value, group: &str, version: &str) -> Option<Self> {
         let [mut paths, mut definitions, parameters] = SECTIONS.map(|section| {
@@ -38,7 +38,7 @@ impl Fragment {
         }
         let json = json!({"paths": paths, "definitions": definitions, "parameters": parameters}).to_string();
         Some(Self {
-            tag: etag(&json),
+            content_hash: etag(&json),
             json,
         })
     }

@@ -17,7 +17,7 @@ use kube_http::throttled_log::ThrottledLog;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
-use super::{Line, Lines};
+use super::{EventLine, EventReceiver};
 
 /// The retry delay after a failed write.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
@@ -80,7 +80,7 @@ impl LogFile {
             rotation,
             env,
         };
-        log.prune()?;
+        log.prune_backups()?;
         Ok(log)
     }
 
@@ -88,19 +88,20 @@ impl LogFile {
     ///
     /// # Errors
     /// If the thread that writes panics.
-    pub async fn run(mut self, mut lines: Lines, stop: CancellationToken) -> Result<(), JoinError> {
-        let (mut pending, error_log) = (VecDeque::new(), ThrottledLog::default());
+    pub async fn run(mut self, mut lines: EventReceiver, stop: CancellationToken) -> Result<(), JoinError> {
+        let (mut unwritten, error_log) = (VecDeque::new(), ThrottledLog::default());
         loop {
-            if pending.is_empty() {
-                pending.extend(stop.run_until_cancelled(lines.recv()).await.flatten());
+            if unwritten.is_empty() {
+                unwritten.extend(stop.run_until_cancelled(lines.recv()).await.flatten());
             } else {
                 stop.run_until_cancelled(tokio::time::sleep(RETRY_PERIOD)).await;
             }
             let is_last = stop.is_cancelled() || lines.is_closed();
-            pending.extend(std::iter::from_fn(|| lines.try_recv().ok()));
+            unwritten.extend(std::iter::from_fn(|| lines.try_recv().ok()));
             let written;
-            (written, self, pending) =
-                tokio::task::spawn_blocking(move || (self.drain(&mut pending), self, pending)).await?;
+            (written, self, unwritten) =
+                tokio::task::spawn_blocking(move || (self.write_pending(&mut unwritten), self, unwritten))
+                    .await?;
             if let Err(error) = written {
                 error_log.warn("cannot write the audit log", &error);
             }
@@ -110,10 +111,10 @@ impl LogFile {
         }
     }
 
-    fn drain(&mut self, pending: &mut VecDeque<Line>) -> io::Result<()> {
-        while let Some(line) = pending.front() {
+    fn write_pending(&mut self, unwritten: &mut VecDeque<EventLine>) -> io::Result<()> {
+        while let Some(line) = unwritten.front() {
             self.append(&line.text)?;
-            pending.pop_front();
+            unwritten.pop_front();
         }
         Ok(())
     }
@@ -134,19 +135,19 @@ impl LogFile {
                 fs::rename(path, backup_path(path, time))?;
             }
             (self.file, size) = (open(path)?, 0);
-            self.prune()?;
+            self.prune_backups()?;
         }
         self.file
             .write_all(line)
             .or_else(|error| self.file.set_len(size).and(Err(error)))
     }
 
-    fn prune(&self) -> io::Result<()> {
-        let Some((log, folder)) = self.path.as_deref().and_then(|log| Some((log, log.parent()?))) else {
+    fn prune_backups(&self) -> io::Result<()> {
+        let Some((log, directory)) = self.path.as_deref().and_then(|log| Some((log, log.parent()?))) else {
             return Ok(());
         };
         let mut backups = Vec::new();
-        for entry in fs::read_dir(folder)? {
+        for entry in fs::read_dir(directory)? {
             let path = entry?.path();
             backups.extend(backup_time(log, &path).map(|time| (time, path)));
         }
@@ -158,8 +159,8 @@ impl LogFile {
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    if let Some(folder) = path.parent() {
-        clock::disk::create_private_dir(folder)?;
+    if let Some(directory) = path.parent() {
+        clock::disk::create_private_dir(directory)?;
     }
     File::options().append(true).create(true).mode(0o600).open(path)
 }
@@ -208,8 +209,8 @@ mod tests {
 
     #[test]
     fn rotates_whole_lines_into_private_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let other = folder.path().join("other-2020-01-01T00-00-00.000.log");
+        let directory = tempfile::tempdir().unwrap();
+        let other = directory.path().join("other-2020-01-01T00-00-00.000.log");
         fs::write(&other, "").unwrap();
         let rotation = Rotation {
             max_bytes: 5,
@@ -218,7 +219,7 @@ mod tests {
         };
         for line in 1..=7 {
             let mut log = LogFile::open(
-                &folder.path().join("audit.log"),
+                &directory.path().join("audit.log"),
                 rotation,
                 clock::Env::with_manual_clock(0).0,
             )
@@ -226,13 +227,13 @@ mod tests {
             log.append(format!("{line}\n").as_bytes()).unwrap();
         }
         assert!(other.exists());
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 4);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 4);
         for (name, lines) in [
             ("audit-1970-01-01T00-00-00.001.log", "3\n4\n"),
             ("audit-1970-01-01T00-00-00.002.log", "5\n6\n"),
             ("audit.log", "7\n"),
         ] {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             assert_eq!(fs::read_to_string(&path).unwrap(), lines);
             assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         }
@@ -249,7 +250,7 @@ mod tests {
             auditor.send(vec![0; BACKLOG_BYTES / 2].into());
         }
         assert!(auditor.metrics().ends_with("apiserver_audit_error_total 3\n"));
-        let mut pending: VecDeque<Line> = std::iter::from_fn(|| lines.try_recv().ok()).collect();
+        let mut unwritten: VecDeque<EventLine> = std::iter::from_fn(|| lines.try_recv().ok()).collect();
         let rotation = Rotation {
             max_bytes: 1,
             max_backups: None,
@@ -257,9 +258,9 @@ mod tests {
         };
         let log =
             |path| LogFile::open(Path::new(path), rotation, clock::Env::with_manual_clock(0).0).unwrap();
-        assert!(log("/dev/full").drain(&mut pending).is_err());
-        assert_eq!(pending.len(), 2);
-        log("/dev/null").drain(&mut pending).unwrap();
+        assert!(log("/dev/full").write_pending(&mut unwritten).is_err());
+        assert_eq!(unwritten.len(), 2);
+        log("/dev/null").write_pending(&mut unwritten).unwrap();
         assert!(auditor.has_capacity_for_objects(BACKLOG_BYTES / 2));
     }
 }

@@ -28,14 +28,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 pub use file::{LogFile, Rotation};
 pub(crate) use policy::Level;
 pub use policy::{Policy, PolicyError};
-use record::Record;
+use record::AuditRecord;
 
 /// The limit on buffered event bytes. Request and response objects may use only half, so that they cannot displace
 /// events.
 const BACKLOG_BYTES: usize = 16 << 20;
 const AUDIT_ID: &str = "audit-id";
 /// The maximum length of a client-supplied audit ID.
-const ID_LIMIT: usize = 64;
+const MAX_AUDIT_ID_BYTES: usize = 64;
 
 tokio::task_local! {
     static RECORD: SharedRecord;
@@ -46,9 +46,9 @@ tokio::task_local! {
 pub struct Auditor {
     policy: Policy,
     env: Env,
-    is_secret: fn(&str) -> bool,
-    lines: mpsc::UnboundedSender<Line>,
-    capacity: Arc<Semaphore>,
+    is_secret_extra: fn(&str) -> bool,
+    lines: mpsc::UnboundedSender<EventLine>,
+    backlog_capacity: Arc<Semaphore>,
     emitted: AtomicU64,
     dropped: AtomicU64,
     error_log: ThrottledLog,
@@ -56,26 +56,26 @@ pub struct Auditor {
 
 /// A queued event. It counts against the backlog until it is dropped.
 #[derive(Debug)]
-pub struct Line {
+pub struct EventLine {
     /// JSON, and a line feed.
     pub text: Box<[u8]>,
     _permit: OwnedSemaphorePermit,
 }
 
 /// The events of an [`Auditor`].
-pub type Lines = mpsc::UnboundedReceiver<Line>;
+pub type EventReceiver = mpsc::UnboundedReceiver<EventLine>;
 
 impl Auditor {
-    /// Returns an auditor and its event receiver. `is_secret` identifies the keys of a user's extras that hold
+    /// Returns an auditor and its event receiver. `is_secret_extra` identifies the keys of a user's extras that hold
     /// credentials.
-    pub fn new(policy: Policy, env: Env, is_secret: fn(&str) -> bool) -> (Arc<Self>, Lines) {
+    pub fn new(policy: Policy, env: Env, is_secret_extra: fn(&str) -> bool) -> (Arc<Self>, EventReceiver) {
         let (lines, receiver) = mpsc::unbounded_channel();
         let auditor = Self {
             policy,
             env,
-            is_secret,
+            is_secret_extra,
             lines,
-            capacity: Arc::new(Semaphore::new(BACKLOG_BYTES)),
+            backlog_capacity: Arc::new(Semaphore::new(BACKLOG_BYTES)),
             emitted: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
             error_log: ThrottledLog::default(),
@@ -93,7 +93,7 @@ impl Auditor {
     }
 
     /// Records a request and the result of `respond`, even if the client does not wait for it.
-    pub(crate) fn observe<'a, F>(
+    pub(crate) fn audit_request<'a, F>(
         self: &Arc<Self>,
         mut request: Request<Body>,
         caller: Caller,
@@ -105,13 +105,17 @@ impl Auditor {
         let client_id = request
             .headers()
             .get(AUDIT_ID)
-            .filter(|id| (1..=ID_LIMIT).contains(&id.len()));
+            .filter(|id| (1..=MAX_AUDIT_ID_BYTES).contains(&id.len()));
         let id = client_id
             .cloned()
             .unwrap_or_else(|| HeaderValue::try_from(self.env.uuid()).expect("a UUID is ASCII"));
         // Proxy targets record the request under the same audit ID.
         request.headers_mut().insert(AUDIT_ID, id.clone());
-        let record = SharedRecord(Arc::new(Mutex::new(Record::new(self.clone(), &request, &caller))));
+        let record = SharedRecord(Arc::new(Mutex::new(AuditRecord::new(
+            self.clone(),
+            &request,
+            &caller,
+        ))));
         let respond = kube_http::read::OBSERVER.scope(
             |user, body| Box::pin(record_request_body(user, body)),
             Box::pin(respond(request, caller)),
@@ -126,14 +130,14 @@ impl Auditor {
     }
 
     fn has_capacity_for_objects(&self, bytes: usize) -> bool {
-        self.capacity.available_permits() >= BACKLOG_BYTES / 2 + bytes
+        self.backlog_capacity.available_permits() >= BACKLOG_BYTES / 2 + bytes
     }
 
     fn send(&self, text: Box<[u8]>) {
         self.emitted.fetch_add(1, Ordering::Relaxed);
         let size = u32::try_from(text.len()).unwrap_or(u32::MAX);
-        let capacity = self.capacity.clone().try_acquire_many_owned(size);
-        if !capacity.is_ok_and(|_permit| self.lines.send(Line { text, _permit }).is_ok()) {
+        let backlog_capacity = self.backlog_capacity.clone().try_acquire_many_owned(size);
+        if !backlog_capacity.is_ok_and(|_permit| self.lines.send(EventLine { text, _permit }).is_ok()) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             self.error_log.warn(
                 "dropping audit events",
@@ -144,15 +148,15 @@ impl Auditor {
 }
 
 #[derive(Clone)]
-struct SharedRecord(Arc<Mutex<Record>>);
+struct SharedRecord(Arc<Mutex<AuditRecord>>);
 
 impl SharedRecord {
-    fn lock(&self) -> MutexGuard<'_, Record> {
+    fn lock(&self) -> MutexGuard<'_, AuditRecord> {
         self.0.locked()
     }
 }
 
-fn update_record(change: impl FnOnce(&mut Record)) {
+fn update_record(change: impl FnOnce(&mut AuditRecord)) {
     RECORD.try_with(|record| change(&mut record.lock())).ok();
 }
 
@@ -168,18 +172,19 @@ pub(crate) fn record_impersonation(user: &UserInfo) {
 
 /// Decodes and records the request body.
 async fn record_request_body(user: &str, body: &[u8]) {
-    static BULK: LazyLock<BulkLimiter> = LazyLock::new(BulkLimiter::default);
+    static LARGE_BODY_LIMITER: LazyLock<BulkLimiter> = LazyLock::new(BulkLimiter::default);
     if let Ok(record) = RECORD.try_with(SharedRecord::clone) {
-        BULK.run(user, body.len(), async {
-            record.lock().record_request_body(body)
-        })
-        .await;
+        LARGE_BODY_LIMITER
+            .run(user, body.len(), async {
+                record.lock().record_request_body(body)
+            })
+            .await;
     }
 }
 
 /// Records that the handler panicked.
 pub(crate) fn record_panic() {
-    update_record(Record::record_panic);
+    update_record(AuditRecord::record_panic);
 }
 
 /// Adds an audit annotation. The first value for a key wins.

@@ -57,7 +57,7 @@ pub(super) struct AuditConfig {
     default,
     expecting = "a Policy"
 )]
-struct Document {
+struct PolicyDocument {
     api_version: String,
     kind: String,
     #[serde(rename = "metadata")]
@@ -77,7 +77,7 @@ struct Rule {
     resources: Vec<Resources>,
     namespaces: Vec<String>,
     #[serde(rename = "nonResourceURLs")]
-    paths: Vec<String>,
+    non_resource_urls: Vec<String>,
     omit_stages: Vec<Stage>,
     omit_managed_fields: Option<bool>,
 }
@@ -98,7 +98,7 @@ impl Policy {
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
         let unreadable = |error: &dyn std::error::Error| PolicyError(vec![error.to_string()]);
         let tree = codec::yaml::parse_one(text).map_err(|error| unreadable(&error))?;
-        let document = Document::deserialize(tree).map_err(|error| unreadable(&error))?;
+        let document = PolicyDocument::deserialize(tree).map_err(|error| unreadable(&error))?;
         let (mut rules, mut problems) = (Vec::new(), Vec::new());
         if document.api_version != "audit.k8s.io/v1" || document.kind != "Policy" {
             problems.push("apiVersion must be audit.k8s.io/v1 and kind must be Policy".to_owned());
@@ -154,12 +154,12 @@ impl Rule {
         if self.level.is_none() {
             problems.push("level: required".to_owned());
         }
-        if !self.paths.is_empty() && self.is_resource_rule() {
+        if !self.non_resource_urls.is_empty() && self.is_resource_rule() {
             problems.push("nonResourceURLs: cannot be combined with resources or namespaces".to_owned());
         }
-        for (index, path) in self.paths.iter().enumerate() {
-            let stem = path.strip_suffix('*').unwrap_or(path);
-            if path != "*" && (!stem.starts_with('/') || stem.contains('*')) {
+        for (index, path) in self.non_resource_urls.iter().enumerate() {
+            let prefix = path.strip_suffix('*').unwrap_or(path);
+            if path != "*" && (!prefix.starts_with('/') || prefix.contains('*')) {
                 problems.push(format!(
                     "nonResourceURLs[{index}]: {path:?} must begin with /, and may contain * only at the end"
                 ));
@@ -190,14 +190,14 @@ impl Rule {
         is_empty_or_any(&self.users, |name| *name == user.name)
             && is_empty_or_any(&self.user_groups, |group| user.is_in_group(group))
             && is_empty_or_any(&self.verbs, |verb| *verb == action.verb)
-            && self.covers(&action.target)
+            && self.matches_target(&action.target)
     }
 
-    fn covers(&self, target: &Target) -> bool {
+    fn matches_target(&self, target: &Target) -> bool {
         match target {
             Target::Path(path) => {
                 !self.is_resource_rule()
-                    && is_empty_or_any(&self.paths, |pattern| path_matches(pattern, path))
+                    && is_empty_or_any(&self.non_resource_urls, |pattern| path_matches(pattern, path))
             }
             Target::Resource {
                 group,
@@ -210,12 +210,14 @@ impl Rule {
                 let is_match = |pattern: &String| match pattern.split_once('/') {
                     None => pattern == "*" || (pattern == resource && subresource.is_empty()),
                     // Unlike in RBAC, `RESOURCE/*` is a wildcard, and it also matches the resource itself.
-                    Some((left, "*")) => left == resource,
-                    Some((left, right)) => {
-                        !right.is_empty() && right == subresource && (left == "*" || left == resource)
+                    Some((resource_pattern, "*")) => resource_pattern == resource,
+                    Some((resource_pattern, subresource_pattern)) => {
+                        !subresource_pattern.is_empty()
+                            && subresource_pattern == subresource
+                            && (resource_pattern == "*" || resource_pattern == resource)
                     }
                 };
-                self.paths.is_empty()
+                self.non_resource_urls.is_empty()
                     && is_empty_or_any(&self.namespaces, |listed| listed == namespace)
                     && is_empty_or_any(&self.resources, |entry| {
                         entry.group == *group

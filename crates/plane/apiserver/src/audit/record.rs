@@ -25,9 +25,9 @@ use crate::authz::{Attributes, Target};
 /// Larger response bodies are omitted.
 const RESPONSE_LIMIT: usize = 4 << 20;
 /// Client-supplied strings are truncated to this many characters.
-const TEXT_LIMIT: usize = 1_024;
+const MAX_TEXT_CHARS: usize = 1_024;
 /// Marks an event that lacks objects which its level requires.
-const TRUNCATED: &str = "audit.k8s.io/truncated";
+const TRUNCATED_ANNOTATION: &str = "audit.k8s.io/truncated";
 
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -95,7 +95,7 @@ impl ResponseBody {
     }
 }
 
-pub(super) struct Record {
+pub(super) struct AuditRecord {
     auditor: Arc<Auditor>,
     action: Attributes,
     is_long_running: bool,
@@ -108,7 +108,7 @@ pub(super) struct Record {
     final_stages: &'static [Stage],
 }
 
-impl Record {
+impl AuditRecord {
     pub(super) fn new(auditor: Arc<Auditor>, request: &Request<Body>, caller: &Caller) -> Self {
         let (uri, headers) = (request.uri(), request.headers());
         let query = Query::parse(uri.query().unwrap_or_default());
@@ -184,8 +184,8 @@ impl Record {
     }
 
     pub(super) fn record_request_body(&mut self, body: &[u8]) {
-        let is_object = matches!(self.action.verb.as_str(), "create" | "update");
-        let min_level = if is_object {
+        let body_is_object = matches!(self.action.verb.as_str(), "create" | "update");
+        let min_level = if body_is_object {
             Level::Metadata
         } else {
             Level::Request
@@ -196,7 +196,7 @@ impl Record {
         let Ok((object, _)) = decode(self.request_format, body) else {
             return;
         };
-        if is_object {
+        if body_is_object {
             for field in ["name", "namespace", "uid", "resourceVersion"] {
                 self.event
                     .fill_object_ref(field, object["metadata"][field].as_str().unwrap_or_default());
@@ -212,14 +212,14 @@ impl Record {
             self.final_stages = &[Stage::ResponseComplete];
             return self.emit(Stage::ResponseStarted);
         }
-        let reference = &self.event.object_ref;
+        let object_ref = &self.event.object_ref;
         let may_be_status = code >= 400
             || self.action.verb == "delete"
-            || (self.action.verb == "create" && reference.contains_key("subresource"));
+            || (self.action.verb == "create" && object_ref.contains_key("subresource"));
         let is_needed = match self.config.level {
             Level::None => false,
             Level::Metadata | Level::Request => may_be_status,
-            Level::RequestResponse => may_be_status || !reference.is_empty(),
+            Level::RequestResponse => may_be_status || !object_ref.is_empty(),
         };
         self.response_body = format_of(headers)
             .filter(|_| is_needed)
@@ -243,7 +243,7 @@ impl Record {
 
     fn record_response(&mut self, response_body: ResponseBody) {
         let Some(mut object) = response_body.into_object() else {
-            return self.annotate(Level::RequestResponse, TRUNCATED, "true");
+            return self.annotate(Level::RequestResponse, TRUNCATED_ANNOTATION, "true");
         };
         if object["kind"] == "Status" {
             // The error echoes the rejected impersonation extra, which may be a credential.
@@ -265,7 +265,7 @@ impl Record {
         for (_, values) in user
             .extra
             .iter_mut()
-            .filter(|(key, _)| (self.auditor.is_secret)(key))
+            .filter(|(key, _)| (self.auditor.is_secret_extra)(key))
         {
             *values = vec!["(redacted)".to_owned()];
         }
@@ -294,7 +294,9 @@ impl Record {
         let size: usize = objects.map(String::len).sum();
         if size > 0 && !self.auditor.has_capacity_for_objects(size) {
             (event.request_object, event.response_object) = (None, None);
-            event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
+            event
+                .annotations
+                .insert(TRUNCATED_ANNOTATION.to_owned(), "true".to_owned());
         }
         let encode = |event: &Event| {
             let mut line = serde_json::to_vec(event).expect("an event has only string keys");
@@ -314,13 +316,15 @@ impl Record {
         let mut line = encode(event);
         // Error messages echo their input, so a client can make one as large as an object.
         if let Some(message) = event.response_status["message"].as_str()
-            && line.len() > 4 * TEXT_LIMIT
+            && line.len() > 4 * MAX_TEXT_CHARS
             && !self.auditor.has_capacity_for_objects(line.len())
         {
             let message = truncate(message);
             event.response_status["message"] = message.into();
             event.response_status["details"] = json!({});
-            event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
+            event
+                .annotations
+                .insert(TRUNCATED_ANNOTATION.to_owned(), "true".to_owned());
             line = encode(event);
         }
         line.push(b'\n');
@@ -328,7 +332,7 @@ impl Record {
     }
 }
 
-impl Drop for Record {
+impl Drop for AuditRecord {
     fn drop(&mut self) {
         if let Some(response_body) = self.response_body.take_if(|response_body| response_body.size > 0) {
             self.record_response(response_body);
@@ -385,7 +389,7 @@ fn format_of(headers: &HeaderMap) -> Option<BodyFormat> {
 }
 
 fn truncate(text: &str) -> String {
-    text.chars().take(TEXT_LIMIT).collect()
+    text.chars().take(MAX_TEXT_CHARS).collect()
 }
 
 fn format_micro_time(time: Timestamp) -> String {

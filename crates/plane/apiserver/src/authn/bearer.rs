@@ -13,14 +13,14 @@ use machinery::meta;
 use serde_json::Value;
 use storage_api::{Key, Object, Resource};
 
-use super::{AuthError, Authenticated, Authenticator, bootstrap};
+use super::{AuthError, Authenticator, TokenIdentity, bootstrap};
 use crate::audit;
 use crate::tokens::{BoundObject, Claims, ObjectRef, TokenError, unverified_issuer};
 
 /// The label of a Secret with the [`utc_date`] on which its token was last used.
-pub(crate) const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
+pub(crate) const LAST_USED_LABEL: &str = "kubernetes.io/legacy-token-last-used";
 /// The label that marks a Secret's token as suspended.
-const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
+const INVALID_SINCE_LABEL: &str = "kubernetes.io/legacy-token-invalid-since";
 /// How long a token remains valid after the `deletionTimestamp` of an object whose deletion is blocked by
 /// finalizers.
 const DELETION_GRACE: SignedDuration = SignedDuration::from_mins(1);
@@ -44,15 +44,15 @@ impl Authenticator {
         &self,
         token: &str,
         audiences: &[String],
-    ) -> Result<Authenticated, AuthError> {
+    ) -> Result<TokenIdentity, AuthError> {
         if token.len() > MAX_BEARER_BYTES {
             return Err(AuthError::UnknownToken);
         }
         if let Some(bootstrap) = bootstrap::BootstrapToken::parse(token) {
             let user = self.bootstrap_user(&bootstrap).await?;
-            return Ok(Authenticated {
+            return Ok(TokenIdentity {
                 user,
-                audiences: self.own_audiences(audiences)?,
+                audiences: self.common_server_audiences(audiences)?,
             });
         }
         let claims = match self.tokens.verify(token, self.env.now().as_second()) {
@@ -64,38 +64,43 @@ impl Authenticator {
             Err(error) => return Err(error.into()),
         };
         let audiences = if claims.is_legacy() {
-            self.own_audiences(audiences)?
+            self.common_server_audiences(audiences)?
         } else {
             common_audiences(&claims.audiences, audiences)?
         };
         let user = self.authenticate_service_account(token, &claims).await?;
-        Ok(Authenticated { user, audiences })
+        Ok(TokenIdentity { user, audiences })
     }
 
     async fn authenticate_id_token(
         &self,
         token: &str,
         audiences: &[String],
-    ) -> Result<Authenticated, AuthError> {
+    ) -> Result<TokenIdentity, AuthError> {
         let issuer = unverified_issuer(token);
         let oidc = self
             .oidc
             .as_ref()
             .filter(|oidc| issuer.as_deref() == Some(oidc.issuer()));
-        Ok(Authenticated {
+        Ok(TokenIdentity {
             user: oidc
                 .ok_or(AuthError::UnknownToken)?
                 .user(token, self.env.now())
                 .await?,
-            audiences: self.own_audiences(audiences)?,
+            audiences: self.common_server_audiences(audiences)?,
         })
     }
 
-    fn own_audiences(&self, requested: &[String]) -> Result<Vec<String>, TokenError> {
+    fn common_server_audiences(&self, requested: &[String]) -> Result<Vec<String>, TokenError> {
         common_audiences(self.tokens.audiences(), requested)
     }
 
-    async fn read(&self, resource: &str, namespace: &str, name: &str) -> Result<Option<Value>, AuthError> {
+    async fn read_object(
+        &self,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, AuthError> {
         let key = Key::new(&Resource::from(resource), namespace, name);
         let object = self
             .source
@@ -109,7 +114,12 @@ impl Authenticator {
     }
 
     /// Whether an object exists, with the uid if one is given. Reads no JSON unless it is being deleted.
-    async fn exists(&self, resource: &str, namespace: &str, object: &ObjectRef) -> Result<bool, AuthError> {
+    async fn object_exists(
+        &self,
+        resource: &str,
+        namespace: &str,
+        object: &ObjectRef,
+    ) -> Result<bool, AuthError> {
         let key = Key::new(&Resource::from(resource), namespace, &object.name);
         let found = self
             .source
@@ -127,12 +137,15 @@ impl Authenticator {
         claims: &Arc<Claims>,
     ) -> Result<UserInfo, AuthError> {
         let namespace = &claims.namespace;
-        if !self.exists("serviceaccounts", namespace, &claims.account).await? {
+        if !self
+            .object_exists("serviceaccounts", namespace, &claims.account)
+            .await?
+        {
             return Err(TokenError::Invalidated.into());
         }
         let mut user = UserInfo::service_account(namespace, &claims.account.name);
         user.uid.clone_from(&claims.account.uid);
-        let mut extra = |key: &str, value: &str| {
+        let mut add_extra = |key: &str, value: &str| {
             if !value.is_empty() {
                 user.extra.insert(
                     format!("authentication.kubernetes.io/{key}"),
@@ -143,14 +156,14 @@ impl Authenticator {
         match &claims.bound {
             BoundObject::Nothing => {}
             BoundObject::Pod(pod, node) => {
-                if !self.exists("pods", namespace, pod).await? {
+                if !self.object_exists("pods", namespace, pod).await? {
                     return Err(TokenError::Invalidated.into());
                 }
-                extra("pod-name", &pod.name);
-                extra("pod-uid", &pod.uid);
+                add_extra("pod-name", &pod.name);
+                add_extra("pod-uid", &pod.uid);
                 if let Some(node) = node {
-                    extra("node-name", &node.name);
-                    extra("node-uid", &node.uid);
+                    add_extra("node-name", &node.name);
+                    add_extra("node-uid", &node.uid);
                 }
             }
             BoundObject::Secret(secret) if claims.is_legacy() => {
@@ -159,16 +172,16 @@ impl Authenticator {
                 }
             }
             BoundObject::Secret(secret) => {
-                if !self.exists("secrets", namespace, secret).await? {
+                if !self.object_exists("secrets", namespace, secret).await? {
                     return Err(TokenError::Invalidated.into());
                 }
             }
             BoundObject::Node(node) => {
-                if !self.exists("nodes", "", node).await? {
+                if !self.object_exists("nodes", "", node).await? {
                     return Err(TokenError::Invalidated.into());
                 }
-                extra("node-name", &node.name);
-                extra("node-uid", &node.uid);
+                add_extra("node-name", &node.name);
+                add_extra("node-uid", &node.uid);
             }
         }
         user.set_token_id(&claims.id);
@@ -183,7 +196,10 @@ impl Authenticator {
         claims: &Claims,
         secret: &ObjectRef,
     ) -> Result<bool, AuthError> {
-        let Some(stored) = self.read("secrets", &claims.namespace, &secret.name).await? else {
+        let Some(stored) = self
+            .read_object("secrets", &claims.namespace, &secret.name)
+            .await?
+        else {
             return Ok(false);
         };
         let annotations = &stored["metadata"]["annotations"];
@@ -196,11 +212,11 @@ impl Authenticator {
         if !has_token || meta::is_deleting(&stored) {
             return Ok(false);
         }
-        self.record_use(claims, &stored);
-        Ok(meta::label(&stored, INVALID_SINCE).is_none_or(str::is_empty))
+        self.record_legacy_token_use(claims, &stored);
+        Ok(meta::label(&stored, INVALID_SINCE_LABEL).is_none_or(str::is_empty))
     }
 
-    fn record_use(&self, claims: &Claims, secret: &Value) {
+    fn record_legacy_token_use(&self, claims: &Claims, secret: &Value) {
         let Claims {
             namespace, account, ..
         } = claims;
@@ -208,9 +224,9 @@ impl Authenticator {
             "authentication.k8s.io/legacy-token",
             &format!("system:serviceaccount:{namespace}:{}", account.name),
         );
-        if let Some(uses) = &*self.token_uses.read_locked()
-            && meta::label(secret, LAST_USED) != Some(&utc_date(self.env.now()))
-            && let Ok(permit) = uses.try_reserve()
+        if let Some(sender) = &*self.token_use_sender.read_locked()
+            && meta::label(secret, LAST_USED_LABEL) != Some(&utc_date(self.env.now()))
+            && let Ok(permit) = sender.try_reserve()
         {
             permit.send(Key::new(
                 &Resource::from("secrets"),
@@ -222,7 +238,7 @@ impl Authenticator {
 
     async fn bootstrap_user(&self, token: &bootstrap::BootstrapToken<'_>) -> Result<UserInfo, AuthError> {
         let secret = self
-            .read("secrets", bootstrap::NAMESPACE, &token.secret_name())
+            .read_object("secrets", bootstrap::NAMESPACE, &token.secret_name())
             .await?;
         let Some(secret) = secret else {
             return Err(AuthError::Bootstrap("is unknown"));

@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn validates_a_token_against_its_secret() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
-        let check = |changes: &[(&str, &str)], expected: Result<&str, &str>| {
+        let assert_user = |changes: &[(&str, &str)], expected: Result<&str, &str>| {
             let mut secret = json!({"type": SECRET_TYPE, "data": {}, "metadata": {}});
             let defaults = [
                 ("token-id", "abcdef"),
@@ -154,11 +154,11 @@ mod tests {
                 .map(|user| format!("{} {}", user.name, user.groups.join(" ")));
             assert_eq!(actual.as_deref().map_err(|why| *why), expected, "{changes:?}");
         };
-        check(
+        assert_user(
             &[],
             Ok("system:bootstrap:abcdef system:bootstrappers system:authenticated"),
         );
-        check(
+        assert_user(
             &[(
                 "auth-extra-groups",
                 "system:bootstrappers:a:b,system:bootstrappers:c",
@@ -167,19 +167,19 @@ mod tests {
                 "system:bootstrap:abcdef system:bootstrappers system:bootstrappers:a:b system:bootstrappers:c system:authenticated",
             ),
         );
-        check(
+        assert_user(
             &[("auth-extra-groups", "system:masters")],
             Err("names a group that is not system:bootstrappers:NAME"),
         );
-        check(&[("token-secret", "x")], Err("has the wrong secret"));
-        check(&[("token-id", "x")], Err("has the wrong ID"));
-        check(&[("expiration", "2020-01-01T00:00:00Z")], Err("has expired"));
-        check(&[("expiration", "soon")], Err("has expired"));
-        check(
+        assert_user(&[("token-secret", "x")], Err("has the wrong secret"));
+        assert_user(&[("token-id", "x")], Err("has the wrong ID"));
+        assert_user(&[("expiration", "2020-01-01T00:00:00Z")], Err("has expired"));
+        assert_user(&[("expiration", "soon")], Err("has expired"));
+        assert_user(
             &[("expiration", "2999-01-01T00:00:00Z")],
             Ok("system:bootstrap:abcdef system:bootstrappers system:authenticated"),
         );
-        check(
+        assert_user(
             &[("usage-bootstrap-authentication", "false")],
             Err("may not be used to authenticate"),
         );

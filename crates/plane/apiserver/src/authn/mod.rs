@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 
 use crate::tokens::{TokenError, TokenKeys};
 
-pub(crate) use bearer::{LAST_USED, utc_date};
+pub(crate) use bearer::{LAST_USED_LABEL, utc_date};
 pub use filter::AuthFilter;
 pub use oidc::{IdTokenError, Oidc, OidcConfig, SigningAlgorithm};
 
@@ -91,17 +91,17 @@ pub struct Authenticator {
     source: Arc<dyn ObjectSource>,
     env: Env,
     tokens: Arc<TokenKeys>,
-    certificates: RwLock<Option<Arc<CertificateVerifier>>>,
+    certificate_verifier: RwLock<Option<Arc<CertificateVerifier>>>,
     front_proxy: Option<FrontProxy>,
     anonymous: Anonymous,
     oidc: Option<Oidc>,
     /// Receives the keys of Secrets whose tokens are used.
-    token_uses: RwLock<Option<mpsc::Sender<Key>>>,
+    token_use_sender: RwLock<Option<mpsc::Sender<Key>>>,
 }
 
 /// A verified token's user, and the requested audiences that it is valid for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Authenticated {
+pub(crate) struct TokenIdentity {
     pub(crate) user: UserInfo,
     pub(crate) audiences: Vec<String>,
 }
@@ -120,18 +120,18 @@ impl Authenticator {
             front_proxy,
             anonymous,
         } = config;
-        let certificates = client_cas_pem
+        let verifier = client_cas_pem
             .map(|pem| CertificateVerifier::new(&pem).map(Arc::new))
             .transpose()?;
         Ok(Self {
             source,
             env,
             tokens,
-            certificates: RwLock::new(certificates),
+            certificate_verifier: RwLock::new(verifier),
             front_proxy,
             anonymous,
             oidc: None,
-            token_uses: RwLock::default(),
+            token_use_sender: RwLock::default(),
         })
     }
 
@@ -143,7 +143,7 @@ impl Authenticator {
     /// Reports Secrets whose token is used while their last-used label is outdated. Reports are dropped if the channel
     /// is full.
     pub(crate) fn report_token_uses(&self, sender: mpsc::Sender<Key>) {
-        *self.token_uses.write_locked() = Some(sender);
+        *self.token_use_sender.write_locked() = Some(sender);
     }
 
     /// Replaces the trusted client CAs (PEM).
@@ -151,13 +151,13 @@ impl Authenticator {
     /// # Errors
     /// [`PkiError`] for invalid certificates; the previous CAs then stay in effect.
     pub fn set_client_cas(&self, client_cas_pem: &str) -> Result<(), PkiError> {
-        let fresh = Arc::new(CertificateVerifier::new(client_cas_pem)?);
-        *self.certificates.write_locked() = Some(fresh);
+        let verifier = Arc::new(CertificateVerifier::new(client_cas_pem)?);
+        *self.certificate_verifier.write_locked() = Some(verifier);
         Ok(())
     }
 
-    fn certificates(&self) -> Option<Arc<CertificateVerifier>> {
-        self.certificates.read_locked().clone()
+    fn certificate_verifier(&self) -> Option<Arc<CertificateVerifier>> {
+        self.certificate_verifier.read_locked().clone()
     }
 
     pub fn tokens(&self) -> &Arc<TokenKeys> {
@@ -198,7 +198,7 @@ impl Authenticator {
                 return proxy_headers.map_err(|failure| vec![failure.into()]);
             }
         }
-        if let (Some(verifier), false) = (self.certificates(), peer.certificates.is_empty()) {
+        if let (Some(verifier), false) = (self.certificate_verifier(), peer.certificates.is_empty()) {
             match verifier.user(&peer.certificates, now) {
                 Ok(user) => return Ok(user),
                 Err(failure) => failures.push(failure.into()),

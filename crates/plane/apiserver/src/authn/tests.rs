@@ -75,6 +75,7 @@ fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
 }
 
 impl Fixture {
+    /// Returns `NAME [GROUPS]` for an accepted request, or else the status code.
     async fn authenticate(&self, peer: &Peer, pairs: &[(&'static str, &str)]) -> String {
         let mut headers = headers(pairs);
         let result = self.authenticator.authenticate(peer, &mut headers).await;
@@ -96,7 +97,7 @@ impl Fixture {
         }
     }
 
-    async fn bearer(&self, token: &str) -> String {
+    async fn authenticate_bearer(&self, token: &str) -> String {
         self.authenticate(&Peer::default(), &[("authorization", &format!("Bearer {token}"))])
             .await
     }
@@ -121,7 +122,8 @@ impl Fixture {
 }
 
 const ANONYMOUS: &str = "system:anonymous [system:unauthenticated]";
-const ROBOT: &str = "system:serviceaccount:shop:robot [system:serviceaccounts system:serviceaccounts:shop system:authenticated]";
+const ROBOT_USER: &str = "system:serviceaccount:shop:robot \
+    [system:serviceaccounts system:serviceaccounts:shop system:authenticated]";
 
 #[tokio::test]
 async fn no_credentials_means_anonymous() {
@@ -159,7 +161,7 @@ async fn accepts_valid_certificates_of_its_own_ca() {
         fixture
             .authenticate(&peer(&untrusted.admin), &[("authorization", &token)])
             .await,
-        ROBOT,
+        ROBOT_USER,
         "a valid token is accepted despite an invalid certificate"
     );
     let nameless = fixture
@@ -184,23 +186,23 @@ async fn accepts_valid_certificates_of_its_own_ca() {
 #[tokio::test]
 async fn accepts_tokens_while_the_bound_object_exists() {
     let fixture = fixture();
-    let plain = fixture.token(|_| {});
-    assert_eq!(fixture.bearer(&plain).await, ROBOT);
+    let unbound_token = fixture.token(|_| {});
+    assert_eq!(fixture.authenticate_bearer(&unbound_token).await, ROBOT_USER);
     assert_eq!(
         fixture
-            .bearer(&fixture.token(|claims| claims.audiences = vec!["vault".into()]))
+            .authenticate_bearer(&fixture.token(|claims| claims.audiences = vec!["vault".into()]))
             .await,
         "401"
     );
     assert_eq!(
         fixture
-            .bearer(&fixture.token(|claims| claims.expires = Some(NOW)))
+            .authenticate_bearer(&fixture.token(|claims| claims.expires = Some(NOW)))
             .await,
         "401"
     );
     assert_eq!(
         fixture
-            .bearer(&fixture.token(|claims| claims.account.uid = "old".into()))
+            .authenticate_bearer(&fixture.token(|claims| claims.account.uid = "old".into()))
             .await,
         "401"
     );
@@ -209,20 +211,24 @@ async fn accepts_tokens_while_the_bound_object_exists() {
         uid: "p-1".into(),
     };
     let bound = fixture.token(|claims| claims.bound = BoundObject::Pod(pod, None));
-    assert_eq!(fixture.bearer(&bound).await, "401");
+    assert_eq!(fixture.authenticate_bearer(&bound).await, "401");
     fixture.source.put(
         "pods",
         &json!({"metadata": {"namespace": "shop", "name": "web", "uid": "p-1"}}),
     );
-    assert_eq!(fixture.bearer(&bound).await, ROBOT);
+    assert_eq!(fixture.authenticate_bearer(&bound).await, ROBOT_USER);
     fixture.source.put(
         "pods",
         &json!({"metadata": {"namespace": "shop", "name": "web", "uid": "p-2"}}),
     );
-    assert_eq!(fixture.bearer(&bound).await, "401", "the pod was replaced");
+    assert_eq!(
+        fixture.authenticate_bearer(&bound).await,
+        "401",
+        "the pod was replaced"
+    );
     fixture.source.remove("serviceaccounts", "shop", "robot");
     assert_eq!(
-        fixture.bearer(&plain).await,
+        fixture.authenticate_bearer(&unbound_token).await,
         "401",
         "deleting the account revokes a cached token"
     );
@@ -233,7 +239,7 @@ async fn deleting_a_secret_revokes_its_token() {
     let fixture = fixture();
     let account = json!({"metadata": {"namespace": "shop", "name": "robot", "uid": "u-1"}});
     let token = secret_token(fixture.authenticator.tokens(), &account, "robot-token").unwrap();
-    assert_eq!(fixture.bearer(&token).await, "401");
+    assert_eq!(fixture.authenticate_bearer(&token).await, "401");
     let mut secret = json!({
         "type": "kubernetes.io/service-account-token", "data": {"token": STANDARD.encode(&token)},
         "metadata": {
@@ -242,22 +248,29 @@ async fn deleting_a_secret_revokes_its_token() {
         },
     });
     fixture.source.put("secrets", &secret);
-    assert_eq!(fixture.bearer(&token).await, ROBOT);
+    assert_eq!(fixture.authenticate_bearer(&token).await, ROBOT_USER);
     secret["data"]["token"] = json!(STANDARD.encode("another"));
     fixture.source.put("secrets", &secret);
-    assert_eq!(fixture.bearer(&token).await, "401", "the Secret was recreated");
+    assert_eq!(
+        fixture.authenticate_bearer(&token).await,
+        "401",
+        "the Secret was recreated"
+    );
     secret["data"]["token"] = json!(STANDARD.encode(&token));
     secret["type"] = json!("Opaque");
     fixture.source.put("secrets", &secret);
-    assert_eq!(fixture.bearer(&token).await, "401");
+    assert_eq!(fixture.authenticate_bearer(&token).await, "401");
     fixture.source.remove("secrets", "shop", "robot-token");
-    assert_eq!(fixture.bearer(&token).await, "401");
+    assert_eq!(fixture.authenticate_bearer(&token).await, "401");
 }
 
 #[tokio::test]
 async fn accepts_bootstrap_tokens_from_kube_system() {
     let fixture = fixture();
-    assert_eq!(fixture.bearer("abcdef.0123456789abcdef").await, "401");
+    assert_eq!(
+        fixture.authenticate_bearer("abcdef.0123456789abcdef").await,
+        "401"
+    );
     let data = json!({
         "token-id": STANDARD.encode("abcdef"), "token-secret": STANDARD.encode("0123456789abcdef"),
         "usage-bootstrap-authentication": STANDARD.encode("true"),
@@ -270,13 +283,13 @@ async fn accepts_bootstrap_tokens_from_kube_system() {
     };
     fixture.source.put("secrets", &secret("default"));
     assert_eq!(
-        fixture.bearer("abcdef.0123456789abcdef").await,
+        fixture.authenticate_bearer("abcdef.0123456789abcdef").await,
         "401",
         "the wrong namespace"
     );
     fixture.source.put("secrets", &secret("kube-system"));
     assert_eq!(
-        fixture.bearer("abcdef.0123456789abcdef").await,
+        fixture.authenticate_bearer("abcdef.0123456789abcdef").await,
         "system:bootstrap:abcdef [system:bootstrappers system:authenticated]"
     );
 }
@@ -401,7 +414,7 @@ async fn rejects_hostile_tokens() {
         ".".repeat(5_000),
         "abcdef.0123456789abcdeg".to_owned(),
     ] {
-        assert_eq!(fixture.bearer(&token).await, "401");
+        assert_eq!(fixture.authenticate_bearer(&token).await, "401");
     }
     let mut request_headers = HeaderMap::new();
     request_headers.insert(
@@ -420,22 +433,22 @@ async fn rejects_hostile_tokens() {
 async fn failed_lookup_is_not_a_bad_credential() {
     let fixture = fixture();
     let token = fixture.token(|_| {});
-    let stale = fixture.token(|claims| claims.expires = Some(NOW - 3_600));
+    let expired_token = fixture.token(|claims| claims.expires = Some(NOW - 3_600));
     let untrusted = Pki::ephemeral(&[], &fixture.env).unwrap();
     fixture.source.close();
     for (what, token, expected) in [
         ("a service account", token.as_str(), "503"),
         ("a bootstrap token", "abcdef.0123456789abcdef", "503"),
-        ("an expired token needs no lookup", &stale, "401"),
+        ("an expired token needs no lookup", &expired_token, "401"),
         ("a malformed token needs no lookup", "a.b.c", "401"),
     ] {
-        assert_eq!(fixture.bearer(token).await, expected, "{what}");
+        assert_eq!(fixture.authenticate_bearer(token).await, expected, "{what}");
     }
     let bearer = format!("Bearer {token}");
-    let unknown = peer(&untrusted.admin);
+    let untrusted_peer = peer(&untrusted.admin);
     assert_eq!(
         fixture
-            .authenticate(&unknown, &[("authorization", &bearer)])
+            .authenticate(&untrusted_peer, &[("authorization", &bearer)])
             .await,
         "503",
         "the token may be valid despite the invalid certificate"
@@ -462,14 +475,17 @@ async fn failed_lookup_is_not_a_bad_credential() {
 #[tokio::test]
 async fn a_finalizer_keeps_a_token_alive_for_a_minute_only() {
     let fixture = fixture();
-    for (seconds_ago, expected) in [(60, ROBOT), (61, "401")] {
+    for (seconds_ago, expected) in [(60, ROBOT_USER), (61, "401")] {
         let deleted = Timestamp::from_second(NOW - seconds_ago).unwrap().to_string();
         let metadata =
             json!({"namespace": "shop", "name": "robot", "uid": "u-1", "deletionTimestamp": deleted});
         fixture
             .source
             .put("serviceaccounts", &json!({"metadata": metadata}));
-        assert_eq!(fixture.bearer(&fixture.token(|_| {})).await, expected);
+        assert_eq!(
+            fixture.authenticate_bearer(&fixture.token(|_| {})).await,
+            expected
+        );
     }
 }
 

@@ -35,7 +35,7 @@ pub async fn check_role(
         return Ok(());
     }
     let user_rules = authorizer.rules(user, namespace).await?;
-    reject_if_missing(user, plural, name, &user_rules, &Rule::from_role(new))?;
+    require_permissions_held(user, plural, name, &user_rules, &Rule::from_role(new))?;
     // An aggregated role's future rules are unknown.
     let aggregates = |role: &Value| !role["aggregationRule"].is_null();
     if (aggregates(new) || old.is_some_and(aggregates))
@@ -81,7 +81,7 @@ pub async fn check_binding(
         return Err(ApiError::not_found(GROUP, plural, &role.name));
     };
     let user_rules = authorizer.rules(user, namespace).await?;
-    reject_if_missing(user, plural, name, &user_rules, &requested)
+    require_permissions_held(user, plural, name, &user_rules, &requested)
 }
 
 /// Exempts `system:masters`, and updates that change only garbage collection fields.
@@ -108,7 +108,7 @@ fn namespace_and_name(namespaced: bool, object: &Value) -> (&str, &str) {
     (namespace, text("name"))
 }
 
-fn reject_if_missing(
+fn require_permissions_held(
     user: &UserInfo,
     plural: &str,
     name: &str,
@@ -130,7 +130,7 @@ fn reject_if_missing(
         return Ok(());
     }
     let groups: Vec<String> = user.groups.iter().map(|group| format!("{group:?}")).collect();
-    let mut rules: Vec<String> = missing.iter().map(Rule::to_compact).collect();
+    let mut rules: Vec<String> = missing.iter().map(Rule::to_compact_string).collect();
     rules.sort();
     let why = format!(
         "user {:?} (groups=[{}]) is attempting to grant RBAC permissions not currently held:\n{}",

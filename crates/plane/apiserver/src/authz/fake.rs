@@ -17,8 +17,9 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 struct State {
     objects: BTreeMap<Key, Arc<Object>>,
-    log: Vec<Arc<Event>>,
-    oldest: usize,
+    history: Vec<Arc<Event>>,
+    /// The history is compacted up to this revision.
+    compacted_revision: usize,
     closed: bool,
 }
 
@@ -67,13 +68,13 @@ impl FakeSource {
     /// Discards all events so far, so that lagging watches must relist.
     pub(crate) fn compact(&self) {
         let mut state = self.state.lock().unwrap();
-        state.oldest = state.log.len();
+        state.compacted_revision = state.history.len();
     }
 
     /// Returns a copy truncated at a revision, to simulate a crash.
     pub(crate) fn as_of(&self, revision: u64) -> Self {
         let copy = Self::default();
-        for event in &self.state.lock().unwrap().log[..revision as usize] {
+        for event in &self.state.lock().unwrap().history[..revision as usize] {
             let (mut state, key) = (copy.state.lock().unwrap(), &event.object.key);
             match event.kind {
                 EventKind::Added | EventKind::Modified => {
@@ -81,7 +82,7 @@ impl FakeSource {
                 }
                 EventKind::Deleted => state.objects.remove(key),
             };
-            state.log.push(event.clone());
+            state.history.push(event.clone());
         }
         copy
     }
@@ -100,7 +101,7 @@ impl FakeSource {
             }
             _ => {}
         }
-        let revision = Revision(state.log.len() as u64 + 1);
+        let revision = Revision(state.history.len() as u64 + 1);
         let (draft, kind) = match (change, &previous) {
             (Change::Put(draft), None) => (draft, EventKind::Added),
             (Change::Put(draft), Some(_)) => (draft, EventKind::Modified),
@@ -122,7 +123,7 @@ impl FakeSource {
         } else {
             state.objects.insert(key, object.clone());
         }
-        state.log.push(Arc::new(Event {
+        state.history.push(Arc::new(Event {
             kind,
             object: object.clone(),
             previous,
@@ -136,7 +137,7 @@ impl FakeSource {
 
 impl ObjectSource for FakeSource {
     fn revision(&self) -> Revision {
-        Revision(self.state.lock().unwrap().log.len() as u64)
+        Revision(self.state.lock().unwrap().history.len() as u64)
     }
 
     fn get<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Arc<Object>>, Error>> {
@@ -165,7 +166,7 @@ impl ObjectSource for FakeSource {
             .collect();
         let page = Page {
             objects,
-            revision: Revision(state.log.len() as u64),
+            revision: Revision(state.history.len() as u64),
             more: false,
             remaining: None,
         };
@@ -177,7 +178,7 @@ impl ObjectSource for FakeSource {
             source: self.clone(),
             resource: request.resource.clone(),
             namespace: request.namespace.map(str::to_owned),
-            next: usize::try_from(request.after.0).unwrap(),
+            position: usize::try_from(request.after.0).unwrap(),
         });
         Box::pin(async move { Ok(watch) })
     }
@@ -192,7 +193,7 @@ struct FakeWatch {
     source: FakeSource,
     resource: Resource,
     namespace: Option<String>,
-    next: usize,
+    position: usize,
 }
 
 impl Watch for FakeWatch {
@@ -203,13 +204,13 @@ impl Watch for FakeWatch {
                 let notified = source.notify.notified();
                 let events = {
                     let state = source.state.lock().unwrap();
-                    if self.next < state.oldest {
+                    if self.position < state.compacted_revision {
                         return Err(Error::Expired {
-                            requested: Revision(self.next as u64),
-                            oldest: Revision(state.oldest as u64),
+                            requested: Revision(self.position as u64),
+                            oldest: Revision(state.compacted_revision as u64),
                         });
                     }
-                    let events: Vec<_> = state.log[self.next..]
+                    let events: Vec<_> = state.history[self.position..]
                         .iter()
                         .filter(|event| event.object.key.resource == self.resource)
                         .filter(|event| {
@@ -219,7 +220,7 @@ impl Watch for FakeWatch {
                         })
                         .cloned()
                         .collect();
-                    self.next = state.log.len();
+                    self.position = state.history.len();
                     events
                 };
                 if !events.is_empty() {
@@ -231,6 +232,6 @@ impl Watch for FakeWatch {
     }
 
     fn seen(&self) -> Revision {
-        Revision(self.next as u64)
+        Revision(self.position as u64)
     }
 }

@@ -8,7 +8,7 @@ use storage_api::{Error, EventKind, Key, Object, ObjectSource, Resource, Revisio
 
 use crate::stored;
 
-/// A change delivered by a [`Follower`].
+/// A change delivered by a [`PolledWatch`].
 pub(crate) enum Update<'a> {
     /// The complete set of objects, delivered at once so that no reader sees a partial list.
     Replace(&'a [Arc<Object>]),
@@ -18,20 +18,20 @@ pub(crate) enum Update<'a> {
 }
 
 /// A watch on one resource that is polled on demand.
-pub(crate) struct Follower {
+pub(crate) struct PolledWatch {
     resource: Resource,
     watch: Option<Box<dyn Watch>>,
 }
 
-impl std::fmt::Debug for Follower {
+impl std::fmt::Debug for PolledWatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Follow")
+        f.debug_struct("PolledWatch")
             .field("resource", &self.resource)
             .finish_non_exhaustive()
     }
 }
 
-impl Follower {
+impl PolledWatch {
     pub(crate) fn new(resource: Resource) -> Self {
         Self {
             resource,
@@ -94,7 +94,7 @@ async fn list(
     source: &dyn ObjectSource,
     on_update: &mut (dyn FnMut(Update<'_>) + Send),
 ) -> Result<Revision, Error> {
-    let page = stored::all(source, resource).await?;
+    let page = stored::list_all(source, resource).await?;
     on_update(Update::Replace(&page.objects));
     Ok(page.revision)
 }

@@ -11,10 +11,10 @@ use smol_str::SmolStr;
 
 use super::rules::Rule;
 use super::{Attributes, Decision, RoleRef};
-use crate::impersonate::service_account;
+use crate::impersonate::parse_service_account;
 
 /// Namespace (empty for cluster-wide) and name.
-type Name = (SmolStr, SmolStr);
+type NamespacedName = (SmolStr, SmolStr);
 
 /// A binding's subject. A ServiceAccount is represented by its full username.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Group(name) => write!(f, "Group {name:?}"),
-            Self::User(name) => match service_account(name) {
+            Self::User(name) => match parse_service_account(name) {
                 Some((namespace, name)) => write!(f, "ServiceAccount \"{name}/{namespace}\""),
                 None => write!(f, "User {name:?}"),
             },
@@ -48,14 +48,14 @@ struct Binding {
 
 /// All roles and bindings.
 #[derive(Debug, Default)]
-pub(super) struct Index {
-    roles: BTreeMap<Name, Arc<Vec<Rule>>>,
-    bindings: BTreeMap<Name, Arc<Binding>>,
+pub(super) struct RbacIndex {
+    roles: BTreeMap<NamespacedName, Arc<Vec<Rule>>>,
+    bindings: BTreeMap<NamespacedName, Arc<Binding>>,
     /// Binding names, keyed by the binding's namespace and one of its subjects.
     by_subject: BTreeMap<(SmolStr, Subject), Vec<SmolStr>>,
 }
 
-impl Index {
+impl RbacIndex {
     pub(super) fn put_role(&mut self, namespace: &str, name: &str, role: &Value) {
         let name = (SmolStr::new(namespace), SmolStr::new(name));
         self.roles.insert(name, Arc::new(Rule::from_role(role)));
@@ -69,7 +69,7 @@ impl Index {
         self.remove_binding(namespace, name);
         let namespace = SmolStr::new(namespace);
         let name = SmolStr::new(name);
-        let binding = read_binding(&namespace, &name, object);
+        let binding = parse_binding(&namespace, &name, object);
         for subject in &binding.subjects {
             let names = self
                 .by_subject
@@ -116,11 +116,11 @@ impl Index {
         if user.is_in_group(MASTERS) {
             return Decision::allowed("");
         }
-        let mut problems = Vec::new();
+        let mut missing_roles = Vec::new();
         let mut allow_reason = None;
-        self.visit(user, attributes.namespace(), &mut |binding, subject, rules| {
+        self.visit_bindings(user, attributes.namespace(), &mut |binding, subject, rules| {
             let Some(rules) = rules else {
-                problems.push(not_found_message(&binding.role));
+                missing_roles.push(not_found_message(&binding.role));
                 return true;
             };
             if rules.iter().any(|rule| rule.allows(attributes)) {
@@ -131,7 +131,7 @@ impl Index {
         match allow_reason {
             Some(reason) => Decision::allowed(reason),
             None => Decision {
-                reason: match problems.as_slice() {
+                reason: match missing_roles.as_slice() {
                     [] => String::new(),
                     [problem] => format!("RBAC: {problem}"),
                     many => format!("RBAC: [{}]", many.join(", ")),
@@ -146,7 +146,7 @@ impl Index {
         if user.is_in_group(MASTERS) {
             all = Rule::everything();
         }
-        self.visit(user, namespace, &mut |_, _, rules| {
+        self.visit_bindings(user, namespace, &mut |_, _, rules| {
             for rule in rules.into_iter().flatten() {
                 if !all.contains(rule) {
                     all.push(rule.clone());
@@ -165,7 +165,7 @@ impl Index {
     }
 
     /// Visits a user's bindings, cluster-wide ones first, until `visitor` stops the search.
-    fn visit(&self, user: &UserInfo, namespace: &str, visitor: Visitor<'_>) {
+    fn visit_bindings(&self, user: &UserInfo, namespace: &str, visitor: Visitor<'_>) {
         let scopes: &[&str] = if namespace.is_empty() {
             &[""]
         } else {
@@ -214,15 +214,15 @@ impl Scope {
 }
 
 fn not_found_message(role: &RoleRef) -> String {
-    let plural = if role.kind == "ClusterRole" {
+    let singular = if role.kind == "ClusterRole" {
         "clusterrole"
     } else {
         "role"
     };
-    format!("{plural}.rbac.authorization.k8s.io {:?} not found", role.name)
+    format!("{singular}.rbac.authorization.k8s.io {:?} not found", role.name)
 }
 
-fn read_binding(namespace: &str, name: &str, object: &Value) -> Binding {
+fn parse_binding(namespace: &str, name: &str, object: &Value) -> Binding {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let role = RoleRef {
         kind: text(&object["roleRef"]["kind"]),
@@ -251,8 +251,8 @@ fn read_binding(namespace: &str, name: &str, object: &Value) -> Binding {
     let description = if namespace.is_empty() {
         format!("ClusterRoleBinding {name:?} of {} {:?}", role.kind, role.name)
     } else {
-        let full = format!("{name}/{namespace}");
-        format!("RoleBinding {full:?} of {} {:?}", role.kind, role.name)
+        let qualified_name = format!("{name}/{namespace}");
+        format!("RoleBinding {qualified_name:?} of {} {:?}", role.kind, role.name)
     };
     Binding {
         subjects,

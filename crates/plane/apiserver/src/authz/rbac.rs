@@ -12,8 +12,8 @@ use serde_json::Value;
 use storage_api::{Object, ObjectSource, Resource, Revision};
 use tokio::sync::Mutex;
 
-use super::follower::{Follower, Update};
-use super::index::{Index, Scope};
+use super::follower::{PolledWatch, Update};
+use super::index::{RbacIndex, Scope};
 use super::rules::Rule;
 use super::{Attributes, Authorizer, Decision, RoleRef};
 
@@ -30,8 +30,8 @@ enum RbacKind {
 #[derive(Debug)]
 pub struct Rbac {
     source: Arc<dyn ObjectSource>,
-    index: RwLock<Index>,
-    followers: Mutex<Vec<(RbacKind, Follower)>>,
+    index: RwLock<RbacIndex>,
+    watches: Mutex<Vec<(RbacKind, PolledWatch)>>,
     /// The revision that the index is known to include, plus one; 0 before the first list.
     synced_revision: AtomicU64,
 }
@@ -40,35 +40,35 @@ impl Rbac {
     /// Creates an authorizer that uses the roles and bindings of a source, which are read when the first decision needs
     /// them.
     pub fn new(source: Arc<dyn ObjectSource>) -> Self {
-        let followers = [
+        let watches = [
             (RbacKind::Roles(Scope::Cluster), "clusterroles"),
             (RbacKind::Roles(Scope::Namespaced), "roles"),
             (RbacKind::Bindings(Scope::Cluster), "clusterrolebindings"),
             (RbacKind::Bindings(Scope::Namespaced), "rolebindings"),
         ]
-        .map(|(kind, plural)| (kind, Follower::new(Resource::new(GROUP, plural))));
+        .map(|(kind, plural)| (kind, PolledWatch::new(Resource::new(GROUP, plural))));
         Self {
             source,
             index: RwLock::default(),
-            followers: Mutex::new(followers.into()),
+            watches: Mutex::new(watches.into()),
             synced_revision: AtomicU64::new(0),
         }
     }
 
     async fn catch_up(&self) -> Result<(), ApiError> {
-        let Revision(target) = self.source.revision();
-        if self.synced_revision.load(Ordering::Acquire) > target {
+        let Revision(target_revision) = self.source.revision();
+        if self.synced_revision.load(Ordering::Acquire) > target_revision {
             return Ok(());
         }
-        let mut followers = self.followers.lock().await;
+        let mut watches = self.watches.lock().await;
         // Another caller may have caught up to our target revision while we waited for the lock.
-        if self.synced_revision.load(Ordering::Acquire) > target {
+        if self.synced_revision.load(Ordering::Acquire) > target_revision {
             return Ok(());
         }
-        let Revision(target) = self.source.revision();
-        for (kind, follower) in followers.iter_mut() {
+        let Revision(target_revision) = self.source.revision();
+        for (kind, watch) in watches.iter_mut() {
             let kind = *kind;
-            follower
+            watch
                 .catch_up(self.source.as_ref(), &mut |update| {
                     self.apply_update(kind, &update)
                 })
@@ -78,7 +78,7 @@ impl Rbac {
                 })?;
         }
         self.synced_revision
-            .store(target.saturating_add(1), Ordering::Release);
+            .store(target_revision.saturating_add(1), Ordering::Release);
         Ok(())
     }
 
@@ -108,7 +108,7 @@ impl Rbac {
         }
     }
 
-    fn read<T>(&self, f: impl FnOnce(&Index) -> T) -> T {
+    fn with_index<T>(&self, f: impl FnOnce(&RbacIndex) -> T) -> T {
         f(&self.index.read_locked())
     }
 }
@@ -129,7 +129,7 @@ impl Authorizer for Rbac {
                 return Ok(Decision::allowed(""));
             }
             self.catch_up().await?;
-            Ok(self.read(|index| index.authorize(user, attributes)))
+            Ok(self.with_index(|index| index.authorize(user, attributes)))
         })
     }
 
@@ -140,7 +140,7 @@ impl Authorizer for Rbac {
     ) -> BoxFuture<'a, Result<Vec<Rule>, ApiError>> {
         Box::pin(async move {
             self.catch_up().await?;
-            Ok(self.read(|index| index.rules(user, namespace)))
+            Ok(self.with_index(|index| index.rules(user, namespace)))
         })
     }
 
@@ -152,7 +152,7 @@ impl Authorizer for Rbac {
         Box::pin(async move {
             self.catch_up().await?;
             Ok(self
-                .read(|index| index.role(role, namespace))
+                .with_index(|index| index.role(role, namespace))
                 .map(|rules| rules.to_vec()))
         })
     }

@@ -111,7 +111,7 @@ impl Rule {
     /// The approximate size of the expanded rule in bytes: the product of its lists, which a small role can make
     /// enormous.
     pub(super) fn expanded_size(&self) -> usize {
-        const ATOM_BYTES: usize = 256;
+        const BYTES_PER_PERMISSION: usize = 256;
         let Self {
             verbs,
             api_groups,
@@ -121,17 +121,17 @@ impl Rule {
         } = self;
         let lists = [verbs, api_groups, resources, resource_names, non_resource_urls];
         let longest = lists.into_iter().flatten().map(String::len).max().unwrap_or(0);
-        lists.iter().fold(ATOM_BYTES + longest, |weight, list| {
-            weight.saturating_mul(list.len().max(1))
+        lists.iter().fold(BYTES_PER_PERMISSION + longest, |size, list| {
+            size.saturating_mul(list.len().max(1))
         })
     }
 
-    /// Expands the rule into atoms: one verb on one resource (of one name) or path each.
+    /// Expands the rule into single permissions: one verb on one resource (of one name) or path each.
     fn expand(&self) -> Vec<Self> {
-        let mut atoms = Vec::new();
+        let mut permissions = Vec::new();
         for verb in &self.verbs {
             for path in &self.non_resource_urls {
-                atoms.push(Self {
+                permissions.push(Self {
                     verbs: vec![verb.clone()],
                     non_resource_urls: vec![path.clone()],
                     ..Self::default()
@@ -139,43 +139,44 @@ impl Rule {
             }
             for group in &self.api_groups {
                 for resource in &self.resources {
-                    let atom = Self {
+                    let permission = Self {
                         verbs: vec![verb.clone()],
                         api_groups: vec![group.clone()],
                         resources: vec![resource.clone()],
                         ..Self::default()
                     };
                     if self.resource_names.is_empty() {
-                        atoms.push(atom);
+                        permissions.push(permission);
                         continue;
                     }
                     for name in &self.resource_names {
-                        atoms.push(Self {
+                        permissions.push(Self {
                             resource_names: vec![name.clone()],
-                            ..atom.clone()
+                            ..permission.clone()
                         });
                     }
                 }
             }
         }
-        atoms
+        permissions
     }
 
-    /// Whether the rule covers an atom: `*` is only covered by `*`.
-    fn covers_atom(&self, atom: &Self) -> bool {
-        let [verb] = atom.verbs.as_slice() else {
+    /// Whether the rule covers a single permission: `*` is only covered by `*`.
+    fn covers_permission(&self, permission: &Self) -> bool {
+        let [verb] = permission.verbs.as_slice() else {
             return false;
         };
         if !contains_or_wildcard(&self.verbs, verb) {
             return false;
         }
-        if let [path] = atom.non_resource_urls.as_slice() {
+        if let [path] = permission.non_resource_urls.as_slice() {
             return self
                 .non_resource_urls
                 .iter()
                 .any(|pattern| path_matches(pattern, path));
         }
-        let ([group], [resource]) = (atom.api_groups.as_slice(), atom.resources.as_slice()) else {
+        let ([group], [resource]) = (permission.api_groups.as_slice(), permission.resources.as_slice())
+        else {
             return false;
         };
         let (plural, subresource) = resource.split_once('/').unwrap_or((resource, ""));
@@ -185,14 +186,14 @@ impl Rule {
                 .iter()
                 .any(|pattern| pattern == resource || resource_matches(pattern, plural, subresource))
             && (self.resource_names.is_empty()
-                || atom
+                || permission
                     .resource_names
                     .first()
                     .is_some_and(|name| self.resource_names.contains(name)))
     }
 
     /// Formats the rule as in Kubernetes' privilege escalation error.
-    pub(super) fn to_compact(&self) -> String {
+    pub(super) fn to_compact_string(&self) -> String {
         let mut parts = Vec::new();
         for (name, values) in [
             ("APIGroups", &self.api_groups),
@@ -210,18 +211,18 @@ impl Rule {
     }
 }
 
-/// Returns the atoms of `requested` that `granted` does not cover, merging those that differ only in verb.
+/// Returns the single permissions of `requested` that `granted` does not cover, merging those that differ only in verb.
 pub(crate) fn uncovered_rules(granted: &[Rule], requested: &[Rule]) -> Vec<Rule> {
     let mut missing: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
-    for mut atom in requested.iter().flat_map(Rule::expand) {
-        if !granted.iter().any(|rule| rule.covers_atom(&atom)) {
-            let verbs = std::mem::take(&mut atom.verbs);
-            missing.entry(atom).or_default().extend(verbs);
+    for mut permission in requested.iter().flat_map(Rule::expand) {
+        if !granted.iter().any(|rule| rule.covers_permission(&permission)) {
+            let verbs = std::mem::take(&mut permission.verbs);
+            missing.entry(permission).or_default().extend(verbs);
         }
     }
     missing
         .into_iter()
-        .map(|(atom, verbs)| Rule { verbs, ..atom })
+        .map(|(permission, verbs)| Rule { verbs, ..permission })
         .collect()
 }
 
@@ -237,7 +238,9 @@ fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
         return pattern == resource;
     }
     match pattern.split_once('/') {
-        Some((left, right)) => right == subresource && (left == "*" || left == resource),
+        Some((resource_pattern, subresource_pattern)) => {
+            subresource_pattern == subresource && (resource_pattern == "*" || resource_pattern == resource)
+        }
         None => false,
     }
 }

@@ -13,10 +13,16 @@ fn role(kind: &str, namespace: &str, name: &str, rules: Value) -> (String, Value
     )
 }
 
-fn binding(kind: &str, namespace: &str, name: &str, role: (&str, &str), subjects: Value) -> (String, Value) {
+fn binding(
+    kind: &str,
+    namespace: &str,
+    name: &str,
+    (role_kind, role_name): (&str, &str),
+    subjects: Value,
+) -> (String, Value) {
     let object = json!({
         "kind": kind, "metadata": {"namespace": namespace, "name": name},
-        "roleRef": {"kind": role.0, "name": role.1}, "subjects": subjects,
+        "roleRef": {"kind": role_kind, "name": role_name}, "subjects": subjects,
     });
     (
         format!("rbac.authorization.k8s.io/{}s", kind.to_lowercase()),

@@ -80,10 +80,10 @@ pub fn objects(config: &Bootstrap) -> Vec<Vec<DefaultObject>> {
         collection: "/api/v1/namespaces".to_owned(),
         object: json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
     });
-    let mut rest: Vec<_> = roles::all(config.components).collect();
-    rest.extend(priority_classes());
-    rest.push(extension_authentication(config));
-    vec![namespaces.into(), rest]
+    let mut second_stage: Vec<_> = roles::all(config.components).collect();
+    second_stage.extend(priority_classes());
+    second_stage.push(extension_authentication(config));
+    vec![namespaces.into(), second_stage]
 }
 
 fn priority_classes() -> Vec<DefaultObject> {
@@ -171,7 +171,7 @@ fn plan_repair(desired: &Value, existing: &Value) -> Repair {
 pub async fn ensure(api: &Loopback, config: &Bootstrap) -> Result<(), ApiError> {
     for stage in objects(config) {
         let mut results = futures::stream::iter(stage)
-            .map(|desired| ensure_one(api, desired))
+            .map(|desired| ensure_object(api, desired))
             .buffer_unordered(32);
         while let Some(result) = results.next().await {
             result?;
@@ -180,7 +180,7 @@ pub async fn ensure(api: &Loopback, config: &Bootstrap) -> Result<(), ApiError> 
     Ok(())
 }
 
-pub(crate) async fn ensure_one(api: &Loopback, desired: DefaultObject) -> Result<(), ApiError> {
+pub(crate) async fn ensure_object(api: &Loopback, desired: DefaultObject) -> Result<(), ApiError> {
     let path = format!("{}/{}", desired.collection, desired.name());
     match api.get(&path).await {
         Ok(existing) => match plan_repair(&desired.object, &existing) {

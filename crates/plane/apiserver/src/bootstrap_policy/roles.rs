@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use super::{Components, DefaultObject, Repair};
 use crate::authz::{Rule, uncovered_rules};
 
-const TABLE: &str = include_str!("roles.txt");
+const ROLES_TXT: &str = include_str!("roles.txt");
 const GROUP: &str = "rbac.authorization.k8s.io";
 /// Setting this annotation to `false` disables auto-reconciliation of a default object.
-const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+const AUTOUPDATE_ANNOTATION: &str = "rbac.authorization.kubernetes.io/autoupdate";
 /// Name substrings of the roles and bindings that only kube-controller-manager and kube-scheduler need.
 const COMPONENT_NAME_PARTS: [&str; 3] = ["system:controller:", "kube-controller-manager", "-scheduler"];
 
@@ -21,7 +21,7 @@ pub(super) fn all(components: Components) -> impl Iterator<Item = DefaultObject>
         let title = paragraph.lines().next().unwrap_or_default();
         components == Components::Expected || !COMPONENT_NAME_PARTS.iter().any(|part| title.contains(part))
     };
-    let paragraphs = TABLE.split("\n\n").skip(1).filter(is_needed);
+    let paragraphs = ROLES_TXT.split("\n\n").skip(1).filter(is_needed);
     paragraphs.map(|paragraph| {
         parse_paragraph(paragraph).expect("roles.txt is generated, and a test parses all of it")
     })
@@ -30,18 +30,18 @@ pub(super) fn all(components: Components) -> impl Iterator<Item = DefaultObject>
 fn parse_paragraph(paragraph: &str) -> Option<DefaultObject> {
     let mut lines = paragraph.lines().map(str::split_whitespace);
     let mut title = lines.next()?;
-    let (kind, address) = (title.next()?, title.next()?);
+    let (kind, qualified_name) = (title.next()?, title.next()?);
     let labels = parse_pairs(
         title.chain(["kubernetes.io/bootstrapping=rbac-defaults"]),
         Value::from,
     );
-    let (scope, name) = match address.split_once('/') {
+    let (namespace_path, name) = match qualified_name.split_once('/') {
         Some((namespace, name)) => (format!("/namespaces/{namespace}"), name),
-        None => (String::new(), address),
+        None => (String::new(), qualified_name),
     };
     let mut object = json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": kind,
-        "metadata": {"name": name, "labels": labels, "annotations": {AUTOUPDATE: "true"}},
+        "metadata": {"name": name, "labels": labels, "annotations": {AUTOUPDATE_ANNOTATION: "true"}},
     });
     for mut words in lines {
         match words.next()? {
@@ -61,7 +61,7 @@ fn parse_paragraph(paragraph: &str) -> Option<DefaultObject> {
             _ => return None,
         }
     }
-    let collection = format!("/apis/{GROUP}/v1{scope}/{}s", kind.to_lowercase());
+    let collection = format!("/apis/{GROUP}/v1{namespace_path}/{}s", kind.to_lowercase());
     Some(DefaultObject { collection, object })
 }
 
@@ -80,7 +80,7 @@ fn push(list: &mut Value, item: Value) {
 
 /// Plans the update that restores the defaults of a stored role or binding. User additions are kept.
 pub(super) fn plan_repair(desired: &Value, existing: &Value) -> Repair {
-    if existing["metadata"]["annotations"][AUTOUPDATE] == "false" {
+    if existing["metadata"]["annotations"][AUTOUPDATE_ANNOTATION] == "false" {
         return Repair::Nothing;
     }
     if existing["roleRef"] != desired["roleRef"] {

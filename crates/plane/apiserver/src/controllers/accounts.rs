@@ -113,7 +113,7 @@ impl Controller for AccountController {
             Some(stored) => {
                 let value: Value = serde_json::from_slice(&stored.json).unwrap_or(Value::Null);
                 if value["data"]["ca.crt"] != pem.as_str() {
-                    if let Some(requeue) = self.ca_conflict.hold_off(&value) {
+                    if let Some(requeue) = self.ca_conflict.defer_repair(&value) {
                         return Ok(requeue);
                     }
                     let object_path =

@@ -13,8 +13,8 @@ use storage_api::{Key, Resource};
 use super::loopback::Loopback;
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
-use crate::aggregation::{API_SERVICES, Backend, COLLECTION, Registration, local};
-use crate::outbound::{self, Address, SERVICE_NAME};
+use crate::aggregation::{API_SERVICES, API_SERVICES_PATH, Backend, Registration, local};
+use crate::outbound::{self, Address, SERVICE_NAME_LABEL};
 use crate::server::ApiServer;
 use crate::{error, stored};
 
@@ -37,7 +37,7 @@ impl ApiServiceController {
             server: Arc::downgrade(server),
             certificate,
         };
-        let page = stored::all(server.source().as_ref(), &Resource::from(API_SERVICES)).await;
+        let page = stored::list_all(server.source().as_ref(), &Resource::from(API_SERVICES)).await;
         for object in page.map_err(error::from_source)?.objects {
             this.register(server, &object.key.name, &stored::parse(&object)["spec"]);
         }
@@ -54,8 +54,8 @@ impl ApiServiceController {
             .map(|previous| previous.conditions.clone())
             .into();
         let Registration { group, version, .. } = &registration;
-        let is_local =
-            local::built_in_priority(group, version).is_some() || server.group(group, version).is_some();
+        let is_local = local::built_in_priority(group, version).is_some()
+            || server.virtual_group(group, version).is_some();
         if !is_local && !spec["service"].is_null() {
             let previous = previous.filter(|previous| {
                 CONNECTION_FIELDS
@@ -94,7 +94,7 @@ impl ApiServiceController {
             object["status"] = json!({ "conditions": after });
             Loopback::new(&server)
                 .replace(
-                    &format!("{COLLECTION}/{name}/status?fieldManager=kube-apiserver"),
+                    &format!("{API_SERVICES_PATH}/{name}/status?fieldManager=kube-apiserver"),
                     &object,
                 )
                 .await?;
@@ -122,15 +122,15 @@ async fn check_availability(server: &ApiServer, registration: &mut Registration)
     };
     backend.available = probe_result.is_ok();
     match probe_result {
-        Ok(catalog) => {
-            backend.catalog = Some(catalog);
+        Ok(discovered_api) => {
+            backend.discovered_api = Some(discovered_api);
             (
                 condition("True", "Passed", "all checks passed"),
                 Requeue::After(PROBE_PERIOD),
             )
         }
         Err(why) => {
-            let requeue = if backend.remote.is_ok() {
+            let requeue = if backend.client.is_ok() {
                 Requeue::Backoff
             } else {
                 Requeue::No
@@ -157,16 +157,23 @@ impl Controller for ApiServiceController {
         };
         match event {
             WatchEvent::Reset(_) => {}
-            WatchEvent::Synced => dirty.extend(server.aggregator.all().iter().map(name)),
+            WatchEvent::Synced => dirty.extend(server.aggregator.registrations().iter().map(name)),
             WatchEvent::Put(object) | WatchEvent::Deleted(object)
                 if object.key.resource.as_str() != API_SERVICES =>
             {
-                let service = object.head.label(SERVICE_NAME).unwrap_or(&object.key.name);
+                let service = object.head.label(SERVICE_NAME_LABEL).unwrap_or(&object.key.name);
                 let uses_service = |registration: &&Arc<Registration>| {
                     let reference = &registration.spec["service"];
                     reference["name"] == service && reference["namespace"] == object.key.namespace.as_str()
                 };
-                dirty.extend(server.aggregator.all().iter().filter(uses_service).map(name));
+                dirty.extend(
+                    server
+                        .aggregator
+                        .registrations()
+                        .iter()
+                        .filter(uses_service)
+                        .map(name),
+                );
             }
             WatchEvent::Deleted(object) => dirty.push(object.key.name.clone()),
             WatchEvent::Put(object) => {

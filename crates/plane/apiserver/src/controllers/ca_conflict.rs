@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::workqueue::Requeue;
 
 /// How long a write by kube-controller-manager is left in place.
-const HOLD_OFF: Duration = Duration::from_mins(1);
+const REPAIR_DELAY: Duration = Duration::from_mins(1);
 
 pub(super) struct CaConflict {
     env: clock::Env,
@@ -27,14 +27,14 @@ impl CaConflict {
     }
 
     /// Returns when to requeue an object with different CAs, or `None` to repair it now.
-    pub(super) fn hold_off(&self, object: &Value) -> Option<Requeue> {
+    pub(super) fn defer_repair(&self, object: &Value) -> Option<Requeue> {
         let entries = object["metadata"]["managedFields"].as_array()?;
         let entry = entries.iter().find(|entry| {
             entry["manager"] == "kube-controller-manager"
                 && entry["fieldsV1"]["f:data"]["f:ca.crt"].is_object()
         })?;
         let written: Timestamp = entry["time"].as_str()?.parse().ok()?;
-        let remaining = HOLD_OFF.checked_sub(self.env.now().duration_since(written).unsigned_abs());
+        let remaining = REPAIR_DELAY.checked_sub(self.env.now().duration_since(written).unsigned_abs());
         let remaining = remaining.filter(|remaining| !remaining.is_zero())?;
         self.conflict_log.warn(
             "kube-controller-manager publishes an outdated CA bundle: restart it without --root-ca-file",
@@ -54,7 +54,7 @@ mod tests {
     fn defers_only_to_recent_controller_manager_writes() {
         const NOW: i64 = 1_800_000_000;
         let conflict = CaConflict::new(&clock::Env::with_manual_clock(NOW).0);
-        for (manager, field, age, hold_off_seconds) in [
+        for (manager, field, age, delay_seconds) in [
             ("kube-controller-manager", "f:ca.crt", 0, Some(60)),
             ("kube-controller-manager", "f:ca.crt", 45, Some(15)),
             ("kube-controller-manager", "f:ca.crt", 60, None),
@@ -64,8 +64,8 @@ mod tests {
         ] {
             let time = Timestamp::from_second(NOW - age).unwrap().to_string();
             let entry = json!({"manager": manager, "time": time, "fieldsV1": {"f:data": {field: {}}}});
-            let next = conflict.hold_off(&json!({"metadata": {"managedFields": [entry]}}));
-            let expected = hold_off_seconds.map(|seconds| Requeue::After(Duration::from_secs(seconds)));
+            let next = conflict.defer_repair(&json!({"metadata": {"managedFields": [entry]}}));
+            let expected = delay_seconds.map(|seconds| Requeue::After(Duration::from_secs(seconds)));
             assert_eq!(next, expected, "{manager} wrote {field} {age} s ago");
         }
     }

@@ -12,17 +12,21 @@ use crate::crds::reconcile;
 use crate::error;
 use crate::server::ApiServer;
 
-pub(super) struct CrdController(Weak<ApiServer>);
+pub(super) struct CrdController {
+    server: Weak<ApiServer>,
+}
 
 impl CrdController {
     pub(super) fn new(server: &Arc<ApiServer>) -> Self {
-        Self(Arc::downgrade(server))
+        Self {
+            server: Arc::downgrade(server),
+        }
     }
 }
 
 impl Controller for CrdController {
     type Key = SmolStr;
-    const NAME: &'static str = "definitions";
+    const NAME: &'static str = "crds";
 
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
         if let WatchEvent::Put(object) | WatchEvent::Deleted(object) = event {
@@ -31,7 +35,7 @@ impl Controller for CrdController {
     }
 
     async fn reconcile(&self, name: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
-        let Some(server) = self.0.upgrade() else {
+        let Some(server) = self.server.upgrade() else {
             return Ok(Requeue::No);
         };
         let is_pending = reconcile(&server, name).await.map_err(error::from_source)?;

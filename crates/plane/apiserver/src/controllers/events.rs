@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::stored;
 
-const TTL: SignedDuration = SignedDuration::from_hours(1);
+const EVENT_TTL: SignedDuration = SignedDuration::from_hours(1);
 const SWEEP_PERIOD: Duration = Duration::from_secs(120);
 
 /// Removes expired Events every two minutes.
@@ -33,7 +33,7 @@ pub(super) async fn sweep(source: Arc<dyn ObjectSource>, env: Env, shutdown: Can
 
 async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Error> {
     let resource = Resource::new("", "events");
-    for object in stored::all(source, &resource).await?.objects {
+    for object in stored::list_all(source, &resource).await?.objects {
         let event: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
         if !is_expired(&event, now) {
             continue;
@@ -54,18 +54,18 @@ async fn sweep_once(source: &dyn ObjectSource, now: Timestamp) -> Result<(), Err
 /// Whether an Event's last occurrence and last write are both older than the TTL. Future timestamps are
 /// ignored.
 fn is_expired(event: &Value, now: Timestamp) -> bool {
-    let writes = items(&event["metadata"]["managedFields"]);
+    let managed_fields = items(&event["metadata"]["managedFields"]);
     [
         &event["series"]["lastObservedTime"],
         &event["lastTimestamp"],
         &event["metadata"]["creationTimestamp"],
     ]
     .into_iter()
-    .chain(writes.map(|entry| &entry["time"]))
+    .chain(managed_fields.map(|entry| &entry["time"]))
     .filter_map(|time| time.as_str()?.parse::<Timestamp>().ok())
     .filter(|time| *time <= now)
     .max()
-    .is_some_and(|last| now.duration_since(last) > TTL)
+    .is_some_and(|last| now.duration_since(last) > EVENT_TTL)
 }
 
 #[cfg(test)]
@@ -100,7 +100,7 @@ mod tests {
             .await
             .unwrap();
         let resource = Resource::new("", "events");
-        let remaining: Vec<String> = stored::all(&source, &resource)
+        let remaining: Vec<String> = stored::list_all(&source, &resource)
             .await
             .unwrap()
             .objects

@@ -25,7 +25,7 @@ const MANAGER: &str = "api-priority-and-fairness-config-consumer-v1";
 
 pub(super) struct FlowController {
     source: Arc<dyn ObjectSource>,
-    control: Arc<FlowControl>,
+    flow_control: Arc<FlowControl>,
     env: clock::Env,
     api: Loopback,
 }
@@ -34,7 +34,7 @@ impl FlowController {
     pub(super) fn new(server: &Arc<ApiServer>) -> Self {
         Self {
             source: server.source().clone(),
-            control: server.flow.clone(),
+            flow_control: server.flow.clone(),
             env: server.env().clone(),
             api: Loopback::new(server),
         }
@@ -53,14 +53,14 @@ impl FlowController {
         );
         // Apply the stored configuration even if writes fail.
         let (schemas, levels) = (self.list(SCHEMAS).await?, self.list(LEVELS).await?);
-        self.control.configure(&schemas, &levels);
+        self.flow_control.configure(&schemas, &levels);
         created?;
         try_join_all(schemas.iter().map(|schema| self.update_status(schema, &levels))).await?;
         Ok(Requeue::No)
     }
 
     async fn list(&self, plural: &str) -> Result<Vec<Value>, ApiError> {
-        let page = stored::all(self.source.as_ref(), &Resource::new(GROUP, plural)).await;
+        let page = stored::list_all(self.source.as_ref(), &Resource::new(GROUP, plural)).await;
         let objects = page.map_err(error::from_source)?.objects;
         Ok(objects.iter().map(Arc::as_ref).map(stored::parse).collect())
     }

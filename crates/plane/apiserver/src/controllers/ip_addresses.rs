@@ -13,7 +13,7 @@ use storage_api::{Key, Object, ObjectSource};
 use super::loopback::{Loopback, delete_options};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
-use crate::allocator::{IP_ADDRESSES, MIRROR_LABEL, SERVICES, is_mirror};
+use crate::allocator::{IP_ADDRESSES, MANAGED_BY_ALLOCATOR, MANAGED_BY_LABEL, SERVICES, mirrors_service};
 use crate::error;
 use crate::server::ApiServer;
 use crate::stored::parse;
@@ -33,7 +33,7 @@ fn cluster_ip(service: &Object) -> Option<IpAddr> {
 
 /// The Service that an IPAddress mirrors.
 fn parent_service(address: &Object) -> Option<Key> {
-    let address = is_mirror(address).then(|| parse(address))?;
+    let address = mirrors_service(address).then(|| parse(address))?;
     let parent = &address["spec"]["parentRef"];
     let (namespace, name) = (parent["namespace"].as_str()?, parent["name"].as_str()?);
     Some(Key::new(&SERVICES.into(), namespace, name))
@@ -57,8 +57,10 @@ impl IpAddressController {
             stored_service.is_some_and(|stored_service| cluster_ip(&stored_service) == Some(address));
         match ip_object {
             None if service_has_address => {
-                let labels =
-                    json!({"ipaddress.kubernetes.io/ip-family": "IPv4", MIRROR_LABEL.0: MIRROR_LABEL.1});
+                let labels = json!({
+                    "ipaddress.kubernetes.io/ip-family": "IPv4",
+                    MANAGED_BY_LABEL: MANAGED_BY_ALLOCATOR,
+                });
                 let parent = json!({"resource": SERVICES, "namespace": service.namespace.as_str(), "name": service.name.as_str()});
                 let object =
                     json!({"metadata": {"name": name, "labels": labels}, "spec": {"parentRef": parent}});

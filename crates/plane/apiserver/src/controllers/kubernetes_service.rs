@@ -9,25 +9,25 @@ use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 use storage_api::{Change, Expect, Key, Resource, Write};
 
-use super::loopback::{Loopback, path};
+use super::loopback::{Loopback, resource_path};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
-use crate::allocator::{DEFAULT_NETWORK, KUBERNETES, SERVICE_CIDRS, SERVICES};
+use crate::allocator::{DEFAULT_SERVICE_CIDR, KUBERNETES, SERVICE_CIDRS, SERVICES};
 use crate::server::ApiServer;
 use crate::stored::parse;
 use crate::{error, handlers, object};
 
 const ENDPOINTS: &str = "endpoints";
-const SLICES: &str = "discovery.k8s.io/endpointslices";
+const ENDPOINT_SLICES: &str = "discovery.k8s.io/endpointslices";
 /// The resources of the four objects.
-pub(super) const RESOURCES: [&str; 4] = [SERVICE_CIDRS, SERVICES, ENDPOINTS, SLICES];
+pub(super) const RESOURCES: [&str; 4] = [SERVICE_CIDRS, SERVICES, ENDPOINTS, ENDPOINT_SLICES];
 
-pub(super) struct KubernetesService {
+pub(super) struct KubernetesServiceController {
     server: Weak<ApiServer>,
     address: SocketAddr,
 }
 
-impl KubernetesService {
+impl KubernetesServiceController {
     /// Creates the controller for a listen address. A wildcard address is replaced by loopback.
     pub(super) fn new(server: &Arc<ApiServer>, mut address: SocketAddr) -> Self {
         if address.ip().is_unspecified() {
@@ -53,7 +53,7 @@ impl KubernetesService {
                     "message": "Kubernetes default Service CIDR is ready",
                 });
                 (
-                    json!({"spec": {"cidrs": [DEFAULT_NETWORK]}, "status": {"conditions": [ready]}}),
+                    json!({"spec": {"cidrs": [DEFAULT_SERVICE_CIDR]}, "status": {"conditions": [ready]}}),
                     json!({}),
                 )
             }
@@ -79,7 +79,7 @@ impl KubernetesService {
     }
 }
 
-impl Controller for KubernetesService {
+impl Controller for KubernetesServiceController {
     type Key = Resource;
     const NAME: &'static str = "kubernetes service";
 
@@ -98,23 +98,27 @@ impl Controller for KubernetesService {
             return Ok(Requeue::No);
         };
         let snapshot = server.registry.snapshot();
-        let Some(served) = snapshot.all().iter().find(|served| served.storage == *resource) else {
+        let Some(served) = snapshot
+            .resources()
+            .iter()
+            .find(|served| served.storage == *resource)
+        else {
             return Ok(Requeue::No);
         };
         let namespace = if served.namespaced { "default" } else { "" };
         let key = Key::new(resource, namespace, KUBERNETES);
         let existing = server.source().get(&key).await.map_err(error::from_source)?;
         let now = handlers::timestamp(server.env().now());
-        let (mut initial, enforced) = self.desired_state(resource.as_str(), &now);
+        let (mut initial, reconciled_fields) = self.desired_state(resource.as_str(), &now);
         let metadata = json!({"name": KUBERNETES, "namespace": namespace, "uid": server.env().uuid(), "creationTimestamp": now});
         merge_patch(&mut initial, &json!({"metadata": metadata}));
         let old = existing.as_deref().map(parse);
         let mut new = old.clone().unwrap_or(initial);
-        merge_patch(&mut new, &enforced);
+        merge_patch(&mut new, &reconciled_fields);
         if old.as_ref() == Some(&new) {
             return Ok(Requeue::No);
         }
-        if matches!(resource.as_str(), ENDPOINTS | SLICES) {
+        if matches!(resource.as_str(), ENDPOINTS | ENDPOINT_SLICES) {
             // Bypass validation, which rejects loopback addresses.
             let write = Write {
                 key,
@@ -128,11 +132,11 @@ impl Controller for KubernetesService {
                 .map_err(|error| error::for_object(served, KUBERNETES, error))?;
         } else if old.is_some() {
             Loopback::new(&server)
-                .replace(&path(served, namespace, KUBERNETES), &new)
+                .replace(&resource_path(served, namespace, KUBERNETES), &new)
                 .await?;
         } else {
             Loopback::new(&server)
-                .create(&path(served, namespace, ""), &new)
+                .create(&resource_path(served, namespace, ""), &new)
                 .await?;
         }
         Ok(Requeue::No)

@@ -14,7 +14,7 @@ use super::loopback::{Loopback, delete_options};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::aggregation::local::{AUTOMANAGED_LABEL, api_service, built_in_versions};
-use crate::aggregation::{API_SERVICES, COLLECTION};
+use crate::aggregation::{API_SERVICES, API_SERVICES_PATH};
 use crate::crds::CRDS;
 use crate::{error, stored};
 
@@ -74,7 +74,7 @@ impl AutoRegisterController {
             if object.head.label(AUTOMANAGED_LABEL) != Some("true") || object.head.deleting {
                 continue;
             }
-            let path = format!("{COLLECTION}/{}", object.key.name);
+            let path = format!("{API_SERVICES_PATH}/{}", object.key.name);
             let mut existing: Value = serde_json::from_slice(&object.json).unwrap_or_default();
             let spec = api_service(group, version)["spec"].take();
             if !served {
@@ -86,7 +86,9 @@ impl AutoRegisterController {
             }
         }
         for version in missing {
-            self.api.create(COLLECTION, &api_service(group, &version)).await?;
+            self.api
+                .create(API_SERVICES_PATH, &api_service(group, &version))
+                .await?;
         }
         Ok(Requeue::No)
     }

@@ -11,7 +11,7 @@ use machinery::{ApiError, Reason};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::registry::Served;
+use crate::registry::ServedResource;
 use crate::server::ApiServer;
 
 /// The response size limit, which exceeds any single object.
@@ -126,7 +126,7 @@ impl Loopback {
 }
 
 /// The path of a collection (an empty namespace for all), or of an object in it.
-pub(super) fn path(served: &Served, namespace: &str, name: &str) -> String {
+pub(super) fn resource_path(served: &ServedResource, namespace: &str, name: &str) -> String {
     let mut path = if served.group.is_empty() {
         format!("/api/{}", served.version)
     } else {
@@ -140,13 +140,13 @@ pub(super) fn path(served: &Served, namespace: &str, name: &str) -> String {
     path.push_str(&served.plural);
     if !name.is_empty() {
         path.push('/');
-        path.push_str(&escape(name));
+        path.push_str(&escape_name(name));
     }
     path
 }
 
 /// Percent-encodes a name for a path. Role names may contain spaces, `?` and `#`.
-pub(super) fn escape(name: &str) -> String {
+pub(super) fn escape_name(name: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')

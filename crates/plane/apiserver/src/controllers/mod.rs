@@ -53,27 +53,29 @@ pub const DISK_FULL_RETRY: Duration = Duration::from_secs(10);
 /// If a default object cannot be created. A full disk is retried in the background instead.
 pub async fn start_all(
     server: &Arc<ApiServer>,
-    setup: Bootstrap,
+    bootstrap: Bootstrap,
     shutdown: &CancellationToken,
 ) -> Result<TaskTracker, ApiError> {
-    let is_disk_full = match create_defaults(server, &setup).await {
+    let is_disk_full = match create_defaults(server, &bootstrap).await {
         Ok(()) => false,
         Err(error) if error.code == 507 => true,
         Err(error) => return Err(error),
     };
-    let tasks = start_config_controllers(server, &setup, shutdown).await?;
+    let tasks = start_config_controllers(server, &bootstrap, shutdown).await?;
     if is_disk_full {
-        let (server, setup) = (server.clone(), setup.clone());
+        let (server, bootstrap) = (server.clone(), bootstrap.clone());
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
-            while let Err(error) = crate::during_startup(create_defaults(&server, &setup)).await {
+            while let Err(error) = crate::during_startup(create_defaults(&server, &bootstrap)).await {
                 tracing::warn!(%error, "cannot create all default objects yet; retrying");
                 tokio::time::sleep(DISK_FULL_RETRY).await;
             }
         }));
     }
-    probes::add(server);
-    start_object_controllers(server, setup.clone(), &tasks, shutdown);
-    if let (Components::Expected, Some(authenticator)) = (setup.components, server.auth().authenticator()) {
+    probes::register_health_checks(server);
+    start_object_controllers(server, bootstrap.clone(), &tasks, shutdown);
+    // Token use is tracked only if kube-controller-manager, whose cleaner needs it, may connect.
+    if let (Components::Expected, Some(authenticator)) = (bootstrap.components, server.auth().authenticator())
+    {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         authenticator.report_token_uses(sender);
         let labelling = token_use::label_secrets(Loopback::new(server), server.env().clone(), receiver);
@@ -82,10 +84,10 @@ pub async fn start_all(
     Ok(tasks)
 }
 
-async fn create_defaults(server: &Arc<ApiServer>, setup: &Bootstrap) -> Result<(), ApiError> {
-    bootstrap_policy::ensure(&Loopback::new(server), setup).await?;
-    if setup.components == Components::Expected {
-        bootstrap_policy::ensure_one(
+async fn create_defaults(server: &Arc<ApiServer>, bootstrap: &Bootstrap) -> Result<(), ApiError> {
+    bootstrap_policy::ensure(&Loopback::new(server), bootstrap).await?;
+    if bootstrap.components == Components::Expected {
+        bootstrap_policy::ensure_object(
             &Loopback::new(server),
             token_use::tracking_config_map(server.env()),
         )
@@ -101,21 +103,21 @@ async fn create_defaults(server: &Arc<ApiServer>, setup: &Bootstrap) -> Result<(
 /// If the APIServices cannot be read.
 pub async fn start_config_controllers(
     server: &Arc<ApiServer>,
-    setup: &Bootstrap,
+    bootstrap: &Bootstrap,
     shutdown: &CancellationToken,
 ) -> Result<TaskTracker, ApiError> {
     let tasks = TaskTracker::new();
-    let launcher = Launcher {
+    let launcher = ControllerLauncher {
         server,
         tasks: &tasks,
         shutdown,
     };
-    let flows = flow::FlowController::new(server);
+    let flow_controller = flow::FlowController::new(server);
     // The stored configuration applies even if a write fails, so start anyway. The controller retries.
-    if let Err(error) = flows.sync().await {
+    if let Err(error) = flow_controller.sync().await {
         tracing::warn!(%error, "cannot reconcile the flow control configuration");
     }
-    if let Some(certificate) = setup.front_proxy.clone() {
+    if let Some(certificate) = bootstrap.front_proxy.clone() {
         let watched = [API_SERVICES, SERVICES, "discovery.k8s.io/endpointslices"].map(Resource::from);
         launcher.watch(
             api_services::ApiServiceController::load(server, certificate).await?,
@@ -127,18 +129,18 @@ pub async fn start_config_controllers(
             &[API_SERVICES, crate::crds::CRDS].map(Resource::from),
         );
     }
-    launcher.watch(flows, &flow::FlowController::resources());
+    launcher.watch(flow_controller, &flow::FlowController::resources());
     Ok(tasks)
 }
 
 fn start_object_controllers(
     server: &Arc<ApiServer>,
-    setup: Bootstrap,
+    bootstrap: Bootstrap,
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) {
     let api = Loopback::new(server);
-    let launcher = Launcher {
+    let launcher = ControllerLauncher {
         server,
         tasks,
         shutdown,
@@ -153,13 +155,13 @@ fn start_object_controllers(
     let roles = Resource::new("rbac.authorization.k8s.io", "clusterroles");
     launcher.watch(roles::RoleAggregator::new(server, api.clone()), &[roles]);
     launcher.watch(
-        accounts::AccountController::new(server, api.clone(), setup.ca_pem.clone()),
+        accounts::AccountController::new(server, api.clone(), bootstrap.ca_pem.clone()),
         &[core("namespaces"), core("serviceaccounts"), core("configmaps")],
     );
     if let Some(authenticator) = server.auth().authenticator() {
         let tokens = authenticator.tokens().clone();
         launcher.watch(
-            token_secrets::TokenController::new(server, api.clone(), tokens, setup.ca_pem),
+            token_secrets::TokenController::new(server, api.clone(), tokens, bootstrap.ca_pem),
             &[core("secrets"), core("serviceaccounts")],
         );
     }
@@ -168,9 +170,9 @@ fn start_object_controllers(
         &[core("secrets")],
     );
 
-    if let Some(address) = setup.address {
+    if let Some(address) = bootstrap.address {
         launcher.watch(
-            kubernetes_service::KubernetesService::new(server, address),
+            kubernetes_service::KubernetesServiceController::new(server, address),
             &kubernetes_service::RESOURCES.map(Resource::from),
         );
         launcher.watch(
@@ -193,24 +195,24 @@ fn start_object_controllers(
     tasks.close();
 }
 
-struct Launcher<'a> {
+struct ControllerLauncher<'a> {
     server: &'a Arc<ApiServer>,
     tasks: &'a TaskTracker,
     shutdown: &'a CancellationToken,
 }
 
-impl Launcher<'_> {
+impl ControllerLauncher<'_> {
     /// Runs a controller on the changes of some resources.
     fn watch<C: Controller>(&self, controller: C, resources: &[Resource]) {
         let observer = self.run(controller);
         for resource in resources {
             let source = self.server.source().clone();
-            let (never_retired, shutdown) = (CancellationToken::new(), self.shutdown.clone());
+            let (never_removed, shutdown) = (CancellationToken::new(), self.shutdown.clone());
             let task = reflect(
                 source,
                 resource.clone(),
                 observer.clone(),
-                never_retired,
+                never_removed,
                 shutdown,
             );
             self.tasks.spawn(task);

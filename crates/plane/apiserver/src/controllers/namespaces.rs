@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use storage_api::{Key, Object, ObjectSource, Resource};
 
-use super::garbage::{WeakRegistry, served_by_key};
-use super::loopback::{Loopback, escape, path};
+use super::garbage::{WeakRegistry, resource_for_key};
+use super::loopback::{Loopback, escape_name, resource_path};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::aggregation::probe;
@@ -23,21 +23,21 @@ use crate::{error, stored};
 const FINALIZER: &str = "kubernetes";
 
 /// Pods are deleted first, so that none runs without its network policies (KEP-5080).
-const PODS: &str = "pods";
+const PODS_RESOURCE: &str = "pods";
 
 /// The timeout for deleting one aggregated resource's objects in one namespace. It is then retried.
 const BACKEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Failures that prevent confirming that a namespace is empty.
 #[derive(Debug, Default)]
-struct Failures {
+struct DeletionFailures {
     /// The aggregated versions that are not available.
     discovery: Vec<String>,
     /// The resources that could not be deleted.
     deletion: Vec<String>,
 }
 
-impl Failures {
+impl DeletionFailures {
     /// Records a failure. Its message is only logged: it may differ each time, and every condition change triggers
     /// another reconcile.
     fn record(&mut self, namespace: &str, resource: &str, rejection: &ApiError) {
@@ -84,28 +84,28 @@ impl NamespaceController {
     async fn delete_content(
         &self,
         name: &str,
-        failures: &mut Failures,
+        failures: &mut DeletionFailures,
     ) -> Result<BTreeMap<String, RemainingObjects>, ApiError> {
         let snapshot = self.registry.snapshot();
         let mut resources: Vec<&Resource> = snapshot
-            .all()
+            .resources()
             .iter()
             .filter(|served| served.namespaced && served.allows("list") && served.allows("delete"))
             .map(|served| &served.storage)
             .collect();
-        resources.sort_by_key(|resource| (resource.as_str() != PODS, *resource));
+        resources.sort_by_key(|resource| (resource.as_str() != PODS_RESOURCE, *resource));
         resources.dedup();
         let mut remaining = BTreeMap::new();
         for resource in resources {
             let content = self.list_content(resource, name).await?;
             let Some(served) = content
                 .first()
-                .and_then(|first| served_by_key(&snapshot, &first.key))
+                .and_then(|first| resource_for_key(&snapshot, &first.key))
             else {
                 continue;
             };
             if content.iter().any(|object| !object.head.deleting) {
-                let collection = path(served, name, "");
+                let collection = resource_path(served, name, "");
                 if let Err(error) = self.api.delete(&collection, &background_options()).await {
                     failures.record(name, &served.qualified(), &error);
                 }
@@ -116,7 +116,7 @@ impl NamespaceController {
                     .iter()
                     .map(|object| serde_json::from_slice(&object.json).unwrap_or_default());
                 remaining.insert(served.qualified(), count_remaining(objects));
-                if resource.as_str() == PODS {
+                if resource.as_str() == PODS_RESOURCE {
                     break;
                 }
             }
@@ -130,30 +130,33 @@ impl NamespaceController {
         &self,
         name: &str,
         remaining: &mut BTreeMap<String, RemainingObjects>,
-        failures: &mut Failures,
+        failures: &mut DeletionFailures,
     ) {
-        let registered = self.server.upgrade().map(|server| server.aggregator.all());
-        for registration in registered.unwrap_or_default() {
+        let registrations = self
+            .server
+            .upgrade()
+            .map(|server| server.aggregator.registrations());
+        for registration in registrations.unwrap_or_default() {
             let Some(backend) = registration
                 .backend
                 .as_ref()
-                .filter(|backend| backend.remote.is_ok())
+                .filter(|backend| backend.client.is_ok())
             else {
                 continue;
             };
             let (group, version) = (&registration.group, &registration.version);
             let resources: Vec<&probe::Resource> = backend
-                .catalog
+                .discovered_api
                 .iter()
-                .flat_map(|catalog| &catalog.resources)
+                .flat_map(|discovered_api| &discovered_api.resources)
                 .filter(|resource| {
                     resource.namespaced
                         && !resource.name.contains('/')
-                        && resource.allows("list")
-                        && resource.allows("delete")
+                        && resource.supports_verb("list")
+                        && resource.supports_verb("delete")
                 })
                 .collect();
-            if !backend.available && (backend.catalog.is_none() || !resources.is_empty()) {
+            if !backend.available && (backend.discovered_api.is_none() || !resources.is_empty()) {
                 failures.discovery.push(format!(
                     "{group}/{version}: stale GroupVersion discovery: {group}/{version}"
                 ));
@@ -182,7 +185,10 @@ impl NamespaceController {
         for object in objects {
             if let (Some(name), false) = (object["metadata"]["name"].as_str(), meta::is_deleting(object)) {
                 self.api
-                    .delete(&format!("{collection}/{}", escape(name)), &background_options())
+                    .delete(
+                        &format!("{collection}/{}", escape_name(name)),
+                        &background_options(),
+                    )
                     .await?;
             }
         }
@@ -223,7 +229,7 @@ fn count_remaining(objects: impl Iterator<Item = Value>) -> RemainingObjects {
 fn conditions(
     old: &Value,
     remaining: &BTreeMap<String, RemainingObjects>,
-    failures: &Failures,
+    failures: &DeletionFailures,
     now: &str,
 ) -> Value {
     let resource_messages: Vec<String> = remaining
@@ -247,7 +253,7 @@ fn conditions(
     let failure_condition = |details: &[String], reason, prefix: &str| {
         (!details.is_empty()).then(|| ("True", reason, format!("{prefix}: {}", details.join(", "))))
     };
-    let Failures { discovery, deletion } = failures;
+    let DeletionFailures { discovery, deletion } = failures;
     let discovery_prefix = format!(
         "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs",
         discovery.len()
@@ -339,9 +345,9 @@ impl Controller for NamespaceController {
         if !meta::is_deleting(&namespace) || !has_finalizer {
             return Ok(Requeue::No);
         }
-        let mut failures = Failures::default();
+        let mut failures = DeletionFailures::default();
         let mut remaining = self.delete_content(name, &mut failures).await?;
-        if !remaining.contains_key(PODS) {
+        if !remaining.contains_key(PODS_RESOURCE) {
             self.delete_aggregated(name, &mut remaining, &mut failures).await;
         }
         if remaining.is_empty() && failures.discovery.is_empty() && failures.deletion.is_empty() {
@@ -371,7 +377,7 @@ mod tests {
     #[test]
     fn reworded_error_keeps_the_condition() {
         let [first, second] = ["request 1 failed", "request 2 failed"].map(|message| {
-            let mut failures = Failures::default();
+            let mut failures = DeletionFailures::default();
             failures.record("shop", "things.example.com", &ApiError::internal(message));
             conditions(&Value::Null, &BTreeMap::new(), &failures, "t1")
         });
@@ -397,7 +403,7 @@ mod tests {
                 },
             ),
         ]);
-        let first = conditions(&Value::Null, &remaining, &Failures::default(), "t1");
+        let first = conditions(&Value::Null, &remaining, &DeletionFailures::default(), "t1");
         assert_eq!(
             first[3]["message"],
             "Some resources are remaining: pods. has 2 resource instances, things.example.com has 1 resource instances"
@@ -407,7 +413,7 @@ mod tests {
             "Some content in the namespace has finalizers remaining: a/b in 2 resource instances"
         );
         assert_eq!(
-            conditions(&first, &remaining, &Failures::default(), "t2"),
+            conditions(&first, &remaining, &DeletionFailures::default(), "t2"),
             first,
             "unchanged conditions need no update"
         );

@@ -28,7 +28,7 @@ const POST_START_HOOKS: [&str; 16] = [
 ];
 
 /// Registers the checks once startup is complete.
-pub(super) fn add(server: &ApiServer) {
+pub(super) fn register_health_checks(server: &ApiServer) {
     let source = server.source().clone();
     server.health().add("etcd", Kind::Live, move || {
         let source = source.clone();
@@ -41,12 +41,12 @@ pub(super) fn add(server: &ApiServer) {
                 .map_err(|error| error.to_string())
         })
     });
-    let add = |name: &str, kind| server.health().add(name, kind, || Box::pin(async { Ok(()) }));
+    let add_passing_check = |name: &str, kind| server.health().add(name, kind, || Box::pin(async { Ok(()) }));
     for name in ["log", "autoregister-completion"] {
-        add(name, Kind::Live);
+        add_passing_check(name, Kind::Live);
     }
     for hook in POST_START_HOOKS {
-        add(&format!("poststarthook/{hook}"), Kind::Live);
+        add_passing_check(&format!("poststarthook/{hook}"), Kind::Live);
     }
-    add("informer-sync", Kind::Ready);
+    add_passing_check("informer-sync", Kind::Ready);
 }

@@ -58,20 +58,20 @@ impl<C: Controller> Observer<C> {
 
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
-/// Lists and watches one resource until the queue or the source closes, or until it is `retired` and its events are
-/// drained.
+/// Lists and watches one resource until the queue or the source closes, or until `resource_removed` fires and its
+/// events are drained.
 pub(super) async fn reflect<C: Controller>(
     source: Arc<dyn ObjectSource>,
     resource: Resource,
     observer: Observer<C>,
-    retired: CancellationToken,
+    resource_removed: CancellationToken,
     shutdown: CancellationToken,
 ) {
     loop {
         let result = tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
-            result = list_and_watch(source.as_ref(), &resource, &observer, &retired) => result,
+            result = list_and_watch(source.as_ref(), &resource, &observer, &resource_removed) => result,
         };
         match result {
             Ok(()) | Err(Error::Closed(_)) => return,
@@ -93,12 +93,12 @@ async fn list_and_watch<C: Controller>(
     source: &dyn ObjectSource,
     resource: &Resource,
     observer: &Observer<C>,
-    retired: &CancellationToken,
+    resource_removed: &CancellationToken,
 ) -> Result<(), Error> {
     let page = if C::OBSERVES_JSON {
-        stored::all(source, resource).await?
+        stored::list_all(source, resource).await?
     } else {
-        stored::heads(source, resource).await?
+        stored::list_heads(source, resource).await?
     };
     let after = page.revision;
     let initial_events = page.objects.into_iter().map(WatchEvent::Put);
@@ -119,7 +119,7 @@ async fn list_and_watch<C: Controller>(
         let events = tokio::select! {
             biased;
             events = watch.next() => events?,
-            () = retired.cancelled() => return Ok(()),
+            () = resource_removed.cancelled() => return Ok(()),
         };
         for event in events {
             let watch_event = match event.kind {
@@ -153,30 +153,30 @@ pub(super) async fn reflect_all<C: Controller>(
             .is_some_and(|last_snapshot| Arc::ptr_eq(last_snapshot, &snapshot))
         {
             let mut watchable = BTreeMap::new();
-            for served in snapshot.all() {
+            for served in snapshot.resources() {
                 if served.allows("list") && served.allows("watch") {
                     watchable.insert(served.storage.clone(), ());
                 }
             }
-            running.retain(|resource, retired| {
+            running.retain(|resource, resource_removed| {
                 let is_retained = watchable.contains_key(resource);
                 if !is_retained {
-                    retired.cancel();
+                    resource_removed.cancel();
                 }
                 is_retained
             });
             for resource in watchable.into_keys() {
                 running.entry(resource).or_insert_with_key(|resource| {
-                    let retired = CancellationToken::new();
+                    let resource_removed = CancellationToken::new();
                     let source = server.source().clone();
                     tasks.spawn(reflect(
                         source,
                         resource.clone(),
                         observer.clone(),
-                        retired.clone(),
+                        resource_removed.clone(),
                         shutdown.clone(),
                     ));
-                    retired
+                    resource_removed
                 });
             }
             last_snapshot = Some(snapshot);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use storage_api::{Key, Object, ObjectSource, Resource};
 
-use super::loopback::{Loopback, escape};
+use super::loopback::{Loopback, escape_name};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
 use crate::server::ApiServer;
@@ -20,10 +20,10 @@ use crate::{error, stored};
 pub(super) struct RoleAggregator {
     source: Arc<dyn ObjectSource>,
     api: Loopback,
-    aggregated: Mutex<BTreeSet<SmolStr>>,
+    aggregated_roles: Mutex<BTreeSet<SmolStr>>,
 }
 
-fn resource() -> Resource {
+fn cluster_roles() -> Resource {
     Resource::new("rbac.authorization.k8s.io", "clusterroles")
 }
 
@@ -32,7 +32,7 @@ impl RoleAggregator {
         Self {
             source: server.source().clone(),
             api,
-            aggregated: Mutex::default(),
+            aggregated_roles: Mutex::default(),
         }
     }
 }
@@ -63,27 +63,27 @@ impl Controller for RoleAggregator {
     const NAME: &'static str = "roles";
 
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
-        let mut aggregated = self.aggregated.locked();
+        let mut aggregated_roles = self.aggregated_roles.locked();
         match event {
-            WatchEvent::Reset(_) => aggregated.clear(),
+            WatchEvent::Reset(_) => aggregated_roles.clear(),
             WatchEvent::Put(object) => {
                 let role: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
                 if selectors(&role).is_some() {
-                    aggregated.insert(object.key.name.clone());
+                    aggregated_roles.insert(object.key.name.clone());
                 } else {
-                    aggregated.remove(&object.key.name);
+                    aggregated_roles.remove(&object.key.name);
                 }
             }
             WatchEvent::Deleted(object) => {
-                aggregated.remove(&object.key.name);
+                aggregated_roles.remove(&object.key.name);
             }
             WatchEvent::Synced => {}
         }
-        dirty.extend(aggregated.iter().cloned());
+        dirty.extend(aggregated_roles.iter().cloned());
     }
 
     async fn reconcile(&self, name: &SmolStr, _: &mut Vec<SmolStr>) -> Result<Requeue, ApiError> {
-        let key = Key::new(&resource(), "", name);
+        let key = Key::new(&cluster_roles(), "", name);
         let Some(object) = self.source.get(&key).await.map_err(error::from_source)? else {
             return Ok(Requeue::No);
         };
@@ -91,16 +91,17 @@ impl Controller for RoleAggregator {
         let Some(selectors) = selectors(&role) else {
             return Ok(Requeue::No);
         };
-        let first_matching = |object: &Object| {
+        let first_matching_selector = |object: &Object| {
             let mut selectors = selectors.iter();
             selectors.position(|selector| selector.matches(|label| object.head.label(label)))
         };
-        let selected = |object: &Object| object.key.name != *name && first_matching(object).is_some();
-        let resource = resource();
-        let mut page = stored::list_matching(self.source.as_ref(), &resource, None, &selected)
+        let selected =
+            |object: &Object| object.key.name != *name && first_matching_selector(object).is_some();
+        let cluster_roles = cluster_roles();
+        let mut page = stored::list_matching(self.source.as_ref(), &cluster_roles, None, &selected)
             .await
             .map_err(error::from_source)?;
-        page.objects.sort_by_key(|object| first_matching(object));
+        page.objects.sort_by_key(|object| first_matching_selector(object));
         let selected_roles: Vec<Value> = page
             .objects
             .iter()
@@ -108,7 +109,10 @@ impl Controller for RoleAggregator {
             .collect();
         let rules = union_of_rules(&selected_roles);
         if role["rules"].as_array().map(Vec::as_slice).unwrap_or_default() != rules.as_slice() {
-            let object_path = format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/{}", escape(name));
+            let object_path = format!(
+                "/apis/rbac.authorization.k8s.io/v1/clusterroles/{}",
+                escape_name(name)
+            );
             self.api.merge(&object_path, &json!({ "rules": rules })).await?;
         }
         Ok(Requeue::No)

@@ -59,7 +59,7 @@ async fn fixture() -> Fixture {
 }
 
 impl Fixture {
-    async fn find(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
+    async fn get_stored(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         let key = Key::new(&Resource::from(resource), namespace, name);
         let found = self.source.get(&key).await.unwrap()?;
         Some(serde_json::from_slice(&found.json).unwrap())
@@ -77,7 +77,7 @@ impl Fixture {
     }
 
     async fn await_deleted(&self, resource: &str, namespace: &str, name: &str) {
-        let is_gone = async |fixture: &Self| fixture.find(resource, namespace, name).await.is_none();
+        let is_gone = async |fixture: &Self| fixture.get_stored(resource, namespace, name).await.is_none();
         self.wait_until(&format!("deletion of {name}"), is_gone).await;
     }
 
@@ -94,12 +94,12 @@ impl Fixture {
         self.api.delete(path, &options).await.unwrap();
     }
 
-    async fn namespace(&self, name: &str) {
+    async fn create_namespace(&self, name: &str) {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         self.create("/api/v1/namespaces", &object).await;
     }
 
-    async fn config_map(&self, namespace: &str, name: &str, metadata: Value) -> Value {
+    async fn create_config_map(&self, namespace: &str, name: &str, metadata: Value) -> Value {
         let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
         object["metadata"]["name"] = json!(name);
         let path = format!("/api/v1/namespaces/{namespace}/configmaps");
@@ -107,7 +107,7 @@ impl Fixture {
     }
 
     /// Installs a policy that denies an operation on a resource, until the binding at [`DENY_BINDING`] is deleted.
-    async fn deny(&self, operation: &str, resource: &str) {
+    async fn install_deny_policy(&self, operation: &str, resource: &str) {
         let rule = json!({"operations": [operation], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [resource]});
         let policy = json!({
             "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false", "reason": "Forbidden"}],
@@ -127,10 +127,10 @@ impl Fixture {
     }
 }
 
-fn owned_by(owner: &Value, blocks: bool) -> Value {
+fn owned_by(owner: &Value, blocks_owner_deletion: bool) -> Value {
     json!({"ownerReferences": [{
         "apiVersion": "v1", "kind": "ConfigMap", "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"],
-        "blockOwnerDeletion": blocks,
+        "blockOwnerDeletion": blocks_owner_deletion,
     }]})
 }
 
@@ -141,14 +141,21 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 async fn recreates_the_kubernetes_service() {
     let fixture = fixture().await;
     for resource in ["services", "endpoints"] {
-        let exists =
-            async |fixture: &Fixture| fixture.find(resource, "default", "kubernetes").await.is_some();
+        let exists = async |fixture: &Fixture| {
+            fixture
+                .get_stored(resource, "default", "kubernetes")
+                .await
+                .is_some()
+        };
         fixture.wait_until(resource, exists).await;
         let path = format!("/api/v1/namespaces/default/{resource}/kubernetes");
         fixture.delete(&path).await;
         fixture.wait_until(resource, exists).await;
     }
-    let endpoints = fixture.find("endpoints", "default", "kubernetes").await.unwrap();
+    let endpoints = fixture
+        .get_stored("endpoints", "default", "kubernetes")
+        .await
+        .unwrap();
     assert_eq!(endpoints["subsets"][0]["addresses"], json!([{"ip": "127.0.0.1"}]));
 }
 
@@ -159,7 +166,7 @@ async fn ip_address_mirrors_its_service() {
     let await_mirror = async |name: Value| {
         let condition = async |fixture: &Fixture| {
             let found = fixture
-                .find(IP_ADDRESSES, "", "10.96.0.10")
+                .get_stored(IP_ADDRESSES, "", "10.96.0.10")
                 .await
                 .unwrap_or_default();
             found["spec"]["parentRef"]["name"] == name
@@ -189,11 +196,11 @@ async fn a_second_start_writes_nothing() {
     fixture
         .wait_until("the default accounts", async |fixture| {
             fixture
-                .find("serviceaccounts", "kube-node-lease", "default")
+                .get_stored("serviceaccounts", "kube-node-lease", "default")
                 .await
                 .is_some()
                 && fixture
-                    .find("configmaps", "kube-node-lease", "kube-root-ca.crt")
+                    .get_stored("configmaps", "kube-node-lease", "kube-root-ca.crt")
                     .await
                     .is_some()
         })
@@ -201,7 +208,7 @@ async fn a_second_start_writes_nothing() {
     fixture
         .wait_until("the aggregated roles", async |fixture| {
             let admin = fixture
-                .find("rbac.authorization.k8s.io/clusterroles", "", "admin")
+                .get_stored("rbac.authorization.k8s.io/clusterroles", "", "admin")
                 .await;
             admin.is_some_and(|role| role["rules"].as_array().is_some_and(|rules| rules.len() > 15))
         })
@@ -218,33 +225,46 @@ async fn a_second_start_writes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn deletes_dependents_after_their_owner() {
     let fixture = fixture().await;
-    let owner = fixture.config_map("default", "owner", json!({})).await;
+    let owner = fixture.create_config_map("default", "owner", json!({})).await;
     let child = fixture
-        .config_map("default", "child", owned_by(&owner, false))
+        .create_config_map("default", "child", owned_by(&owner, false))
         .await;
     fixture
-        .config_map("default", "grandchild", owned_by(&child, false))
+        .create_config_map("default", "grandchild", owned_by(&child, false))
         .await;
-    fixture.config_map("default", "unrelated", json!({})).await;
+    fixture.create_config_map("default", "unrelated", json!({})).await;
     fixture.delete(&format!("{CONFIG_MAPS}/owner")).await;
     fixture.await_deleted("configmaps", "default", "grandchild").await;
-    assert!(fixture.find("configmaps", "default", "child").await.is_none());
-    assert!(fixture.find("configmaps", "default", "unrelated").await.is_some());
+    assert!(
+        fixture
+            .get_stored("configmaps", "default", "child")
+            .await
+            .is_none()
+    );
+    assert!(
+        fixture
+            .get_stored("configmaps", "default", "unrelated")
+            .await
+            .is_some()
+    );
     // A dependent whose owner never existed is deleted too; one with another owner only loses the reference.
-    let surviving_owner = fixture.config_map("default", "keeper", json!({})).await;
-    let mut both = owned_by(&owner, false);
+    let surviving_owner = fixture.create_config_map("default", "keeper", json!({})).await;
+    let mut two_owners = owned_by(&owner, false);
     let second = owned_by(&surviving_owner, false)["ownerReferences"][0].clone();
-    both["ownerReferences"].as_array_mut().unwrap().push(second);
-    fixture.config_map("default", "kept", both).await;
+    two_owners["ownerReferences"].as_array_mut().unwrap().push(second);
+    fixture.create_config_map("default", "kept", two_owners).await;
     fixture
-        .config_map("default", "late", owned_by(&owner, false))
+        .create_config_map("default", "late", owned_by(&owner, false))
         .await;
     fixture
         .wait_until(
             "`late` is deleted and `kept` loses its stale owner",
             async |fixture| {
-                let kept = fixture.find("configmaps", "default", "kept").await.unwrap();
-                fixture.find("configmaps", "default", "late").await.is_none()
+                let kept = fixture.get_stored("configmaps", "default", "kept").await.unwrap();
+                fixture
+                    .get_stored("configmaps", "default", "late")
+                    .await
+                    .is_none()
                     && kept["metadata"]["ownerReferences"].as_array().unwrap().len() == 1
             },
         )
@@ -257,9 +277,13 @@ async fn deletion_completes_after_a_crash_at_any_write() {
     const TEAM: &str = "/api/v1/namespaces/team";
     const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let fixture = fixture().await;
-    fixture.namespace("team").await;
-    let has_account =
-        async |fixture: &Fixture| fixture.find("serviceaccounts", "team", "default").await.is_some();
+    fixture.create_namespace("team").await;
+    let has_account = async |fixture: &Fixture| {
+        fixture
+            .get_stored("serviceaccounts", "team", "default")
+            .await
+            .is_some()
+    };
     fixture.wait_until("the default account", has_account).await;
     let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
@@ -272,7 +296,7 @@ async fn deletion_completes_after_a_crash_at_any_write() {
     fixture.create(CRDS, &crd).await;
     let crew = json!({"apiVersion": "example.com/v1", "kind": "Crew", "metadata": {"name": "one"}});
     fixture.create("/apis/example.com/v1/crews", &crew).await;
-    let owner = fixture.config_map("team", "owner", json!({})).await;
+    let owner = fixture.create_config_map("team", "owner", json!({})).await;
     let mut pod =
         json!({"metadata": owned_by(&owner, true), "spec": {"containers": [{"name": "a", "image": "a"}]}});
     pod["metadata"]["name"] = json!("web");
@@ -319,10 +343,10 @@ async fn deletion_completes_after_a_crash_at_any_write() {
 async fn owner_cycle_does_not_deadlock() {
     for length in 1..=3 {
         let fixture = fixture().await;
-        let mut last = fixture.config_map("default", "link-0", json!({})).await;
+        let mut last = fixture.create_config_map("default", "link-0", json!({})).await;
         for index in 1..length {
             last = fixture
-                .config_map("default", &format!("link-{index}"), owned_by(&last, true))
+                .create_config_map("default", &format!("link-{index}"), owned_by(&last, true))
                 .await;
         }
         let first = format!("{CONFIG_MAPS}/link-0");
@@ -352,9 +376,9 @@ async fn orphans_dependents_missing_from_the_graph() {
     let fixture = fixture().await;
     fixture.shutdown.cancel();
     fixture.tasks.wait().await;
-    let owner = fixture.config_map("default", "owner", json!({})).await;
+    let owner = fixture.create_config_map("default", "owner", json!({})).await;
     fixture
-        .config_map("default", "child", owned_by(&owner, true))
+        .create_config_map("default", "child", owned_by(&owner, true))
         .await;
     fixture
         .delete_with(&format!("{CONFIG_MAPS}/owner"), "Orphan")
@@ -362,30 +386,39 @@ async fn orphans_dependents_missing_from_the_graph() {
     let stale_collector = garbage::GarbageCollector::new(&fixture.server, fixture.api.clone());
     let key = Key::new(&Resource::from("configmaps"), "default", "owner");
     stale_collector.reconcile(&key, &mut Vec::new()).await.unwrap();
-    assert_eq!(fixture.find("configmaps", "default", "owner").await, None);
-    let child = fixture.find("configmaps", "default", "child").await.unwrap();
+    assert_eq!(fixture.get_stored("configmaps", "default", "owner").await, None);
+    let child = fixture
+        .get_stored("configmaps", "default", "child")
+        .await
+        .unwrap();
     assert_eq!(child["metadata"]["ownerReferences"], Value::Null);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_foreground_deletion_waits_for_its_dependents() {
     let fixture = fixture().await;
-    let owner = fixture.config_map("default", "owner", json!({})).await;
+    let owner = fixture.create_config_map("default", "owner", json!({})).await;
     let mut metadata = owned_by(&owner, true);
     metadata["finalizers"] = json!(["example.com/hold"]);
-    fixture.config_map("default", "child", metadata).await;
+    fixture.create_config_map("default", "child", metadata).await;
     fixture
         .delete_with(&format!("{CONFIG_MAPS}/owner"), "Foreground")
         .await;
     fixture
         .wait_until("the child is terminating", async |fixture| {
-            let child = fixture.find("configmaps", "default", "child").await.unwrap();
+            let child = fixture
+                .get_stored("configmaps", "default", "child")
+                .await
+                .unwrap();
             !child["metadata"]["deletionTimestamp"].is_null()
         })
         .await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(
-        fixture.find("configmaps", "default", "owner").await.is_some(),
+        fixture
+            .get_stored("configmaps", "default", "owner")
+            .await
+            .is_some(),
         "deletion is still blocked"
     );
     let patch = json!({"metadata": {"finalizers": null}});
@@ -401,9 +434,9 @@ async fn a_foreground_deletion_waits_for_its_dependents() {
 #[tokio::test(start_paused = true)]
 async fn orphans_lose_their_owner_reference_and_remain() {
     let fixture = fixture().await;
-    let owner = fixture.config_map("default", "owner", json!({})).await;
+    let owner = fixture.create_config_map("default", "owner", json!({})).await;
     fixture
-        .config_map("default", "child", owned_by(&owner, true))
+        .create_config_map("default", "child", owned_by(&owner, true))
         .await;
     // The graph must contain the child before the owner is deleted.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -412,7 +445,10 @@ async fn orphans_lose_their_owner_reference_and_remain() {
         .await;
     fixture.await_deleted("configmaps", "default", "owner").await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let child = fixture.find("configmaps", "default", "child").await.unwrap();
+    let child = fixture
+        .get_stored("configmaps", "default", "child")
+        .await
+        .unwrap();
     assert!(child["metadata"]["ownerReferences"].is_null());
     fixture.stop().await;
 }
@@ -420,27 +456,35 @@ async fn orphans_lose_their_owner_reference_and_remain() {
 #[tokio::test(start_paused = true)]
 async fn deleting_a_namespace_deletes_its_content() {
     let fixture = fixture().await;
-    fixture.namespace("shop").await;
+    fixture.create_namespace("shop").await;
     fixture
         .wait_until("the default account", async |fixture| {
-            fixture.find("serviceaccounts", "shop", "default").await.is_some()
+            fixture
+                .get_stored("serviceaccounts", "shop", "default")
+                .await
+                .is_some()
         })
         .await;
-    fixture.config_map("shop", "one", json!({})).await;
+    fixture.create_config_map("shop", "one", json!({})).await;
     fixture
-        .config_map("shop", "blocked", json!({"finalizers": ["example.com/hold"]}))
+        .create_config_map("shop", "blocked", json!({"finalizers": ["example.com/hold"]}))
         .await;
     fixture.delete("/api/v1/namespaces/shop").await;
     fixture
         .wait_until("conditions", async |fixture| {
-            let namespace = fixture.find("namespaces", "", "shop").await.unwrap();
+            let namespace = fixture.get_stored("namespaces", "", "shop").await.unwrap();
             namespace["status"]["conditions"]
                 .as_array()
                 .is_some_and(|all| all.len() == 5)
         })
         .await;
-    assert!(fixture.find("configmaps", "shop", "one").await.is_none());
-    assert!(fixture.find("serviceaccounts", "shop", "default").await.is_none());
+    assert!(fixture.get_stored("configmaps", "shop", "one").await.is_none());
+    assert!(
+        fixture
+            .get_stored("serviceaccounts", "shop", "default")
+            .await
+            .is_none()
+    );
     let patch = json!({"metadata": {"finalizers": null}});
     let blocked_path = "/api/v1/namespaces/shop/configmaps/blocked";
     fixture.api.merge(blocked_path, &patch).await.unwrap();
@@ -468,7 +512,10 @@ async fn token_secrets_follow_their_account() {
         .await;
     fixture
         .wait_until("a token", async |fixture| {
-            let secret = fixture.find("secrets", "default", "robot-token").await.unwrap();
+            let secret = fixture
+                .get_stored("secrets", "default", "robot-token")
+                .await
+                .unwrap();
             secret["data"]["token"].is_string() && secret["data"]["ca.crt"].is_string()
         })
         .await;
@@ -482,7 +529,7 @@ async fn recreates_the_default_account() {
     let fixture = fixture().await;
     let exists = async |fixture: &Fixture| {
         fixture
-            .find("serviceaccounts", "default", "default")
+            .get_stored("serviceaccounts", "default", "default")
             .await
             .is_some()
     };
@@ -512,12 +559,12 @@ async fn escapes_names_in_paths() {
         .wait_until(
             "`a?b` is aggregated and `a #b` is garbage collected",
             async |fixture| {
-                let aggregated = fixture.find(STORAGE, "", "a?b").await.unwrap();
-                aggregated["rules"][0].is_object() && fixture.find(STORAGE, "", "a #b").await.is_none()
+                let aggregated = fixture.get_stored(STORAGE, "", "a?b").await.unwrap();
+                aggregated["rules"][0].is_object() && fixture.get_stored(STORAGE, "", "a #b").await.is_none()
             },
         )
         .await;
-    assert!(fixture.find(STORAGE, "", "a").await.unwrap()["rules"][0].is_null());
+    assert!(fixture.get_stored(STORAGE, "", "a").await.unwrap()["rules"][0].is_null());
     fixture.stop().await;
 }
 
@@ -525,11 +572,11 @@ async fn escapes_names_in_paths() {
 async fn namespace_reports_denied_deletes_and_deletes_the_rest() {
     const SHOP: &str = "/api/v1/namespaces/shop";
     let fixture = fixture().await;
-    fixture.namespace("shop").await;
-    fixture.config_map("shop", "kept", json!({})).await;
+    fixture.create_namespace("shop").await;
+    fixture.create_config_map("shop", "kept", json!({})).await;
     let secret = json!({"metadata": {"name": "a"}});
     fixture.create(&format!("{SHOP}/secrets"), &secret).await;
-    fixture.deny("DELETE", "configmaps").await;
+    fixture.install_deny_policy("DELETE", "configmaps").await;
     fixture.delete(SHOP).await;
     fixture
         .wait_until("the condition", async |fixture| {
@@ -537,7 +584,7 @@ async fn namespace_reports_denied_deletes_and_deletes_the_rest() {
             namespace.contains("configmaps: refused with status 403")
         })
         .await;
-    assert_eq!(fixture.find("secrets", "shop", "a").await, None);
+    assert_eq!(fixture.get_stored("secrets", "shop", "a").await, None);
     fixture.delete(DENY_BINDING).await;
     fixture
         .wait_until("deletion of the namespace", async |fixture| {
@@ -550,8 +597,8 @@ async fn namespace_reports_denied_deletes_and_deletes_the_rest() {
 #[tokio::test(start_paused = true)]
 async fn retries_a_denied_default_account() {
     let fixture = fixture().await;
-    fixture.deny("CREATE", "serviceaccounts").await;
-    fixture.namespace("shop").await;
+    fixture.install_deny_policy("CREATE", "serviceaccounts").await;
+    fixture.create_namespace("shop").await;
     let controller = accounts::AccountController::new(&fixture.server, fixture.api.clone(), None);
     let key = smol_str::SmolStr::new("shop");
     let reconciled = controller.reconcile(&key, &mut Vec::new()).await;
@@ -563,7 +610,7 @@ async fn retries_a_denied_default_account() {
 async fn starts_when_a_flow_schema_status_is_denied() {
     const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
     let fixture = fixture().await;
-    fixture.deny("UPDATE", "flowschemas/status").await;
+    fixture.install_deny_policy("UPDATE", "flowschemas/status").await;
     let schema = json!({"metadata": {"name": "a"}, "spec": {"priorityLevelConfiguration": {"name": "none"}}});
     fixture.create(SCHEMAS, &schema).await;
     let fixture = fixture_on(fixture.stop().await).await;
@@ -590,19 +637,19 @@ async fn collector_sees_last_deletions_of_a_removed_resource() {
         fixture.api.clone(),
     ));
     let (sender, mut dirty) = mpsc::channel(QUEUE_CAPACITY);
-    let retired = CancellationToken::new();
+    let resource_removed = CancellationToken::new();
     tokio::spawn(reflect(
         Arc::new(source.clone()),
         Resource::from("pots"),
         Observer::new(collector, sender),
-        retired.clone(),
+        resource_removed.clone(),
         CancellationToken::new(),
     ));
     for why in ["enqueued by the initial list", "enqueued again on sync"] {
         assert_eq!(dirty.recv().await.unwrap().name, "child", "{why}");
     }
     source.remove("pots", "", "owner");
-    retired.cancel();
+    resource_removed.cancel();
     assert_eq!(dirty.recv().await.unwrap().name, "child");
     assert_eq!(dirty.recv().await, None);
     fixture.stop().await;

@@ -19,12 +19,12 @@ use crate::error;
 use crate::server::ApiServer;
 use crate::tokens::{TokenKeys, secret_token};
 
-const TYPE: &str = "kubernetes.io/service-account-token";
-const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
-const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
+const ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
+const ACCOUNT_UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
 
 /// Namespace and name.
-type Name = (SmolStr, SmolStr);
+type NamespacedName = (SmolStr, SmolStr);
 
 pub(super) struct TokenController {
     source: Arc<dyn ObjectSource>,
@@ -33,56 +33,56 @@ pub(super) struct TokenController {
     ca_pem: Option<String>,
     ca_conflict: CaConflict,
     /// The Secrets of each account.
-    by_account: Mutex<BTreeMap<Name, BTreeSet<SmolStr>>>,
+    secrets_by_account: Mutex<BTreeMap<NamespacedName, BTreeSet<SmolStr>>>,
 }
 
 /// What to do with a Secret.
 #[derive(Debug, PartialEq)]
-enum Plan {
+enum SecretAction {
     Keep,
     /// The ServiceAccount was deleted or recreated.
     Delete,
     /// Add the missing fields with this merge patch.
-    Fill(Value),
+    Populate(Value),
 }
 
-/// Plans for a Secret and the account that it names. `token` signs a new token.
+/// Plans for a Secret and the account that it names. `sign_token` signs a new token.
 fn plan(
     secret: &Value,
     account: Option<&Value>,
     ca_pem: Option<&str>,
-    token: impl FnOnce(&Value, &str) -> Result<String, ApiError>,
-) -> Result<Plan, ApiError> {
-    let uid = meta::annotation(secret, ACCOUNT_UID).unwrap_or_default();
+    sign_token: impl FnOnce(&Value, &str) -> Result<String, ApiError>,
+) -> Result<SecretAction, ApiError> {
+    let uid = meta::annotation(secret, ACCOUNT_UID_ANNOTATION).unwrap_or_default();
     let account = account.filter(|account| uid.is_empty() || uid == meta::uid(account));
     let Some(account) = account else {
-        return Ok(Plan::Delete);
+        return Ok(SecretAction::Delete);
     };
     let mut data = serde_json::Map::new();
-    let has = |key: &str| secret["data"][key].as_str().is_some_and(|text| !text.is_empty());
+    let has_data = |key: &str| secret["data"][key].as_str().is_some_and(|text| !text.is_empty());
     if let Some(pem) = ca_pem {
         let encoded = STANDARD.encode(pem);
         if secret["data"]["ca.crt"] != encoded.as_str() {
             data.insert("ca.crt".into(), json!(encoded));
         }
     }
-    if !has("namespace") {
+    if !has_data("namespace") {
         data.insert(
             "namespace".into(),
             json!(STANDARD.encode(meta::namespace(secret))),
         );
     }
-    if !has("token") {
-        let token = token(account, meta::name(secret))?;
+    if !has_data("token") {
+        let token = sign_token(account, meta::name(secret))?;
         data.insert("token".into(), json!(STANDARD.encode(token)));
     }
     if data.is_empty() && !uid.is_empty() {
-        return Ok(Plan::Keep);
+        return Ok(SecretAction::Keep);
     }
-    Ok(Plan::Fill(json!({
+    Ok(SecretAction::Populate(json!({
         "metadata": {
             "resourceVersion": meta::resource_version(secret),
-            "annotations": {ACCOUNT_UID: meta::uid(account)},
+            "annotations": {ACCOUNT_UID_ANNOTATION: meta::uid(account)},
         },
         "data": data,
     })))
@@ -101,7 +101,7 @@ impl TokenController {
             tokens,
             ca_pem,
             ca_conflict: CaConflict::new(server.env()),
-            by_account: Mutex::default(),
+            secrets_by_account: Mutex::default(),
         }
     }
 
@@ -111,16 +111,19 @@ impl TokenController {
         Ok(found.map(|found| serde_json::from_slice(&found.json).unwrap_or(Value::Null)))
     }
 
-    fn with_account_index<T>(&self, f: impl FnOnce(&mut BTreeMap<Name, BTreeSet<SmolStr>>) -> T) -> T {
-        f(&mut self.by_account.locked())
+    fn with_account_index<T>(
+        &self,
+        f: impl FnOnce(&mut BTreeMap<NamespacedName, BTreeSet<SmolStr>>) -> T,
+    ) -> T {
+        f(&mut self.secrets_by_account.locked())
     }
 }
 
 impl Controller for TokenController {
-    type Key = Name;
+    type Key = NamespacedName;
     const NAME: &'static str = "token-secrets";
 
-    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<Name>) {
+    fn observe(&self, event: &WatchEvent, dirty: &mut Vec<NamespacedName>) {
         let (object, is_deleted) = match event {
             WatchEvent::Put(object) => (object, false),
             WatchEvent::Deleted(object) => (object, true),
@@ -131,31 +134,35 @@ impl Controller for TokenController {
             if is_deleted {
                 self.with_account_index(|index| {
                     index.retain(|(namespace, _), secrets| {
-                        if *namespace == name.0 {
-                            secrets.remove(&name.1);
+                        if *namespace == object.key.namespace {
+                            secrets.remove(&object.key.name);
                         }
                         !secrets.is_empty()
                     });
                 });
-            } else if object.head.field("type").is_none_or(|kind| kind == TYPE) {
+            } else if object.head.field("type").is_none_or(|kind| kind == SECRET_TYPE) {
                 // If the source does not index the Secret's type, `reconcile` checks it.
                 dirty.push(name);
             }
             return;
         }
-        let namespace = name.0.clone();
+        let namespace = object.key.namespace.clone();
         let secrets = self.with_account_index(|index| index.get(&name).cloned().unwrap_or_default());
         dirty.extend(secrets.into_iter().map(|secret| (namespace.clone(), secret)));
     }
 
-    async fn reconcile(&self, (namespace, name): &Name, _: &mut Vec<Name>) -> Result<Requeue, ApiError> {
+    async fn reconcile(
+        &self,
+        (namespace, name): &NamespacedName,
+        _: &mut Vec<NamespacedName>,
+    ) -> Result<Requeue, ApiError> {
         let Some(secret) = self.read("secrets", namespace, name).await? else {
             return Ok(Requeue::No);
         };
-        if secret["type"] != TYPE || meta::is_deleting(&secret) {
+        if secret["type"] != SECRET_TYPE || meta::is_deleting(&secret) {
             return Ok(Requeue::No);
         }
-        let account_name = meta::annotation(&secret, ACCOUNT_NAME)
+        let account_name = meta::annotation(&secret, ACCOUNT_NAME_ANNOTATION)
             .unwrap_or_default()
             .to_owned();
         self.with_account_index(|index| {
@@ -166,15 +173,15 @@ impl Controller for TokenController {
         let sign = |account: &Value, name: &str| secret_token(&self.tokens, account, name);
         let object_path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
         let result = match plan(&secret, account.as_ref(), self.ca_pem.as_deref(), sign)? {
-            Plan::Keep => return Ok(Requeue::No),
-            Plan::Fill(patch) => match patch["data"]
+            SecretAction::Keep => return Ok(Requeue::No),
+            SecretAction::Populate(patch) => match patch["data"]
                 .get("ca.crt")
-                .and_then(|_| self.ca_conflict.hold_off(&secret))
+                .and_then(|_| self.ca_conflict.defer_repair(&secret))
             {
                 Some(requeue) => return Ok(requeue),
                 None => self.api.merge(&object_path, &patch).await,
             },
-            Plan::Delete => {
+            SecretAction::Delete => {
                 self.api
                     .delete(&object_path, &delete_options(meta::uid(&secret), None))
                     .await
@@ -195,7 +202,7 @@ mod tests {
     fn populates_a_secret_once_and_deletes_it_with_its_account() {
         let account = json!({"metadata": {"name": "robot", "uid": "u"}});
         let mut secret = json!({"metadata": {
-            "name": "t", "namespace": "shop", "resourceVersion": "7", "annotations": {ACCOUNT_NAME: "robot"},
+            "name": "t", "namespace": "shop", "resourceVersion": "7", "annotations": {ACCOUNT_NAME_ANNOTATION: "robot"},
         }});
         let plan = |secret: &Value, account: Option<&Value>| {
             super::plan(secret, account, Some("PEM"), |_, name| {
@@ -203,16 +210,16 @@ mod tests {
             })
             .unwrap()
         };
-        let Plan::Fill(patch) = plan(&secret, Some(&account)) else {
+        let SecretAction::Populate(patch) = plan(&secret, Some(&account)) else {
             panic!()
         };
         assert_eq!(patch["data"]["token"], STANDARD.encode("token of t"));
         assert_eq!(patch["data"]["ca.crt"], STANDARD.encode("PEM"));
         secret["data"] = patch["data"].clone();
-        secret["metadata"]["annotations"][ACCOUNT_UID] = json!("u");
-        assert_eq!(plan(&secret, Some(&account)), Plan::Keep);
-        assert_eq!(plan(&secret, None), Plan::Delete);
+        secret["metadata"]["annotations"][ACCOUNT_UID_ANNOTATION] = json!("u");
+        assert_eq!(plan(&secret, Some(&account)), SecretAction::Keep);
+        assert_eq!(plan(&secret, None), SecretAction::Delete);
         let replaced = json!({"metadata": {"name": "robot", "uid": "other"}});
-        assert_eq!(plan(&secret, Some(&replaced)), Plan::Delete);
+        assert_eq!(plan(&secret, Some(&replaced)), SecretAction::Delete);
     }
 }

@@ -37,7 +37,7 @@ pub(super) trait Controller: Send + Sync + 'static {
 
     /// The controller's name in logs.
     const NAME: &'static str;
-    /// Whether [`Self::observe`] reads more than keys and heads.
+    /// Whether [`Self::observe`] reads more than keys and heads (the indexed metadata).
     const OBSERVES_JSON: bool = true;
 
     /// Handles a watch event, and appends the keys to reconcile to `dirty`.
@@ -53,7 +53,7 @@ pub(super) trait Controller: Send + Sync + 'static {
 
 /// The ready, running and delayed keys. Pure: the caller supplies the time.
 #[derive(Debug)]
-struct Queue<K> {
+struct WorkQueue<K> {
     ready: BTreeSet<(u64, K)>,
     /// The position of each key in `ready`.
     positions: BTreeMap<K, u64>,
@@ -63,11 +63,11 @@ struct Queue<K> {
     due: BTreeMap<K, Instant>,
     running: BTreeSet<K>,
     /// Running keys to requeue once they are done.
-    rerun: BTreeSet<K>,
-    retries: BTreeMap<K, Backoff>,
+    dirty_while_running: BTreeSet<K>,
+    backoffs: BTreeMap<K, Backoff>,
 }
 
-impl<K: Ord + Clone> Queue<K> {
+impl<K: Ord + Clone> WorkQueue<K> {
     fn new() -> Self {
         Self {
             ready: BTreeSet::new(),
@@ -76,14 +76,14 @@ impl<K: Ord + Clone> Queue<K> {
             delayed: BTreeSet::new(),
             due: BTreeMap::new(),
             running: BTreeSet::new(),
-            rerun: BTreeSet::new(),
-            retries: BTreeMap::new(),
+            dirty_while_running: BTreeSet::new(),
+            backoffs: BTreeMap::new(),
         }
     }
 
     fn add(&mut self, key: K) {
         if self.running.contains(&key) {
-            self.rerun.insert(key);
+            self.dirty_while_running.insert(key);
         } else if !self.positions.contains_key(&key) {
             self.positions.insert(key.clone(), self.next_position);
             self.ready.insert((self.next_position, key));
@@ -120,27 +120,27 @@ impl<K: Ord + Clone> Queue<K> {
         self.running.remove(&key);
         match next {
             Requeue::No => {
-                self.retries.remove(&key);
+                self.backoffs.remove(&key);
             }
             Requeue::After(delay) => {
-                self.retries.remove(&key);
+                self.backoffs.remove(&key);
                 self.add_at(&key, now + delay);
             }
             Requeue::Backoff => {
                 let backoff = self
-                    .retries
+                    .backoffs
                     .entry(key.clone())
                     .or_insert_with(|| Backoff::new(Duration::from_millis(50), Duration::from_secs(10)));
                 let delay = backoff.next_delay(random);
                 self.add_at(&key, now + delay);
             }
         }
-        if self.rerun.remove(&key) {
+        if self.dirty_while_running.remove(&key) {
             self.add(key);
         }
     }
 
-    fn wake_at(&self) -> Option<Instant> {
+    fn next_due_time(&self) -> Option<Instant> {
         self.delayed.first().map(|(at, _)| *at)
     }
 }
@@ -152,7 +152,7 @@ pub(super) async fn run<C: Controller>(
     env: Env,
     shutdown: CancellationToken,
 ) {
-    let mut queue: Queue<C::Key> = Queue::new();
+    let mut queue: WorkQueue<C::Key> = WorkQueue::new();
     let mut running = FuturesUnordered::new();
     loop {
         while let Some(key) = queue.take(Instant::now()) {
@@ -163,7 +163,7 @@ pub(super) async fn run<C: Controller>(
                 (key, result, dirty)
             });
         }
-        let wake = queue.wake_at();
+        let wake = queue.next_due_time();
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return,
@@ -201,7 +201,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn deduplicates_and_serializes_keys() {
-        let mut queue = Queue::new();
+        let mut queue = WorkQueue::new();
         let now = Instant::now();
         queue.add("a");
         queue.add("b");
@@ -219,14 +219,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn retries_back_off() {
-        let mut queue = Queue::new();
+        let mut queue = WorkQueue::new();
         let mut now = Instant::now();
         queue.add("a");
         let mut last = Duration::ZERO;
         for _ in 0..6 {
             assert_eq!(queue.take(now), Some("a"));
             queue.done("a", Requeue::Backoff, now, 0);
-            let wake = queue.wake_at().unwrap();
+            let wake = queue.next_due_time().unwrap();
             assert!(wake - now > last);
             last = wake - now;
             now = wake;
@@ -235,19 +235,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn last_reconcile_sets_the_requeue_time() {
-        let mut queue = Queue::new();
+        let mut queue = WorkQueue::new();
         let now = Instant::now();
         for seconds in [5, 7] {
             queue.add("a");
             assert_eq!(queue.take(now), Some("a"));
             queue.done("a", Requeue::After(Duration::from_secs(seconds)), now, 0);
         }
-        assert_eq!(queue.wake_at(), Some(now + Duration::from_secs(7)));
+        assert_eq!(queue.next_due_time(), Some(now + Duration::from_secs(7)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn limits_concurrency() {
-        let mut queue = Queue::new();
+        let mut queue = WorkQueue::new();
         for key in 0..100 {
             queue.add(key);
         }

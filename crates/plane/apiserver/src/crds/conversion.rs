@@ -8,15 +8,15 @@ use machinery::schema::Schema;
 use serde_json::Value;
 use storage_api::{Error, ObjectSource};
 
-use super::webhook::Webhook;
-use crate::registry::Served;
+use super::webhook::ConversionWebhook;
+use crate::registry::ServedResource;
 
 /// A CRD's versions, served or not, and its conversion strategy.
 #[derive(Debug)]
 pub(super) struct Conversion {
-    pub(super) versions: Vec<Served>,
+    pub(super) versions: Vec<ServedResource>,
     /// Without a webhook, only `apiVersion` changes.
-    pub(super) webhook: Option<Webhook>,
+    pub(super) webhook: Option<ConversionWebhook>,
 }
 
 impl Conversion {
@@ -24,13 +24,13 @@ impl Conversion {
     pub(super) fn new(crd: &Value, source: &Arc<dyn ObjectSource>, env: &clock::Env) -> Self {
         let conversion = &crd["spec"]["conversion"];
         Self {
-            versions: Served::versions(crd),
+            versions: ServedResource::versions(crd),
             webhook: (conversion["strategy"] == "Webhook")
-                .then(|| Webhook::new(conversion["webhook"].clone(), source.clone(), env.clone())),
+                .then(|| ConversionWebhook::new(conversion["webhook"].clone(), source.clone(), env.clone())),
         }
     }
 
-    pub(super) fn version(&self, api_version: &str) -> Result<&Served, Error> {
+    pub(super) fn version(&self, api_version: &str) -> Result<&ServedResource, Error> {
         let found = self
             .versions
             .iter()

@@ -8,62 +8,73 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, WeakShared};
 use storage_api::{Error, Event, Revision};
 
-use super::View;
+use super::VersionView;
 
 /// The cache size, for watchers that lag slightly.
 const MAX_BYTES: usize = 1 << 20;
 
 type Events = Vec<Arc<Event>>;
-type Converting = BoxFuture<'static, Result<Events, Error>>;
+type ConversionFuture = BoxFuture<'static, Result<Events, Error>>;
 
 /// The newest events of one version under one `spec` of its CRD.
 #[derive(Debug, Default)]
-pub(super) struct EventCache(Mutex<State>);
+pub(super) struct EventCache {
+    state: Mutex<State>,
+}
 
 #[derive(Debug, Default)]
 struct State {
     /// Conversions in progress. Any waiter polls them, so a stalled watcher blocks no other. Each is dropped with its
     /// last waiter.
-    in_flight: BTreeMap<Revision, WeakShared<Converting>>,
+    in_flight: BTreeMap<Revision, WeakShared<ConversionFuture>>,
     cached: BTreeMap<Revision, Arc<Event>>,
     cached_bytes: usize,
 }
 
 impl EventCache {
     /// Returns the converted events. `view` converts those that are neither cached nor in flight.
-    pub(super) async fn get_or_convert(self: Arc<Self>, stored: Events, view: View) -> Result<Events, Error> {
+    pub(super) async fn get_or_convert(
+        self: Arc<Self>,
+        stored: Events,
+        view: VersionView,
+    ) -> Result<Events, Error> {
         let (mut converted, mut awaited) = (Events::new(), Vec::new());
         {
-            let (mut state, mut missing) = (self.0.locked(), Events::new());
-            state
-                .in_flight
-                .retain(|_, call| call.upgrade().is_some_and(|call| call.peek().is_none()));
+            let (mut state, mut missing) = (self.state.locked(), Events::new());
+            state.in_flight.retain(|_, conversion| {
+                conversion
+                    .upgrade()
+                    .is_some_and(|conversion| conversion.peek().is_none())
+            });
             for event in stored {
                 let revision = event.revision();
                 if let Some(cached) = state.cached.get(&revision) {
                     converted.push(cached.clone());
-                } else if let Some(call) = state.in_flight.get(&revision).and_then(WeakShared::upgrade) {
-                    awaited.push((revision, call));
+                } else if let Some(conversion) = state.in_flight.get(&revision).and_then(WeakShared::upgrade)
+                {
+                    awaited.push((revision, conversion));
                 } else {
                     missing.push(event);
                 }
             }
             if !missing.is_empty() {
-                let call = self
+                let conversion = self
                     .clone()
                     .insert(view.convert_events(missing.clone()).boxed())
                     .boxed()
                     .shared();
                 for event in missing {
-                    state
-                        .in_flight
-                        .extend(call.downgrade().map(|call| (event.revision(), call)));
-                    awaited.push((event.revision(), call.clone()));
+                    state.in_flight.extend(
+                        conversion
+                            .downgrade()
+                            .map(|conversion| (event.revision(), conversion)),
+                    );
+                    awaited.push((event.revision(), conversion.clone()));
                 }
             }
         }
-        for (revision, call) in awaited {
-            let events = call.await?;
+        for (revision, conversion) in awaited {
+            let events = conversion.await?;
             converted.extend(events.into_iter().find(|event| event.revision() == revision));
         }
         converted.sort_by_key(|event| event.revision());
@@ -71,23 +82,23 @@ impl EventCache {
     }
 
     /// Caches a conversion's result, evicting the oldest events.
-    async fn insert(self: Arc<Self>, converting: Converting) -> Result<Events, Error> {
+    async fn insert(self: Arc<Self>, converting: ConversionFuture) -> Result<Events, Error> {
         let events = converting.await?;
-        let mut state = self.0.locked();
+        let mut state = self.state.locked();
         for event in &events {
-            state.cached_bytes += bytes(event);
+            state.cached_bytes += event_bytes(event);
             let replaced = state.cached.insert(event.revision(), event.clone());
-            state.cached_bytes -= replaced.as_deref().map_or(0, bytes);
+            state.cached_bytes -= replaced.as_deref().map_or(0, event_bytes);
         }
         while state.cached_bytes > MAX_BYTES
             && let Some((_, oldest)) = state.cached.pop_first()
         {
-            state.cached_bytes -= bytes(&oldest);
+            state.cached_bytes -= event_bytes(&oldest);
         }
         Ok(events)
     }
 }
 
-fn bytes(event: &Event) -> usize {
+fn event_bytes(event: &Event) -> usize {
     event.object.json.len() + event.previous.as_ref().map_or(0, |object| object.json.len())
 }

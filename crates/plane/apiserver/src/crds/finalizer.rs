@@ -6,14 +6,14 @@ use machinery::meta;
 use serde_json::Value;
 use storage_api::{Change, Error, Object, Resource};
 
-use super::{key, replace, write_status};
+use super::{crd_key, write_if_unchanged, write_status};
 use crate::server::ApiServer;
-use crate::stored::{all, parse};
+use crate::stored::{list_all, parse};
 use crate::{handlers, object};
 
 /// Deletes a terminating CRD's objects, and removes its finalizer once none remain. Returns whether to retry.
 pub(super) async fn finalize(server: &ApiServer, name: &str) -> Result<bool, Error> {
-    let Some(stored) = server.source().get(&key(name)).await? else {
+    let Some(stored) = server.source().get(&crd_key(name)).await? else {
         return Ok(false);
     };
     let mut crd = parse(&stored);
@@ -23,9 +23,9 @@ pub(super) async fn finalize(server: &ApiServer, name: &str) -> Result<bool, Err
     let (plural, group) = name.split_once('.').unwrap_or_default();
     // A CRD named like a built-in resource must not delete that resource's objects.
     let mut built_in = machinery::builtin::resources().iter();
-    let has_objects = !built_in.any(|resource| resource.group == group && resource.plural == plural);
+    let owns_objects = !built_in.any(|resource| resource.group == group && resource.plural == plural);
     let now = handlers::timestamp(server.env().now());
-    if has_objects && !delete_objects(server, &Resource::new(group, plural), &now).await? {
+    if owns_objects && !delete_objects(server, &Resource::new(group, plural), &now).await? {
         return Ok(true);
     }
     crd::end_deletion(&mut crd, &now);
@@ -33,7 +33,7 @@ pub(super) async fn finalize(server: &ApiServer, name: &str) -> Result<bool, Err
     let written = if has_finalizers {
         write_status(server, &stored, crd).await
     } else {
-        replace(server, &stored, Change::Delete).await
+        write_if_unchanged(server, &stored, Change::Delete).await
     };
     is_conflict(written)
 }
@@ -49,7 +49,7 @@ fn is_conflict<T>(written: Result<T, Error>) -> Result<bool, Error> {
 /// Deletes all objects of a resource; returns whether none is left.
 async fn delete_objects(server: &ApiServer, resource: &Resource, now: &str) -> Result<bool, Error> {
     let mut any_remain = false;
-    for stored in all(server.source().as_ref(), resource).await?.objects {
+    for stored in list_all(server.source().as_ref(), resource).await?.objects {
         if stored.head.deleting {
             any_remain = true;
             continue;
@@ -61,7 +61,7 @@ async fn delete_objects(server: &ApiServer, resource: &Resource, now: &str) -> R
         } else {
             Change::Delete
         };
-        any_remain |= is_conflict(replace(server, &stored, change).await)? || has_finalizers;
+        any_remain |= is_conflict(write_if_unchanged(server, &stored, change).await)? || has_finalizers;
     }
     Ok(!any_remain)
 }

@@ -7,7 +7,7 @@ use machinery::managed::Convert;
 use serde_json::Value;
 use storage_api::Error;
 
-use super::View;
+use super::VersionView;
 
 /// One apply takes about three conversions for each version that has managers.
 const MAX_CONVERSIONS: usize = 48;
@@ -41,7 +41,7 @@ impl Convert for ConversionMemo {
 impl ConversionMemo {
     /// Fetches the missed conversion, and returns whether there was one. Clears the memo if there was none, or on
     /// failure.
-    pub(crate) async fn fetch(&mut self, view: Option<&View>) -> Result<bool, Error> {
+    pub(crate) async fn fetch_missed(&mut self, view: Option<&VersionView>) -> Result<bool, Error> {
         let Self { mut cached, missed } = std::mem::take(self);
         let (Some(key), Some(view)) = (missed.into_inner(), view) else {
             return Ok(false);
@@ -51,7 +51,8 @@ impl ConversionMemo {
                 "the object's fields are managed in too many versions".to_owned(),
             ));
         }
-        let converted = Box::pin(view.convert(vec![key.0.clone()], &key.1))
+        let (object, api_version) = &*key;
+        let converted = Box::pin(view.convert(vec![object.clone()], api_version))
             .await?
             .remove(0);
         cached.push((*key, converted));

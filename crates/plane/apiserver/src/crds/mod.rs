@@ -1,5 +1,5 @@
 //! Serves CRDs. Before a CRD write returns, its status and the registry are updated ([`reconcile`]). Its objects are
-//! read and written through one [`View`] per version.
+//! read and written through one [`VersionView`] per version.
 
 mod conversion;
 mod event_cache;
@@ -20,44 +20,46 @@ use smol_str::SmolStr;
 use storage_api::{Change, Error, Expect, Key, Object, Resource, Revision, Write};
 use tokio::sync::Mutex;
 
-use crate::registry::Snapshot;
+use crate::registry::RegistrySnapshot;
 use crate::server::ApiServer;
-use crate::stored::{all, parse};
+use crate::stored::{list_all, parse};
 use crate::{handlers, object};
 use conversion::Conversion;
 pub(crate) use memo::ConversionMemo;
-pub(crate) use view::{View, generation_field, is_outdated, mark_outdated};
+pub(crate) use view::{VersionView, generation_field, is_outdated, mark_outdated};
 
 /// The storage name of CRDs.
 pub(crate) const CRDS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 
 /// The active CRDs by name. Updates are serialized, so that no name is accepted twice.
 #[derive(Debug, Default)]
-pub(crate) struct ActiveCrds(Mutex<BTreeMap<SmolStr, CrdState>>);
+pub(crate) struct ActiveCrds {
+    by_name: Mutex<BTreeMap<SmolStr, CrdState>>,
+}
 
 #[derive(Debug)]
 struct CrdState {
     revision: Revision,
     /// The UID and generation, which identify a `spec`.
-    spec: (String, i64),
+    spec_id: (String, i64),
     /// Whether one of the CRD's names is already taken.
     has_name_conflict: bool,
     deleting: bool,
     /// Ends the watches that began under this `spec`.
-    superseded: Arc<view::EndSignal>,
+    superseded: Arc<view::WatchEndSignal>,
 }
 
-fn key(name: &str) -> Key {
+fn crd_key(name: &str) -> Key {
     Key::new(&Resource::from(CRDS), "", name)
 }
 
 /// Serves every stored CRD according to its status. Writes nothing: the controller handles crash recovery.
 pub(crate) async fn load(server: &ApiServer) -> Result<(), Error> {
-    let mut active = server.crds.0.lock().await;
-    let page = all(server.source().as_ref(), &Resource::from(CRDS)).await?;
+    let mut active = server.crds.by_name.lock().await;
+    let page = list_all(server.source().as_ref(), &Resource::from(CRDS)).await?;
     for stored in page.objects {
-        let served = serve(server, &parse(&stored), stored.revision, None);
-        active.insert(stored.key.name.clone(), served);
+        let state = register_versions(server, &parse(&stored), stored.revision, None);
+        active.insert(stored.key.name.clone(), state);
     }
     Ok(())
 }
@@ -74,25 +76,25 @@ pub(crate) async fn reconcile(server: &ApiServer, name: &str) -> Result<bool, Er
 
 /// Activates a CRD, then any CRDs that were waiting for its names. Returns whether it is terminating.
 async fn activate(server: &ApiServer, name: &str) -> Result<bool, Error> {
-    let mut active = server.crds.0.lock().await;
-    refresh(server, &mut active, name).await?;
+    let mut active = server.crds.by_name.lock().await;
+    refresh_crd(server, &mut active, name).await?;
     let waiting = active
         .iter()
         .filter(|(other, state)| state.has_name_conflict && *other != name);
     for other in waiting.map(|(other, _)| other.clone()).collect::<Vec<_>>() {
-        refresh(server, &mut active, &other).await?;
+        refresh_crd(server, &mut active, &other).await?;
     }
     Ok(active.get(name).is_some_and(|state| state.deleting))
 }
 
-async fn refresh(
+async fn refresh_crd(
     server: &ApiServer,
     active: &mut BTreeMap<SmolStr, CrdState>,
     name: &str,
 ) -> Result<(), Error> {
-    while let Some(stored) = server.source().get(&key(name)).await? {
-        let before = active.get(name);
-        if before.is_some_and(|state| state.revision == stored.revision && !state.has_name_conflict) {
+    while let Some(stored) = server.source().get(&crd_key(name)).await? {
+        let previous = active.get(name);
+        if previous.is_some_and(|state| state.revision == stored.revision && !state.has_name_conflict) {
             return Ok(());
         }
         let mut crd = parse(&stored);
@@ -101,20 +103,20 @@ async fn refresh(
         let now = handlers::timestamp(server.env().now());
         crd::update_status(&mut crd, &taken_names(&snapshot, name), &now);
         let is_status_current = crd["status"] == status;
-        if is_status_current && before.is_some_and(|state| state.revision == stored.revision) {
+        if is_status_current && previous.is_some_and(|state| state.revision == stored.revision) {
             return Ok(());
         }
         // Serve the CRD before `Established` is visible, and keep reconciling until that status is written.
-        let mut served = serve(server, &crd, Revision::default(), before);
+        let mut state = register_versions(server, &crd, Revision::default(), previous);
         let written = if is_status_current {
             Ok(stored)
         } else {
             write_status(server, &stored, crd).await
         };
-        served.revision = written
+        state.revision = written
             .as_ref()
-            .map_or(served.revision, |written| written.revision);
-        active.insert(name.into(), served);
+            .map_or(state.revision, |written| written.revision);
+        active.insert(name.into(), state);
         if !matches!(written, Err(Error::Conflict { .. } | Error::NotFound(_))) {
             return written.map(drop);
         }
@@ -127,10 +129,10 @@ async fn refresh(
 }
 
 /// The names that the other resources in a CRD's group have.
-fn taken_names<'a>(snapshot: &'a Snapshot, crd: &str) -> TakenNames<'a> {
+fn taken_names<'a>(snapshot: &'a RegistrySnapshot, crd: &str) -> TakenNames<'a> {
     let (plural, group) = crd.split_once('.').unwrap_or_default();
     let mut taken_names = TakenNames::default();
-    for other in snapshot.all().iter().filter(|other| other.group == group) {
+    for other in snapshot.resources().iter().filter(|other| other.group == group) {
         if other.plural != plural || other.custom.is_none() {
             let names = [&other.plural, &other.singular]
                 .into_iter()
@@ -144,21 +146,26 @@ fn taken_names<'a>(snapshot: &'a Snapshot, crd: &str) -> TakenNames<'a> {
     taken_names
 }
 
-fn serve(server: &ApiServer, crd: &Value, revision: Revision, before: Option<&CrdState>) -> CrdState {
-    let spec = (meta::uid(crd).to_owned(), meta::generation(crd));
-    let same_spec = before.filter(|before| before.spec == spec);
+fn register_versions(
+    server: &ApiServer,
+    crd: &Value,
+    revision: Revision,
+    previous: Option<&CrdState>,
+) -> CrdState {
+    let spec_id = (meta::uid(crd).to_owned(), meta::generation(crd));
+    let same_spec = previous.filter(|previous| previous.spec_id == spec_id);
     let superseded = same_spec
         .map(|same_spec| same_spec.superseded.clone())
         .unwrap_or_default();
     let conversion = Conversion::new(crd, server.source(), server.env());
-    let served = View::attach(conversion, server.source(), &superseded);
+    let served = VersionView::for_served_versions(conversion, server.source(), &superseded);
     server.registry.set_custom(meta::name(crd), served);
-    if let (Some(before), None) = (before, same_spec) {
-        before.superseded.end_at(server.source().revision());
+    if let (Some(previous), None) = (previous, same_spec) {
+        previous.superseded.end_at(server.source().revision());
     }
     CrdState {
         revision,
-        spec,
+        spec_id,
         has_name_conflict: crd["spec"]["names"] != crd["status"]["acceptedNames"]
             || !crd::is_condition_true(crd, "Established"),
         deleting: meta::is_deleting(crd),
@@ -182,10 +189,14 @@ async fn write_status(server: &ApiServer, stored: &Object, crd: Value) -> Result
         now: server.env().now(),
     };
     let draft = object::draft(served, &managed::update(&parse(stored), crd, &writer));
-    replace(server, stored, Change::Put(draft)).await
+    write_if_unchanged(server, stored, Change::Put(draft)).await
 }
 
-async fn replace(server: &ApiServer, stored: &Object, change: Change) -> Result<Arc<Object>, Error> {
+async fn write_if_unchanged(
+    server: &ApiServer,
+    stored: &Object,
+    change: Change,
+) -> Result<Arc<Object>, Error> {
     let write = Write {
         key: stored.key.clone(),
         expect: Expect::Revision(stored.revision),

@@ -1,8 +1,8 @@
-//! [`View`] presents a custom resource in one version. It is an [`ObjectSource`] over the store, so handlers never see
-//! another version, or an object pruned and defaulted by an earlier schema.
+//! [`VersionView`] presents a custom resource in one version. It is an [`ObjectSource`] over the store, so handlers
+//! never see another version, or an object pruned and defaulted by an earlier schema.
 //!
-//! A stored object's head records the CRD generation at its write ([`generation_field`]). If that is current, the
-//! storage version serves its bytes unchanged.
+//! A stored object's head (its indexed metadata) records the CRD generation at its write ([`generation_field`]). If
+//! that is current, the storage version serves its bytes unchanged.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -20,22 +20,22 @@ use tokio_util::sync::CancellationToken;
 
 use super::conversion::Conversion;
 use super::event_cache::EventCache;
-use super::webhook::Webhook;
+use super::webhook::ConversionWebhook;
 use crate::object;
-use crate::registry::Served;
+use crate::registry::ServedResource;
 use crate::stored::parse;
 
 /// The head field that holds the generation. It sorts first, and no selector can name it.
 const GENERATION_FIELD: &str = "";
 /// The generation marker of an object whose stored form is outdated.
-const OUTDATED: &str = "0";
+const OUTDATED_MARKER: &str = "0";
 /// The maximum number of objects parsed at once and sent in one webhook call.
 const BATCH_SIZE: usize = 64;
 /// The size limit of a multi-object batch. Parsed objects may use 128 times as much memory.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// Returns the generation field for a newly written object's head.
-pub(crate) fn generation_field(served: &Served) -> Option<(SmolStr, SmolStr)> {
+pub(crate) fn generation_field(served: &ServedResource) -> Option<(SmolStr, SmolStr)> {
     Some((
         GENERATION_FIELD.into(),
         served.custom.as_ref()?.generation?.to_smolstr(),
@@ -45,7 +45,7 @@ pub(crate) fn generation_field(served: &Served) -> Option<(SmolStr, SmolStr)> {
 /// Whether even a no-op update must rewrite a converted object: that is how objects are migrated to another storage
 /// version.
 pub(crate) fn is_outdated(converted: &Object) -> bool {
-    converted.head.field(GENERATION_FIELD) == Some(OUTDATED)
+    converted.head.field(GENERATION_FIELD) == Some(OUTDATED_MARKER)
 }
 
 /// Forces the next update to rewrite the object.
@@ -56,29 +56,29 @@ pub(crate) fn mark_outdated(draft: &mut Draft) {
         .iter()
         .filter(|(path, _)| path != GENERATION_FIELD)
         .cloned();
-    draft.head.fields = std::iter::once((GENERATION_FIELD.into(), OUTDATED.into()))
+    draft.head.fields = std::iter::once((GENERATION_FIELD.into(), OUTDATED_MARKER.into()))
         .chain(others)
         .collect();
 }
 
 /// Signals that a CRD's `spec` was superseded.
 #[derive(Debug, Default)]
-pub(super) struct EndSignal {
-    at: OnceLock<Revision>,
+pub(super) struct WatchEndSignal {
+    last_revision: OnceLock<Revision>,
     signal: CancellationToken,
 }
 
-impl EndSignal {
+impl WatchEndSignal {
     /// Makes watches deliver their events up to a revision, and then end.
     pub(super) fn end_at(&self, at: Revision) {
-        self.at.get_or_init(|| at);
+        self.last_revision.get_or_init(|| at);
         self.signal.cancel();
     }
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct View {
-    shared: Arc<Shared>,
+pub(crate) struct VersionView {
+    shared: Arc<SharedCrdState>,
     /// The index of this view's version in the conversion.
     index: usize,
     event_cache: Arc<EventCache>,
@@ -87,28 +87,28 @@ pub(crate) struct View {
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SharedCrdState {
     conversion: Conversion,
     store: Arc<dyn ObjectSource>,
-    superseded: Arc<EndSignal>,
+    superseded: Arc<WatchEndSignal>,
     /// Objects from earlier CRD generations that the current schema is known not to change.
-    unaffected: Mutex<BTreeSet<Revision>>,
+    known_current: Mutex<BTreeSet<Revision>>,
 }
 
-impl View {
+impl VersionView {
     /// The versions that are served, each with its view. Their watches end with `superseded`.
-    pub(super) fn attach(
+    pub(super) fn for_served_versions(
         conversion: Conversion,
         store: &Arc<dyn ObjectSource>,
-        superseded: &Arc<EndSignal>,
-    ) -> Vec<Served> {
-        let shared = Arc::new(Shared {
+        superseded: &Arc<WatchEndSignal>,
+    ) -> Vec<ServedResource> {
+        let shared = Arc::new(SharedCrdState {
             conversion,
             store: store.clone(),
             superseded: superseded.clone(),
-            unaffected: Mutex::default(),
+            known_current: Mutex::default(),
         });
-        let attach = |(index, mut version): (usize, Served)| {
+        let attach = |(index, mut version): (usize, ServedResource)| {
             version.custom.as_ref().filter(|custom| custom.served)?;
             version.view = Some(Self {
                 shared: shared.clone(),
@@ -136,12 +136,12 @@ impl View {
         }
     }
 
-    fn includes(&self, stored: &Object) -> bool {
+    fn matches_name_filter(&self, stored: &Object) -> bool {
         self.name.as_ref().is_none_or(|name| *name == stored.key.name)
     }
 
     /// All versions of the resource, served or not.
-    pub(crate) fn versions(&self) -> &[Served] {
+    pub(crate) fn versions(&self) -> &[ServedResource] {
         &self.shared.conversion.versions
     }
 
@@ -194,7 +194,7 @@ impl View {
         Ok(draft)
     }
 
-    fn version(&self) -> &Served {
+    fn version(&self) -> &ServedResource {
         &self.shared.conversion.versions[self.index]
     }
 
@@ -203,7 +203,7 @@ impl View {
     }
 
     /// Whether every object is served exactly as stored.
-    fn is_transparent(&self) -> bool {
+    fn serves_all_as_stored(&self) -> bool {
         self.is_storage_version() && generation_field(self.version()).is_none()
     }
 
@@ -211,7 +211,7 @@ impl View {
     fn is_current(&self, stored: &Object) -> bool {
         generation_field(self.version()).is_none_or(|(field, generation)| {
             stored.head.field(&field) == Some(&generation)
-                || self.shared.unaffected.locked().contains(&stored.revision)
+                || self.shared.known_current.locked().contains(&stored.revision)
         })
     }
 
@@ -220,7 +220,7 @@ impl View {
     }
 
     /// Parses a stored object, and applies its own version's current schema.
-    fn read(&self, stored: &Object) -> Result<Value, Error> {
+    fn parse_with_current_schema(&self, stored: &Object) -> Result<Value, Error> {
         let mut value = parse(stored);
         if self.is_current(stored) {
             return Ok(value);
@@ -237,7 +237,7 @@ impl View {
             && !is_outdated(stored)
             && value == before
         {
-            self.shared.unaffected.locked().insert(stored.revision);
+            self.shared.known_current.locked().insert(stored.revision);
         }
         Ok(value)
     }
@@ -246,18 +246,18 @@ impl View {
     async fn convert_stored(&self, mut objects: Vec<&mut Arc<Object>>) -> Result<(), Error> {
         objects.retain(|stored| !self.is_served_as_stored(stored));
         let webhook = self.shared.conversion.webhook.as_ref();
-        let (mut done, mut max_batch) = (0, BATCH_SIZE);
-        while done < objects.len() {
-            let count = batch_length(&objects[done..]).min(max_batch);
-            let batch = &mut objects[done..done + count];
+        let (mut converted_count, mut max_batch) = (0, BATCH_SIZE);
+        while converted_count < objects.len() {
+            let count = batch_length(&objects[converted_count..]).min(max_batch);
+            let batch = &mut objects[converted_count..converted_count + count];
             let values = batch
                 .iter()
-                .map(|stored| self.read(stored))
+                .map(|stored| self.parse_with_current_schema(stored))
                 .collect::<Result<_, _>>()?;
             let values = match Box::pin(self.convert(values, &self.version().api_version)).await {
                 Ok(values) => values,
                 // The batch may exceed the webhook's request limit or our response limit.
-                Err(_) if count > 1 && !webhook.is_none_or(Webhook::is_stalled) => {
+                Err(_) if count > 1 && !webhook.is_none_or(ConversionWebhook::is_stalled) => {
                     max_batch = count / 2;
                     continue;
                 }
@@ -270,8 +270,8 @@ impl View {
                 }
                 **stored = Arc::new(Object::new(stored.key.clone(), stored.revision, &draft));
             }
-            done += count;
-            if done < objects.len() || count == BATCH_SIZE {
+            converted_count += count;
+            if converted_count < objects.len() || count == BATCH_SIZE {
                 tokio::task::yield_now().await;
             }
         }
@@ -281,7 +281,8 @@ impl View {
     /// Filters apply to converted objects, so one page may need several reads of the store.
     async fn read_page(&self, request: &ListRequest<'_>) -> Result<Page, Error> {
         let filter = |stored: &Object| {
-            self.includes(stored) && (!self.is_served_as_stored(stored) || (request.filter)(stored))
+            self.matches_name_filter(stored)
+                && (!self.is_served_as_stored(stored) || (request.filter)(stored))
         };
         let (mut selected, mut at, mut last) = (Vec::new(), request.at, None::<Key>);
         loop {
@@ -351,14 +352,14 @@ fn batch_length(objects: &[&mut Arc<Object>]) -> usize {
     fitting.count().max(1)
 }
 
-impl ObjectSource for View {
+impl ObjectSource for VersionView {
     fn revision(&self) -> Revision {
         self.shared.store.revision()
     }
 
     fn get<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Arc<Object>>, Error>> {
         let found = self.shared.store.get(key);
-        if self.is_transparent() {
+        if self.serves_all_as_stored() {
             return found;
         }
         Box::pin(async move {
@@ -369,7 +370,7 @@ impl ObjectSource for View {
     }
 
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
-        if self.is_transparent() {
+        if self.serves_all_as_stored() {
             return self.shared.store.list(request);
         }
         Box::pin(self.read_page(request))
@@ -388,7 +389,7 @@ impl ObjectSource for View {
     }
 
     fn write(&self, mut write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>> {
-        if self.is_transparent() {
+        if self.serves_all_as_stored() {
             return self.shared.store.write(write);
         }
         Box::pin(async move {
@@ -407,7 +408,7 @@ impl ObjectSource for View {
 type NextEvents<'a> = BoxFuture<'a, Result<Vec<Arc<Event>>, Error>>;
 
 struct ViewWatch {
-    view: View,
+    view: VersionView,
     stored: Box<dyn Watch>,
 
     /// Events being converted, and the revision seen before them. They are kept here because the caller may cancel its
@@ -424,7 +425,12 @@ impl ViewWatch {
             events = self.stored.next() => events?,
             () = end_signal.signal.cancelled() => Vec::new(),
         };
-        events.retain(|event| end_signal.at.get().is_none_or(|end| event.revision() <= *end));
+        events.retain(|event| {
+            end_signal
+                .last_revision
+                .get()
+                .is_none_or(|end| event.revision() <= *end)
+        });
         if events.is_empty() {
             return Err(Error::Closed("the CRD has changed".to_owned()));
         }
@@ -442,7 +448,7 @@ impl Watch for ViewWatch {
                     return events;
                 }
                 let mut events = self.stored_events().await?;
-                events.retain(|event| self.view.includes(&event.object));
+                events.retain(|event| self.view.matches_name_filter(&event.object));
                 if events.is_empty() {
                     continue;
                 }
@@ -470,7 +476,7 @@ impl Watch for ViewWatch {
     fn seen(&self) -> Revision {
         let pending_revision = self.converting.iter().map(|(before, _)| before);
         pending_revision
-            .chain(self.view.shared.superseded.at.get())
+            .chain(self.view.shared.superseded.last_revision.get())
             .copied()
             .fold(self.stored.seen(), Ord::min)
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use storage_api::ObjectSource;
 use tokio::sync::Mutex;
 
-use crate::outbound::{self, Remote};
+use crate::outbound::{self, HttpsClient};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A call that takes this long to fail marks the webhook as stalled.
@@ -34,29 +34,29 @@ pub(super) enum ConversionError {
 }
 
 #[derive(Debug)]
-pub(super) struct Webhook {
+pub(super) struct ConversionWebhook {
     /// `spec.conversion.webhook`
     config: Value,
     source: Arc<dyn ObjectSource>,
     env: clock::Env,
     /// The webhook's client and path, created on the first call.
-    remote: OnceLock<Result<(Remote, String), outbound::Error>>,
-    /// Whether the last call hung and failed. Until a call succeeds, only the caller that holds `probe` waits
+    client: OnceLock<Result<(HttpsClient, String), outbound::Error>>,
+    /// Whether the last call hung and failed. Until a call succeeds, only the caller that holds `probe_lock` waits
     /// for the webhook, and other callers fail immediately. A hung webhook must not tie up the garbage
     /// collector's workers or the flow control seats that other requests need.
     stalled: AtomicBool,
-    probe: Mutex<()>,
+    probe_lock: Mutex<()>,
 }
 
-impl Webhook {
+impl ConversionWebhook {
     pub(super) fn new(config: Value, source: Arc<dyn ObjectSource>, env: clock::Env) -> Self {
         Self {
             config,
             source,
             env,
-            remote: OnceLock::new(),
+            client: OnceLock::new(),
             stalled: AtomicBool::new(false),
-            probe: Mutex::new(()),
+            probe_lock: Mutex::new(()),
         }
     }
 
@@ -99,15 +99,17 @@ impl Webhook {
     }
 
     async fn call(&self, review: &Value, limit: usize) -> Result<Value, String> {
-        let remote = self
-            .remote
-            .get_or_init(|| Remote::for_webhook(self.source.clone(), &self.config["clientConfig"]));
-        let (remote, path) = remote.as_ref().map_err(outbound::Error::with_causes)?;
-        let probe = self.is_stalled().then(|| self.probe.try_lock());
-        let _probe = probe.transpose().map_err(|_| "the webhook is not responding")?;
+        let client = self
+            .client
+            .get_or_init(|| HttpsClient::for_webhook(self.source.clone(), &self.config["clientConfig"]));
+        let (client, path) = client.as_ref().map_err(outbound::Error::with_causes)?;
+        let probe_lock = self.is_stalled().then(|| self.probe_lock.try_lock());
+        let _probe = probe_lock
+            .transpose()
+            .map_err(|_| "the webhook is not responding")?;
         let began = tokio::time::Instant::now();
         let path = format!("{path}?timeout={}s", TIMEOUT.as_secs());
-        let reply = remote.json(&path, Some(review), TIMEOUT, limit).await;
+        let reply = client.call_json(&path, Some(review), TIMEOUT, limit).await;
         self.stalled.store(
             reply.is_err() && began.elapsed() >= SLOW_FAILURE,
             Ordering::Relaxed,
@@ -173,7 +175,7 @@ fn check_converted(
         if returned.is_null() {
             metadata.remove(field);
         } else if *returned != original["metadata"][field] {
-            check_entries(field, returned)
+            validate_labels_or_annotations(field, returned)
                 .map_err(|why| ConversionError::Metadata(format!("metadata.{field}: {why}")))?;
             metadata.insert(field.to_owned(), returned.clone());
         }
@@ -182,7 +184,7 @@ fn check_converted(
     Ok(converted)
 }
 
-fn check_entries(field: &str, entries: &Value) -> Result<(), String> {
+fn validate_labels_or_annotations(field: &str, entries: &Value) -> Result<(), String> {
     let mut annotation_bytes = 0;
     for (key, value) in entries.as_object().ok_or("must be an object")? {
         let value = value.as_str().ok_or("values must be strings")?;

@@ -19,12 +19,12 @@ use tokio::sync::futures::OwnedNotified;
 use super::too_many_requests;
 
 /// At this many unread bytes, a user's new requests are rejected and streaming responses pause.
-const LIMIT: usize = 64 << 20;
+const MAX_UNREAD_BYTES: usize = 64 << 20;
 /// The bytes charged per chunk for the state of its stream.
-const OVERHEAD: usize = 1_024;
+const CHUNK_OVERHEAD_BYTES: usize = 1_024;
 
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct ResponseBacklog {
     bytes: Mutex<BTreeMap<SmolStr, usize>>,
     /// Notified when a user drops below the limit.
     below_limit: Arc<Notify>,
@@ -33,11 +33,11 @@ pub(super) struct Backlog {
 /// The user that a response is charged to.
 #[derive(Debug, Clone)]
 pub(crate) struct BacklogAccount {
-    backlog: Arc<Backlog>,
+    backlog: Arc<ResponseBacklog>,
     user: SmolStr,
 }
 
-impl Backlog {
+impl ResponseBacklog {
     /// Returns the user's account, or 429 if the user is at the limit.
     pub(super) fn account(self: &Arc<Self>, user: &str) -> Result<BacklogAccount, ApiError> {
         let account = BacklogAccount {
@@ -45,7 +45,10 @@ impl Backlog {
             user: user.into(),
         };
         if account.is_over_limit() {
-            let why = format!("user {user:?} has not read {} MiB of responses", LIMIT >> 20);
+            let why = format!(
+                "user {user:?} has not read {} MiB of responses",
+                MAX_UNREAD_BYTES >> 20
+            );
             return Err(too_many_requests(&why));
         }
         Ok(account)
@@ -54,7 +57,7 @@ impl Backlog {
 
 impl BacklogAccount {
     /// Wraps a body so that each chunk is charged until the connection drops it.
-    pub(crate) fn count(self, body: Body) -> Body {
+    pub(crate) fn charge_body(self, body: Body) -> Body {
         Body::new(CountedBody {
             body,
             account: self,
@@ -63,11 +66,11 @@ impl BacklogAccount {
     }
 
     fn is_over_limit(&self) -> bool {
-        self.backlog.bytes.locked().get(&self.user) >= Some(&LIMIT)
+        self.backlog.bytes.locked().get(&self.user) >= Some(&MAX_UNREAD_BYTES)
     }
 
     fn charge(&self, chunk: Bytes) -> Bytes {
-        let (account, bytes) = (self.clone(), OVERHEAD + chunk.len());
+        let (account, bytes) = (self.clone(), CHUNK_OVERHEAD_BYTES + chunk.len());
         *self.backlog.bytes.locked().entry(self.user.clone()).or_default() += bytes;
         with_guard(chunk, Charge { account, bytes })
     }
@@ -89,7 +92,7 @@ impl Drop for Charge {
             users.insert(user.clone(), remaining);
         }
         drop(users);
-        if remaining < LIMIT && LIMIT <= before {
+        if remaining < MAX_UNREAD_BYTES && MAX_UNREAD_BYTES <= before {
             backlog.below_limit.notify_waiters();
         }
     }

@@ -24,16 +24,18 @@ const PENALTY_FACTOR: u32 = 50;
 
 /// The users with a recent long poll.
 #[derive(Debug, Default)]
-pub(crate) struct CpuHogs(Mutex<BTreeMap<SmolStr, Hog>>);
+pub(crate) struct CpuHeavyUsers {
+    isolated: Mutex<BTreeMap<SmolStr, Isolation>>,
+}
 
 #[derive(Debug)]
-struct Hog {
+struct Isolation {
     until: Instant,
     /// One permit per worker. It is held during a poll, never while a request waits.
     permits: Arc<Semaphore>,
 }
 
-impl CpuHogs {
+impl CpuHeavyUsers {
     /// Runs a user's future. Not reentrant: a nested call would deadlock.
     pub(crate) async fn run<T>(&self, user: &str, mut work: impl Future<Output = T> + Unpin) -> T {
         if !is_multi_threaded() {
@@ -45,18 +47,18 @@ impl CpuHogs {
                 None => None,
             };
             let before = thread_cpu_time();
-            let step = poll_fn(|context| {
-                let mut step = || work.poll_unpin(context);
+            let polled = poll_fn(|context| {
+                let mut poll_once = || work.poll_unpin(context);
                 Poll::Ready(if permit.is_some() {
-                    run_blocking(step)
+                    run_blocking(poll_once)
                 } else {
-                    step()
+                    poll_once()
                 })
             });
-            let step = step.await;
-            self.record(user, thread_cpu_time().saturating_sub(before));
+            let polled = polled.await;
+            self.record_poll(user, thread_cpu_time().saturating_sub(before));
             drop(permit);
-            match step {
+            match polled {
                 Poll::Ready(output) => return output,
                 Poll::Pending => futures::pending!(),
             }
@@ -64,22 +66,24 @@ impl CpuHogs {
     }
 
     fn permits_for(&self, user: &str) -> Option<Arc<Semaphore>> {
-        let hogs = self.0.locked();
-        let hog = hogs.get(user).filter(|hog| hog.until > Instant::now())?;
-        Some(hog.permits.clone())
+        let isolated = self.isolated.locked();
+        let isolation = isolated
+            .get(user)
+            .filter(|isolation| isolation.until > Instant::now())?;
+        Some(isolation.permits.clone())
     }
 
-    fn record(&self, user: &str, poll_time: Duration) {
+    fn record_poll(&self, user: &str, poll_time: Duration) {
         if poll_time < LONG_POLL {
             return;
         }
-        let (mut hogs, now) = (self.0.locked(), Instant::now());
-        hogs.retain(|name, hog| hog.until > now || name == user);
-        let hog = hogs.entry(user.into()).or_insert_with(|| Hog {
+        let (mut isolated, now) = (self.isolated.locked(), Instant::now());
+        isolated.retain(|name, isolation| isolation.until > now || name == user);
+        let isolation = isolated.entry(user.into()).or_insert_with(|| Isolation {
             until: now,
             permits: Arc::new(Semaphore::new(Handle::current().metrics().num_workers())),
         });
-        hog.until = hog.until.max(now + poll_time * PENALTY_FACTOR);
+        isolation.until = isolation.until.max(now + poll_time * PENALTY_FACTOR);
     }
 }
 
@@ -100,50 +104,50 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn penalty_is_proportional_to_the_poll() {
-        let hogs = CpuHogs::default();
-        for (user, step) in [
+        let cpu_heavy_users = CpuHeavyUsers::default();
+        for (user, poll_time) in [
             ("ann", LONG_POLL / 2),
             ("bob", LONG_POLL),
             ("cy", 3 * LONG_POLL),
             ("cy", LONG_POLL),
         ] {
-            hogs.record(user, step);
+            cpu_heavy_users.record_poll(user, poll_time);
         }
-        let is_isolated = || ["ann", "bob", "cy"].map(|user| hogs.permits_for(user).is_some());
+        let is_isolated = || ["ann", "bob", "cy"].map(|user| cpu_heavy_users.permits_for(user).is_some());
         assert_eq!(is_isolated(), [false, true, true]);
         tokio::time::advance(2 * LONG_POLL * PENALTY_FACTOR).await;
         assert_eq!(is_isolated(), [false, false, true]);
-        hogs.record("cy", LONG_POLL);
-        assert_eq!(hogs.0.locked().len(), 1);
+        cpu_heavy_users.record_poll("cy", LONG_POLL);
+        assert_eq!(cpu_heavy_users.isolated.locked().len(), 1);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn measures_polls() {
-        let hogs = CpuHogs::default();
+        let cpu_heavy_users = CpuHeavyUsers::default();
         let busy = async {
             tokio::task::yield_now().await;
             let until = thread_cpu_time() + LONG_POLL;
             while thread_cpu_time() < until {}
         };
-        hogs.run("ann", pin!(busy)).await;
-        assert!(hogs.0.locked().contains_key("ann"));
+        cpu_heavy_users.run("ann", pin!(busy)).await;
+        assert!(cpu_heavy_users.isolated.locked().contains_key("ann"));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn hog_delays_only_itself() {
-        let hogs = Arc::new(CpuHogs::default());
-        hogs.record("ann", HOUR);
-        let mut waiting = pin!(hogs.run("ann", std::future::pending::<()>()));
+    async fn cpu_heavy_user_delays_only_itself() {
+        let cpu_heavy_users = Arc::new(CpuHeavyUsers::default());
+        cpu_heavy_users.record_poll("ann", HOUR);
+        let mut waiting = pin!(cpu_heavy_users.run("ann", std::future::pending::<()>()));
         assert!(futures::poll!(&mut waiting).is_pending());
 
         let ((started_tx, started_rx), (sender, receiver)) = (oneshot::channel(), std::sync::mpsc::channel());
         let blocking_work = async move {
             started_tx.send(()).is_ok() && receiver.recv_timeout(Duration::from_mins(1)).is_ok()
         };
-        let (ann, bob) = (hogs.clone(), hogs.clone());
+        let (ann, bob) = (cpu_heavy_users.clone(), cpu_heavy_users.clone());
         let busy = tokio::spawn(async move { ann.run("ann", pin!(blocking_work)).await });
         started_rx.await.unwrap();
-        let mut next = pin!(hogs.run("ann", std::future::ready(())));
+        let mut next = pin!(cpu_heavy_users.run("ann", std::future::ready(())));
         assert!(futures::poll!(&mut next).is_pending());
 
         let other =

@@ -22,7 +22,7 @@ type Flow = (SmolStr, SmolStr);
 type Queues = fairness::Queues<Flow, oneshot::Sender<()>>;
 
 #[derive(Debug)]
-pub(super) struct Level {
+pub(super) struct PriorityLevel {
     queues: Mutex<Queues>,
     /// Rejection counts by reason.
     rejected: Mutex<BTreeMap<&'static str, u64>>,
@@ -30,11 +30,11 @@ pub(super) struct Level {
 
 /// A seat or a queue slot, released on drop.
 pub(super) struct Seat {
-    level: Arc<Level>,
+    level: Arc<PriorityLevel>,
     ticket: Option<Ticket<Flow>>,
 }
 
-impl Level {
+impl PriorityLevel {
     pub(super) fn new(limits: Limits) -> Arc<Self> {
         Arc::new(Self {
             queues: Mutex::new(Queues::new(limits)),
@@ -54,7 +54,7 @@ impl Level {
         deadline: Instant,
     ) -> Result<Seat, ApiError> {
         let mut seat_granted = None;
-        let arrived = self.queues.locked().arrive(flow, weight, || {
+        let admitted = self.queues.locked().admit(flow, weight, || {
             let (sender, receiver) = oneshot::channel();
             seat_granted = Some(receiver);
             sender
@@ -63,7 +63,7 @@ impl Level {
             self.count_rejection(reason);
             too_many_requests(why)
         };
-        let ticket = arrived.map_err(|rejection| match rejection {
+        let ticket = admitted.map_err(|rejection| match rejection {
             Rejection::NoSeat => reject(
                 "concurrency-limit",
                 "the priority level has no seat for this flow",
@@ -89,7 +89,7 @@ impl Level {
     fn update(&self, update: impl FnOnce(&mut Queues)) {
         let mut queues = self.queues.locked();
         update(&mut queues);
-        while let Some(waiter) = queues.seat_next() {
+        while let Some(waiter) = queues.dispatch_next() {
             // A waiter that was just cancelled is about to drop its `Seat`.
             waiter.send(()).ok();
         }
@@ -99,13 +99,13 @@ impl Level {
 impl Drop for Seat {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket.take() {
-            self.level.update(|queues| queues.leave(ticket));
+            self.level.update(|queues| queues.release(ticket));
         }
     }
 }
 
 /// Appends the metrics of levels, under Kubernetes' names.
-pub(super) fn write_metrics(levels: &BTreeMap<String, Arc<Level>>, text: &mut String) {
+pub(super) fn write_metrics(levels: &BTreeMap<String, Arc<PriorityLevel>>, text: &mut String) {
     let mut registry = Registry::with_prefix("apiserver_flowcontrol");
     let mut gauge = |metric: &str, help: &str, read: fn(&Queues) -> u64| {
         let family = Family::<[(&str, String); 1], Gauge<u64, AtomicU64>>::default();

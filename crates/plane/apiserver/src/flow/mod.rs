@@ -27,11 +27,11 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use tokio::time::Instant;
 
-use backlog::Backlog;
 pub(crate) use backlog::BacklogAccount;
-use cpu_hogs::CpuHogs;
-use level::Level;
-use permit::{Permit, StreamCounts};
+use backlog::ResponseBacklog;
+use cpu_hogs::CpuHeavyUsers;
+use level::PriorityLevel;
+use permit::{LongRunningCounts, Permit};
 
 /// How long a request may take; `?timeout=` can only shorten it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ pub(crate) struct RequestLimits {
     /// `None` if the request takes no seat.
     weight: Option<Weight>,
     /// Whether the request counts among its user's long-running requests.
-    is_stream: bool,
+    counts_as_long_running: bool,
 }
 
 impl RequestLimits {
@@ -79,7 +79,7 @@ impl RequestLimits {
         Ok(Self {
             deadline: timeout.map(|timeout| Instant::now() + timeout),
             weight: weight.filter(|_| is_limited),
-            is_stream: is_limited && is_long_running,
+            counts_as_long_running: is_limited && is_long_running,
         })
     }
 
@@ -88,7 +88,7 @@ impl RequestLimits {
     pub(crate) fn for_proxy(self) -> Self {
         Self {
             weight: None,
-            is_stream: self.is_stream || self.weight.is_some(),
+            counts_as_long_running: self.counts_as_long_running || self.weight.is_some(),
             ..self
         }
     }
@@ -108,16 +108,16 @@ fn requested_timeout(query: &Query) -> Result<Option<Duration>, ApiError> {
 
 /// A FlowSchema with the priority level that it names.
 #[derive(Debug)]
-pub(crate) struct Class {
+pub(crate) struct MatchedSchema {
     name: SmolStr,
     schema: FlowSchema,
     /// `None` for an exempt level.
-    level: Option<Arc<Level>>,
+    level: Option<Arc<PriorityLevel>>,
     schema_uid: HeaderValue,
     level_uid: HeaderValue,
 }
 
-impl Class {
+impl MatchedSchema {
     /// Sets the response headers that report the request's classification.
     pub(crate) fn set_headers(&self, headers: &mut HeaderMap) {
         headers.insert(&SCHEMA_HEADER, self.schema_uid.clone());
@@ -129,12 +129,12 @@ impl Class {
 #[derive(Debug, Default)]
 pub(crate) struct FlowControl {
     /// Sorted by matching precedence.
-    classes: RwLock<Vec<Arc<Class>>>,
+    schemas_by_precedence: RwLock<Vec<Arc<MatchedSchema>>>,
     /// The limited levels by name.
-    levels: Mutex<BTreeMap<String, Arc<Level>>>,
-    streams: Arc<StreamCounts>,
-    backlog: Arc<Backlog>,
-    hogs: CpuHogs,
+    levels: Mutex<BTreeMap<String, Arc<PriorityLevel>>>,
+    long_running: Arc<LongRunningCounts>,
+    backlog: Arc<ResponseBacklog>,
+    cpu_heavy_users: CpuHeavyUsers,
 }
 
 impl FlowControl {
@@ -146,17 +146,19 @@ impl FlowControl {
         for (configuration, limits) in configurations.iter().zip(fairness::limits(configurations)) {
             let Some(limits) = limits else { continue };
             let name = meta::name(configuration);
-            let level = old_levels.remove(name).unwrap_or_else(|| Level::new(limits));
+            let level = old_levels
+                .remove(name)
+                .unwrap_or_else(|| PriorityLevel::new(limits));
             level.set_limits(limits);
             levels.insert(name.to_owned(), level);
         }
         let uid = |object: &Value| HeaderValue::from_str(object["metadata"]["uid"].as_str()?).ok();
-        let class = |object: &Value| {
+        let resolve_schema = |object: &Value| {
             let schema = FlowSchema::from_object(object);
             let configuration = configurations
                 .iter()
                 .find(|level_config| meta::name(level_config) == schema.level())?;
-            Some(Arc::new(Class {
+            Some(Arc::new(MatchedSchema {
                 name: meta::name(object).into(),
                 level: levels.get(schema.level()).cloned(),
                 schema,
@@ -164,17 +166,22 @@ impl FlowControl {
                 level_uid: uid(configuration)?,
             }))
         };
-        let mut classes: Vec<_> = schemas.iter().filter_map(class).collect();
-        classes.sort_by_key(|class| (class.schema.matching_precedence, class.name.clone()));
-        *self.classes.write_locked() = classes;
+        let mut schemas_by_precedence: Vec<_> = schemas.iter().filter_map(resolve_schema).collect();
+        schemas_by_precedence.sort_by_key(|matched_schema| {
+            (
+                matched_schema.schema.matching_precedence,
+                matched_schema.name.clone(),
+            )
+        });
+        *self.schemas_by_precedence.write_locked() = schemas_by_precedence;
     }
 
-    pub(crate) fn classify(&self, info: &RequestInfo, user: &UserInfo) -> Option<Arc<Class>> {
+    pub(crate) fn classify(&self, info: &RequestInfo, user: &UserInfo) -> Option<Arc<MatchedSchema>> {
         let request = request_attributes(info, user);
-        let classes = self.classes.read_locked();
-        classes
+        let schemas_by_precedence = self.schemas_by_precedence.read_locked();
+        schemas_by_precedence
             .iter()
-            .find(|class| class.schema.matches(&request))
+            .find(|matched_schema| matched_schema.schema.matches(&request))
             .cloned()
     }
 
@@ -186,12 +193,12 @@ impl FlowControl {
     pub(crate) fn backlog_account(
         &self,
         limits: RequestLimits,
-        class: Option<&Class>,
+        matched_schema: Option<&MatchedSchema>,
         user: &UserInfo,
         client_ip: Option<IpAddr>,
     ) -> Result<Option<BacklogAccount>, ApiError> {
-        let level = class.and_then(|class| class.level.as_ref());
-        let Some(level) = level.filter(|_| limits.is_stream || limits.weight.is_some()) else {
+        let level = matched_schema.and_then(|matched_schema| matched_schema.level.as_ref());
+        let Some(level) = level.filter(|_| limits.counts_as_long_running || limits.weight.is_some()) else {
             return Ok(None);
         };
         let backlog_account = match client_ip.filter(|_| user.is_in_group(UNAUTHENTICATED)) {
@@ -210,36 +217,38 @@ impl FlowControl {
     pub(crate) async fn admit(
         &self,
         limits: RequestLimits,
-        class: Option<&Class>,
+        matched_schema: Option<&MatchedSchema>,
         info: &RequestInfo,
         user: &UserInfo,
     ) -> Result<Permit, ApiError> {
         let mut permit = Permit {
             deadline: limits.deadline,
             seat: None,
-            stream: None,
+            long_running_guard: None,
         };
-        let Some(Class {
+        let Some(MatchedSchema {
             name,
             schema,
             level: Some(level),
             ..
-        }) = class
+        }) = matched_schema
         else {
             return Ok(permit);
         };
-        if limits.is_stream {
-            permit.stream = Some(
-                self.streams
+        if limits.counts_as_long_running {
+            permit.long_running_guard = Some(
+                self.long_running
                     .open(&user.name)
                     .inspect_err(|_| level.count_rejection("long-running-limit"))?,
             );
         }
         if let Some(weight) = limits.weight {
             let flow = (name.clone(), schema.flow(&request_attributes(info, user)).into());
-            let latest = Instant::now() + QUEUE_TIMEOUT;
-            let until = limits.deadline.map_or(latest, |deadline| deadline.min(latest));
-            permit.seat = Some(level.acquire(flow, weight, until).await?);
+            let queue_deadline = Instant::now() + QUEUE_TIMEOUT;
+            let wait_deadline = limits
+                .deadline
+                .map_or(queue_deadline, |deadline| deadline.min(queue_deadline));
+            permit.seat = Some(level.acquire(flow, weight, wait_deadline).await?);
             if info.verb != "get" {
                 // Without a yield, a request that never blocks would finish before the next is classified, and a flood
                 // would wait in the runtime's queue, which has no per-user fairness.
@@ -257,7 +266,7 @@ impl FlowControl {
         response: impl Future<Output = T> + Unpin,
     ) -> T {
         match limits.weight {
-            Some(_) => self.hogs.run(user, response).await,
+            Some(_) => self.cpu_heavy_users.run(user, response).await,
             None => response.await,
         }
     }

@@ -23,7 +23,7 @@ use super::level::Seat;
 use super::too_many_requests;
 
 /// How many watches and other long-running requests one user may have open.
-const MAX_STREAMS: u32 = 12_000;
+const MAX_LONG_RUNNING: u32 = 12_000;
 /// The chunk size of a list response. A connection buffers every chunk that it gets, whether or not its client reads.
 const CHUNK_BYTES: usize = 4 * LARGE;
 
@@ -31,7 +31,7 @@ const CHUNK_BYTES: usize = 4 * LARGE;
 pub(crate) struct Permit {
     pub(super) deadline: Option<Instant>,
     pub(super) seat: Option<Seat>,
-    pub(super) stream: Option<StreamGuard>,
+    pub(super) long_running_guard: Option<LongRunningGuard>,
 }
 
 impl Permit {
@@ -55,15 +55,15 @@ impl Permit {
 
     /// Moves the guards that must last for the whole response into its body.
     fn attach_to(&mut self, info: &RequestInfo, body: Body) -> Body {
-        if let Some(stream) = self.stream.take() {
+        if let Some(long_running_guard) = self.long_running_guard.take() {
             return Body::new(body.map_err(move |error| {
-                let _keep_alive = &stream;
+                let _keep_alive = &long_running_guard;
                 error
             }));
         }
-        let is_long = body.size_hint().upper().is_none_or(|size| size > LARGE as u64);
+        let is_large = body.size_hint().upper().is_none_or(|size| size > LARGE as u64);
         match self.seat.take().zip(self.deadline) {
-            Some((seat, deadline)) if is_long && info.verb == "list" => body_with_seat(body, seat, deadline),
+            Some((seat, deadline)) if is_large && info.verb == "list" => body_with_seat(body, seat, deadline),
             Some(_) | None => body,
         }
     }
@@ -106,12 +106,12 @@ fn body_with_seat(body: Body, seat: Seat, deadline: Instant) -> Body {
         _seat: seat,
     })));
     let waker = Arc::new(futures::task::AtomicWaker::new());
-    let (expiring, reader) = (Arc::downgrade(&unsent), waker.clone());
+    let (weak_unsent, reader_waker) = (Arc::downgrade(&unsent), waker.clone());
     let timer = AbortOnDropHandle::new(tokio::spawn(async move {
         sleep_until(deadline).await;
-        if let Some(unsent) = expiring.upgrade() {
+        if let Some(unsent) = weak_unsent.upgrade() {
             *unsent.locked() = None;
-            reader.wake();
+            reader_waker.wake();
         }
     }));
     Body::from_stream(futures::stream::poll_fn(move |context| {
@@ -126,35 +126,37 @@ fn body_with_seat(body: Body, seat: Seat, deadline: Instant) -> Body {
 
 /// How many long-running requests each user has open.
 #[derive(Debug, Default)]
-pub(super) struct StreamCounts(Mutex<BTreeMap<SmolStr, u32>>);
+pub(super) struct LongRunningCounts {
+    by_user: Mutex<BTreeMap<SmolStr, u32>>,
+}
 
 /// Counts one long-running request until dropped.
-pub(super) struct StreamGuard {
-    counts: Arc<StreamCounts>,
+pub(super) struct LongRunningGuard {
+    counts: Arc<LongRunningCounts>,
     user: SmolStr,
 }
 
-impl StreamCounts {
-    pub(super) fn open(self: &Arc<Self>, user: &str) -> Result<StreamGuard, ApiError> {
+impl LongRunningCounts {
+    pub(super) fn open(self: &Arc<Self>, user: &str) -> Result<LongRunningGuard, ApiError> {
         let user = SmolStr::new(user);
-        let mut users = self.0.locked();
+        let mut users = self.by_user.locked();
         let open = users.entry(user.clone()).or_default();
-        if *open >= MAX_STREAMS {
+        if *open >= MAX_LONG_RUNNING {
             return Err(too_many_requests(&format!(
-                "user {user:?} has {MAX_STREAMS} watches and other long-running requests open"
+                "user {user:?} has {MAX_LONG_RUNNING} watches and other long-running requests open"
             )));
         }
         *open += 1;
-        Ok(StreamGuard {
+        Ok(LongRunningGuard {
             counts: self.clone(),
             user,
         })
     }
 }
 
-impl Drop for StreamGuard {
+impl Drop for LongRunningGuard {
     fn drop(&mut self) {
-        let mut users = self.counts.0.locked();
+        let mut users = self.counts.by_user.locked();
         match users.get_mut(&self.user) {
             Some(open) if *open > 1 => *open -= 1,
             Some(_) | None => {

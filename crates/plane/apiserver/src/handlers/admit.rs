@@ -9,28 +9,30 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use storage_api::Object;
 
-use super::{Call, metadata, scale};
-use crate::admission::Chain;
+use super::{ApiCall, metadata, scale};
+use crate::admission::AdmissionChain;
 use crate::authz::forbidden;
 use crate::object;
-use crate::registry::Served;
+use crate::registry::ServedResource;
 
 /// Returns whether any plugin, webhook or policy may apply to this update.
-pub(super) async fn has_chain(call: &Call<'_>) -> Result<bool, ApiError> {
+pub(super) async fn applies_to_update(call: &ApiCall<'_>) -> Result<bool, ApiError> {
     let request = request(call, Operation::Update, "", &Value::Null);
-    Ok(Chain::for_request(call.server, &request).await?.is_some())
+    Ok(AdmissionChain::for_request(call.server, &request)
+        .await?
+        .is_some())
 }
 
 /// Runs mutating admission, after defaulting and field tracking.
 pub(super) async fn mutate(
-    call: &mut Call<'_>,
+    call: &mut ApiCall<'_>,
     old: Option<&Value>,
     new: &mut Value,
 ) -> Result<(), ApiError> {
     let name = SmolStr::new(meta::name(new));
     let request = write_request(call, &name, old);
     crate::admission::check_namespace(call.server, &request, new).await?;
-    let Some(chain) = Chain::for_request(call.server, &request).await? else {
+    let Some(chain) = AdmissionChain::for_request(call.server, &request).await? else {
         return Ok(());
     };
     Box::pin(async move {
@@ -58,7 +60,11 @@ pub(super) async fn mutate(
 }
 
 /// Runs validating admission on the valid object to be stored.
-pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+pub(super) async fn validate(
+    call: &mut ApiCall<'_>,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), ApiError> {
     let request = write_request(call, meta::name(new), old);
     if let Some(guard) = &call.server.config.guard
         && let Some(why) = guard(
@@ -70,7 +76,7 @@ pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Val
     {
         return Err(forbidden(request.group, request.resource, request.name, &why));
     }
-    let Some(chain) = Chain::for_request(call.server, &request).await? else {
+    let Some(chain) = AdmissionChain::for_request(call.server, &request).await? else {
         return Ok(());
     };
     Box::pin(async move {
@@ -87,14 +93,15 @@ pub(super) async fn validate(call: &mut Call<'_>, old: Option<&Value>, new: &Val
 
 /// Extends a validation error with the causes from the device plugins, which implement part of a kind's validation.
 pub(super) async fn with_plugin_causes(
-    call: &mut Call<'_>,
+    call: &mut ApiCall<'_>,
     old: Option<&Value>,
     new: &Value,
     invalid: ApiError,
 ) -> ApiError {
     let request = write_request(call, meta::name(new), old);
     if request.group == "resource.k8s.io"
-        && let Err(plugin_error) = Box::pin(Chain::PLUGINS.validate(call, request, write_options, new)).await
+        && let Err(plugin_error) =
+            Box::pin(AdmissionChain::PLUGINS_ONLY.validate(call, request, write_options, new)).await
     {
         let causes = [invalid.causes, plugin_error.causes].concat();
         return ApiError::invalid(&invalid.group, &invalid.kind, &invalid.name, causes);
@@ -104,7 +111,7 @@ pub(super) async fn with_plugin_causes(
 
 /// Runs mutating and validating admission for a body that is not stored: a binding, an eviction, a request for a token,
 /// a review.
-pub(super) async fn unstored_body(call: &mut Call<'_>, body: &mut Value) -> Result<(), ApiError> {
+pub(super) async fn unstored_create(call: &mut ApiCall<'_>, body: &mut Value) -> Result<(), ApiError> {
     if call.served.namespaced {
         meta::set_text(body, "namespace", call.namespace());
     }
@@ -115,13 +122,13 @@ pub(super) async fn unstored_body(call: &mut Call<'_>, body: &mut Value) -> Resu
 /// Runs mutating and validating admission for the delete of an object. An eviction's delete is admitted only as the
 /// eviction.
 pub(super) async fn delete(
-    call: &mut Call<'_>,
+    call: &mut ApiCall<'_>,
     stored: &Object,
     options: &DeleteOptions,
 ) -> Result<(), ApiError> {
     let request = request(call, Operation::Delete, "", &Value::Null);
     let (Some(chain), "") = (
-        Chain::for_request(call.server, &request).await?,
+        AdmissionChain::for_request(call.server, &request).await?,
         request.subresource,
     ) else {
         return Ok(());
@@ -129,7 +136,7 @@ pub(super) async fn delete(
     Box::pin(async move {
         let old = object::parse(&call.served, &stored.json)?;
         let request = Request { old: &old, ..request };
-        let options = |_: &Call<'_>, _| options.to_value();
+        let options = |_: &ApiCall<'_>, _| options.to_value();
         chain.mutate(call, request, options, &mut Value::Null).await?;
         chain.validate(call, request, options, &Value::Null).await
     })
@@ -138,9 +145,9 @@ pub(super) async fn delete(
 
 /// Runs mutating and validating admission for an exec, an attach, a port forward or a proxy. Reading a log is not a
 /// connect.
-pub(super) async fn connect(call: &mut Call<'_>) -> Result<(), ApiError> {
+pub(super) async fn connect(call: &mut ApiCall<'_>) -> Result<(), ApiError> {
     let request = request(call, Operation::Connect, "", &Value::Null);
-    let Some(chain) = Chain::for_request(call.server, &request)
+    let Some(chain) = AdmissionChain::for_request(call.server, &request)
         .await?
         .filter(|_| request.subresource != "log")
     else {
@@ -180,17 +187,17 @@ pub(super) async fn connect(call: &mut Call<'_>) -> Result<(), ApiError> {
 
 /// Normalizes a webhook-mutated object, in any version of its resource, as if a client had sent it.
 pub(crate) fn normalize_mutated(
-    call: &mut Call<'_>,
-    served: &Served,
+    call: &mut ApiCall<'_>,
+    served: &ServedResource,
     before: &Value,
     patched: &mut Value,
 ) -> Result<(), ApiError> {
     if meta::kind(patched) != served.kind {
-        metadata::admit_subresource_body(call, patched, meta::api_version(before), meta::kind(before))?;
+        metadata::check_subresource_identity(call, patched, meta::api_version(before), meta::kind(before))?;
         return canonical::normalize(patched).map_err(invalid_mutation);
     }
     let name = Some(call.info.name.as_str()).filter(|name| !name.is_empty());
-    metadata::admit(served, call.namespace(), patched, name)?;
+    metadata::check_identity(served, call.namespace(), patched, name)?;
     if !managed::is_readable(patched) {
         set_field(
             &mut patched["metadata"],
@@ -210,7 +217,7 @@ fn invalid_mutation(error: impl std::fmt::Display) -> ApiError {
     ApiError::internal(format!("Internal error occurred: after admission, {error}"))
 }
 
-fn request<'a>(call: &Call<'a>, operation: Operation, name: &'a str, old: &'a Value) -> Request<'a> {
+fn request<'a>(call: &ApiCall<'a>, operation: Operation, name: &'a str, old: &'a Value) -> Request<'a> {
     let info = call.info;
     Request {
         operation,
@@ -228,7 +235,7 @@ fn request<'a>(call: &Call<'a>, operation: Operation, name: &'a str, old: &'a Va
     }
 }
 
-fn write_request<'a>(call: &Call<'a>, name: &'a str, old: Option<&'a Value>) -> Request<'a> {
+fn write_request<'a>(call: &ApiCall<'a>, name: &'a str, old: Option<&'a Value>) -> Request<'a> {
     let operation = old.map_or(Operation::Create, |_| Operation::Update);
     let mut request = request(call, operation, name, old.unwrap_or(&Value::Null));
     // A create through `status` is admitted like any other create.
@@ -239,7 +246,7 @@ fn write_request<'a>(call: &Call<'a>, name: &'a str, old: Option<&'a Value>) -> 
 }
 
 /// Returns a write's options. A patch's are presented as `CreateOptions` or `UpdateOptions`.
-fn write_options(call: &Call<'_>, operation: Operation) -> Value {
+fn write_options(call: &ApiCall<'_>, operation: Operation) -> Value {
     let kind = if operation == Operation::Create {
         "CreateOptions"
     } else {
@@ -258,7 +265,7 @@ fn write_options(call: &Call<'_>, operation: Operation) -> Value {
 }
 
 /// The old and new `Scale` that admission sees for a write to `scale`.
-fn old_and_new_scale(call: &Call<'_>, old: &Value, new: &Value) -> Option<[Value; 2]> {
+fn old_and_new_scale(call: &ApiCall<'_>, old: &Value, new: &Value) -> Option<[Value; 2]> {
     let paths = call
         .served
         .scale

@@ -9,21 +9,21 @@ use machinery::{ApiError, Gvk, Reason, builtin, meta};
 use serde_json::{Value, json};
 use storage_api::{Change, Error, Expect, Key, Object, Write};
 
-use super::{Call, admit, metadata, unknown_field_messages};
+use super::{ApiCall, admit, metadata, unknown_field_messages};
 use crate::{error, object};
 
-pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn bind(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut binding = call.decode(&body)?;
-    metadata::admit_subresource_body(call, &mut binding, "v1", "Binding")?;
+    metadata::check_subresource_identity(call, &mut binding, "v1", "Binding")?;
     let schema = builtin::schema(&Gvk::new("v1", "Binding"));
-    call.report_fields(unknown_field_messages(
+    call.report_field_problems(unknown_field_messages(
         schema
             .map(|schema| schema.prune(&mut binding))
             .unwrap_or_default(),
     ))?;
     canonical::normalize(&mut binding)
         .map_err(|error| ApiError::bad_request(format!("the body is not a Binding: {error}")))?;
-    admit::unstored_body(call, &mut binding).await?;
+    admit::unstored_create(call, &mut binding).await?;
     let name = meta::name(&binding);
     if !call.info.name.is_empty() && name != call.info.name {
         return Err(ApiError::bad_request(
@@ -50,7 +50,7 @@ pub(super) async fn bind(call: &mut Call<'_>, body: Bytes) -> Result<Response<Bo
 
 /// Updates a pod's spec and status in one internal write, without a field manager.
 pub(super) async fn update_pod(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     name: &str,
     change: impl Fn(&mut Value, &Object) -> Result<(), ApiError>,
 ) -> Result<(), ApiError> {

@@ -11,7 +11,7 @@ use machinery::ApiError;
 use serde_json::json;
 use storage_api::Object;
 
-use super::Call;
+use super::ApiCall;
 use super::present::{self, ListMeta};
 use crate::object;
 use crate::selection::Selection;
@@ -19,7 +19,7 @@ use crate::selection::Selection;
 const STORE: &str = "store";
 
 /// Handles a get or a list.
-pub(super) async fn handle(call: &Call<'_>) -> Result<Response<Body>, ApiError> {
+pub(super) async fn handle(call: &ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let (source, key) = (call.server.source(), call.key_of(STORE));
     let (status, message) = match source.get(&key).await {
         Ok(_) => ("True", "ok"),

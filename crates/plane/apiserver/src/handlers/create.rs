@@ -11,9 +11,9 @@ use serde_json::Value;
 use storage_api::{Change, Error, Expect, Key, Object, Write};
 
 use super::update::FieldTracking;
-use super::{Call, Part, admit, managers, metadata, present, update};
+use super::{ApiCall, Part, admit, managers, metadata, present, update};
 use crate::authz::{Attributes, forbidden, require};
-use crate::registry::Served;
+use crate::registry::ServedResource;
 use crate::{allocator, error, object};
 
 /// The maximum number of attempts to generate a unique name.
@@ -21,25 +21,25 @@ const NAME_ATTEMPTS: u32 = 8;
 /// `generateName` is truncated to this length.
 const MAX_GENERATED_PREFIX: usize = 58;
 
-pub(super) async fn create(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn create(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut object = call.decode(&body)?;
     drop(body);
-    metadata::admit(&call.served, call.namespace(), &mut object, None)?;
+    metadata::check_identity(&call.served, call.namespace(), &mut object, None)?;
     update::check_body(call, &mut object)?;
     metadata::wipe_system_fields(&mut object);
     let outcome = create_object(call, Part::Main, object, FieldTracking::ByDifference).await?;
     outcome.respond(call, StatusCode::CREATED)
 }
 
-pub(super) enum Outcome {
+pub(super) enum WriteOutcome {
     Stored(Arc<Object>),
     /// The object is not stored: this was a dry run, or it was removed.
     Unstored(Value),
 }
 
-impl Outcome {
+impl WriteOutcome {
     /// Converts the outcome to a response.
-    pub(super) fn respond(self, call: &Call<'_>, status: StatusCode) -> Result<Response<Body>, ApiError> {
+    pub(super) fn respond(self, call: &ApiCall<'_>, status: StatusCode) -> Result<Response<Body>, ApiError> {
         match self {
             Self::Stored(object) => present::stored_response(call, status, &object),
             Self::Unstored(value) => present::unstored_response(call, status, value),
@@ -49,34 +49,34 @@ impl Outcome {
 
 /// Creates an object that is admitted and has its defaults.
 pub(super) async fn create_object(
-    call: &mut Call<'_>,
+    call: &mut ApiCall<'_>,
     part: Part,
     mut object: Value,
-    tracked: FieldTracking,
-) -> Result<Outcome, ApiError> {
+    tracking: FieldTracking,
+) -> Result<WriteOutcome, ApiError> {
     let served = call.served.clone();
     authorize_create(call).await?;
     let text =
         |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    check_crd(call, &object)?;
+    check_crd_active(call, &object)?;
 
     // Track fields first: those set by admission or the server have no manager.
-    if tracked == FieldTracking::ByDifference {
-        managers::track(call, part, None, &mut object);
+    if tracking == FieldTracking::ByDifference {
+        managers::track_fields(call, part, None, &mut object);
     }
     admit::mutate(call, None, &mut object).await?;
     metadata::drop_self_link(call, &mut object);
     let adds_default_on_read = served
         .strategy
         .adds_default_on_read
-        .is_some_and(|late| late(&object));
+        .is_some_and(|applies_to| applies_to(&object));
     let prefix = text(&object, "generateName");
-    let generated = text(&object, "name").is_empty() && !prefix.is_empty();
+    let is_name_generated = text(&object, "name").is_empty() && !prefix.is_empty();
     // Each generated name starts from a fresh copy, because the kind's rules may depend on the name.
-    let template = generated.then(|| object.clone());
+    let unnamed_object = is_name_generated.then(|| object.clone());
     for attempt in 1.. {
-        if let Some(template) = &template {
-            object = template.clone();
+        if let Some(unnamed_object) = &unnamed_object {
+            object = unnamed_object.clone();
             let base: String = prefix.chars().take(MAX_GENERATED_PREFIX).collect();
             let suffix = call.server.env().suffix(5);
             object["metadata"]["name"] = Value::from(format!("{base}{suffix}"));
@@ -85,6 +85,7 @@ pub(super) async fn create_object(
             }
         }
         prepare_create(&served, call.now(), call.server.env().uuid(), &mut object);
+        // The configuration lists resources whose new objects get the label `UID=KIND`.
         if call
             .server
             .config
@@ -95,7 +96,7 @@ pub(super) async fn create_object(
             meta::set_label(&mut object, &uid, &served.kind);
         }
         call.server
-            .check_writer(&served, call.user, &call.info.name, None, &mut object)
+            .check_write_privileges(&served, call.user, &call.info.name, None, &mut object)
             .await?;
         let allocation = allocator::allocate(call, &mut object, None).await?;
         if let Err(invalid) = validate_create(&served, &object) {
@@ -103,13 +104,13 @@ pub(super) async fn create_object(
         }
         update::add_warnings(call, Part::Main, &object, None);
         admit::validate(call, None, &object).await?;
-        check_crd(call, &object)?;
+        check_crd_active(call, &object)?;
         let name = text(&object, "name");
         let key = Key::new(&served.storage, call.namespace(), &name);
         if call.options.dry_run {
             return dry_run_create(call, &name, object).await;
         }
-        if call.info.verb == "create" && update::revision(&object).is_some() {
+        if call.info.verb == "create" && update::resource_version(&object).is_some() {
             return Err(ApiError::new(
                 Reason::Unknown,
                 "resourceVersion should not be set on objects to be created",
@@ -125,10 +126,10 @@ pub(super) async fn create_object(
             change: Change::Put(draft),
         };
         let error = match call.write_allocated(write, allocation).await {
-            Ok(stored) => return Ok(Outcome::Stored(stored)),
+            Ok(stored) => return Ok(WriteOutcome::Stored(stored)),
             Err(error) => error,
         };
-        let is_name_taken = generated && matches!(error, Error::AlreadyExists(_));
+        let is_name_taken = is_name_generated && matches!(error, Error::AlreadyExists(_));
         if !is_name_taken {
             return Err(error::for_object(&served, &name, error));
         }
@@ -146,7 +147,7 @@ pub(super) async fn create_object(
 
 /// Rejects a create if the CRD is terminating, or was deleted while awaiting the body or a webhook. A recreated CRD
 /// would inherit the object.
-fn check_crd(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
+fn check_crd_active(call: &ApiCall<'_>, object: &Value) -> Result<(), ApiError> {
     let served = &call.served;
     let Some(custom) = &served.custom else {
         return Ok(());
@@ -165,12 +166,12 @@ fn check_crd(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
 }
 
 /// Whether an update of this part can create a missing object.
-pub(super) fn allows_create_on_update(served: &Served, part: Part) -> bool {
+pub(super) fn allows_create_on_update(served: &ServedResource, part: Part) -> bool {
     part == Part::Main || part == Part::Status && served.strategy.create_on_status_update
 }
 
 /// 409 for an update or an apply that names the UID of an object that does not exist.
-pub(super) fn check_no_uid(call: &Call<'_>, object: &Value) -> Result<(), ApiError> {
+pub(super) fn check_no_uid(call: &ApiCall<'_>, object: &Value) -> Result<(), ApiError> {
     let Some(uid) = object["metadata"]["uid"].as_str() else {
         return Ok(());
     };
@@ -185,7 +186,7 @@ pub(super) fn check_no_uid(call: &Call<'_>, object: &Value) -> Result<(), ApiErr
 }
 
 /// An update or apply that creates an object also needs the `create` permission.
-async fn authorize_create(call: &Call<'_>) -> Result<(), ApiError> {
+async fn authorize_create(call: &ApiCall<'_>) -> Result<(), ApiError> {
     if call.info.verb == "create" {
         return Ok(());
     }
@@ -200,7 +201,7 @@ async fn authorize_create(call: &Call<'_>) -> Result<(), ApiError> {
     require(call.server.auth.authorizer(), call.user, &attributes).await
 }
 
-async fn dry_run_create(call: &Call<'_>, name: &str, object: Value) -> Result<Outcome, ApiError> {
+async fn dry_run_create(call: &ApiCall<'_>, name: &str, object: Value) -> Result<WriteOutcome, ApiError> {
     let existing = call.server.config.source.get(&call.key_of(name)).await;
     if existing.map_err(error::from_source)?.is_some() {
         return Err(ApiError::already_exists(
@@ -211,6 +212,6 @@ async fn dry_run_create(call: &Call<'_>, name: &str, object: Value) -> Result<Ou
     }
     call.dry_run(object)
         .await
-        .map(Outcome::Unstored)
+        .map(WriteOutcome::Unstored)
         .map_err(error::from_source)
 }

@@ -16,17 +16,17 @@ use serde_json::{Value, json};
 use storage_api::{Change, Error, Expect, Object, Write};
 
 use super::list::{self, PageResult};
-use super::{Call, admit, metadata, present, update};
+use super::{ApiCall, admit, metadata, present, update};
 use crate::selection::Selection;
 use crate::{error, object};
 
 /// The finalizer that keeps an object until its dependents are deleted.
-const FOREGROUND: &str = "foregroundDeletion";
+const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 /// The finalizer that keeps an object until its dependents are orphaned.
-const ORPHAN: &str = "orphan";
+const ORPHAN_FINALIZER: &str = "orphan";
 
 /// Reads `DeleteOptions` from the body, or from the query if there is no body.
-fn parse_options(call: &Call<'_>, body: &Bytes) -> Result<DeleteOptions, ApiError> {
+fn parse_options(call: &ApiCall<'_>, body: &Bytes) -> Result<DeleteOptions, ApiError> {
     if body.is_empty() {
         return DeleteOptions::from_query(call.query);
     }
@@ -35,7 +35,7 @@ fn parse_options(call: &Call<'_>, body: &Bytes) -> Result<DeleteOptions, ApiErro
 }
 
 /// The outcome of a delete.
-pub(super) enum Deleted {
+pub(super) enum DeleteOutcome {
     /// The object was removed, or would be in a dry run. Holds its last version.
     Removed(Arc<Object>),
     /// The object is waiting for finalizers or its grace period.
@@ -44,26 +44,26 @@ pub(super) enum Deleted {
     DryRun(Value),
 }
 
-pub(super) async fn delete(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn delete(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let options = parse_options(call, &body)?;
     let name = call.info.name.clone();
-    let pending = if options.orphan_dependents == Some(false) {
+    let terminating_status = if options.orphan_dependents == Some(false) {
         StatusCode::ACCEPTED
     } else {
         StatusCode::OK
     };
-    match remove(call, &name, &options).await? {
-        Deleted::Removed(object) if call.served.strategy.returns_deleted => {
+    match delete_object(call, &name, &options).await? {
+        DeleteOutcome::Removed(object) if call.served.strategy.returns_deleted => {
             present::stored_response(call, StatusCode::OK, &object)
         }
-        Deleted::Removed(object) => present::deleted_response(call, &name, object.head.uid()),
-        Deleted::Terminating(object) => present::stored_response(call, pending, &object),
-        Deleted::DryRun(object) => present::unstored_response(call, StatusCode::OK, object),
+        DeleteOutcome::Removed(object) => present::deleted_response(call, &name, object.head.uid()),
+        DeleteOutcome::Terminating(object) => present::stored_response(call, terminating_status, &object),
+        DeleteOutcome::DryRun(object) => present::unstored_response(call, StatusCode::OK, object),
     }
 }
 
 /// Handles `deletecollection`, and responds with the selected objects.
-pub(super) async fn collection(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn collection(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let requested = ListOptions::from_query(false, call.query)?;
     let selection = Selection::new(&call.served, &requested)?;
     let options = parse_options(call, &body)?;
@@ -72,7 +72,7 @@ pub(super) async fn collection(call: &mut Call<'_>, body: Bytes) -> Result<Respo
         PageResult::Expired(response) => return Ok(response),
     };
     for object in &page.objects {
-        match remove(call, &object.key.name, &options).await {
+        match delete_object(call, &object.key.name, &options).await {
             Ok(_) => {}
             Err(error) if error.code == 404 => {}
             Err(error) => return Err(error),
@@ -81,11 +81,11 @@ pub(super) async fn collection(call: &mut Call<'_>, body: Bytes) -> Result<Respo
     present::list(call, page.objects, &meta).await
 }
 
-pub(super) async fn remove(
-    call: &mut Call<'_>,
+pub(super) async fn delete_object(
+    call: &mut ApiCall<'_>,
     name: &str,
     options: &DeleteOptions,
-) -> Result<Deleted, ApiError> {
+) -> Result<DeleteOutcome, ApiError> {
     let served = &call.served.clone();
     if let Some(why) = served
         .strategy
@@ -119,9 +119,9 @@ pub(super) async fn remove(
             let object = object::parse(served, &stored.json)?;
             let now = call.server.env().now();
             let Some(deadline) =
-                Deadline::for_delete(served.strategy, &object, options.grace_period_seconds, now)
+                GraceDeadline::for_delete(served.strategy, &object, options.grace_period_seconds, now)
             else {
-                return Ok(Deleted::Terminating(stored));
+                return Ok(DeleteOutcome::Terminating(stored));
             };
             let terminating = mark_deleted(call, &object, options, deadline);
             stays_terminating = is_first_namespace_delete
@@ -135,13 +135,13 @@ pub(super) async fn remove(
                 .filter(|terminating| (stays_terminating || emit_terminating) && *terminating != object);
         }
         if let Some(marked) = marked.take_if(|_| options.dry_run) {
-            return Ok(Deleted::DryRun(marked));
+            return Ok(DeleteOutcome::DryRun(marked));
         }
         if stays_terminating && marked.is_none() {
-            return Ok(Deleted::Terminating(stored));
+            return Ok(DeleteOutcome::Terminating(stored));
         }
         if options.dry_run {
-            return Ok(Deleted::Removed(stored));
+            return Ok(DeleteOutcome::Removed(stored));
         }
         let is_marking = marked.is_some();
         let change = match marked {
@@ -158,9 +158,9 @@ pub(super) async fn remove(
             change,
         };
         match call.write(write).await {
-            Ok(object) if stays_terminating => return Ok(Deleted::Terminating(object)),
+            Ok(object) if stays_terminating => return Ok(DeleteOutcome::Terminating(object)),
             Ok(object) if is_marking => return finish_deletion(call, object).await,
-            Ok(object) => return Ok(Deleted::Removed(object)),
+            Ok(object) => return Ok(DeleteOutcome::Removed(object)),
             Err(Error::Conflict { .. }) => {}
             Err(error) => return Err(error::for_object(served, name, error)),
         }
@@ -169,15 +169,15 @@ pub(super) async fn remove(
 
 /// Removes a just-marked object with no finalizers or grace period. Any concurrent write has removed it already. If
 /// this step never runs, the garbage collector completes it.
-async fn finish_deletion(call: &Call<'_>, marked: Arc<Object>) -> Result<Deleted, ApiError> {
+async fn finish_deletion(call: &ApiCall<'_>, marked: Arc<Object>) -> Result<DeleteOutcome, ApiError> {
     let write = Write {
         key: marked.key.clone(),
         expect: Expect::Revision(marked.revision),
         change: Change::Delete,
     };
     match call.write(write).await {
-        Ok(object) => Ok(Deleted::Removed(object)),
-        Err(Error::Conflict { .. } | Error::NotFound(_)) => Ok(Deleted::Removed(marked)),
+        Ok(object) => Ok(DeleteOutcome::Removed(object)),
+        Err(Error::Conflict { .. } | Error::NotFound(_)) => Ok(DeleteOutcome::Removed(marked)),
         Err(error) => Err(error::for_object(&call.served, &marked.key.name, error)),
     }
 }
@@ -194,7 +194,7 @@ fn may_have_finalizers(strategy: &Strategy, stored: &Object, options: &DeleteOpt
 
 /// Returns 409 if the object fails the delete's preconditions.
 pub(super) fn check_preconditions(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     name: &str,
     stored: &Object,
     options: &DeleteOptions,
@@ -229,7 +229,12 @@ pub(super) fn check_preconditions(
 }
 
 /// Returns the object marked as terminating.
-fn mark_deleted(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadline: Deadline) -> Value {
+fn mark_deleted(
+    call: &ApiCall<'_>,
+    object: &Value,
+    options: &DeleteOptions,
+    deadline: GraceDeadline,
+) -> Value {
     let mut marked = object.clone();
     // Further deletes do not change a terminating namespace.
     if call.served.storage.as_str() == "namespaces"
@@ -251,7 +256,11 @@ fn mark_deleted(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadli
         {
             Some(Propagation::Foreground)
         }
-        Dependents::Orphaned if !finalizers.iter().any(|name| name == FOREGROUND || name == ORPHAN) => {
+        Dependents::Orphaned
+            if !finalizers
+                .iter()
+                .any(|name| name == FOREGROUND_FINALIZER || name == ORPHAN_FINALIZER) =>
+        {
             options.propagation.or(Some(Propagation::Orphan))
         }
         Dependents::Orphaned | Dependents::Deleted => options.propagation,
@@ -260,13 +269,13 @@ fn mark_deleted(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadli
         None => finalizers.clone(),
         Some(_) => finalizers
             .iter()
-            .filter(|finalizer| *finalizer != FOREGROUND && *finalizer != ORPHAN)
+            .filter(|finalizer| *finalizer != FOREGROUND_FINALIZER && *finalizer != ORPHAN_FINALIZER)
             .cloned()
             .collect(),
     };
     match propagation {
-        Some(Propagation::Foreground) => new_finalizers.push(FOREGROUND.to_owned()),
-        Some(Propagation::Orphan) => new_finalizers.push(ORPHAN.to_owned()),
+        Some(Propagation::Foreground) => new_finalizers.push(FOREGROUND_FINALIZER.to_owned()),
+        Some(Propagation::Orphan) => new_finalizers.push(ORPHAN_FINALIZER.to_owned()),
         Some(Propagation::Background) | None => {}
     }
     let Some(metadata) = marked["metadata"].as_object_mut() else {
@@ -300,12 +309,12 @@ fn mark_deleted(call: &Call<'_>, object: &Value, options: &DeleteOptions, deadli
 
 /// An object's deletion timestamp and grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Deadline {
+struct GraceDeadline {
     at: Timestamp,
     seconds: i64,
 }
 
-impl Deadline {
+impl GraceDeadline {
     /// The deadline after a delete that requests a grace period; `None` if it does not shorten the current one.
     fn for_delete(
         strategy: &Strategy,

@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use storage_api::{Change, Error, Expect, ListRequest, Object, Write};
 
 use super::binding::update_pod;
-use super::delete::{check_preconditions, remove};
-use super::{Call, admit, metadata, update};
-use crate::registry::Served;
+use super::delete::{check_preconditions, delete_object};
+use super::{ApiCall, admit, metadata, update};
+use crate::registry::ServedResource;
 use crate::{error, object};
 
 /// The maximum number of evictions that the disruption controller has not yet observed.
@@ -26,7 +26,7 @@ const MAX_DISRUPTED_PODS: usize = 2_000;
 const RETRY_AFTER: u32 = 10;
 
 /// Evicts a pod: deletes it with the eviction's `deleteOptions`, if its budget allows it.
-pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn evict(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let format = BodyFormat::from_content_type(call.header(header::CONTENT_TYPE))?;
     let (mut eviction, _) = decode::decode(format, &body)?;
     let name = call.info.name.clone();
@@ -35,9 +35,9 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
         older @ "policy/v1beta1" => older.to_owned(),
         _ => "policy/v1".to_owned(),
     };
-    metadata::admit_subresource_body(call, &mut eviction, &version, "Eviction")?;
+    metadata::check_subresource_identity(call, &mut eviction, &version, "Eviction")?;
     eviction["apiVersion"] = "policy/v1".into();
-    admit::unstored_body(call, &mut eviction).await?;
+    admit::unstored_create(call, &mut eviction).await?;
     // The nested `deleteOptions` need no type metadata.
     if let Some(options) = eviction.get_mut("deleteOptions") {
         builtin_kinds::set_field(options, "kind", Value::Null);
@@ -69,7 +69,7 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
         options.revision = None;
     }
     options.uid = empty_uid.or(options.uid);
-    remove(call, &name, &options).await?;
+    delete_object(call, &name, &options).await?;
     Ok(respond::json(
         StatusCode::CREATED,
         &json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
@@ -78,8 +78,8 @@ pub(super) async fn evict(call: &mut Call<'_>, body: Bytes) -> Result<Response<B
 
 /// Takes one disruption from the budget of a pod, if it has one.
 async fn decrement_budget(
-    call: &Call<'_>,
-    served: &Served,
+    call: &ApiCall<'_>,
+    served: &ServedResource,
     pod: &Value,
     dry_run: bool,
 ) -> Result<(), ApiError> {
@@ -110,7 +110,7 @@ async fn decrement_budget(
         if dry_run {
             return Ok(());
         }
-        let budget = budgets[index].0;
+        let (budget, _) = budgets[index];
         let write = Write {
             key: budget.key.clone(),
             expect: Expect::Revision(budget.revision),
@@ -148,16 +148,17 @@ fn check_budgets(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(u
             Ok(None)
         };
     };
-    let number = |field: &str| budget["status"][field].as_i64().unwrap_or(0);
+    let status_number = |field: &str| budget["status"][field].as_i64().unwrap_or(0);
     if !is_ready(pod) {
-        let healthy = number("currentHealthy") >= number("desiredHealthy") && number("desiredHealthy") > 0;
+        let healthy = status_number("currentHealthy") >= status_number("desiredHealthy")
+            && status_number("desiredHealthy") > 0;
         if budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow" || healthy {
             return Ok(None);
         }
     }
     let budget_name = budget["metadata"]["name"].as_str().unwrap_or_default();
     let generation = budget["metadata"]["generation"].as_i64().unwrap_or(0);
-    if number("observedGeneration") < generation {
+    if status_number("observedGeneration") < generation {
         let why = format!("The disruption budget {budget_name} is still being processed by the server.");
         return Err(ApiError {
             retry_after_seconds: RETRY_AFTER,
@@ -174,7 +175,7 @@ fn check_budgets(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(u
         ))
     };
     let disrupted = budget["status"]["disruptedPods"].as_object();
-    match number("disruptionsAllowed") {
+    match status_number("disruptionsAllowed") {
         ..0 => return forbidden("pdb disruptions allowed is negative"),
         _ if disrupted.is_some_and(|disrupted| disrupted.len() > MAX_DISRUPTED_PODS) => {
             return forbidden(
@@ -184,18 +185,18 @@ fn check_budgets(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(u
         0 => {
             return Err(too_many_requests(format!(
                 "The disruption budget {budget_name} needs {} healthy pods and has {} currently",
-                number("desiredHealthy"),
-                number("currentHealthy")
+                status_number("desiredHealthy"),
+                status_number("currentHealthy")
             )));
         }
         1.. => {}
     }
     let mut decremented = (*budget).clone();
-    decremented["status"]["disruptionsAllowed"] = json!(number("disruptionsAllowed") - 1);
+    decremented["status"]["disruptionsAllowed"] = json!(status_number("disruptionsAllowed") - 1);
     if let Some(pod_name) = pod["metadata"]["name"].as_str() {
         decremented["status"]["disruptedPods"][pod_name] = json!(now);
     }
-    if number("disruptionsAllowed") == 1 {
+    if status_number("disruptionsAllowed") == 1 {
         mark_exhausted(&mut decremented["status"], now);
     }
     Ok(Some((index, decremented)))
@@ -252,17 +253,17 @@ mod tests {
         })
     }
 
-    /// Summarizes a budget check: `free`, `left N`, or the status and the cause.
+    /// Summarizes a budget check: `not decremented`, `N remaining` disruptions, or the status and the cause.
     fn summarize_check(pod: &Value, budgets: &[&Value]) -> String {
         match check_budgets(pod, budgets, "now") {
-            Ok(None) => "free".to_owned(),
+            Ok(None) => "not decremented".to_owned(),
             Ok(Some((_, decremented))) => {
                 assert_eq!(decremented["status"]["disruptedPods"], json!({"p": "now"}));
                 assert_eq!(
                     decremented["status"]["conditions"][0]["status"] == "False",
                     decremented["status"]["disruptionsAllowed"] == 0
                 );
-                format!("left {}", decremented["status"]["disruptionsAllowed"])
+                format!("{} remaining", decremented["status"]["disruptionsAllowed"])
             }
             Err(error) => {
                 let cause = error.causes.first().map(|cause| cause.message.as_str());
@@ -275,9 +276,10 @@ mod tests {
     fn respects_the_budget() {
         let ready = pod("Running", "True");
         let unready = pod("Running", "False");
+        // The numbers are disruptionsAllowed, currentHealthy, desiredHealthy and observedGeneration.
         for (pod, policy, numbers, expected) in [
-            (&ready, "", [1, 3, 2, 2], "left 0"),
-            (&ready, "AlwaysAllow", [2, 4, 2, 2], "left 1"),
+            (&ready, "", [1, 3, 2, 2], "0 remaining"),
+            (&ready, "AlwaysAllow", [2, 4, 2, 2], "1 remaining"),
             (
                 &ready,
                 "",
@@ -291,17 +293,17 @@ mod tests {
                 "429 The disruption budget w is still being processed by the server.",
             ),
             (&ready, "", [-1, 3, 2, 2], "403 "),
-            (&unready, "", [0, 2, 2, 2], "free"),
+            (&unready, "", [0, 2, 2, 2], "not decremented"),
             (
                 &unready,
                 "IfHealthyBudget",
                 [0, 1, 2, 2],
                 "429 The disruption budget w needs 2 healthy pods and has 1",
             ),
-            (&unready, "AlwaysAllow", [0, 1, 2, 2], "free"),
+            (&unready, "AlwaysAllow", [0, 1, 2, 2], "not decremented"),
             (&unready, "", [0, 0, 0, 2], "429 "),
-            (&pod("Pending", "False"), "", [0, 2, 2, 1], "free"),
-            (&pod("Succeeded", "False"), "", [0, 2, 2, 2], "free"),
+            (&pod("Pending", "False"), "", [0, 2, 2, 1], "not decremented"),
+            (&pod("Succeeded", "False"), "", [0, 2, 2, 2], "not decremented"),
         ] {
             let [allowed, current, desired, observed] = numbers;
             let summary = summarize_check(pod, &[&budget(policy, allowed, current, desired, observed)]);
@@ -324,18 +326,21 @@ mod tests {
         selects_none["spec"]["selector"] = Value::Null;
         assert_eq!(
             summarize_check(&ready, &[&selects_other_pods, &selects_none]),
-            "free"
+            "not decremented"
         );
         assert_eq!(
             summarize_check(&ready, &[&selects_other_pods, &allows_one]),
-            "left 0"
+            "0 remaining"
         );
         let mut selects_all = allows_one.clone();
         selects_all["spec"]["selector"] = json!({});
-        assert_eq!(summarize_check(&ready, &[&selects_all]), "left 0");
+        assert_eq!(summarize_check(&ready, &[&selects_all]), "0 remaining");
         let mut terminating = ready.clone();
         terminating["metadata"]["deletionTimestamp"] = json!("now");
-        assert_eq!(summarize_check(&terminating, &[&budget("", 0, 2, 2, 2)]), "free");
+        assert_eq!(
+            summarize_check(&terminating, &[&budget("", 0, 2, 2, 2)]),
+            "not decremented"
+        );
         let mut at_disruption_limit = allows_one;
         let names = (0..=MAX_DISRUPTED_PODS).map(|index| (index.to_string(), json!("now")));
         at_disruption_limit["status"]["disruptedPods"] = names.collect();

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Part, metadata, update};
 use crate::object;
-use crate::registry::{Registry, Served, Snapshot};
+use crate::registry::{Registry, RegistrySnapshot, ServedResource};
 
 /// The input is an object in line format (see [`edit`]), then `---` and edits of it. The object is validated as a
 /// create, and the edits as an update of each part, both as its own kind and as one other.
@@ -19,7 +19,7 @@ use crate::registry::{Registry, Served, Snapshot};
 /// If resubmitting an accepted object changes it or fails; if a table row's cell count differs from the column count;
 /// or if an accepted object has non-scalar cells.
 pub fn fuzz_object(bytes: &[u8]) {
-    static SNAPSHOT: OnceLock<Arc<Snapshot>> = OnceLock::new();
+    static SNAPSHOT: OnceLock<Arc<RegistrySnapshot>> = OnceLock::new();
     let snapshot = SNAPSHOT.get_or_init(|| Registry::new().snapshot());
     let text = String::from_utf8_lossy(bytes);
     let (first, edits) = text.split_once("\n---\n").unwrap_or((&text, ""));
@@ -27,7 +27,7 @@ pub fn fuzz_object(bytes: &[u8]) {
     edit(&mut object, first);
     let field_text = |field: &str| object[field].as_str().unwrap_or_default();
     let own_kind = snapshot.find_kind(&Gvk::new(field_text("apiVersion"), field_text("kind")));
-    let other_index = bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>() % snapshot.all().len();
+    let other_index = bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>() % snapshot.resources().len();
     let mut other = object.clone();
     if let Some(map) = other.as_object_mut() {
         map.remove("apiVersion");
@@ -36,10 +36,10 @@ pub fn fuzz_object(bytes: &[u8]) {
     if let Some(served) = own_kind {
         check_object(served, object, edits);
     }
-    check_object(&snapshot.all()[other_index], other, edits);
+    check_object(&snapshot.resources()[other_index], other, edits);
 }
 
-fn check_object(served: &Served, object: Value, edits: &str) {
+fn check_object(served: &ServedResource, object: Value, edits: &str) {
     table_cells(served, &object);
     let Ok(stored) = simulate_create(served, object) else {
         return;
@@ -67,7 +67,7 @@ fn check_object(served: &Served, object: Value, edits: &str) {
     }
 }
 
-fn table_cells(served: &Served, object: &Value) -> Value {
+fn table_cells(served: &ServedResource, object: &Value) -> Value {
     let now = Timestamp::UNIX_EPOCH;
     let include = IncludeObject::Metadata;
     let tables = [
@@ -83,14 +83,14 @@ fn table_cells(served: &Served, object: &Value) -> Value {
 }
 
 /// Asserts that an update with the stored object is an accepted no-op.
-fn assert_idempotent(served: &Served, stored: &Value) {
-    let again = simulate_update(served, Part::Main, stored.clone(), stored);
-    let again = again.unwrap_or_else(|error| panic!("{}: {stored}", error.message));
-    assert_eq!(again, *stored);
+fn assert_idempotent(served: &ServedResource, stored: &Value) {
+    let updated = simulate_update(served, Part::Main, stored.clone(), stored);
+    let updated = updated.unwrap_or_else(|error| panic!("{}: {stored}", error.message));
+    assert_eq!(updated, *stored);
 }
 
-fn simulate_create(served: &Served, mut object: Value) -> Result<Value, ApiError> {
-    admit(served, &mut object, None)?;
+fn simulate_create(served: &ServedResource, mut object: Value) -> Result<Value, ApiError> {
+    check_identity(served, &mut object, None)?;
     kube_http::validation::prune_and_default(served, &mut object)?;
     let now = "2026-01-01T00:00:00Z".to_owned();
     metadata::wipe_system_fields(&mut object);
@@ -99,27 +99,32 @@ fn simulate_create(served: &Served, mut object: Value) -> Result<Value, ApiError
     Ok(read_back(served, &object))
 }
 
-fn simulate_update(served: &Served, part: Part, mut new: Value, old: &Value) -> Result<Value, ApiError> {
+fn simulate_update(
+    served: &ServedResource,
+    part: Part,
+    mut new: Value,
+    old: &Value,
+) -> Result<Value, ApiError> {
     let name = old["metadata"]["name"].as_str().unwrap_or_default();
-    admit(served, &mut new, Some(name))?;
+    check_identity(served, &mut new, Some(name))?;
     kube_http::validation::prune_and_default(served, &mut new)?;
 
-    let problems = update::prepare(served, part, &mut new, old, jiff::Timestamp::UNIX_EPOCH);
+    let problems = update::prepare_update(served, part, &mut new, old, jiff::Timestamp::UNIX_EPOCH);
     update::validate(served, part, &new, old, problems)?;
     Ok(new)
 }
 
-/// Admits the object in its own namespace, as kubectl would request.
-fn admit(served: &Served, object: &mut Value, name: Option<&str>) -> Result<(), ApiError> {
+/// Checks the kind and name of the object in its own namespace, as kubectl would request.
+fn check_identity(served: &ServedResource, object: &mut Value, name: Option<&str>) -> Result<(), ApiError> {
     let namespace = object["metadata"]["namespace"]
         .as_str()
         .filter(|_| served.namespaced);
     let namespace = namespace.unwrap_or_default().to_owned();
-    metadata::admit(served, &namespace, object, name)
+    metadata::check_identity(served, &namespace, object, name)
 }
 
 /// Returns the object as clients would read it after it is stored.
-fn read_back(served: &Served, object: &Value) -> Value {
+fn read_back(served: &ServedResource, object: &Value) -> Value {
     let draft = object::draft(served, &update::to_storage(served, object));
     let mut stored = object::parse(served, &draft.json).expect("a stored object is valid JSON");
     stored["metadata"]["resourceVersion"] = json!("1");

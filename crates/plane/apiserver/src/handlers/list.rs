@@ -9,7 +9,7 @@ use machinery::{ApiError, Reason};
 use serde_json::{Value, json};
 use storage_api::{Error, ListRequest, Page, Revision};
 
-use super::Call;
+use super::ApiCall;
 use super::present::{self, ListMeta};
 use crate::error;
 use crate::selection::Selection;
@@ -49,12 +49,12 @@ impl ContinueToken {
     }
 }
 
-pub(crate) fn is_valid_token(text: &str) -> bool {
+pub(crate) fn is_valid_continue_token(text: &str) -> bool {
     ContinueToken::decode(text).is_some()
 }
 
 /// Returns the revision to list at.
-fn list_revision(call: &Call<'_>, options: &ListOptions) -> Result<Option<Revision>, ApiError> {
+fn list_revision(call: &ApiCall<'_>, options: &ListOptions) -> Result<Option<Revision>, ApiError> {
     if options.revision.is_empty() {
         return Ok(None);
     }
@@ -72,7 +72,7 @@ fn list_revision(call: &Call<'_>, options: &ListOptions) -> Result<Option<Revisi
 }
 
 /// Checks that the store has reached the requested revision, since the response must not be older.
-pub(super) fn check_revision_reached(call: &Call<'_>, requested: &str) -> Result<(), ApiError> {
+pub(super) fn check_revision_reached(call: &ApiCall<'_>, requested: &str) -> Result<(), ApiError> {
     if requested.is_empty() {
         return Ok(());
     }
@@ -99,7 +99,7 @@ pub(super) enum PageResult {
     Expired(Response<Body>),
 }
 
-pub(super) async fn list(call: &mut Call<'_>) -> Result<Response<Body>, ApiError> {
+pub(super) async fn list(call: &mut ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let mut options = ListOptions::from_query(false, call.query)?;
     if options.revision == "0" {
         // Kubernetes never pages such lists, so clients may not look for a next page.
@@ -114,7 +114,7 @@ pub(super) async fn list(call: &mut Call<'_>) -> Result<Response<Body>, ApiError
 
 /// Reads the requested page.
 pub(super) async fn read_page(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     options: &ListOptions,
     selection: &Selection,
 ) -> Result<PageResult, ApiError> {
@@ -202,7 +202,7 @@ pub(super) async fn read_page(
 }
 
 /// Returns 410 with a token that continues at the newest revision.
-fn expired_token(call: &Call<'_>, token: Option<&ContinueToken>) -> Response<Body> {
+fn expired_token(call: &ApiCall<'_>, token: Option<&ContinueToken>) -> Response<Body> {
     let error = ApiError::new(
         Reason::Expired,
         "The provided continue parameter is too old to display a consistent list result. You can start a new \

@@ -10,11 +10,12 @@ use machinery::managed::{self, ApplyError, FieldSet, Version, Writer};
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
 
-use super::{Call, Part, update};
-use crate::registry::Served;
+use super::{ApiCall, Part, update};
+use crate::registry::ServedResource;
 
 /// Assigns the changed fields to the request's field manager.
-pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut Value) {
+pub(super) fn track_fields(call: &ApiCall<'_>, part: Part, old: Option<&Value>, new: &mut Value) {
+    // An `untracked` resource has no `managedFields` until its first server-side apply.
     if call
         .server
         .config
@@ -23,25 +24,26 @@ pub(super) fn track(call: &Call<'_>, part: Part, old: Option<&Value>, new: &mut 
         && old
             .into_iter()
             .chain([&*new])
-            .all(|object| entries(object).is_empty())
+            .all(|object| managed_fields(object).is_empty())
     {
         return;
     }
     let live = old.unwrap_or_else(|| zero_value_of(&call.served));
-    let tracked = |new| with_writer(call, part, live, |writer| managed::update(live, new, &writer));
+    let with_managed_fields =
+        |new| with_writer(call, part, live, |writer| managed::update(live, new, &writer));
     if update::is_lossy(&call.served) {
         // Track the fields as they would be read back from storage.
         let stored = update::to_storage(&call.served, new).into_owned();
-        let read_back = tracked(update::from_storage(&call.served, stored));
-        update::copy(&mut new["metadata"], &read_back["metadata"], "managedFields");
+        let read_back = with_managed_fields(update::from_storage(&call.served, stored));
+        update::copy_field(&mut new["metadata"], &read_back["metadata"], "managedFields");
     } else {
-        *new = tracked(new.take());
+        *new = with_managed_fields(new.take());
     }
 }
 
 /// Returns the result of a server-side apply.
 pub(super) fn apply(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     part: Part,
     old: Option<&Value>,
     config: &Value,
@@ -71,14 +73,14 @@ pub(super) fn zero_value(api_version: &str, kind: &str) -> Value {
     empty
 }
 
-fn zero_value_of(served: &Served) -> &Value {
+fn zero_value_of(served: &ServedResource) -> &Value {
     served
-        .empty
+        .zero_value
         .get_or_init(|| zero_value(&served.api_version, &served.kind))
 }
 
 /// Fields that a write to this part of an object never takes ownership of.
-fn reset_fields(served: &Served, part: Part) -> &'static [&'static str] {
+fn reset_fields(served: &ServedResource, part: Part) -> &'static [&'static str] {
     match part {
         Part::Main | Part::Finalize if served.has_status => served.strategy.resets,
         Part::Main | Part::Finalize | Part::EphemeralContainers | Part::Resize => &[],
@@ -87,7 +89,7 @@ fn reset_fields(served: &Served, part: Part) -> &'static [&'static str] {
     }
 }
 
-fn with_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(Writer<'_>) -> T) -> T {
+fn with_writer<T>(call: &ApiCall<'_>, part: Part, live: &Value, write: impl FnOnce(Writer<'_>) -> T) -> T {
     let served = &call.served;
     let (reset, empty_set) = (
         FieldSet::from_paths(reset_fields(served, part)),
@@ -117,7 +119,7 @@ fn with_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(
     });
     write(Writer {
         schema: served.schema.as_ref().map(SchemaRef::get),
-        manager: &call.manager(),
+        manager: &call.field_manager(),
         api_version: &served.api_version,
         subresource: &call.info.subresource,
         reset: &reset,
@@ -128,14 +130,14 @@ fn with_writer<T>(call: &Call<'_>, part: Part, live: &Value, write: impl FnOnce(
 }
 
 /// The other API versions used in an object's `managedFields`.
-fn other_versions(call: &Call<'_>, object: &Value) -> Vec<Arc<Served>> {
-    let api_versions = entries(object)
+fn other_versions(call: &ApiCall<'_>, object: &Value) -> Vec<Arc<ServedResource>> {
+    let api_versions = managed_fields(object)
         .iter()
         .filter_map(|entry| entry["apiVersion"].as_str());
     let api_versions: BTreeSet<&str> = api_versions
         .filter(|version| *version != call.served.api_version)
         .collect();
-    let served = |version| {
+    let find_resource = |version| {
         call.server
             .registry
             .snapshot()
@@ -144,12 +146,12 @@ fn other_versions(call: &Call<'_>, object: &Value) -> Vec<Arc<Served>> {
     };
     api_versions
         .into_iter()
-        .filter_map(served)
+        .filter_map(find_resource)
         .filter(|other| other.storage == call.served.storage)
         .collect()
 }
 
-fn entries(object: &Value) -> &[Value] {
+fn managed_fields(object: &Value) -> &[Value] {
     list(&object["metadata"]["managedFields"])
 }
 
@@ -165,13 +167,13 @@ fn equal_ignoring_times(new: &Value, old: &Value) -> bool {
         rest(one).eq(rest(other))
     }
     fn by_manager(object: &Value) -> Vec<&Value> {
-        let mut sorted: Vec<&Value> = entries(object).iter().collect();
+        let mut sorted: Vec<&Value> = managed_fields(object).iter().collect();
         sorted.sort_by_key(|&entry| entry_key(entry));
         sorted
     }
     equal_except(new, old, "metadata")
         && equal_except(&new["metadata"], &old["metadata"], "managedFields")
-        && entries(new).len() == entries(old).len()
+        && managed_fields(new).len() == managed_fields(old).len()
         && by_manager(new)
             .into_iter()
             .zip(by_manager(old))
@@ -182,12 +184,12 @@ fn equal_ignoring_times(new: &Value, old: &Value) -> bool {
 /// timestamp.
 pub(super) fn is_unchanged(new: &Value, old: &Value) -> bool {
     let timestamp_count = |object| {
-        entries(object)
+        managed_fields(object)
             .iter()
             .filter(|entry| entry["time"].is_string())
             .count()
     };
-    let order = |object| entries(object).iter().map(entry_key);
+    let order = |object| managed_fields(object).iter().map(entry_key);
     equal_ignoring_times(new, old)
         && (timestamp_count(new) == timestamp_count(old) || order(new).eq(order(old)))
 }

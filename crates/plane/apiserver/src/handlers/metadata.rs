@@ -9,12 +9,12 @@ use machinery::ApiError;
 use machinery::meta;
 use serde_json::{Map, Value, json};
 
-use super::Call;
-use crate::registry::Served;
+use super::ApiCall;
+use crate::registry::ServedResource;
 
 /// Checks that a body's kind, name and namespace match the request path. Only the namespace may be omitted.
-pub(super) fn admit(
-    served: &Served,
+pub(super) fn check_identity(
+    served: &ServedResource,
     namespace: &str,
     object: &mut Value,
     name: Option<&str>,
@@ -64,9 +64,9 @@ pub(super) fn admit(
     Ok(())
 }
 
-/// Like [`admit`], for a subresource body with its own kind and a single version. The caller checks the name.
-pub(super) fn admit_subresource_body(
-    call: &Call<'_>,
+/// Like [`check_identity`], for a subresource body with its own kind and a single version. The caller checks the name.
+pub(super) fn check_subresource_identity(
+    call: &ApiCall<'_>,
     object: &mut Value,
     api_version: &str,
     kind: &str,
@@ -82,7 +82,7 @@ pub(super) fn admit_subresource_body(
     Ok(())
 }
 
-fn check_kind(served: &Served, object: &mut Value) -> Result<(), ApiError> {
+fn check_kind(served: &ServedResource, object: &mut Value) -> Result<(), ApiError> {
     if served.custom.is_some()
         && let Some(map) = object.as_object()
     {
@@ -136,7 +136,7 @@ pub(super) fn wipe_system_fields(object: &mut Value) {
 }
 
 /// A `selfLink` is never stored, but a dry run shows it.
-pub(super) fn drop_self_link(call: &Call<'_>, object: &mut Value) {
+pub(super) fn drop_self_link(call: &ApiCall<'_>, object: &mut Value) {
     if !call.options.dry_run {
         builtin_kinds::set_field(&mut object["metadata"], "selfLink", Value::Null);
     }
@@ -174,7 +174,7 @@ pub(super) fn keep_system_fields(new: &mut Value, old: &Value, problems: &mut Pr
 }
 
 /// Whether finalizers still block an object's deletion.
-pub(super) fn is_deletion_blocked(served: &Served, object: &Value) -> bool {
+pub(super) fn is_deletion_blocked(served: &ServedResource, object: &Value) -> bool {
     let is_non_empty = |value: &Value| value.as_array().is_some_and(|list| !list.is_empty());
     is_non_empty(&object["metadata"]["finalizers"])
         || (served.group.is_empty()

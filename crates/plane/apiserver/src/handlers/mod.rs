@@ -20,7 +20,7 @@ mod update;
 mod watch;
 
 pub(crate) use kube_http::validation::into_result;
-pub(crate) use list::is_valid_token as list_token;
+pub(crate) use list::is_valid_continue_token;
 pub(crate) use machinery::conditions::time as timestamp;
 
 use std::pin::pin;
@@ -44,7 +44,7 @@ use storage_api::{Key, Object};
 
 use crate::allocator::Allocation;
 use crate::error;
-use crate::registry::Served;
+use crate::registry::ServedResource;
 use crate::server::ApiServer;
 
 pub(crate) use kube_http::validation::Part;
@@ -53,9 +53,9 @@ pub(crate) use kube_http::validation::Part;
 const STRICT_ERROR_PREFIX: &str = "strict decoding error";
 
 /// A parsed request and its handler state.
-pub(crate) struct Call<'a> {
+pub(crate) struct ApiCall<'a> {
     pub(crate) server: &'a Arc<ApiServer>,
-    pub(crate) served: Arc<Served>,
+    pub(crate) served: Arc<ServedResource>,
     pub(crate) info: &'a RequestInfo,
     pub(crate) query: &'a Query,
     pub(crate) user: &'a UserInfo,
@@ -67,7 +67,7 @@ pub(crate) struct Call<'a> {
     pub(crate) conversions: crate::crds::ConversionMemo,
 }
 
-impl Call<'_> {
+impl ApiCall<'_> {
     /// The key of the object that the path names.
     pub(crate) fn key(&self) -> Key {
         self.key_of(&self.info.name)
@@ -95,7 +95,7 @@ impl Call<'_> {
     /// Like [`Self::source`], but uses the given view of a custom resource.
     fn source_for_view<'v>(
         &'v self,
-        view: Option<&'v crate::crds::View>,
+        view: Option<&'v crate::crds::VersionView>,
     ) -> &'v dyn storage_api::ObjectSource {
         match view {
             Some(view) => view,
@@ -157,7 +157,7 @@ impl Call<'_> {
     }
 
     /// The field manager: from the options, else the first part of the user agent.
-    pub(crate) fn manager(&self) -> String {
+    pub(crate) fn field_manager(&self) -> String {
         if !self.options.manager.is_empty() {
             return self.options.manager.clone();
         }
@@ -179,12 +179,16 @@ impl Call<'_> {
     }
 
     /// Handles unknown and duplicate fields according to `fieldValidation`.
-    pub(crate) fn report_fields(&mut self, mut problems: Vec<String>) -> Result<(), ApiError> {
+    pub(crate) fn report_field_problems(&mut self, mut problems: Vec<String>) -> Result<(), ApiError> {
         if problems.is_empty() {
             return Ok(());
         }
-        if let Some(more) = problems.len().checked_sub(FIELDS_LIMIT).filter(|more| *more > 0) {
-            problems.truncate(FIELDS_LIMIT);
+        if let Some(more) = problems
+            .len()
+            .checked_sub(MAX_FIELD_PROBLEMS)
+            .filter(|more| *more > 0)
+        {
+            problems.truncate(MAX_FIELD_PROBLEMS);
             problems.push(format!("and at least {more} more"));
         }
         match self.options.validation {
@@ -214,11 +218,11 @@ impl Call<'_> {
             problems.extend(schema.map_or_else(Vec::new, |schema| {
                 unknown_field_messages(schema.get().unknown_fields(&value))
             }));
-            if self.served.custom.is_none() && problems.len() <= FIELDS_LIMIT {
+            if self.served.custom.is_none() && problems.len() <= MAX_FIELD_PROBLEMS {
                 problems.sort_by_cached_key(|problem| field_offset(body, problem));
             }
         }
-        self.report_fields(problems)
+        self.report_field_problems(problems)
             .map_err(|error| update::field_decode_error(&self.served, error))?;
         Ok(value)
     }
@@ -239,7 +243,7 @@ fn unknown_field_messages(paths: Vec<String>) -> Vec<String> {
 }
 
 /// The maximum number of unknown or duplicate fields reported per body. Some clients accept at most 100 headers.
-const FIELDS_LIMIT: usize = 50;
+const MAX_FIELD_PROBLEMS: usize = 50;
 
 /// Handles an authorized resource request.
 pub(crate) async fn dispatch(
@@ -302,7 +306,7 @@ pub(crate) async fn dispatch(
         Some(write_verb) if !is_connect => WriteOptions::from_query(write_verb, query)?,
         Some(_) | None => WriteOptions::default(),
     };
-    let mut call = Call {
+    let mut call = ApiCall {
         server,
         served,
         info,
@@ -339,7 +343,7 @@ pub(crate) async fn dispatch(
                 Box::pin(subresources::handle(&mut call, body)).await
             }
         });
-        server.bulk.run(&user.name, size, result).await
+        server.bulk_limiter.run(&user.name, size, result).await
     };
     let mut response = match result {
         Err(error) if !call.warnings.is_empty() => respond::error(&error, call.accepted.encoding),
@@ -350,7 +354,7 @@ pub(crate) async fn dispatch(
 }
 
 /// The size of the stored object that a request changes: the cost of even a small patch depends on it.
-async fn stored_size(call: &Call<'_>) -> usize {
+async fn stored_size(call: &ApiCall<'_>) -> usize {
     if !matches!(call.info.verb.as_str(), "update" | "patch" | "delete") {
         return 0;
     }
@@ -359,7 +363,7 @@ async fn stored_size(call: &Call<'_>) -> usize {
 }
 
 /// Whether the resource, or its subresource, has the verb.
-fn check_verb(call: &Call<'_>) -> Result<(), ApiError> {
+fn check_verb(call: &ApiCall<'_>) -> Result<(), ApiError> {
     let verb = call.info.verb.as_str();
     let allowed = if call.info.subresource.is_empty() {
         call.served.allows(verb)
@@ -376,7 +380,7 @@ fn check_verb(call: &Call<'_>) -> Result<(), ApiError> {
 
 /// Dispatches by verb. Rare or slow handlers are boxed, because every request's future is as large as the largest
 /// inline one.
-async fn dispatch_verb(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+async fn dispatch_verb(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let verb: SmolStr = call.info.verb.clone();
     match (verb.as_str(), call.info.name.is_empty()) {
         _ if call.served.storage.as_str() == "componentstatuses" => Box::pin(components::handle(call)).await,
@@ -402,6 +406,6 @@ async fn dispatch_verb(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body
 }
 
 /// Whether the resource is a review, which is never stored.
-fn is_review(served: &Served) -> bool {
+fn is_review(served: &ServedResource) -> bool {
     served.verbs == ["create"]
 }

@@ -6,12 +6,17 @@ use machinery::raw::Fields;
 use serde_json::Value;
 use storage_api::{Draft, Object};
 
-use super::{Call, Part, admit};
+use super::{ApiCall, Part, admit};
 use crate::object;
-use crate::registry::Served;
+use crate::registry::ServedResource;
 
 /// Returns whether a merge patch may leave the spec unparsed: no admission, rule, selector or response needs it.
-pub(super) async fn can_skip_parsing(call: &Call<'_>, part: Part, patch: &Value) -> Result<bool, ApiError> {
+/// The resource must be `untracked`: configured to have no `managedFields` until its first server-side apply.
+pub(super) async fn can_skip_parsing(
+    call: &ApiCall<'_>,
+    part: Part,
+    patch: &Value,
+) -> Result<bool, ApiError> {
     let served = &call.served;
     let rules = served
         .schema
@@ -31,7 +36,7 @@ pub(super) async fn can_skip_parsing(call: &Call<'_>, part: Part, patch: &Value)
         && !has_root_rules
         && !call.options.dry_run
         && patch.get("spec").is_none()
-        && !admit::has_chain(call).await?)
+        && !admit::applies_to_update(call).await?)
 }
 
 /// Returns a stored object without its spec, and the spec's text. Returns `None` if it has field managers or is
@@ -53,7 +58,7 @@ pub(super) fn split(stored: &Object) -> Option<(Value, &str)> {
 }
 
 /// Returns the draft of an object that [`split`] has taken the spec from.
-pub(super) fn draft(served: &Served, mut object: Value, spec: &str) -> Draft {
+pub(super) fn draft(served: &ServedResource, mut object: Value, spec: &str) -> Draft {
     let status = object.as_object_mut().and_then(|fields| fields.remove("status"));
     let draft = object::draft(served, &object);
     let mut json = [

@@ -13,7 +13,7 @@ use machinery::{ApiError, Reason};
 use serde_json::Value;
 
 use super::update::FieldTracking;
-use super::{Call, Part, create, managers, metadata, update};
+use super::{ApiCall, Part, create, managers, metadata, update};
 
 /// The maximum number of operations in a JSON patch.
 const OPERATIONS_LIMIT: usize = 10_000;
@@ -27,16 +27,16 @@ pub(super) enum PatchType {
 }
 
 impl PatchType {
-    pub(super) fn from_content_type(content_type: &str, custom: bool) -> Result<Self, ApiError> {
+    pub(super) fn from_content_type(content_type: &str, is_custom: bool) -> Result<Self, ApiError> {
         let media_type = content_type.split(';').next().unwrap_or_default().trim();
         match media_type.to_ascii_lowercase().as_str() {
             "application/json-patch+json" => Ok(Self::Json),
             "application/merge-patch+json" => Ok(Self::Merge),
-            "application/strategic-merge-patch+json" if !custom => Ok(Self::Strategic),
+            "application/strategic-merge-patch+json" if !is_custom => Ok(Self::Strategic),
             "application/apply-patch+yaml" => Ok(Self::Apply),
             _ => {
                 let mut supported = vec!["application/json-patch+json", "application/merge-patch+json"];
-                if !custom {
+                if !is_custom {
                     supported.push("application/strategic-merge-patch+json");
                 }
                 supported.push("application/apply-patch+yaml");
@@ -46,41 +46,46 @@ impl PatchType {
     }
 }
 
-pub(super) async fn patch(call: &mut Call<'_>, part: Part, body: Bytes) -> Result<Response<Body>, ApiError> {
-    let kind = PatchType::from_content_type(call.header(header::CONTENT_TYPE), call.served.custom.is_some())?;
-    if kind == PatchType::Apply {
+pub(super) async fn patch(
+    call: &mut ApiCall<'_>,
+    part: Part,
+    body: Bytes,
+) -> Result<Response<Body>, ApiError> {
+    let patch_type =
+        PatchType::from_content_type(call.header(header::CONTENT_TYPE), call.served.custom.is_some())?;
+    if patch_type == PatchType::Apply {
         return Box::pin(apply(call, part, &body)).await;
     }
     let (patch, duplicates) = decode::json(&body)?;
-    call.report_fields(duplicates)
-        .map_err(|error| decode_error(kind, &call.served.kind, &call.info.name, &error))?;
-    check(kind, &patch)?;
-    let has_revision = match kind {
+    call.report_field_problems(duplicates)
+        .map_err(|error| decode_error(patch_type, &call.served.kind, &call.info.name, &error))?;
+    check_patch_shape(patch_type, &patch)?;
+    let has_revision = match patch_type {
         PatchType::Json => false,
         PatchType::Merge | PatchType::Strategic | PatchType::Apply => patch["metadata"]["resourceVersion"]
             .as_str()
             .is_some_and(|revision| !revision.is_empty()),
     };
     let skips_spec =
-        kind == PatchType::Merge && super::opaque_spec::can_skip_parsing(call, part, &patch).await?;
-    let tracked = if skips_spec {
+        patch_type == PatchType::Merge && super::opaque_spec::can_skip_parsing(call, part, &patch).await?;
+    let tracking = if skips_spec {
         FieldTracking::WithoutSpec
     } else {
         FieldTracking::ByDifference
     };
-    let outcome = update::update_object(call, part, !has_revision, tracked, |call, old| {
+    let outcome = update::update_object(call, part, !has_revision, tracking, |call, old| {
         let served = &call.served;
         let schema = served.schema.as_ref().map(SchemaRef::get);
-        let mut new = patch_object(kind, schema, old, &patch)?;
-        check_patched(call, kind, &mut new)?;
+        let mut new = patch_object(patch_type, schema, old, &patch)?;
+        check_patched(call, patch_type, &mut new)?;
         Ok(new)
     })
     .await?;
     outcome.respond(call, StatusCode::OK)
 }
 
-pub(super) fn check(kind: PatchType, patch: &Value) -> Result<(), ApiError> {
-    match kind {
+pub(super) fn check_patch_shape(patch_type: PatchType, patch: &Value) -> Result<(), ApiError> {
+    match patch_type {
         PatchType::Json => match patch.as_array() {
             Some(operations) if operations.len() > OPERATIONS_LIMIT => Err(ApiError::new(
                 Reason::RequestEntityTooLarge,
@@ -103,12 +108,12 @@ pub(super) fn check(kind: PatchType, patch: &Value) -> Result<(), ApiError> {
 
 /// The patched object, before defaults.
 pub(super) fn patch_object(
-    kind: PatchType,
+    patch_type: PatchType,
     schema: Option<&Schema>,
     old: &Value,
     patch: &Value,
 ) -> Result<Value, ApiError> {
-    match kind {
+    match patch_type {
         // A malformed operation gets the same error as one that cannot be applied.
         PatchType::Json => {
             json_patch(old, patch).map_err(|error| ApiError::new(Reason::Invalid, error.to_string()))
@@ -129,13 +134,13 @@ pub(super) fn patch_object(
 }
 
 /// The error for a patch result that does not decode as its kind. kubectl prints only this error's causes.
-fn invalid_result(kind: &str, name: &str, why: &dyn std::fmt::Display) -> ApiError {
+fn invalid_result(object_kind: &str, name: &str, why: &dyn std::fmt::Display) -> ApiError {
     let cause = machinery::Cause {
         reason: "FieldValueInvalid".to_owned(),
         message: why.to_string(),
         field: "patch".to_owned(),
     };
-    ApiError::invalid("", kind, name, vec![cause])
+    ApiError::invalid("", object_kind, name, vec![cause])
 }
 
 fn apply_merge_patch(old: &Value, patch: &Value) -> Value {
@@ -162,21 +167,22 @@ fn drop_nulls(merged: &mut Value, patch: &Value) {
 }
 
 /// Checks a patched object as if it had been sent whole.
-fn check_patched(call: &mut Call<'_>, kind: PatchType, new: &mut Value) -> Result<(), ApiError> {
+fn check_patched(call: &mut ApiCall<'_>, patch_type: PatchType, new: &mut Value) -> Result<(), ApiError> {
     let name = call.info.name.clone();
     // Kubernetes decodes a body without `apiVersion` as an empty object of an unknown version.
     if call.served.custom.is_none() && meta::api_version(new).is_empty() {
         return Err(identity::undeterminable(&name));
     }
-    if let Err(error) = metadata::admit(&call.served, call.namespace(), new, Some(&name)) {
+    if let Err(error) = metadata::check_identity(&call.served, call.namespace(), new, Some(&name)) {
         // A type error is reported before a name or namespace mismatch.
-        if !meta::name(new).is_empty() && kind != PatchType::Apply {
+        if !meta::name(new).is_empty() && patch_type != PatchType::Apply {
             canonical::normalize(new).map_err(|why| invalid_result(&call.served.kind, &name, &why))?;
         }
         return Err(error);
     }
     // Unlike a request body, an applied custom resource keeps its nulls, so that validation rejects them.
-    if let (PatchType::Apply, Some(schema), Some(_)) = (kind, &call.served.schema, &call.served.custom) {
+    if let (PatchType::Apply, Some(schema), Some(_)) = (patch_type, &call.served.schema, &call.served.custom)
+    {
         schema.get().prune(new);
         kube_http::validation::custom::normalize_embedded(schema.get(), new)
             .map_err(|why| ApiError::new(Reason::Unknown, why))?;
@@ -189,12 +195,17 @@ fn check_patched(call: &mut Call<'_>, kind: PatchType, new: &mut Value) -> Resul
     let mut new_warnings = call.warnings.split_off(warnings);
     new_warnings.retain(|warning| !call.warnings.contains(warning));
     call.warnings.extend(new_warnings);
-    checked.map_err(|error| decode_error(kind, &call.served.kind, &name, &error))
+    checked.map_err(|error| decode_error(patch_type, &call.served.kind, &name, &error))
 }
 
 /// The error for a patch result that would be rejected as a request body.
-pub(super) fn decode_error(kind: PatchType, object_kind: &str, name: &str, error: &ApiError) -> ApiError {
-    match kind {
+pub(super) fn decode_error(
+    patch_type: PatchType,
+    object_kind: &str,
+    name: &str,
+    error: &ApiError,
+) -> ApiError {
+    match patch_type {
         PatchType::Apply => ApiError::new(Reason::Unknown, &error.message),
         PatchType::Json | PatchType::Merge | PatchType::Strategic => {
             invalid_result(object_kind, name, &error.message)
@@ -202,9 +213,9 @@ pub(super) fn decode_error(kind: PatchType, object_kind: &str, name: &str, error
     }
 }
 
-async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response<Body>, ApiError> {
+async fn apply(call: &mut ApiCall<'_>, part: Part, body: &Bytes) -> Result<Response<Body>, ApiError> {
     let (config, duplicates) = decode::decode(BodyFormat::Yaml, body)?;
-    call.report_fields(duplicates)?;
+    call.report_field_problems(duplicates)?;
     if !config.is_object() {
         return Err(ApiError::bad_request("the body is not an object"));
     }
@@ -222,11 +233,12 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
         let (status, outcome) = if may_create && call.is_missing().await? {
             (StatusCode::CREATED, create_by_apply(call, part, &config).await)
         } else {
-            let outcome = update::update_object(call, part, true, FieldTracking::Already, |call, old| {
-                let mut new = managers::apply(call, part, Some(old), &config)?;
-                check_patched(call, PatchType::Apply, &mut new)?;
-                Ok(new)
-            });
+            let outcome =
+                update::update_object(call, part, true, FieldTracking::AlreadyTracked, |call, old| {
+                    let mut new = managers::apply(call, part, Some(old), &config)?;
+                    check_patched(call, PatchType::Apply, &mut new)?;
+                    Ok(new)
+                });
             (StatusCode::OK, outcome.await)
         };
         if !(may_create && update::lost_race(call, status, &outcome).await?) {
@@ -237,13 +249,13 @@ async fn apply(call: &mut Call<'_>, part: Part, body: &Bytes) -> Result<Response
 
 /// Creates a missing object through server-side apply.
 async fn create_by_apply(
-    call: &mut Call<'_>,
+    call: &mut ApiCall<'_>,
     part: Part,
     config: &Value,
-) -> Result<create::Outcome, ApiError> {
+) -> Result<create::WriteOutcome, ApiError> {
     let mut object = managers::apply(call, part, None, config)?;
     check_patched(call, PatchType::Apply, &mut object)?;
     create::check_no_uid(call, &object)?;
     call.warnings.extend(metadata::dedup_owners(&mut object));
-    create::create_object(call, part, object, FieldTracking::Already).await
+    create::create_object(call, part, object, FieldTracking::AlreadyTracked).await
 }

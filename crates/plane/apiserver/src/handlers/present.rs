@@ -16,9 +16,9 @@ use machinery::raw::Fields;
 use serde_json::{Value, json};
 use storage_api::Object;
 
-use super::Call;
+use super::ApiCall;
 use crate::object;
-use crate::registry::Served;
+use crate::registry::ServedResource;
 
 /// The cache slot of an object's protobuf form.
 const PROTOBUF_SLOT: usize = 0;
@@ -26,18 +26,19 @@ const PROTOBUF_SLOT: usize = 0;
 const METADATA_SLOT: usize = 1;
 
 pub(super) fn stored_response(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     status: StatusCode,
     object: &Object,
 ) -> Result<Response<Body>, ApiError> {
     let served = &call.served;
     let body = match (call.accepted.form, call.accepted.encoding) {
+        // `beta` means that the client accepts `meta.k8s.io/v1beta1`, which has no cached encoding.
         _ if call.accepted.beta || object::may_have_hidden_fields(served, &object.json) => {
             return unstored_response(call, status, object::parse(served, &object.json)?);
         }
         (Form::Object, Encoding::Json) => json_of(served, object),
-        (Form::Object, Encoding::Protobuf) => protobuf(served, object)?,
-        (Form::Metadata, Encoding::Json) => metadata(object),
+        (Form::Object, Encoding::Protobuf) => cached_protobuf(served, object)?,
+        (Form::Metadata, Encoding::Json) => cached_metadata(object),
         _ => return unstored_response(call, status, object::parse(served, &object.json)?),
     };
     Ok(respond::bytes(
@@ -49,7 +50,7 @@ pub(super) fn stored_response(
 
 /// Responds with an object that has no stored bytes.
 pub(super) fn unstored_response(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     status: StatusCode,
     mut value: Value,
 ) -> Result<Response<Body>, ApiError> {
@@ -73,7 +74,7 @@ pub(super) fn unstored_response(
     ))
 }
 
-pub(super) fn presenter(call: &Call<'_>) -> Result<Presenter, ApiError> {
+pub(super) fn presenter(call: &ApiCall<'_>) -> Result<Presenter, ApiError> {
     let (resource, env) = (call.served.descriptor.clone(), call.server.env().clone());
     Presenter::new(resource, Subject::Objects, call.accepted, call.query, env)
 }
@@ -104,7 +105,7 @@ impl ListMeta {
 
 /// Responds with a list of stored objects.
 pub(super) async fn list(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     objects: Vec<Arc<Object>>,
     meta: &ListMeta,
 ) -> Result<Response<Body>, ApiError> {
@@ -123,7 +124,9 @@ pub(super) async fn list(
             ))
         }
         (Form::Metadata, Encoding::Json) if !call.accepted.beta => {
-            let items = objects.into_iter().map(|object| metadata(&object).slice(1..));
+            let items = objects
+                .into_iter()
+                .map(|object| cached_metadata(&object).slice(1..));
             Ok(join_items(
                 call,
                 "meta.k8s.io/v1",
@@ -135,13 +138,17 @@ pub(super) async fn list(
         (_, encoding) => {
             let size = objects.iter().map(|object| object.json.len()).sum();
             let encoded = async { encode_list(call, &objects, meta) };
-            let body = call.server.bulk.run(&call.user.name, size, encoded).await?;
+            let body = call
+                .server
+                .bulk_limiter
+                .run(&call.user.name, size, encoded)
+                .await?;
             Ok(respond::large_bytes(encoding.content_type(), body, call.headers))
         }
     }
 }
 
-fn encode_list(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Result<Bytes, ApiError> {
+fn encode_list(call: &ApiCall<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Result<Bytes, ApiError> {
     let (encoding, presenter) = (call.accepted.encoding, presenter(call)?);
     let items = objects
         .iter()
@@ -160,7 +167,7 @@ fn encode_list(call: &Call<'_>, objects: &[Arc<Object>], meta: &ListMeta) -> Res
 
 /// Writes a list around items that are JSON already, each without its opening brace.
 fn join_items(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     api_version: &str,
     kind: &str,
     meta: &ListMeta,
@@ -181,7 +188,7 @@ fn join_items(
 }
 
 /// A stored object as an item of a list, after its opening brace. Items of built-in kinds omit their kind.
-fn item_fields(served: &Served, object: &Object) -> Bytes {
+fn item_fields(served: &ServedResource, object: &Object) -> Bytes {
     let json = json_of(served, object);
     let start = served
         .custom
@@ -190,7 +197,7 @@ fn item_fields(served: &Served, object: &Object) -> Bytes {
     json.slice(start.flatten().unwrap_or(1)..)
 }
 
-fn json_of(served: &Served, object: &Object) -> Bytes {
+fn json_of(served: &ServedResource, object: &Object) -> Bytes {
     match object::in_version(served, object) {
         Cow::Borrowed(_) => object.json.clone(),
         Cow::Owned(bytes) => Bytes::from(bytes),
@@ -198,7 +205,7 @@ fn json_of(served: &Served, object: &Object) -> Bytes {
 }
 
 /// A stored object in protobuf, cached for its stored version.
-pub(super) fn protobuf(served: &Served, object: &Object) -> Result<Bytes, ApiError> {
+pub(super) fn cached_protobuf(served: &ServedResource, object: &Object) -> Result<Bytes, ApiError> {
     let encode = || respond::encode(Encoding::Protobuf, &object::parse_visible(served, &object.json)?);
     if !object::is_stored_in_version(served, object) {
         return encode();
@@ -219,7 +226,7 @@ pub(super) fn protobuf(served: &Served, object: &Object) -> Result<Bytes, ApiErr
 }
 
 /// A stored object's metadata, cached.
-pub(super) fn metadata(object: &Object) -> Bytes {
+pub(super) fn cached_metadata(object: &Object) -> Bytes {
     object
         .encodings
         .get_or_encode(METADATA_SLOT, || metadata_of(&object.json))
@@ -237,7 +244,11 @@ pub(super) fn metadata_of(json: &[u8]) -> Bytes {
 }
 
 /// The response to a delete that removed the object at once.
-pub(super) fn deleted_response(call: &Call<'_>, name: &str, uid: &str) -> Result<Response<Body>, ApiError> {
+pub(super) fn deleted_response(
+    call: &ApiCall<'_>,
+    name: &str,
+    uid: &str,
+) -> Result<Response<Body>, ApiError> {
     let mut details: BTreeMap<&str, &str> = BTreeMap::from([("name", name), ("uid", uid)]);
     details.insert("kind", &call.served.plural);
     if !call.served.group.is_empty() {

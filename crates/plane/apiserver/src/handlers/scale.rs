@@ -13,18 +13,18 @@ use machinery::patch::equal_except;
 use machinery::{ApiError, Gvk, Reason, builtin, meta};
 use serde_json::Value;
 
-use super::create::Outcome;
+use super::create::WriteOutcome;
 use super::update::FieldTracking;
-use super::{Call, Part, managers, metadata, patch, present, unknown_field_messages, update};
+use super::{ApiCall, Part, managers, metadata, patch, present, unknown_field_messages, update};
 use crate::error;
 use crate::object;
-use crate::registry::Served;
+use crate::registry::ServedResource;
 
 const VERSION: &str = "autoscaling/v1";
 const KIND: &str = "Scale";
 
 /// Handles a request on `scale`.
-pub(super) async fn handle(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn handle(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let Some(paths) = call.served.scale.clone() else {
         return Err(error::no_such_path());
     };
@@ -48,19 +48,19 @@ pub(super) async fn handle(call: &mut Call<'_>, body: Bytes) -> Result<Response<
             write(call, &paths, None, &requested).await
         }
         "patch" => {
-            let kind = patch::PatchType::from_content_type(
+            let patch_type = patch::PatchType::from_content_type(
                 call.header(header::CONTENT_TYPE),
                 call.served.custom.is_some(),
             )?;
-            let patch = if kind == patch::PatchType::Apply {
+            let patch = if patch_type == patch::PatchType::Apply {
                 let (config, _) = decode::decode(BodyFormat::Yaml, &body)?;
                 identity::check_applied(&config, |gvk| gvk.api_version() == VERSION && gvk.kind == KIND)?;
                 config
             } else {
                 decode::json(&body)?.0
             };
-            patch::check(kind, &patch)?;
-            write(call, &paths, Some(kind), &patch).await
+            patch::check_patch_shape(patch_type, &patch)?;
+            write(call, &paths, Some(patch_type), &patch).await
         }
         _ => Err(error::no_such_verb()),
     }
@@ -68,15 +68,15 @@ pub(super) async fn handle(call: &mut Call<'_>, body: Bytes) -> Result<Response<
 
 /// Returns the `Scale` requested by an update or a patch, with its field managers.
 fn requested_scale(
-    call: &mut Call<'_>,
+    call: &mut ApiCall<'_>,
     live: &Value,
-    kind: Option<patch::PatchType>,
+    patch_type: Option<patch::PatchType>,
     body: &Value,
 ) -> Result<Value, ApiError> {
     let (name, schema) = (&call.info.name, builtin::schema(&Gvk::new(VERSION, KIND)));
     let writer = Writer {
         schema,
-        manager: &call.manager(),
+        manager: &call.field_manager(),
         api_version: VERSION,
         subresource: "scale",
         reset: &FieldSet::default(),
@@ -84,25 +84,25 @@ fn requested_scale(
         empty: &managers::zero_value(VERSION, KIND),
         now: call.server.env().now(),
     };
-    let mut scale = match kind {
+    let mut scale = match patch_type {
         None => body.clone(),
         Some(patch::PatchType::Apply) => apply_to_scale(call, live, body, &writer)?,
-        Some(kind) => patch::patch_object(kind, schema, live, body)?,
+        Some(patch_type) => patch::patch_object(patch_type, schema, live, body)?,
     };
-    if kind.is_some() && meta::api_version(&scale).is_empty() {
+    if patch_type.is_some() && meta::api_version(&scale).is_empty() {
         return Err(identity::undeterminable(name));
     }
-    metadata::admit_subresource_body(call, &mut scale, VERSION, KIND)?;
+    metadata::check_subresource_identity(call, &mut scale, VERSION, KIND)?;
     let unknown = schema.map(|schema| schema.prune(&mut scale)).unwrap_or_default();
     canonical::normalize(&mut scale)
         .map_err(|error| ApiError::bad_request(error.to_string()))
-        .and_then(|()| call.report_fields(unknown_field_messages(unknown)))
-        .map_err(|error| match kind {
-            Some(kind) => patch::decode_error(kind, KIND, name, &error),
+        .and_then(|()| call.report_field_problems(unknown_field_messages(unknown)))
+        .map_err(|error| match patch_type {
+            Some(patch_type) => patch::decode_error(patch_type, KIND, name, &error),
             None => error,
         })?;
     identity::check_name(meta::name(&scale), name)?;
-    Ok(if kind == Some(patch::PatchType::Apply) {
+    Ok(if patch_type == Some(patch::PatchType::Apply) {
         scale
     } else {
         managed::update(live, scale, &writer)
@@ -112,7 +112,7 @@ fn requested_scale(
 /// Applies a configuration to a `Scale`. For a custom resource, Kubernetes 1.34 can only share ownership of replicas
 /// that already have a manager.
 fn apply_to_scale(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     live: &Value,
     config: &Value,
     writer: &Writer<'_>,
@@ -130,7 +130,7 @@ fn apply_to_scale(
 }
 
 /// The path of the replicas field in a version. It is the same in all versions of a built-in resource.
-fn replicas_path(served: &Served, api_version: &str) -> Option<Vec<String>> {
+fn replicas_path(served: &ServedResource, api_version: &str) -> Option<Vec<String>> {
     let version = match served.view() {
         Some(view) => view
             .versions()
@@ -142,50 +142,56 @@ fn replicas_path(served: &Served, api_version: &str) -> Option<Vec<String>> {
 }
 
 async fn write(
-    call: &mut Call<'_>,
+    call: &mut ApiCall<'_>,
     paths: &ScalePaths,
-    kind: Option<patch::PatchType>,
+    patch_type: Option<patch::PatchType>,
     body: &Value,
 ) -> Result<Response<Body>, ApiError> {
     let served = call.served.clone();
-    let outcome = update::update_object(call, Part::Main, true, FieldTracking::Already, |call, old| {
-        let mut live = to_scale(paths, old);
-        let path_in = |version: &str| replicas_path(&served, version);
-        managed::scale::copy_to_scale(old, &path_in, &mut live);
-        let scale = requested_scale(call, &live, kind, body)?;
-        let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
-        // A custom resource's own validation rejects negative replicas.
-        if replicas < 0 && call.served.custom.is_none() {
-            let mut problems = Problems::default();
-            problems.invalid(
-                "spec.replicas",
-                &replicas.into(),
-                "must be greater than or equal to 0",
-            );
-            return Err(ApiError::invalid(
-                "autoscaling",
-                KIND,
-                &call.info.name,
-                problems.into_causes(),
-            ));
-        }
-        let mut new = old.clone();
-        set(&mut new, &paths.replicas, replicas.into());
-        if call.served.custom.is_some() {
-            kube_http::validation::prune_and_default(&call.served, &mut new)?;
-        }
-        managed::scale::copy_from_scale(&mut new, &path_in, &scale);
-        for field in ["resourceVersion", "uid"] {
-            if let Some(value) = scale["metadata"].get(field) {
-                new["metadata"][field] = value.clone();
+    let outcome = update::update_object(
+        call,
+        Part::Main,
+        true,
+        FieldTracking::AlreadyTracked,
+        |call, old| {
+            let mut live = to_scale(paths, old);
+            let path_in = |version: &str| replicas_path(&served, version);
+            managed::scale::copy_to_scale(old, &path_in, &mut live);
+            let scale = requested_scale(call, &live, patch_type, body)?;
+            let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
+            // A custom resource's own validation rejects negative replicas.
+            if replicas < 0 && call.served.custom.is_none() {
+                let mut problems = Problems::default();
+                problems.invalid(
+                    "spec.replicas",
+                    &replicas.into(),
+                    "must be greater than or equal to 0",
+                );
+                return Err(ApiError::invalid(
+                    "autoscaling",
+                    KIND,
+                    &call.info.name,
+                    problems.into_causes(),
+                ));
             }
-        }
-        Ok(new)
-    })
+            let mut new = old.clone();
+            set(&mut new, &paths.replicas, replicas.into());
+            if call.served.custom.is_some() {
+                kube_http::validation::prune_and_default(&call.served, &mut new)?;
+            }
+            managed::scale::copy_from_scale(&mut new, &path_in, &scale);
+            for field in ["resourceVersion", "uid"] {
+                if let Some(value) = scale["metadata"].get(field) {
+                    new["metadata"][field] = value.clone();
+                }
+            }
+            Ok(new)
+        },
+    )
     .await?;
     let object = match outcome {
-        Outcome::Stored(stored) => object::parse(&call.served, &stored.json)?,
-        Outcome::Unstored(value) => value,
+        WriteOutcome::Stored(stored) => object::parse(&call.served, &stored.json)?,
+        WriteOutcome::Unstored(value) => value,
     };
     let scale = to_scale(paths, &object);
     present::unstored_response(call, StatusCode::OK, scale)

@@ -9,14 +9,14 @@ use kube_http::request_info::RequestInfo;
 use kube_http::user::UserInfo;
 use machinery::{ApiError, Reason};
 
-use super::{Call, Part, binding, eviction, patch, present, scale, unstored, update};
+use super::{ApiCall, Part, binding, eviction, patch, present, scale, unstored, update};
 use crate::backend::ConnectTarget;
 use crate::error;
 use crate::object;
 use crate::server::ApiServer;
 
 /// Handles a request on a subresource.
-pub(super) async fn handle(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn handle(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let name = call.info.subresource.clone();
     let verb = call.info.verb.clone();
     let part = match name.as_str() {
@@ -43,7 +43,7 @@ pub(super) async fn handle(call: &mut Call<'_>, body: Bytes) -> Result<Response<
 }
 
 /// Reads the target of a connect request. A proxy's name may include a scheme and a port.
-pub(super) async fn connect_target(call: &Call<'_>) -> Result<ConnectTarget, ApiError> {
+pub(super) async fn connect_target(call: &ApiCall<'_>) -> Result<ConnectTarget, ApiError> {
     let name = call.info.name.as_str();
     let name = if call.info.subresource == "proxy" {
         bare_name(name)

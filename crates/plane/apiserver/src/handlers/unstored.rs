@@ -10,7 +10,7 @@ use machinery::{ApiError, Cause, meta};
 use serde_json::Value;
 use storage_api::{Key, Resource};
 
-use super::{Call, Part, admit, managers, metadata, present, unknown_field_messages, update};
+use super::{ApiCall, Part, admit, managers, metadata, present, unknown_field_messages, update};
 use crate::tokens::{self, BoundObject, ObjectRef};
 use crate::{error, object, reviews};
 
@@ -18,9 +18,9 @@ const GROUP: &str = "authentication.k8s.io";
 const API_VERSION: &str = "authentication.k8s.io/v1";
 const KIND: &str = "TokenRequest";
 
-pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn review(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let mut review = call.decode(&body)?;
-    metadata::admit(&call.served, call.namespace(), &mut review, None)?;
+    metadata::check_identity(&call.served, call.namespace(), &mut review, None)?;
     metadata::wipe_system_fields(&mut review);
     update::check_body(call, &mut review)?;
     if let Some(metadata) = review["metadata"].as_object_mut() {
@@ -33,8 +33,8 @@ pub(super) async fn review(call: &mut Call<'_>, body: Bytes) -> Result<Response<
             metadata.remove(field);
         }
     }
-    managers::track(call, Part::Main, None, &mut review);
-    admit::unstored_body(call, &mut review).await?;
+    managers::track_fields(call, Part::Main, None, &mut review);
+    admit::unstored_create(call, &mut review).await?;
     // Kubernetes omits the kind from a review's validation error.
     validate(call.served.strategy, &call.served.group, "", &review)?;
     let response = reviews::handle(&call.server.auth, call.server.env().now(), call.user, review).await?;
@@ -54,10 +54,10 @@ fn validate(strategy: &Strategy, group: &str, kind: &str, object: &Value) -> Res
 }
 
 /// Issues a service account's token.
-pub(super) async fn issue_token(call: &mut Call<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
+pub(super) async fn issue_token(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<Body>, ApiError> {
     let strategy = builtin_kinds::for_resource(GROUP, "tokenrequests");
     let mut request = token_request(call, strategy, &body)?;
-    admit::unstored_body(call, &mut request).await?;
+    admit::unstored_create(call, &mut request).await?;
     let name = call.info.name.as_str();
     if !["", name].contains(&meta::name(&request)) {
         let why = "must match the service account name if specified";
@@ -86,11 +86,11 @@ pub(super) async fn issue_token(call: &mut Call<'_>, body: Bytes) -> Result<Resp
 }
 
 /// Decodes a body as a TokenRequest, with its defaults and its manager.
-fn token_request(call: &mut Call<'_>, strategy: &Strategy, body: &Bytes) -> Result<Value, ApiError> {
+fn token_request(call: &mut ApiCall<'_>, strategy: &Strategy, body: &Bytes) -> Result<Value, ApiError> {
     let mut request = call.decode(body)?;
-    metadata::admit_subresource_body(call, &mut request, API_VERSION, KIND)?;
+    metadata::check_subresource_identity(call, &mut request, API_VERSION, KIND)?;
     let schema = machinery::builtin::schema(&meta::gvk(&request)).ok_or_else(error::no_such_path)?;
-    call.report_fields(unknown_field_messages(schema.prune(&mut request)))?;
+    call.report_field_problems(unknown_field_messages(schema.prune(&mut request)))?;
     canonical::normalize(&mut request).map_err(|error| {
         ApiError::bad_request(format!(
             "{KIND} in version \"v1\" cannot be handled as a {KIND}: {error}"
@@ -102,7 +102,7 @@ fn token_request(call: &mut Call<'_>, strategy: &Strategy, body: &Bytes) -> Resu
     let empty = managers::zero_value(API_VERSION, KIND);
     let writer = Writer {
         schema: Some(schema),
-        manager: &call.manager(),
+        manager: &call.field_manager(),
         api_version: API_VERSION,
         subresource: &call.info.subresource,
         reset: &FieldSet::default(),
@@ -114,7 +114,7 @@ fn token_request(call: &mut Call<'_>, strategy: &Strategy, body: &Bytes) -> Resu
 }
 
 /// Resolves a `BoundObjectReference`.
-async fn resolve_bound_object(call: &Call<'_>, reference: &Value) -> Result<BoundObject, ApiError> {
+async fn resolve_bound_object(call: &ApiCall<'_>, reference: &Value) -> Result<BoundObject, ApiError> {
     if reference.is_null() {
         return Ok(BoundObject::Nothing);
     }
@@ -167,7 +167,12 @@ async fn resolve_bound_object(call: &Call<'_>, reference: &Value) -> Result<Boun
     })
 }
 
-async fn read(call: &Call<'_>, plural: &str, namespace: &str, name: &str) -> Result<Option<Value>, ApiError> {
+async fn read(
+    call: &ApiCall<'_>,
+    plural: &str,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Value>, ApiError> {
     let key = Key::new(&Resource::new("", plural), namespace, name);
     let found = call.server.source().get(&key).await.map_err(error::from_source)?;
     Ok(found.and_then(|object| serde_json::from_slice(&object.json).ok()))

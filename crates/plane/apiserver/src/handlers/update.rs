@@ -14,26 +14,26 @@ use machinery::ApiError;
 use serde_json::{Value, json};
 use storage_api::{Change, Error, Expect, Object, Write};
 
-use super::create::{self, Outcome};
+use super::create::{self, WriteOutcome};
 use super::{
-    Call, Part, STRICT_ERROR_PREFIX, admit, managers, metadata, opaque_spec, unknown_field_messages,
+    ApiCall, Part, STRICT_ERROR_PREFIX, admit, managers, metadata, opaque_spec, unknown_field_messages,
 };
-use crate::registry::Served;
+use crate::registry::ServedResource;
 use crate::{allocator, error, object};
 
 pub(super) async fn replace(
-    call: &mut Call<'_>,
+    call: &mut ApiCall<'_>,
     part: Part,
     body: Bytes,
 ) -> Result<Response<Body>, ApiError> {
     let mut requested = call.decode(&body)?;
     drop(body);
     let name = call.info.name.clone();
-    metadata::admit(&call.served, call.namespace(), &mut requested, Some(&name))?;
+    metadata::check_identity(&call.served, call.namespace(), &mut requested, Some(&name))?;
     check_body(call, &mut requested)?;
     let may_create =
         call.served.strategy.create_on_update && create::allows_create_on_update(&call.served, part);
-    let has_revision = revision(&requested).is_some();
+    let has_revision = resource_version(&requested).is_some();
     loop {
         let (status, outcome) = if may_create && call.is_missing().await? {
             create::check_no_uid(call, &requested)?;
@@ -65,9 +65,9 @@ pub(super) async fn replace(
 /// Whether a write expected to return `status` failed because its object was concurrently created or deleted. The error
 /// alone is ambiguous: a binding to a missing role gets the same message.
 pub(super) async fn lost_race(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     status: StatusCode,
-    outcome: &Result<Outcome, ApiError>,
+    outcome: &Result<WriteOutcome, ApiError>,
 ) -> Result<bool, ApiError> {
     let creates = status == StatusCode::CREATED;
     match outcome.as_ref().err().map(|error| error.code) {
@@ -80,17 +80,17 @@ pub(super) async fn lost_race(
 /// Runs a read-modify-write of the requested object. With `retry`, conflicts are retried until the request's deadline,
 /// as in Kubernetes.
 pub(super) async fn update_object(
-    call: &mut Call<'_>,
+    call: &mut ApiCall<'_>,
     part: Part,
     retry: bool,
-    tracked: FieldTracking,
-    mut build_new: impl FnMut(&mut Call<'_>, &Value) -> Result<Value, ApiError> + Send,
-) -> Result<Outcome, ApiError> {
+    tracking: FieldTracking,
+    mut build_new: impl FnMut(&mut ApiCall<'_>, &Value) -> Result<Value, ApiError> + Send,
+) -> Result<WriteOutcome, ApiError> {
     let served = call.served.clone();
     let name = call.info.name.clone();
     loop {
         let stored = call.read_existing().await?;
-        let (mut old, spec) = match (tracked == FieldTracking::WithoutSpec)
+        let (mut old, spec) = match (tracking == FieldTracking::WithoutSpec)
             .then(|| opaque_spec::split(&stored))
             .flatten()
         {
@@ -102,35 +102,35 @@ pub(super) async fn update_object(
         let mut new = loop {
             let mut updated = build_new(call, &old);
             if let (Ok(new), FieldTracking::ByDifference | FieldTracking::WithoutSpec) =
-                (&mut updated, tracked)
+                (&mut updated, tracking)
             {
-                managers::track(call, part, Some(&old), new);
+                managers::track_fields(call, part, Some(&old), new);
             }
-            match (call.conversions.fetch(served.view()).await, tracked) {
+            match (call.conversions.fetch_missed(served.view()).await, tracking) {
                 (Ok(true), _) => {}
                 // Only an apply depends on field ownership: a finalizer can be removed while a webhook is down.
                 (Ok(false), _) | (Err(_), FieldTracking::ByDifference | FieldTracking::WithoutSpec) => {
                     break updated?;
                 }
-                (Err(error), FieldTracking::Already) => return Err(error::from_source(error)),
+                (Err(error), FieldTracking::AlreadyTracked) => return Err(error::from_source(error)),
             }
         };
         check_preconditions(call, &new, &old)?;
         let is_noop = managers::is_unchanged(&new, &old);
         if is_noop {
-            copy(&mut new["metadata"], &old["metadata"], "managedFields");
+            copy_field(&mut new["metadata"], &old["metadata"], "managedFields");
         }
         admit::mutate(call, Some(&old), &mut new).await?;
         metadata::drop_self_link(call, &mut new);
         call.warnings.extend(metadata::dedup_owners(&mut new));
-        let problems = prepare(&served, part, &mut new, &old, call.server.env().now());
+        let problems = prepare_update(&served, part, &mut new, &old, call.server.env().now());
         call.server
-            .check_writer(&served, call.user, &call.info.name, Some(&old), &mut new)
+            .check_write_privileges(&served, call.user, &call.info.name, Some(&old), &mut new)
             .await?;
         let allocation = allocator::allocate(call, &mut new, Some(&old)).await?;
         // A no-op apply does not round-trip the object through the request's version.
         let preserved: &[&str] =
-            if is_noop && tracked == FieldTracking::Already && managers::is_unchanged(&new, &old) {
+            if is_noop && tracking == FieldTracking::AlreadyTracked && managers::is_unchanged(&new, &old) {
                 &["spec", "status"]
             } else if part == Part::Status {
                 &["spec"]
@@ -154,9 +154,9 @@ pub(super) async fn update_object(
             && !crate::crds::is_outdated(&stored)
             && !is_ready_for_removal(&served, &new)
         {
-            return Ok(Outcome::Stored(stored));
+            return Ok(WriteOutcome::Stored(stored));
         }
-        match store(call, &stored, new, storage_object, spec, allocation).await {
+        match store_or_remove(call, &stored, new, storage_object, spec, allocation).await {
             Err(Error::Conflict { .. }) if retry => {}
             Err(error) => return Err(error::for_object(&served, &name, error)),
             Ok(outcome) => return Ok(outcome),
@@ -172,22 +172,22 @@ pub(super) enum FieldTracking {
     /// Like `ByDifference`, for a patch that may treat the spec as [opaque](opaque_spec).
     WithoutSpec,
     /// Server-side apply has already updated `managedFields`.
-    Already,
+    AlreadyTracked,
 }
 
 /// Stores a new version, or removes the object if nothing blocks its deletion any longer.
-async fn store(
-    call: &Call<'_>,
+async fn store_or_remove(
+    call: &ApiCall<'_>,
     stored: &Arc<Object>,
     mut new: Value,
     merged: Option<Value>,
     opaque_spec: Option<&str>,
     allocation: Option<allocator::Allocation>,
-) -> Result<Outcome, Error> {
+) -> Result<WriteOutcome, Error> {
     let served = &call.served;
     let should_remove = is_ready_for_removal(served, &new);
     if call.options.dry_run {
-        return call.dry_run(new).await.map(Outcome::Unstored);
+        return call.dry_run(new).await.map(WriteOutcome::Unstored);
     }
     let write = Write {
         key: stored.key.clone(),
@@ -203,21 +203,21 @@ async fn store(
     };
     let written = call.write_allocated(write, allocation).await?;
     Ok(if should_remove {
-        Outcome::Unstored(new)
+        WriteOutcome::Unstored(new)
     } else {
-        Outcome::Stored(written)
+        WriteOutcome::Stored(written)
     })
 }
 
 /// Whether this is an older version, which carries parts of spec and status in annotations, and converts lossily.
-pub(super) fn is_lossy(served: &Served) -> bool {
+pub(super) fn is_lossy(served: &ServedResource) -> bool {
     served.strategy.convert.is_some() && served.has_status && served.api_version != served.storage_version
 }
 
 /// For a write in a lossy version, returns the object in the storage version with the unwritten parts preserved
 /// exactly.
 pub(super) fn merge_with_stored(
-    served: &Served,
+    served: &ServedResource,
     new: &Value,
     stored: &Object,
     preserved: &[&str],
@@ -225,7 +225,7 @@ pub(super) fn merge_with_stored(
     let mut storage_object = is_lossy(served).then(|| to_storage(served, new).into_owned())?;
     let stored = serde_json::from_slice(&stored.json).ok()?;
     for field in preserved {
-        copy(&mut storage_object, &stored, field);
+        copy_field(&mut storage_object, &stored, field);
     }
     Some(storage_object)
 }
@@ -238,14 +238,14 @@ fn has_same_content(storage_object: &Value, stored: &Object) -> bool {
 }
 
 /// Whether an object is being deleted, and neither a finalizer nor a grace period blocks it.
-fn is_ready_for_removal(served: &Served, object: &Value) -> bool {
+fn is_ready_for_removal(served: &ServedResource, object: &Value) -> bool {
     let metadata = &object["metadata"];
     !metadata["deletionTimestamp"].is_null()
         && metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
         && !metadata::is_deletion_blocked(served, object)
 }
 
-fn check_preconditions(call: &Call<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
+fn check_preconditions(call: &ApiCall<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
     let (served, name) = (&call.served, &call.info.name);
     let text =
         |object: &Value, field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
@@ -259,12 +259,12 @@ fn check_preconditions(call: &Call<'_>, new: &Value, old: &Value) -> Result<(), 
             &format!("Precondition failed: UID in precondition: {requested}, UID in object meta: {current}"),
         ));
     }
-    match revision(new) {
-        Some(requested) if Some(requested) != revision(old) => Err(ApiError::conflict(
+    match resource_version(new) {
+        Some(requested) if Some(requested) != resource_version(old) => Err(ApiError::conflict(
             &served.group,
             &served.plural,
             name,
-            error::MODIFIED,
+            error::CONFLICT_MESSAGE,
         )),
         None if !served.strategy.unconditional_update => {
             let mut problems = Problems::default();
@@ -285,21 +285,21 @@ fn check_preconditions(call: &Call<'_>, new: &Value, old: &Value) -> Result<(), 
 }
 
 /// An object's resourceVersion, if set.
-pub(super) fn revision(object: &Value) -> Option<&str> {
+pub(super) fn resource_version(object: &Value) -> Option<&str> {
     object["metadata"]["resourceVersion"]
         .as_str()
         .filter(|revision| !matches!(*revision, "" | "0"))
 }
 
 /// Like [`check_schema`], for a complete request body.
-pub(super) fn check_body(call: &mut Call<'_>, object: &mut Value) -> Result<(), ApiError> {
+pub(super) fn check_body(call: &mut ApiCall<'_>, object: &mut Value) -> Result<(), ApiError> {
     check_schema(call, object).map_err(|error| field_decode_error(&call.served, error))?;
     call.warnings.extend(metadata::dedup_owners(object));
     Ok(())
 }
 
 /// Prefixes a strict decoding error with the kind that failed to decode. Other errors are unchanged.
-pub(super) fn field_decode_error(served: &Served, mut error: ApiError) -> ApiError {
+pub(super) fn field_decode_error(served: &ServedResource, mut error: ApiError) -> ApiError {
     if error.message.starts_with(STRICT_ERROR_PREFIX) {
         error.message = format!("{}: {}", decode_error_prefix(served), error.message);
     }
@@ -307,14 +307,14 @@ pub(super) fn field_decode_error(served: &Served, mut error: ApiError) -> ApiErr
 }
 
 /// Prunes unknown fields, and applies the schema's and the kind's defaults.
-pub(super) fn check_schema(call: &mut Call<'_>, object: &mut Value) -> Result<(), ApiError> {
+pub(super) fn check_schema(call: &mut ApiCall<'_>, object: &mut Value) -> Result<(), ApiError> {
     let unknown = prune_and_default(&call.served, object)?;
-    call.report_fields(unknown_field_messages(unknown))
+    call.report_field_problems(unknown_field_messages(unknown))
 }
 
 /// Copies the fields that this request may not change from the old version, and reports forbidden changes.
-pub(super) fn prepare(
-    served: &Served,
+pub(super) fn prepare_update(
+    served: &ServedResource,
     part: Part,
     new: &mut Value,
     old: &Value,
@@ -323,7 +323,7 @@ pub(super) fn prepare(
     match part {
         Part::Main => {
             for field in served.strategy.resets.iter().filter(|_| served.has_status) {
-                copy(new, old, field);
+                copy_field(new, old, field);
             }
         }
         Part::Status => {
@@ -391,7 +391,7 @@ fn take_metadata(new: &mut Value, old: &Value, preserved: Preserved) -> Value {
     match preserved {
         Preserved::Fields(fields) => {
             for field in fields {
-                copy(&mut sent, &old["metadata"], field);
+                copy_field(&mut sent, &old["metadata"], field);
             }
             sent
         }
@@ -407,7 +407,7 @@ fn take_metadata(new: &mut Value, old: &Value, preserved: Preserved) -> Value {
     }
 }
 
-fn content_differs(served: &Served, new: &Value, old: &Value) -> bool {
+fn content_differs(served: &ServedResource, new: &Value, old: &Value) -> bool {
     let has_status = served.has_status || served.custom.is_none();
     let is_content = |field: &str| field != "metadata" && !(has_status && field == "status");
     let content = |object| sorted_fields(object).filter(|(field, _)| is_content(field));
@@ -427,7 +427,7 @@ fn without_fields(object: &Value, without: &[&str]) -> Value {
         .collect()
 }
 
-pub(super) fn copy(to: &mut Value, from: &Value, field: &str) {
+pub(super) fn copy_field(to: &mut Value, from: &Value, field: &str) {
     let value = from.get(field).cloned();
     set_or_remove(to, field, value);
 }
@@ -448,7 +448,7 @@ fn set_or_remove(object: &mut Value, field: &str, value: Option<Value>) {
 
 /// Validates a new version against its kind's rules, and adds their warnings.
 pub(super) fn validate(
-    served: &Served,
+    served: &ServedResource,
     part: Part,
     new: &Value,
     old: &Value,
@@ -474,7 +474,7 @@ pub(super) fn validate(
 }
 
 /// Adds the warnings for a valid object, without duplicates across retries.
-pub(super) fn add_warnings(call: &mut Call<'_>, part: Part, object: &Value, old: Option<&Value>) {
+pub(super) fn add_warnings(call: &mut ApiCall<'_>, part: Part, object: &Value, old: Option<&Value>) {
     let rule = match part {
         Part::Main => call.served.strategy.warn,
         Part::Status => call.served.strategy.warn_status,
@@ -491,7 +491,7 @@ pub(super) fn add_warnings(call: &mut Call<'_>, part: Part, object: &Value, old:
 }
 
 /// Converts an object from the storage version to the requested one.
-pub(super) fn from_storage(served: &Served, mut object: Value) -> Value {
+pub(super) fn from_storage(served: &ServedResource, mut object: Value) -> Value {
     if let Some(convert) = served.strategy.convert {
         convert(&mut object, &served.api_version);
     }
@@ -499,7 +499,7 @@ pub(super) fn from_storage(served: &Served, mut object: Value) -> Value {
 }
 
 /// Converts an object to the storage version.
-pub(super) fn to_storage<'a>(served: &Served, object: &'a Value) -> Cow<'a, Value> {
+pub(super) fn to_storage<'a>(served: &ServedResource, object: &'a Value) -> Cow<'a, Value> {
     match served.strategy.convert {
         Some(convert) if served.api_version != served.storage_version => {
             let mut object = object.clone();

@@ -18,17 +18,17 @@ use prometheus_client::metrics::counter::Counter;
 use storage_api::{Error, Event, EventKind, ListRequest, Object, Revision, Watch, WatchRequest};
 use tokio::time::{Instant, Sleep};
 
-use super::{Call, list, present};
-use crate::registry::Served;
+use super::{ApiCall, list, present};
+use crate::registry::ServedResource;
 use crate::selection::Selection;
 use crate::{error, object};
 
 /// The cache slot of an event's JSON frame.
-const JSON_FRAME: usize = 0;
+const JSON_SLOT: usize = 0;
 /// The cache slot of an event's protobuf frame.
-const PROTOBUF_FRAME: usize = 1;
+const PROTOBUF_SLOT: usize = 1;
 /// The cache slot of an event's frame with metadata alone.
-const METADATA_FRAME: usize = 2;
+const METADATA_SLOT: usize = 2;
 /// The chunk size for initial events.
 const CHUNK_BYTES: usize = 32 * 1_024;
 /// The bookmark interval of an idle watch.
@@ -38,7 +38,7 @@ const MIN_TIMEOUT_SECONDS: u64 = 1_800;
 /// Caps the requested timeout, so that the deadline cannot overflow.
 const MAX_TIMEOUT_SECONDS: u64 = u32::MAX as u64;
 
-pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiError> {
+pub(super) async fn watch(call: &mut ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let options = ListOptions::from_query(true, call.query)?;
     let selection = if call.info.name.is_empty() {
         Selection::new(&call.served, &options)?
@@ -56,7 +56,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         "" | "0" => None,
         text => Some(list::parse_revision(text)?),
     };
-    let framer = Framer {
+    let encoder = FrameEncoder {
         served: call.served.clone(),
         accepted: call.accepted,
         presenter: present::presenter(call)?,
@@ -86,7 +86,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
             .map_err(error::from_source)?;
         initial_objects = page.objects;
         if options.initial_events == Some(true) && options.bookmarks {
-            trailing_frame = Some(framer.bookmark(page.revision, true));
+            trailing_frame = Some(encoder.bookmark(page.revision, true));
         }
         page.revision
     } else {
@@ -104,7 +104,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
         // Clients expect this error inside the stream.
         Err(expired @ Error::Expired { .. }) => {
             initial_objects.clear();
-            trailing_frame = Some(framer.presenter.error_event(&error::from_source(expired)));
+            trailing_frame = Some(encoder.presenter.error_event(&error::from_source(expired)));
             None
         }
         Err(other) => return Err(error::from_source(other)),
@@ -113,18 +113,18 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
     let now = Instant::now();
     let stream = WatchStream {
         watch,
-        framer: Arc::new(framer),
+        encoder: Arc::new(encoder),
         selection,
         deadline: Box::pin(tokio::time::sleep_until(now + lifetime)),
-        bookmark: options
+        bookmark_timer: options
             .bookmarks
             .then(|| Box::pin(tokio::time::sleep_until(now + BOOKMARK_PERIOD))),
         sent_revision: from,
-        sent: call
+        events_sent: call
             .server
             .metrics
             .watch_events(&call.served.group, &call.served.plural),
-        _open: call
+        _in_flight: call
             .server
             .metrics
             .long_running(&call.served.group, &call.served.plural),
@@ -135,15 +135,15 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Result<Response<Body>, ApiErro
 /// Streams the initial objects, a frame that ends them, and then live events. Frames are built only as the client
 /// reads.
 fn stream_response(
-    call: &Call<'_>,
+    call: &ApiCall<'_>,
     initial_objects: Vec<Arc<Object>>,
     trailing_frame: Option<Bytes>,
     stream: WatchStream,
 ) -> Response<Body> {
-    let framer = stream.framer.clone();
+    let encoder = stream.encoder.clone();
     let first = initial_objects
         .into_iter()
-        .map(move |object| framer.object("ADDED", &object))
+        .map(move |object| encoder.object_frame("ADDED", &object))
         .chain(trailing_frame);
     let head = stream::iter(respond::coalesce(first, CHUNK_BYTES).map(Ok::<Bytes, BoxError>));
     let tail = stream::unfold(stream, |mut stream| async move {
@@ -154,7 +154,7 @@ fn stream_response(
 }
 
 /// How long a watch lasts.
-fn timeout(call: &Call<'_>, options: &ListOptions) -> Duration {
+fn timeout(call: &ApiCall<'_>, options: &ListOptions) -> Duration {
     match options.timeout {
         None | Some(0) => {
             Duration::from_secs(MIN_TIMEOUT_SECONDS + call.server.env().random_u64() % MIN_TIMEOUT_SECONDS)
@@ -167,15 +167,15 @@ fn timeout(call: &Call<'_>, options: &ListOptions) -> Duration {
 struct WatchStream {
     /// `None` once the watch has ended.
     watch: Option<Box<dyn Watch>>,
-    framer: Arc<Framer>,
+    encoder: Arc<FrameEncoder>,
     selection: Selection,
     deadline: std::pin::Pin<Box<Sleep>>,
-    bookmark: Option<std::pin::Pin<Box<Sleep>>>,
+    bookmark_timer: Option<std::pin::Pin<Box<Sleep>>>,
     /// The last revision sent to the client.
     sent_revision: Revision,
-    sent: Counter<u64, AtomicU64>,
+    events_sent: Counter<u64, AtomicU64>,
     /// Counts this watch while it is open.
-    _open: InFlight,
+    _in_flight: InFlight,
 }
 
 impl WatchStream {
@@ -188,7 +188,7 @@ impl WatchStream {
                 tokio::task::yield_now().await;
             }
             let bookmark = async {
-                match &mut self.bookmark {
+                match &mut self.bookmark_timer {
                     Some(sleep) => sleep.await,
                     None => futures::future::pending().await,
                 }
@@ -208,24 +208,24 @@ impl WatchStream {
                     }
                     Err(failure) => {
                         self.watch = None;
-                        return Some(self.framer.presenter.error_event(&error::from_source(failure)));
+                        return Some(self.encoder.presenter.error_event(&error::from_source(failure)));
                     }
                 },
                 () = &mut self.deadline => {
-                    let seen = watch.seen();
+                    let seen_revision = watch.seen();
                     self.watch = None;
-                    if self.bookmark.is_some() && seen > self.sent_revision {
-                        return Some(self.framer.bookmark(seen, false));
+                    if self.bookmark_timer.is_some() && seen_revision > self.sent_revision {
+                        return Some(self.encoder.bookmark(seen_revision, false));
                     }
                     return None;
                 }
                 () = bookmark => {
-                    let seen = watch.seen();
-                    if let Some(sleep) = &mut self.bookmark {
+                    let seen_revision = watch.seen();
+                    if let Some(sleep) = &mut self.bookmark_timer {
                         sleep.as_mut().reset(Instant::now() + BOOKMARK_PERIOD);
                     }
-                    self.sent_revision = self.sent_revision.max(seen);
-                    return Some(self.framer.bookmark(self.sent_revision, false));
+                    self.sent_revision = self.sent_revision.max(seen_revision);
+                    return Some(self.encoder.bookmark(self.sent_revision, false));
                 }
             }
         }
@@ -236,7 +236,7 @@ impl WatchStream {
         for event in events {
             if let Some(frame) = self.frame(event) {
                 self.sent_revision = event.revision();
-                self.sent.inc();
+                self.events_sent.inc();
                 frames.push(frame);
             }
         }
@@ -256,7 +256,7 @@ impl WatchStream {
     /// An event as this client sees it: an object that enters or leaves the selection is added or deleted.
     fn frame(&self, event: &Event) -> Option<Bytes> {
         if self.selection.is_everything() {
-            return Some(self.framer.event(event));
+            return Some(self.encoder.event_frame(event));
         }
         let matches_now = self.selection.matches(&event.object);
         let matched_before = event
@@ -264,14 +264,19 @@ impl WatchStream {
             .as_ref()
             .is_some_and(|previous| self.selection.matches(previous));
         match (event.kind, matched_before, matches_now) {
-            (EventKind::Added, _, true) | (EventKind::Modified, true, true) => Some(self.framer.event(event)),
-            (EventKind::Deleted, matched_before, matches_now) if matched_before || matches_now => {
-                Some(self.framer.event(event))
+            (EventKind::Added, _, true) | (EventKind::Modified, true, true) => {
+                Some(self.encoder.event_frame(event))
             }
-            (EventKind::Modified, false, true) => Some(self.framer.object("ADDED", &event.object)),
+            (EventKind::Deleted, matched_before, matches_now) if matched_before || matches_now => {
+                Some(self.encoder.event_frame(event))
+            }
+            (EventKind::Modified, false, true) => Some(self.encoder.object_frame("ADDED", &event.object)),
             (EventKind::Modified, true, false) => {
                 let previous = event.previous.as_ref()?;
-                Some(self.framer.object("DELETED", &previous.at(event.revision())))
+                Some(
+                    self.encoder
+                        .object_frame("DELETED", &previous.at(event.revision())),
+                )
             }
             (EventKind::Added | EventKind::Modified | EventKind::Deleted, _, _) => None,
         }
@@ -279,57 +284,60 @@ impl WatchStream {
 }
 
 /// Encodes frames in one client's format.
-struct Framer {
-    served: Arc<Served>,
+struct FrameEncoder {
+    served: Arc<ServedResource>,
     accepted: Accepted,
     presenter: Presenter,
 }
 
-impl Framer {
+impl FrameEncoder {
     /// An event's frame. In the storage version, it is shared by all watchers of this format.
-    fn event(&self, event: &Event) -> Bytes {
+    fn event_frame(&self, event: &Event) -> Bytes {
         let event_type = match event.kind {
             EventKind::Added => "ADDED",
             EventKind::Modified => "MODIFIED",
             EventKind::Deleted => "DELETED",
         };
         let slot = match (self.accepted.form, self.accepted.encoding) {
-            _ if self.accepted.beta => return self.object(event_type, &event.object),
-            (Form::Object, Encoding::Json | Encoding::Yaml) => JSON_FRAME,
-            (Form::Object, Encoding::Protobuf) => PROTOBUF_FRAME,
-            (Form::Metadata, Encoding::Json | Encoding::Yaml) => METADATA_FRAME,
+            // `beta` means that the client accepts `meta.k8s.io/v1beta1`, which has no cached encoding.
+            _ if self.accepted.beta => return self.object_frame(event_type, &event.object),
+            (Form::Object, Encoding::Json | Encoding::Yaml) => JSON_SLOT,
+            (Form::Object, Encoding::Protobuf) => PROTOBUF_SLOT,
+            (Form::Metadata, Encoding::Json | Encoding::Yaml) => METADATA_SLOT,
             (Form::Metadata, Encoding::Protobuf) | (Form::Table, _) => {
-                return self.object(event_type, &event.object);
+                return self.object_frame(event_type, &event.object);
             }
         };
-        if slot != METADATA_FRAME && !object::is_stored_in_version(&self.served, &event.object) {
-            return self.object(event_type, &event.object);
+        if slot != METADATA_SLOT && !object::is_stored_in_version(&self.served, &event.object) {
+            return self.object_frame(event_type, &event.object);
         }
         event
             .encodings
-            .get_or_encode(slot, || self.object(event_type, &event.object))
+            .get_or_encode(slot, || self.object_frame(event_type, &event.object))
     }
 
     /// Encodes a frame for a stored object.
-    fn object(&self, event_type: &str, object: &Object) -> Bytes {
+    fn object_frame(&self, event_type: &str, object: &Object) -> Bytes {
         match (self.accepted.form, self.accepted.encoding) {
-            _ if self.accepted.beta => self.bytes(event_type, &object.json),
+            _ if self.accepted.beta => self.reencoded_frame(event_type, &object.json),
             (Form::Object, Encoding::Json | Encoding::Yaml) => {
                 json_frame(event_type, &object::in_version(&self.served, object))
             }
             (Form::Metadata, Encoding::Json | Encoding::Yaml) => {
-                json_frame(event_type, &present::metadata(object))
+                json_frame(event_type, &present::cached_metadata(object))
             }
-            (Form::Object, Encoding::Protobuf) => match present::protobuf(&self.served, object) {
+            (Form::Object, Encoding::Protobuf) => match present::cached_protobuf(&self.served, object) {
                 Ok(bytes) => codec::protobuf::watch_frame(event_type, &bytes),
                 Err(error) => self.presenter.error_event(&error),
             },
-            (Form::Metadata, Encoding::Protobuf) | (Form::Table, _) => self.bytes(event_type, &object.json),
+            (Form::Metadata, Encoding::Protobuf) | (Form::Table, _) => {
+                self.reencoded_frame(event_type, &object.json)
+            }
         }
     }
 
     /// Encodes a frame for an object's JSON.
-    fn bytes(&self, event_type: &str, json: &[u8]) -> Bytes {
+    fn reencoded_frame(&self, event_type: &str, json: &[u8]) -> Bytes {
         match object::parse_visible(&self.served, json) {
             Ok(value) => self.presenter.event(event_type, value),
             Err(error) => self.presenter.error_event(&error),

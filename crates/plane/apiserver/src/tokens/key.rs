@@ -20,6 +20,10 @@ use super::{Claims, LEGACY_ISSUER};
 /// How many verified tokens are cached in each of two generations: every cluster of a fleet has its own token.
 const CACHE_SIZE: usize = 6_000;
 
+const DER_INTEGER: u8 = 0x02;
+const DER_OCTET_STRING: u8 = 0x04;
+const DER_SEQUENCE: u8 = 0x30;
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The token is longer than any real token.
@@ -62,11 +66,11 @@ pub struct TokenKeys {
     issuer: String,
     audiences: Vec<String>,
     algorithm: Algorithm,
-    signing: EncodingKey,
-    signing_id: String,
+    signing_key: EncodingKey,
+    signing_key_id: String,
     /// Verification keys by key id.
-    verifying: BTreeMap<String, VerifyingKey>,
-    verified: Mutex<Generations>,
+    verifying_keys: BTreeMap<String, VerifyingKey>,
+    verified_cache: Mutex<VerifiedTokenCache>,
 }
 
 impl fmt::Debug for TokenKeys {
@@ -74,33 +78,33 @@ impl fmt::Debug for TokenKeys {
         f.debug_struct("TokenKeys")
             .field("issuer", &self.issuer)
             .field("audiences", &self.audiences)
-            .field("signing_id", &self.signing_id)
+            .field("signing_key_id", &self.signing_key_id)
             .finish_non_exhaustive()
     }
 }
 
-/// Two generations of a cache: when the young one is full it becomes the old one, and the old one is dropped.
+/// Two generations of a cache: when the current one is full, it replaces the previous one.
 #[derive(Default)]
-struct Generations {
-    young: BTreeMap<[u8; 32], Arc<Claims>>,
-    old: BTreeMap<[u8; 32], Arc<Claims>>,
+struct VerifiedTokenCache {
+    current: BTreeMap<[u8; 32], Arc<Claims>>,
+    previous: BTreeMap<[u8; 32], Arc<Claims>>,
 }
 
-impl Generations {
+impl VerifiedTokenCache {
     fn get(&mut self, hash: &[u8; 32]) -> Option<Arc<Claims>> {
-        if let Some(claims) = self.young.get(hash) {
+        if let Some(claims) = self.current.get(hash) {
             return Some(claims.clone());
         }
-        let claims = self.old.remove(hash)?;
+        let claims = self.previous.remove(hash)?;
         self.insert(*hash, claims.clone());
         Some(claims)
     }
 
     fn insert(&mut self, hash: [u8; 32], claims: Arc<Claims>) {
-        if self.young.len() >= CACHE_SIZE {
-            self.old = std::mem::take(&mut self.young);
+        if self.current.len() >= CACHE_SIZE {
+            self.previous = std::mem::take(&mut self.current);
         }
-        self.young.insert(hash, claims);
+        self.current.insert(hash, claims);
     }
 }
 
@@ -150,7 +154,7 @@ impl TokenKeys {
 
     fn from_key(key: &KeyPair, issuer: &str, audiences: &[String]) -> Result<Self, PkiError> {
         let der = key.serialized_der();
-        let (algorithm, signing) = if key.is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256) {
+        let (algorithm, signing_key) = if key.is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256) {
             (Algorithm::ES256, EncodingKey::from_ec_der(&pkcs8_from_sec1(der)))
         } else if key.is_compatible(&rcgen::PKCS_RSA_SHA256) {
             let inner = pkcs1_from_pkcs8(der).unwrap_or(der);
@@ -167,10 +171,10 @@ impl TokenKeys {
             issuer: issuer.to_owned(),
             audiences: audiences.to_vec(),
             algorithm,
-            signing,
-            signing_id: id.clone(),
-            verifying: BTreeMap::from([(id, verifying)]),
-            verified: Mutex::default(),
+            signing_key,
+            signing_key_id: id.clone(),
+            verifying_keys: BTreeMap::from([(id, verifying)]),
+            verified_cache: Mutex::default(),
         })
     }
 
@@ -179,8 +183,8 @@ impl TokenKeys {
     /// # Errors
     /// As [`TokenKeys::from_pem`].
     pub fn add_verifying_key(&mut self, pem: &str) -> Result<(), PkiError> {
-        self.verifying
-            .extend(Self::from_pem(pem, &self.issuer, &[])?.verifying);
+        self.verifying_keys
+            .extend(Self::from_pem(pem, &self.issuer, &[])?.verifying_keys);
         Ok(())
     }
 
@@ -201,8 +205,8 @@ impl TokenKeys {
         let mut header = Header::new(self.algorithm);
         // As in Kubernetes, the header has `alg` and `kid` but no `typ`.
         header.typ = None;
-        header.kid = Some(self.signing_id.clone());
-        jsonwebtoken::encode(&header, &claims.to_value(&self.issuer), &self.signing)
+        header.kid = Some(self.signing_key_id.clone());
+        jsonwebtoken::encode(&header, &claims.to_value(&self.issuer), &self.signing_key)
             .map_err(|_| TokenError::Signature)
     }
 
@@ -219,7 +223,7 @@ impl TokenKeys {
         let claims = match cached {
             Some(claims) => claims,
             None => {
-                let claims = Arc::new(self.check(token)?);
+                let claims = Arc::new(self.verify_signature(token)?);
                 self.with_cache(|cache| cache.insert(hash, claims.clone()));
                 claims
             }
@@ -233,16 +237,16 @@ impl TokenKeys {
         Ok(claims)
     }
 
-    fn with_cache<T>(&self, f: impl FnOnce(&mut Generations) -> T) -> T {
-        f(&mut self.verified.locked())
+    fn with_cache<T>(&self, f: impl FnOnce(&mut VerifiedTokenCache) -> T) -> T {
+        f(&mut self.verified_cache.locked())
     }
 
     #[cfg(test)]
     pub(super) fn cached_count(&self) -> usize {
-        self.with_cache(|cache| cache.young.len() + cache.old.len())
+        self.with_cache(|cache| cache.current.len() + cache.previous.len())
     }
 
-    fn check(&self, token: &str) -> Result<Claims, TokenError> {
+    fn verify_signature(&self, token: &str) -> Result<Claims, TokenError> {
         // Read the unverified issuer first: a token of another issuer is not an attack.
         let claimed_issuer =
             unverified_issuer(token).ok_or(TokenError::Malformed("it is not a JSON Web Token"))?;
@@ -251,8 +255,8 @@ impl TokenKeys {
         }
         let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Signature)?;
         let candidates: Vec<&VerifyingKey> = match &header.kid {
-            Some(id) => self.verifying.get(id).into_iter().collect(),
-            None => self.verifying.values().collect(),
+            Some(id) => self.verifying_keys.get(id).into_iter().collect(),
+            None => self.verifying_keys.values().collect(),
         };
         let signed = candidates
             .iter()
@@ -262,14 +266,14 @@ impl TokenKeys {
 
     /// The public keys (`/openid/v1/jwks`).
     pub fn jwks(&self) -> Value {
-        let keys: Vec<&Value> = self.verifying.values().map(|key| &key.jwk).collect();
+        let keys: Vec<&Value> = self.verifying_keys.values().map(|key| &key.jwk).collect();
         json!({ "keys": keys })
     }
 
     /// `/.well-known/openid-configuration`.
     pub fn openid_configuration(&self, jwks_uri: &str) -> Value {
         let algorithms: BTreeSet<_> = self
-            .verifying
+            .verifying_keys
             .values()
             .map(|key| key.jwk["alg"].as_str())
             .collect();
@@ -360,37 +364,37 @@ fn read_der(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
 
 /// Modulus and exponent of a PKCS #1 `RSAPublicKey`, without leading zeros.
 fn rsa_components(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (sequence, _) = read_der(der, 0x30)?;
-    let (modulus, rest) = read_der(sequence, 0x02)?;
-    let (exponent, _) = read_der(rest, 0x02)?;
+    let (sequence, _) = read_der(der, DER_SEQUENCE)?;
+    let (modulus, rest) = read_der(sequence, DER_INTEGER)?;
+    let (exponent, _) = read_der(rest, DER_INTEGER)?;
     Some((modulus.strip_prefix(&[0]).unwrap_or(modulus), exponent))
 }
 
 /// The `RSAPrivateKey` inside a PKCS #8 envelope.
 fn pkcs1_from_pkcs8(der: &[u8]) -> Option<&[u8]> {
-    let (sequence, _) = read_der(der, 0x30)?;
-    let (_version, rest) = read_der(sequence, 0x02)?;
-    let (_algorithm, rest) = read_der(rest, 0x30)?;
-    Some(read_der(rest, 0x04)?.0)
+    let (sequence, _) = read_der(der, DER_SEQUENCE)?;
+    let (_version, rest) = read_der(sequence, DER_INTEGER)?;
+    let (_algorithm, rest) = read_der(rest, DER_SEQUENCE)?;
+    Some(read_der(rest, DER_OCTET_STRING)?.0)
 }
 
 /// A P-256 key in a PKCS #8 envelope, as the signer requires: openssl writes the bare SEC 1 form.
 fn pkcs8_from_sec1(der: &[u8]) -> Cow<'_, [u8]> {
     let is_sec1 = || {
-        let (sequence, _) = read_der(der, 0x30)?;
-        let (_version, rest) = read_der(sequence, 0x02)?;
-        read_der(rest, 0x04)
+        let (sequence, _) = read_der(der, DER_SEQUENCE)?;
+        let (_version, rest) = read_der(sequence, DER_INTEGER)?;
+        read_der(rest, DER_OCTET_STRING)
     };
     if is_sec1().is_none() {
         return Cow::Borrowed(der);
     }
     // RFC 5208: version 0, then id-ecPublicKey with prime256v1.
-    const HEAD: [u8; 24] = [
+    const PKCS8_PREFIX: [u8; 24] = [
         0x02, 0x01, 0x00, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a,
         0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07,
     ];
-    let content = [HEAD.as_slice(), &encode_der(0x04, der)].concat();
-    Cow::Owned(encode_der(0x30, &content))
+    let content = [PKCS8_PREFIX.as_slice(), &encode_der(DER_OCTET_STRING, der)].concat();
+    Cow::Owned(encode_der(DER_SEQUENCE, &content))
 }
 
 fn encode_der(tag: u8, content: &[u8]) -> Vec<u8> {

@@ -28,7 +28,7 @@ struct TestServer {
     pki: Pki,
     address: SocketAddr,
     shutdown: CancellationToken,
-    served: tokio::task::JoinHandle<()>,
+    server_task: tokio::task::JoinHandle<()>,
 }
 
 impl TestServer {
@@ -73,7 +73,7 @@ impl TestServer {
             .unwrap();
         let certificate = ServingCertificate::new(&pki.serving).unwrap();
         let tls = server_config(certificate, &[pki.ca.certificate_pem(), proxies]).unwrap();
-        let served = tokio::spawn(serve(
+        let server_task = tokio::spawn(serve(
             listener,
             tls,
             server.clone(),
@@ -85,7 +85,7 @@ impl TestServer {
             pki,
             address,
             shutdown,
-            served,
+            server_task,
         }
     }
 
@@ -130,25 +130,25 @@ impl TestServer {
         (code, serde_json::from_slice(&bytes).unwrap_or(Value::Null))
     }
 
-    async fn admin(&self, method: &str, path: &str, body: Value) -> Value {
+    async fn send_as_admin(&self, method: &str, path: &str, body: Value) -> Value {
         let (code, reply) = self.send(Some(&self.pki.admin), method, path, &[], &body).await;
         assert!(code < 300, "{method} {path}: {code} {reply}");
         reply
     }
 
-    async fn bearer(&self, token: &str, method: &str, path: &str, body: Value) -> (u16, Value) {
+    async fn send_with_token(&self, token: &str, method: &str, path: &str, body: Value) -> (u16, Value) {
         let value = format!("Bearer {token}");
         self.send(None, method, path, &[("authorization", &value)], &body)
             .await
     }
 
     async fn get_status(&self, token: &str, path: &str) -> u16 {
-        self.bearer(token, "GET", path, Value::Null).await.0
+        self.send_with_token(token, "GET", path, Value::Null).await.0
     }
 
     async fn stop(self) {
         self.shutdown.cancel();
-        self.served.await.unwrap();
+        self.server_task.await.unwrap();
     }
 }
 
@@ -158,7 +158,7 @@ const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 async fn create_robot_token(fixture: &TestServer) -> String {
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}});
     fixture
-        .admin("POST", &format!("{CORE}/serviceaccounts"), account)
+        .send_as_admin("POST", &format!("{CORE}/serviceaccounts"), account)
         .await;
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 3600},
@@ -170,7 +170,7 @@ async fn create_robot_token(fixture: &TestServer) -> String {
         .send(Some(&fixture.pki.admin), "POST", &path, &[], &wrong_account)
         .await;
     assert_eq!(code, 422, "{rejected}");
-    let reply = fixture.admin("POST", &path, request).await;
+    let reply = fixture.send_as_admin("POST", &path, request).await;
     reply["status"]["token"].as_str().unwrap().to_owned()
 }
 
@@ -179,7 +179,7 @@ async fn role_changes_apply_immediately() {
     let fixture = TestServer::start().await;
     let token = create_robot_token(&fixture).await;
     let (code, status) = fixture
-        .bearer(&token, "GET", &format!("{CORE}/pods"), Value::Null)
+        .send_with_token(&token, "GET", &format!("{CORE}/pods"), Value::Null)
         .await;
     assert_eq!(code, 403);
     assert_eq!(
@@ -191,20 +191,20 @@ async fn role_changes_apply_immediately() {
         "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]},
                   {"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["roles"], "verbs": ["create"]}]});
     fixture
-        .admin("POST", &format!("{RBAC}/namespaces/default/roles"), role)
+        .send_as_admin("POST", &format!("{RBAC}/namespaces/default/roles"), role)
         .await;
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
         "metadata": {"name": "reads"}, "subjects": [{"kind": "ServiceAccount", "name": "robot", "namespace": "default"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "reads"}});
     fixture
-        .admin(
+        .send_as_admin(
             "POST",
             &format!("{RBAC}/namespaces/default/rolebindings"),
             binding,
         )
         .await;
     let (code, list) = fixture
-        .bearer(&token, "GET", &format!("{CORE}/pods"), Value::Null)
+        .send_with_token(&token, "GET", &format!("{CORE}/pods"), Value::Null)
         .await;
     assert_eq!((code, &list["kind"]), (200, &json!("PodList")));
     // The account may write roles, but only with permissions that it holds.
@@ -214,10 +214,15 @@ async fn role_changes_apply_immediately() {
     };
     let roles = format!("{RBAC}/namespaces/default/roles");
     assert_eq!(
-        fixture.bearer(&token, "POST", &roles, grant("a", "list")).await.0,
+        fixture
+            .send_with_token(&token, "POST", &roles, grant("a", "list"))
+            .await
+            .0,
         201
     );
-    let (code, status) = fixture.bearer(&token, "POST", &roles, grant("b", "delete")).await;
+    let (code, status) = fixture
+        .send_with_token(&token, "POST", &roles, grant("b", "delete"))
+        .await;
     assert_eq!(code, 403);
     let message = status["message"].as_str().unwrap();
     assert!(
@@ -225,7 +230,7 @@ async fn role_changes_apply_immediately() {
         "{message}"
     );
     fixture
-        .admin("DELETE", &format!("{CORE}/serviceaccounts/robot"), Value::Null)
+        .send_as_admin("DELETE", &format!("{CORE}/serviceaccounts/robot"), Value::Null)
         .await;
     assert_eq!(fixture.get_status(&token, &format!("{CORE}/pods")).await, 401);
     fixture.stop().await;
@@ -309,7 +314,7 @@ async fn serves_reviews_over_tls() {
     let review =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
     let reply = fixture
-        .admin("POST", "/apis/authentication.k8s.io/v1/tokenreviews", review)
+        .send_as_admin("POST", "/apis/authentication.k8s.io/v1/tokenreviews", review)
         .await;
     assert_eq!(reply["status"]["authenticated"], true);
     assert_eq!(
@@ -321,18 +326,18 @@ async fn serves_reviews_over_tls() {
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     assert_eq!(
         fixture
-            .bearer(&token, "POST", path, access_review.clone())
+            .send_with_token(&token, "POST", path, access_review.clone())
             .await
             .1["status"]["allowed"],
         false
     );
     assert_eq!(
-        fixture.admin("POST", path, access_review).await["status"]["allowed"],
+        fixture.send_as_admin("POST", path, access_review).await["status"]["allowed"],
         true
     );
     let self_review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let (_, reply) = fixture.bearer(&token, "POST", path, self_review).await;
+    let (_, reply) = fixture.send_with_token(&token, "POST", path, self_review).await;
     assert_eq!(
         reply["status"]["userInfo"]["username"],
         "system:serviceaccount:default:robot"
@@ -354,25 +359,27 @@ async fn bootstrap_token_authenticates_with_its_groups() {
         },
     });
     fixture
-        .admin("POST", "/api/v1/namespaces/kube-system/secrets", secret)
+        .send_as_admin("POST", "/api/v1/namespaces/kube-system/secrets", secret)
         .await;
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "registers"},
         "rules": [{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]}]});
-    fixture.admin("POST", &format!("{RBAC}/clusterroles"), role).await;
+    fixture
+        .send_as_admin("POST", &format!("{RBAC}/clusterroles"), role)
+        .await;
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": "registers"},
         "subjects": [{"kind": "Group", "apiGroup": "rbac.authorization.k8s.io",
                       "name": "system:bootstrappers:clusternet:register-cluster-token"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "registers"}});
     fixture
-        .admin("POST", &format!("{RBAC}/clusterrolebindings"), binding)
+        .send_as_admin("POST", &format!("{RBAC}/clusterrolebindings"), binding)
         .await;
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "hello"}});
     let path = format!("{CORE}/configmaps");
     assert_eq!(
         fixture
-            .bearer("abcdef.0123456789abcdef", "POST", &path, map)
+            .send_with_token("abcdef.0123456789abcdef", "POST", &path, map)
             .await
             .0,
         201
@@ -391,7 +398,7 @@ async fn grant(fixture: &TestServer, rules: Value) {
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "robot"}});
     for (plural, object) in [("roles", role), ("rolebindings", binding)] {
         fixture
-            .admin("POST", &format!("{RBAC}/namespaces/default/{plural}"), object)
+            .send_as_admin("POST", &format!("{RBAC}/namespaces/default/{plural}"), object)
             .await;
     }
 }
@@ -407,7 +414,7 @@ async fn create_on_update_needs_the_create_verb() {
     )
     .await;
     let authorization = format!("Bearer {token}");
-    let change = async |method: &str, path: &str, body: &Value| {
+    let send_as_robot = async |method: &str, path: &str, body: &Value| {
         let headers = [
             ("authorization", authorization.as_str()),
             ("content-type", "application/apply-patch+yaml"),
@@ -425,18 +432,19 @@ async fn create_on_update_needs_the_create_verb() {
         ("PUT", leases.to_owned(), &lease),
     ] {
         let path = format!("{collection}/s?fieldManager=robot");
-        let (code, status) = change(method, &path, object).await;
+        let (code, status) = send_as_robot(method, &path, object).await;
         let message = status["message"].as_str().unwrap_or_default();
         assert_eq!(code, 403, "{method} {path}: {status}");
         assert!(
             message.contains("\"system:serviceaccount:default:robot\" cannot create resource"),
             "{message}"
         );
-        let created = fixture.admin("POST", &collection, object.clone()).await;
-        let (code, reply) = change(method, &path, if method == "PUT" { &created } else { object }).await;
+        let created = fixture.send_as_admin("POST", &collection, object.clone()).await;
+        let (code, reply) =
+            send_as_robot(method, &path, if method == "PUT" { &created } else { object }).await;
         assert_eq!(code, 200, "{method} {path}: {reply}");
         fixture
-            .admin("DELETE", &format!("{collection}/s"), Value::Null)
+            .send_as_admin("DELETE", &format!("{collection}/s"), Value::Null)
             .await;
     }
     fixture.stop().await;
@@ -456,7 +464,7 @@ async fn rejects_binding_to_a_missing_role_of_the_same_name_without_retry() {
     binding["subjects"] = json!([{"kind": "ServiceAccount", "name": "robot"}]);
     for exists in [false, true] {
         if exists {
-            fixture.admin("POST", &bindings, stored.clone()).await;
+            fixture.send_as_admin("POST", &bindings, stored.clone()).await;
         }
         for (method, format) in [
             ("PUT", "application/json"),

@@ -13,13 +13,13 @@ use storage_api::ObjectSource;
 use tokio::time::Instant;
 
 use super::OidcConfig;
-use crate::outbound::{self, Address, Remote};
+use crate::outbound::{self, Address, HttpsClient};
 use crate::tokens::signed_claims;
 
 /// The minimum interval between fetches, even for tokens with unknown keys. It exceeds the fetch timeout.
-pub(super) const MIN_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Keys are refetched after this long, so that revoked keys stop being accepted.
-pub(super) const MAX_AGE: Duration = Duration::from_mins(5);
+pub(super) const MAX_KEY_AGE: Duration = Duration::from_mins(5);
 /// The timeout and size limit for each of the provider's two documents.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const DOCUMENT_LIMIT: usize = 1 << 20;
@@ -45,7 +45,7 @@ impl Provider {
     }
 
     /// Fetches the JWK set. Logs the error and returns `None` on failure.
-    pub(super) async fn keys(self: Arc<Self>) -> Option<Value> {
+    pub(super) async fn fetch_jwks(self: Arc<Self>) -> Option<Value> {
         let base = self.issuer.trim_end_matches('/');
         let discovery = self
             .get(&format!("{base}/.well-known/openid-configuration"))
@@ -60,8 +60,8 @@ impl Provider {
     async fn get(&self, url: &str) -> Option<Value> {
         let document = async {
             let (address, path) = Address::from_url(url)?;
-            let remote = Remote::new(self.source.clone(), address, self.tls.clone())?;
-            remote.json(&path, None, TIMEOUT, DOCUMENT_LIMIT).await
+            let client = HttpsClient::new(self.source.clone(), address, self.tls.clone())?;
+            client.call_json(&path, None, TIMEOUT, DOCUMENT_LIMIT).await
         };
         let log_error = |error: &outbound::Error| {
             tracing::warn!(
@@ -102,7 +102,7 @@ type Fetch = Shared<BoxFuture<'static, ()>>;
 pub(super) struct KeySet {
     fetch: Box<dyn Fn() -> BoxFuture<'static, Option<Value>> + Send + Sync>,
     keys: Arc<RwLock<Vec<Key>>>,
-    latest: Mutex<Option<(Instant, Fetch)>>,
+    latest_fetch: Mutex<Option<(Instant, Fetch)>>,
 }
 
 impl fmt::Debug for KeySet {
@@ -116,17 +116,17 @@ impl KeySet {
         Self {
             fetch: Box::new(fetch),
             keys: Arc::default(),
-            latest: Mutex::default(),
+            latest_fetch: Mutex::default(),
         }
     }
 
     /// The claims of a token that the provider signed. Waits for a fetch only if no cached key verifies it.
     pub(super) async fn verify(&self, token: &str, header: &Header) -> Option<Value> {
         if let Some(claims) = self.verify_with_cached_keys(token, header) {
-            drop(self.fetch_if_older_than(MAX_AGE));
+            drop(self.fetch_if_older_than(MAX_KEY_AGE));
             return Some(claims);
         }
-        self.fetch_if_older_than(MIN_INTERVAL).await;
+        self.fetch_if_older_than(MIN_FETCH_INTERVAL).await;
         self.verify_with_cached_keys(token, header)
     }
 
@@ -141,18 +141,18 @@ impl KeySet {
     /// Returns a fetch that started less than `age` ago, or starts one. It runs as a task, so a client disconnect does
     /// not cancel it.
     fn fetch_if_older_than(&self, age: Duration) -> Fetch {
-        let mut latest = self.latest.locked();
-        latest.take_if(|(started, _)| started.elapsed() >= age);
-        let (_, fetch) = latest.get_or_insert_with(|| {
-            let (set, keys) = ((self.fetch)(), self.keys.clone());
+        let mut latest_fetch = self.latest_fetch.locked();
+        latest_fetch.take_if(|(started, _)| started.elapsed() >= age);
+        let (_, fetch) = latest_fetch.get_or_insert_with(|| {
+            let (jwks, keys) = ((self.fetch)(), self.keys.clone());
             let task = tokio::spawn(async move {
-                if let Some(published) = set.await.as_ref().and_then(|set| set["keys"].as_array()) {
-                    let fresh = published
+                if let Some(published) = jwks.await.as_ref().and_then(|jwks| jwks["keys"].as_array()) {
+                    let fetched_keys = published
                         .iter()
                         .filter_map(Key::from_jwk)
                         .take(KEYS_LIMIT)
                         .collect();
-                    *keys.write_locked() = fresh;
+                    *keys.write_locked() = fetched_keys;
                 }
             });
             (Instant::now(), task.map(drop).boxed().shared())

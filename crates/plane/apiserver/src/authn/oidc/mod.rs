@@ -17,7 +17,7 @@ use crate::outbound;
 use keys::{KeySet, Provider};
 
 /// How far the provider's clock may be ahead of ours, in seconds.
-const CLOCK_SKEW: f64 = 60.0;
+const CLOCK_SKEW_SECONDS: f64 = 60.0;
 
 /// An asymmetric algorithm. With a symmetric one, any verifier could forge tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +82,9 @@ impl Oidc {
     /// If the issuer is not an `https` URL, or the CAs are not valid certificates.
     pub fn new(config: OidcConfig, source: Arc<dyn ObjectSource>) -> Result<Self, outbound::Error> {
         let provider = Arc::new(Provider::new(&config, source)?);
-        Ok(Self::with_keys(config, move || Box::pin(provider.clone().keys())))
+        Ok(Self::with_keys(config, move || {
+            Box::pin(provider.clone().fetch_jwks())
+        }))
     }
 
     /// Like [`Oidc::new`], for a caller that has its own client. `fetch` returns the provider's JWK set.
@@ -117,7 +119,8 @@ impl Oidc {
             .verify(token, &header)
             .await
             .ok_or(IdTokenError::Signature)?;
-        self.config.check(&claims, now.as_duration().as_secs_f64())?;
+        self.config
+            .check_claims(&claims, now.as_duration().as_secs_f64())?;
         Ok((self.config.user(&claims)?, claims))
     }
 }
@@ -139,11 +142,11 @@ fn time_claim(claim: &Value) -> Option<f64> {
 }
 
 impl OidcConfig {
-    fn check(&self, claims: &Value, now: f64) -> Result<(), IdTokenError> {
+    fn check_claims(&self, claims: &Value, now: f64) -> Result<(), IdTokenError> {
         let has_audience = string_list_claim(&claims["aud"])
             .is_some_and(|audiences| audiences.contains(&self.client_id.as_str()));
         let has_started = |not_before: &Value| {
-            time_claim(not_before).is_some_and(|not_before| not_before <= now + CLOCK_SKEW)
+            time_claim(not_before).is_some_and(|not_before| not_before <= now + CLOCK_SKEW_SECONDS)
         };
         let is_verified = claims
             .get("email_verified")

@@ -9,7 +9,7 @@ use jsonwebtoken::EncodingKey;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::keys::{MAX_AGE, MIN_INTERVAL};
+use super::keys::{MAX_KEY_AGE, MIN_FETCH_INTERVAL};
 use super::*;
 use crate::tokens::TokenKeys;
 
@@ -33,44 +33,50 @@ impl Signer {
         }
     }
 
-    fn sign(&self, header: &Value, changes: &Value) -> String {
-        let message = message(header, changes);
-        let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &self.key, Algorithm::ES256);
-        format!("{message}.{}", signature.unwrap())
+    fn sign(&self, header: &Value, claim_overrides: &Value) -> String {
+        let signing_input = signing_input(header, claim_overrides);
+        let signature = jsonwebtoken::crypto::sign(signing_input.as_bytes(), &self.key, Algorithm::ES256);
+        format!("{signing_input}.{}", signature.unwrap())
     }
 
-    fn token(&self, changes: &Value) -> String {
-        self.sign(&json!({"alg": "ES256", "kid": self.jwk["kid"]}), changes)
+    fn token(&self, claim_overrides: &Value) -> String {
+        self.sign(&json!({"alg": "ES256", "kid": self.jwk["kid"]}), claim_overrides)
     }
 }
 
-fn message(header: &Value, changes: &Value) -> String {
+fn signing_input(header: &Value, claim_overrides: &Value) -> String {
     let mut claims = json!({"iss": "https://id", "aud": "hub", "exp": 1, "sub": "ann", "team": "a"});
     let fields = claims.as_object_mut().unwrap();
-    fields.extend(changes.as_object().cloned().unwrap_or_default());
+    fields.extend(claim_overrides.as_object().cloned().unwrap_or_default());
     fields.retain(|_, value| !value.is_null());
     [header, &claims]
         .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
         .join(".")
 }
 
+#[derive(Default)]
+struct FakeProvider {
+    /// The published JWK set; `None` during an outage.
+    jwks: Option<Value>,
+    fetch_count: usize,
+}
+
 struct Fixture {
     oidc: Oidc,
-    /// The provider's response and request count.
-    provider: Arc<Mutex<(Option<Value>, usize)>>,
+    provider: Arc<Mutex<FakeProvider>>,
 }
 
 impl Fixture {
     fn new(signer: &Signer) -> Self {
-        let provider = Arc::new(Mutex::new((None, 0)));
-        let fetches = provider.clone();
+        let provider = Arc::new(Mutex::new(FakeProvider::default()));
+        let provider_state = provider.clone();
         let keys = KeySet::new(move || {
-            let mut fetches = fetches.lock().unwrap();
-            fetches.1 += 1;
-            let set = fetches.0.clone();
+            let mut provider_state = provider_state.lock().unwrap();
+            provider_state.fetch_count += 1;
+            let jwks = provider_state.jwks.clone();
             Box::pin(async move {
                 sleep(LATENCY).await;
-                set
+                jwks
             })
         });
         let config = OidcConfig {
@@ -93,7 +99,7 @@ impl Fixture {
     }
 
     fn publish(&self, signer: Option<&Signer>) {
-        self.provider.lock().unwrap().0 =
+        self.provider.lock().unwrap().jwks =
             signer.map(|signer| json!({"keys": [{"kty": "oct", "k": "AA"}, signer.jwk]}));
     }
 
@@ -133,11 +139,11 @@ async fn maps_claims_to_a_user() {
 async fn rejects_signed_tokens_with_a_wrong_claim() {
     let signer = Signer::new();
     let fixture = Fixture::new(&signer);
-    let wrong = json!({
+    let invalid_claims = json!({
         "iss": ["https://id/", null], "aud": ["other", [], null], "exp": [0, "0", "inf", null], "nbf": [61, "61"],
         "sub": ["", null], "team": ["b", ["a"], null], "groups": [1, [1]],
     });
-    for (claim, values) in wrong.as_object().unwrap() {
+    for (claim, values) in invalid_claims.as_object().unwrap() {
         for value in values.as_array().unwrap() {
             let result = fixture.user(&signer.token(&json!({claim: value}))).await;
             assert_eq!(result, Err(IdTokenError::Claim(claim.clone())), "{value}");
@@ -154,46 +160,46 @@ async fn accepts_quoted_time_claims() {
 
 #[tokio::test(start_paused = true)]
 async fn rejects_forgeries() {
-    let (signer, forger, no_changes) = (Signer::new(), Signer::new(), &Value::Null);
+    let (signer, forger, no_overrides) = (Signer::new(), Signer::new(), &Value::Null);
     let fixture = Fixture::new(&signer);
     let header = &json!({"alg": "ES256"});
-    let good = signer.sign(header, no_changes);
-    assert!(fixture.user(&good).await.is_ok());
-    let (signed, signature) = good.rsplit_once('.').unwrap();
+    let valid_token = signer.sign(header, no_overrides);
+    assert!(fixture.user(&valid_token).await.is_ok());
+    let (signed, signature) = valid_token.rsplit_once('.').unwrap();
     for (token, error) in [
         (
-            format!("{}.", message(&json!({"alg": "none"}), no_changes)),
+            format!("{}.", signing_input(&json!({"alg": "none"}), no_overrides)),
             IdTokenError::Header,
         ),
         (
-            signer.sign(&json!({"alg": "HS256"}), no_changes),
+            signer.sign(&json!({"alg": "HS256"}), no_overrides),
             IdTokenError::Header,
         ),
         (
-            signer.sign(&json!({"alg": "ES384"}), no_changes),
+            signer.sign(&json!({"alg": "ES384"}), no_overrides),
             IdTokenError::Header,
         ),
         (
-            signer.sign(&json!({"alg": "ES256", "crit": ["b64"]}), no_changes),
+            signer.sign(&json!({"alg": "ES256", "crit": ["b64"]}), no_overrides),
             IdTokenError::Header,
         ),
         (
-            signer.sign(&json!({"alg": "RS256"}), no_changes),
+            signer.sign(&json!({"alg": "RS256"}), no_overrides),
             IdTokenError::Signature,
         ),
         (
-            forger.sign(&json!({"alg": "ES256", "kid": signer.jwk["kid"]}), no_changes),
+            forger.sign(&json!({"alg": "ES256", "kid": signer.jwk["kid"]}), no_overrides),
             IdTokenError::Signature,
         ),
         (
             forger.sign(
                 &json!({"alg": "ES256", "jwk": forger.jwk, "jku": "https://evil"}),
-                no_changes,
+                no_overrides,
             ),
             IdTokenError::Signature,
         ),
         (
-            format!("{}.{signature}", message(header, &json!({"sub": "root"}))),
+            format!("{}.{signature}", signing_input(header, &json!({"sub": "root"}))),
             IdTokenError::Signature,
         ),
         (format!("{signed}."), IdTokenError::Signature),
@@ -217,12 +223,12 @@ async fn follows_a_rotation_without_flooding_the_provider() {
     );
     fixture.publish(Some(&new));
     assert!(!fixture.accepts(&new).await, "key fetches are rate-limited");
-    sleep(MIN_INTERVAL).await;
+    sleep(MIN_FETCH_INTERVAL).await;
     assert!(fixture.accepts(&new).await && !fixture.accepts(&old).await);
-    assert_eq!(fixture.provider.lock().unwrap().1, 2);
+    assert_eq!(fixture.provider.lock().unwrap().fetch_count, 2);
 
     fixture.publish(Some(&old));
-    sleep(MAX_AGE).await;
+    sleep(MAX_KEY_AGE).await;
     fixture.accepts(&new).await;
     sleep(2 * LATENCY).await;
     assert!(
@@ -238,7 +244,7 @@ async fn cached_keys_work_during_a_provider_outage() {
     assert!(fixture.accepts(&signer).await);
     fixture.publish(None);
     for _ in 0..3 {
-        sleep(MAX_AGE).await;
+        sleep(MAX_KEY_AGE).await;
         let begin = Instant::now();
         assert!(fixture.accepts(&signer).await);
         assert_eq!(begin.elapsed(), Duration::ZERO);

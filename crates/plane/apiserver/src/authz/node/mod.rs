@@ -18,7 +18,7 @@ use storage_api::{Key, Object, ObjectSource, Resource};
 use super::{Attributes, Authorizer, Decision, RoleRef, Rule, forbidden};
 use crate::{error, stored};
 use permissions::Permission;
-use references::{CLAIMS, is_mirror};
+use references::{PVCS, is_mirror};
 
 /// Returns the node name of a kubelet's user.
 pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
@@ -39,11 +39,13 @@ pub(crate) fn check_node_write(
         return Ok(());
     };
     let name = meta::name(new);
-    let claims = |pod: &Value| pod["status"]["resourceClaimStatuses"].clone();
+    let claim_statuses = |pod: &Value| pod["status"]["resourceClaimStatuses"].clone();
     let why = match (resource, old) {
         ("nodes", _) if name != node => format!("node {node:?} is not allowed to modify node {name:?}"),
         ("pods", None) if !is_mirror(new) => format!("node {node:?} can only create mirror pods"),
-        ("pods", Some(old)) if is_mirror(old) != is_mirror(new) || claims(old) != claims(new) => {
+        ("pods", Some(old))
+            if is_mirror(old) != is_mirror(new) || claim_statuses(old) != claim_statuses(new) =>
+        {
             format!("node {node:?} cannot change what a pod refers to")
         }
         _ => return Ok(()),
@@ -65,11 +67,15 @@ impl<A: Authorizer> NodeAuthorizer<A> {
     }
 
     async fn decide(&self, node: &str, user: &UserInfo, action: &Attributes) -> Result<Decision, ApiError> {
-        let mut reason = match permissions::look_up(node, action) {
+        let mut reason = match permissions::permission_for(node, action) {
             Permission::Granted => return Ok(Decision::allowed("")),
-            Permission::Refused(reason) => reason,
+            Permission::Denied(reason) => reason,
             Permission::IfRelated(key) => {
-                if self.is_related(node, &key).await.map_err(error::from_source)? {
+                if self
+                    .is_related_to_node(node, &key)
+                    .await
+                    .map_err(error::from_source)?
+                {
                     return Ok(Decision::allowed(""));
                 }
                 format!("no relationship found between node '{node}' and this object")
@@ -83,8 +89,8 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         Ok(decision)
     }
 
-    async fn is_related(&self, node: &str, key: &Key) -> Result<bool, storage_api::Error> {
-        let stored = async || {
+    async fn is_related_to_node(&self, node: &str, key: &Key) -> Result<bool, storage_api::Error> {
+        let read_object = async || {
             self.source
                 .get(key)
                 .await
@@ -92,9 +98,9 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         };
         match key.resource.as_str() {
             "pods" | "storage.k8s.io/volumeattachments" | "resource.k8s.io/resourceslices" => {
-                Ok(stored().await?["spec"]["nodeName"] == node)
+                Ok(read_object().await?["spec"]["nodeName"] == node)
             }
-            "persistentvolumes" => self.is_mounted(node, &stored().await?).await,
+            "persistentvolumes" => self.is_mounted_on_node(node, &read_object().await?).await,
             "secrets" => {
                 Ok(self.is_used_by_pod(node, key).await? || self.is_used_by_volume(node, key).await?)
             }
@@ -108,30 +114,30 @@ impl<A: Authorizer> NodeAuthorizer<A> {
         };
         let pods = self.list("pods", Some(&key.namespace), &is_on_node).await?;
         // Only an ephemeral volume's PVC name does not appear literally in its pod.
-        let name = Finder::new(if key.resource.as_str() == CLAIMS {
+        let name_finder = Finder::new(if key.resource.as_str() == PVCS {
             ""
         } else {
             key.name.as_str()
         });
-        let mut candidates = pods.iter().filter(|pod| name.find(&pod.json).is_some());
+        let mut candidates = pods.iter().filter(|pod| name_finder.find(&pod.json).is_some());
         Ok(candidates.any(|pod| references::pod_uses(&stored::parse(pod), key)))
     }
 
     async fn is_used_by_volume(&self, node: &str, secret: &Key) -> Result<bool, storage_api::Error> {
-        let name = Finder::new(&format!("\"{}\"", secret.name)).into_owned();
+        let name_finder = Finder::new(&format!("\"{}\"", secret.name)).into_owned();
         for volume in self.list("persistentvolumes", None, &|_| true).await? {
-            let volume = name
+            let volume = name_finder
                 .find(&volume.json)
                 .map(|_| stored::parse(&volume))
                 .unwrap_or_default();
-            if references::volume_uses(&volume, secret) && self.is_mounted(node, &volume).await? {
+            if references::volume_uses(&volume, secret) && self.is_mounted_on_node(node, &volume).await? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    async fn is_mounted(&self, node: &str, volume: &Value) -> Result<bool, storage_api::Error> {
+    async fn is_mounted_on_node(&self, node: &str, volume: &Value) -> Result<bool, storage_api::Error> {
         match references::bound_claim(volume) {
             Some(claim) => self.is_used_by_pod(node, &claim).await,
             None => Ok(false),

@@ -4,7 +4,7 @@ use machinery::meta;
 use serde_json::Value;
 use storage_api::{Key, Resource};
 
-pub(super) const CLAIMS: &str = "persistentvolumeclaims";
+pub(super) const PVCS: &str = "persistentvolumeclaims";
 const RESOURCE_CLAIMS: &str = "resource.k8s.io/resourceclaims";
 
 /// Each resource that a pod can reference, with the path of the field that holds the name. `*` matches every
@@ -24,7 +24,7 @@ const POD_REFERENCES: [(&str, &str); 16] = [
     ("configmaps", "spec.*.*.envFrom.*.configMapRef.name"),
     ("configmaps", "spec.volumes.*.configMap.name"),
     ("configmaps", "spec.volumes.*.projected.sources.*.configMap.name"),
-    (CLAIMS, "spec.volumes.*.persistentVolumeClaim.claimName"),
+    (PVCS, "spec.volumes.*.persistentVolumeClaim.claimName"),
     (RESOURCE_CLAIMS, "spec.resourceClaims.*.resourceClaimName"),
     (RESOURCE_CLAIMS, "status.resourceClaimStatuses.*.resourceClaimName"),
     (RESOURCE_CLAIMS, "status.extendedResourceClaimStatus.resourceClaimName"),
@@ -40,16 +40,18 @@ const VOLUME_REFERENCES: [(&str, &str, &str); 5] = [
     ("spec.azureFile", "secretNamespace", "secretName"),
 ];
 
-fn any_at(value: &Value, path: &str, predicate: &dyn Fn(&Value) -> bool) -> bool {
+fn any_value_at(value: &Value, path: &str, predicate: &dyn Fn(&Value) -> bool) -> bool {
     match path.split_once('.').unwrap_or((path, "")) {
         ("", _) => predicate(value),
         ("*", rest) => {
             let fields = value.as_object().into_iter().flat_map(serde_json::Map::values);
             fields
                 .chain(value.as_array().into_iter().flatten())
-                .any(|part| any_at(part, rest, predicate))
+                .any(|part| any_value_at(part, rest, predicate))
         }
-        (field, rest) => value.get(field).is_some_and(|part| any_at(part, rest, predicate)),
+        (field, rest) => value
+            .get(field)
+            .is_some_and(|part| any_value_at(part, rest, predicate)),
     }
 }
 
@@ -65,21 +67,21 @@ pub(super) fn pod_uses(pod: &Value, key: &Key) -> bool {
     let mut paths = POD_REFERENCES
         .iter()
         .filter(|(referenced, _)| *referenced == resource);
-    let is_named = paths.any(|(_, path)| any_at(pod, path, &|value| value == name));
+    let is_named = paths.any(|(_, path)| any_value_at(pod, path, &|value| value == name));
     let is_claim_of = |volume: &Value| {
         let suffix = name
             .strip_prefix(meta::name(pod))
             .and_then(|rest| rest.strip_prefix('-'));
         volume["ephemeral"].is_object() && suffix.is_some_and(|suffix| volume["name"] == suffix)
     };
-    !is_mirror(pod) && (is_named || (resource == CLAIMS && any_at(pod, "spec.volumes.*", &is_claim_of)))
+    !is_mirror(pod) && (is_named || (resource == PVCS && any_value_at(pod, "spec.volumes.*", &is_claim_of)))
 }
 
 /// The claim that a persistent volume is bound to.
 pub(super) fn bound_claim(volume: &Value) -> Option<Key> {
     let claim = &volume["spec"]["claimRef"];
     Some(Key::new(
-        &Resource::from(CLAIMS),
+        &Resource::from(PVCS),
         claim["namespace"].as_str()?,
         claim["name"].as_str()?,
     ))
@@ -88,7 +90,7 @@ pub(super) fn bound_claim(volume: &Value) -> Option<Key> {
 /// Whether a Secret is needed to mount a persistent volume. Its namespace defaults to the PVC's.
 pub(super) fn volume_uses(volume: &Value, secret: &Key) -> bool {
     VOLUME_REFERENCES.iter().any(|(path, namespace, name)| {
-        any_at(volume, path, &|reference| {
+        any_value_at(volume, path, &|reference| {
             let namespace = reference
                 .get(namespace)
                 .unwrap_or(&volume["spec"]["claimRef"]["namespace"]);
@@ -121,8 +123,8 @@ mod tests {
             ("secrets", "attribute", false),
             ("secrets", "p-a", false),
             ("configmaps", "map", true),
-            (CLAIMS, "p-a", true),
-            (CLAIMS, "p-b", false),
+            (PVCS, "p-a", true),
+            (PVCS, "p-b", false),
         ] {
             let key = Key::new(&Resource::from(resource), "shop", name);
             assert_eq!(pod_uses(&pod, &key), expected, "{key}");

@@ -10,22 +10,24 @@ const MAX_DELETED_UIDS: usize = 4_096;
 
 /// Dependents by owner, and terminating owners that wait for their dependents.
 #[derive(Debug, Default)]
-pub(super) struct Graph {
+pub(super) struct OwnerGraph {
+    /// Pairs of an owner's UID and a dependent.
     dependents: BTreeSet<(SmolStr, Key)>,
+    /// The UIDs of each dependent's owners.
     owners: BTreeMap<Key, Box<[SmolStr]>>,
-    deleting: BTreeMap<SmolStr, Key>,
-    deleted: BTreeSet<SmolStr>,
+    terminating_by_uid: BTreeMap<SmolStr, Key>,
+    deleted_uids: BTreeSet<SmolStr>,
     deleted_order: VecDeque<SmolStr>,
 }
 
-impl Graph {
+impl OwnerGraph {
     /// Records an added or modified object, and appends the affected keys to `dirty`.
     pub(super) fn put(&mut self, object: &Object, dirty: &mut Vec<Key>) {
         let key = &object.key;
         let owners: Box<[SmolStr]> = object.head.owners().map(SmolStr::new).collect();
-        let old = self.owners.get(key).cloned().unwrap_or_default();
-        if owners != old {
-            self.unlink(key);
+        let old_owners = self.owners.get(key).cloned().unwrap_or_default();
+        if owners != old_owners {
+            self.remove_owner_edges(key);
             for owner in &owners {
                 self.dependents.insert((owner.clone(), key.clone()));
             }
@@ -35,9 +37,14 @@ impl Graph {
             }
         }
         // A terminating owner may have lost the last dependent that blocks it.
-        dirty.extend(old.iter().filter_map(|owner| self.deleting.get(owner).cloned()));
+        dirty.extend(
+            old_owners
+                .iter()
+                .filter_map(|owner| self.terminating_by_uid.get(owner).cloned()),
+        );
         if object.head.deleting {
-            self.deleting.insert(object.head.uid().into(), key.clone());
+            self.terminating_by_uid
+                .insert(object.head.uid().into(), key.clone());
             dirty.push(key.clone());
         }
     }
@@ -45,22 +52,22 @@ impl Graph {
     /// Records a deletion, and appends the affected keys to `dirty`.
     pub(super) fn remove(&mut self, object: &Object, dirty: &mut Vec<Key>) {
         let uid = object.head.uid();
-        self.deleting.remove(uid);
+        self.terminating_by_uid.remove(uid);
         if let Some(owners) = self.owners.get(&object.key) {
             dirty.extend(
                 owners
                     .iter()
-                    .filter_map(|owner| self.deleting.get(owner).cloned()),
+                    .filter_map(|owner| self.terminating_by_uid.get(owner).cloned()),
             );
         }
-        self.unlink(&object.key);
+        self.remove_owner_edges(&object.key);
         dirty.extend(self.dependents_of(uid));
-        if !uid.is_empty() && self.deleted.insert(uid.into()) {
+        if !uid.is_empty() && self.deleted_uids.insert(uid.into()) {
             self.deleted_order.push_back(uid.into());
             if self.deleted_order.len() > MAX_DELETED_UIDS
                 && let Some(oldest) = self.deleted_order.pop_front()
             {
-                self.deleted.remove(&oldest);
+                self.deleted_uids.remove(&oldest);
             }
         }
     }
@@ -74,9 +81,9 @@ impl Graph {
             .cloned()
             .collect();
         for key in keys {
-            self.unlink(&key);
+            self.remove_owner_edges(&key);
         }
-        self.deleting.retain(|_, key| key.resource != *resource);
+        self.terminating_by_uid.retain(|_, key| key.resource != *resource);
     }
 
     /// Every object that has owners.
@@ -89,8 +96,8 @@ impl Graph {
         let first = (SmolStr::new(uid), Key::new(&"".into(), "", ""));
         self.dependents
             .range(first..)
-            .take_while(|entry| entry.0 == uid)
-            .map(|entry| entry.1.clone())
+            .take_while(|(owner_uid, _)| owner_uid.as_str() == uid)
+            .map(|(_, dependent)| dependent.clone())
             .collect()
     }
 
@@ -99,7 +106,7 @@ impl Graph {
         let (mut ancestors, mut to_visit) = (BTreeSet::new(), vec![key]);
         while let Some(key) = to_visit.pop() {
             let owners = self.owners.get(key).into_iter().flatten();
-            let deleting = owners.filter_map(|uid| self.deleting.get(uid));
+            let deleting = owners.filter_map(|uid| self.terminating_by_uid.get(uid));
             to_visit.extend(deleting.filter(|owner| ancestors.insert((*owner).clone())));
         }
         ancestors
@@ -107,10 +114,10 @@ impl Graph {
 
     /// Whether an object is known to have been deleted.
     pub(super) fn is_deleted(&self, uid: &str) -> bool {
-        self.deleted.contains(uid)
+        self.deleted_uids.contains(uid)
     }
 
-    fn unlink(&mut self, key: &Key) {
+    fn remove_owner_edges(&mut self, key: &Key) {
         let Some(owners) = self.owners.remove(key) else {
             return;
         };

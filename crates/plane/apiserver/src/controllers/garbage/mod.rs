@@ -16,14 +16,14 @@ use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
 use storage_api::{Change, Error, Expect, Key, Object, ObjectSource, Revision, Write};
 
-use super::loopback::{Loopback, delete_options, path};
+use super::loopback::{Loopback, delete_options, resource_path};
 use super::reflector::WatchEvent;
 use super::workqueue::{Controller, Requeue};
-use crate::registry::{Registry, Served, Snapshot};
+use crate::registry::{Registry, RegistrySnapshot, ServedResource};
 use crate::server::ApiServer;
 use crate::{error, stored};
-use graph::Graph;
-use plan::{Action, Dependents, FOREGROUND, ORPHAN, Owner, decide};
+use graph::OwnerGraph;
+use plan::{Action, Dependents, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, OwnerState, decide_action};
 
 /// The requeue delay for an object whose owner's kind is not served.
 const UNKNOWN_KIND_RETRY: Duration = Duration::from_secs(60);
@@ -32,19 +32,23 @@ pub(super) struct GarbageCollector {
     source: Arc<dyn ObjectSource>,
     registry: WeakRegistry,
     api: Loopback,
-    graph: Mutex<Graph>,
+    graph: Mutex<OwnerGraph>,
 }
 
 /// A weak reference to the server's registry.
-pub(super) struct WeakRegistry(std::sync::Weak<ApiServer>);
+pub(super) struct WeakRegistry {
+    server: std::sync::Weak<ApiServer>,
+}
 
 impl WeakRegistry {
     pub(super) fn new(server: &Arc<ApiServer>) -> Self {
-        Self(Arc::downgrade(server))
+        Self {
+            server: Arc::downgrade(server),
+        }
     }
 
-    pub(super) fn snapshot(&self) -> Arc<Snapshot> {
-        match self.0.upgrade() {
+    pub(super) fn snapshot(&self) -> Arc<RegistrySnapshot> {
+        match self.server.upgrade() {
             Some(server) => server.registry.snapshot(),
             None => Registry::new().snapshot(),
         }
@@ -61,7 +65,7 @@ impl GarbageCollector {
         }
     }
 
-    fn with_graph<T>(&self, f: impl FnOnce(&mut Graph) -> T) -> T {
+    fn with_graph<T>(&self, f: impl FnOnce(&mut OwnerGraph) -> T) -> T {
         f(&mut self.graph.locked())
     }
 
@@ -96,20 +100,20 @@ impl GarbageCollector {
 
     async fn owner_state(
         &self,
-        snapshot: &Snapshot,
-        served: &Served,
+        snapshot: &RegistrySnapshot,
+        served: &ServedResource,
         key: &Key,
         reference: &OwnerReference,
-    ) -> Result<Owner, ApiError> {
+    ) -> Result<OwnerState, ApiError> {
         if self.with_graph(|graph| graph.is_deleted(&reference.uid)) {
-            return Ok(Owner::Gone);
+            return Ok(OwnerState::Deleted);
         }
-        let Some(owner) = served_by_kind(snapshot, reference) else {
-            return Ok(Owner::Unknown);
+        let Some(owner) = resource_for_owner(snapshot, reference) else {
+            return Ok(OwnerState::Unknown);
         };
         if owner.namespaced && !served.namespaced {
             // Kubernetes skips such objects too: the owner's namespace is unknown.
-            return Ok(Owner::Unknown);
+            return Ok(OwnerState::Unknown);
         }
         let namespace = if owner.namespaced {
             key.namespace.as_str()
@@ -120,23 +124,27 @@ impl GarbageCollector {
         let stored_owner = self.source.get(&owner_key).await.map_err(error::from_source)?;
         let Some(stored_owner) = stored_owner.filter(|stored_owner| stored_owner.head.uid() == reference.uid)
         else {
-            return Ok(Owner::Gone);
+            return Ok(OwnerState::Deleted);
         };
         if !stored_owner.head.deleting {
-            return Ok(Owner::Alive);
+            return Ok(OwnerState::Exists);
         }
         let value: Value = serde_json::from_slice(&stored_owner.json).unwrap_or(Value::Null);
-        Ok(if meta::has_finalizer(&value, FOREGROUND) {
-            Owner::Waiting
+        Ok(if meta::has_finalizer(&value, FOREGROUND_FINALIZER) {
+            OwnerState::WaitingForDependents
         } else {
-            Owner::Alive
+            OwnerState::Exists
         })
     }
 
     /// Lists an owner's dependents from the source. The graph may lag, because each resource is watched separately.
-    async fn search_dependents(&self, owner: &Key, uid: &str) -> Result<Vec<Key>, ApiError> {
+    async fn list_dependents(&self, owner: &Key, uid: &str) -> Result<Vec<Key>, ApiError> {
         let snapshot = self.registry.snapshot();
-        let resources: BTreeSet<_> = snapshot.all().iter().map(|served| &served.storage).collect();
+        let resources: BTreeSet<_> = snapshot
+            .resources()
+            .iter()
+            .map(|served| &served.storage)
+            .collect();
         let namespace = Some(owner.namespace.as_str()).filter(|namespace| !namespace.is_empty());
         let is_dependent = |object: &Object| object.head.owners().any(|owner_uid| owner_uid == uid);
         let mut dependents = Vec::new();
@@ -155,14 +163,14 @@ impl GarbageCollector {
         owner: &Key,
         object: &Value,
         object_path: &str,
-        snapshot: &Snapshot,
+        snapshot: &RegistrySnapshot,
     ) -> Result<Requeue, ApiError> {
         let uid = meta::uid(object).to_owned();
-        for key in self.search_dependents(owner, &uid).await? {
+        for key in self.list_dependents(owner, &uid).await? {
             let Some(dependent) = self.read(&key).await? else {
                 continue;
             };
-            let Some(served) = served_by_key(snapshot, &key) else {
+            let Some(served) = resource_for_key(snapshot, &key) else {
                 continue;
             };
             if !meta::owner_references(&dependent)
@@ -174,14 +182,14 @@ impl GarbageCollector {
             let patch = without_owners(&dependent, std::slice::from_ref(&uid));
             match self
                 .api
-                .merge(&path(served, &key.namespace, &key.name), &patch)
+                .merge(&resource_path(served, &key.namespace, &key.name), &patch)
                 .await
             {
                 Err(error) if error.code == 404 => {}
                 result => drop(result?),
             }
         }
-        self.drop_finalizer(object, object_path, ORPHAN).await
+        self.drop_finalizer(object, object_path, ORPHAN_FINALIZER).await
     }
 
     /// Enqueues the dependents for deletion, and removes the `foregroundDeletion` finalizer once none blocks the owner.
@@ -197,14 +205,15 @@ impl GarbageCollector {
         if self.has_blocking_dependent(owner, uid, from_graph, dirty).await? {
             return Ok(Requeue::No);
         }
-        let from_source = self.search_dependents(owner, uid).await?;
+        let from_source = self.list_dependents(owner, uid).await?;
         if self
             .has_blocking_dependent(owner, uid, from_source, dirty)
             .await?
         {
             return Ok(Requeue::Backoff);
         }
-        self.drop_finalizer(object, object_path, FOREGROUND).await
+        self.drop_finalizer(object, object_path, FOREGROUND_FINALIZER)
+            .await
     }
 
     /// Whether any of the dependents blocks its owner's deletion. Enqueues those not yet terminating.
@@ -247,9 +256,12 @@ impl GarbageCollector {
 }
 
 /// Returns the served resource for a storage key, preferring the storage version.
-pub(super) fn served_by_key<'a>(snapshot: &'a Snapshot, key: &Key) -> Option<&'a Arc<Served>> {
+pub(super) fn resource_for_key<'a>(
+    snapshot: &'a RegistrySnapshot,
+    key: &Key,
+) -> Option<&'a Arc<ServedResource>> {
     let mut candidates = snapshot
-        .all()
+        .resources()
         .iter()
         .filter(|served| served.storage == key.resource && served.allows("delete"));
     let first = candidates.next()?;
@@ -261,11 +273,14 @@ pub(super) fn served_by_key<'a>(snapshot: &'a Snapshot, key: &Key) -> Option<&'a
         .or(Some(first))
 }
 
-fn served_by_kind<'a>(snapshot: &'a Snapshot, reference: &OwnerReference) -> Option<&'a Arc<Served>> {
+fn resource_for_owner<'a>(
+    snapshot: &'a RegistrySnapshot,
+    reference: &OwnerReference,
+) -> Option<&'a Arc<ServedResource>> {
     let gvk = Gvk::new(&reference.api_version, &reference.kind);
     snapshot.find_kind(&gvk).or_else(|| {
         snapshot
-            .all()
+            .resources()
             .iter()
             .find(|served| served.group == gvk.group && served.kind == gvk.kind)
     })
@@ -318,15 +333,15 @@ impl Controller for GarbageCollector {
             return Ok(Requeue::No);
         };
         let snapshot = self.registry.snapshot();
-        let Some(served) = served_by_key(&snapshot, key) else {
+        let Some(served) = resource_for_key(&snapshot, key) else {
             return Ok(Requeue::After(UNKNOWN_KIND_RETRY));
         };
-        let object_path = path(served, &key.namespace, &key.name);
+        let object_path = resource_path(served, &key.namespace, &key.name);
         if meta::is_deleting(&object) {
-            if meta::has_finalizer(&object, ORPHAN) {
+            if meta::has_finalizer(&object, ORPHAN_FINALIZER) {
                 return self.orphan(key, &object, &object_path, &snapshot).await;
             }
-            if meta::has_finalizer(&object, FOREGROUND) {
+            if meta::has_finalizer(&object, FOREGROUND_FINALIZER) {
                 return self.delete_in_foreground(key, &object, &object_path, dirty).await;
             }
             if served.strategy.grace_period.is_some() {
@@ -349,7 +364,7 @@ impl Controller for GarbageCollector {
         } else {
             Dependents::Some
         };
-        match decide(&owners, &finalizers, dependents) {
+        match decide_action(&owners, &finalizers, dependents) {
             Action::Keep => Ok(Requeue::No),
             Action::Requeue => Ok(Requeue::After(UNKNOWN_KIND_RETRY)),
             Action::RemoveOwners(stale) => {

@@ -2,12 +2,12 @@
 
 /// The state of one owner of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Owner {
-    Alive,
+pub(super) enum OwnerState {
+    Exists,
     /// The owner was deleted, or recreated with another UID.
-    Gone,
+    Deleted,
     /// The owner is being deleted and waits for its dependents.
-    Waiting,
+    WaitingForDependents,
     /// The owner's kind is not served, so its state is unknown.
     Unknown,
 }
@@ -31,19 +31,23 @@ pub(super) enum Dependents {
     Some,
 }
 
-pub(super) const FOREGROUND: &str = "foregroundDeletion";
-pub(super) const ORPHAN: &str = "orphan";
+pub(super) const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
+pub(super) const ORPHAN_FINALIZER: &str = "orphan";
 
 /// Decides the action for a non-terminating object from its owners' states by UID, its finalizers and its dependents.
-pub(super) fn decide(owners: &[(String, Owner)], finalizers: &[&str], dependents: Dependents) -> Action {
-    let has = |target: Owner| owners.iter().any(|(_, state)| *state == target);
+pub(super) fn decide_action(
+    owners: &[(String, OwnerState)],
+    finalizers: &[&str],
+    dependents: Dependents,
+) -> Action {
+    let has = |target: OwnerState| owners.iter().any(|(_, state)| *state == target);
     if owners.is_empty() {
         return Action::Keep;
     }
-    if has(Owner::Alive) {
+    if has(OwnerState::Exists) {
         let stale: Vec<String> = owners
             .iter()
-            .filter(|(_, state)| matches!(state, Owner::Gone | Owner::Waiting))
+            .filter(|(_, state)| matches!(state, OwnerState::Deleted | OwnerState::WaitingForDependents))
             .map(|(uid, _)| uid.clone())
             .collect();
         return if stale.is_empty() {
@@ -52,15 +56,15 @@ pub(super) fn decide(owners: &[(String, Owner)], finalizers: &[&str], dependents
             Action::RemoveOwners(stale)
         };
     }
-    if has(Owner::Unknown) {
+    if has(OwnerState::Unknown) {
         return Action::Requeue;
     }
-    if has(Owner::Waiting) && dependents == Dependents::Some {
+    if has(OwnerState::WaitingForDependents) && dependents == Dependents::Some {
         return Action::Delete("Foreground");
     }
-    Action::Delete(if finalizers.contains(&ORPHAN) {
+    Action::Delete(if finalizers.contains(&ORPHAN_FINALIZER) {
         "Orphan"
-    } else if finalizers.contains(&FOREGROUND) {
+    } else if finalizers.contains(&FOREGROUND_FINALIZER) {
         "Foreground"
     } else {
         "Background"
@@ -69,39 +73,58 @@ pub(super) fn decide(owners: &[(String, Owner)], finalizers: &[&str], dependents
 
 #[cfg(test)]
 mod tests {
-    use super::Owner::{Alive, Gone, Unknown, Waiting};
+    use super::OwnerState::{Deleted, Exists, Unknown, WaitingForDependents};
     use super::*;
 
     #[test]
     fn decides_by_the_remaining_owners() {
-        let check = |owners: &[Owner], finalizers: &[&str], dependents: Dependents, expected: Action| {
-            let owners: Vec<(String, Owner)> = owners
+        let check = |owners: &[OwnerState], finalizers: &[&str], dependents: Dependents, expected: Action| {
+            let owners: Vec<(String, OwnerState)> = owners
                 .iter()
                 .enumerate()
                 .map(|(index, owner)| (index.to_string(), *owner))
                 .collect();
-            assert_eq!(decide(&owners, finalizers, dependents), expected, "{owners:?}");
+            assert_eq!(
+                decide_action(&owners, finalizers, dependents),
+                expected,
+                "{owners:?}"
+            );
         };
         let none = Dependents::None;
         check(&[], &[], none, Action::Keep);
-        check(&[Alive], &[], none, Action::Keep);
-        check(&[Alive, Unknown], &[], none, Action::Keep);
-        check(&[Gone], &[], none, Action::Delete("Background"));
-        check(&[Gone, Gone], &[], Dependents::Some, Action::Delete("Background"));
-        check(&[Gone], &[ORPHAN], none, Action::Delete("Orphan"));
-        check(&[Gone], &[FOREGROUND], none, Action::Delete("Foreground"));
-        check(&[Gone, Alive], &[], none, Action::RemoveOwners(vec!["0".into()]));
+        check(&[Exists], &[], none, Action::Keep);
+        check(&[Exists, Unknown], &[], none, Action::Keep);
+        check(&[Deleted], &[], none, Action::Delete("Background"));
         check(
-            &[Alive, Waiting],
+            &[Deleted, Deleted],
+            &[],
+            Dependents::Some,
+            Action::Delete("Background"),
+        );
+        check(&[Deleted], &[ORPHAN_FINALIZER], none, Action::Delete("Orphan"));
+        check(
+            &[Deleted],
+            &[FOREGROUND_FINALIZER],
+            none,
+            Action::Delete("Foreground"),
+        );
+        check(
+            &[Deleted, Exists],
+            &[],
+            none,
+            Action::RemoveOwners(vec!["0".into()]),
+        );
+        check(
+            &[Exists, WaitingForDependents],
             &[],
             none,
             Action::RemoveOwners(vec!["1".into()]),
         );
         check(&[Unknown], &[], none, Action::Requeue);
-        check(&[Gone, Unknown], &[], none, Action::Requeue);
-        check(&[Waiting], &[], none, Action::Delete("Background"));
+        check(&[Deleted, Unknown], &[], none, Action::Requeue);
+        check(&[WaitingForDependents], &[], none, Action::Delete("Background"));
         check(
-            &[Waiting, Gone],
+            &[WaitingForDependents, Deleted],
             &[],
             Dependents::Some,
             Action::Delete("Foreground"),

@@ -31,32 +31,34 @@ const BUSY_LATENCY: Duration = Duration::from_millis(10);
 
 /// A store whose slow writes complete even if the caller cancels, as with a real writer thread.
 #[derive(Debug)]
-struct SlowStore(Arc<Store>);
+struct SlowStore {
+    inner: Arc<Store>,
+}
 
 impl ObjectSource for SlowStore {
     fn revision(&self) -> Revision {
-        self.0.revision()
+        self.inner.revision()
     }
 
     fn get<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Arc<Object>>, Error>> {
-        self.0.get(key)
+        self.inner.get(key)
     }
 
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
-        self.0.list(request)
+        self.inner.list(request)
     }
 
     fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>> {
-        self.0.watch(request)
+        self.inner.watch(request)
     }
 
     fn write(&self, write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>> {
         let time = match write.key.name.get(..4) {
             Some("slow") => SLOW_LATENCY,
             Some("busy") => BUSY_LATENCY,
-            _ => return self.0.write(write),
+            _ => return self.inner.write(write),
         };
-        let store = self.0.clone();
+        let store = self.inner.clone();
         let written = tokio::spawn(async move {
             advance(time).await;
             store.write(write).await
@@ -67,11 +69,13 @@ impl ObjectSource for SlowStore {
 
 /// A wall clock that follows Tokio's paused time.
 #[derive(Debug)]
-struct RuntimeClock(Instant);
+struct RuntimeClock {
+    started_at: Instant,
+}
 
 impl clock::Clock for RuntimeClock {
     fn now(&self) -> jiff::Timestamp {
-        jiff::Timestamp::constant(1_800_000_000, 0) + self.0.elapsed()
+        jiff::Timestamp::constant(1_800_000_000, 0) + self.started_at.elapsed()
     }
 }
 
@@ -89,7 +93,9 @@ struct TestServer {
 impl TestServer {
     async fn start() -> Self {
         let env = clock::Env {
-            clock: Arc::new(RuntimeClock(Instant::now())),
+            clock: Arc::new(RuntimeClock {
+                started_at: Instant::now(),
+            }),
             ..clock::Env::system()
         };
         let disk = SimDisk::new(1);
@@ -98,9 +104,13 @@ impl TestServer {
             ..Options::new(env.clone())
         };
         let store = Store::open(Arc::new(disk.clone()), options, Mode::Inline).unwrap();
-        let server = ApiServer::start(Config::new(Arc::new(SlowStore(store)), env, Arc::new(AllowAll)))
-            .await
-            .unwrap();
+        let server = ApiServer::start(Config::new(
+            Arc::new(SlowStore { inner: store }),
+            env,
+            Arc::new(AllowAll),
+        ))
+        .await
+        .unwrap();
         apiserver::controllers::start_all(&server, Bootstrap::default(), &CancellationToken::new())
             .await
             .unwrap();
@@ -133,7 +143,7 @@ impl TestServer {
     }
 
     /// Creates ConfigMaps of 20 kB.
-    async fn fill(&self, count: usize) {
+    async fn create_config_maps(&self, count: usize) {
         for _ in 0..count {
             assert_eq!(self.post(CONFIG_MAPS, config_map(20_000)).await.status(), 201);
         }
@@ -152,7 +162,7 @@ fn config_map(size: usize) -> Value {
 }
 
 /// Asserts the response's status, and returns its body.
-async fn expect(status: u16, response: Response<Body>) -> Value {
+async fn expect_status(status: u16, response: Response<Body>) -> Value {
     let (parts, body) = response.into_parts();
     let value = serde_json::from_slice(&body.read(usize::MAX).await.unwrap()).unwrap();
     assert_eq!(parts.status, status, "{value}");

@@ -9,19 +9,19 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{CONFIG_MAPS, TestServer, advance, config_map, expect};
+use super::{CONFIG_MAPS, TestServer, advance, config_map, expect_status};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts create requests whose bodies never arrive.
 async fn stalled_creates(
-    plane: &TestServer,
+    fixture: &TestServer,
     user: &'static str,
     count: usize,
 ) -> Vec<JoinHandle<Response<Body>>> {
-    let send = |plane: TestServer| {
+    let send = |fixture: TestServer| {
         tokio::spawn(async move {
-            plane
+            fixture
                 .send(
                     user,
                     "POST",
@@ -31,15 +31,15 @@ async fn stalled_creates(
                 .await
         })
     };
-    let requests = vec![plane.clone(); count].into_iter().map(send).collect();
+    let requests = vec![fixture.clone(); count].into_iter().map(send).collect();
     advance(SECOND).await;
     requests
 }
 
 /// How many requests of the default level run, and how many wait.
-fn running_and_queued(plane: &TestServer) -> [u64; 2] {
+fn running_and_queued(fixture: &TestServer) -> [u64; 2] {
     ["executing", "inqueue"].map(|state| {
-        plane.metric(&format!(
+        fixture.metric(&format!(
             "apiserver_flowcontrol_current_{state}_requests{{priority_level=\"global-default\""
         ))
     })
@@ -47,25 +47,25 @@ fn running_and_queued(plane: &TestServer) -> [u64; 2] {
 
 #[tokio::test(start_paused = true)]
 async fn slow_request_flood_times_out_without_blocking_other_users() {
-    let plane = TestServer::start().await;
-    let flood = stalled_creates(&plane, "noisy", 400).await;
-    assert_eq!(running_and_queued(&plane), [4, 300]);
+    let fixture = TestServer::start().await;
+    let flood = stalled_creates(&fixture, "noisy", 400).await;
+    assert_eq!(running_and_queued(&fixture), [4, 300]);
     let start = Instant::now();
-    let rejected = plane.get("noisy", CONFIG_MAPS).await;
+    let rejected = fixture.get("noisy", CONFIG_MAPS).await;
     assert_eq!(rejected.headers()["retry-after"], "1");
-    assert_eq!(expect(429, rejected).await["reason"], "TooManyRequests");
-    expect(201, plane.post(CONFIG_MAPS, config_map(200_000)).await).await;
+    assert_eq!(expect_status(429, rejected).await["reason"], "TooManyRequests");
+    expect_status(201, fixture.post(CONFIG_MAPS, config_map(200_000)).await).await;
     for (user, uri) in [
         ("other", CONFIG_MAPS),
         ("noisy", "/readyz"),
         ("noisy", "/apis/coordination.k8s.io/v1/leases"),
     ] {
-        assert_eq!(plane.get(user, uri).await.status(), 200, "{user} {uri}");
+        assert_eq!(fixture.get(user, uri).await.status(), 200, "{user} {uri}");
     }
     let in_process = Request::get(CONFIG_MAPS).body(Body::empty()).unwrap();
-    expect(
+    expect_status(
         200,
-        plane
+        fixture
             .server
             .handle(in_process, Caller::User(UserInfo::new("noisy", &[])))
             .await,
@@ -81,24 +81,24 @@ async fn slow_request_flood_times_out_without_blocking_other_users() {
             .count()
     };
     assert_eq!(
-        (count(429), count(504), running_and_queued(&plane)),
+        (count(429), count(504), running_and_queued(&fixture)),
         (396, 4, [0, 0])
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_writes_leave_seats_for_others() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     for (size, count, expected) in [(1, 100, [64, 36]), (200_000, 6, [4, 2])] {
         let slow = config_map(size).to_string().replace("map-", "slow-");
         let flood =
-            join_all((0..count).map(|_| plane.send("noisy", "POST", CONFIG_MAPS, slow.clone().into())));
+            join_all((0..count).map(|_| fixture.send("noisy", "POST", CONFIG_MAPS, slow.clone().into())));
         let other = async {
             advance(3 * SECOND).await;
-            assert_eq!(running_and_queued(&plane), expected);
-            expect(
+            assert_eq!(running_and_queued(&fixture), expected);
+            expect_status(
                 201,
-                plane
+                fixture
                     .post(&format!("{CONFIG_MAPS}?timeout=1ms"), config_map(size))
                     .await,
             )
@@ -111,49 +111,49 @@ async fn slow_writes_leave_seats_for_others() {
 
 #[tokio::test(start_paused = true)]
 async fn disconnects_free_seats_and_queue_slots() {
-    let plane = TestServer::start().await;
-    let flood = stalled_creates(&plane, "noisy", 10).await;
+    let fixture = TestServer::start().await;
+    let flood = stalled_creates(&fixture, "noisy", 10).await;
     flood.iter().for_each(JoinHandle::abort);
     join_all(flood).await;
-    assert_eq!(running_and_queued(&plane), [0, 0]);
+    assert_eq!(running_and_queued(&fixture), [0, 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn serves_five_thousand_concurrent_users() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     let users: Vec<String> = (0..5_000).map(|index| format!("agent-{index}")).collect();
-    let responses = join_all(users.iter().map(|user| plane.get(user, CONFIG_MAPS))).await;
+    let responses = join_all(users.iter().map(|user| fixture.get(user, CONFIG_MAPS))).await;
     assert!(responses.iter().all(|response| response.status() == 200));
 }
 
 #[tokio::test(start_paused = true)]
 async fn watches_hold_no_seats_and_are_bounded_for_each_user() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     let (uri, mut open) = ("/api/v1/pods?watch=1", Vec::new());
     for _ in 0..12_000 {
-        open.push(plane.get("noisy", uri).await);
+        open.push(fixture.get("noisy", uri).await);
     }
     assert!(open.iter().all(|response| response.status() == 200));
-    assert_eq!(running_and_queued(&plane), [0, 0]);
-    assert_eq!(plane.get("noisy", uri).await.status(), 429);
-    assert_eq!(plane.get("other", uri).await.status(), 200);
+    assert_eq!(running_and_queued(&fixture), [0, 0]);
+    assert_eq!(fixture.get("noisy", uri).await.status(), 429);
+    assert_eq!(fixture.get("other", uri).await.status(), 200);
     open.pop();
-    assert_eq!(plane.get("noisy", uri).await.status(), 200);
+    assert_eq!(fixture.get("noisy", uri).await.status(), 200);
 }
 
 #[tokio::test(start_paused = true)]
 async fn long_list_holds_its_seat_until_read_or_timeout() {
-    let plane = TestServer::start().await;
-    plane.fill(30).await;
+    let fixture = TestServer::start().await;
+    fixture.create_config_maps(30).await;
     let (read, unread) = (
-        plane.get("noisy", CONFIG_MAPS).await,
-        plane.get("noisy", CONFIG_MAPS).await,
+        fixture.get("noisy", CONFIG_MAPS).await,
+        fixture.get("noisy", CONFIG_MAPS).await,
     );
-    assert_eq!(running_and_queued(&plane), [2, 0]);
-    expect(200, read).await;
-    assert_eq!(running_and_queued(&plane), [1, 0]);
+    assert_eq!(running_and_queued(&fixture), [2, 0]);
+    expect_status(200, read).await;
+    assert_eq!(running_and_queued(&fixture), [1, 0]);
     advance(61 * SECOND).await;
-    assert_eq!(running_and_queued(&plane), [0, 0]);
+    assert_eq!(running_and_queued(&fixture), [0, 0]);
     assert!(unread.into_body().read(usize::MAX).await.is_err());
 }
 
@@ -161,10 +161,10 @@ async fn long_list_holds_its_seat_until_read_or_timeout() {
 async fn flow_schema_needs_its_level_and_defaults_are_recreated() {
     const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
     const LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     let dangling = async |name: &str| {
         advance(SECOND).await;
-        let schema = expect(200, plane.get("other", &format!("{SCHEMAS}/{name}")).await).await;
+        let schema = expect_status(200, fixture.get("other", &format!("{SCHEMAS}/{name}")).await).await;
         schema["status"]["conditions"][0]["status"].clone()
     };
     let schema = json!({"metadata": {"name": "tight"}, "spec": {
@@ -174,21 +174,21 @@ async fn flow_schema_needs_its_level_and_defaults_are_recreated() {
             "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}],
         }],
     }});
-    let schema = expect(201, plane.post(SCHEMAS, schema).await).await;
+    let schema = expect_status(201, fixture.post(SCHEMAS, schema).await).await;
     assert_eq!(dangling("tight").await, "True");
     let level = json!({"metadata": {"name": "tight"}, "spec": {
         "type": "Limited", "limited": {"nominalConcurrencyShares": 1, "limitResponse": {"type": "Reject"}},
     }});
-    let level = expect(201, plane.post(LEVELS, level).await).await;
+    let level = expect_status(201, fixture.post(LEVELS, level).await).await;
     assert_eq!(dangling("tight").await, "False");
-    stalled_creates(&plane, "noisy", 1).await;
-    let rejected = plane.get("noisy", CONFIG_MAPS).await;
+    stalled_creates(&fixture, "noisy", 1).await;
+    let rejected = fixture.get("noisy", CONFIG_MAPS).await;
     assert_eq!(rejected.status(), 429);
-    for (word, object) in [("flowschema", schema), ("prioritylevel", level)] {
-        let header = &rejected.headers()[format!("x-kubernetes-pf-{word}-uid")];
+    for (header_kind, object) in [("flowschema", schema), ("prioritylevel", level)] {
+        let header = &rejected.headers()[format!("x-kubernetes-pf-{header_kind}-uid")];
         assert_eq!(header.to_str().unwrap(), object["metadata"]["uid"]);
     }
-    expect(200, plane.send("other", "DELETE", LEVELS, Body::empty()).await).await;
+    expect_status(200, fixture.send("other", "DELETE", LEVELS, Body::empty()).await).await;
     assert_eq!(dangling("catch-all").await, "False");
-    assert_eq!(plane.get("noisy", CONFIG_MAPS).await.status(), 200);
+    assert_eq!(fixture.get("noisy", CONFIG_MAPS).await.status(), 200);
 }

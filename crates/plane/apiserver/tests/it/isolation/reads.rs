@@ -13,17 +13,17 @@ use kube_http::{Body, Caller, Peer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::{CONFIG_MAPS, TestServer, advance, config_map, expect};
+use super::{CONFIG_MAPS, TestServer, advance, config_map, expect_status};
 
 #[tokio::test(start_paused = true)]
 async fn compresses_long_lists_on_request() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     advance(Duration::from_secs(1)).await;
     let list = async |accept: &str, coding: &str| {
         let request = Request::get(CONFIG_MAPS)
             .header("accept", accept)
             .header("accept-encoding", coding);
-        let response = plane
+        let response = fixture
             .server
             .handle(
                 request.body(Body::empty()).unwrap(),
@@ -37,55 +37,63 @@ async fn compresses_long_lists_on_request() {
         )
     };
     assert!(!list("application/json", "gzip").await.0);
-    for more in [8, 30] {
-        plane.fill(more).await;
+    for added_count in [8, 30] {
+        fixture.create_config_maps(added_count).await;
         for accept in ["application/json", "application/vnd.kubernetes.protobuf"] {
-            let (plain, compressed) = (list(accept, "identity").await, list(accept, "gzip").await);
+            let (is_plain_compressed, plain) = list(accept, "identity").await;
+            let (is_gzip_compressed, compressed) = list(accept, "gzip").await;
             let mut decompressed = Vec::new();
-            flate2::read::GzDecoder::new(&compressed.1[..])
+            flate2::read::GzDecoder::new(&compressed[..])
                 .read_to_end(&mut decompressed)
                 .unwrap();
-            assert!(!plain.0 && compressed.0 && decompressed == plain.1, "{accept}");
+            assert!(
+                !is_plain_compressed && is_gzip_compressed && decompressed == plain,
+                "{accept}"
+            );
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn lists_are_fresh_and_pages_consistent_for_five_minutes() {
-    let plane = TestServer::start().await;
-    plane.fill(20).await;
-    let unread = plane.get("reader", CONFIG_MAPS).await;
-    let first = expect(200, plane.get("reader", &format!("{CONFIG_MAPS}?limit=1")).await).await;
-    expect(
+    let fixture = TestServer::start().await;
+    fixture.create_config_maps(20).await;
+    let unread = fixture.get("reader", CONFIG_MAPS).await;
+    let first = expect_status(
         200,
-        plane.send("writer", "DELETE", CONFIG_MAPS, Body::empty()).await,
+        fixture.get("reader", &format!("{CONFIG_MAPS}?limit=1")).await,
+    )
+    .await;
+    expect_status(
+        200,
+        fixture.send("writer", "DELETE", CONFIG_MAPS, Body::empty()).await,
     )
     .await;
     let count = |list: serde_json::Value| list["items"].as_array().unwrap().len();
-    assert_eq!(count(expect(200, unread).await), 20);
+    assert_eq!(count(expect_status(200, unread).await), 20);
     let next_page = async |page: &serde_json::Value| {
         let token = page["metadata"]["continue"].as_str().unwrap();
-        plane
+        fixture
             .get("reader", &format!("{CONFIG_MAPS}?continue={token}"))
             .await
     };
     advance(Duration::from_secs(299)).await;
-    assert_eq!(count(expect(200, next_page(&first).await).await), 19);
+    assert_eq!(count(expect_status(200, next_page(&first).await).await), 19);
     advance(Duration::from_secs(1)).await;
-    let expired = expect(410, next_page(&first).await).await;
-    assert_eq!(count(expect(200, next_page(&expired).await).await), 0);
+    let expired = expect_status(410, next_page(&first).await).await;
+    assert_eq!(count(expect_status(200, next_page(&expired).await).await), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn watch_sends_a_backlog_in_small_chunks() {
-    let plane = TestServer::start().await;
-    let from_old_revision = format!("resourceVersion={}", plane.server.source().revision());
-    plane.fill(30).await;
+    let fixture = TestServer::start().await;
+    let from_old_revision = format!("resourceVersion={}", fixture.server.source().revision());
+    fixture.create_config_maps(30).await;
     for query in [
         &from_old_revision,
         "sendInitialEvents=true&resourceVersionMatch=NotOlderThan",
     ] {
-        let mut body = plane
+        let mut body = fixture
             .get(
                 "reader",
                 &format!("{CONFIG_MAPS}?watch=1&timeoutSeconds=1&{query}"),
@@ -94,9 +102,9 @@ async fn watch_sends_a_backlog_in_small_chunks() {
             .into_body();
         let mut events = 0;
         while let Some(frame) = body.frame().await {
-            let piece = frame.unwrap().into_data().unwrap();
-            assert!(piece.len() < 64 << 10, "{query}");
-            events += memchr::memmem::find_iter(&piece, "ADDED").count();
+            let chunk = frame.unwrap().into_data().unwrap();
+            assert!(chunk.len() < 64 << 10, "{query}");
+            events += memchr::memmem::find_iter(&chunk, "ADDED").count();
         }
         assert_eq!(events, 30, "{query}");
     }
@@ -104,18 +112,18 @@ async fn watch_sends_a_backlog_in_small_chunks() {
 
 #[tokio::test(start_paused = true)]
 async fn unread_responses_throttle_their_user() {
-    let plane = TestServer::start().await;
-    let created = expect(201, plane.post(CONFIG_MAPS, config_map(1_000_000)).await).await;
-    let large = format!("{CONFIG_MAPS}/{}", created["metadata"]["name"].as_str().unwrap());
-    let watched = format!("{CONFIG_MAPS}?watch=1");
-    for uri in [&large, &watched] {
-        let mut watch = plane.get("stalled", &watched).await.into_body();
+    let fixture = TestServer::start().await;
+    let created = expect_status(201, fixture.post(CONFIG_MAPS, config_map(1_000_000)).await).await;
+    let object_uri = format!("{CONFIG_MAPS}/{}", created["metadata"]["name"].as_str().unwrap());
+    let watch_uri = format!("{CONFIG_MAPS}?watch=1");
+    for uri in [&object_uri, &watch_uri] {
+        let mut watch = fixture.get("stalled", &watch_uri).await.into_body();
         // Hold the chunks, like a connection whose client does not read.
         let mut unsent = Vec::new();
         let rejection = loop {
-            let result = plane.get("stalled", uri).await;
+            let result = fixture.get("stalled", uri).await;
             if result.status() != 200 || unsent.len() > 70 {
-                break expect(429, result).await;
+                break expect_status(429, result).await;
             }
             unsent.push(result.into_body().frame().await);
         };
@@ -124,7 +132,7 @@ async fn unread_responses_throttle_their_user() {
             "{rejection}"
         );
         assert!(unsent.len() > 60, "{uri}: {}", unsent.len());
-        assert_eq!(plane.get("reader", uri).await.status(), 200);
+        assert_eq!(fixture.get("reader", uri).await.status(), 200);
         let next = tokio::spawn(async move { watch.frame().await.is_some() });
         advance(Duration::from_secs(1)).await;
         assert!(!next.is_finished(), "{uri}: the watch waits");
@@ -135,15 +143,15 @@ async fn unread_responses_throttle_their_user() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_anonymous_client_does_not_block_other_clients() {
-    let plane = TestServer::start().await;
-    plane.post(CONFIG_MAPS, config_map(1_000_000)).await;
+    let fixture = TestServer::start().await;
+    fixture.post(CONFIG_MAPS, config_map(1_000_000)).await;
     let watch = |host: u8| {
         let peer = Peer {
             address: Some(([192, 0, 2, host], 1).into()),
             ..Peer::default()
         };
         let request = Request::get(format!("{CONFIG_MAPS}?watch=1")).body(Body::empty());
-        plane.server.handle(request.unwrap(), Caller::Peer(peer))
+        fixture.server.handle(request.unwrap(), Caller::Peer(peer))
     };
     let mut unsent = Vec::new();
     for _ in 0..70 {
@@ -154,7 +162,7 @@ async fn stalled_anonymous_client_does_not_block_other_clients() {
 
 #[tokio::test(start_paused = true)]
 async fn selectors_are_bounded_and_long_scans_yield() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     let terms = |count: usize| {
         (0..count)
             .map(|term| format!("k{term}"))
@@ -163,14 +171,14 @@ async fn selectors_are_bounded_and_long_scans_yield() {
     };
     for (count, code) in [(500, 200), (501, 400)] {
         let uri = format!("{CONFIG_MAPS}?labelSelector={}", terms(count));
-        expect(code, plane.get("reader", &uri).await).await;
+        expect_status(code, fixture.get("reader", &uri).await).await;
     }
-    let old_revision = plane.server.source().revision();
-    plane.fill(20).await;
+    let old_revision = fixture.server.source().revision();
+    fixture.create_config_maps(20).await;
     let last = serde_json::json!({"metadata": {"name": "last", "labels": {"k0": ""}}});
-    expect(201, plane.post(CONFIG_MAPS, last).await).await;
+    expect_status(201, fixture.post(CONFIG_MAPS, last).await).await;
     let uri = format!("{CONFIG_MAPS}?watch=1&resourceVersion={old_revision}&labelSelector=k0");
-    let mut watch = plane.get("reader", &uri).await.into_body();
+    let mut watch = fixture.get("reader", &uri).await.into_body();
     let mut pauses = 0;
     while futures::poll!(watch.frame()).is_pending() {
         pauses += 1;
@@ -179,14 +187,14 @@ async fn selectors_are_bounded_and_long_scans_yield() {
 }
 
 /// Starts a listener for the server, and opens one HTTP/2 connection to it.
-async fn connect(plane: &TestServer) -> http2::SendRequest<Body> {
+async fn connect(fixture: &TestServer) -> http2::SendRequest<Body> {
     let pki = Pki::ephemeral(&[], &clock::Env::system()).unwrap();
     let ca = pki.ca.certificate_pem();
     let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[ca]).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     stream.set_nodelay(true).unwrap();
-    let server = plane.server.clone();
+    let server = fixture.server.clone();
     tokio::spawn(async move { server.serve(listener, tls, CancellationToken::new()).await });
     let mut config = client_config(ca, None).unwrap();
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -209,8 +217,8 @@ async fn connect(plane: &TestServer) -> http2::SendRequest<Body> {
 async fn stalled_watchers_use_bounded_memory_and_do_not_block_other_clients() {
     const STALLED: u64 = 20;
     const EVENTS: u64 = 100;
-    let plane = TestServer::start().await;
-    let (mut shared, mut other) = (connect(&plane).await, connect(&plane).await);
+    let fixture = TestServer::start().await;
+    let (mut shared, mut other) = (connect(&fixture).await, connect(&fixture).await);
     let watch = async |sender: &mut http2::SendRequest<Body>| {
         let request = Request::get(format!("https://localhost{CONFIG_MAPS}?watch=1")).body(Body::empty());
         Body::new(sender.send_request(request.unwrap()).await.unwrap().into_body())
@@ -222,7 +230,7 @@ async fn stalled_watchers_use_bounded_memory_and_do_not_block_other_clients() {
     let mut active = [watch(&mut shared).await, watch(&mut other).await];
     let receive_all = async {
         for _ in 0..EVENTS {
-            plane.fill(1).await;
+            fixture.create_config_maps(1).await;
             for body in &mut active {
                 while !body
                     .frame()
@@ -239,7 +247,7 @@ async fn stalled_watchers_use_bounded_memory_and_do_not_block_other_clients() {
     tokio::time::timeout(Duration::from_secs(120), receive_all)
         .await
         .unwrap();
-    let stalled_events = plane.metric("apiserver_watch_events_total") - 2 * EVENTS;
+    let stalled_events = fixture.metric("apiserver_watch_events_total") - 2 * EVENTS;
     assert!(
         stalled_events <= STALLED * 8,
         "{stalled_events} events were encoded for the stalled watchers"
@@ -253,8 +261,8 @@ async fn stalled_watchers_use_bounded_memory_and_do_not_block_other_clients() {
 
 #[tokio::test]
 async fn bodies_of_queued_requests_do_not_block_their_connection() {
-    let plane = TestServer::start().await;
-    let mut sender = connect(&plane).await;
+    let fixture = TestServer::start().await;
+    let mut sender = connect(&fixture).await;
     let body = config_map(300_000).to_string();
     let creates = (0..20).map(|_| {
         let request = Request::post(format!("https://localhost{CONFIG_MAPS}?dryRun=All"));

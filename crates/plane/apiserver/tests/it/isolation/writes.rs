@@ -7,16 +7,16 @@ use kube_http::Body;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{CONFIG_MAPS, SLOW_LATENCY, TestServer, advance, config_map, expect};
+use super::{CONFIG_MAPS, SLOW_LATENCY, TestServer, advance, config_map, expect_status};
 
 #[tokio::test(start_paused = true)]
 async fn request_timeout_is_capped_at_a_minute() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     for (timeout, code, seconds) in [("2s", 504, 2), ("0s", 504, 60), ("3m", 504, 60), ("soon", 400, 0)] {
         let (start, stalled_body) = (Instant::now(), Body::from_stream(futures::stream::pending()));
-        expect(
+        expect_status(
             code,
-            plane
+            fixture
                 .send(
                     "client",
                     "POST",
@@ -34,8 +34,8 @@ async fn request_timeout_is_capped_at_a_minute() {
 async fn unconditional_write_succeeds_under_contention() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
     const WRITERS: usize = 40;
-    let plane = TestServer::start().await;
-    for (name, method, part, body, code) in [
+    let fixture = TestServer::start().await;
+    for (name, method, subresource, body, code) in [
         (
             "busy-1",
             "PATCH",
@@ -63,25 +63,25 @@ async fn unconditional_write_succeeds_under_contention() {
             "metadata": {"name": name, "finalizers": ["example.com/hold"]},
             "spec": {"containers": [{"name": "main", "image": "main"}]},
         });
-        expect(201, plane.post(PODS, pod).await).await;
+        expect_status(201, fixture.post(PODS, pod).await).await;
         let uri = format!("{PODS}/{name}");
         let writers = (0..WRITERS).map(|writer| {
             let patch = json!({"metadata": {"annotations": {writer.to_string(): "was here"}}});
-            plane.send("rival", "PATCH", &uri, patch.to_string().into())
+            fixture.send("rival", "PATCH", &uri, patch.to_string().into())
         });
-        let full_uri = format!("{uri}{part}");
-        let last = plane.send("writer", method, &full_uri, body.to_string().into());
+        let full_uri = format!("{uri}{subresource}");
+        let last = fixture.send("writer", method, &full_uri, body.to_string().into());
         let (writers, last) = tokio::join!(biased; join_all(writers), last);
-        expect(code, last).await;
+        expect_status(code, last).await;
         assert!(writers.iter().all(|response| response.status() == 200), "{name}");
-        let pod = expect(200, plane.get("client", &uri).await).await;
+        let pod = expect_status(200, fixture.get("client", &uri).await).await;
         assert_eq!(pod["metadata"]["annotations"].as_object().unwrap().len(), WRITERS);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn upsert_retries_after_a_concurrent_create_or_delete() {
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     for (kind, plural, method, query) in [
         ("ConfigMap", "configmaps", "PATCH", "?fieldManager=m"),
         ("Endpoints", "endpoints", "PUT", ""),
@@ -91,7 +91,7 @@ async fn upsert_retries_after_a_concurrent_create_or_delete() {
             let object =
                 json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "busy", "labels": {"by": by}}});
             let uri = format!("{uri}{query}");
-            plane
+            fixture
                 .send(by, method, &uri, object.to_string().into())
                 .await
                 .status()
@@ -102,7 +102,7 @@ async fn upsert_retries_after_a_concurrent_create_or_delete() {
             (201, 200),
             "{kind}"
         );
-        let delete = plane.send("ann", "DELETE", &uri, Body::empty());
+        let delete = fixture.send("ann", "DELETE", &uri, Body::empty());
         let (deleted, written) = tokio::join!(biased; delete, write("cy"));
         assert_eq!((deleted.status().as_u16(), written), (200, 201), "{kind}");
     }
@@ -111,22 +111,22 @@ async fn upsert_retries_after_a_concurrent_create_or_delete() {
 #[tokio::test(start_paused = true)]
 async fn allocation_survives_a_request_timeout() {
     const SERVICES: &str = "/api/v1/namespaces/default/services";
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     let service = |name: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": "10.96.0.77", "ports": [{"port": 80}]}});
-    expect(
+    expect_status(
         504,
-        plane
+        fixture
             .post(&format!("{SERVICES}?timeout=1s"), service("slow"))
             .await,
     )
     .await;
     for _attempt in 0..2 {
-        expect(422, plane.post(SERVICES, service("other")).await).await;
+        expect_status(422, fixture.post(SERVICES, service("other")).await).await;
         advance(SLOW_LATENCY).await;
     }
-    expect(
+    expect_status(
         504,
-        plane
+        fixture
             .send(
                 "writer",
                 "DELETE",
@@ -137,13 +137,13 @@ async fn allocation_survives_a_request_timeout() {
     )
     .await;
     advance(SLOW_LATENCY).await;
-    expect(201, plane.post(SERVICES, service("other")).await).await;
+    expect_status(201, fixture.post(SERVICES, service("other")).await).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn crd_takes_effect_after_a_request_timeout() {
     const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let plane = TestServer::start().await;
+    let fixture = TestServer::start().await;
     let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "slows.example.com"},
@@ -152,69 +152,69 @@ async fn crd_takes_effect_after_a_request_timeout() {
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
         },
     });
-    expect(504, plane.post(&format!("{CRDS}?timeout=1s"), crd).await).await;
+    expect_status(504, fixture.post(&format!("{CRDS}?timeout=1s"), crd).await).await;
     advance(5 * SLOW_LATENCY).await;
     assert_eq!(
-        plane.get("client", "/apis/example.com/v1/slows").await.status(),
+        fixture.get("client", "/apis/example.com/v1/slows").await.status(),
         200
     );
     let uri = format!("{CRDS}/slows.example.com?timeout=1s");
-    expect(504, plane.send("writer", "DELETE", &uri, Body::empty()).await).await;
+    expect_status(504, fixture.send("writer", "DELETE", &uri, Body::empty()).await).await;
     advance(5 * SLOW_LATENCY).await;
     assert_eq!(
-        plane.get("client", "/apis/example.com/v1/slows").await.status(),
+        fixture.get("client", "/apis/example.com/v1/slows").await.status(),
         404
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn full_disk_rejects_creates_with_507_until_freed() {
-    let plane = TestServer::start().await;
-    plane.fill(50).await;
-    let fill_up = async || {
+    let fixture = TestServer::start().await;
+    fixture.create_config_maps(50).await;
+    let fill_disk = async || {
         for _ in 0..500 {
-            let response = plane.post(CONFIG_MAPS, config_map(20_000)).await;
+            let response = fixture.post(CONFIG_MAPS, config_map(20_000)).await;
             if response.status() != 201 {
-                return expect(507, response).await;
+                return expect_status(507, response).await;
             }
         }
         panic!("the disk never fills");
     };
-    plane.disk.set_capacity(Some(plane.disk.used()));
-    let rejection = fill_up().await;
+    fixture.disk.set_capacity(Some(fixture.disk.used_bytes()));
+    let rejection = fill_disk().await;
     assert!(
         rejection["message"].to_string().contains("no space left"),
         "{rejection}"
     );
     for uri in [CONFIG_MAPS, "/api/v1/pods?watch=1", "/readyz"] {
-        assert_eq!(plane.get("client", uri).await.status(), 200, "{uri}");
+        assert_eq!(fixture.get("client", uri).await.status(), 200, "{uri}");
     }
     // Free space by deleting objects.
-    expect(
+    expect_status(
         200,
-        plane.send("writer", "DELETE", CONFIG_MAPS, Body::empty()).await,
+        fixture.send("writer", "DELETE", CONFIG_MAPS, Body::empty()).await,
     )
     .await;
-    plane.fill(10).await;
+    fixture.create_config_maps(10).await;
     // Free space by deleting something else on the disk.
-    fill_up().await;
-    plane.disk.set_capacity(None);
-    plane.fill(1).await;
+    fill_disk().await;
+    fixture.disk.set_capacity(None);
+    fixture.create_config_maps(1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_fails_shows_in_the_health_checks() {
-    let plane = TestServer::start().await;
-    assert_eq!(plane.get("client", "/livez/etcd").await.status(), 200);
-    plane.disk.fail_sync_at(0);
+    let fixture = TestServer::start().await;
+    assert_eq!(fixture.get("client", "/livez/etcd").await.status(), 200);
+    fixture.disk.fail_sync_at(0);
     assert!(
-        plane
+        fixture
             .post(CONFIG_MAPS, config_map(1))
             .await
             .status()
             .is_server_error()
     );
-    assert_eq!(plane.get("client", "/livez/etcd").await.status(), 500);
-    assert_eq!(plane.get("client", "/livez").await.status(), 500);
-    assert_eq!(plane.get("client", "/livez?exclude=etcd").await.status(), 200);
+    assert_eq!(fixture.get("client", "/livez/etcd").await.status(), 500);
+    assert_eq!(fixture.get("client", "/livez").await.status(), 500);
+    assert_eq!(fixture.get("client", "/livez?exclude=etcd").await.status(), 200);
 }

@@ -53,7 +53,7 @@ impl Handle for FakeWebhook {
 
 struct Fixture {
     api: Harness,
-    fake: Arc<FakeWebhook>,
+    webhook_server: Arc<FakeWebhook>,
     port: u16,
     ca: String,
 }
@@ -65,7 +65,7 @@ impl Fixture {
         let tls = server_config(ServingCertificate::new(&pki.serving).unwrap(), &[ca]).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let fake = Arc::new(FakeWebhook {
+        let webhook_server = Arc::new(FakeWebhook {
             respond,
             calls: Mutex::default(),
             barrier: Barrier::new(2),
@@ -73,20 +73,20 @@ impl Fixture {
         tokio::spawn(serve(
             listener,
             tls,
-            fake.clone(),
+            webhook_server.clone(),
             Limits::default(),
             CancellationToken::new(),
         ));
         Self {
             api: Harness::new().await,
-            fake,
+            webhook_server,
             port,
             ca: STANDARD.encode(ca),
         }
     }
 
     /// Configures a phase's webhooks, each given as a name and overrides of a match-all default.
-    async fn configure(&self, phase: &str, webhooks: &[(&str, Value)]) {
+    async fn configure_webhooks(&self, phase: &str, webhooks: &[(&str, Value)]) {
         let webhooks = Value::from_iter(webhooks.iter().map(|(name, change)| {
             let mut webhook = json!({
                 "name": format!("{name}.example.com"), "sideEffects": "None", "admissionReviewVersions": ["v1"],
@@ -104,7 +104,7 @@ impl Fixture {
 
     /// Drains the recorded calls, each as the webhook's name and the request's values at `pointers`.
     fn take_calls(&self, pointers: &[&str]) -> Vec<String> {
-        let calls = std::mem::take(&mut *self.fake.calls.lock().unwrap());
+        let calls = std::mem::take(&mut *self.webhook_server.calls.lock().unwrap());
         let line = |(name, request): (String, Value)| {
             let values = pointers
                 .iter()
@@ -136,10 +136,13 @@ fn pod() -> Value {
 
 #[tokio::test]
 async fn every_verb_runs_mutation_and_validation_once() {
-    let setup = Fixture::new(|_| json!({})).await;
-    setup.configure("mutating", &[("m", json!({}))]).await;
-    setup.configure("validating", &[("v", json!({}))]).await;
+    let fixture = Fixture::new(|_| json!({})).await;
+    fixture.configure_webhooks("mutating", &[("m", json!({}))]).await;
+    fixture
+        .configure_webhooks("validating", &[("v", json!({}))])
+        .await;
     let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n"}});
+    // Expected: the operation, the kinds of the object, old object and options (`-` if absent), and dryRun.
     for (method, path, body, expected) in [
         (
             "POST",
@@ -210,7 +213,7 @@ async fn every_verb_runs_mutation_and_validation_once() {
     ] {
         let headers =
             Vec::from_iter((method == "PATCH").then_some(("content-type", "application/apply-patch+yaml")));
-        let response = setup
+        let response = fixture
             .api
             .send(
                 method,
@@ -219,7 +222,7 @@ async fn every_verb_runs_mutation_and_validation_once() {
                 body.to_string().into(),
             )
             .await;
-        let calls = setup.take_calls(&[
+        let calls = fixture.take_calls(&[
             "/operation",
             "/object/kind",
             "/oldObject/kind",
@@ -236,26 +239,28 @@ async fn every_verb_runs_mutation_and_validation_once() {
 
 #[tokio::test]
 async fn webhooks_see_unstored_bodies_in_their_usual_form() {
-    let setup = Fixture::new(|_| json!({"allowed": false})).await;
-    setup.configure("validating", &[("v", json!({}))]).await;
+    let fixture = Fixture::new(|_| json!({"allowed": false})).await;
+    fixture
+        .configure_webhooks("validating", &[("v", json!({}))])
+        .await;
     let eviction = json!({"apiVersion": "policy/v1beta1", "kind": "Eviction", "metadata": {"name": "a"}});
-    setup
+    fixture
         .api
         .post(&format!("{CORE}/pods/a/eviction"), eviction)
         .await
         .expect(400);
-    setup
+    fixture
         .api
         .get(&format!("{CORE}/pods/a/proxy/admin/"))
         .await
         .expect(400);
-    let calls = setup.take_calls(&["/object/apiVersion", "/object/metadata/namespace", "/object/path"]);
+    let calls = fixture.take_calls(&["/object/apiVersion", "/object/metadata/namespace", "/object/path"]);
     assert_eq!(calls, ["v policy/v1 default -", "v v1 - /admin/"]);
 }
 
 #[tokio::test]
 async fn mutations_are_defaulted_unowned_and_cause_reinvocation() {
-    let setup = Fixture::new(|name| match name {
+    let fixture = Fixture::new(|name| match name {
         "sidecar" => add_patch(
             "/spec/initContainers",
             json!([{"name": "side", "image": "two", "unknown": 1}]),
@@ -264,15 +269,15 @@ async fn mutations_are_defaulted_unowned_and_cause_reinvocation() {
     })
     .await;
     let again = json!({"reinvocationPolicy": "IfNeeded"});
-    setup
-        .configure(
+    fixture
+        .configure_webhooks(
             "mutating",
             &[("again", again), ("once", json!({})), ("sidecar", json!({}))],
         )
         .await;
-    let created = setup.api.post(&format!("{CORE}/pods"), pod()).await.expect(201);
+    let created = fixture.api.post(&format!("{CORE}/pods"), pod()).await.expect(201);
     assert_eq!(
-        setup.take_calls(&["/object/spec/initContainers/0/name"]),
+        fixture.take_calls(&["/object/spec/initContainers/0/name"]),
         ["again -", "once -", "sidecar -", "again side"]
     );
     let sidecar = &created["spec"]["initContainers"][0];
@@ -286,14 +291,14 @@ async fn mutations_are_defaulted_unowned_and_cause_reinvocation() {
 
 #[tokio::test]
 async fn webhook_mutates_other_versions_and_scales() {
-    let setup = Fixture::new(|name| match name {
+    let fixture = Fixture::new(|name| match name {
         "old" => add_patch("/spec/targetCPUUtilizationPercentage", 42),
         _ => add_patch("/spec/replicas", 4),
     })
     .await;
     let webhooks = [("old", "horizontalpodautoscalers"), ("scale", "*/scale")];
-    setup
-        .configure(
+    fixture
+        .configure_webhooks(
             "mutating",
             &webhooks.map(|(name, resource)| (name, json!({"rules": rules("v1", resource)}))),
         )
@@ -301,20 +306,20 @@ async fn webhook_mutates_other_versions_and_scales() {
     let target = json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "a"});
     let autoscaler = json!({"metadata": {"name": "a"}, "spec": {"maxReplicas": 2, "scaleTargetRef": target}});
     let path = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
-    let created = setup.api.post(path, autoscaler).await.expect(201);
+    let created = fixture.api.post(path, autoscaler).await.expect(201);
     assert_eq!(
         created["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"],
         42
     );
     assert_eq!(
-        setup.take_calls(&["/kind/version", "/requestKind/version"]),
+        fixture.take_calls(&["/kind/version", "/requestKind/version"]),
         ["old v1 v2"]
     );
     let path = format!("{CORE}/replicationcontrollers");
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod()["spec"]});
     let controller = json!({"metadata": {"name": "a"}, "spec": {"replicas": 1, "template": template}});
-    setup.api.post(&path, controller).await.expect(201);
-    let scaled = setup
+    fixture.api.post(&path, controller).await.expect(201);
+    let scaled = fixture
         .api
         .patch(
             &format!("{path}/a/scale"),
@@ -324,7 +329,7 @@ async fn webhook_mutates_other_versions_and_scales() {
         .await;
     assert_eq!(scaled.expect(200)["spec"]["replicas"], 4);
     assert_eq!(
-        setup.take_calls(&[
+        fixture.take_calls(&[
             "/object/kind",
             "/oldObject/spec/replicas",
             "/object/spec/replicas"
@@ -335,14 +340,14 @@ async fn webhook_mutates_other_versions_and_scales() {
 
 #[tokio::test]
 async fn validating_webhooks_all_run_concurrently() {
-    let setup = Fixture::new(
+    let fixture = Fixture::new(
         |name| json!({"allowed": name == "barrier1", "warnings": [name], "status": {"code": 403}}),
     )
     .await;
-    setup
-        .configure("validating", &[("barrier0", json!({})), ("barrier1", json!({}))])
+    fixture
+        .configure_webhooks("validating", &[("barrier0", json!({})), ("barrier1", json!({}))])
         .await;
-    let response = setup
+    let response = fixture
         .api
         .post(&format!("{CORE}/configmaps"), object_with_name("a"))
         .await;
@@ -351,8 +356,8 @@ async fn validating_webhooks_all_run_concurrently() {
         ["299 - \"barrier0\"", "299 - \"barrier1\""]
     );
     response.expect(403);
-    setup.api.get(&format!("{CORE}/configmaps/a")).await.expect(404);
-    let metrics = setup.api.get("/metrics").await.bytes;
+    fixture.api.get(&format!("{CORE}/configmaps/a")).await.expect(404);
+    let metrics = fixture.api.get("/metrics").await.bytes;
     assert!(
         String::from_utf8_lossy(&metrics).contains("rejection_count_total{name=\"barrier0.example.com\"")
     );
@@ -360,7 +365,7 @@ async fn validating_webhooks_all_run_concurrently() {
 
 #[tokio::test]
 async fn failure_policy_covers_calls_but_not_bad_patches() {
-    let setup = Fixture::new(|name| match name {
+    let fixture = Fixture::new(|name| match name {
         "wrong-uid" => json!({"uid": "other"}),
         "garbage" => json!({"patchType": "JSONPatch", "patch": STANDARD.encode("[".repeat(10_000))}),
         "bad-path" => add_patch("/no/such/path", 1),
@@ -396,8 +401,10 @@ async fn failure_policy_covers_calls_but_not_bad_patches() {
     ] {
         for (policy, code) in ["Fail", "Ignore"].into_iter().zip(codes) {
             change["failurePolicy"] = policy.into();
-            setup.configure("mutating", &[(name, change.clone())]).await;
-            let response = setup
+            fixture
+                .configure_webhooks("mutating", &[(name, change.clone())])
+                .await;
+            let response = fixture
                 .api
                 .post(&format!("{CORE}/configmaps"), object_with_name(name))
                 .await
@@ -458,43 +465,47 @@ async fn reapplying_a_pod_keeps_admission_changes() {
 
 #[tokio::test]
 async fn mutated_binding_must_stay_valid() {
-    let setup = Fixture::new(|_| add_patch("/metadata/annotations", json!({"a": 1}))).await;
-    setup.api.post(&format!("{CORE}/pods"), pod()).await.expect(201);
-    setup.configure("mutating", &[("m", json!({}))]).await;
+    let fixture = Fixture::new(|_| add_patch("/metadata/annotations", json!({"a": 1}))).await;
+    fixture.api.post(&format!("{CORE}/pods"), pod()).await.expect(201);
+    fixture.configure_webhooks("mutating", &[("m", json!({}))]).await;
     let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n"}});
-    let response = setup.api.post(&format!("{CORE}/pods/a/binding"), binding).await;
+    let response = fixture.api.post(&format!("{CORE}/pods/a/binding"), binding).await;
     assert!(response.expect(500).to_string().contains("after admission"));
 }
 
 #[tokio::test]
 async fn rejects_create_if_namespace_is_deleted_during_a_webhook() {
     const OTHER: &str = "/api/v1/namespaces/other";
-    let setup = Fixture::new(|_| json!({})).await;
+    let fixture = Fixture::new(|_| json!({})).await;
     let paused_webhook = json!({"rules": rules("*", "configmaps"), "timeoutSeconds": 30});
-    setup.configure("validating", &[("paused", paused_webhook)]).await;
+    fixture
+        .configure_webhooks("validating", &[("paused", paused_webhook)])
+        .await;
     let concurrent_step = async {
-        setup.fake.barrier.wait().await;
-        setup.api.delete(OTHER).await.expect(200);
-        setup.fake.barrier.wait().await;
+        fixture.webhook_server.barrier.wait().await;
+        fixture.api.delete(OTHER).await.expect(200);
+        fixture.webhook_server.barrier.wait().await;
     };
     let path = format!("{OTHER}/configmaps");
-    let (response, ()) = futures::join!(setup.api.post(&path, object_with_name("a")), concurrent_step);
+    let (response, ()) = futures::join!(fixture.api.post(&path, object_with_name("a")), concurrent_step);
     response.expect(403);
 }
 
 #[tokio::test]
 async fn audits_admission_and_logs_patches_only_with_bodies() {
     for level in ["Metadata", "Request"] {
-        let setup = Fixture::new(|name| match name {
+        let fixture = Fixture::new(|name| match name {
             "adds" => add_patch("/data", json!({"a": "b"})),
             "wrong-uid" => json!({"uid": "other"}),
             _ => json!({"auditAnnotations": {"seen": "yes"}}),
         })
         .await;
-        setup.configure("mutating", &[("adds", json!({}))]).await;
+        fixture
+            .configure_webhooks("mutating", &[("adds", json!({}))])
+            .await;
         let ignored = json!({"failurePolicy": "Ignore"});
-        setup
-            .configure("validating", &[("notes", json!({})), ("wrong-uid", ignored)])
+        fixture
+            .configure_webhooks("validating", &[("notes", json!({})), ("wrong-uid", ignored)])
             .await;
         let policy = json!({
             "matchConstraints": {"resourceRules": rules("*", "configmaps")},
@@ -505,15 +516,15 @@ async fn audits_admission_and_logs_patches_only_with_bodies() {
         for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
             let path = format!("{GROUP}/validatingadmission{plural}");
             let object = json!({"metadata": {"name": "p"}, "spec": spec});
-            setup.api.post(&path, object).await.expect(201);
+            fixture.api.post(&path, object).await.expect(201);
         }
         let audit_policy =
             json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": level}]});
         let audit_policy = Policy::parse(&audit_policy.to_string()).unwrap();
         let (auditor, mut lines) = Auditor::new(audit_policy, clock::Env::system(), |_| false);
-        setup.api.server.audit(auditor);
+        fixture.api.server.audit(auditor);
 
-        setup
+        fixture
             .api
             .post(&format!("{CORE}/configmaps"), object_with_name("a"))
             .await
@@ -544,21 +555,21 @@ async fn audits_admission_and_logs_patches_only_with_bodies() {
 
 #[tokio::test]
 async fn a_webhook_for_an_equivalent_version_is_reached_through_the_conversion_webhook() {
-    let mut setup = Fixture::new(|_| add_patch("/color", "green")).await;
-    setup.api = super::versions::with_red_pot().await;
+    let mut fixture = Fixture::new(|_| add_patch("/color", "green")).await;
+    fixture.api = super::versions::with_red_pot().await;
     let matching = |policy: &str| json!({"rules": rules("v2", "pots"), "matchPolicy": policy});
     let webhooks = [
         ("exact", matching("Exact")),
         ("equivalent", matching("Equivalent")),
     ];
-    setup.configure("mutating", &webhooks).await;
-    let pot = setup
+    fixture.configure_webhooks("mutating", &webhooks).await;
+    let pot = fixture
         .api
         .patch("/apis/example.com/v1/pots/a", "merge", json!({"colour": "blue"}))
         .await
         .expect(200);
     assert_eq!((&pot["colour"], pot.get("color")), (&json!("green"), None));
-    let calls = setup.take_calls(&[
+    let calls = fixture.take_calls(&[
         "/requestKind/version",
         "/kind/version",
         "/oldObject/color",
@@ -571,16 +582,18 @@ async fn a_webhook_for_an_equivalent_version_is_reached_through_the_conversion_w
 async fn slow_create_does_not_outlive_its_crd() {
     const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     const POTS: &str = "/apis/example.com/v1/pots";
-    let setup = Fixture::new(|_| json!({})).await;
-    let (api, crd) = (&setup.api, super::versions::crd("pots"));
+    let fixture = Fixture::new(|_| json!({})).await;
+    let (api, crd) = (&fixture.api, super::versions::crd("pots"));
     api.post(CRDS, crd.clone()).await.expect(201);
     let paused_webhook = json!({"rules": rules("*", "pots"), "timeoutSeconds": 30});
-    setup.configure("validating", &[("paused", paused_webhook)]).await;
+    fixture
+        .configure_webhooks("validating", &[("paused", paused_webhook)])
+        .await;
     let concurrent_step = async {
-        setup.fake.barrier.wait().await;
+        fixture.webhook_server.barrier.wait().await;
         api.delete(&format!("{CRDS}/pots.example.com")).await.expect(200);
         api.post(CRDS, crd).await.expect(201);
-        setup.fake.barrier.wait().await;
+        fixture.webhook_server.barrier.wait().await;
     };
     let pot = json!({"apiVersion": "example.com/v1", "kind": "Pot", "metadata": {"name": "a"}});
     let (response, ()) = futures::join!(api.post(POTS, pot), concurrent_step);
@@ -590,14 +603,16 @@ async fn slow_create_does_not_outlive_its_crd() {
 
 #[tokio::test]
 async fn the_audit_log_names_a_mutating_webhook_that_denies() {
-    let setup = Fixture::new(|_| json!({"allowed": false})).await;
-    setup.configure("mutating", &[("denies", json!({}))]).await;
+    let fixture = Fixture::new(|_| json!({"allowed": false})).await;
+    fixture
+        .configure_webhooks("mutating", &[("denies", json!({}))])
+        .await;
     let audit_policy =
         json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Metadata"}]});
     let audit_policy = Policy::parse(&audit_policy.to_string()).unwrap();
     let (auditor, mut lines) = Auditor::new(audit_policy, clock::Env::system(), |_| false);
-    setup.api.server.audit(auditor);
-    let response = setup
+    fixture.api.server.audit(auditor);
+    let response = fixture
         .api
         .post(&format!("{CORE}/configmaps"), object_with_name("a"))
         .await;

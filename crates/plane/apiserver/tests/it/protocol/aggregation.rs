@@ -21,10 +21,12 @@ use super::harness::Harness;
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const NAME: &str = "v1.example.com";
 const HOST: &str = "api.default.svc";
-const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// A backend that serves one document as both discovery and OpenAPI, and echoes other requests.
-struct Backend(Value);
+struct Backend {
+    document: Value,
+}
 
 impl listen::Handle for Backend {
     fn handle(self: Arc<Self>, mut request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
@@ -64,7 +66,7 @@ impl listen::Handle for Backend {
                         .into(),
                 )
             }
-            Some(_) | None => response.body(self.0.to_string().into()),
+            Some(_) | None => response.body(self.document.to_string().into()),
         };
         Box::pin(async { response.unwrap() })
     }
@@ -125,7 +127,7 @@ async fn apply(api: &Harness, collection: &str, mut object: Value) {
     assert!(response.status.is_success(), "{}", response.json());
 }
 
-async fn service(api: &Harness, spec: Value) {
+async fn apply_service(api: &Harness, spec: Value) {
     apply(
         api,
         "/api/v1/namespaces/default/services",
@@ -147,10 +149,10 @@ async fn update_api_service(api: &Harness, spec: Value) {
 async fn with_backend(document: Value, presented: &Identity, trusted: &Identity) -> Harness {
     let (api, port) = (
         start_with_api_service(trusted).await,
-        serve(Arc::new(Backend(document)), presented).await,
+        serve(Arc::new(Backend { document }), presented).await,
     );
     update_api_service(&api, json!({"service": {"port": port}})).await;
-    service(&api, json!({"type": "ExternalName", "externalName": "localhost"})).await;
+    apply_service(&api, json!({"type": "ExternalName", "externalName": "localhost"})).await;
     api
 }
 
@@ -179,7 +181,7 @@ async fn available_condition_reports_the_failure_reason() {
     let api = start_with_api_service(&self_signed_certificate(HOST, 3000)).await;
     wait_for_event(&api, API_SERVICES, NAME, "ServiceNotFound").await;
     for (port, reason) in [(80, "ServicePortError"), (443, "EndpointsNotFound")] {
-        service(&api, json!({"ports": [{"port": port}]})).await;
+        apply_service(&api, json!({"ports": [{"port": port}]})).await;
         wait_for_event(&api, API_SERVICES, NAME, reason).await;
     }
     let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4"});
@@ -193,7 +195,7 @@ async fn available_condition_reports_the_failure_reason() {
     update_api_service(&api, json!({"caBundle": null, "insecureSkipTLSVerify": true})).await;
     wait_for_event(&api, API_SERVICES, NAME, "InsecureSkipTLSVerify").await;
     api.get("/apis/example.com/v1/things").await.expect(503);
-    let group = &api.get_as("/apis", AGGREGATED).await.expect(200)["items"][1];
+    let group = &api.get_as("/apis", AGGREGATED_DISCOVERY).await.expect(200)["items"][1];
     assert_eq!(
         group["versions"],
         json!([{"version": "v1", "freshness": "Stale"}]),
@@ -291,7 +293,7 @@ async fn discovery_skips_nulls_and_is_never_partial() {
     let mut resources = vec![sparse; 1_500];
     resources.push(Value::Null);
     let api = start_with_available_backend(json!({ "resources": resources })).await;
-    let all = api.get_as("/apis", AGGREGATED).await.expect(200);
+    let all = api.get_as("/apis", AGGREGATED_DISCOVERY).await.expect(200);
     let discovered = all["items"][1]["versions"][0]["resources"].as_array();
     assert_eq!(discovered.map(Vec::len), Some(1_500));
 
@@ -369,19 +371,19 @@ async fn local_api_service_follows_its_crd() {
     let uri = format!("{API_SERVICES}?watch=1&timeoutSeconds=60&fieldSelector=metadata.name=v2.example.com");
     let mut events = api.watch(&uri, "application/json").await;
     api.post(CRDS, crd).await.expect(201);
-    assert_eq!(events.line().await, "ADDED v2.example.com");
+    assert_eq!(events.next_summary().await, "ADDED v2.example.com");
     api.delete(&format!("{CRDS}/things.example.com"))
         .await
         .expect(200);
-    assert_eq!(events.line().await, "DELETED v2.example.com");
+    assert_eq!(events.next_summary().await, "DELETED v2.example.com");
     api.get(&format!("{API_SERVICES}/{NAME}")).await.expect(200);
 }
 
 #[tokio::test]
 async fn a_webhook_is_called_by_the_name_of_its_service() {
     let (api, identity) = (Harness::new().await, self_signed_certificate(HOST, 3000));
-    let port = serve(Arc::new(Backend(json!({}))), &identity).await;
-    service(&api, json!({"type": "ExternalName", "externalName": "localhost"})).await;
+    let port = serve(Arc::new(Backend { document: json!({}) }), &identity).await;
+    apply_service(&api, json!({"type": "ExternalName", "externalName": "localhost"})).await;
     let configuration = json!({"metadata": {"name": "a"}, "webhooks": [{
         "name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 30,
         "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["nodes"]}],

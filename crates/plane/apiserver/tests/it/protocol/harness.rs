@@ -114,9 +114,9 @@ impl Harness {
             .await
     }
 
-    /// Sends a patch; `kind` is `merge`, `json`, `strategic`…
-    pub(crate) async fn patch(&self, uri: &str, kind: &str, body: Value) -> TestResponse {
-        let kind = match kind {
+    /// Sends a patch; `patch_type` is `merge`, `json`, `strategic`…
+    pub(crate) async fn patch(&self, uri: &str, patch_type: &str, body: Value) -> TestResponse {
+        let patch_type = match patch_type {
             "merge" => "application/merge-patch+json",
             "json" => "application/json-patch+json",
             "strategic" => "application/strategic-merge-patch+json",
@@ -126,13 +126,13 @@ impl Harness {
         self.send(
             "PATCH",
             uri,
-            &[("content-type", kind)],
+            &[("content-type", patch_type)],
             body.to_string().into_bytes(),
         )
         .await
     }
 
-    pub(crate) async fn watch(&self, uri: &str, accept: &str) -> Events {
+    pub(crate) async fn watch(&self, uri: &str, accept: &str) -> WatchEvents {
         let request = Request::builder()
             .uri(uri)
             .header("accept", accept)
@@ -143,7 +143,7 @@ impl Harness {
             .handle(request, Caller::User(UserInfo::loopback()))
             .await;
         assert_eq!(response.status(), 200);
-        Events {
+        WatchEvents {
             stream: BodyStream::new(response.into_body()),
             buffer: Vec::new(),
         }
@@ -155,12 +155,12 @@ pub(crate) fn namespace(name: &str) -> Value {
 }
 
 /// The events of a watch in JSON.
-pub(crate) struct Events {
+pub(crate) struct WatchEvents {
     stream: BodyStream<Body>,
     buffer: Vec<u8>,
 }
 
-impl Events {
+impl WatchEvents {
     /// The next event, `None` at the end.
     pub(crate) async fn next(&mut self) -> Option<Value> {
         loop {
@@ -174,7 +174,7 @@ impl Events {
     }
 
     /// The next event as `TYPE name`.
-    pub(crate) async fn line(&mut self) -> String {
+    pub(crate) async fn next_summary(&mut self) -> String {
         match self.next().await {
             None => "END".to_owned(),
             Some(event) => format!(

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::harness::{Harness, signing_request};
 
-const NAMESPACED: &str = "/api/v1/namespaces/default";
+const DEFAULT_NAMESPACE: &str = "/api/v1/namespaces/default";
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/default/deployments/x";
 const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
 /// The ways in which a test body is incomplete or wrong.
 const DEFECTS: [&str; 17] = [
@@ -131,19 +131,22 @@ async fn start_with_objects() -> Harness {
     api.post(CRDS, crd).await.expect(201);
     let metadata = json!({"name": "x", "labels": {"demo": "yes"}, "finalizers": ["example.com/keep"]});
     let pod = json!({"containers": [{"name": "c", "image": "i"}]});
-    let maps = format!("{NAMESPACED}/configmaps");
+    let maps = format!("{DEFAULT_NAMESPACE}/configmaps");
     for (list, body) in [
         (&*maps, json!({"data": {"a": "1"}})),
-        (&*format!("{NAMESPACED}/secrets"), json!({"data": {"a": "MQ=="}})),
-        (&*format!("{NAMESPACED}/pods"), json!({"spec": pod})),
-        (&*format!("{NAMESPACED}/serviceaccounts"), json!({})),
+        (
+            &*format!("{DEFAULT_NAMESPACE}/secrets"),
+            json!({"data": {"a": "MQ=="}}),
+        ),
+        (&*format!("{DEFAULT_NAMESPACE}/pods"), json!({"spec": pod})),
+        (&*format!("{DEFAULT_NAMESPACE}/serviceaccounts"), json!({})),
         ("/api/v1/namespaces", json!({})),
         (
             "/apis/rbac.authorization.k8s.io/v1/clusterroles",
             json!({"rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}]}),
         ),
         (
-            REQUESTS,
+            CSRS,
             json!({"spec": {"request": signing_request(), "signerName": "a.b/c", "usages": ["client auth"]}}),
         ),
         (
@@ -168,8 +171,8 @@ async fn rejects_a_body_without_its_identity() {
     let api = start_with_objects().await;
     let patches: &[&str] = &["put", "json", "merge", "strategic", "apply"];
     for (object, subresource, verbs) in [
-        (format!("{NAMESPACED}/configmaps/x"), "", patches),
-        (format!("{NAMESPACED}/secrets/x"), "", patches),
+        (format!("{DEFAULT_NAMESPACE}/configmaps/x"), "", patches),
+        (format!("{DEFAULT_NAMESPACE}/secrets/x"), "", patches),
         (
             "/apis/rbac.authorization.k8s.io/v1/clusterroles/x".to_owned(),
             "",
@@ -178,12 +181,16 @@ async fn rejects_a_body_without_its_identity() {
         ("/api/v1/namespaces/x".to_owned(), "", patches),
         ("/api/v1/namespaces/x".to_owned(), "/status", patches),
         ("/api/v1/namespaces/x".to_owned(), "/finalize", &["put"]),
-        (format!("{REQUESTS}/x"), "/approval", patches),
-        (format!("{REQUESTS}/x"), "/status", patches),
-        (format!("{NAMESPACED}/pods/x"), "", patches),
-        (format!("{NAMESPACED}/pods/x"), "/status", patches),
-        (format!("{NAMESPACED}/pods/x"), "/resize", patches),
-        (format!("{NAMESPACED}/pods/x"), "/ephemeralcontainers", patches),
+        (format!("{CSRS}/x"), "/approval", patches),
+        (format!("{CSRS}/x"), "/status", patches),
+        (format!("{DEFAULT_NAMESPACE}/pods/x"), "", patches),
+        (format!("{DEFAULT_NAMESPACE}/pods/x"), "/status", patches),
+        (format!("{DEFAULT_NAMESPACE}/pods/x"), "/resize", patches),
+        (
+            format!("{DEFAULT_NAMESPACE}/pods/x"),
+            "/ephemeralcontainers",
+            patches,
+        ),
         (DEPLOYMENT.to_owned(), "", patches),
         (DEPLOYMENT.to_owned(), "/status", patches),
         (DEPLOYMENT.to_owned(), "/scale", patches),
@@ -225,11 +232,11 @@ async fn rejects_a_body_without_its_identity() {
                         .await
                 }
             };
-            let outcome = (response.status.as_u16(), response.json());
+            let (code, body) = (response.status.as_u16(), response.json());
             let after = api.get(&object).await.expect(200);
             match expected_error(verb, is_custom && subresource != "/scale", namespaced, defect) {
                 None => {
-                    assert_eq!(outcome.0, 200, "{case}: {}", outcome.1);
+                    assert_eq!(code, 200, "{case}: {body}");
                     for field in ["apiVersion", "kind"] {
                         assert_eq!(after[field], before[field], "{case}");
                     }
@@ -238,17 +245,16 @@ async fn rejects_a_body_without_its_identity() {
                     }
                 }
                 // Kubernetes' response to any apply with a type error.
-                Some(_) if (verb, defect, outcome.0) == ("apply", "metadata as a list", 500) => {
+                Some(_) if (verb, defect, code) == ("apply", "metadata as a list", 500) => {
                     assert_eq!(after, before, "{case}");
                 }
                 Some(message) => {
                     assert_eq!(
-                        (outcome.0, &outcome.1["reason"]),
+                        (code, &body["reason"]),
                         (400, &json!("BadRequest")),
-                        "{case}: {}",
-                        outcome.1
+                        "{case}: {body}"
                     );
-                    let actual = outcome.1["message"].as_str().unwrap();
+                    let actual = body["message"].as_str().unwrap();
                     assert!(actual.starts_with(message), "{case}: {actual}");
                     assert_eq!(after, before, "{case}");
                 }
@@ -261,7 +267,7 @@ async fn rejects_a_body_without_its_identity() {
 async fn patch_cannot_erase_an_object() {
     let api = start_with_objects().await;
     for (object, is_custom) in [
-        (format!("{NAMESPACED}/secrets/x"), false),
+        (format!("{DEFAULT_NAMESPACE}/secrets/x"), false),
         (DEPLOYMENT.to_owned(), false),
         (format!("{DEPLOYMENT}/status"), false),
         (format!("{DEPLOYMENT}/scale"), false),
@@ -299,7 +305,7 @@ async fn create_by_apply_or_update_needs_a_name() {
         config["metadata"] = metadata;
         config
     };
-    let uri = format!("{NAMESPACED}/configmaps/new");
+    let uri = format!("{DEFAULT_NAMESPACE}/configmaps/new");
     let nameless = MISSING_NAME.replace("(x ", "(new ");
     for (config, message) in [
         (typed.clone(), &*nameless),
@@ -348,8 +354,8 @@ async fn create_by_apply_or_update_needs_a_name() {
 #[tokio::test]
 async fn subresource_bodies_must_name_their_object() {
     let api = start_with_objects().await;
-    let pod = format!("{NAMESPACED}/pods/x");
-    let account = format!("{NAMESPACED}/serviceaccounts/x");
+    let pod = format!("{DEFAULT_NAMESPACE}/pods/x");
+    let account = format!("{DEFAULT_NAMESPACE}/serviceaccounts/x");
     let other_kind = "the kind in the data (Node) does not match";
     let other_version = "the API version in the data (foo/v1) does not match";
     for (uri, api_version, kind) in [
@@ -401,7 +407,7 @@ async fn writes_cannot_change_uid_or_deletion_timestamp() {
     let api = start_with_objects().await;
     let time = "2020-01-01T00:00:00Z";
     for (uri, kind) in [
-        (format!("{NAMESPACED}/configmaps/x"), "ConfigMap"),
+        (format!("{DEFAULT_NAMESPACE}/configmaps/x"), "ConfigMap"),
         (DEPLOYMENT.to_owned(), "Deployment.apps"),
         (format!("{DEPLOYMENT}/status"), "Deployment.apps"),
         (format!("{WIDGETS}/x"), "Widget.example.com"),
@@ -453,7 +459,7 @@ async fn writes_cannot_change_uid_or_deletion_timestamp() {
     let written = api.patch(&status, "merge", metadata).await.expect(200);
     assert_eq!(written["metadata"]["deletionTimestamp"], Value::Null);
     // A terminating object keeps its `deletionTimestamp`, even if a write omits it.
-    let uri = format!("{NAMESPACED}/configmaps/x");
+    let uri = format!("{DEFAULT_NAMESPACE}/configmaps/x");
     api.delete(&uri).await.expect(200);
     let terminating = api.get(&uri).await.expect(200);
     for value in [json!(time), Value::Null] {

@@ -155,7 +155,7 @@ async fn rejects_malformed_bodies() {
     let api = Harness::new().await;
     // An envelope whose kind is a ConfigMap, and whose object ends in the middle of a field.
     let mut envelope = b"k8s\0\x0a\x0f\x0a\x02v1\x12\x09ConfigMap\x12\x04\x0a\x7fab".to_vec();
-    let mut table: Vec<(&str, Vec<u8>)> = vec![
+    let mut cases: Vec<(&str, Vec<u8>)> = vec![
         (JSON, b"{".to_vec()),
         (JSON, b"[]".to_vec()),
         (JSON, b"\xff\xfe{}".to_vec()),
@@ -178,18 +178,23 @@ async fn rejects_malformed_bodies() {
         envelope.pop();
         // Truncated right after its kind, the envelope is a valid empty ConfigMap.
         if envelope.len() != 21 {
-            table.push((PROTOBUF, envelope.clone()));
+            cases.push((PROTOBUF, envelope.clone()));
         }
     }
-    for (kind, body) in table {
+    for (content_type, body) in cases {
         let response = api
-            .send("POST", CONFIG_MAPS, &[("content-type", kind)], body.clone())
+            .send(
+                "POST",
+                CONFIG_MAPS,
+                &[("content-type", content_type)],
+                body.clone(),
+            )
             .await;
         let status = response.expect(400);
         assert_eq!(
             (&status["kind"], &status["reason"]),
             (&json!("Status"), &json!("BadRequest")),
-            "{kind} {body:?}"
+            "{content_type} {body:?}"
         );
         assert!(
             status["message"].as_str().is_some_and(|text| text.len() > 10),

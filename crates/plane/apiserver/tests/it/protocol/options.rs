@@ -16,7 +16,7 @@ async fn with_config_map() -> Harness {
 
 /// Sends a verb on a collection or on the ConfigMap named `one`, always with the same harmless body.
 async fn send(api: &Harness, verb: &str, query: &str) -> TestResponse {
-    let (method, path, kind) = match verb {
+    let (method, path, content_type) = match verb {
         "get" => ("GET", "/one", ""),
         "list" => ("GET", "", ""),
         "watch" => ("GET", "", ""),
@@ -43,7 +43,7 @@ async fn send(api: &Harness, verb: &str, query: &str) -> TestResponse {
         _ => String::new(),
     };
     let uri = format!("{CONFIG_MAPS}{path}?{watch}{query}");
-    api.send(method, &uri, &[("content-type", kind)], body.into_bytes())
+    api.send(method, &uri, &[("content-type", content_type)], body.into_bytes())
         .await
 }
 
@@ -84,7 +84,7 @@ const NEEDS_NOT_OLDER_THAN: &str = "sendInitialEvents requires setting resourceV
 /// Verbs, a query, the status (0 for the verb's success code) and the expected message.
 type Case<'a> = (&'a str, &'a str, u16, &'a str);
 
-async fn check(cases: &[Case<'_>]) {
+async fn check_cases(cases: &[Case<'_>]) {
     for (verbs, query, code, expected) in cases {
         for verb in verbs.split(' ') {
             let api = with_config_map().await;
@@ -104,7 +104,7 @@ async fn check(cases: &[Case<'_>]) {
 
 #[tokio::test]
 async fn validates_numeric_options() {
-    check(&[
+    check_cases(&[
         ("list watch deletecollection", "limit=abc", 400, INVALID_NUMBER),
         (
             "list watch deletecollection",
@@ -140,7 +140,7 @@ async fn validates_numeric_options() {
 
 #[tokio::test]
 async fn booleans_are_true_except_zero_and_false() {
-    check(&[
+    check_cases(&[
         ("list", "watch=false", 0, ""),
         ("list", "watch=FALSE", 0, ""),
         ("list", "allowWatchBookmarks=maybe", 0, ""),
@@ -171,7 +171,7 @@ async fn booleans_are_true_except_zero_and_false() {
 
 #[tokio::test]
 async fn validates_revision_and_paging_combinations() {
-    check(&[
+    check_cases(&[
         ("get list", "resourceVersion=0", 0, ""),
         (
             "get list watch",
@@ -267,7 +267,7 @@ async fn validates_revision_and_paging_combinations() {
 
 #[tokio::test]
 async fn validates_selectors() {
-    check(&[
+    check_cases(&[
         ("list watch deletecollection", "labelSelector=a in (", 400, ""),
         ("list watch deletecollection", "fieldSelector=a", 400, ""),
         (
@@ -282,7 +282,7 @@ async fn validates_selectors() {
 
 #[tokio::test]
 async fn validates_enum_options() {
-    check(&[
+    check_cases(&[
         (
             "delete deletecollection",
             "propagationPolicy=Foo",
@@ -348,7 +348,7 @@ async fn validates_enum_options() {
 async fn field_managers_must_be_short_and_printable() {
     let long = format!("fieldManager={}", "m".repeat(129));
     let longest = format!("fieldManager={}", "m".repeat(128));
-    check(&[
+    check_cases(&[
         (
             "create update patch apply",
             &long,
@@ -396,7 +396,7 @@ async fn field_managers_must_be_short_and_printable() {
 
 #[tokio::test]
 async fn reports_every_invalid_option() {
-    check(&[
+    check_cases(&[
         (
             "create",
             "dryRun=x&fieldValidation=Foo",
@@ -427,7 +427,7 @@ async fn reports_every_invalid_option() {
 
 #[tokio::test]
 async fn delete_preconditions_may_be_query_parameters() {
-    check(&[
+    check_cases(&[
         ("delete deletecollection", "uid=other", 409, ""),
         ("delete", "resourceVersion=1", 409, ""),
     ])
@@ -445,9 +445,12 @@ async fn options_apply_to_subresources_except_connect() {
         .post(apps, json!({"metadata": {"name": "d"}, "spec": spec}))
         .await;
     let created = created.expect(201);
-    for part in ["scale", "status"] {
+    for subresource in ["scale", "status"] {
         let response = api
-            .put(&format!("{apps}/d/{part}?fieldValidation=Foo"), created.clone())
+            .put(
+                &format!("{apps}/d/{subresource}?fieldValidation=Foo"),
+                created.clone(),
+            )
             .await;
         response.expect(422);
     }
@@ -534,9 +537,9 @@ async fn a_deletes_body_may_be_protobuf() {
             options["apiVersion"] = Value::from("v1");
             options["kind"] = Value::from("DeleteOptions");
             let bytes = codec::protobuf::encode(&options).unwrap().to_vec();
-            let kind = [("content-type", "application/vnd.kubernetes.protobuf")];
+            let content_type = [("content-type", "application/vnd.kubernetes.protobuf")];
             let response = api
-                .send("DELETE", &format!("{CONFIG_MAPS}{path}"), &kind, bytes)
+                .send("DELETE", &format!("{CONFIG_MAPS}{path}"), &content_type, bytes)
                 .await;
             assert_eq!(response.status.as_u16(), code, "{options} {path}");
         }

@@ -23,7 +23,7 @@ async fn with_pod() -> (Harness, Value) {
 }
 
 /// A test case's mutation of a pod.
-type Change = fn(&mut Value);
+type PodMutation = fn(&mut Value);
 
 fn push(pod: &mut Value, list: &str, item: Value) {
     pod["spec"][list].as_array_mut().unwrap().push(item);
@@ -31,7 +31,7 @@ fn push(pod: &mut Value, list: &str, item: Value) {
 
 /// Updates a subresource with a pod whose other fields are changed as well. Returns the pod before and after, or the
 /// invalid fields.
-async fn put(part: &str, change: Change) -> Result<(Value, Value), String> {
+async fn put_subresource(subresource: &str, change: PodMutation) -> Result<(Value, Value), String> {
     let (api, before) = with_pod().await;
     let mut sent = before.clone();
     sent["metadata"]["labels"]["a"] = json!("changed");
@@ -40,7 +40,7 @@ async fn put(part: &str, change: Change) -> Result<(Value, Value), String> {
     sent["spec"]["nodeName"] = json!("changed");
     sent["status"]["phase"] = json!("Failed");
     change(&mut sent);
-    let response = api.put(&format!("{PODS}/p/{part}"), sent).await;
+    let response = api.put(&format!("{PODS}/p/{subresource}"), sent).await;
     let (code, response) = (response.status.as_u16(), response.json());
     let stored = api.get(&format!("{PODS}/p")).await.expect(200);
     if code == 200 {
@@ -70,10 +70,10 @@ fn strip_volatile(mut pod: Value, without: &[&str]) -> Value {
 #[tokio::test]
 async fn ephemeralcontainers_subresource_only_adds_containers() {
     let list = "/spec/ephemeralContainers";
-    let add: Change = |pod| {
+    let add: PodMutation = |pod| {
         push(pod, "ephemeralContainers", json!({"name": "more", "image": "m"}));
     };
-    let (before, after) = put("ephemeralcontainers", add).await.unwrap();
+    let (before, after) = put_subresource("ephemeralcontainers", add).await.unwrap();
     assert_eq!(
         strip_volatile(before.clone(), &[list]),
         strip_volatile(after.clone(), &[list])
@@ -86,11 +86,11 @@ async fn ephemeralcontainers_subresource_only_adds_containers() {
         before["metadata"]["generation"].as_i64().map(|n| n + 1),
         after["metadata"]["generation"].as_i64()
     );
-    let (before, after) = put("ephemeralcontainers", |_| {}).await.unwrap();
+    let (before, after) = put_subresource("ephemeralcontainers", |_| {}).await.unwrap();
     // As in Kubernetes, managers lose ownership of fields changed in the request, although those changes are ignored.
     assert_eq!(before["metadata"]["generation"], after["metadata"]["generation"]);
     assert_eq!(strip_volatile(before, &[]), strip_volatile(after, &[]));
-    let cases: &[(Change, &str)] = &[
+    let cases: &[(PodMutation, &str)] = &[
         (
             |pod| pod["spec"]["ephemeralContainers"] = json!([]),
             "422 spec.ephemeralContainers: Forbidden: existing ephemeral containers \"debug\" may not be removed",
@@ -140,7 +140,7 @@ async fn ephemeralcontainers_subresource_only_adds_containers() {
     ];
     for (index, (change, rejection)) in cases.iter().enumerate() {
         assert_eq!(
-            put("ephemeralcontainers", *change).await.unwrap_err(),
+            put_subresource("ephemeralcontainers", *change).await.unwrap_err(),
             *rejection,
             "case {index}"
         );
@@ -150,12 +150,12 @@ async fn ephemeralcontainers_subresource_only_adds_containers() {
 #[tokio::test]
 async fn resize_changes_only_cpu_and_memory() {
     let resources = "/spec/containers/0/resources";
-    let grow: Change = |pod| {
+    let grow: PodMutation = |pod| {
         pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("150m");
         pod["spec"]["containers"][0]["resources"]["limits"]["memory"] = json!("1Gi");
         pod["spec"]["ephemeralContainers"] = json!([]);
     };
-    let (before, after) = put("resize", grow).await.unwrap();
+    let (before, after) = put_subresource("resize", grow).await.unwrap();
     assert_eq!(
         strip_volatile(before.clone(), &[resources]),
         strip_volatile(after.clone(), &[resources])
@@ -170,7 +170,7 @@ async fn resize_changes_only_cpu_and_memory() {
         after["metadata"]["generation"].as_i64()
     );
     let immutable_error = "422 spec: Forbidden: only cpu and memory resources are mutable";
-    let cases: &[(Change, &str)] = &[
+    let cases: &[(PodMutation, &str)] = &[
         (
             |pod| pod["spec"]["containers"][0]["resources"]["limits"]["example.com/gpu"] = json!("2"),
             "422 spec.containers[0].resources.requests: Invalid value: \"1\": must be equal to example.com/gpu limit of 2; \
@@ -209,7 +209,7 @@ async fn resize_changes_only_cpu_and_memory() {
     ];
     for (index, (change, rejection)) in cases.iter().enumerate() {
         assert_eq!(
-            put("resize", *change).await.unwrap_err(),
+            put_subresource("resize", *change).await.unwrap_err(),
             *rejection,
             "case {index}"
         );
@@ -219,7 +219,7 @@ async fn resize_changes_only_cpu_and_memory() {
 #[tokio::test]
 async fn pod_update_cannot_resize_or_add_ephemeral_containers() {
     let (api, pod) = with_pod().await;
-    let cases: &[Change] = &[
+    let cases: &[PodMutation] = &[
         |pod| pod["spec"]["ephemeralContainers"] = json!([]),
         |pod| push(pod, "ephemeralContainers", json!({"name": "m", "image": "m"})),
         |pod| pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("150m"),

@@ -18,8 +18,8 @@ use super::harness::{Harness, TestResponse};
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const CRD: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/pots.example.com";
-const V1: &str = "/apis/example.com/v1/pots";
-const V2: &str = "/apis/example.com/v2/pots";
+const POTS_V1: &str = "/apis/example.com/v1/pots";
+const POTS_V2: &str = "/apis/example.com/v2/pots";
 
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
@@ -31,11 +31,14 @@ enum Mode {
 }
 
 /// Converts between `colour` in v1 and `color` in v2, also in `spec`. Counts the objects that it is sent.
-struct Webhook(Mutex<Mode>, AtomicUsize);
+struct Webhook {
+    mode: Mutex<Mode>,
+    objects_received: AtomicUsize,
+}
 
 impl Handle for Webhook {
     fn handle(self: Arc<Self>, request: Request<Body>, _: Peer) -> BoxFuture<'static, Response<Body>> {
-        let mode = *self.0.lock().unwrap();
+        let mode = *self.mode.lock().unwrap();
         Box::pin(async move {
             if mode == Mode::Hangs {
                 std::future::pending::<()>().await;
@@ -62,7 +65,7 @@ impl Handle for Webhook {
                 }
             }
             let count = objects.as_array().unwrap().len();
-            self.1.fetch_add(count, Ordering::Relaxed);
+            self.objects_received.fetch_add(count, Ordering::Relaxed);
             let fails = mode == Mode::Fails || (mode == Mode::FailsBatches && count > 1);
             let status = if fails { "Failure" } else { "Success" };
             review["response"] = json!({"uid": review["request"]["uid"], "result": {"status": status}, "convertedObjects": objects});
@@ -97,7 +100,10 @@ async fn start() -> (Harness, Arc<Webhook>) {
             "caBundle": BASE64_STANDARD.encode(pki.ca.certificate_pem()),
         },
     }});
-    let webhook = Arc::new(Webhook(Mutex::new(Mode::Converts), AtomicUsize::new(0)));
+    let webhook = Arc::new(Webhook {
+        mode: Mutex::new(Mode::Converts),
+        objects_received: AtomicUsize::new(0),
+    });
     tokio::spawn(serve(
         listener,
         tls,
@@ -138,7 +144,7 @@ async fn update_crd(api: &Harness, changes: &[(&str, Value)]) {
         .expect(200);
 }
 
-fn names(list: &Value) -> String {
+fn joined_names(list: &Value) -> String {
     list["items"]
         .as_array()
         .unwrap()
@@ -150,7 +156,7 @@ fn names(list: &Value) -> String {
 #[tokio::test]
 async fn selectors_pages_and_watches_use_the_requested_version() {
     let (api, _) = start().await;
-    let red = format!("{V2}?fieldSelector=color%3Dred");
+    let red = format!("{POTS_V2}?fieldSelector=color%3Dred");
     let mut events = api.watch(&format!("{red}&watch=1"), "").await;
     for (name, color) in [("b", "blue"), ("c", "red"), ("d", "red"), ("e", "blue")] {
         let created = apply(&api, "second", "v2", name, json!({"color": color}))
@@ -164,9 +170,9 @@ async fn selectors_pages_and_watches_use_the_requested_version() {
         .get(&format!("{red}&limit=2&continue={token}"))
         .await
         .expect(200);
-    assert_eq!([names(&page), names(&rest)], ["ac", "d"]);
+    assert_eq!([joined_names(&page), joined_names(&rest)], ["ac", "d"]);
 
-    api.patch(&format!("{V1}/a"), "merge", json!({"colour": "green"}))
+    api.patch(&format!("{POTS_V1}/a"), "merge", json!({"colour": "green"}))
         .await
         .expect(200);
     api.delete(&red).await.expect(200);
@@ -178,11 +184,11 @@ async fn selectors_pages_and_watches_use_the_requested_version() {
         "DELETED c",
         "DELETED d",
     ] {
-        assert_eq!(events.line().await, expected);
+        assert_eq!(events.next_summary().await, expected);
     }
     assert_eq!(
-        names(
-            &api.get(&format!("{V1}?fieldSelector=colour%3Dblue"))
+        joined_names(
+            &api.get(&format!("{POTS_V1}?fieldSelector=colour%3Dblue"))
                 .await
                 .expect(200)
         ),
@@ -217,7 +223,7 @@ async fn an_update_that_changes_nothing_moves_an_object_to_the_new_storage_versi
     let drop_v1 = json!([{"op": "remove", "path": "/spec/versions/0"}]);
     api.patch(CRD, "json", drop_v1.clone()).await.expect(422);
 
-    let pot = format!("{V2}/a");
+    let pot = format!("{POTS_V2}/a");
     let before = api.get(&pot).await.expect(200);
     let moved = api.put(&pot, before.clone()).await.expect(200);
     assert_ne!(
@@ -231,30 +237,39 @@ async fn an_update_that_changes_nothing_moves_an_object_to_the_new_storage_versi
         .await
         .expect(200);
     api.patch(CRD, "json", drop_v1).await.expect(200);
-    *webhook.0.lock().unwrap() = Mode::Fails;
+    *webhook.mode.lock().unwrap() = Mode::Fails;
     assert_eq!(api.get(&pot).await.expect(200)["color"], "red");
 }
 
 #[tokio::test]
 async fn a_new_schema_ends_watches_and_applies_to_stored_objects() {
     let (api, _) = start().await;
-    let mut events = api.watch(&format!("{V1}?watch=1"), "").await;
+    let mut events = api.watch(&format!("{POTS_V1}?watch=1"), "").await;
     api.patch(CRD, "merge", json!({"metadata": {"labels": {"no": "spec"}}}))
         .await
         .expect(200);
     apply(&api, "first", "v1", "b", json!({"size": 3}))
         .await
         .expect(201);
-    assert_eq!([events.line().await, events.line().await], ["ADDED a", "ADDED b"]);
+    assert_eq!(
+        [events.next_summary().await, events.next_summary().await],
+        ["ADDED a", "ADDED b"]
+    );
 
     let fields = (
         "0/schema/openAPIV3Schema/properties",
         json!({"size": {"type": "integer", "default": 3}}),
     );
     update_crd(&api, &[fields, ("0/selectableFields/0/jsonPath", json!(".size"))]).await;
-    assert_eq!(events.line().await, "END");
-    let list = api.get(&format!("{V1}?fieldSelector=size%3D3")).await.expect(200);
-    assert_eq!((&*names(&list), list["items"][0].get("colour")), ("ab", None));
+    assert_eq!(events.next_summary().await, "END");
+    let list = api
+        .get(&format!("{POTS_V1}?fieldSelector=size%3D3"))
+        .await
+        .expect(200);
+    assert_eq!(
+        (&*joined_names(&list), list["items"][0].get("colour")),
+        ("ab", None)
+    );
 }
 
 #[tokio::test]
@@ -269,17 +284,17 @@ async fn storage_version_and_crd_deletion_need_no_webhook() {
     )
     .await
     .expect(200);
-    *webhook.0.lock().unwrap() = Mode::Fails;
-    let failed = api.get(V2).await.expect(500).to_string();
+    *webhook.mode.lock().unwrap() = Mode::Fails;
+    let failed = api.get(POTS_V2).await.expect(500).to_string();
     assert!(
         failed.contains("conversion webhook for example.com/v1, Kind=Pot failed"),
         "{failed}"
     );
 
-    let mut events = api.watch(&format!("{V1}?watch=1"), "").await;
+    let mut events = api.watch(&format!("{POTS_V1}?watch=1"), "").await;
     api.delete(CRD).await.expect(200);
     api.patch(
-        &format!("{V1}/a"),
+        &format!("{POTS_V1}/a"),
         "merge",
         json!({"metadata": {"finalizers": null}}),
     )
@@ -287,25 +302,25 @@ async fn storage_version_and_crd_deletion_need_no_webhook() {
     .expect(200);
     api.get(CRD).await.expect(404);
     for expected in ["ADDED a", "MODIFIED a", "DELETED a", "END"] {
-        assert_eq!(events.line().await, expected);
+        assert_eq!(events.next_summary().await, expected);
     }
 }
 
 #[tokio::test]
 async fn only_one_request_waits_for_a_hung_webhook() {
     let (api, webhook) = start().await;
-    *webhook.0.lock().unwrap() = Mode::Hangs;
+    *webhook.mode.lock().unwrap() = Mode::Hangs;
     tokio::time::pause();
     let waits = || async {
         let began = Instant::now();
-        api.get(V2).await.expect(500);
+        api.get(POTS_V2).await.expect(500);
         began.elapsed() > Duration::from_secs(1)
     };
     assert!(waits().await);
     assert_eq!(futures::join!(waits(), waits(), waits()), (true, false, false));
     tokio::time::resume();
-    *webhook.0.lock().unwrap() = Mode::Converts;
-    api.get(V2).await.expect(200);
+    *webhook.mode.lock().unwrap() = Mode::Converts;
+    api.get(POTS_V2).await.expect(200);
 }
 
 #[tokio::test]
@@ -329,13 +344,17 @@ async fn lists_objects_whose_total_size_exceeds_the_body_limit() {
             .await
             .expect(201);
     }
-    api.patch(&format!("{V1}/b"), "merge", json!({"spec": {"two": large_value}}))
-        .await
-        .expect(200);
-    *webhook.0.lock().unwrap() = Mode::FailsBatches;
-    assert_eq!(names(&api.get(V2).await.expect(200)), "abc");
+    api.patch(
+        &format!("{POTS_V1}/b"),
+        "merge",
+        json!({"spec": {"two": large_value}}),
+    )
+    .await
+    .expect(200);
+    *webhook.mode.lock().unwrap() = Mode::FailsBatches;
+    assert_eq!(joined_names(&api.get(POTS_V2).await.expect(200)), "abc");
     assert_eq!(
-        webhook.1.load(Ordering::Relaxed),
+        webhook.objects_received.load(Ordering::Relaxed),
         3,
         "each object is sent in its own batch, without a retry"
     );
@@ -349,43 +368,49 @@ async fn splits_and_retries_a_failed_batch() {
             .await
             .expect(201);
     }
-    *webhook.0.lock().unwrap() = Mode::FailsBatches;
-    assert_eq!(names(&api.get(V2).await.expect(200)), "abcde");
-    *webhook.0.lock().unwrap() = Mode::Fails;
-    api.get(V2).await.expect(500);
+    *webhook.mode.lock().unwrap() = Mode::FailsBatches;
+    assert_eq!(joined_names(&api.get(POTS_V2).await.expect(200)), "abcde");
+    *webhook.mode.lock().unwrap() = Mode::Fails;
+    api.get(POTS_V2).await.expect(500);
 }
 
 /// The path of a watch in v2 that begins now.
 async fn watch_path(api: &Harness) -> String {
-    let list = api.get(V1).await.expect(200);
+    let list = api.get(POTS_V1).await.expect(200);
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
-    format!("{V2}?watch=1&resourceVersion={revision}")
+    format!("{POTS_V2}?watch=1&resourceVersion={revision}")
 }
 
 #[tokio::test]
 async fn watchers_share_only_recent_successful_conversions() {
     let (api, webhook) = start().await;
     let path = watch_path(&api).await;
-    let first_event = || async { api.watch(&path, "").await.line().await };
-    let take_conversion_count = || webhook.1.swap(0, Ordering::Relaxed);
+    let first_event = || async { api.watch(&path, "").await.next_summary().await };
+    let take_conversion_count = || webhook.objects_received.swap(0, Ordering::Relaxed);
     apply(&api, "first", "v1", "b", json!({"size": 1}))
         .await
         .expect(201);
-    *webhook.0.lock().unwrap() = Mode::Fails;
+    *webhook.mode.lock().unwrap() = Mode::Fails;
     assert_eq!((&*first_event().await, take_conversion_count()), ("ERROR -", 1));
-    *webhook.0.lock().unwrap() = Mode::Converts;
+    *webhook.mode.lock().unwrap() = Mode::Converts;
     let (one, other) = futures::join!(first_event(), first_event());
     assert_eq!([one, other, first_event().await], ["ADDED b"; 3]);
     assert_eq!(take_conversion_count(), 1);
 
     update_crd(&api, &[("1/deprecated", json!(true))]).await;
     let mut events = api.watch(&path, "").await;
-    assert_eq!((&*events.line().await, take_conversion_count()), ("ADDED b", 1));
+    assert_eq!(
+        (&*events.next_summary().await, take_conversion_count()),
+        ("ADDED b", 1)
+    );
 
     apply(&api, "first", "v1", "c", json!({"colour": "x".repeat(1 << 20)}))
         .await
         .expect(201);
-    assert_eq!((&*events.line().await, take_conversion_count()), ("ADDED c", 1));
+    assert_eq!(
+        (&*events.next_summary().await, take_conversion_count()),
+        ("ADDED c", 1)
+    );
     assert_eq!(first_event().await, "ADDED b");
     assert_ne!(take_conversion_count(), 0);
 }
@@ -401,15 +426,15 @@ async fn name_selector_converts_no_other_objects() {
     }
     for path in [
         format!("{path}&{name_selector}"),
-        format!("{V2}?watch=1&{name_selector}"),
+        format!("{POTS_V2}?watch=1&{name_selector}"),
     ] {
-        assert_eq!(api.watch(&path, "").await.line().await, "ADDED c");
+        assert_eq!(api.watch(&path, "").await.next_summary().await, "ADDED c");
     }
     assert_eq!(
-        names(&api.get(&format!("{V2}?{name_selector}")).await.expect(200)),
+        joined_names(&api.get(&format!("{POTS_V2}?{name_selector}")).await.expect(200)),
         "c"
     );
-    assert_eq!(webhook.1.load(Ordering::Relaxed), 3);
+    assert_eq!(webhook.objects_received.load(Ordering::Relaxed), 3);
 }
 
 #[tokio::test]
@@ -428,16 +453,23 @@ async fn scaling_takes_ownership_of_replicas_across_versions() {
         )
         .await;
     }
-    for (applied, field) in versions {
-        for (scaled, _) in versions {
-            let (name, pot) = (format!("{applied}{scaled}"), json!({"spec": {field: 1}}));
-            let path = format!("/apis/example.com/{scaled}/pots/{name}/scale");
-            apply(&api, "git", applied, &name, pot.clone()).await.expect(201);
+    for (applied_version, field) in versions {
+        for (scaled_version, _) in versions {
+            let (name, pot) = (
+                format!("{applied_version}{scaled_version}"),
+                json!({"spec": {field: 1}}),
+            );
+            let path = format!("/apis/example.com/{scaled_version}/pots/{name}/scale");
+            apply(&api, "git", applied_version, &name, pot.clone())
+                .await
+                .expect(201);
             for (replicas, code) in [(1, 200), (7, 409)] {
                 api.patch(&path, "merge", json!({"spec": {"replicas": replicas}}))
                     .await
                     .expect(200);
-                apply(&api, "git", applied, &name, pot.clone()).await.expect(code);
+                apply(&api, "git", applied_version, &name, pot.clone())
+                    .await
+                    .expect(code);
             }
         }
     }

@@ -21,7 +21,7 @@ async fn a_watch_sends_initial_objects_and_every_change() {
         .await
         .expect(201);
     let mut events = api.watch("/api/v1/configmaps?watch=1", "application/json").await;
-    assert_eq!(events.line().await, "ADDED a");
+    assert_eq!(events.next_summary().await, "ADDED a");
     api.post(CONFIG_MAPS, json!({"metadata": {"name": "b"}}))
         .await
         .expect(201);
@@ -29,9 +29,9 @@ async fn a_watch_sends_initial_objects_and_every_change() {
         .await
         .expect(200);
     api.delete(&format!("{CONFIG_MAPS}/b")).await.expect(200);
-    assert_eq!(events.line().await, "ADDED b");
-    assert_eq!(events.line().await, "MODIFIED a");
-    assert_eq!(events.line().await, "DELETED b");
+    assert_eq!(events.next_summary().await, "ADDED b");
+    assert_eq!(events.next_summary().await, "MODIFIED a");
+    assert_eq!(events.next_summary().await, "DELETED b");
 }
 
 #[tokio::test(start_paused = true)]
@@ -54,7 +54,7 @@ async fn an_object_that_stops_matching_is_reported_as_deleted() {
         .await
         .expect(200);
     api.delete(&format!("{CONFIG_MAPS}/a")).await.expect(200);
-    assert_eq!(events.line().await, "ADDED a");
+    assert_eq!(events.next_summary().await, "ADDED a");
     let event = events.next().await.unwrap();
     assert_eq!(event["type"], "DELETED");
     assert_eq!(
@@ -65,7 +65,7 @@ async fn an_object_that_stops_matching_is_reported_as_deleted() {
         event["object"]["metadata"]["resourceVersion"],
         unmatched["metadata"]["resourceVersion"]
     );
-    assert_eq!(events.line().await, "END");
+    assert_eq!(events.next_summary().await, "END");
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +78,7 @@ async fn sends_bookmarks_after_initial_events_and_while_idle() {
         "{CONFIG_MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true"
     );
     let mut events = api.watch(&uri, "application/json").await;
-    assert_eq!(events.line().await, "ADDED a");
+    assert_eq!(events.next_summary().await, "ADDED a");
     let bookmark = events.next().await.unwrap();
     assert_eq!(bookmark["type"], "BOOKMARK");
     assert_eq!(
@@ -89,7 +89,7 @@ async fn sends_bookmarks_after_initial_events_and_while_idle() {
     // This is also the default without `sendInitialEvents` and a resourceVersion.
     let uri = format!("{CONFIG_MAPS}?watch=1&allowWatchBookmarks=true");
     let mut events = api.watch(&uri, "application/json").await;
-    assert_eq!(events.line().await, "ADDED a");
+    assert_eq!(events.next_summary().await, "ADDED a");
     let bookmark = events.next().await.unwrap();
     assert_eq!(
         bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"],
@@ -135,7 +135,7 @@ async fn websocket_watch_stays_open_until_shutdown() {
         connections: 1,
         ..Limits::default()
     };
-    let served = tokio::spawn(serve(listener, tls, api.server.clone(), limits, shutdown.clone()));
+    let server_task = tokio::spawn(serve(listener, tls, api.server.clone(), limits, shutdown.clone()));
     let mut config = client_config(ca, None).unwrap();
     config.alpn_protocols.clear();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
@@ -168,5 +168,5 @@ async fn websocket_watch_stays_open_until_shutdown() {
     shutdown.cancel();
     assert!(socket.next().await.unwrap().unwrap().is_close());
     drop(socket);
-    served.await.unwrap();
+    server_task.await.unwrap();
 }
