@@ -26,14 +26,14 @@ pub(crate) enum NodeKind {
     Continue,
 }
 
-/// The first branch and those of `else if` or `else with`, then the body of `else`.
+/// An `if`, `with` or `range`: its first branch and any `else if` or `else with` branches, then the `else` body.
 #[derive(Debug, Default)]
 pub(crate) struct Block {
     pub(crate) branches: Vec<(Pipeline, Vec<Node>)>,
-    pub(crate) otherwise: Vec<Node>,
+    pub(crate) else_body: Vec<Node>,
 }
 
-/// A variable's name, numbered by the parser.
+/// A variable's ID, which the parser assigns to each distinct name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Variable(pub(crate) usize);
 
@@ -47,7 +47,7 @@ pub(crate) struct Pipeline {
     pub(crate) offset: usize,
     pub(crate) variables: Vec<Variable>,
     /// Whether the variables are assigned (`=`) rather than declared (`:=`).
-    pub(crate) assigns: bool,
+    pub(crate) is_assignment: bool,
     pub(crate) commands: Vec<Command>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) enum Term {
     Int(i64),
     Float(f64),
     /// An integer between the largest `int64` and the largest `uint64`: usable as a `float64` argument only.
-    Huge(f64),
+    LargeUint(f64),
     String(Vec<u8>),
     Variable(Variable),
     Function(&'static Function),

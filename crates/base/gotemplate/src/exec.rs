@@ -5,27 +5,30 @@ use std::rc::Rc;
 use crate::ast::{Block, Command, Node, NodeKind, Operand, Pipeline, Templates, Term, Variable};
 use crate::functions::{self, Call, Function, Parameter};
 use crate::limits::MAX_CALL_DEPTH;
-use crate::runtime::{Fault, Runtime};
+use crate::runtime::{EvalError, Runtime};
 use crate::text::{self, Buffer};
 use crate::value::Value;
-use crate::{Inputs, Located, NO_VALUE, format, strict};
+use crate::{Inputs, NO_VALUE, OffsetError, format, strict};
 
-type Result<T> = std::result::Result<T, Located>;
+type Result<T> = std::result::Result<T, OffsetError>;
 
-trait At<T> {
-    fn at(self, offset: usize) -> Result<T>;
+/// Attaches a source offset to an error.
+trait AtOffset<T> {
+    fn at_offset(self, offset: usize) -> Result<T>;
 }
 
-impl<T> At<T> for std::result::Result<T, Fault> {
-    fn at(self, offset: usize) -> Result<T> {
-        self.map_err(|(Fault::Invalid(message) | Fault::Limit(message))| Located::new(offset, message))
+impl<T> AtOffset<T> for std::result::Result<T, EvalError> {
+    fn at_offset(self, offset: usize) -> Result<T> {
+        self.map_err(|(EvalError::Invalid(message) | EvalError::Limit(message))| {
+            OffsetError::new(offset, message)
+        })
     }
 }
 
 /// How a body ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Flow {
-    Done,
+enum BodyExit {
+    Completed,
     Break,
     Continue,
 }
@@ -84,7 +87,7 @@ fn execute(
         now: jiff::Timestamp::UNIX_EPOCH,
         random: &|bytes| bytes.fill(0),
     };
-    let (runtime, data) = Runtime::new(data, inputs.unwrap_or(fixed_inputs)).at(0)?;
+    let (runtime, data) = Runtime::new(data, inputs.unwrap_or(fixed_inputs)).at_offset(0)?;
     let mut executor = Executor {
         templates,
         runtime: &runtime,
@@ -95,8 +98,8 @@ fn execute(
         printed_scalar: false,
     };
     executor.exec_template(b"", nil_as_missing(data), 0)?;
-    let output = text::lossy(executor.output.bytes());
-    text::check_length(output.len()).at(0)?;
+    let output = text::to_string_lossy(executor.output.bytes());
+    text::check_string_length(output.len()).at_offset(0)?;
     Ok((output, executor.printed_scalar))
 }
 
@@ -105,48 +108,48 @@ fn nil_as_missing(value: Value) -> Value {
 }
 
 impl Executor<'_> {
-    fn enter(&mut self, offset: usize) -> Result<()> {
+    fn enter_nested(&mut self, offset: usize) -> Result<()> {
         self.depth += 1;
         if self.depth > MAX_CALL_DEPTH {
             let message = format!(
                 "templates, blocks and parentheses are nested deeper than the limit of {MAX_CALL_DEPTH}"
             );
-            return Err(Located::new(offset, message));
+            return Err(OffsetError::new(offset, message));
         }
-        self.runtime.step(1).at(offset)
+        self.runtime.charge_steps(1).at_offset(offset)
     }
 
     fn exec_template(&mut self, name: &[u8], dot: Value, offset: usize) -> Result<()> {
-        self.runtime.scan(name.len()).at(offset)?;
+        self.runtime.charge_scan(name.len()).at_offset(offset)?;
         let Some(body) = self.templates.get(name) else {
-            return Err(Located::new(
+            return Err(OffsetError::new(
                 offset,
-                format!("template {:?} is not defined", text::lossy(name)),
+                format!("template {:?} is not defined", text::to_string_lossy(name)),
             ));
         };
-        let outer = std::mem::replace(&mut self.variables, vec![(Variable::ROOT, dot.clone())]);
+        let outer_variables = std::mem::replace(&mut self.variables, vec![(Variable::ROOT, dot.clone())]);
         self.exec_body(body, &dot, offset)?;
-        self.variables = outer;
+        self.variables = outer_variables;
         Ok(())
     }
 
-    fn exec_body(&mut self, nodes: &[Node], dot: &Value, offset: usize) -> Result<Flow> {
-        self.enter(offset)?;
-        let mut flow = Flow::Done;
+    fn exec_body(&mut self, nodes: &[Node], dot: &Value, offset: usize) -> Result<BodyExit> {
+        self.enter_nested(offset)?;
+        let mut body_exit = BodyExit::Completed;
         for node in nodes {
-            flow = self.exec_node(node, dot)?;
-            if flow != Flow::Done {
+            body_exit = self.exec_node(node, dot)?;
+            if body_exit != BodyExit::Completed {
                 break;
             }
         }
         self.depth -= 1;
-        Ok(flow)
+        Ok(body_exit)
     }
 
-    fn exec_node(&mut self, node: &Node, dot: &Value) -> Result<Flow> {
-        self.runtime.step(1).at(node.offset)?;
+    fn exec_node(&mut self, node: &Node, dot: &Value) -> Result<BodyExit> {
+        self.runtime.charge_steps(1).at_offset(node.offset)?;
         match &node.kind {
-            NodeKind::Text(text) => self.output.push(text).at(node.offset)?,
+            NodeKind::Text(text) => self.output.push(text).at_offset(node.offset)?,
             NodeKind::Action(pipeline) => self.exec_action(pipeline, dot)?,
             NodeKind::Template(name, pipeline) => {
                 let data = match pipeline {
@@ -156,18 +159,18 @@ impl Executor<'_> {
                 self.exec_template(name, data, node.offset)?;
             }
             NodeKind::If(block) | NodeKind::With(block) | NodeKind::Range(block) => {
-                let scope = self.variables.len();
-                let flow = match node.kind {
+                let outer_variable_count = self.variables.len();
+                let body_exit = match node.kind {
                     NodeKind::Range(_) => self.exec_range(block, dot),
                     _ => self.exec_conditional(node, block, dot),
                 };
-                self.variables.truncate(scope);
-                return flow;
+                self.variables.truncate(outer_variable_count);
+                return body_exit;
             }
-            NodeKind::Break => return Ok(Flow::Break),
-            NodeKind::Continue => return Ok(Flow::Continue),
+            NodeKind::Break => return Ok(BodyExit::Break),
+            NodeKind::Continue => return Ok(BodyExit::Continue),
         }
-        Ok(Flow::Done)
+        Ok(BodyExit::Completed)
     }
 
     fn exec_action(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<()> {
@@ -177,17 +180,17 @@ impl Executor<'_> {
             Value::Missing => self.output.push(NO_VALUE),
             value => {
                 self.printed_scalar =
-                    value.integer().is_some() || matches!(value, Value::Bool(_) | Value::Float(_));
+                    value.as_integer().is_some() || matches!(value, Value::Bool(_) | Value::Float(_));
                 format::write(self.runtime, &mut self.output, &value)
             }
         }
-        .at(pipeline.offset)
+        .at_offset(pipeline.offset)
     }
 
-    fn exec_conditional(&mut self, node: &Node, block: &Block, dot: &Value) -> Result<Flow> {
+    fn exec_conditional(&mut self, node: &Node, block: &Block, dot: &Value) -> Result<BodyExit> {
         for (condition, body) in &block.branches {
             let value = self.eval_pipeline(condition, dot)?;
-            if value.is_true() {
+            if value.is_truthy() {
                 let dot = if matches!(node.kind, NodeKind::With(_)) {
                     &value
                 } else {
@@ -196,80 +199,80 @@ impl Executor<'_> {
                 return self.exec_body(body, dot, node.offset);
             }
         }
-        self.exec_body(&block.otherwise, dot, node.offset)
+        self.exec_body(&block.else_body, dot, node.offset)
     }
 
-    fn exec_range(&mut self, block: &Block, dot: &Value) -> Result<Flow> {
+    fn exec_range(&mut self, block: &Block, dot: &Value) -> Result<BodyExit> {
         let (pipeline, body) = &block.branches[0];
         let value = self.eval_pipeline(pipeline, dot)?;
-        let scope = self.variables.len();
+        let outer_variable_count = self.variables.len();
         let mut is_empty = true;
         for (key, item) in self
             .iterate(&value, pipeline.variables.len())
-            .at(pipeline.offset)?
+            .at_offset(pipeline.offset)?
         {
             is_empty = false;
             let values = [&key, &item].into_iter().skip(2 - pipeline.variables.len());
             for (variable, value) in pipeline.variables.iter().zip(values) {
                 *self.variable_mut(*variable, pipeline.offset)? = value.clone();
             }
-            let flow = self.exec_body(body, &item, pipeline.offset)?;
-            self.variables.truncate(scope);
-            if flow == Flow::Break {
+            let body_exit = self.exec_body(body, &item, pipeline.offset)?;
+            self.variables.truncate(outer_variable_count);
+            if body_exit == BodyExit::Break {
                 break;
             }
         }
         // In Go a break in the else part ends only that part, while a continue reaches the loop around it.
-        if is_empty && self.exec_body(&block.otherwise, dot, pipeline.offset)? == Flow::Continue {
-            return Ok(Flow::Continue);
+        if is_empty && self.exec_body(&block.else_body, dot, pipeline.offset)? == BodyExit::Continue {
+            return Ok(BodyExit::Continue);
         }
-        Ok(Flow::Done)
+        Ok(BodyExit::Completed)
     }
 
     fn iterate(
         &self,
         value: &Value,
-        variables: usize,
-    ) -> std::result::Result<Box<dyn Iterator<Item = (Value, Value)>>, Fault> {
-        fn count<T>(
+        variable_count: usize,
+    ) -> std::result::Result<Box<dyn Iterator<Item = (Value, Value)>>, EvalError> {
+        fn integer_items<T>(
             range: impl Iterator<Item = T>,
-            typed: fn(T) -> Value,
+            to_value: fn(T) -> Value,
         ) -> impl Iterator<Item = (Value, Value)> {
-            range.map(move |number| (Value::Nil, typed(number)))
+            range.map(move |number| (Value::Nil, to_value(number)))
         }
         Ok(match value {
             Value::Missing => Box::new(std::iter::empty()),
             Value::List(list) => {
                 let list = Rc::clone(list);
-                Box::new((0..list.items.len()).map(move |at| (Value::Int(at as i64), list.items[at].clone())))
+                Box::new((0..list.items.len()).map(move |i| (Value::Int(i as i64), list.items[i].clone())))
             }
             Value::Dict(dict) => {
-                let entries = self.runtime.entries(dict)?;
+                let entries = self.runtime.snapshot_entries(dict)?;
                 Box::new(
                     entries
                         .into_iter()
                         .map(|(key, value)| (Value::String(key), value)),
                 )
             }
-            _ if value.integer().is_some() && variables > 1 => {
+            _ if value.as_integer().is_some() && variable_count > 1 => {
                 return Err("a range over an integer has one variable".into());
             }
-            Value::Int(end) => Box::new(count(0..*end, Value::Int)),
-            Value::Int64(end) => Box::new(count(0..*end, Value::Int64)),
-            Value::Uint8(end) => Box::new(count(0..*end, Value::Uint8)),
-            Value::Uint64(end) => Box::new(count(0..*end, Value::Uint64)),
-            _ => return Err(format!("cannot range over {}", value.describe()).into()),
+            Value::Int(end) => Box::new(integer_items(0..*end, Value::Int)),
+            Value::Int64(end) => Box::new(integer_items(0..*end, Value::Int64)),
+            Value::Uint8(end) => Box::new(integer_items(0..*end, Value::Uint8)),
+            Value::Uint64(end) => Box::new(integer_items(0..*end, Value::Uint64)),
+            _ => return Err(format!("cannot range over {}", value.describe_type()).into()),
         })
     }
 
     fn variable_mut(&mut self, variable: Variable, offset: usize) -> Result<&mut Value> {
-        self.runtime.scan(self.variables.len()).at(offset)?;
+        self.runtime.charge_scan(self.variables.len()).at_offset(offset)?;
         let entry = self
             .variables
             .iter_mut()
             .rfind(|(declared, _)| *declared == variable);
         let (_, value) =
-            entry.ok_or_else(|| Located::new(offset, "the variable has not been declared with :="))?;
+            entry.ok_or_else(|| OffsetError::new(offset, "the variable has not been declared with :="))?;
         Ok(value)
     }
 
@@ -277,7 +280,7 @@ impl Executor<'_> {
         let mut piped = None;
         for Command { head, arguments } in &pipeline.commands {
             if matches!(head.term, Term::Nil) {
-                return Err(Located::new(head.offset, "nil is not a command"));
+                return Err(OffsetError::new(head.offset, "nil is not a command"));
             }
             let explicit = arguments;
             piped = Some(nil_as_missing(self.eval_operand(
@@ -288,7 +291,7 @@ impl Executor<'_> {
         }
         let value = piped.unwrap_or(Value::Missing);
         for variable in &pipeline.variables {
-            if pipeline.assigns {
+            if pipeline.is_assignment {
                 *self.variable_mut(*variable, pipeline.offset)? = value.clone();
             } else {
                 self.variables.push((*variable, value.clone()));
@@ -299,7 +302,7 @@ impl Executor<'_> {
 
     /// Evaluates an operand. The arguments go to its last field, or to its term if it has no fields.
     fn eval_operand(&mut self, operand: &Operand, arguments: Arguments<'_>, dot: &Value) -> Result<Value> {
-        self.runtime.step(1).at(operand.offset)?;
+        self.runtime.charge_steps(1).at_offset(operand.offset)?;
         let Some((last, path)) = operand.fields.split_last() else {
             return self.eval_term(operand, arguments, dot);
         };
@@ -317,21 +320,21 @@ impl Executor<'_> {
                 self.short_circuit(function.name == "or", arguments, dot)
             }
             Term::Function(function) => self.call(function, Vec::new(), arguments, dot, offset),
-            _ if arguments.len() > 0 => Err(Located::new(offset, "only a function can take arguments")),
+            _ if arguments.len() > 0 => Err(OffsetError::new(offset, "only a function can take arguments")),
             Term::Dot => Ok(dot.clone()),
             Term::Nil => Ok(Value::Nil),
             Term::Bool(value) => Ok(Value::Bool(*value)),
             Term::Int(value) => Ok(Value::Int(*value)),
             Term::Float(value) => Ok(Value::Float(*value)),
-            Term::Huge(_) => Err(Located::new(offset, "the number overflows int")),
+            Term::LargeUint(_) => Err(OffsetError::new(offset, "the number overflows int")),
             Term::String(text) => self
                 .runtime
-                .allocate(text.len())
+                .charge_memory(text.len())
                 .map(|()| Value::string(text))
-                .at(offset),
+                .at_offset(offset),
             Term::Variable(variable) => self.variable_mut(*variable, offset).cloned(),
             Term::Pipeline(pipeline) => {
-                self.enter(offset)?;
+                self.enter_nested(offset)?;
                 let value = self.eval_pipeline(pipeline, dot);
                 self.depth -= 1;
                 value
@@ -347,7 +350,7 @@ impl Executor<'_> {
         dot: &Value,
         offset: usize,
     ) -> Result<Value> {
-        self.runtime.scan(name.len()).at(offset)?;
+        self.runtime.charge_scan(name.len()).at_offset(offset)?;
         if let Some(method) = functions::method(&receiver, name) {
             return self.call(method, vec![receiver], arguments, dot, offset);
         }
@@ -357,13 +360,13 @@ impl Executor<'_> {
                 format!(".{name} is a key, and only a function can take arguments")
             }
             Value::Dict(dict) => match dict.get(name.as_bytes()) {
-                None if self.is_strict => strict::missing_key(name.as_bytes()),
+                None if self.is_strict => strict::missing_key_message(name.as_bytes()),
                 entry => return Ok(entry.unwrap_or(Value::Missing)),
             },
             Value::Nil => format!("cannot read .{name} of null"),
             _ => format!("cannot read .{name} of {}", receiver.type_name()),
         };
-        Err(Located::new(offset, message))
+        Err(OffsetError::new(offset, message))
     }
 
     /// Evaluates `and` or `or`: returns the first argument whose truth value is `stop_at`, or else the last one.
@@ -371,7 +374,7 @@ impl Executor<'_> {
         let mut value = Value::Missing;
         for operand in arguments.explicit {
             value = self.eval_operand(operand, Arguments::default(), dot)?;
-            if value.is_true() == stop_at {
+            if value.is_truthy() == stop_at {
                 return Ok(value);
             }
         }
@@ -387,7 +390,7 @@ impl Executor<'_> {
         dot: &Value,
         offset: usize,
     ) -> Result<Value> {
-        function.check_count(arguments.len()).at(offset)?;
+        function.check_argument_count(arguments.len()).at_offset(offset)?;
         for (index, operand) in arguments.explicit.iter().enumerate() {
             let value = match coerce_literal(&operand.term, function.parameter(index)) {
                 Some(value) => value,
@@ -396,20 +399,20 @@ impl Executor<'_> {
             values.push(
                 function
                     .check_argument(self.runtime, index, value)
-                    .at(operand.offset)?,
+                    .at_offset(operand.offset)?,
             );
         }
         if let Some(value) = arguments.piped {
             values.push(
                 function
                     .check_argument(self.runtime, arguments.explicit.len(), value)
-                    .at(offset)?,
+                    .at_offset(offset)?,
             );
         }
         if self.is_strict {
-            strict::check_call(function.name, &values).at(offset)?;
+            strict::check_call(function.name, &values).at_offset(offset)?;
         }
-        function.call(&Call::new(self.runtime, &values)).at(offset)
+        function.call(&Call::new(self.runtime, &values)).at_offset(offset)
     }
 }
 
@@ -420,7 +423,7 @@ fn coerce_literal(term: &Term, parameter: Parameter) -> Option<Value> {
             Some(Value::Int(value as i64))
         }
         (&Term::Int(value), Parameter::Float) => Some(Value::Float(value as f64)),
-        (&Term::Huge(value), Parameter::Float) => Some(Value::Float(value)),
+        (&Term::LargeUint(value), Parameter::Float) => Some(Value::Float(value)),
         (Term::Nil, Parameter::Dict) => Some(Value::Missing),
         _ => None,
     }

@@ -1,12 +1,12 @@
 //! Splits a template into tokens, applies trim markers and drops comments.
 
-use crate::Located;
+use crate::OffsetError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum TokenKind {
     Text,
-    Open,
-    Close,
+    OpenDelimiter,
+    CloseDelimiter,
     Space,
     Word,
     Field,
@@ -26,7 +26,7 @@ pub(crate) enum Kind {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Token<'a> {
-    pub(crate) kind: Kind,
+    pub(crate) kind: TokenKind,
     pub(crate) text: &'a str,
     pub(crate) offset: usize,
 }
@@ -39,8 +39,8 @@ struct Lexer<'a> {
     tokens: Vec<Token<'a>>,
 }
 
-/// The tokens of `source`; the last one is [`Kind::Eof`].
-pub(crate) fn lex(source: &str) -> Result<Vec<Token<'_>>, Located> {
+/// The tokens of `source`; the last one is [`TokenKind::Eof`].
+pub(crate) fn lex(source: &str) -> Result<Vec<Token<'_>>, OffsetError> {
     let mut lexer = Lexer {
         source,
         offset: 0,
@@ -48,21 +48,25 @@ pub(crate) fn lex(source: &str) -> Result<Vec<Token<'_>>, Located> {
     };
     while let Some(length) = lexer.rest().find("{{") {
         let (text, action) = lexer.rest().split_at(length);
-        let trims = action[2..]
+        let has_trim_marker = action[2..]
             .strip_prefix('-')
             .is_some_and(|rest| rest.starts_with(SPACE));
-        let open = lexer.offset + length;
-        let text = if trims { text.trim_end_matches(SPACE) } else { text };
-        lexer.emit(Kind::Text, text.len());
-        lexer.offset = open;
-        lexer.lex_action(if trims { 4 } else { 2 })?;
+        let action_start = lexer.offset + length;
+        let text = if has_trim_marker {
+            text.trim_end_matches(SPACE)
+        } else {
+            text
+        };
+        lexer.emit(TokenKind::Text, text.len());
+        lexer.offset = action_start;
+        lexer.lex_action(if has_trim_marker { 4 } else { 2 })?;
     }
-    lexer.emit(Kind::Text, lexer.rest().len());
-    lexer.emit(Kind::Eof, 0);
+    lexer.emit(TokenKind::Text, lexer.rest().len());
+    lexer.emit(TokenKind::Eof, 0);
     Ok(lexer.tokens)
 }
 
-fn is_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c == '_' || c.is_alphanumeric()
 }
 
@@ -75,9 +79,9 @@ impl<'a> Lexer<'a> {
         &self.source[self.offset..]
     }
 
-    fn emit(&mut self, kind: Kind, length: usize) {
+    fn emit(&mut self, kind: TokenKind, length: usize) {
         let (text, offset) = (&self.rest()[..length], self.offset);
-        if kind != Kind::Text || length > 0 {
+        if kind != TokenKind::Text || length > 0 {
             self.tokens.push(Token { kind, text, offset });
         }
         self.offset += length;
@@ -93,71 +97,75 @@ impl<'a> Lexer<'a> {
         Some(rest.len() - after.trim_start_matches(SPACE).len())
     }
 
-    fn lex_action(&mut self, opening: usize) -> Result<(), Located> {
+    fn lex_action(&mut self, opening_length: usize) -> Result<(), OffsetError> {
         let start = self.offset;
-        if let Some(comment) = self.rest()[opening..].strip_prefix("/*") {
+        if let Some(comment) = self.rest()[opening_length..].strip_prefix("/*") {
             let length = comment
                 .find("*/")
-                .ok_or_else(|| Located::new(start, "unclosed comment"))?;
-            self.offset += opening + length + 4;
+                .ok_or_else(|| OffsetError::new(start, "unclosed comment"))?;
+            self.offset += opening_length + length + 4;
             let closing = self.closing_delimiter_length();
-            self.offset += closing.ok_or_else(|| Located::new(self.offset, "a comment must end at }}"))?;
+            self.offset +=
+                closing.ok_or_else(|| OffsetError::new(self.offset, "a comment must end at }}"))?;
             return Ok(());
         }
-        self.emit(Kind::Open, opening);
+        self.emit(TokenKind::OpenDelimiter, opening_length);
         loop {
             if let Some(length) = self.closing_delimiter_length() {
-                self.emit(Kind::Close, length);
+                self.emit(TokenKind::CloseDelimiter, length);
                 return Ok(());
             }
             let first = self.rest().chars().next();
-            let first = first.ok_or_else(|| Located::new(start, "unclosed action: }} is missing"))?;
+            let first = first.ok_or_else(|| OffsetError::new(start, "unclosed action: }} is missing"))?;
             let (kind, length) =
-                scan_token(first, self.rest()).map_err(|message| Located::new(self.offset, message))?;
+                scan_token(first, self.rest()).map_err(|message| OffsetError::new(self.offset, message))?;
             self.emit(kind, length);
         }
     }
 }
 
 /// The kind and length of the token that `rest` starts with.
-fn scan_token(first: char, rest: &str) -> Result<(Kind, usize), String> {
+fn scan_token(first: char, rest: &str) -> Result<(TokenKind, usize), String> {
     Ok(match first {
         ' ' | '\t' | '\r' | '\n' => {
             let length = prefix_length(rest, |c| SPACE.contains(&c));
             // The last space belongs to a trim marker.
             (
-                Kind::Space,
+                TokenKind::Space,
                 length - usize::from(rest[length..].starts_with("-}}")),
             )
         }
-        ':' if rest.starts_with(":=") => (Kind::Declare, 2),
-        '=' => (Kind::Assign, 1),
-        '|' => (Kind::Pipe, 1),
-        ',' => (Kind::Comma, 1),
-        '(' => (Kind::LeftParen, 1),
-        ')' => (Kind::RightParen, 1),
-        '"' => (Kind::String, quoted_length(rest).ok_or("unterminated string")?),
+        ':' if rest.starts_with(":=") => (TokenKind::Declare, 2),
+        '=' => (TokenKind::Assign, 1),
+        '|' => (TokenKind::Pipe, 1),
+        ',' => (TokenKind::Comma, 1),
+        '(' => (TokenKind::LeftParen, 1),
+        ')' => (TokenKind::RightParen, 1),
+        '"' => (
+            TokenKind::String,
+            quoted_length(rest).ok_or("unterminated string")?,
+        ),
         '\'' => (
-            Kind::Char,
+            TokenKind::Char,
             quoted_length(rest).ok_or("unterminated character constant")?,
         ),
         '`' => (
-            Kind::String,
+            TokenKind::String,
             rest[1..].find('`').ok_or("unterminated raw string")? + 2,
         ),
-        '$' => (Kind::Variable, 1 + word_length(&rest[1..])?),
+        '$' => (TokenKind::Variable, 1 + word_length(&rest[1..])?),
         '.' if !rest[1..].starts_with(|c: char| c.is_ascii_digit()) => match word_length(&rest[1..])? {
-            0 => (Kind::Dot, 1),
-            length => (Kind::Field, 1 + length),
+            0 => (TokenKind::Dot, 1),
+            length => (TokenKind::Field, 1 + length),
         },
-        '.' | '+' | '-' | '0'..='9' => (Kind::Number, number_length(rest)),
-        c if is_word(c) => (Kind::Word, word_length(rest)?),
+        '.' | '+' | '-' | '0'..='9' => (TokenKind::Number, number_length(rest)),
+        c if is_word_char(c) => (TokenKind::Word, word_length(rest)?),
         c => return Err(format!("unexpected {c:?} in an action")),
     })
 }
 
 fn word_length(text: &str) -> Result<usize, String> {
-    let length = prefix_length(text, is_word);
+    let length = prefix_length(text, is_word_char);
     match text[length..].chars().next() {
         None | Some(' ' | '\t' | '\r' | '\n' | '.' | ',' | '|' | ':' | '(' | ')') => Ok(length),
         Some(_) if text[length..].starts_with("}}") => Ok(length),
@@ -181,5 +189,5 @@ fn quoted_length(text: &str) -> Option<usize> {
 
 /// Consumes everything that could belong to a number; the parser decides whether it is one.
 fn number_length(text: &str) -> usize {
-    prefix_length(text, |c| is_word(c) || matches!(c, '.' | '+' | '-'))
+    prefix_length(text, |c| is_word_char(c) || matches!(c, '.' | '+' | '-'))
 }

@@ -95,7 +95,7 @@ impl Template {
     /// # Errors
     /// On bad syntax, an unknown function or variable, or a text beyond the [`limits`].
     pub fn parse(source: &str) -> Result<Self, Error> {
-        let templates = parse::parse(source).map_err(|error| error.locate(source))?;
+        let templates = parse::parse(source).map_err(|error| error.with_line_and_column(source))?;
         let source = source.to_owned();
         Ok(Self { source, templates })
     }
@@ -105,7 +105,7 @@ impl Template {
     /// # Errors
     /// Where Go's execution fails, when a disabled function is called, and at one of the [`limits`].
     pub fn render(&self, data: &serde_json::Value, inputs: Inputs<'_>) -> Result<String, Error> {
-        exec::render(&self.templates, data, inputs).map_err(|error| error.locate(&self.source))
+        exec::render(&self.templates, data, inputs).map_err(|error| error.with_line_and_column(&self.source))
     }
 
     /// Renders the template without time or randomness, and with a missing key as an error, also in `index`. The result
@@ -114,7 +114,8 @@ impl Template {
     /// # Errors
     /// As [`Template::render`], and for those cases.
     pub fn evaluate_strictly(&self, data: &serde_json::Value) -> Result<serde_json::Value, Error> {
-        exec::evaluate_strictly(&self.templates, data).map_err(|error| error.locate(&self.source))
+        exec::evaluate_strictly(&self.templates, data)
+            .map_err(|error| error.with_line_and_column(&self.source))
     }
 
     /// Renders the template and deletes every `<no value>` from the output, as Clusterpedia and Helm do.
@@ -132,18 +133,18 @@ impl Template {
 
 /// An error at a byte offset of the source.
 #[derive(Debug)]
-struct Located {
+struct OffsetError {
     offset: usize,
     message: String,
 }
 
-impl Located {
+impl OffsetError {
     fn new(offset: usize, message: impl Into<String>) -> Self {
         let message = message.into();
         Self { offset, message }
     }
 
-    fn locate(self, source: &str) -> Error {
+    fn with_line_and_column(self, source: &str) -> Error {
         let Self { offset, mut message } = self;
         let before = &source[..source.floor_char_boundary(offset)];
         if message.len() > limits::MAX_MESSAGE_BYTES {

@@ -59,7 +59,7 @@ fn parse_hex_float(text: &str) -> Option<f64> {
 }
 
 /// Converts as Go does on amd64, where an out-of-range value becomes `i64::MIN`.
-pub(crate) fn truncate(value: f64) -> i64 {
+pub(crate) fn truncate_to_i64(value: f64) -> i64 {
     if value.abs() < -(i64::MIN as f64) {
         value as i64
     } else {

@@ -3,24 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ast::{Block, Command, Node, NodeKind, Operand, Pipeline, Templates, Term, Variable};
-use crate::lex::{Kind, Token, lex};
+use crate::lex::{Token, TokenKind, lex};
 use crate::limits::{MAX_NESTING, MAX_SOURCE_BYTES};
-use crate::{Located, functions, number, text};
+use crate::{OffsetError, functions, number, text};
 
-type Result<T> = std::result::Result<T, Located>;
+type Result<T> = std::result::Result<T, OffsetError>;
 
 struct Parser<'a> {
     tokens: Vec<Token<'a>>,
     position: usize,
     templates: Templates,
     /// The templates that have more than white space, which no later definition may replace.
-    non_blank: BTreeSet<Vec<u8>>,
-    names: BTreeMap<&'a str, Variable>,
+    non_blank_templates: BTreeSet<Vec<u8>>,
+    variable_ids: BTreeMap<&'a str, Variable>,
     /// The variables in scope, besides `$`.
     scope: Vec<Variable>,
     /// How many `range` bodies of the current template are open.
-    loops: usize,
-    depth: usize,
+    range_depth: usize,
+    nesting_depth: usize,
 }
 
 pub(crate) fn parse(source: &str) -> Result<Templates> {
@@ -29,28 +29,28 @@ pub(crate) fn parse(source: &str) -> Result<Templates> {
             "the template has {} bytes, the limit is {MAX_SOURCE_BYTES}",
             source.len()
         );
-        return Err(Located::new(0, message));
+        return Err(OffsetError::new(0, message));
     }
     let mut parser = Parser {
         tokens: lex(source)?,
         position: 0,
         templates: Templates::new(),
-        non_blank: BTreeSet::new(),
-        names: BTreeMap::from([("$", Variable::ROOT)]),
+        non_blank_templates: BTreeSet::new(),
+        variable_ids: BTreeMap::from([("$", Variable::ROOT)]),
         scope: Vec::new(),
-        loops: 0,
-        depth: 0,
+        range_depth: 0,
+        nesting_depth: 0,
     };
     let (body, end) = parser.parse_body()?;
-    if end.kind != Kind::Eof {
-        return Err(unexpected(end));
+    if end.kind != TokenKind::Eof {
+        return Err(unexpected_token(end));
     }
     parser.define(Vec::new(), body, 0)?;
     Ok(parser.templates)
 }
 
-fn unexpected(token: Token<'_>) -> Located {
-    Located::new(token.offset, format!("unexpected {:?}", token.text.trim()))
+fn unexpected_token(token: Token<'_>) -> OffsetError {
+    OffsetError::new(token.offset, format!("unexpected {:?}", token.text.trim()))
 }
 
 fn is_blank(body: &[Node]) -> bool {
@@ -70,28 +70,28 @@ impl<'a> Parser<'a> {
     }
 
     fn peek_past_space(&mut self) -> Token<'a> {
-        while self.peek().kind == Kind::Space {
+        while self.peek().kind == TokenKind::Space {
             self.position += 1;
         }
         self.peek()
     }
 
-    fn accept(&mut self, kind: Kind) -> Option<Token<'a>> {
+    fn accept(&mut self, kind: TokenKind) -> Option<Token<'a>> {
         (self.peek_past_space().kind == kind).then(|| self.next())
     }
 
-    fn expect(&mut self, kind: Kind) -> Result<Token<'a>> {
-        self.accept(kind).ok_or_else(|| unexpected(self.peek()))
+    fn expect(&mut self, kind: TokenKind) -> Result<Token<'a>> {
+        self.accept(kind).ok_or_else(|| unexpected_token(self.peek()))
     }
 
     fn parse_nested<T>(&mut self, offset: usize, parse: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        if self.depth == MAX_NESTING {
+        if self.nesting_depth == MAX_NESTING {
             let message = format!("blocks and parentheses are nested deeper than the limit of {MAX_NESTING}");
-            return Err(Located::new(offset, message));
+            return Err(OffsetError::new(offset, message));
         }
-        self.depth += 1;
+        self.nesting_depth += 1;
         let parsed = parse(self);
-        self.depth -= 1;
+        self.nesting_depth -= 1;
         parsed
     }
 
@@ -100,17 +100,17 @@ impl<'a> Parser<'a> {
         let mut nodes = Vec::new();
         loop {
             let token = self.next();
-            let kind = if token.kind == Kind::Eof {
+            let kind = if token.kind == TokenKind::Eof {
                 return Ok((nodes, token));
-            } else if token.kind == Kind::Text {
+            } else if token.kind == TokenKind::Text {
                 NodeKind::Text(token.text.to_owned())
             } else {
                 match self.peek_past_space().text {
                     "end" | "else" => return Ok((nodes, self.next())),
-                    "define" if self.depth == 0 => {
+                    "define" if self.nesting_depth == 0 => {
                         let keyword = self.next();
                         let name = self.parse_template_name()?;
-                        self.expect(Kind::Close)?;
+                        self.expect(TokenKind::CloseDelimiter)?;
                         self.parse_definition(keyword, name)?;
                         continue;
                     }
@@ -129,25 +129,26 @@ impl<'a> Parser<'a> {
             "with" => self.parse_block(keyword).map(NodeKind::With),
             "range" => self.parse_block(keyword).map(NodeKind::Range),
             "template" | "block" => self.parse_template_call(keyword),
-            "break" | "continue" if self.loops == 0 => Err(Located::new(
+            "break" | "continue" if self.range_depth == 0 => Err(OffsetError::new(
                 keyword.offset,
                 format!("{} outside a range", keyword.text),
             )),
-            "break" => self.expect(Kind::Close).map(|_| NodeKind::Break),
-            "continue" => self.expect(Kind::Close).map(|_| NodeKind::Continue),
+            "break" => self.expect(TokenKind::CloseDelimiter).map(|_| NodeKind::Break),
+            "continue" => self.expect(TokenKind::CloseDelimiter).map(|_| NodeKind::Continue),
             _ => {
                 self.position -= 1;
-                self.parse_pipeline(1, Kind::Close).map(NodeKind::Action)
+                self.parse_pipeline(1, TokenKind::CloseDelimiter)
+                    .map(NodeKind::Action)
             }
         }
     }
 
     fn parse_template_call(&mut self, keyword: Token<'a>) -> Result<NodeKind> {
         let name = self.parse_template_name()?;
-        if keyword.text == "template" && self.accept(Kind::Close).is_some() {
+        if keyword.text == "template" && self.accept(TokenKind::CloseDelimiter).is_some() {
             return Ok(NodeKind::Template(name, None));
         }
-        let pipeline = self.parse_pipeline(1, Kind::Close)?;
+        let pipeline = self.parse_pipeline(1, TokenKind::CloseDelimiter)?;
         if keyword.text == "block" {
             self.parse_definition(keyword, name.clone())?;
         }
@@ -156,24 +157,25 @@ impl<'a> Parser<'a> {
 
     fn parse_block(&mut self, keyword: Token<'a>) -> Result<Block> {
         let scope = self.scope.len();
-        let loops = usize::from(keyword.text == "range");
+        // A range opens one loop, and may declare a second variable.
+        let range_count = usize::from(keyword.text == "range");
         let mut block = Block::default();
         let end = loop {
-            let pipeline = self.parse_pipeline(1 + loops, Kind::Close)?;
-            self.loops += loops;
+            let pipeline = self.parse_pipeline(1 + range_count, TokenKind::CloseDelimiter)?;
+            self.range_depth += range_count;
             let (body, end) = self.parse_nested(keyword.offset, Self::parse_body)?;
-            self.loops -= loops;
+            self.range_depth -= range_count;
             block.branches.push((pipeline, body));
             if end.text != "else" {
                 break end;
             }
-            if loops == 0 && self.peek_past_space().text == keyword.text {
+            if range_count == 0 && self.peek_past_space().text == keyword.text {
                 self.next();
                 continue;
             }
-            self.expect(Kind::Close)?;
+            self.expect(TokenKind::CloseDelimiter)?;
             let (body, end) = self.parse_nested(keyword.offset, Self::parse_body)?;
-            block.otherwise = body;
+            block.else_body = body;
             break end;
         };
         self.expect_end(keyword, end)?;
@@ -183,9 +185,9 @@ impl<'a> Parser<'a> {
 
     fn expect_end(&mut self, keyword: Token<'a>, end: Token<'a>) -> Result<()> {
         match end.text {
-            "end" => self.expect(Kind::Close).map(drop),
-            "else" => Err(unexpected(end)),
-            _ => Err(Located::new(
+            "end" => self.expect(TokenKind::CloseDelimiter).map(drop),
+            "else" => Err(unexpected_token(end)),
+            _ => Err(OffsetError::new(
                 keyword.offset,
                 format!("this {} has no end", keyword.text),
             )),
@@ -193,27 +195,30 @@ impl<'a> Parser<'a> {
     }
 
     fn parse_template_name(&mut self) -> Result<Vec<u8>> {
-        parse_string(self.expect(Kind::String)?)
+        parse_string(self.expect(TokenKind::String)?)
     }
 
     /// Parses the body of a `define` or a `block`. Enclosing variables and loops are not in scope there.
     fn parse_definition(&mut self, keyword: Token<'a>, name: Vec<u8>) -> Result<()> {
-        let outer = (std::mem::take(&mut self.scope), std::mem::take(&mut self.loops));
+        let outer = (
+            std::mem::take(&mut self.scope),
+            std::mem::take(&mut self.range_depth),
+        );
         let (body, end) = self.parse_nested(keyword.offset, Self::parse_body)?;
         self.expect_end(keyword, end)?;
-        (self.scope, self.loops) = outer;
+        (self.scope, self.range_depth) = outer;
         self.define(name, body, keyword.offset)
     }
 
     fn define(&mut self, name: Vec<u8>, body: Vec<Node>, offset: usize) -> Result<()> {
-        if !self.non_blank.contains(&name) {
+        if !self.non_blank_templates.contains(&name) {
             if !is_blank(&body) {
-                self.non_blank.insert(name.clone());
+                self.non_blank_templates.insert(name.clone());
             }
             self.templates.insert(name, body);
         } else if !is_blank(&body) {
-            let message = format!("template {:?} is defined twice", text::lossy(&name));
-            return Err(Located::new(offset, message));
+            let message = format!("template {:?} is defined twice", text::to_string_lossy(&name));
+            return Err(OffsetError::new(offset, message));
         }
         Ok(())
     }
@@ -222,14 +227,17 @@ impl<'a> Parser<'a> {
     fn parse_declarations(&mut self, max_count: usize) -> (Vec<Variable>, bool) {
         let start = self.position;
         let mut variables = Vec::new();
-        while let Some(token) = self.accept(Kind::Variable) {
-            let fresh = Variable(self.names.len());
-            variables.push(*self.names.entry(token.text).or_insert(fresh));
-            if let Some(operator) = self.accept(Kind::Declare).or_else(|| self.accept(Kind::Assign)) {
+        while let Some(token) = self.accept(TokenKind::Variable) {
+            let next_id = Variable(self.variable_ids.len());
+            variables.push(*self.variable_ids.entry(token.text).or_insert(next_id));
+            if let Some(operator) = self
+                .accept(TokenKind::Declare)
+                .or_else(|| self.accept(TokenKind::Assign))
+            {
                 self.scope.extend(&variables);
-                return (variables, operator.kind == Kind::Assign);
+                return (variables, operator.kind == TokenKind::Assign);
             }
-            if variables.len() == max_count || self.accept(Kind::Comma).is_none() {
+            if variables.len() == max_count || self.accept(TokenKind::Comma).is_none() {
                 break;
             }
         }
@@ -237,24 +245,27 @@ impl<'a> Parser<'a> {
         (Vec::new(), false)
     }
 
-    fn parse_pipeline(&mut self, max_variables: usize, closer: Kind) -> Result<Pipeline> {
+    fn parse_pipeline(&mut self, max_variables: usize, closing_token: TokenKind) -> Result<Pipeline> {
         let offset = self.peek_past_space().offset;
-        let (variables, assigns) = self.parse_declarations(max_variables);
+        let (variables, is_assignment) = self.parse_declarations(max_variables);
         let mut commands = Vec::new();
-        while self.accept(closer).is_none() {
+        while self.accept(closing_token).is_none() {
             let command = self.parse_command()?;
             if !commands.is_empty() && is_constant(&command.head) {
-                return Err(Located::new(command.head.offset, "only a function can follow |"));
+                return Err(OffsetError::new(
+                    command.head.offset,
+                    "only a function can follow |",
+                ));
             }
             commands.push(command);
         }
         if commands.is_empty() {
-            return Err(Located::new(offset, "a value is missing"));
+            return Err(OffsetError::new(offset, "a value is missing"));
         }
         Ok(Pipeline {
             offset,
             variables,
-            assigns,
+            is_assignment,
             commands,
         })
     }
@@ -263,13 +274,17 @@ impl<'a> Parser<'a> {
         let head = self.parse_operand()?;
         let mut arguments = Vec::new();
         loop {
-            let is_separated = self.peek().kind == Kind::Space;
-            if self.accept(Kind::Pipe).is_some() || matches!(self.peek().kind, Kind::Close | Kind::RightParen)
+            let is_separated = self.peek().kind == TokenKind::Space;
+            if self.accept(TokenKind::Pipe).is_some()
+                || matches!(
+                    self.peek().kind,
+                    TokenKind::CloseDelimiter | TokenKind::RightParen
+                )
             {
                 return Ok(Command { head, arguments });
             }
             if !is_separated {
-                return Err(unexpected(self.peek()));
+                return Err(unexpected_token(self.peek()));
             }
             arguments.push(self.parse_operand()?);
         }
@@ -278,10 +293,11 @@ impl<'a> Parser<'a> {
     fn parse_operand(&mut self) -> Result<Operand> {
         let token = self.peek_past_space();
         let offset = token.offset;
-        let term = if token.kind == Kind::Field {
+        let term = if token.kind == TokenKind::Field {
             Term::Dot
-        } else if self.next().kind == Kind::LeftParen {
-            let pipeline = self.parse_nested(offset, |parser| parser.parse_pipeline(1, Kind::RightParen))?;
+        } else if self.next().kind == TokenKind::LeftParen {
+            let pipeline =
+                self.parse_nested(offset, |parser| parser.parse_pipeline(1, TokenKind::RightParen))?;
             Term::Pipeline(Box::new(pipeline))
         } else {
             self.parse_term(token)?
@@ -291,40 +307,44 @@ impl<'a> Parser<'a> {
             term,
             fields: Vec::new(),
         };
-        while self.peek().kind == Kind::Field && (token.kind == Kind::Field || !is_constant(&operand)) {
+        while self.peek().kind == TokenKind::Field
+            && (token.kind == TokenKind::Field || !is_constant(&operand))
+        {
             operand.fields.push(self.next().text[1..].to_owned());
         }
         Ok(operand)
     }
 
     fn parse_term(&self, token: Token<'a>) -> Result<Term> {
-        let problem = |description: &str| Located::new(token.offset, format!("{description} {}", token.text));
+        let token_error =
+            |description: &str| OffsetError::new(token.offset, format!("{description} {}", token.text));
         match (token.kind, token.text) {
-            (Kind::Dot, _) => Ok(Term::Dot),
-            (Kind::String, _) => parse_string(token).map(Term::String),
-            (Kind::Number, text) => parse_number(text).ok_or_else(|| problem("invalid number")),
-            (Kind::Char, text) => {
-                let code = text::unquote_char(text).ok_or_else(|| problem("invalid character constant"))?;
+            (TokenKind::Dot, _) => Ok(Term::Dot),
+            (TokenKind::String, _) => parse_string(token).map(Term::String),
+            (TokenKind::Number, text) => parse_number(text).ok_or_else(|| token_error("invalid number")),
+            (TokenKind::Char, text) => {
+                let code =
+                    text::unquote_char(text).ok_or_else(|| token_error("invalid character constant"))?;
                 Ok(Term::Int(code.into()))
             }
-            (Kind::Variable, name) => {
-                let declared = self.names.get(name);
+            (TokenKind::Variable, name) => {
+                let declared = self.variable_ids.get(name);
                 let visible = declared.filter(|variable| name == "$" || self.scope.contains(variable));
                 visible
                     .copied()
                     .map(Term::Variable)
-                    .ok_or_else(|| problem("undefined variable"))
+                    .ok_or_else(|| token_error("undefined variable"))
             }
-            (Kind::Word, "nil") => Ok(Term::Nil),
-            (Kind::Word, "true" | "false") => Ok(Term::Bool(token.text == "true")),
-            (Kind::Word, "define") => Err(Located::new(
+            (TokenKind::Word, "nil") => Ok(Term::Nil),
+            (TokenKind::Word, "true" | "false") => Ok(Term::Bool(token.text == "true")),
+            (TokenKind::Word, "define") => Err(OffsetError::new(
                 token.offset,
                 "define is allowed at the top level only",
             )),
-            (Kind::Word, name) => functions::find(name)
+            (TokenKind::Word, name) => functions::find(name)
                 .map(Term::Function)
-                .ok_or_else(|| problem("unknown function")),
-            _ => Err(unexpected(token)),
+                .ok_or_else(|| token_error("unknown function")),
+            _ => Err(unexpected_token(token)),
         }
     }
 }
@@ -339,14 +359,16 @@ fn is_constant(operand: &Operand) -> bool {
 }
 
 fn parse_string(token: Token<'_>) -> Result<Vec<u8>> {
-    text::unquote(token.text).ok_or_else(|| Located::new(token.offset, "invalid escape in a string"))
+    text::unquote(token.text).ok_or_else(|| OffsetError::new(token.offset, "invalid escape in a string"))
 }
 
 fn parse_number(text: &str) -> Option<Term> {
     match number::parse_integer(text) {
-        Some(whole) => match i64::try_from(whole) {
-            Ok(whole) => Some(Term::Int(whole)),
-            Err(_) => u64::try_from(whole).ok().map(|whole| Term::Huge(whole as f64)),
+        Some(integer) => match i64::try_from(integer) {
+            Ok(integer) => Some(Term::Int(integer)),
+            Err(_) => u64::try_from(integer)
+                .ok()
+                .map(|integer| Term::LargeUint(integer as f64)),
         },
         None if text.contains(['.', 'e', 'E', 'p', 'P']) => number::parse_float(text).map(Term::Float),
         None => None,

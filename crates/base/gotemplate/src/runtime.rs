@@ -8,24 +8,24 @@ use serde_json::Value as Json;
 use crate::Inputs;
 use crate::functions::RegexCache;
 use crate::limits::{MAX_ALLOCATED_BYTES, MAX_STEPS, MAX_VALUE_DEPTH};
-use crate::text::check_length;
-use crate::value::{Dict, Element, List, Str, Value};
+use crate::text::check_string_length;
+use crate::value::{Dict, ElementType, List, Str, Value};
 
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum EvalError {
     /// An error that Go also reports. Some functions ignore it and return a default.
     Invalid(String),
     /// A limit is reached, which always ends the rendering.
     Limit(String),
 }
 
-impl<T: Into<String>> From<T> for Fault {
+impl<T: Into<String>> From<T> for EvalError {
     fn from(message: T) -> Self {
         Self::Invalid(message.into())
     }
 }
 
-pub(crate) type Result<T> = std::result::Result<T, Fault>;
+pub(crate) type Result<T> = std::result::Result<T, EvalError>;
 
 /// Estimates of the memory that containers take besides their contents.
 const LIST_BYTES: usize = 96;
@@ -67,16 +67,17 @@ impl<'a> Runtime<'a> {
             lists: RefCell::default(),
             dicts: RefCell::default(),
         };
-        let data = runtime.import(data, |number| number.as_i64().map(Value::Int64), 0)?;
+        let data = runtime.convert_json(data, |number| number.as_i64().map(Value::Int64), 0)?;
         runtime.steps_left.set(MAX_STEPS);
         runtime.bytes_left.set(MAX_ALLOCATED_BYTES);
         Ok((runtime, data))
     }
 
-    pub(crate) fn step(&self, count: usize) -> Result<()> {
+    /// Charges `count` steps against the execution limit, [`MAX_STEPS`].
+    pub(crate) fn charge_steps(&self, count: usize) -> Result<()> {
         let remaining = self.steps_left.get().checked_sub(count);
         let remaining = remaining.ok_or_else(|| {
-            Fault::Limit(format!(
+            EvalError::Limit(format!(
                 "rendering takes more than the limit of {MAX_STEPS} steps"
             ))
         })?;
@@ -84,20 +85,21 @@ impl<'a> Runtime<'a> {
         Ok(())
     }
 
-    /// Counts one step, and more for reading or writing that many bytes.
-    pub(crate) fn scan(&self, bytes: usize) -> Result<()> {
-        self.step(1 + bytes / BYTES_PER_STEP)
+    /// Charges one step, and more for reading or writing that many bytes.
+    pub(crate) fn charge_scan(&self, bytes: usize) -> Result<()> {
+        self.charge_steps(1 + bytes / BYTES_PER_STEP)
     }
 
-    /// Counts a visit to a value `depth` levels inside another.
-    pub(crate) fn visit(&self, value: &Value, depth: usize) -> Result<()> {
+    /// Charges a visit to a value `depth` levels inside another.
+    pub(crate) fn charge_visit(&self, value: &Value, depth: usize) -> Result<()> {
         check_depth(depth)?;
-        self.scan(value.text_length())
+        self.charge_scan(value.text_length())
     }
 
-    pub(crate) fn allocate(&self, bytes: usize) -> Result<()> {
+    /// Charges an allocation against the memory limit, [`MAX_ALLOCATED_BYTES`].
+    pub(crate) fn charge_memory(&self, bytes: usize) -> Result<()> {
         let remaining = self.bytes_left.get().checked_sub(bytes).ok_or_else(|| {
-            Fault::Limit(format!(
+            EvalError::Limit(format!(
                 "rendering allocates more than the limit of {MAX_ALLOCATED_BYTES} bytes"
             ))
         })?;
@@ -105,36 +107,40 @@ impl<'a> Runtime<'a> {
         Ok(())
     }
 
-    /// Counts the memory of a value that a function has just made. Containers are counted as they are built.
+    /// Charges the memory of a value that a function has just made. Containers are charged as they are built.
     pub(crate) fn charge_new_value(&self, value: &Value) -> Result<()> {
         match value {
             Value::String(text) if Rc::strong_count(text) == 1 => {
-                check_length(text.len())?;
-                self.allocate(STRING_BYTES + text.len())
+                check_string_length(text.len())?;
+                self.charge_memory(STRING_BYTES + text.len())
             }
-            Value::Time(_) | Value::Version(_) => self.allocate(LIST_BYTES + 2 * value.text_length()),
+            Value::Time(_) | Value::Version(_) => self.charge_memory(LIST_BYTES + 2 * value.text_length()),
             _ => Ok(()),
         }
     }
 
-    /// Counts a value that goes into a container.
+    /// Charges a value that goes into a container.
     fn charge_element(&self, value: &Value, slot_bytes: usize) -> Result<()> {
         match value {
             Value::String(text) if Rc::strong_count(text) == 1 => {
-                self.allocate(slot_bytes + STRING_BYTES + text.len())
+                self.charge_memory(slot_bytes + STRING_BYTES + text.len())
             }
-            _ => self.allocate(slot_bytes),
+            _ => self.charge_memory(slot_bytes),
         }
     }
 
-    pub(crate) fn list(&self, element: Element, items: impl IntoIterator<Item = Value>) -> Result<Value> {
-        self.try_list(element, items.into_iter().map(Ok))
+    pub(crate) fn new_list(
+        &self,
+        element_type: ElementType,
+        items: impl IntoIterator<Item = Value>,
+    ) -> Result<Value> {
+        self.try_new_list(element_type, items.into_iter().map(Ok))
     }
 
     /// Builds a list item by item, so that an endless iterator ends at the memory limit.
-    pub(crate) fn try_list(
+    pub(crate) fn try_new_list(
         &self,
-        element: Element,
+        element_type: ElementType,
         items: impl Iterator<Item = Result<Value>>,
     ) -> Result<Value> {
         let mut stored = Vec::new();
@@ -145,43 +151,43 @@ impl<'a> Runtime<'a> {
         }
         stored.shrink_to_fit();
         self.register_list(List {
-            element,
+            element_type,
             is_nil: false,
             items: stored,
         })
     }
 
-    pub(crate) fn nil_list(&self, element: Element) -> Result<Value> {
+    pub(crate) fn nil_list(&self, element_type: ElementType) -> Result<Value> {
         self.register_list(List {
-            element,
+            element_type,
             is_nil: true,
             items: Vec::new(),
         })
     }
 
     fn register_list(&self, list: List) -> Result<Value> {
-        self.allocate(LIST_BYTES)?;
+        self.charge_memory(LIST_BYTES)?;
         let list = Rc::new(list);
         self.lists.borrow_mut().push(Rc::clone(&list));
         Ok(Value::List(list))
     }
 
-    pub(crate) fn dict(
+    pub(crate) fn new_dict(
         &self,
-        element: Element,
+        element_type: ElementType,
         entries: impl IntoIterator<Item = (Str, Value)>,
     ) -> Result<Value> {
-        let dict = self.empty_dict(element)?;
+        let dict = self.empty_dict(element_type)?;
         for (key, value) in entries {
             self.insert(&dict, key, value)?;
         }
         Ok(Value::Dict(dict))
     }
 
-    pub(crate) fn empty_dict(&self, element: Element) -> Result<Rc<Dict>> {
-        self.allocate(DICT_BYTES)?;
+    pub(crate) fn empty_dict(&self, element_type: ElementType) -> Result<Rc<Dict>> {
+        self.charge_memory(DICT_BYTES)?;
         let dict = Rc::new(Dict {
-            element,
+            element_type,
             is_nil: false,
             entries: RefCell::default(),
         });
@@ -190,9 +196,9 @@ impl<'a> Runtime<'a> {
     }
 
     pub(crate) fn nil_dict(&self) -> Result<Value> {
-        self.allocate(LIST_BYTES)?;
+        self.charge_memory(LIST_BYTES)?;
         Ok(Value::Dict(Rc::new(Dict {
-            element: Element::Any,
+            element_type: ElementType::Any,
             is_nil: true,
             entries: RefCell::default(),
         })))
@@ -202,7 +208,7 @@ impl<'a> Runtime<'a> {
         if dict.is_nil {
             return Err("cannot write to a missing dict".into());
         }
-        self.scan(key.len())?;
+        self.charge_scan(key.len())?;
         let key_bytes = if Rc::strong_count(&key) == 1 { key.len() } else { 0 };
         self.charge_element(&value, ENTRY_BYTES + key_bytes)?;
         dict.entries.borrow_mut().insert(key, value);
@@ -210,8 +216,8 @@ impl<'a> Runtime<'a> {
     }
 
     /// A snapshot of the entries in key order, for a walk during which the dict may change.
-    pub(crate) fn entries(&self, dict: &Dict) -> Result<Vec<(Str, Value)>> {
-        self.step(dict.len())?;
+    pub(crate) fn snapshot_entries(&self, dict: &Dict) -> Result<Vec<(Str, Value)>> {
+        self.charge_steps(dict.len())?;
         let entries = dict.entries.borrow();
         Ok(entries
             .iter()
@@ -219,11 +225,11 @@ impl<'a> Runtime<'a> {
             .collect())
     }
 
-    /// Converts JSON. A number that `integer` does not accept is a `float64`.
-    pub(crate) fn import(
+    /// Converts JSON. A number that `to_integer` does not accept is a `float64`.
+    pub(crate) fn convert_json(
         &self,
         json: &Json,
-        integer: fn(&serde_json::Number) -> Option<Value>,
+        to_integer: fn(&serde_json::Number) -> Option<Value>,
         depth: usize,
     ) -> Result<Value> {
         check_depth(depth)?;
@@ -231,20 +237,22 @@ impl<'a> Runtime<'a> {
             Json::Null => Ok(Value::Nil),
             Json::Bool(value) => Ok(Value::Bool(*value)),
             Json::Number(number) => {
-                Ok(integer(number).unwrap_or(Value::Float(number.as_f64().unwrap_or_default())))
+                Ok(to_integer(number).unwrap_or(Value::Float(number.as_f64().unwrap_or_default())))
             }
             Json::String(text) => Ok(Value::string(text)),
-            Json::Array(items) => self.try_list(
-                Element::Any,
-                items.iter().map(|item| self.import(item, integer, depth + 1)),
+            Json::Array(items) => self.try_new_list(
+                ElementType::Any,
+                items
+                    .iter()
+                    .map(|item| self.convert_json(item, to_integer, depth + 1)),
             ),
             Json::Object(entries) => {
-                let dict = self.empty_dict(Element::Any)?;
+                let dict = self.empty_dict(ElementType::Any)?;
                 for (key, value) in entries {
                     self.insert(
                         &dict,
                         key.as_bytes().into(),
-                        self.import(value, integer, depth + 1)?,
+                        self.convert_json(value, to_integer, depth + 1)?,
                     )?;
                 }
                 Ok(Value::Dict(dict))
@@ -254,7 +262,7 @@ impl<'a> Runtime<'a> {
 
     /// A random number below `bound`, which is not 0.
     pub(crate) fn random_below(&self, bound: u64) -> Result<u64> {
-        self.step(1)?;
+        self.charge_steps(1)?;
         let mut bytes = [0; 16];
         (self.inputs.random)(&mut bytes);
         Ok((u128::from_le_bytes(bytes) % u128::from(bound)) as u64)
@@ -265,7 +273,7 @@ fn check_depth(depth: usize) -> Result<()> {
     if depth > MAX_VALUE_DEPTH {
         let message =
             format!("a value contains itself or is nested deeper than the limit of {MAX_VALUE_DEPTH}");
-        return Err(Fault::Limit(message));
+        return Err(EvalError::Limit(message));
     }
     Ok(())
 }

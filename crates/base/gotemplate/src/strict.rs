@@ -1,6 +1,6 @@
 //! The calls that [`Template::evaluate_strictly`](crate::Template::evaluate_strictly) rejects.
 
-use crate::runtime::Fault;
+use crate::runtime::EvalError;
 use crate::text;
 use crate::value::Value;
 
@@ -8,15 +8,15 @@ use crate::value::Value;
 const NONDETERMINISTIC: &str = "now ago date dateInZone date_in_zone htmlDate htmlDateInZone durationRound randAlpha \
     randAlphaNum randAscii randBytes randInt randNumeric shuffle uuidv4 encryptAES";
 
-pub(crate) fn missing_key(key: &[u8]) -> String {
-    format!("the key {:?} is missing", text::lossy(key))
+pub(crate) fn missing_key_message(key: &[u8]) -> String {
+    format!("the key {:?} is missing", text::to_string_lossy(key))
 }
 
 /// Rejects a call whose result is nondeterministic, or would be a zero value in place of an error.
-pub(crate) fn check_call(function: &str, arguments: &[Value]) -> Result<(), Fault> {
+pub(crate) fn check_call(function: &str, arguments: &[Value]) -> Result<(), EvalError> {
     match (function, arguments) {
         ("index", [Value::Dict(dict), Value::String(key), rest @ ..]) => {
-            let value = dict.get(key).ok_or_else(|| missing_key(key))?;
+            let value = dict.get(key).ok_or_else(|| missing_key_message(key))?;
             match rest {
                 [Value::String(_), ..] if rest.len() <= crate::limits::MAX_CALL_DEPTH => {
                     check_call(function, &[&[value], rest].concat())
@@ -24,10 +24,12 @@ pub(crate) fn check_call(function: &str, arguments: &[Value]) -> Result<(), Faul
                 _ => Ok(()),
             }
         }
-        ("int" | "int64" | "atoi", [Value::String(input)]) if text::lossy(input).parse::<i64>().is_err() => {
+        ("int" | "int64" | "atoi", [Value::String(input)])
+            if text::to_string_lossy(input).parse::<i64>().is_err() =>
+        {
             Err(format!("{function}: the string is not an integer").into())
         }
-        ("float64", [Value::String(input)]) if text::lossy(input).parse::<f64>().is_err() => {
+        ("float64", [Value::String(input)]) if text::to_string_lossy(input).parse::<f64>().is_err() => {
             Err("float64: the string is not a number".into())
         }
         _ if NONDETERMINISTIC.split(' ').any(|name| name == function) => {

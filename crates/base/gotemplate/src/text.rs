@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use crate::limits::MAX_STRING_BYTES;
-use crate::runtime::{Fault, Result};
+use crate::runtime::{EvalError, Result};
 
 /// The characters with their bytes. Each byte that is not UTF-8 is one U+FFFD.
 pub(crate) fn runes(mut bytes: &[u8]) -> impl Iterator<Item = (char, &[u8])> {
@@ -22,11 +22,11 @@ pub(crate) fn runes(mut bytes: &[u8]) -> impl Iterator<Item = (char, &[u8])> {
 }
 
 /// Whether an item of [`runes`] stands for a byte that is not UTF-8.
-pub(crate) fn is_invalid(c: char, bytes: &[u8]) -> bool {
+pub(crate) fn is_invalid_utf8(c: char, bytes: &[u8]) -> bool {
     c.len_utf8() != bytes.len()
 }
 
-pub(crate) fn lossy(bytes: &[u8]) -> String {
+pub(crate) fn to_string_lossy(bytes: &[u8]) -> String {
     str::from_utf8(bytes).map_or_else(|_| runes(bytes).map(|(c, _)| c).collect(), str::to_owned)
 }
 
@@ -53,15 +53,15 @@ const ESCAPES: [(u8, u8); 8] = [
     (b'\\', b'\\'),
 ];
 
-/// Quotes bytes as a Go literal, delimited by `mark`. Characters that `is_allowed` rejects are escaped.
-pub(crate) fn quote(bytes: &[u8], mark: char, is_allowed: fn(char) -> bool) -> String {
-    let mut out = String::from(mark);
+/// Quotes bytes as a Go literal, delimited by `quote_char`. Characters that `is_allowed` rejects are escaped.
+pub(crate) fn quote(bytes: &[u8], quote_char: char, is_allowed: fn(char) -> bool) -> String {
+    let mut out = String::from(quote_char);
     for (c, encoded) in runes(bytes) {
         let code = u32::from(c);
         match ESCAPES.iter().find(|(_, byte)| encoded == [*byte]) {
             Some((letter, _)) => out.extend(['\\', char::from(*letter)]),
-            None if c == mark => out.extend(['\\', c]),
-            None if is_invalid(c, encoded) || c.is_ascii_control() => {
+            None if c == quote_char => out.extend(['\\', c]),
+            None if is_invalid_utf8(c, encoded) || c.is_ascii_control() => {
                 out += &format!("\\x{:02x}", encoded[0])
             }
             None if is_allowed(c) => out.push(c),
@@ -69,22 +69,22 @@ pub(crate) fn quote(bytes: &[u8], mark: char, is_allowed: fn(char) -> bool) -> S
             None => out += &format!("\\U{code:08x}"),
         }
     }
-    out.push(mark);
+    out.push(quote_char);
     out
 }
 
-/// One character of a literal.
-enum Unit {
+/// The value of one character or escape sequence in a literal.
+enum Unescaped {
     Byte(u8),
     Char(char),
 }
 
 /// Reads the first character or escape sequence of a literal's content, and also returns the remaining text.
-fn unescape_next(text: &str, mark: char) -> Option<(Unit, &str)> {
+fn unescape_next(text: &str, quote_char: char) -> Option<(Unescaped, &str)> {
     let mut chars = text.chars();
     let first = chars.next()?;
     if first != '\\' {
-        return Some((Unit::Char(first), chars.as_str()));
+        return Some((Unescaped::Char(first), chars.as_str()));
     }
     let letter = chars.next()?;
     let (digits, count, radix) = match letter {
@@ -92,22 +92,22 @@ fn unescape_next(text: &str, mark: char) -> Option<(Unit, &str)> {
         'u' => (chars.as_str(), 4, 16),
         'U' => (chars.as_str(), 8, 16),
         '0'..='7' => (&text[1..], 3, 8),
-        _ if letter == mark => return Some((Unit::Char(mark), chars.as_str())),
+        _ if letter == quote_char => return Some((Unescaped::Char(quote_char), chars.as_str())),
         _ => {
             let (_, byte) = ESCAPES.iter().find(|(escape, _)| char::from(*escape) == letter)?;
-            return Some((Unit::Byte(*byte), chars.as_str()));
+            return Some((Unescaped::Byte(*byte), chars.as_str()));
         }
     };
     let (digits, rest) = digits
         .split_at_checked(count)
         .filter(|_| !digits.starts_with('+'))?;
     let code = u32::from_str_radix(digits, radix).ok()?;
-    let unit = if count < 4 {
-        Unit::Byte(code.try_into().ok()?)
+    let unescaped = if count < 4 {
+        Unescaped::Byte(code.try_into().ok()?)
     } else {
-        Unit::Char(char::from_u32(code)?)
+        Unescaped::Char(char::from_u32(code)?)
     };
-    Some((unit, rest))
+    Some((unescaped, rest))
 }
 
 /// The value of a string literal, given with its quotes.
@@ -118,10 +118,10 @@ pub(crate) fn unquote(literal: &str) -> Option<Vec<u8>> {
     }
     let mut out = Vec::new();
     while !rest.is_empty() {
-        let (unit, after) = unescape_next(rest, '"')?;
-        match unit {
-            Unit::Byte(byte) => out.push(byte),
-            Unit::Char(c) => out.extend(c.encode_utf8(&mut [0; 4]).bytes()),
+        let (unescaped, after) = unescape_next(rest, '"')?;
+        match unescaped {
+            Unescaped::Byte(byte) => out.push(byte),
+            Unescaped::Char(c) => out.extend(c.encode_utf8(&mut [0; 4]).bytes()),
         }
         rest = after;
     }
@@ -131,15 +131,15 @@ pub(crate) fn unquote(literal: &str) -> Option<Vec<u8>> {
 /// The value of a character constant, given with its quotes.
 pub(crate) fn unquote_char(literal: &str) -> Option<u32> {
     match unescape_next(&literal[1..literal.len() - 1], '\'')? {
-        (Unit::Byte(byte), "") => Some(byte.into()),
-        (Unit::Char(c), "") => Some(c.into()),
+        (Unescaped::Byte(byte), "") => Some(byte.into()),
+        (Unescaped::Char(c), "") => Some(c.into()),
         _ => None,
     }
 }
 
-pub(crate) fn check_length(length: usize) -> Result<()> {
+pub(crate) fn check_string_length(length: usize) -> Result<()> {
     if length > MAX_STRING_BYTES {
-        return Err(Fault::Limit(format!(
+        return Err(EvalError::Limit(format!(
             "text is longer than the limit of {MAX_STRING_BYTES} bytes"
         )));
     }
@@ -152,13 +152,13 @@ pub(crate) struct Buffer(Vec<u8>);
 
 impl Buffer {
     pub(crate) fn push(&mut self, bytes: impl AsRef<[u8]>) -> Result<()> {
-        check_length(self.0.len() + bytes.as_ref().len())?;
+        check_string_length(self.0.len() + bytes.as_ref().len())?;
         self.0.extend_from_slice(bytes.as_ref());
         Ok(())
     }
 
     pub(crate) fn repeat(&mut self, bytes: &[u8], count: usize) -> Result<()> {
-        check_length(bytes.len().saturating_mul(count))?;
+        check_string_length(bytes.len().saturating_mul(count))?;
         self.push(bytes.repeat(count))
     }
 

@@ -33,7 +33,7 @@ pub(crate) enum Value {
 
 /// The element type of a list or a dict.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Element {
+pub(crate) enum ElementType {
     Any,
     String,
     Int,
@@ -42,7 +42,7 @@ pub(crate) enum Element {
 
 /// A Go slice. Only the [`Runtime`](crate::runtime::Runtime) makes one.
 pub(crate) struct List {
-    pub(crate) element: Element,
+    pub(crate) element_type: ElementType,
     /// A nil slice is empty, and `null` in JSON.
     pub(crate) is_nil: bool,
     pub(crate) items: Vec<Value>,
@@ -50,7 +50,7 @@ pub(crate) struct List {
 
 /// A Go map with string keys. Only the [`Runtime`](crate::runtime::Runtime) makes or extends one.
 pub(crate) struct Dict {
-    pub(crate) element: Element,
+    pub(crate) element_type: ElementType,
     /// A nil map is empty, cannot be written to, and is `null` in JSON.
     pub(crate) is_nil: bool,
     pub(crate) entries: RefCell<BTreeMap<Str, Value>>,
@@ -82,13 +82,13 @@ impl Value {
             Self::Uint64(_) => "uint64",
             Self::Float(_) => "float64",
             Self::String(_) => "string",
-            Self::List(list) => match list.element {
-                Element::Any => "[]interface {}",
-                Element::String => "[]string",
-                Element::Int => "[]int",
-                Element::List => "[][]interface {}",
+            Self::List(list) => match list.element_type {
+                ElementType::Any => "[]interface {}",
+                ElementType::String => "[]string",
+                ElementType::Int => "[]int",
+                ElementType::List => "[][]interface {}",
             },
-            Self::Dict(dict) if dict.element == Element::String => "map[string]string",
+            Self::Dict(dict) if dict.element_type == ElementType::String => "map[string]string",
             Self::Dict(_) => "map[string]interface {}",
             Self::Time(_) => "time.Time",
             Self::Version(_) => "*semver.Version",
@@ -96,7 +96,7 @@ impl Value {
     }
 
     /// The type, for error messages.
-    pub(crate) fn describe(&self) -> &'static str {
+    pub(crate) fn describe_type(&self) -> &'static str {
         if self.is_nil() {
             "a missing value or null"
         } else {
@@ -118,7 +118,7 @@ impl Value {
     }
 
     /// The value of an integer of any type.
-    pub(crate) fn integer(&self) -> Option<i128> {
+    pub(crate) fn as_integer(&self) -> Option<i128> {
         match *self {
             Self::Int(value) | Self::Int64(value) => Some(value.into()),
             Self::Uint8(value) => Some(value.into()),
@@ -128,11 +128,11 @@ impl Value {
     }
 
     /// Whether `if` takes the value as true; the opposite of sprig's `empty`.
-    pub(crate) fn is_true(&self) -> bool {
+    pub(crate) fn is_truthy(&self) -> bool {
         match self {
             Self::Missing | Self::Nil => false,
             Self::Bool(value) => *value,
-            Self::Int(_) | Self::Int64(_) | Self::Uint8(_) | Self::Uint64(_) => self.integer() != Some(0),
+            Self::Int(_) | Self::Int64(_) | Self::Uint8(_) | Self::Uint64(_) => self.as_integer() != Some(0),
             Self::Float(value) => *value != 0.0,
             Self::String(value) => !value.is_empty(),
             Self::List(list) => !list.items.is_empty(),

@@ -9,9 +9,9 @@ use crate::runtime::{Result, Runtime};
 use crate::text::{self, Buffer};
 use crate::value::{Str, Value};
 
-/// A verb with its flags.
+/// A format verb with its width, precision and flags: `+`, `-`, `#` (sharp), space and `0`.
 #[derive(Clone, Copy, Default)]
-struct Spec {
+struct FormatSpec {
     verb: char,
     plus: bool,
     minus: bool,
@@ -26,7 +26,9 @@ struct Spec {
 
 /// Writes the value as `%v` does.
 pub(crate) fn write(runtime: &Runtime<'_>, out: &mut Buffer, value: &Value) -> Result<()> {
-    Spec::default().with_verb('v').write_value(runtime, out, value, 0)
+    FormatSpec::default()
+        .with_verb('v')
+        .write_value(runtime, out, value, 0)
 }
 
 /// The value as `%v` prints it.
@@ -54,7 +56,7 @@ pub(crate) fn print(runtime: &Runtime<'_>, values: &[Value]) -> Result<Buffer> {
     Ok(out)
 }
 
-impl Spec {
+impl FormatSpec {
     fn with_verb(self, verb: char) -> Self {
         Self { verb, ..self }
     }
@@ -87,11 +89,13 @@ impl Spec {
     }
 
     fn write_value(self, runtime: &Runtime<'_>, out: &mut Buffer, value: &Value, depth: usize) -> Result<()> {
-        runtime.visit(value, depth)?;
+        runtime.charge_visit(value, depth)?;
         let separator = if self.go_syntax { ", " } else { " " };
         match value {
             _ if self.verb == 'T' && value.is_nil() => self.pad(out, value.type_name()),
-            _ if self.verb == 'T' => self.with_verb('s').string(out, value.type_name().as_bytes()),
+            _ if self.verb == 'T' => self
+                .with_verb('s')
+                .write_string(out, value.type_name().as_bytes()),
             Value::List(_) | Value::Dict(_) if self.verb == 'w' => self.write_bad_verb(runtime, out, value),
             Value::List(list) if self.go_syntax && list.is_nil => {
                 out.push(format!("{}(nil)", value.type_name()))
@@ -136,24 +140,26 @@ impl Spec {
     }
 
     fn write_scalar(self, runtime: &Runtime<'_>, out: &mut Buffer, value: &Value) -> Result<()> {
-        runtime.scan(self.precision.unwrap_or(0))?;
-        match (value, value.integer(), self.verb) {
+        runtime.charge_scan(self.precision.unwrap_or(0))?;
+        match (value, value.as_integer(), self.verb) {
             (Value::Missing | Value::Nil, _, 'v') => self.pad(out, "<nil>"),
             (Value::Bool(value), _, 'v' | 't') => self.pad(out, value.to_string()),
             (Value::Uint8(_) | Value::Uint64(_), Some(number), 'v') if self.go_syntax => {
-                Self { sharp: true, ..self }.with_verb('x').integer(out, number)
+                Self { sharp: true, ..self }
+                    .with_verb('x')
+                    .write_integer(out, number)
             }
-            (_, Some(number), 'v' | 'd' | 'b' | 'o' | 'O' | 'x' | 'X') => self.integer(out, number),
+            (_, Some(number), 'v' | 'd' | 'b' | 'o' | 'O' | 'x' | 'X') => self.write_integer(out, number),
             (_, Some(number), 'c' | 'q' | 'U') => self.write_character(out, number as u64),
             (Value::Float(value), _, 'v' | 'b' | 'e' | 'E' | 'f' | 'F' | 'g' | 'G' | 'x' | 'X') => {
                 self.write_float(out, *value)
             }
-            (Value::String(text), _, 'v' | 's' | 'q' | 'x' | 'X') => self.string(out, text),
+            (Value::String(text), _, 'v' | 's' | 'q' | 'x' | 'X') => self.write_string(out, text),
             (Value::Time(time), _, 'v' | 's' | 'q' | 'x' | 'X') => {
-                self.string(out, time.to_string().as_bytes())
+                self.write_string(out, time.to_string().as_bytes())
             }
             (Value::Version(version), _, 'v' | 's' | 'q' | 'x' | 'X') => {
-                self.string(out, version.to_string().as_bytes())
+                self.write_string(out, version.to_string().as_bytes())
             }
             _ => self.write_bad_verb(runtime, out, value),
         }
@@ -168,7 +174,7 @@ impl Spec {
         out.push(")")
     }
 
-    fn integer(self, out: &mut Buffer, number: i128) -> Result<()> {
+    fn write_integer(self, out: &mut Buffer, number: i128) -> Result<()> {
         if self.precision == Some(0) && number == 0 {
             return self.pad_with_spaces(out, "");
         }
@@ -193,25 +199,25 @@ impl Spec {
     }
 
     fn write_character(self, out: &mut Buffer, code: u64) -> Result<()> {
-        let valid = u32::try_from(code).ok().and_then(char::from_u32);
-        let text = valid.unwrap_or(char::REPLACEMENT_CHARACTER).to_string();
+        let character = u32::try_from(code).ok().and_then(char::from_u32);
+        let text = character.unwrap_or(char::REPLACEMENT_CHARACTER).to_string();
         match self.verb {
             'c' => self.pad(out, text),
             'q' => self.pad(out, self.quote(text.as_bytes(), '\'')),
             _ => {
                 let digits = format!("{code:04X}");
                 let zeros = "0".repeat(self.precision.unwrap_or(0).saturating_sub(digits.len()));
-                let quoted_char = valid.filter(|c| self.sharp && text::is_printable(*c));
+                let quoted_char = character.filter(|c| self.sharp && text::is_printable(*c));
                 let quoted_char = quoted_char.map(|c| format!(" '{c}'")).unwrap_or_default();
                 self.pad_with_spaces(out, format!("U+{zeros}{digits}{quoted_char}"))
             }
         }
     }
 
-    fn quote(self, bytes: &[u8], mark: char) -> String {
+    fn quote(self, bytes: &[u8], quote_char: char) -> String {
         text::quote(
             bytes,
-            mark,
+            quote_char,
             if self.plus {
                 |c| c.is_ascii()
             } else {
@@ -250,7 +256,7 @@ impl Spec {
         self.pad(out, format!("{sign}{zeros}{digits}"))
     }
 
-    fn string(self, out: &mut Buffer, bytes: &[u8]) -> Result<()> {
+    fn write_string(self, out: &mut Buffer, bytes: &[u8]) -> Result<()> {
         if matches!(self.verb, 'x' | 'X') {
             return self.write_hex(
                 out,
@@ -262,7 +268,7 @@ impl Spec {
             None => bytes,
         };
         let can_backquote = |(c, rune)| {
-            !text::is_invalid(c, rune)
+            !text::is_invalid_utf8(c, rune)
                 && !matches!(c, '\0'..='\x08' | '\n'..='\x1f' | '\x7f' | '`' | '\u{feff}')
         };
         if self.verb != 'q' && !self.go_syntax {

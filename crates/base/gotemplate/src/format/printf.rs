@@ -1,6 +1,6 @@
 //! Parses a format string. As in Go, errors are reported in the output, for example as `%!d(MISSING)`.
 
-use super::{Spec, write};
+use super::{FormatSpec, write};
 use crate::runtime::{Result, Runtime};
 use crate::text::{self, Buffer};
 use crate::value::Value;
@@ -12,7 +12,7 @@ struct Scanner<'a> {
     rest: &'a [u8],
     values: &'a [Value],
     /// The index of the argument for the next verb or `*`.
-    next: usize,
+    next_index: usize,
     /// Whether the format has had an index such as `[2]`.
     is_reordered: bool,
     /// Whether the current verb has an index that is malformed, misplaced or out of range.
@@ -24,28 +24,28 @@ pub(crate) fn printf(runtime: &Runtime<'_>, format: &[u8], values: &[Value]) -> 
     let mut scanner = Scanner {
         rest: format,
         values,
-        next: 0,
+        next_index: 0,
         is_reordered: false,
         has_bad_index: false,
     };
     while let Some(at) = memchr::memchr(b'%', scanner.rest) {
         out.push(&scanner.rest[..at])?;
         scanner.rest = &scanner.rest[at + 1..];
-        runtime.step(1)?;
+        runtime.charge_steps(1)?;
         match scanner.read_spec(runtime, &mut out)? {
             None => out.push("%!(NOVERB)")?,
-            Some(Spec { verb: '%', .. }) => out.push("%")?,
+            Some(FormatSpec { verb: '%', .. }) => out.push("%")?,
             Some(spec) if scanner.has_bad_index => out.push(format!("%!{}(BADINDEX)", spec.verb))?,
-            Some(spec) => match scanner.take() {
+            Some(spec) => match scanner.next_argument() {
                 Some(value) => spec.write_value(runtime, &mut out, value, 0)?,
                 None => out.push(format!("%!{}(MISSING)", spec.verb))?,
             },
         }
     }
     out.push(scanner.rest)?;
-    if !scanner.is_reordered && scanner.next < values.len() {
+    if !scanner.is_reordered && scanner.next_index < values.len() {
         out.push("%!(EXTRA ")?;
-        out.join(&values[scanner.next..], ", ", |out, value| {
+        out.join(&values[scanner.next_index..], ", ", |out, value| {
             if !value.is_nil() {
                 out.push(format!("{}=", value.type_name()))?;
             }
@@ -63,16 +63,16 @@ impl<'a> Scanner<'a> {
         is_next
     }
 
-    fn take(&mut self) -> Option<&'a Value> {
-        let value = self.values.get(self.next)?;
-        self.next += 1;
+    fn next_argument(&mut self) -> Option<&'a Value> {
+        let value = self.values.get(self.next_index)?;
+        self.next_index += 1;
         Some(value)
     }
 
     /// Consumes the argument for a `*` width or precision.
     fn take_star_argument(&mut self) -> Option<i128> {
-        self.take()?
-            .integer()
+        self.next_argument()?
+            .as_integer()
             .filter(|number| number.unsigned_abs() <= MAX_WIDTH as u128)
     }
 
@@ -96,7 +96,7 @@ impl<'a> Scanner<'a> {
         }
         self.is_reordered = true;
         let end = memchr::memchr(b']', self.rest).filter(|_| self.rest.len() > 1);
-        runtime.scan(end.unwrap_or(self.rest.len()))?;
+        runtime.charge_scan(end.unwrap_or(self.rest.len()))?;
         let mut index = None;
         if let Some(end) = end {
             let after = &self.rest[end + 1..];
@@ -104,14 +104,14 @@ impl<'a> Scanner<'a> {
             self.rest = after;
         }
         match index.filter(|index| (1..=self.values.len()).contains(index)) {
-            Some(index) => self.next = index - 1,
+            Some(index) => self.next_index = index - 1,
             None => self.has_bad_index = true,
         }
         Ok(index.is_some())
     }
 
     /// Reads the flags, width, precision and verb after a `%`.
-    fn read_spec(&mut self, runtime: &Runtime<'_>, out: &mut Buffer) -> Result<Option<Spec>> {
+    fn read_spec(&mut self, runtime: &Runtime<'_>, out: &mut Buffer) -> Result<Option<FormatSpec>> {
         self.has_bad_index = false;
         let (flags, rest) = self.rest.split_at(
             self.rest
@@ -120,13 +120,13 @@ impl<'a> Scanner<'a> {
                 .count(),
         );
         self.rest = rest;
-        let mut spec = Spec {
+        let mut spec = FormatSpec {
             plus: flags.contains(&b'+'),
             minus: flags.contains(&b'-'),
             sharp: flags.contains(&b'#'),
             space: flags.contains(&b' '),
             zero: flags.contains(&b'0'),
-            ..Spec::default()
+            ..FormatSpec::default()
         };
         let mut follows_index = self.read_index(runtime)?;
         if self.accept(b'*') {

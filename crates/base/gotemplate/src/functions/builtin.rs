@@ -3,66 +3,78 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-use super::{Call, Row, boolean, string, url};
+use super::{Call, FunctionSpec, boolean, string, url};
 use crate::runtime::Result;
 use crate::text::{self, Buffer};
-use crate::value::{Element, Value};
+use crate::value::{ElementType, Value};
 use crate::{NO_VALUE, format};
 
-pub(super) const TABLE: &[Row] = &[
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `a` any, `s` string. A final `*` makes the last parameter variadic.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
     ("and or", "aa*", |_| {
         unreachable!("the executor evaluates these lazily")
     }),
-    ("not", "a", |c| boolean(!c.values[0].is_true())),
-    ("eq", "aaa*", |c| {
-        for other in &c.values[1..] {
-            if equal(&c.values[0], other)? {
+    ("not", "a", |call| boolean(!call.args[0].is_truthy())),
+    ("eq", "aaa*", |call| {
+        for other in &call.args[1..] {
+            if equal(&call.args[0], other)? {
                 return boolean(true);
             }
         }
         boolean(false)
     }),
-    ("ne", "aa", |c| boolean(!equal(&c.values[0], &c.values[1])?)),
-    ("lt", "aa", |c| boolean(order(c)?.is_some_and(Ordering::is_lt))),
-    ("le", "aa", |c| boolean(order(c)?.is_some_and(Ordering::is_le))),
+    ("ne", "aa", |call| boolean(!equal(&call.args[0], &call.args[1])?)),
+    ("lt", "aa", |call| {
+        boolean(compare_arguments(call)?.is_some_and(Ordering::is_lt))
+    }),
+    ("le", "aa", |call| {
+        boolean(compare_arguments(call)?.is_some_and(Ordering::is_le))
+    }),
     // Go defines these as negations, so they are true for NaN.
-    ("gt", "aa", |c| boolean(order(c)?.is_none_or(Ordering::is_gt))),
-    ("ge", "aa", |c| boolean(order(c)?.is_none_or(Ordering::is_ge))),
-    ("len", "a", |c| match &c.values[0] {
+    ("gt", "aa", |call| {
+        boolean(compare_arguments(call)?.is_none_or(Ordering::is_gt))
+    }),
+    ("ge", "aa", |call| {
+        boolean(compare_arguments(call)?.is_none_or(Ordering::is_ge))
+    }),
+    ("len", "a", |call| match &call.args[0] {
         Value::String(text) => Ok(Value::Int(text.len() as i64)),
         Value::List(list) => Ok(Value::Int(list.items.len() as i64)),
         Value::Dict(dict) => Ok(Value::Int(dict.len() as i64)),
-        other => Err(format!("{} has no length", other.describe()).into()),
+        other => Err(format!("{} has no length", other.describe_type()).into()),
     }),
-    ("index", "aa*", |c| match &c.values[0] {
+    ("index", "aa*", |call| match &call.args[0] {
         Value::Nil => Err("cannot index a missing value or null".into()),
-        first => c.values[1..]
+        first => call.args[1..]
             .iter()
             .try_fold(first.clone(), |value, key| index(&value, key)),
     }),
-    ("call", "aa*", |c| {
-        Err(format!("{} is not a function", c.values[0].describe()).into())
+    ("call", "aa*", |call| {
+        Err(format!("{} is not a function", call.args[0].describe_type()).into())
     }),
-    ("print", "a*", |c| {
-        format::print(c.runtime, c.values).map(Value::from)
+    ("print", "a*", |call| {
+        format::print(call.runtime, call.args).map(Value::from)
     }),
-    ("printf", "sa*", |c| {
-        format::printf(c.runtime, c.bytes(0), &c.values[1..]).map(Value::from)
+    ("printf", "sa*", |call| {
+        format::printf(call.runtime, call.bytes_arg(0), &call.args[1..]).map(Value::from)
     }),
-    ("println", "a*", |c| {
+    ("println", "a*", |call| {
         let mut out = Buffer::default();
-        out.join(c.values, " ", |out, value| format::write(c.runtime, out, value))?;
+        out.join(call.args, " ", |out, value| {
+            format::write(call.runtime, out, value)
+        })?;
         out.push("\n").map(|()| out.into())
     }),
-    ("html", "a*", |c| escape(c, escape_html)),
-    ("js", "a*", |c| escape(c, escape_js)),
-    ("urlquery", "a*", |c| {
-        string(url::escape(print_arguments(c)?.bytes(), "").replace("%20", "+"))
+    ("html", "a*", |call| escape(call, escape_html)),
+    ("js", "a*", |call| escape(call, escape_js)),
+    ("urlquery", "a*", |call| {
+        string(url::escape(print_arguments(call)?.bytes(), "").replace("%20", "+"))
     }),
 ];
 
 fn incomparable_error<T>(a: &Value, b: &Value) -> Result<T> {
-    Err(format!("cannot compare {} with {}", a.describe(), b.describe()).into())
+    Err(format!("cannot compare {} with {}", a.describe_type(), b.describe_type()).into())
 }
 
 fn equal(a: &Value, b: &Value) -> Result<bool> {
@@ -83,12 +95,12 @@ fn equal(a: &Value, b: &Value) -> Result<bool> {
     }
 }
 
-fn order(call: &Call<'_>) -> Result<Option<Ordering>> {
-    compare(&call.values[0], &call.values[1])
+fn compare_arguments(call: &Call<'_>) -> Result<Option<Ordering>> {
+    compare(&call.args[0], &call.args[1])
 }
 
 fn compare(a: &Value, b: &Value) -> Result<Option<Ordering>> {
-    match (a, b, a.integer().zip(b.integer())) {
+    match (a, b, a.as_integer().zip(b.as_integer())) {
         (.., Some((a, b))) => Ok(Some(a.cmp(&b))),
         (Value::Float(a), Value::Float(b), _) => Ok(a.partial_cmp(b)),
         (Value::String(a), Value::String(b), _) => Ok(Some(a.cmp(b))),
@@ -99,8 +111,8 @@ fn compare(a: &Value, b: &Value) -> Result<Option<Ordering>> {
 fn index(container: &Value, key: &Value) -> Result<Value> {
     let position = |length: usize| -> Result<usize> {
         let position = key
-            .integer()
-            .ok_or_else(|| format!("an index must be an integer, got {}", key.describe()))?;
+            .as_integer()
+            .ok_or_else(|| format!("an index must be an integer, got {}", key.describe_type()))?;
         let position = usize::try_from(position)
             .ok()
             .filter(|position| *position < length);
@@ -109,12 +121,14 @@ fn index(container: &Value, key: &Value) -> Result<Value> {
     match (container, key) {
         (Value::List(list), _) => Ok(list.items[position(list.items.len())?].clone()),
         (Value::String(text), _) => Ok(Value::Uint8(text[position(text.len())?])),
-        (Value::Dict(dict), Value::String(key)) => Ok(dict.get(key).unwrap_or_else(|| match dict.element {
-            Element::String => Value::string(""),
-            _ => Value::Nil,
-        })),
-        (Value::Dict(_), _) => Err(format!("a key must be a string, got {}", key.describe()).into()),
-        _ => Err(format!("cannot index {}", container.describe()).into()),
+        (Value::Dict(dict), Value::String(key)) => {
+            Ok(dict.get(key).unwrap_or_else(|| match dict.element_type {
+                ElementType::String => Value::string(""),
+                _ => Value::Nil,
+            }))
+        }
+        (Value::Dict(_), _) => Err(format!("a key must be a string, got {}", key.describe_type()).into()),
+        _ => Err(format!("cannot index {}", container.describe_type()).into()),
     }
 }
 
@@ -127,10 +141,7 @@ fn print_arguments(call: &Call<'_>) -> Result<Buffer> {
             value.clone()
         }
     };
-    format::print(
-        call.runtime,
-        &call.values.iter().map(printable).collect::<Vec<_>>(),
-    )
+    format::print(call.runtime, &call.args.iter().map(printable).collect::<Vec<_>>())
 }
 
 fn escape(call: &Call<'_>, replacement: fn(char) -> Option<String>) -> Result<Value> {

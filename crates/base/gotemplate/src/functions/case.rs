@@ -1,46 +1,60 @@
 //! Functions on letter case and word boundaries.
 
-use super::{Row, string};
+use super::{FunctionSpec, string};
 
-pub(super) const TABLE: &[Row] = &[
-    ("upper", "s", |c| {
-        string(map_chars(&c.text(0), |_, c| to_upper(c)))
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `s` string.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
+    ("upper", "s", |call| {
+        string(map_chars(&call.text_arg(0), |_, ch| to_upper(ch)))
     }),
-    ("lower", "s", |c| {
-        string(map_chars(&c.text(0), |_, c| to_lower(c)))
+    ("lower", "s", |call| {
+        string(map_chars(&call.text_arg(0), |_, ch| to_lower(ch)))
     }),
-    ("title", "s", |c| {
-        string(map_chars(&c.text(0), |before, c| {
-            if is_separator(before) { to_upper(c) } else { c }
-        }))
-    }),
-    ("untitle", "s", |c| {
-        string(map_chars(&c.text(0), |before, c| {
-            if before.is_whitespace() { to_lower(c) } else { c }
-        }))
-    }),
-    ("swapcase", "s", |c| {
-        string(map_chars(&c.text(0), |_, c| {
-            if c.is_uppercase() {
-                to_lower(c)
+    ("title", "s", |call| {
+        string(map_chars(&call.text_arg(0), |previous_char, ch| {
+            if is_separator(previous_char) {
+                to_upper(ch)
             } else {
-                to_upper(c)
+                ch
             }
         }))
     }),
-    ("camelcase", "s", |c| string(camel_case(&c.text(0)))),
-    ("snakecase", "s", |c| string(to_delimited_case(&c.text(0), '_'))),
-    ("kebabcase", "s", |c| string(to_delimited_case(&c.text(0), '-'))),
-    // Sprig reads the bytes as Latin-1 in these two functions, which garbles non-ASCII text.
-    ("nospace", "s", |c| {
-        if !latin1(c.bytes(0)).contains(char::is_whitespace) {
-            return Ok(c.values[0].clone());
-        }
-        string(latin1(c.bytes(0)).replace(char::is_whitespace, ""))
+    ("untitle", "s", |call| {
+        string(map_chars(&call.text_arg(0), |previous_char, ch| {
+            if previous_char.is_whitespace() {
+                to_lower(ch)
+            } else {
+                ch
+            }
+        }))
     }),
-    ("initials", "s", |c| {
+    ("swapcase", "s", |call| {
+        string(map_chars(&call.text_arg(0), |_, ch| {
+            if ch.is_uppercase() {
+                to_lower(ch)
+            } else {
+                to_upper(ch)
+            }
+        }))
+    }),
+    ("camelcase", "s", |call| string(camel_case(&call.text_arg(0)))),
+    ("snakecase", "s", |call| {
+        string(to_delimited_case(&call.text_arg(0), '_'))
+    }),
+    ("kebabcase", "s", |call| {
+        string(to_delimited_case(&call.text_arg(0), '-'))
+    }),
+    // Sprig reads the bytes as Latin-1 in these two functions, which garbles non-ASCII text.
+    ("nospace", "s", |call| {
+        if !latin1(call.bytes_arg(0)).contains(char::is_whitespace) {
+            return Ok(call.args[0].clone());
+        }
+        string(latin1(call.bytes_arg(0)).replace(char::is_whitespace, ""))
+    }),
+    ("initials", "s", |call| {
         string(
-            latin1(c.bytes(0))
+            latin1(call.bytes_arg(0))
                 .split_whitespace()
                 .filter_map(|word| word.chars().next())
                 .collect::<String>(),
@@ -54,10 +68,10 @@ fn latin1(bytes: &[u8]) -> String {
 
 /// Maps each character, given the one before it.
 fn map_chars(text: &str, convert: fn(char, char) -> char) -> String {
-    let before = std::iter::once(' ').chain(text.chars());
-    before
+    let previous_chars = std::iter::once(' ').chain(text.chars());
+    previous_chars
         .zip(text.chars())
-        .map(|(before, c)| convert(before, c))
+        .map(|(previous_char, c)| convert(previous_char, c))
         .collect()
 }
 
@@ -79,6 +93,7 @@ fn is_separator(c: char) -> bool {
     c.is_whitespace() || (c.is_ascii() && !c.is_ascii_alphanumeric() && c != '_')
 }
 
+/// Whether the character separates words in camel, snake and kebab case.
 fn is_connector(c: char) -> bool {
     c == '-' || c == '_' || c.is_whitespace()
 }
@@ -112,7 +127,7 @@ fn camel_case(text: &str) -> String {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum CharClass {
     Connector,
     Punctuation,
     Upper,
@@ -121,35 +136,35 @@ enum Class {
     Other,
 }
 
-fn classify(c: char) -> Class {
+fn classify(c: char) -> CharClass {
     match c {
-        _ if is_connector(c) => Class::Connector,
-        '$' | '+' | '<' | '=' | '>' | '^' | '`' | '|' | '~' | '\u{3400}'..='\u{9fff}' => Class::Other,
-        '¡' | '«' | '·' | '»' | '¿' | '\u{2010}'..='\u{2027}' | '、' | '。' => Class::Punctuation,
-        _ if c.is_ascii_punctuation() => Class::Punctuation,
-        _ if c.is_uppercase() => Class::Upper,
-        _ if c.is_alphabetic() => Class::Lower,
-        _ if c.is_numeric() => Class::Number,
-        _ => Class::Other,
+        _ if is_connector(c) => CharClass::Connector,
+        '$' | '+' | '<' | '=' | '>' | '^' | '`' | '|' | '~' | '\u{3400}'..='\u{9fff}' => CharClass::Other,
+        '¡' | '«' | '·' | '»' | '¿' | '\u{2010}'..='\u{2027}' | '、' | '。' => CharClass::Punctuation,
+        _ if c.is_ascii_punctuation() => CharClass::Punctuation,
+        _ if c.is_uppercase() => CharClass::Upper,
+        _ if c.is_alphabetic() => CharClass::Lower,
+        _ if c.is_numeric() => CharClass::Number,
+        _ => CharClass::Other,
     }
 }
 
 /// Splits off the first word: a run of one class, or a capital with the lowercase letters after it.
-fn first_word(text: &str) -> Option<(Class, &str, &str)> {
+fn first_word(text: &str) -> Option<(CharClass, &str, &str)> {
     let first = text.chars().next()?;
-    let run_end = |from: usize, class: Class| {
+    let run_end = |from: usize, class: CharClass| {
         let continues =
-            |c: char| classify(c) == class || (class == Class::Punctuation && matches!(c, '-' | '_'));
+            |c: char| classify(c) == class || (class == CharClass::Punctuation && matches!(c, '-' | '_'));
         text[from..]
             .find(|c| !continues(c))
             .map_or(text.len(), |length| from + length)
     };
     let mut end = run_end(0, classify(first));
-    if classify(first) == Class::Upper && run_end(end, Class::Lower) > end {
+    if classify(first) == CharClass::Upper && run_end(end, CharClass::Lower) > end {
         // In a run of capitals, the last one starts the next word, as in HTTPServer.
         end = match text[..end].char_indices().next_back() {
             Some((last, _)) if last > 0 => last,
-            _ => run_end(end, Class::Lower),
+            _ => run_end(end, CharClass::Lower),
         };
     }
     Some((classify(first), &text[..end], &text[end..]))
@@ -158,7 +173,7 @@ fn first_word(text: &str) -> Option<(Class, &str, &str)> {
 /// Lower case with `connector` between words. A number joins the word before it, unless lowercase letters follow it:
 /// `Bld4Floor3rd` is `bld4_floor_3rd`.
 fn to_delimited_case(text: &str, connector: char) -> String {
-    use Class::{Connector, Lower, Number, Punctuation};
+    use CharClass::{Connector, Lower, Number, Punctuation};
 
     let mut out = String::new();
     let mut rest = text;

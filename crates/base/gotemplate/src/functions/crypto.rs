@@ -8,33 +8,37 @@ use aws_lc_rs::error::Unspecified;
 use data_encoding::{BASE64, HEXLOWER};
 
 use super::encoding::decode_base64;
-use super::{Call, Row, string};
+use super::{Call, FunctionSpec, string};
 use crate::runtime::Result;
-use crate::text::check_length;
+use crate::text::check_string_length;
 use crate::value::Value;
 
-pub(super) const TABLE: &[Row] = &[
-    ("sha1sum", "s", |c| checksum(c, &digest::SHA1_FOR_LEGACY_USE_ONLY)),
-    ("sha256sum", "s", |c| checksum(c, &digest::SHA256)),
-    ("sha512sum", "s", |c| checksum(c, &digest::SHA512)),
-    ("adler32sum", "s", |c| {
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `a` any, `i` int, `s` string. A final `*` makes the last parameter variadic.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
+    ("sha1sum", "s", |call| {
+        checksum(call, &digest::SHA1_FOR_LEGACY_USE_ONLY)
+    }),
+    ("sha256sum", "s", |call| checksum(call, &digest::SHA256)),
+    ("sha512sum", "s", |call| checksum(call, &digest::SHA512)),
+    ("adler32sum", "s", |call| {
         let add = |(a, b): (u32, u32), byte: &u8| {
             (
                 (a + u32::from(*byte)) % 65_521,
                 (b + a + u32::from(*byte)) % 65_521,
             )
         };
-        let (low, high) = c.bytes(0).iter().fold((1, 0), add);
+        let (low, high) = call.bytes_arg(0).iter().fold((1, 0), add);
         string((high << 16 | low).to_string())
     }),
-    ("randBytes", "i", |c| {
-        check_length(c.count(0)?)?;
-        let mut bytes = vec![0; c.count(0)?];
-        (c.runtime.inputs.random)(&mut bytes);
+    ("randBytes", "i", |call| {
+        check_string_length(call.count_arg(0)?)?;
+        let mut bytes = vec![0; call.count_arg(0)?];
+        (call.runtime.inputs.random)(&mut bytes);
         string(BASE64.encode(&bytes))
     }),
-    ("uuidv4", "", |c| {
-        let mut bytes = random_block(c);
+    ("uuidv4", "", |call| {
+        let mut bytes = random_block(call);
         (bytes[6], bytes[8]) = (bytes[6] & 0x0f | 0x40, bytes[8] & 0x3f | 0x80);
         string(
             [0..4, 4..6, 6..8, 8..10, 10..16]
@@ -42,18 +46,18 @@ pub(super) const TABLE: &[Row] = &[
                 .join("-"),
         )
     }),
-    ("encryptAES", "ss", |c| match &**c.bytes(1) {
+    ("encryptAES", "ss", |call| match &**call.bytes_arg(1) {
         [] => string(""),
-        plaintext => string(
-            BASE64.encode(&encrypt(c.bytes(0), random_block(c), plaintext).map_err(|_| "encryption failed")?),
-        ),
+        plaintext => string(BASE64.encode(
+            &encrypt(call.bytes_arg(0), random_block(call), plaintext).map_err(|_| "encryption failed")?,
+        )),
     }),
-    ("decryptAES", "ss", |c| match &**c.bytes(1) {
+    ("decryptAES", "ss", |call| match &**call.bytes_arg(1) {
         [] => string(""),
         encoded => {
             let ciphertext = decode_base64(encoded).map_err(|_| "the ciphertext is not base64")?;
             string(
-                decrypt(c.bytes(0), ciphertext)
+                decrypt(call.bytes_arg(0), ciphertext)
                     .ok_or("the ciphertext is damaged or the password is wrong")?,
             )
         }
@@ -69,14 +73,14 @@ pub(super) const TABLE: &[Row] = &[
     }),
 ];
 
-const BLOCK: usize = 16;
+const AES_BLOCK_BYTES: usize = 16;
 
 fn checksum(call: &Call<'_>, algorithm: &'static digest::Algorithm) -> Result<Value> {
-    string(HEXLOWER.encode(digest::digest(algorithm, call.bytes(0)).as_ref()))
+    string(HEXLOWER.encode(digest::digest(algorithm, call.bytes_arg(0)).as_ref()))
 }
 
-fn random_block(call: &Call<'_>) -> [u8; BLOCK] {
-    let mut bytes = [0; BLOCK];
+fn random_block(call: &Call<'_>) -> [u8; AES_BLOCK_BYTES] {
+    let mut bytes = [0; AES_BLOCK_BYTES];
     (call.runtime.inputs.random)(&mut bytes);
     bytes
 }
@@ -88,16 +92,22 @@ fn key_from_password(password: &[u8]) -> std::result::Result<UnboundCipherKey, U
 }
 
 /// The IV, then AES-256-CBC of the text with PKCS #7 padding.
-fn encrypt(password: &[u8], iv: [u8; BLOCK], plaintext: &[u8]) -> std::result::Result<Vec<u8>, Unspecified> {
-    let padding = BLOCK - plaintext.len() % BLOCK;
+fn encrypt(
+    password: &[u8],
+    iv: [u8; AES_BLOCK_BYTES],
+    plaintext: &[u8],
+) -> std::result::Result<Vec<u8>, Unspecified> {
+    let padding = AES_BLOCK_BYTES - plaintext.len() % AES_BLOCK_BYTES;
     let mut ciphertext = [&iv, plaintext, &vec![padding as u8; padding]].concat();
-    EncryptingKey::cbc(key_from_password(password)?)?
-        .less_safe_encrypt(&mut ciphertext[BLOCK..], EncryptionContext::Iv128(iv.into()))?;
+    EncryptingKey::cbc(key_from_password(password)?)?.less_safe_encrypt(
+        &mut ciphertext[AES_BLOCK_BYTES..],
+        EncryptionContext::Iv128(iv.into()),
+    )?;
     Ok(ciphertext)
 }
 
 fn decrypt(password: &[u8], mut ciphertext: Vec<u8>) -> Option<Vec<u8>> {
-    let (iv, body) = ciphertext.split_first_chunk_mut::<BLOCK>()?;
+    let (iv, body) = ciphertext.split_first_chunk_mut::<AES_BLOCK_BYTES>()?;
     let key = DecryptingKey::cbc(key_from_password(password).ok()?).ok()?;
     let plaintext = key.decrypt(body, DecryptionContext::Iv128((*iv).into())).ok()?;
     Some(plaintext[..plaintext.len().checked_sub(usize::from(*plaintext.last()?))?].to_vec())

@@ -2,81 +2,111 @@
 
 use std::rc::Rc;
 
-use super::{Call, Row, boolean};
+use super::{Call, FunctionSpec, boolean};
 use crate::runtime::{Result, Runtime};
-use crate::value::{Dict, Element, Str, Value};
+use crate::value::{Dict, ElementType, Str, Value};
 
-pub(super) const TABLE: &[Row] = &[
-    ("dict", "a*", |c| {
-        let dict = c.runtime.empty_dict(Element::Any)?;
-        for index in c.rest(0).step_by(2) {
-            let value = c
-                .values
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `a` any, `d` dict, `s` string. A final `*` makes the last parameter variadic.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
+    ("dict", "a*", |call| {
+        let dict = call.runtime.empty_dict(ElementType::Any)?;
+        for index in call.arg_indexes_from(0).step_by(2) {
+            let value = call
+                .args
                 .get(index + 1)
                 .cloned()
                 .unwrap_or_else(|| Value::string(""));
-            c.runtime.insert(&dict, c.format_argument(index)?, value)?;
+            call.runtime.insert(&dict, call.format_argument(index)?, value)?;
         }
         Ok(Value::Dict(dict))
     }),
-    ("get", "ds", |c| {
-        Ok(c.dict(0).get(c.bytes(1)).unwrap_or_else(|| Value::string("")))
+    ("get", "ds", |call| {
+        Ok(call
+            .dict_arg(0)
+            .get(call.bytes_arg(1))
+            .unwrap_or_else(|| Value::string("")))
     }),
-    ("set", "dsa", |c| {
-        c.runtime
-            .insert(c.dict(0), c.bytes(1).clone(), c.values[2].clone())?;
-        Ok(c.values[0].clone())
+    ("set", "dsa", |call| {
+        call.runtime
+            .insert(call.dict_arg(0), call.bytes_arg(1).clone(), call.args[2].clone())?;
+        Ok(call.args[0].clone())
     }),
-    ("unset", "ds", |c| {
-        c.dict(0).entries.borrow_mut().remove(c.bytes(1));
-        Ok(c.values[0].clone())
+    ("unset", "ds", |call| {
+        call.dict_arg(0).entries.borrow_mut().remove(call.bytes_arg(1));
+        Ok(call.args[0].clone())
     }),
-    ("hasKey", "ds", |c| boolean(c.dict(0).get(c.bytes(1)).is_some())),
-    ("pluck", "sd*", |c| {
-        c.runtime.scan(c.bytes(0).len() * c.values.len())?;
-        c.list(c.rest(1).filter_map(|index| c.dict(index).get(c.bytes(0))))
+    ("hasKey", "ds", |call| {
+        boolean(call.dict_arg(0).get(call.bytes_arg(1)).is_some())
     }),
-    ("keys", "d*", |c| {
-        let keys = |index| c.dict(index).entries.borrow().keys().cloned().collect::<Vec<_>>();
-        c.runtime
-            .list(Element::String, c.rest(0).flat_map(keys).map(Value::String))
+    ("pluck", "sd*", |call| {
+        call.runtime
+            .charge_scan(call.bytes_arg(0).len() * call.args.len())?;
+        call.new_list(
+            call.arg_indexes_from(1)
+                .filter_map(|index| call.dict_arg(index).get(call.bytes_arg(0))),
+        )
     }),
-    ("values", "d", |c| {
-        c.list(c.dict(0).entries.borrow().values().cloned())
+    ("keys", "d*", |call| {
+        let keys = |index| {
+            call.dict_arg(index)
+                .entries
+                .borrow()
+                .keys()
+                .cloned()
+                .collect::<Vec<_>>()
+        };
+        call.runtime.new_list(
+            ElementType::String,
+            call.arg_indexes_from(0).flat_map(keys).map(Value::String),
+        )
     }),
-    ("pick", "ds*", |c| {
-        let entry = |key: &Str| Some((key.clone(), c.dict(0).get(key)?));
-        c.runtime
-            .dict(Element::Any, c.rest(1).filter_map(|index| entry(c.bytes(index))))
+    ("values", "d", |call| {
+        call.new_list(call.dict_arg(0).entries.borrow().values().cloned())
     }),
-    ("omit", "ds*", |c| {
-        let omitted: std::collections::BTreeSet<_> = c.rest(1).map(|index| c.bytes(index)).collect();
-        let entries = c.runtime.entries(c.dict(0))?.into_iter();
-        c.runtime
-            .dict(Element::Any, entries.filter(|(key, _)| !omitted.contains(key)))
+    ("pick", "ds*", |call| {
+        let entry = |key: &Str| Some((key.clone(), call.dict_arg(0).get(key)?));
+        call.runtime.new_dict(
+            ElementType::Any,
+            call.arg_indexes_from(1)
+                .filter_map(|index| entry(call.bytes_arg(index))),
+        )
     }),
-    ("merge mustMerge", "dd*", |c| merge_all(c, Winner::Destination)),
-    ("mergeOverwrite mustMergeOverwrite", "dd*", |c| {
-        merge_all(c, Winner::Source)
+    ("omit", "ds*", |call| {
+        let omitted: std::collections::BTreeSet<_> = call
+            .arg_indexes_from(1)
+            .map(|index| call.bytes_arg(index))
+            .collect();
+        let entries = call.runtime.snapshot_entries(call.dict_arg(0))?.into_iter();
+        call.runtime.new_dict(
+            ElementType::Any,
+            entries.filter(|(key, _)| !omitted.contains(key)),
+        )
+    }),
+    ("merge mustMerge", "dd*", |call| {
+        merge_all(call, MergePrecedence::Destination)
+    }),
+    ("mergeOverwrite mustMergeOverwrite", "dd*", |call| {
+        merge_all(call, MergePrecedence::Source)
     }),
     ("dig", "aaaa*", dig),
 ];
 
 /// The side whose value a merge keeps on a conflict.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Winner {
+enum MergePrecedence {
     /// The destination wins, unless its value is empty.
     Destination,
     Source,
 }
 
-fn merge_all(call: &Call<'_>, winner: Winner) -> Result<Value> {
-    let mut destination = Rc::clone(call.dict(0));
-    for source in call.rest(1).map(|index| call.dict(index)) {
+fn merge_all(call: &Call<'_>, precedence: MergePrecedence) -> Result<Value> {
+    let mut destination = Rc::clone(call.dict_arg(0));
+    for source in call.arg_indexes_from(1).map(|index| call.dict_arg(index)) {
         if destination.is_nil && !source.is_nil {
-            destination = call.runtime.empty_dict(Element::Any)?;
+            destination = call.runtime.empty_dict(ElementType::Any)?;
         }
-        merge(call.runtime, &destination, source, winner, 0)?;
+        merge(call.runtime, &destination, source, precedence, 0)?;
     }
     Ok(Value::Dict(destination))
 }
@@ -85,20 +115,20 @@ fn merge(
     runtime: &Runtime<'_>,
     destination: &Dict,
     source: &Dict,
-    winner: Winner,
+    precedence: MergePrecedence,
     depth: usize,
 ) -> Result<()> {
-    for (key, new) in runtime.entries(source)? {
-        runtime.visit(&Value::String(key.clone()), depth)?;
+    for (key, new) in runtime.snapshot_entries(source)? {
+        runtime.charge_visit(&Value::String(key.clone()), depth)?;
         let old = destination.get(&key).unwrap_or(Value::Missing);
         let replaces = match (&old, &new) {
             (Value::Dict(old), Value::Dict(new))
-                if !old.is_nil && [old.element, new.element] == [Element::Any; 2] =>
+                if !old.is_nil && [old.element_type, new.element_type] == [ElementType::Any; 2] =>
             {
-                merge(runtime, old, new, winner, depth + 1)?;
+                merge(runtime, old, new, precedence, depth + 1)?;
                 old.len() == 0
             }
-            _ => winner == Winner::Source || !(old.is_true() || new.is_nil()),
+            _ => precedence == MergePrecedence::Source || !(old.is_truthy() || new.is_nil()),
         };
         if replaces {
             runtime.insert(destination, key, new)?;
@@ -109,19 +139,20 @@ fn merge(
 
 /// `dig KEY... DEFAULT DICT`.
 fn dig(call: &Call<'_>) -> Result<Value> {
-    let (keys, tail) = call.values.split_at(call.values.len() - 2);
+    let (keys, last_two) = call.args.split_at(call.args.len() - 2);
+    let (default, root) = (&last_two[0], &last_two[1]);
     let keys = keys.iter().map(|key| match key {
         Value::String(key) => Ok(key),
-        _ => Err(format!("a key must be a string, got {}", key.describe()).into()),
+        _ => Err(format!("a key must be a string, got {}", key.describe_type()).into()),
     });
-    let mut value = tail[1].clone();
+    let mut value = root.clone();
     for key in keys.collect::<Result<Vec<_>>>()? {
         let child = match &value {
-            Value::Dict(dict) if dict.element == Element::Any => dict.get(key),
-            _ => return Err(format!("cannot look up a key in {}", value.describe()).into()),
+            Value::Dict(dict) if dict.element_type == ElementType::Any => dict.get(key),
+            _ => return Err(format!("cannot look up a key in {}", value.describe_type()).into()),
         };
         let Some(child) = child else {
-            return Ok(tail[0].clone());
+            return Ok(default.clone());
         };
         value = child;
     }

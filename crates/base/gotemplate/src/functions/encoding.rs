@@ -4,16 +4,22 @@ use std::sync::LazyLock;
 
 use data_encoding::{BASE32, BASE32_NOPAD, BASE64, BASE64_NOPAD, Encoding};
 
-use super::{Row, string};
+use super::{FunctionSpec, string};
 
-pub(super) const TABLE: &[Row] = &[
-    ("b64enc", "s", |c| string(BASE64.encode(c.bytes(0)))),
-    ("b32enc", "s", |c| string(BASE32.encode(c.bytes(0)))),
-    ("b64dec", "s", |c| {
-        string(decode_base64(c.bytes(0)).unwrap_or_else(|at| illegal_data_message("base64", at)))
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `s` string.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
+    ("b64enc", "s", |call| string(BASE64.encode(call.bytes_arg(0)))),
+    ("b32enc", "s", |call| string(BASE32.encode(call.bytes_arg(0)))),
+    ("b64dec", "s", |call| {
+        string(
+            decode_base64(call.bytes_arg(0)).unwrap_or_else(|offset| illegal_data_message("base64", offset)),
+        )
     }),
-    ("b32dec", "s", |c| {
-        string(decode_base32(c.bytes(0)).unwrap_or_else(|at| illegal_data_message("base32", at)))
+    ("b32dec", "s", |call| {
+        string(
+            decode_base32(call.bytes_arg(0)).unwrap_or_else(|offset| illegal_data_message("base32", offset)),
+        )
     }),
 ];
 
@@ -39,23 +45,27 @@ fn is_line_break(byte: &u8) -> bool {
 pub(super) fn decode_base64(text: &[u8]) -> Result<Vec<u8>, usize> {
     static DECODER: LazyLock<Encoding> = LazyLock::new(|| lenient_encoding(&BASE64_NOPAD));
     let is_data = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+/\r\n".contains(byte);
-    let end = text.iter().take_while(is_data).count();
-    let partial = text[..end].iter().filter(|byte| !is_line_break(byte)).count() % 4;
-    let mut tail = (end..text.len()).filter(|at| !is_line_break(&text[*at]));
+    let data_end = text.iter().take_while(is_data).count();
+    let last_group_len = text[..data_end]
+        .iter()
+        .filter(|byte| !is_line_break(byte))
+        .count()
+        % 4;
+    let mut tail = (data_end..text.len()).filter(|offset| !is_line_break(&text[*offset]));
     match tail.next() {
-        None if partial == 0 => {}
-        None => return Err(text.len() - partial),
-        Some(at) if text[at] != b'=' || partial < 2 => return Err(at),
-        Some(_) if partial == 3 => {}
+        None if last_group_len == 0 => {}
+        None => return Err(text.len() - last_group_len),
+        Some(offset) if text[offset] != b'=' || last_group_len < 2 => return Err(offset),
+        Some(_) if last_group_len == 3 => {}
         Some(_) => match tail.next() {
             None => return Err(text.len()),
-            Some(at) if text[at] != b'=' => return Err(at - 1),
+            Some(offset) if text[offset] != b'=' => return Err(offset - 1),
             Some(_) => {}
         },
     }
     match tail.next() {
-        Some(at) => Err(at),
-        None => DECODER.decode(&text[..end]).map_err(|error| error.position),
+        Some(offset) => Err(offset),
+        None => DECODER.decode(&text[..data_end]).map_err(|error| error.position),
     }
 }
 
@@ -63,22 +73,22 @@ pub(super) fn decode_base64(text: &[u8]) -> Result<Vec<u8>, usize> {
 fn decode_base32(text: &[u8]) -> Result<Vec<u8>, usize> {
     static DECODER: LazyLock<Encoding> = LazyLock::new(|| lenient_encoding(&BASE32_NOPAD));
     let text: Vec<u8> = text.iter().copied().filter(|byte| !is_line_break(byte)).collect();
-    let end = text
+    let data_end = text
         .iter()
         .take_while(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'))
         .count();
-    let (tail, partial) = (&text[end..], end % 8);
-    if tail.is_empty() && partial > 0 {
-        return Err(end - partial);
+    let (tail, last_group_len) = (&text[data_end..], data_end % 8);
+    if tail.is_empty() && last_group_len > 0 {
+        return Err(data_end - last_group_len);
     }
     if !tail.is_empty() {
-        if tail[0] != b'=' || partial < 2 || tail.len() > 8 {
-            return Err(end);
+        if tail[0] != b'=' || last_group_len < 2 || tail.len() > 8 {
+            return Err(data_end);
         }
-        let padding = tail.get(..8 - partial).ok_or(text.len())?;
-        if let Some(at) = padding.iter().position(|byte| *byte != b'=') {
-            return Err(end + at - 1);
+        let padding = tail.get(..8 - last_group_len).ok_or(text.len())?;
+        if let Some(offset) = padding.iter().position(|byte| *byte != b'=') {
+            return Err(data_end + offset - 1);
         }
     }
-    DECODER.decode(&text[..end]).map_err(|_| end)
+    DECODER.decode(&text[..data_end]).map_err(|_| data_end)
 }

@@ -1,53 +1,57 @@
 //! JSON as Go's `encoding/json` writes and reads it.
 
-use super::{Call, Row, or_default};
+use super::{Call, FunctionSpec, or_default};
 use crate::format;
 use crate::runtime::{DICT_BYTES, ENTRY_BYTES, Result, Runtime};
 use crate::text::{self, Buffer};
 use crate::value::Value;
 
-pub(super) const TABLE: &[Row] = &[
-    ("toJson", "a", |c| {
-        or_default(encode(c, Style::Compact), Value::string(""))
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `a` any, `s` string.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
+    ("toJson", "a", |call| {
+        or_default(encode(call, JsonStyle::Compact), Value::string(""))
     }),
-    ("mustToJson", "a", |c| encode(c, Style::Compact)),
-    ("toPrettyJson", "a", |c| {
-        or_default(encode(c, Style::Pretty), Value::string(""))
+    ("mustToJson", "a", |call| encode(call, JsonStyle::Compact)),
+    ("toPrettyJson", "a", |call| {
+        or_default(encode(call, JsonStyle::Pretty), Value::string(""))
     }),
-    ("mustToPrettyJson", "a", |c| encode(c, Style::Pretty)),
-    ("toRawJson mustToRawJson", "a", |c| encode(c, Style::Raw)),
-    ("fromJson", "s", |c| or_default(decode(c), Value::Nil)),
+    ("mustToPrettyJson", "a", |call| encode(call, JsonStyle::Pretty)),
+    ("toRawJson mustToRawJson", "a", |call| {
+        encode(call, JsonStyle::Raw)
+    }),
+    ("fromJson", "s", |call| or_default(decode(call), Value::Nil)),
     ("mustFromJson", "s", decode),
 ];
 
 /// Every number becomes a `float64`.
 fn decode(call: &Call<'_>) -> Result<Value> {
-    let text = call.text(0);
+    let text = call.text_arg(0);
     // Charge the parser's tree against the limits before building it.
-    let count = |mark| memchr::memchr_iter(mark, text.as_bytes()).count();
+    let count = |byte| memchr::memchr_iter(byte, text.as_bytes()).count();
     call.runtime
-        .allocate(count(b'{') * DICT_BYTES + (count(b',') + count(b'[')) * ENTRY_BYTES)?;
+        .charge_memory(count(b'{') * DICT_BYTES + (count(b',') + count(b'[')) * ENTRY_BYTES)?;
     let json = serde_json::from_str(&text).map_err(|error| format!("invalid JSON: {error}"))?;
-    call.runtime.import(&json, |_| None, 0)
+    call.runtime.convert_json(&json, |_| None, 0)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Style {
+enum JsonStyle {
     Compact,
     Pretty,
     /// Compact, and `<`, `>` and `&` are not escaped.
     Raw,
 }
 
-fn encode(call: &Call<'_>, style: Style) -> Result<Value> {
+fn encode(call: &Call<'_>, style: JsonStyle) -> Result<Value> {
     let mut out = Buffer::default();
-    style.write_value(call.runtime, &mut out, &call.values[0], 0)?;
+    style.write_value(call.runtime, &mut out, &call.args[0], 0)?;
     Ok(out.into())
 }
 
-impl Style {
+impl JsonStyle {
     fn write_value(self, runtime: &Runtime<'_>, out: &mut Buffer, value: &Value, depth: usize) -> Result<()> {
-        runtime.visit(value, depth)?;
+        runtime.charge_visit(value, depth)?;
         match value {
             Value::List(list) if !list.is_nil => {
                 out.push("[")?;
@@ -55,26 +59,26 @@ impl Style {
                     self.write_newline(out, depth + 1)?;
                     self.write_value(runtime, out, item, depth + 1)
                 })?;
-                self.close(out, value, depth, "]")
+                self.write_closing_bracket(out, value, depth, "]")
             }
             Value::Dict(dict) if !dict.is_nil => {
                 out.push("{")?;
                 out.join(dict.entries.borrow().iter(), ",", |out, (key, item)| {
                     self.write_newline(out, depth + 1)?;
-                    runtime.scan(key.len())?;
-                    self.string(out, key)?;
+                    runtime.charge_scan(key.len())?;
+                    self.write_string(out, key)?;
                     out.push(if self == Self::Pretty { ": " } else { ":" })?;
                     self.write_value(runtime, out, item, depth + 1)
                 })?;
-                self.close(out, value, depth, "}")
+                self.write_closing_bracket(out, value, depth, "}")
             }
             Value::Missing | Value::Nil | Value::List(_) | Value::Dict(_) => out.push("null"),
             Value::Float(number) => out.push(format_float(*number)?),
-            Value::String(text) => self.string(out, text),
+            Value::String(text) => self.write_string(out, text),
             Value::Time(time) => {
-                self.string(out, time.format("2006-01-02T15:04:05.999999999Z07:00").as_bytes())
+                self.write_string(out, time.format("2006-01-02T15:04:05.999999999Z07:00").as_bytes())
             }
-            Value::Version(version) => self.string(out, version.to_string().as_bytes()),
+            Value::Version(version) => self.write_string(out, version.to_string().as_bytes()),
             _ => format::write(runtime, out, value),
         }
     }
@@ -87,14 +91,20 @@ impl Style {
         Ok(())
     }
 
-    fn close(self, out: &mut Buffer, container: &Value, depth: usize, bracket: &str) -> Result<()> {
-        if container.is_true() {
+    fn write_closing_bracket(
+        self,
+        out: &mut Buffer,
+        container: &Value,
+        depth: usize,
+        bracket: &str,
+    ) -> Result<()> {
+        if container.is_truthy() {
             self.write_newline(out, depth)?;
         }
         out.push(bracket)
     }
 
-    fn string(self, out: &mut Buffer, bytes: &[u8]) -> Result<()> {
+    fn write_string(self, out: &mut Buffer, bytes: &[u8]) -> Result<()> {
         out.push("\"")?;
         for (c, rune) in text::runes(bytes) {
             let is_html = matches!(c, '<' | '>' | '&') && self != Self::Raw;
@@ -105,7 +115,10 @@ impl Style {
                 '\n' => out.push("\\n"),
                 '\r' => out.push("\\r"),
                 '\t' => out.push("\\t"),
-                _ if is_html || matches!(c, ..' ' | '\u{2028}' | '\u{2029}') || text::is_invalid(c, rune) => {
+                _ if is_html
+                    || matches!(c, ..' ' | '\u{2028}' | '\u{2029}')
+                    || text::is_invalid_utf8(c, rune) =>
+                {
                     out.push(format!("\\u{:04x}", u32::from(c)))
                 }
                 _ => out.push(rune),

@@ -1,6 +1,6 @@
 //! Go's time layouts, which show how `Mon Jan 2 15:04:05 MST 2006` would be written.
 
-use jiff::civil::{Date, Time as Clock};
+use jiff::civil::{Date, Time as TimeOfDay};
 use jiff::tz::Offset;
 
 use super::Time;
@@ -30,6 +30,9 @@ const WEEKDAYS: [&str; 7] = [
 ];
 
 /// The elements of a layout; if one is a prefix of another, the longer comes first.
+///
+/// The numbers are fields of the reference time: 1 month, 2 day, 002 day of the year, 3 or 15 hour, 4 minute, 5 second,
+/// 06 year, 07 zone offset. A leading `0` pads with zeros and `_` with spaces. A leading `Z` writes UTC as `Z`.
 const ELEMENTS: [&str; 33] = [
     "January",
     "Jan",
@@ -67,7 +70,7 @@ const ELEMENTS: [&str; 33] = [
 ];
 
 #[derive(Clone, Copy)]
-enum Piece<'a> {
+enum LayoutToken<'a> {
     Literal(char),
     Element(&'static str),
     /// A point or a comma, then zeros for a fixed number of digits or nines for as many as needed.
@@ -78,7 +81,7 @@ fn count_digits(text: &str) -> usize {
     text.bytes().take_while(u8::is_ascii_digit).count()
 }
 
-fn split_layout(mut rest: &str) -> impl Iterator<Item = Piece<'_>> {
+fn split_layout(mut rest: &str) -> impl Iterator<Item = LayoutToken<'_>> {
     std::iter::from_fn(move || {
         let first = rest.chars().next()?;
         let element = ELEMENTS.iter().find(|element| {
@@ -95,23 +98,23 @@ fn split_layout(mut rest: &str) -> impl Iterator<Item = Piece<'_>> {
             && ['0', '9']
                 .iter()
                 .any(|digit| digits.trim_matches(*digit).is_empty());
-        let (piece, length) = match element {
-            Some(element) => (Piece::Element(element), element.len()),
-            None if is_fraction => (Piece::Fraction(&rest[..=digits.len()]), 1 + digits.len()),
-            None => (Piece::Literal(first), first.len_utf8()),
+        let (token, length) = match element {
+            Some(element) => (LayoutToken::Element(element), element.len()),
+            None if is_fraction => (LayoutToken::Fraction(&rest[..=digits.len()]), 1 + digits.len()),
+            None => (LayoutToken::Literal(first), first.len_utf8()),
         };
         rest = &rest[length..];
-        Some(piece)
+        Some(token)
     })
 }
 
 pub(super) fn format(time: &Time, layout: &str) -> String {
     let mut out = String::new();
-    for piece in split_layout(layout) {
-        match piece {
-            Piece::Literal(c) => out.push(c),
-            Piece::Element(element) => out += &format_element(time, element),
-            Piece::Fraction(pattern) => {
+    for token in split_layout(layout) {
+        match token {
+            LayoutToken::Literal(c) => out.push(c),
+            LayoutToken::Element(element) => out += &format_element(time, element),
+            LayoutToken::Fraction(pattern) => {
                 let text = format!("{}{:09}", &pattern[..1], time.civil().subsec_nanosecond());
                 let text = &text[..pattern.len().min(10)];
                 let is_fixed = pattern.ends_with('0');
@@ -167,18 +170,18 @@ fn format_offset(offset: Offset, element: &str) -> String {
         offset.seconds().abs(),
     );
     let colon = if element.contains(':') { ":" } else { "" };
-    let full = format!(
+    let with_seconds = format!(
         "{sign}{:02}{colon}{:02}{colon}{:02}",
         seconds / 3600,
         seconds / 60 % 60,
         seconds % 60
     );
-    full[..element.len()].into()
+    with_seconds[..element.len()].into()
 }
 
 /// The remaining input, and the fields parsed so far.
 #[derive(Default)]
-struct Reader<'a> {
+struct TimeParser<'a> {
     rest: &'a str,
     year: i32,
     month: Option<i32>,
@@ -194,41 +197,41 @@ struct Reader<'a> {
 }
 
 pub(super) fn parse(layout: &str, text: &str) -> Option<Time> {
-    let mut reader = Reader {
+    let mut parser = TimeParser {
         rest: text,
-        ..Reader::default()
+        ..TimeParser::default()
     };
-    let mut pieces = split_layout(layout).peekable();
-    while let Some(piece) = pieces.next() {
-        match piece {
-            Piece::Literal(' ') => {
-                while pieces
-                    .next_if(|piece| matches!(piece, Piece::Literal(' ')))
+    let mut tokens = split_layout(layout).peekable();
+    while let Some(token) = tokens.next() {
+        match token {
+            LayoutToken::Literal(' ') => {
+                while tokens
+                    .next_if(|token| matches!(token, LayoutToken::Literal(' ')))
                     .is_some()
                 {}
-                if !reader.rest.is_empty() {
-                    reader.rest = reader.rest.strip_prefix(' ')?.trim_start_matches(' ');
+                if !parser.rest.is_empty() {
+                    parser.rest = parser.rest.strip_prefix(' ')?.trim_start_matches(' ');
                 }
             }
-            Piece::Literal(c) => reader.rest = reader.rest.strip_prefix(c)?,
-            Piece::Fraction(pattern) if pattern.ends_with('0') => {
-                reader.rest = reader.rest.strip_prefix(['.', ','])?;
-                reader.read_nanoseconds(pattern.len() - 1)?;
+            LayoutToken::Literal(c) => parser.rest = parser.rest.strip_prefix(c)?,
+            LayoutToken::Fraction(pattern) if pattern.ends_with('0') => {
+                parser.rest = parser.rest.strip_prefix(['.', ','])?;
+                parser.read_nanoseconds(pattern.len() - 1)?;
             }
-            Piece::Fraction(_) => reader.read_optional_fraction()?,
-            Piece::Element(element) => {
-                reader.read_element(element)?;
+            LayoutToken::Fraction(_) => parser.read_optional_fraction()?,
+            LayoutToken::Element(element) => {
+                parser.read_element(element)?;
                 // Seconds may have a fraction that the layout does not show.
-                if matches!(element, "05" | "5") && !matches!(pieces.peek(), Some(Piece::Fraction(_))) {
-                    reader.read_optional_fraction()?;
+                if matches!(element, "05" | "5") && !matches!(tokens.peek(), Some(LayoutToken::Fraction(_))) {
+                    parser.read_optional_fraction()?;
                 }
             }
         }
     }
-    reader.finish()
+    parser.finish()
 }
 
-impl<'a> Reader<'a> {
+impl<'a> TimeParser<'a> {
     fn take(&mut self, length: usize) -> Option<&'a str> {
         let (taken, rest) = self.rest.split_at_checked(length)?;
         self.rest = rest;
@@ -312,12 +315,12 @@ impl<'a> Reader<'a> {
             _ if element.starts_with('Z') && self.rest.starts_with('Z') => {
                 self.zone = self.take(1).map(|_| "UTC")?
             }
-            _ => self.offset_seconds = Some(self.offset(element)?),
+            _ => self.offset_seconds = Some(self.read_offset(element)?),
         }
         Some(())
     }
 
-    fn offset(&mut self, element: &str) -> Option<i32> {
+    fn read_offset(&mut self, element: &str) -> Option<i32> {
         let sign = [1, -1][usize::try_from(self.read_name(&["+", "-"], None)?).ok()?];
         let mut seconds = self.read_number(2, 2).filter(|hours| *hours <= 24)? * 3600;
         for unit in [60, 1].into_iter().take(element.matches("00").count()) {
@@ -352,12 +355,13 @@ impl<'a> Reader<'a> {
         {
             return None;
         }
-        let clock = Clock::new(hour as i8, self.minute as i8, self.second as i8, self.nanosecond).ok()?;
+        let time_of_day =
+            TimeOfDay::new(hour as i8, self.minute as i8, self.second as i8, self.nanosecond).ok()?;
         // A zone abbreviation alone does not determine the offset.
         let seconds = self.offset_seconds.filter(|_| self.zone != "UTC").unwrap_or(0);
         let offset = Offset::from_seconds(seconds).ok()?;
         Some(Time {
-            instant: offset.to_timestamp(date.to_datetime(clock)).ok()?,
+            instant: offset.to_timestamp(date.to_datetime(time_of_day)).ok()?,
             offset,
             zone: if self.zone.is_empty() && seconds == 0 {
                 "UTC"

@@ -4,81 +4,96 @@ use std::num::IntErrorKind;
 
 use num_bigint::{BigInt, Sign};
 
-use super::{Call, Row};
+use super::{Call, FunctionSpec};
 use crate::runtime::{Result, Runtime};
 use crate::text::{self, Buffer};
-use crate::value::{Element, Value};
+use crate::value::{ElementType, Value};
 use crate::{format, number};
 
-pub(super) const TABLE: &[Row] = &[
-    ("int", "a", |c| Ok(Value::Int(to_int(&c.values[0])))),
-    ("int64", "a", |c| Ok(Value::Int64(to_int(&c.values[0])))),
-    ("float64", "a", |c| Ok(Value::Float(to_float(&c.values[0])))),
-    ("atoi", "s", |c| Ok(Value::Int(atoi(&c.text(0))))),
-    ("toDecimal", "a", |c| {
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `a` any, `f` float64, `i` int, `s` string. A final `*` makes the last parameter variadic.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
+    ("int", "a", |call| Ok(Value::Int(to_int(&call.args[0])))),
+    ("int64", "a", |call| Ok(Value::Int64(to_int(&call.args[0])))),
+    ("float64", "a", |call| Ok(Value::Float(to_float(&call.args[0])))),
+    ("atoi", "s", |call| Ok(Value::Int(atoi(&call.text_arg(0))))),
+    ("toDecimal", "a", |call| {
         Ok(Value::Int64(
-            i64::from_str_radix(&text::lossy(&c.format_argument(0)?), 8).unwrap_or(0),
+            i64::from_str_radix(&text::to_string_lossy(&call.format_argument(0)?), 8).unwrap_or(0),
         ))
     }),
-    ("add1", "a", |c| {
-        Ok(Value::Int64(to_int(&c.values[0]).wrapping_add(1)))
+    ("add1", "a", |call| {
+        Ok(Value::Int64(to_int(&call.args[0]).wrapping_add(1)))
     }),
-    ("add", "a*", |c| fold_integers(c, i64::wrapping_add)),
-    ("sub", "aa", |c| fold_integers(c, i64::wrapping_sub)),
-    ("mul", "aa*", |c| fold_integers(c, i64::wrapping_mul)),
-    ("div", "aa", |c| divide(c, i64::wrapping_div)),
-    ("mod", "aa", |c| divide(c, i64::wrapping_rem)),
-    ("max biggest", "aa*", |c| fold_integers(c, i64::max)),
-    ("min", "aa*", |c| fold_integers(c, i64::min)),
-    ("maxf", "aa*", |c| min_or_max(c, 1.0)),
-    ("minf", "aa*", |c| min_or_max(c, -1.0)),
-    ("ceil", "a", |c| Ok(Value::Float(to_float(&c.values[0]).ceil()))),
-    ("floor", "a", |c| Ok(Value::Float(to_float(&c.values[0]).floor()))),
-    ("round", "aif*", |c| {
-        let scale = power_of_ten(c.int(1));
-        let scaled = to_float(&c.values[0]) * scale;
-        let rounds_up = scaled.fract() >= c.values.get(2).map_or(0.5, to_float);
+    ("add", "a*", |call| fold_integers(call, i64::wrapping_add)),
+    ("sub", "aa", |call| fold_integers(call, i64::wrapping_sub)),
+    ("mul", "aa*", |call| fold_integers(call, i64::wrapping_mul)),
+    ("div", "aa", |call| divide(call, i64::wrapping_div)),
+    ("mod", "aa", |call| divide(call, i64::wrapping_rem)),
+    ("max biggest", "aa*", |call| fold_integers(call, i64::max)),
+    ("min", "aa*", |call| fold_integers(call, i64::min)),
+    ("maxf", "aa*", |call| min_or_max(call, 1.0)),
+    ("minf", "aa*", |call| min_or_max(call, -1.0)),
+    ("ceil", "a", |call| {
+        Ok(Value::Float(to_float(&call.args[0]).ceil()))
+    }),
+    ("floor", "a", |call| {
+        Ok(Value::Float(to_float(&call.args[0]).floor()))
+    }),
+    ("round", "aif*", |call| {
+        let scale = power_of_ten(call.int_arg(1));
+        let scaled = to_float(&call.args[0]) * scale;
+        let rounds_up = scaled.fract() >= call.args.get(2).map_or(0.5, to_float);
         Ok(Value::Float(
             if rounds_up { scaled.ceil() } else { scaled.floor() } / scale,
         ))
     }),
-    ("add1f", "a", |c| {
-        fold_decimals(c.runtime, &c.values[0], &[Value::Int(1)], Decimal::add)
+    ("add1f", "a", |call| {
+        fold_decimals(call.runtime, &call.args[0], &[Value::Int(1)], Decimal::add)
     }),
-    ("addf", "a*", |c| {
-        fold_decimals(c.runtime, &Value::Int(0), c.values, Decimal::add)
+    ("addf", "a*", |call| {
+        fold_decimals(call.runtime, &Value::Int(0), call.args, Decimal::add)
     }),
-    ("subf", "aa*", |c| {
-        fold_decimals(c.runtime, &c.values[0], &c.values[1..], Decimal::subtract)
+    ("subf", "aa*", |call| {
+        fold_decimals(call.runtime, &call.args[0], &call.args[1..], Decimal::subtract)
     }),
-    ("mulf", "aa*", |c| {
-        fold_decimals(c.runtime, &c.values[0], &c.values[1..], Decimal::multiply)
+    ("mulf", "aa*", |call| {
+        fold_decimals(call.runtime, &call.args[0], &call.args[1..], Decimal::multiply)
     }),
-    ("divf", "aa*", |c| {
-        fold_decimals(c.runtime, &c.values[0], &c.values[1..], Decimal::divide)
+    ("divf", "aa*", |call| {
+        fold_decimals(call.runtime, &call.args[0], &call.args[1..], Decimal::divide)
     }),
-    ("until", "i", |c| {
-        c.runtime
-            .list(Element::Int, stepped_range(0, c.int(0).into(), c.int(0).signum()))
+    ("until", "i", |call| {
+        call.runtime.new_list(
+            ElementType::Int,
+            stepped_range(0, call.int_arg(0).into(), call.int_arg(0).signum()),
+        )
     }),
-    ("untilStep", "iii", |c| {
-        c.runtime
-            .list(Element::Int, stepped_range(c.int(0), c.int(1).into(), c.int(2)))
+    ("untilStep", "iii", |call| {
+        call.runtime.new_list(
+            ElementType::Int,
+            stepped_range(call.int_arg(0), call.int_arg(1).into(), call.int_arg(2)),
+        )
     }),
     ("seq", "i*", seq),
-    ("randInt", "ii", |c| {
-        let span = c.int(1).checked_sub(c.int(0)).filter(|span| *span > 0);
+    ("randInt", "ii", |call| {
+        let span = call
+            .int_arg(1)
+            .checked_sub(call.int_arg(0))
+            .filter(|span| *span > 0);
         let span = span.ok_or("the maximum must be above the minimum")?;
-        Ok(Value::Int(c.int(0) + c.runtime.random_below(span as u64)? as i64))
+        Ok(Value::Int(
+            call.int_arg(0) + call.runtime.random_below(span as u64)? as i64,
+        ))
     }),
 ];
 
 pub(super) fn to_int(value: &Value) -> i64 {
     match value {
         Value::Bool(value) => i64::from(*value),
-        Value::Float(value) => number::truncate(*value),
+        Value::Float(value) => number::truncate_to_i64(*value),
         Value::String(text) => {
-            let text = text::lossy(text);
+            let text = text::to_string_lossy(text);
             // "3.00" is an integer; "3.5" is not.
             let whole = text
                 .trim_end_matches('0')
@@ -87,7 +102,7 @@ pub(super) fn to_int(value: &Value) -> i64 {
             let parsed = number::parse_integer(whole.unwrap_or(&text));
             parsed.and_then(|parsed| parsed.try_into().ok()).unwrap_or(0)
         }
-        _ => value.integer().unwrap_or(0) as i64,
+        _ => value.as_integer().unwrap_or(0) as i64,
     }
 }
 
@@ -95,8 +110,8 @@ fn to_float(value: &Value) -> f64 {
     match value {
         Value::Bool(value) => f64::from(*value),
         Value::Float(value) => *value,
-        Value::String(text) => number::parse_float(&text::lossy(text)).unwrap_or(0.0),
-        _ => value.integer().unwrap_or(0) as f64,
+        Value::String(text) => number::parse_float(&text::to_string_lossy(text)).unwrap_or(0.0),
+        _ => value.as_integer().unwrap_or(0) as f64,
     }
 }
 
@@ -116,12 +131,12 @@ fn power_of_ten(exponent: i64) -> f64 {
 
 fn fold_integers(call: &Call<'_>, combine: fn(i64, i64) -> i64) -> Result<Value> {
     Ok(Value::Int64(
-        call.values.iter().map(to_int).reduce(combine).unwrap_or(0),
+        call.args.iter().map(to_int).reduce(combine).unwrap_or(0),
     ))
 }
 
 fn divide(call: &Call<'_>, combine: fn(i64, i64) -> i64) -> Result<Value> {
-    if to_int(&call.values[1]) == 0 {
+    if to_int(&call.args[1]) == 0 {
         return Err("division by zero".into());
     }
     fold_integers(call, combine)
@@ -131,7 +146,7 @@ fn divide(call: &Call<'_>, combine: fn(i64, i64) -> i64) -> Result<Value> {
 /// over the rest.
 fn min_or_max(call: &Call<'_>, sign: f64) -> Result<Value> {
     let rank = |value: &f64| (*value == f64::INFINITY, value.is_nan());
-    let values = call.values.iter().map(|value| sign * to_float(value));
+    let values = call.args.iter().map(|value| sign * to_float(value));
     let extreme = values.max_by(|a, b| rank(a).cmp(&rank(b)).then(a.total_cmp(b)));
     Ok(Value::Float(sign * extreme.unwrap_or(0.0)))
 }
@@ -145,10 +160,10 @@ fn stepped_range(start: i64, stop: i128, step: i64) -> impl Iterator<Item = Valu
 
 /// `seq END`, `seq START END` or `seq START STEP END`, as a string.
 fn seq(call: &Call<'_>) -> Result<Value> {
-    let (start, step, end) = match call.values.len() {
-        1 => (1, None, call.int(0)),
-        2 => (call.int(0), None, call.int(1)),
-        3 => (call.int(0), Some(call.int(1)), call.int(2)),
+    let (start, step, end) = match call.args.len() {
+        1 => (1, None, call.int_arg(0)),
+        2 => (call.int_arg(0), None, call.int_arg(1)),
+        3 => (call.int_arg(0), Some(call.int_arg(1)), call.int_arg(2)),
         _ => (0, Some(0), 0),
     };
     let direction = if end < start { -1 } else { 1 };
@@ -182,8 +197,9 @@ fn fold_decimals(
     let mut result = Decimal::new(first)?;
     for other in others {
         result = combine(result, Decimal::new(other)?)?;
-        let words = result.digits.bits() as usize / 64 + result.exponent.unsigned_abs() as usize / 16;
-        runtime.step(words + words * words / 64)?;
+        let size_in_words = result.digits.bits() as usize / 64 + result.exponent.unsigned_abs() as usize / 16;
+        // Big-integer multiplication is quadratic in the number of 64-bit words.
+        runtime.charge_steps(size_in_words + size_in_words * size_in_words / 64)?;
     }
     let text = format!("{}e{}", result.digits, result.exponent);
     Ok(Value::Float(text.parse().unwrap_or(f64::NAN)))
@@ -230,10 +246,10 @@ impl Decimal {
             return Err("division by zero".into());
         }
         self.exponent += QUOTIENT_PLACES;
-        let common = self.exponent.min(other.exponent);
+        let common_exponent = self.exponent.min(other.exponent);
         let ((sign, dividend), (other_sign, divisor)) = (
-            self.rescale(common).into_parts(),
-            other.rescale(common).into_parts(),
+            self.rescale(common_exponent).into_parts(),
+            other.rescale(common_exponent).into_parts(),
         );
         Ok(Self {
             digits: BigInt::from_biguint(sign * other_sign, (dividend * 2u8 + &divisor) / (divisor * 2u8)),

@@ -1,5 +1,5 @@
-//! Template functions: Go's built-ins and sprig's. Each submodule has a function table; this module checks arguments
-//! against the signatures in those tables.
+//! Template functions: Go's built-ins and sprig's. Each submodule declares its functions; this module looks them up
+//! by name and checks arguments against their signatures.
 
 mod builtin;
 mod case;
@@ -29,68 +29,69 @@ pub(crate) use regexes::RegexCache;
 pub(crate) use semver::Version;
 
 use crate::format;
-use crate::runtime::{Fault, Result, Runtime};
+use crate::runtime::{EvalError, Result, Runtime};
 use crate::text;
-use crate::value::{Dict, Element, Str, Value};
+use crate::value::{Dict, ElementType, Str, Value};
 
-type Body = fn(&Call<'_>) -> Result<Value>;
+type Implementation = fn(&Call<'_>) -> Result<Value>;
 
-/// A row of a table: names separated by spaces, the signature, and the body.
+/// A template function: its names separated by spaces, its signature, and its implementation.
 ///
 /// A signature has a letter for each parameter: `a`ny, `b`ool, `d`ict, `f`loat64, `i`nt, `s`tring, `t`ime, `v`ersion.
 /// A final `*` lets the last one occur any number of times.
-type Row = (&'static str, &'static str, Body);
+type FunctionSpec = (&'static str, &'static str, Implementation);
 
-const TABLES: [&[Row]; 16] = [
-    builtin::TABLE,
-    case::TABLE,
-    crypto::TABLE,
-    date::TABLE,
-    dicts::TABLE,
-    duration::TABLE,
-    encoding::TABLE,
-    json::TABLE,
-    lists::TABLE,
-    math::TABLE,
-    paths::TABLE,
-    regexes::TABLE,
-    semver::TABLE,
-    strings::TABLE,
-    url::TABLE,
-    values::TABLE,
+const FUNCTIONS_BY_MODULE: [&[FunctionSpec]; 16] = [
+    builtin::FUNCTIONS,
+    case::FUNCTIONS,
+    crypto::FUNCTIONS,
+    date::FUNCTIONS,
+    dicts::FUNCTIONS,
+    duration::FUNCTIONS,
+    encoding::FUNCTIONS,
+    json::FUNCTIONS,
+    lists::FUNCTIONS,
+    math::FUNCTIONS,
+    paths::FUNCTIONS,
+    regexes::FUNCTIONS,
+    semver::FUNCTIONS,
+    strings::FUNCTIONS,
+    url::FUNCTIONS,
+    values::FUNCTIONS,
 ];
 
-type Index = BTreeMap<&'static str, Function>;
+type FunctionsByName = BTreeMap<&'static str, Function>;
 
-fn index(tables: &[&[Row]]) -> Index {
-    let rows = tables.iter().copied().flatten();
-    rows.flat_map(|&(names, signature, body)| {
-        names.split(' ').map(move |name| {
-            (
-                name,
-                Function {
+fn index_by_name(modules: &[&[FunctionSpec]]) -> FunctionsByName {
+    let specs = modules.iter().copied().flatten();
+    specs
+        .flat_map(|&(names, signature, implementation)| {
+            names.split(' ').map(move |name| {
+                (
                     name,
-                    signature,
-                    body,
-                },
-            )
+                    Function {
+                        name,
+                        signature,
+                        implementation,
+                    },
+                )
+            })
         })
-    })
-    .collect()
+        .collect()
 }
 
 pub(crate) fn find(name: &str) -> Option<&'static Function> {
-    static FUNCTIONS: LazyLock<Index> = LazyLock::new(|| index(&TABLES));
-    FUNCTIONS.get(name)
+    static BY_NAME: LazyLock<FunctionsByName> = LazyLock::new(|| index_by_name(&FUNCTIONS_BY_MODULE));
+    BY_NAME.get(name)
 }
 
-/// Looks up a method of `receiver`. The signature omits the receiver, which is passed to the body as argument 0.
+/// Looks up a method of `receiver`. The signature omits the receiver, which is passed as argument 0.
 pub(crate) fn method(receiver: &Value, name: &str) -> Option<&'static Function> {
-    static TIME: LazyLock<Index> = LazyLock::new(|| index(&[date::METHODS]));
-    static VERSION: LazyLock<Index> = LazyLock::new(|| index(&[semver::METHODS]));
+    static TIME_METHODS: LazyLock<FunctionsByName> = LazyLock::new(|| index_by_name(&[date::METHODS]));
+    static VERSION_METHODS: LazyLock<FunctionsByName> = LazyLock::new(|| index_by_name(&[semver::METHODS]));
     match receiver {
-        Value::Time(_) => TIME.get(name),
-        Value::Version(_) => VERSION.get(name),
+        Value::Time(_) => TIME_METHODS.get(name),
+        Value::Version(_) => VERSION_METHODS.get(name),
         _ => None,
     }
 }
@@ -98,7 +99,7 @@ pub(crate) fn method(receiver: &Value, name: &str) -> Option<&'static Function> 
 pub(crate) struct Function {
     pub(crate) name: &'static str,
     signature: &'static str,
-    body: Body,
+    implementation: Implementation,
 }
 
 impl fmt::Debug for Function {
@@ -120,7 +121,7 @@ pub(crate) enum Parameter {
 }
 
 impl Function {
-    pub(crate) fn check_count(&self, count: usize) -> Result<()> {
+    pub(crate) fn check_argument_count(&self, count: usize) -> Result<()> {
         let (is_valid, qualifier, expected) = match self.signature.strip_suffix('*') {
             Some(letters) => (count + 1 >= letters.len(), "at least ", letters.len() - 1),
             None => (count == self.signature.len(), "", self.signature.len()),
@@ -171,7 +172,7 @@ impl Function {
             "argument {} of {} must be {expected_type}, got {}",
             index + 1,
             self.name,
-            value.describe()
+            value.describe_type()
         )
         .into())
     }
@@ -179,11 +180,11 @@ impl Function {
     pub(crate) fn call(&self, call: &Call<'_>) -> Result<Value> {
         let run = || {
             call.runtime
-                .scan(call.values.iter().map(Value::text_length).sum())?;
-            let value = (self.body)(call)?;
+                .charge_scan(call.args.iter().map(Value::text_length).sum())?;
+            let value = (self.implementation)(call)?;
             call.runtime.charge_new_value(&value).map(|()| value)
         };
-        run().map_err(|(Fault::Invalid(message) | Fault::Limit(message))| {
+        run().map_err(|(EvalError::Invalid(message) | EvalError::Limit(message))| {
             format!("{}: {message}", self.name).into()
         })
     }
@@ -192,70 +193,75 @@ impl Function {
 /// The arguments of a call, already checked against the signature. The typed accessors rely on that check.
 pub(crate) struct Call<'a> {
     runtime: &'a Runtime<'a>,
-    values: &'a [Value],
+    args: &'a [Value],
 }
 
 impl<'a> Call<'a> {
-    pub(crate) fn new(runtime: &'a Runtime<'a>, values: &'a [Value]) -> Self {
-        Self { runtime, values }
+    pub(crate) fn new(runtime: &'a Runtime<'a>, args: &'a [Value]) -> Self {
+        Self { runtime, args }
     }
 
-    fn bytes(&self, index: usize) -> &'a Str {
-        match &self.values[index] {
+    fn bytes_arg(&self, index: usize) -> &'a Str {
+        match &self.args[index] {
             Value::String(text) => text,
             _ => unreachable!("the argument was checked to be a string"),
         }
     }
 
     /// A string argument, for functions that work on characters.
-    fn text(&self, index: usize) -> String {
-        text::lossy(self.bytes(index))
+    fn text_arg(&self, index: usize) -> String {
+        text::to_string_lossy(self.bytes_arg(index))
     }
 
-    fn int(&self, index: usize) -> i64 {
-        match self.values[index] {
+    fn int_arg(&self, index: usize) -> i64 {
+        match self.args[index] {
             Value::Int(value) => value,
             _ => unreachable!("the argument was checked to be an int"),
         }
     }
 
     /// An `int` argument that must not be negative.
-    fn count(&self, index: usize) -> Result<usize> {
-        usize::try_from(self.int(index)).map_err(|_| "the count is negative".into())
+    fn count_arg(&self, index: usize) -> Result<usize> {
+        usize::try_from(self.int_arg(index)).map_err(|_| "the count is negative".into())
     }
 
-    fn dict(&self, index: usize) -> &'a Rc<Dict> {
-        match &self.values[index] {
+    fn dict_arg(&self, index: usize) -> &'a Rc<Dict> {
+        match &self.args[index] {
             Value::Dict(dict) => dict,
             _ => unreachable!("the argument was checked to be a dict"),
         }
     }
 
     /// The items of an `any` argument that must be a list.
-    fn items(&self, index: usize) -> Result<&'a [Value]> {
-        match &self.values[index] {
+    fn list_arg(&self, index: usize) -> Result<&'a [Value]> {
+        match &self.args[index] {
             Value::List(list) => Ok(&list.items),
-            other => Err(format!("argument {} must be a list, got {}", index + 1, other.describe()).into()),
+            other => Err(format!(
+                "argument {} must be a list, got {}",
+                index + 1,
+                other.describe_type()
+            )
+            .into()),
         }
     }
 
     /// An argument of any type as `%v` prints it.
     fn format_argument(&self, index: usize) -> Result<Str> {
-        format::to_string(self.runtime, &self.values[index])
+        format::to_string(self.runtime, &self.args[index])
     }
 
     /// The indexes of the arguments from `first` on.
-    fn rest(&self, first: usize) -> std::ops::Range<usize> {
-        first..self.values.len()
+    fn arg_indexes_from(&self, first: usize) -> std::ops::Range<usize> {
+        first..self.args.len()
     }
 
-    fn list(&self, items: impl IntoIterator<Item = Value>) -> Result<Value> {
-        self.runtime.list(Element::Any, items)
+    fn new_list(&self, items: impl IntoIterator<Item = Value>) -> Result<Value> {
+        self.runtime.new_list(ElementType::Any, items)
     }
 
-    fn strings(&self, items: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Value> {
+    fn new_string_list(&self, items: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Value> {
         self.runtime
-            .list(Element::String, items.into_iter().map(Value::string))
+            .new_list(ElementType::String, items.into_iter().map(Value::string))
     }
 }
 
@@ -270,7 +276,7 @@ fn boolean(value: bool) -> Result<Value> {
 /// Replaces an error with a default, for the functions whose `must` forms fail instead. Limit errors still propagate.
 fn or_default(result: Result<Value>, default: Value) -> Result<Value> {
     match result {
-        Err(Fault::Invalid(_)) => Ok(default),
+        Err(EvalError::Invalid(_)) => Ok(default),
         other => other,
     }
 }
@@ -281,7 +287,11 @@ mod tests {
 
     #[test]
     fn function_names_are_unique() {
-        let names = TABLES.iter().copied().flatten().flat_map(|row| row.0.split(' '));
-        assert_eq!(names.count(), index(&TABLES).len());
+        let names = FUNCTIONS_BY_MODULE
+            .iter()
+            .copied()
+            .flatten()
+            .flat_map(|(names, ..)| names.split(' '));
+        assert_eq!(names.count(), index_by_name(&FUNCTIONS_BY_MODULE).len());
     }
 }

@@ -7,34 +7,39 @@ use std::rc::Rc;
 
 use regex::bytes::{Captures, Regex, RegexBuilder};
 
-use super::{Call, Row, boolean, or_default, string};
+use super::{Call, FunctionSpec, boolean, or_default, string};
 use crate::limits::{MAX_PATTERN_BYTES, MAX_PATTERN_NESTING, MAX_REGEX_BYTES};
-use crate::runtime::{Fault, Result};
+use crate::runtime::{EvalError, Result};
 use crate::text::Buffer;
-use crate::value::{Element, Str, Value};
+use crate::value::{ElementType, Str, Value};
 
-pub(super) const TABLE: &[Row] = &[
-    ("regexMatch", "ss", |c| {
-        or_default(is_match(c), Value::Bool(false))
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `i` int, `s` string.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
+    ("regexMatch", "ss", |call| {
+        or_default(is_match(call), Value::Bool(false))
     }),
     ("mustRegexMatch", "ss", is_match),
-    ("regexFind mustRegexFind", "ss", |c| {
-        string(&c.bytes(1)[find(c, 1)?.pop().unwrap_or_default()])
+    ("regexFind mustRegexFind", "ss", |call| {
+        string(&call.bytes_arg(1)[find_matches(call, 1)?.pop().unwrap_or_default()])
     }),
-    ("regexFindAll mustRegexFindAll", "ssi", |c| {
-        match find(c, c.count(2).unwrap_or(usize::MAX))? {
-            ranges if ranges.is_empty() => c.runtime.nil_list(Element::String),
-            ranges => c.strings(ranges.into_iter().map(|range| &c.bytes(1)[range])),
-        }
+    ("regexFindAll mustRegexFindAll", "ssi", |call| match find_matches(
+        call,
+        call.count_arg(2).unwrap_or(usize::MAX),
+    )? {
+        ranges if ranges.is_empty() => call.runtime.nil_list(ElementType::String),
+        ranges => call.new_string_list(ranges.into_iter().map(|range| &call.bytes_arg(1)[range])),
     }),
     ("regexSplit mustRegexSplit", "ssi", split),
-    ("regexReplaceAll mustRegexReplaceAll", "sss", |c| {
-        replace(c, expand)
+    ("regexReplaceAll mustRegexReplaceAll", "sss", |call| {
+        replace(call, expand_replacement)
     }),
-    ("regexReplaceAllLiteral mustRegexReplaceAllLiteral", "sss", |c| {
-        replace(c, |out, text, _| out.push(text))
-    }),
-    ("regexQuoteMeta", "s", |c| {
+    (
+        "regexReplaceAllLiteral mustRegexReplaceAllLiteral",
+        "sss",
+        |call| replace(call, |out, text, _| out.push(text)),
+    ),
+    ("regexQuoteMeta", "s", |call| {
         let escaped = |byte: &u8| {
             br"\.+*?()|[]{}^$"
                 .contains(byte)
@@ -42,41 +47,43 @@ pub(super) const TABLE: &[Row] = &[
                 .into_iter()
                 .chain([*byte])
         };
-        string(c.bytes(0).iter().flat_map(escaped).collect::<Vec<u8>>())
+        string(call.bytes_arg(0).iter().flat_map(escaped).collect::<Vec<u8>>())
     }),
 ];
 
 /// The initial size limit for compiling a pattern. It is raised until the pattern fits, and the final limit is used to
 /// estimate the cost of a search.
-const SMALLEST_BYTES: usize = 4 << 10;
-const CACHED_PATTERNS: usize = 8;
+const INITIAL_SIZE_LIMIT: usize = 4 << 10;
+const MAX_CACHED_PATTERNS: usize = 8;
 const POSIX_CLASSES: &str =
     "alnum alpha ascii blank cntrl digit graph lower print punct space upper word xdigit";
 
-struct Pattern {
+struct CompiledPattern {
     source: Str,
     regex: Regex,
-    /// The steps for searching 16 bytes.
-    weight: usize,
+    /// The cost of a search, charged against the step limit.
+    steps_per_16_bytes: usize,
 }
 
 /// The most recently compiled patterns of a rendering.
 #[derive(Default)]
-pub(crate) struct RegexCache(RefCell<VecDeque<Rc<Pattern>>>);
+pub(crate) struct RegexCache {
+    patterns: RefCell<VecDeque<Rc<CompiledPattern>>>,
+}
 
 /// Compiles the first argument.
-fn compile(call: &Call<'_>) -> Result<Rc<Pattern>> {
-    let source = call.bytes(0);
-    let mut cache = call.runtime.regexes.0.borrow_mut();
+fn compile(call: &Call<'_>) -> Result<Rc<CompiledPattern>> {
+    let source = call.bytes_arg(0);
+    let mut cache = call.runtime.regexes.patterns.borrow_mut();
     if let Some(pattern) = cache.iter().find(|pattern| pattern.source == *source) {
         return Ok(Rc::clone(pattern));
     }
     if source.len() > MAX_PATTERN_BYTES {
-        return Err(Fault::Limit(format!(
+        return Err(EvalError::Limit(format!(
             "the pattern is longer than the limit of {MAX_PATTERN_BYTES} bytes"
         )));
     }
-    let translated = translate(str::from_utf8(source).map_err(|_| "the pattern is not UTF-8")?)?;
+    let translated = to_rust_syntax(str::from_utf8(source).map_err(|_| "the pattern is not UTF-8")?)?;
     // Unicode classes are large, and slow to case-fold for (?i), regardless of their compiled size.
     let unicode_classes = translated.matches(r"\p").count() + translated.matches(r"\P").count();
     let mut flags = translated
@@ -93,10 +100,10 @@ fn compile(call: &Call<'_>) -> Result<Rc<Pattern>> {
         .octal(true)
         .nest_limit(MAX_PATTERN_NESTING as u32)
         .dfa_size_limit(256 << 10);
-    let mut size = SMALLEST_BYTES;
+    let mut size = INITIAL_SIZE_LIMIT;
     let regex = loop {
         call.runtime
-            .step(size / 16 + 4 * source.len() + 2_000 * (unicode_classes + case_folded_classes))?;
+            .charge_steps(size / 16 + 4 * source.len() + 2_000 * (unicode_classes + case_folded_classes))?;
         match builder.size_limit(size).build() {
             Ok(regex) => break regex,
             Err(regex::Error::CompiledTooBig(_)) if size < MAX_REGEX_BYTES => size *= 4,
@@ -108,14 +115,14 @@ fn compile(call: &Call<'_>) -> Result<Rc<Pattern>> {
                     .trim_start_matches("error: ");
                 // Only the message distinguishes this from a syntax error, which regexMatch ignores.
                 if reason.contains("maximum number of nested") {
-                    return Err(Fault::Limit(format!(
+                    return Err(EvalError::Limit(format!(
                         "the pattern is nested deeper than the limit of {MAX_PATTERN_NESTING}"
                     )));
                 }
                 return Err(format!("invalid pattern: {reason}").into());
             }
             Err(_) => {
-                return Err(Fault::Limit(format!(
+                return Err(EvalError::Limit(format!(
                     "the pattern compiles to more than the limit of {MAX_REGEX_BYTES} bytes"
                 )));
             }
@@ -123,13 +130,13 @@ fn compile(call: &Call<'_>) -> Result<Rc<Pattern>> {
     };
     // A search keeps every group's position for every state.
     let groups = regex.captures_len();
-    call.runtime.allocate(size * groups)?;
-    let pattern = Rc::new(Pattern {
+    call.runtime.charge_memory(size * groups)?;
+    let pattern = Rc::new(CompiledPattern {
         source: source.clone(),
         regex,
-        weight: size / SMALLEST_BYTES * groups.div_ceil(8),
+        steps_per_16_bytes: size / INITIAL_SIZE_LIMIT * groups.div_ceil(8),
     });
-    cache.truncate(CACHED_PATTERNS - 1);
+    cache.truncate(MAX_CACHED_PATTERNS - 1);
     cache.push_front(Rc::clone(&pattern));
     Ok(pattern)
 }
@@ -137,25 +144,29 @@ fn compile(call: &Call<'_>) -> Result<Rc<Pattern>> {
 /// Charges each match in the second argument against the step limit. Finding a match may scan all the remaining text.
 fn metered_matches<'a, T: 'a>(
     call: &'a Call<'_>,
-    pattern: &'a Pattern,
+    pattern: &'a CompiledPattern,
     mut matches: impl Iterator<Item = T> + 'a,
     end: fn(&T) -> usize,
 ) -> impl Iterator<Item = Result<T>> + 'a {
     let mut offset = 0;
     std::iter::from_fn(move || {
-        let cost = pattern.weight * (1 + (call.bytes(1).len() - offset) / 16);
-        let next_match = call.runtime.step(cost).map(|()| matches.next()).transpose()?;
+        let cost = pattern.steps_per_16_bytes * (1 + (call.bytes_arg(1).len() - offset) / 16);
+        let next_match = call
+            .runtime
+            .charge_steps(cost)
+            .map(|()| matches.next())
+            .transpose()?;
         Some(next_match.inspect(|next_match| offset = end(next_match)))
     })
 }
 
-fn find(call: &Call<'_>, max_count: usize) -> Result<Vec<Range<usize>>> {
+fn find_matches(call: &Call<'_>, max_count: usize) -> Result<Vec<Range<usize>>> {
     let pattern = compile(call)?;
     let ranges = pattern
         .regex
-        .find_iter(call.bytes(1))
+        .find_iter(call.bytes_arg(1))
         .map(|matched| matched.range());
-    let ranges = ranges.filter(|range| is_on_char_boundaries(call.bytes(1), range));
+    let ranges = ranges.filter(|range| is_on_char_boundaries(call.bytes_arg(1), range));
     metered_matches(call, &pattern, ranges, |range| range.end)
         .take(max_count)
         .collect()
@@ -163,70 +174,70 @@ fn find(call: &Call<'_>, max_count: usize) -> Result<Vec<Range<usize>>> {
 
 /// Returns whether a match is on character boundaries. An empty match inside a character does not count.
 fn is_on_char_boundaries(text: &[u8], range: &Range<usize>) -> bool {
-    let spans = |start: usize| {
+    let rune_covers_match = |start: usize| {
         crate::text::runes(&text[start..])
             .next()
             .is_some_and(|(_, rune)| start + rune.len() > range.start)
     };
-    !range.is_empty() || !(range.start.saturating_sub(3)..range.start).any(spans)
+    !range.is_empty() || !(range.start.saturating_sub(3)..range.start).any(rune_covers_match)
 }
 
 fn is_match(call: &Call<'_>) -> Result<Value> {
-    boolean(!find(call, 1)?.is_empty())
+    boolean(!find_matches(call, 1)?.is_empty())
 }
 
 fn split(call: &Call<'_>) -> Result<Value> {
-    let (text, max_count) = (call.bytes(1), call.count(2).unwrap_or(usize::MAX));
-    let separators = find(call, max_count)?;
+    let (text, max_count) = (call.bytes_arg(1), call.count_arg(2).unwrap_or(usize::MAX));
+    let separators = find_matches(call, max_count)?;
     if max_count == 0 {
-        return call.runtime.nil_list(Element::String);
+        return call.runtime.nil_list(ElementType::String);
     }
-    if text.is_empty() && !call.bytes(0).is_empty() {
-        return call.strings([""]);
+    if text.is_empty() && !call.bytes_arg(0).is_empty() {
+        return call.new_string_list([""]);
     }
-    let (mut parts, mut last) = (Vec::new(), 0..0);
+    let (mut parts, mut previous_match) = (Vec::new(), 0..0);
     for range in separators {
         if parts.len() + 1 == max_count {
             break;
         }
         if range.end > 0 {
-            parts.push(&text[last.end..range.start]);
+            parts.push(&text[previous_match.end..range.start]);
         }
-        last = range;
+        previous_match = range;
     }
-    parts.extend((last.start < text.len()).then(|| &text[last.end..]));
-    call.strings(parts)
+    parts.extend((previous_match.start < text.len()).then(|| &text[previous_match.end..]));
+    call.new_string_list(parts)
 }
 
 fn replace(call: &Call<'_>, write: fn(&mut Buffer, &[u8], &Captures<'_>) -> Result<()>) -> Result<Value> {
-    let (pattern, text) = (compile(call)?, call.bytes(1));
+    let (pattern, text) = (compile(call)?, call.bytes_arg(1));
     let matches = pattern.regex.captures_iter(text);
     let matches = matches.filter(|groups| is_on_char_boundaries(text, &groups.get_match().range()));
     let (mut out, mut offset) = (Buffer::default(), 0);
     for groups in metered_matches(call, &pattern, matches, |groups| groups.get_match().end()) {
         let groups = groups?;
-        call.runtime.scan(call.bytes(2).len())?;
+        call.runtime.charge_scan(call.bytes_arg(2).len())?;
         out.push(&text[offset..groups.get_match().start()])?;
-        write(&mut out, call.bytes(2), &groups)?;
+        write(&mut out, call.bytes_arg(2), &groups)?;
         offset = groups.get_match().end();
     }
     out.push(&text[offset..]).map(|()| out.into())
 }
 
 /// Writes a replacement, in which `$1`, `$name` and `${name}` stand for groups and `$$` for a dollar sign.
-fn expand(out: &mut Buffer, mut rest: &[u8], groups: &Captures<'_>) -> Result<()> {
+fn expand_replacement(out: &mut Buffer, mut rest: &[u8], groups: &Captures<'_>) -> Result<()> {
     while let Some(at) = memchr::memchr(b'$', rest) {
         out.push(&rest[..at])?;
         rest = &rest[at + 1..];
-        let brace = usize::from(rest.starts_with(b"{"));
-        let name = crate::text::runes(&rest[brace..]).map(|(c, _)| c);
+        let brace_len = usize::from(rest.starts_with(b"{"));
+        let name = crate::text::runes(&rest[brace_len..]).map(|(c, _)| c);
         let name: String = name.take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-        if name.is_empty() || (brace == 1 && rest.get(1 + name.len()) != Some(&b'}')) {
+        if name.is_empty() || (brace_len == 1 && rest.get(1 + name.len()) != Some(&b'}')) {
             out.push("$")?;
             rest = rest.strip_prefix(b"$").unwrap_or(rest);
             continue;
         }
-        rest = &rest[name.len() + 2 * brace..];
+        rest = &rest[name.len() + 2 * brace_len..];
         let group = match name.parse() {
             Ok(number) if name == "0" || !name.starts_with('0') => groups.get(number),
             _ => groups.name(&name),
@@ -238,7 +249,7 @@ fn expand(out: &mut Buffer, mut rest: &[u8], groups: &Captures<'_>) -> Result<()
 
 /// Makes `\d`, `\s`, `\w` and `\b` mean ASCII, expands `\Q...\E`, and escapes characters that only the `regex` crate
 /// treats as special.
-fn translate(mut rest: &str) -> Result<String> {
+fn to_rust_syntax(mut rest: &str) -> Result<String> {
     let mut out = String::new();
     let mut is_in_class = false;
     while let Some(c) = rest.chars().next() {

@@ -8,62 +8,80 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::{Call, Row, boolean, string};
+use super::{Call, FunctionSpec, boolean, string};
 use crate::runtime::Result;
 use crate::value::Value;
 
-pub(super) const TABLE: &[Row] = &[
-    ("semver", "s", |c| {
-        Ok(Value::Version(Rc::new(Version::parse(&c.text(0))?)))
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `s` string.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
+    ("semver", "s", |call| {
+        Ok(Value::Version(Rc::new(Version::parse(&call.text_arg(0))?)))
     }),
-    ("semverCompare", "ss", |c| {
+    ("semverCompare", "ss", |call| {
         // Parsing has a high per-byte cost, and every constraint reads the version again.
-        c.runtime.step(c.bytes(0).len() * (1 + c.bytes(1).len() / 64))?;
-        boolean(satisfies(&c.text(0), &Version::parse(&c.text(1))?)?)
+        call.runtime
+            .charge_steps(call.bytes_arg(0).len() * (1 + call.bytes_arg(1).len() / 64))?;
+        boolean(satisfies(&call.text_arg(0), &Version::parse(&call.text_arg(1))?)?)
     }),
 ];
 
-pub(super) const METHODS: &[Row] = &[
-    ("Major", "", |c| {
-        Ok(Value::Uint64(version_argument(c, 0).numbers[0]))
+/// Methods, in the same format. The receiver is argument 0, and is not in the signature; `v` is a version.
+pub(super) const METHODS: &[FunctionSpec] = &[
+    ("Major", "", |call| {
+        Ok(Value::Uint64(version_argument(call, 0).numbers[0]))
     }),
-    ("Minor", "", |c| {
-        Ok(Value::Uint64(version_argument(c, 0).numbers[1]))
+    ("Minor", "", |call| {
+        Ok(Value::Uint64(version_argument(call, 0).numbers[1]))
     }),
-    ("Patch", "", |c| {
-        Ok(Value::Uint64(version_argument(c, 0).numbers[2]))
+    ("Patch", "", |call| {
+        Ok(Value::Uint64(version_argument(call, 0).numbers[2]))
     }),
-    ("Prerelease", "", |c| string(&version_argument(c, 0).prerelease)),
-    ("Metadata", "", |c| string(&version_argument(c, 0).metadata)),
-    ("Original", "", |c| string(&version_argument(c, 0).original)),
-    ("String", "", |c| string(version_argument(c, 0).to_string())),
-    ("Compare", "v", |c| {
+    ("Prerelease", "", |call| {
+        string(&version_argument(call, 0).prerelease)
+    }),
+    ("Metadata", "", |call| string(&version_argument(call, 0).metadata)),
+    ("Original", "", |call| string(&version_argument(call, 0).original)),
+    ("String", "", |call| string(version_argument(call, 0).to_string())),
+    ("Compare", "v", |call| {
         Ok(Value::Int(
-            version_argument(c, 0).compare(version_argument(c, 1)) as i64
+            version_argument(call, 0).compare(version_argument(call, 1)) as i64,
         ))
     }),
-    ("LessThan", "v", |c| {
-        boolean(version_argument(c, 0).compare(version_argument(c, 1)).is_lt())
+    ("LessThan", "v", |call| {
+        boolean(
+            version_argument(call, 0)
+                .compare(version_argument(call, 1))
+                .is_lt(),
+        )
     }),
-    ("GreaterThan", "v", |c| {
-        boolean(version_argument(c, 0).compare(version_argument(c, 1)).is_gt())
+    ("GreaterThan", "v", |call| {
+        boolean(
+            version_argument(call, 0)
+                .compare(version_argument(call, 1))
+                .is_gt(),
+        )
     }),
-    ("Equal", "v", |c| {
-        boolean(version_argument(c, 0).compare(version_argument(c, 1)).is_eq())
+    ("Equal", "v", |call| {
+        boolean(
+            version_argument(call, 0)
+                .compare(version_argument(call, 1))
+                .is_eq(),
+        )
     }),
-    ("IncMajor", "", |c| increment(version_argument(c, 0), 0)),
-    ("IncMinor", "", |c| increment(version_argument(c, 0), 1)),
-    ("IncPatch", "", |c| increment(version_argument(c, 0), 2)),
+    ("IncMajor", "", |call| increment(version_argument(call, 0), 0)),
+    ("IncMinor", "", |call| increment(version_argument(call, 0), 1)),
+    ("IncPatch", "", |call| increment(version_argument(call, 0), 2)),
 ];
 
 fn version_argument<'a>(call: &Call<'a>, index: usize) -> &'a Version {
-    match &call.values[index] {
+    match &call.args[index] {
         Value::Version(version) => version,
         _ => unreachable!("the argument was checked to be a version"),
     }
 }
 
-/// The next major, minor or patch version. After a prerelease, the next patch version is its release.
+/// The next major (`part` 0), minor (1) or patch (2) version. After a prerelease, the next patch is its release.
 fn increment(version: &Version, part: usize) -> Result<Value> {
     let mut numbers = version.numbers;
     numbers[part] = numbers[part].wrapping_add(u64::from(part < 2 || version.prerelease.is_empty()));
@@ -82,6 +100,7 @@ fn increment(version: &Version, part: usize) -> Result<Value> {
 }
 
 pub(crate) struct Version {
+    /// Major, minor and patch.
     numbers: [u64; 3],
     prerelease: String,
     metadata: String,
@@ -92,9 +111,9 @@ impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [major, minor, patch] = self.numbers;
         write!(f, "{major}.{minor}.{patch}")?;
-        for (mark, text) in [('-', &self.prerelease), ('+', &self.metadata)] {
+        for (separator, text) in [('-', &self.prerelease), ('+', &self.metadata)] {
             if !text.is_empty() {
-                write!(f, "{mark}{text}")?;
+                write!(f, "{separator}{text}")?;
             }
         }
         Ok(())
@@ -107,8 +126,8 @@ impl Version {
     }
 
     fn try_parse(text: &str) -> Option<Self> {
-        fn split_suffix(text: &str, mark: char) -> Option<(&str, &str)> {
-            let Some((head, suffix)) = text.split_once(mark) else {
+        fn split_suffix(text: &str, separator: char) -> Option<(&str, &str)> {
+            let Some((head, suffix)) = text.split_once(separator) else {
                 return Some((text, ""));
             };
             let is_valid =
@@ -117,10 +136,10 @@ impl Version {
         }
         let (rest, metadata) = split_suffix(text.strip_prefix('v').unwrap_or(text), '+')?;
         let (rest, prerelease) = split_suffix(rest, '-')?;
-        let is_padded = |part: &str| {
+        let has_leading_zero = |part: &str| {
             part.len() > 1 && part.starts_with('0') && part.bytes().all(|byte| byte.is_ascii_digit())
         };
-        if prerelease.split('.').any(is_padded) {
+        if prerelease.split('.').any(has_leading_zero) {
             return None;
         }
         let mut numbers = [0; 3];
@@ -165,7 +184,9 @@ pub fn highest_version<'a>(range: &str, names: impl Iterator<Item = &'a str>) ->
     let matching = versions
         .filter_map(|name| Some((Version::try_parse(name)?, name)))
         .filter(|(version, _)| satisfies(range, version).unwrap_or(false));
-    matching.max_by(|a, b| a.0.compare(&b.0)).map(|(_, name)| name)
+    matching
+        .max_by(|(a, _), (b, _)| a.compare(b))
+        .map(|(_, name)| name)
 }
 
 fn satisfies(constraints: &str, version: &Version) -> Result<bool> {
@@ -178,77 +199,81 @@ fn satisfies(constraints: &str, version: &Version) -> Result<bool> {
         ]
         .map(|pattern| Regex::new(&pattern).expect("the pattern is valid"))
     });
-    let [range, conjunction, single] = &*PATTERNS;
-    let mut any = false;
+    let [hyphen_range, comparison_list, single_comparison] = &*PATTERNS;
+    let mut is_any_satisfied = false;
     for alternative in constraints.split("||") {
-        let alternative = range.replace_all(alternative, ">= $1, <= $2 ");
-        if !conjunction.is_match(&alternative) {
+        let alternative = hyphen_range.replace_all(alternative, ">= $1, <= $2 ");
+        if !comparison_list.is_match(&alternative) {
             return Err("invalid constraint".into());
         }
-        let mut all = true;
-        for captures in single.captures_iter(&alternative) {
-            all &= Bound::parse(&captures[2])?.is_satisfied_by(&captures[1], version);
+        let mut are_all_satisfied = true;
+        for captures in single_comparison.captures_iter(&alternative) {
+            are_all_satisfied &= Bound::parse(&captures[2])?.is_satisfied_by(&captures[1], version);
         }
-        any |= all;
+        is_any_satisfied |= are_all_satisfied;
     }
-    Ok(any)
+    Ok(is_any_satisfied)
 }
 
+/// The version in one comparison of a constraint, such as the `1.x` of `>= 1.x`.
 struct Bound {
     /// The version, with zeros for the wildcards.
     version: Version,
     /// How many numbers come before the first wildcard or the end.
-    fixed: usize,
+    fixed_parts: usize,
 }
 
 impl Bound {
     fn parse(text: &str) -> Result<Self> {
         let (numbers, suffix) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
         let mut numbers: Vec<_> = numbers.trim_start_matches('v').split('.').collect();
-        let fixed = numbers
+        let fixed_parts = numbers
             .iter()
             .take_while(|number| !matches!(**number, "x" | "X" | "*"))
             .count();
-        numbers.truncate(fixed);
+        numbers.truncate(fixed_parts);
         numbers.resize(3, "0");
         let version = Version::try_parse(&(numbers.join(".") + suffix)).ok_or("invalid constraint")?;
-        Ok(Self { version, fixed })
+        Ok(Self { version, fixed_parts })
     }
 
     fn is_satisfied_by(&self, operator: &str, version: &Version) -> bool {
-        let (bound, fixed) = (&self.version, self.fixed);
+        let (bound, fixed_parts) = (&self.version, self.fixed_parts);
         // A prerelease version only satisfies a constraint that has a prerelease.
-        if !version.prerelease.is_empty() && bound.prerelease.is_empty() && !(operator == "!=" && fixed == 3)
+        if !version.prerelease.is_empty()
+            && bound.prerelease.is_empty()
+            && !(operator == "!=" && fixed_parts == 3)
         {
             return false;
         }
         let order = version.compare(bound);
-        let prefix = |length: usize| version.numbers[..length].cmp(&bound.numbers[..length]);
+        let compare_prefix = |length: usize| version.numbers[..length].cmp(&bound.numbers[..length]);
         // `*` counts as 0.0.x in the comparisons that look at a prefix.
-        let prefix_order = prefix(if fixed == 1 { 1 } else { 2 });
+        let prefix_order = compare_prefix(if fixed_parts == 1 { 1 } else { 2 });
         match operator {
-            "" | "=" if fixed == 3 => order.is_eq(),
-            "!=" => match fixed {
-                1 => prefix(1).is_ne(),
-                2 => prefix(2).is_ne() || version.prerelease != bound.prerelease,
+            "" | "=" if fixed_parts == 3 => order.is_eq(),
+            "!=" => match fixed_parts {
+                1 => compare_prefix(1).is_ne(),
+                2 => compare_prefix(2).is_ne() || version.prerelease != bound.prerelease,
                 _ => order.is_ne(),
             },
-            ">" if matches!(fixed, 1 | 2) => prefix_order.is_gt(),
+            ">" if matches!(fixed_parts, 1 | 2) => prefix_order.is_gt(),
             ">" => order.is_gt(),
             "<" => order.is_lt(),
             ">=" | "=>" => order.is_ge(),
-            "<=" | "=<" if fixed == 3 => order.is_le(),
+            "<=" | "=<" if fixed_parts == 3 => order.is_le(),
             "<=" | "=<" => prefix_order.is_le(),
             "^" => {
-                let length = match (bound.numbers, fixed) {
+                let length = match (bound.numbers, fixed_parts) {
                     ([1..=u64::MAX, ..], _) | (_, 1) => 1,
                     ([_, 1..=u64::MAX, _], _) | (_, 2) => 2,
                     _ => 3,
                 };
-                order.is_ge() && prefix(length).is_eq()
+                order.is_ge() && compare_prefix(length).is_eq()
             }
             _ => {
-                order.is_ge() && (prefix_order.is_eq() || (bound.numbers == [0; 3] && matches!(fixed, 0 | 3)))
+                order.is_ge()
+                    && (prefix_order.is_eq() || (bound.numbers == [0; 3] && matches!(fixed_parts, 0 | 3)))
             }
         }
     }

@@ -4,108 +4,148 @@ use std::collections::BTreeSet;
 
 use memchr::memmem;
 
-use super::{Call, Row, boolean, string};
+use super::{Call, FunctionSpec, boolean, string};
 use crate::format;
 use crate::runtime::Result;
 use crate::text::{self, Buffer};
-use crate::value::{Element, Value};
+use crate::value::{ElementType, Value};
 
-pub(super) const TABLE: &[Row] = &[
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `a` any, `i` int, `s` string. A final `*` makes the last parameter variadic.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
     ("hello", "", |_| string("Hello!")),
-    ("toString", "a", |c| c.format_argument(0).map(Value::String)),
-    ("trim", "s", |c| string(trim(c.bytes(0), char::is_whitespace))),
-    ("trimAll trimall", "ss", |c| {
-        let cutset: BTreeSet<char> = c.text(0).chars().collect();
-        string(trim(c.bytes(1), |c| cutset.contains(&c)))
+    ("toString", "a", |call| call.format_argument(0).map(Value::String)),
+    ("trim", "s", |call| {
+        string(trim(call.bytes_arg(0), char::is_whitespace))
     }),
-    ("trimPrefix", "ss", |c| {
-        string(c.bytes(1).strip_prefix(&**c.bytes(0)).unwrap_or(c.bytes(1)))
+    ("trimAll trimall", "ss", |call| {
+        let cutset: BTreeSet<char> = call.text_arg(0).chars().collect();
+        string(trim(call.bytes_arg(1), |ch| cutset.contains(&ch)))
     }),
-    ("trimSuffix", "ss", |c| {
-        string(c.bytes(1).strip_suffix(&**c.bytes(0)).unwrap_or(c.bytes(1)))
+    ("trimPrefix", "ss", |call| {
+        string(
+            call.bytes_arg(1)
+                .strip_prefix(&**call.bytes_arg(0))
+                .unwrap_or(call.bytes_arg(1)),
+        )
     }),
-    ("contains", "ss", |c| {
-        boolean(memmem::find(c.bytes(1), c.bytes(0)).is_some())
+    ("trimSuffix", "ss", |call| {
+        string(
+            call.bytes_arg(1)
+                .strip_suffix(&**call.bytes_arg(0))
+                .unwrap_or(call.bytes_arg(1)),
+        )
     }),
-    ("hasPrefix", "ss", |c| boolean(c.bytes(1).starts_with(c.bytes(0)))),
-    ("hasSuffix", "ss", |c| boolean(c.bytes(1).ends_with(c.bytes(0)))),
-    ("trunc", "is", |c| {
-        let text = c.bytes(1);
-        let length = text.len().min(c.int(0).unsigned_abs() as usize);
-        string(if c.int(0) < 0 {
+    ("contains", "ss", |call| {
+        boolean(memmem::find(call.bytes_arg(1), call.bytes_arg(0)).is_some())
+    }),
+    ("hasPrefix", "ss", |call| {
+        boolean(call.bytes_arg(1).starts_with(call.bytes_arg(0)))
+    }),
+    ("hasSuffix", "ss", |call| {
+        boolean(call.bytes_arg(1).ends_with(call.bytes_arg(0)))
+    }),
+    ("trunc", "is", |call| {
+        let text = call.bytes_arg(1);
+        let length = text.len().min(call.int_arg(0).unsigned_abs() as usize);
+        string(if call.int_arg(0) < 0 {
             &text[text.len() - length..]
         } else {
             &text[..length]
         })
     }),
-    ("substr", "iis", |c| {
-        let (text, end) = (c.bytes(2), usize::try_from(c.int(1)).unwrap_or(usize::MAX));
-        let range = usize::try_from(c.int(0)).map_or(0..end, |start| start..end.min(text.len()));
+    ("substr", "iis", |call| {
+        let (text, end) = (
+            call.bytes_arg(2),
+            usize::try_from(call.int_arg(1)).unwrap_or(usize::MAX),
+        );
+        let range = usize::try_from(call.int_arg(0)).map_or(0..end, |start| start..end.min(text.len()));
         string(
             text.get(range)
                 .ok_or_else(|| format!("the bounds are out of range for length {}", text.len()))?,
         )
     }),
-    ("abbrev", "is", |c| match c.int(0) {
-        ..4 => Ok(c.values[1].clone()),
-        width => string(abbreviate(c.bytes(1), 0, width as usize)),
+    ("abbrev", "is", |call| match call.int_arg(0) {
+        ..4 => Ok(call.args[1].clone()),
+        width => string(abbreviate(call.bytes_arg(1), 0, width as usize)),
     }),
-    ("abbrevboth", "iis", |c| match (c.int(0), c.int(1)) {
-        (_, ..4) | (1.., ..7) => Ok(c.values[2].clone()),
-        (offset, width) => string(abbreviate(c.bytes(2), offset.max(0) as usize, width as usize)),
+    ("abbrevboth", "iis", |call| {
+        match (call.int_arg(0), call.int_arg(1)) {
+            (_, ..4) | (1.., ..7) => Ok(call.args[2].clone()),
+            (offset, width) => string(abbreviate(
+                call.bytes_arg(2),
+                offset.max(0) as usize,
+                width as usize,
+            )),
+        }
     }),
-    ("repeat", "is", |c| {
-        build(|out| out.repeat(c.bytes(1), c.count(0)?))
+    ("repeat", "is", |call| {
+        build_string(|out| out.repeat(call.bytes_arg(1), call.count_arg(0)?))
     }),
-    ("indent", "is", |c| indent(c, "")),
-    ("nindent", "is", |c| indent(c, "\n")),
-    ("replace", "sss", |c| {
-        build(|out| replace(out, c.bytes(2), c.bytes(0), c.bytes(1)))
+    ("indent", "is", |call| indent(call, "")),
+    ("nindent", "is", |call| indent(call, "\n")),
+    ("replace", "sss", |call| {
+        build_string(|out| replace(out, call.bytes_arg(2), call.bytes_arg(0), call.bytes_arg(1)))
     }),
-    ("plural", "ssi", |c| {
-        Ok(c.values[usize::from(c.int(2) != 1)].clone())
+    ("plural", "ssi", |call| {
+        Ok(call.args[usize::from(call.int_arg(2) != 1)].clone())
     }),
-    ("wrap", "is", |c| {
-        wrap(c.bytes(1), c.int(0), b"\n", LongWords::Keep)
+    ("wrap", "is", |call| {
+        wrap(call.bytes_arg(1), call.int_arg(0), b"\n", LongWords::Keep)
     }),
-    ("wrapWith", "iss", |c| {
-        let newline: &[u8] = if c.bytes(1).is_empty() { b"\n" } else { c.bytes(1) };
-        wrap(c.bytes(2), c.int(0), newline, LongWords::Split)
+    ("wrapWith", "iss", |call| {
+        let newline: &[u8] = if call.bytes_arg(1).is_empty() {
+            b"\n"
+        } else {
+            call.bytes_arg(1)
+        };
+        wrap(call.bytes_arg(2), call.int_arg(0), newline, LongWords::Split)
     }),
-    ("cat", "a*", |c| join_arguments(c, |out, word| out.push(word))),
-    ("quote", "a*", |c| {
-        join_arguments(c, |out, word| {
+    ("cat", "a*", |call| {
+        join_arguments(call, |out, word| out.push(word))
+    }),
+    ("quote", "a*", |call| {
+        join_arguments(call, |out, word| {
             out.push(text::quote(word, '"', text::is_printable))
         })
     }),
-    ("squote", "a*", |c| {
-        join_arguments(c, |out, word| out.push([b"'", word, b"'"].concat()))
+    ("squote", "a*", |call| {
+        join_arguments(call, |out, word| out.push([b"'", word, b"'"].concat()))
     }),
-    ("splitList", "ss", |c| {
-        c.strings(split(c.bytes(1), c.bytes(0), usize::MAX))
+    ("splitList", "ss", |call| {
+        call.new_string_list(split(call.bytes_arg(1), call.bytes_arg(0), usize::MAX))
     }),
-    ("split", "ss", |c| {
-        to_indexed_dict(c, split(c.bytes(1), c.bytes(0), usize::MAX))
+    ("split", "ss", |call| {
+        to_indexed_dict(call, split(call.bytes_arg(1), call.bytes_arg(0), usize::MAX))
     }),
-    ("splitn", "sis", |c| {
-        to_indexed_dict(c, split(c.bytes(2), c.bytes(0), c.count(1).unwrap_or(usize::MAX)))
+    ("splitn", "sis", |call| {
+        to_indexed_dict(
+            call,
+            split(
+                call.bytes_arg(2),
+                call.bytes_arg(0),
+                call.count_arg(1).unwrap_or(usize::MAX),
+            ),
+        )
     }),
-    ("randAlpha", "i", |c| random_string(c, u8::is_ascii_alphabetic)),
-    ("randAlphaNum", "i", |c| {
-        random_string(c, u8::is_ascii_alphanumeric)
+    ("randAlpha", "i", |call| {
+        random_string(call, u8::is_ascii_alphabetic)
     }),
-    ("randNumeric", "i", |c| random_string(c, u8::is_ascii_digit)),
-    ("randAscii", "i", |c| random_string(c, |_| true)),
-    ("shuffle", "s", |c| {
-        let mut chars: Vec<char> = c.text(0).chars().collect();
+    ("randAlphaNum", "i", |call| {
+        random_string(call, u8::is_ascii_alphanumeric)
+    }),
+    ("randNumeric", "i", |call| random_string(call, u8::is_ascii_digit)),
+    ("randAscii", "i", |call| random_string(call, |_| true)),
+    ("shuffle", "s", |call| {
+        let mut chars: Vec<char> = call.text_arg(0).chars().collect();
         for last in (1..chars.len()).rev() {
-            chars.swap(last, c.runtime.random_below(last as u64 + 1)? as usize);
+            chars.swap(last, call.runtime.random_below(last as u64 + 1)? as usize);
         }
         string(String::from_iter(chars))
     }),
 ];
 
-fn build(write: impl FnOnce(&mut Buffer) -> Result<()>) -> Result<Value> {
+fn build_string(write: impl FnOnce(&mut Buffer) -> Result<()>) -> Result<Value> {
     let mut out = Buffer::default();
     write(&mut out)?;
     Ok(out.into())
@@ -158,27 +198,35 @@ fn split<'a>(text: &'a [u8], separator: &'a [u8], max_count: usize) -> impl Iter
 /// A dict with the keys `_0`, `_1` and so on.
 fn to_indexed_dict<'a>(call: &Call<'_>, parts: impl Iterator<Item = &'a [u8]>) -> Result<Value> {
     let entry = |(index, part)| (format!("_{index}").as_bytes().into(), Value::string(part));
-    call.runtime.dict(Element::String, parts.enumerate().map(entry))
+    call.runtime
+        .new_dict(ElementType::String, parts.enumerate().map(entry))
 }
 
 fn replace(out: &mut Buffer, text: &[u8], old: &[u8], new: &[u8]) -> Result<()> {
     // An empty string also matches at both ends.
-    let edge = old.is_empty().then_some(old);
+    let empty_edge_part = old.is_empty().then_some(old);
     out.join(
-        edge.into_iter().chain(split(text, old, usize::MAX)).chain(edge),
+        empty_edge_part
+            .into_iter()
+            .chain(split(text, old, usize::MAX))
+            .chain(empty_edge_part),
         new,
         Buffer::push,
     )
 }
 
 fn indent(call: &Call<'_>, prefix: &str) -> Result<Value> {
-    let width = call.count(0)?;
-    build(|out| {
+    let width = call.count_arg(0)?;
+    build_string(|out| {
         out.push(prefix)?;
-        out.join(call.bytes(1).split(|byte| *byte == b'\n'), "\n", |out, line| {
-            out.repeat(b" ", width)?;
-            out.push(line)
-        })
+        out.join(
+            call.bytes_arg(1).split(|byte| *byte == b'\n'),
+            "\n",
+            |out, line| {
+                out.repeat(b" ", width)?;
+                out.push(line)
+            },
+        )
     })
 }
 
@@ -213,8 +261,8 @@ fn wrap(mut rest: &[u8], width: i64, newline: &[u8], long_words: LongWords) -> R
 
 /// The arguments that are not null, printed and separated by spaces.
 fn join_arguments(call: &Call<'_>, write: fn(&mut Buffer, &[u8]) -> Result<()>) -> Result<Value> {
-    let values = call.values.iter().filter(|value| !value.is_nil());
-    build(|out| {
+    let values = call.args.iter().filter(|value| !value.is_nil());
+    build_string(|out| {
         out.join(values, " ", |out, value| {
             write(out, &format::to_string(call.runtime, value)?)
         })
@@ -225,5 +273,5 @@ fn join_arguments(call: &Call<'_>, write: fn(&mut Buffer, &[u8]) -> Result<()>) 
 fn random_string(call: &Call<'_>, class: fn(&u8) -> bool) -> Result<Value> {
     let alphabet: Vec<u8> = (b' '..=b'~').filter(class).collect();
     let pick = |_| Ok(alphabet[call.runtime.random_below(alphabet.len() as u64)? as usize]);
-    string((0..call.int(0)).map(pick).collect::<Result<Vec<u8>>>()?)
+    string((0..call.int_arg(0)).map(pick).collect::<Result<Vec<u8>>>()?)
 }

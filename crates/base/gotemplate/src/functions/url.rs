@@ -1,17 +1,19 @@
 //! `urlParse` and `urlJoin`, modeled on Go's `net/url`, which normalizes nothing.
 
-use super::{Call, Row, string};
+use super::{Call, FunctionSpec, string};
 use crate::runtime::Result;
 use crate::text;
-use crate::value::{Element, Value};
+use crate::value::{ElementType, Value};
 
-pub(super) const TABLE: &[Row] = &[("urlParse", "s", parse), ("urlJoin", "d", join)];
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `d` dict, `s` string.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[("urlParse", "s", parse), ("urlJoin", "d", join)];
 
 /// The characters that stay unescaped in each part, besides letters, digits and `-_.~`.
-const HOST: &str = "!$&'()*+,;=:[]<>\"";
-const USER: &str = "$&+,;=";
-const PATH: &str = "$&+,/:;=@";
-const FRAGMENT: &str = "$&+,/:;=?@!()*";
+const HOST_SAFE_CHARS: &str = "!$&'()*+,;=:[]<>\"";
+const USER_SAFE_CHARS: &str = "$&+,;=";
+const PATH_SAFE_CHARS: &str = "$&+,/:;=@";
+const FRAGMENT_SAFE_CHARS: &str = "$&+,/:;=?@!()*";
 
 fn is_unescaped(byte: u8, allowed: &str) -> bool {
     byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) || allowed.as_bytes().contains(&byte)
@@ -46,7 +48,9 @@ fn parse_userinfo(text: &str) -> Result<String> {
     if !text.bytes().all(|byte| is_unescaped(byte, ":!$&'()*+,;=%@")) {
         return Err("invalid URL: a character is not allowed in the user information".into());
     }
-    let parts = text.splitn(2, ':').map(|part| Ok(escape(&unescape(part)?, USER)));
+    let parts = text
+        .splitn(2, ':')
+        .map(|part| Ok(escape(&unescape(part)?, USER_SAFE_CHARS)));
     Ok(parts.collect::<Result<Vec<_>>>()?.join(":"))
 }
 
@@ -70,7 +74,7 @@ fn parse_host(text: &str, scheme: &str) -> Result<(Vec<u8>, Vec<u8>)> {
         return Err("invalid URL: the port is not a number".into());
     }
     let escapes_ascii = |part: &str| part.starts_with(|c| c < '8') && !part.starts_with("25");
-    let is_allowed = |byte: u8| !byte.is_ascii() || byte == b'%' || is_unescaped(byte, HOST);
+    let is_allowed = |byte: u8| !byte.is_ascii() || byte == b'%' || is_unescaped(byte, HOST_SAFE_CHARS);
     if !name.bytes().all(is_allowed) || name.split('%').skip(1).any(escapes_ascii) {
         return Err("invalid URL: a character is not allowed in the host".into());
     }
@@ -94,7 +98,7 @@ fn split_scheme(text: &str) -> Result<(String, &str)> {
 }
 
 fn parse(call: &Call<'_>) -> Result<Value> {
-    let text = call.text(0);
+    let text = call.text_arg(0);
     let (rest, fragment) = text.split_once('#').unwrap_or((&text, ""));
     if rest.contains(|c: char| c.is_ascii_control()) {
         return Err("invalid URL: it has a control character".into());
@@ -122,30 +126,33 @@ fn parse(call: &Call<'_>) -> Result<Value> {
         ("opaque", Value::string(opaque)),
         ("fragment", Value::string(unescape(fragment)?)),
     ];
-    call.runtime.dict(
-        Element::Any,
+    call.runtime.new_dict(
+        ElementType::Any,
         parts.map(|(key, value)| (key.as_bytes().into(), value)),
     )
 }
 
 fn join(call: &Call<'_>) -> Result<Value> {
-    let part = |key: &str| match call.dict(0).get(key.as_bytes()) {
+    let part = |key: &str| match call.dict_arg(0).get(key.as_bytes()) {
         None => Ok([].into()),
-        Some(Value::String(text)) => call.runtime.scan(text.len()).map(|()| text),
-        Some(other) => Err(format!("{key} must be a string, got {}", other.describe()).into()),
+        Some(Value::String(text)) => call.runtime.charge_scan(text.len()).map(|()| text),
+        Some(other) => Err(format!("{key} must be a string, got {}", other.describe_type()).into()),
     };
     let wrap_if_set = |before: &str, text: &str, after: &str| match text {
         "" => String::new(),
         _ => format!("{before}{text}{after}"),
     };
-    let mut out = wrap_if_set("", &text::lossy(&part("scheme")?), ":");
-    let authority = wrap_if_set("", &parse_userinfo(&text::lossy(&part("userinfo")?))?, "@")
-        + &escape(&part("host")?, HOST);
+    let mut out = wrap_if_set("", &text::to_string_lossy(&part("scheme")?), ":");
+    let authority = wrap_if_set(
+        "",
+        &parse_userinfo(&text::to_string_lossy(&part("userinfo")?))?,
+        "@",
+    ) + &escape(&part("host")?, HOST_SAFE_CHARS);
     let (path, opaque) = (part("path")?, part("opaque")?);
     let path = if *path == *b"*" {
         "*".into()
     } else {
-        escape(&path, PATH)
+        escape(&path, PATH_SAFE_CHARS)
     };
     if opaque.is_empty() {
         if !authority.is_empty() || (!out.is_empty() && !path.is_empty()) {
@@ -160,7 +167,7 @@ fn join(call: &Call<'_>) -> Result<Value> {
         }
         out += &path;
     }
-    out += &text::lossy(&opaque);
-    out += &wrap_if_set("?", &text::lossy(&part("query")?), "");
-    string(out + &wrap_if_set("#", &escape(&part("fragment")?, FRAGMENT), ""))
+    out += &text::to_string_lossy(&opaque);
+    out += &wrap_if_set("?", &text::to_string_lossy(&part("query")?), "");
+    string(out + &wrap_if_set("#", &escape(&part("fragment")?, FRAGMENT_SAFE_CHARS), ""))
 }

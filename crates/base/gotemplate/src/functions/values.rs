@@ -2,50 +2,60 @@
 
 use std::rc::Rc;
 
-use super::{Call, Row, boolean, string};
+use super::{Call, FunctionSpec, boolean, string};
 use crate::runtime::{Result, Runtime};
 use crate::value::Value;
 
-pub(super) const TABLE: &[Row] = &[
-    ("default", "aa*", |c| {
-        Ok(c.values
+/// Each entry is the space-separated names, the signature and the implementation. A signature has one letter per
+/// parameter: `a` any, `b` bool, `s` string. A final `*` makes the last parameter variadic.
+pub(super) const FUNCTIONS: &[FunctionSpec] = &[
+    ("default", "aa*", |call| {
+        Ok(call
+            .args
             .get(1)
-            .filter(|given| given.is_true())
-            .unwrap_or(&c.values[0])
+            .filter(|given| given.is_truthy())
+            .unwrap_or(&call.args[0])
             .clone())
     }),
-    ("empty", "a", |c| boolean(!c.values[0].is_true())),
-    ("coalesce", "a*", |c| {
-        Ok(c.values
+    ("empty", "a", |call| boolean(!call.args[0].is_truthy())),
+    ("coalesce", "a*", |call| {
+        Ok(call
+            .args
             .iter()
-            .find(|value| value.is_true())
+            .find(|value| value.is_truthy())
             .cloned()
             .unwrap_or(Value::Nil))
     }),
-    ("all", "a*", |c| boolean(c.values.iter().all(Value::is_true))),
-    ("any", "a*", |c| boolean(c.values.iter().any(Value::is_true))),
-    ("ternary", "aab", |c| {
-        Ok(c.values[usize::from(!c.values[2].is_true())].clone())
+    ("all", "a*", |call| {
+        boolean(call.args.iter().all(Value::is_truthy))
     }),
-    ("fail", "s", |c| Err(c.text(0).into())),
-    ("typeOf", "a", |c| string(c.values[0].type_name())),
-    ("typeIs", "sa", |c| {
-        boolean(first_argument_equals(c, c.values[1].type_name()))
+    ("any", "a*", |call| {
+        boolean(call.args.iter().any(Value::is_truthy))
     }),
-    ("typeIsLike", "sa", |c| {
-        let name = c.values[1].type_name();
-        boolean(first_argument_equals(c, name) || first_argument_equals(c, name.trim_start_matches('*')))
+    ("ternary", "aab", |call| {
+        Ok(call.args[usize::from(!call.args[2].is_truthy())].clone())
     }),
-    ("kindOf", "a", |c| string(kind(&c.values[0]))),
-    ("kindIs", "sa", |c| {
-        boolean(first_argument_equals(c, kind(&c.values[1])))
+    ("fail", "s", |call| Err(call.text_arg(0).into())),
+    ("typeOf", "a", |call| string(call.args[0].type_name())),
+    ("typeIs", "sa", |call| {
+        boolean(first_argument_equals(call, call.args[1].type_name()))
     }),
-    ("deepEqual", "aa", |c| {
-        boolean(deep_equal(c.runtime, &c.values[0], &c.values[1], 0)?)
+    ("typeIsLike", "sa", |call| {
+        let name = call.args[1].type_name();
+        boolean(
+            first_argument_equals(call, name) || first_argument_equals(call, name.trim_start_matches('*')),
+        )
     }),
-    ("deepCopy mustDeepCopy", "a", |c| match &c.values[0] {
+    ("kindOf", "a", |call| string(reflect_kind(&call.args[0]))),
+    ("kindIs", "sa", |call| {
+        boolean(first_argument_equals(call, reflect_kind(&call.args[1])))
+    }),
+    ("deepEqual", "aa", |call| {
+        boolean(deep_equal(call.runtime, &call.args[0], &call.args[1], 0)?)
+    }),
+    ("deepCopy mustDeepCopy", "a", |call| match &call.args[0] {
         Value::Nil => Err("cannot copy a missing value or null".into()),
-        value => deep_copy(c.runtime, value, 0),
+        value => deep_copy(call.runtime, value, 0),
     }),
     ("env expandenv", "a*", |_| {
         Err("disabled: templates cannot read the environment".into())
@@ -56,10 +66,10 @@ pub(super) const TABLE: &[Row] = &[
 ];
 
 fn first_argument_equals(call: &Call<'_>, name: &str) -> bool {
-    **call.bytes(0) == *name.as_bytes()
+    **call.bytes_arg(0) == *name.as_bytes()
 }
 
-fn kind(value: &Value) -> &'static str {
+fn reflect_kind(value: &Value) -> &'static str {
     match value {
         Value::Missing | Value::Nil => "invalid",
         Value::List(_) => "slice",
@@ -72,7 +82,7 @@ fn kind(value: &Value) -> &'static str {
 
 /// Go's `reflect.DeepEqual`: values of different types differ, so the `int` 1 is not the `int64` 1.
 pub(super) fn deep_equal(runtime: &Runtime<'_>, a: &Value, b: &Value, depth: usize) -> Result<bool> {
-    runtime.visit(a, depth)?;
+    runtime.charge_visit(a, depth)?;
     match (a, b) {
         _ if a.type_name() != b.type_name() => Ok(false),
         (Value::List(a), Value::List(b)) if Rc::ptr_eq(a, b) => Ok(true),
@@ -90,7 +100,7 @@ pub(super) fn deep_equal(runtime: &Runtime<'_>, a: &Value, b: &Value, depth: usi
             let (a, b) = (a.entries.borrow(), b.entries.borrow());
             let mut pairs = a.iter().zip(b.iter());
             while is_equal && let Some(((a_key, a), (b_key, b))) = pairs.next() {
-                runtime.scan(a_key.len())?;
+                runtime.charge_scan(a_key.len())?;
                 is_equal = a_key == b_key && deep_equal(runtime, a, b, depth + 1)?;
             }
             Ok(is_equal)
@@ -100,19 +110,19 @@ pub(super) fn deep_equal(runtime: &Runtime<'_>, a: &Value, b: &Value, depth: usi
         (Value::String(a), Value::String(b)) => Ok(a == b),
         (Value::Time(a), Value::Time(b)) => Ok(a == b),
         (Value::Version(a), Value::Version(b)) => Ok(a.original == b.original),
-        _ => Ok(a.integer() == b.integer()),
+        _ => Ok(a.as_integer() == b.as_integer()),
     }
 }
 
 fn deep_copy(runtime: &Runtime<'_>, value: &Value, depth: usize) -> Result<Value> {
-    runtime.visit(value, depth)?;
+    runtime.charge_visit(value, depth)?;
     match value {
-        Value::List(list) if !list.is_nil => runtime.try_list(
-            list.element,
+        Value::List(list) if !list.is_nil => runtime.try_new_list(
+            list.element_type,
             list.items.iter().map(|item| deep_copy(runtime, item, depth + 1)),
         ),
         Value::Dict(dict) if !dict.is_nil => {
-            let copy = runtime.empty_dict(dict.element)?;
+            let copy = runtime.empty_dict(dict.element_type)?;
             for (key, item) in dict.entries.borrow().iter() {
                 runtime.insert(&copy, Rc::clone(key), deep_copy(runtime, item, depth + 1)?)?;
             }

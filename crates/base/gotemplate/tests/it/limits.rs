@@ -23,17 +23,17 @@ fn render_on_small_stack(source: &str, data: &Value) -> Result<String, Error> {
 }
 
 #[track_caller]
-fn assert_stops_at(limit: usize, source: &str) {
+fn assert_exceeds_limit(limit: usize, source: &str) {
     let result = render_on_small_stack(source, &json!({})).map(|output| output.len());
-    let states_limit = |error: &Error| error.message.contains(&format!("limit of {limit}"));
+    let mentions_limit = |error: &Error| error.message.contains(&format!("limit of {limit}"));
     assert!(
-        result.as_ref().is_err_and(states_limit),
+        result.as_ref().is_err_and(mentions_limit),
         "{source:.200}: {result:?}"
     );
 }
 
 #[test]
-fn the_text_is_limited_in_size_and_nesting() {
+fn the_source_is_limited_in_size_and_nesting() {
     assert!(Template::parse(&"a".repeat(MAX_SOURCE_BYTES)).is_ok());
     assert!(Template::parse(&"a".repeat(MAX_SOURCE_BYTES + 1)).is_err());
     let parentheses = |depth| format!("{{{{{}1{}}}}}", "(print ".repeat(depth), ")".repeat(depth));
@@ -43,7 +43,7 @@ fn the_text_is_limited_in_size_and_nesting() {
             render_on_small_stack(&nested(MAX_NESTING), &json!({})).unwrap(),
             "1"
         );
-        assert_stops_at(MAX_NESTING, &nested(MAX_NESTING + 1));
+        assert_exceeds_limit(MAX_NESTING, &nested(MAX_NESTING + 1));
     }
     let chain = format!(
         "{{{{if 0}}}}{}{{{{else}}}}1{{{{end}}}}",
@@ -54,14 +54,14 @@ fn the_text_is_limited_in_size_and_nesting() {
 
 #[test]
 fn recursion_is_limited() {
-    assert_stops_at(
+    assert_exceeds_limit(
         MAX_CALL_DEPTH,
         "{{define `a`}}{{template `a`}}{{end}}{{template `a`}}",
     );
 }
 
 #[test]
-fn the_deepest_calls_fit_the_stack_at_the_deepest_nesting() {
+fn recursive_functions_fit_the_stack_at_maximum_nesting() {
     let data = (0..MAX_VALUE_DEPTH).fold(json!(1), |inner, _| json!({"a": inner}));
     let pattern = format!(
         "regexMatch `{}a{}` `a`",
@@ -94,7 +94,7 @@ fn values_that_are_cyclic_or_too_deep_cannot_be_walked() {
     let cyclic = "{{$a := dict}}{{$b := dict}}{{$_ := set $a `k` $a}}{{$_ := set $b `k` $b}}";
     let deep = "{{$a := dict}}{{$b := dict}}{{range 300}}{{$a = dict `k` $a}}{{$b = dict `k` $b}}{{end}}";
     for values in [cyclic, deep] {
-        for walk in [
+        for traversal in [
             "$a",
             "toJson $a",
             "printf `%d` $a",
@@ -103,7 +103,7 @@ fn values_that_are_cyclic_or_too_deep_cannot_be_walked() {
             "merge $a $b",
             "uniq (list $a $b)",
         ] {
-            assert_stops_at(MAX_VALUE_DEPTH, &format!("{values}{{{{{walk}}}}}"));
+            assert_exceeds_limit(MAX_VALUE_DEPTH, &format!("{values}{{{{{traversal}}}}}"));
         }
     }
     let data = (0..=MAX_VALUE_DEPTH).fold(json!(1), |inner, _| Value::Array(vec![inner]));
@@ -133,7 +133,7 @@ fn strings_and_the_output_are_limited() {
         "printf `%999999v` (until 100)",
         "randBytes 9223372036854775807",
     ] {
-        assert_stops_at(
+        assert_exceeds_limit(
             MAX_STRING_BYTES,
             &format!("{{{{$s := repeat 100000 `a`}}}}{{{{{action}}}}}"),
         );
@@ -152,12 +152,12 @@ fn memory_is_limited() {
         "splitList `` (repeat 500000 `a`)",
         "fromJson (repeat 100000 `{`)",
     ] {
-        assert_stops_at(MAX_ALLOCATED_BYTES, &format!("{prelude}{{{{{action}}}}}"));
+        assert_exceeds_limit(MAX_ALLOCATED_BYTES, &format!("{prelude}{{{{{action}}}}}"));
     }
 }
 
 #[test]
-fn work_is_limited() {
+fn execution_steps_are_limited() {
     // Use up most of the budget first, with fast operations.
     let prelude = "{{$s := repeat 4000000 `a`}}{{range 15}}{{$_ := len $s}}{{end}}";
     for action in [
@@ -168,19 +168,19 @@ fn work_is_limited() {
         "randAlpha 9223372036854775807",
         "regexFindAll `.*b|a` (repeat 10000 `a`) -1",
     ] {
-        assert_stops_at(MAX_STEPS, &format!("{prelude}{{{{{action}}}}}"));
+        assert_exceeds_limit(MAX_STEPS, &format!("{prelude}{{{{{action}}}}}"));
     }
-    assert_stops_at(MAX_STEPS, &format!("{{{{mulf {}}}}}", "1e300 ".repeat(5_000)));
+    assert_exceeds_limit(MAX_STEPS, &format!("{{{{mulf {}}}}}", "1e300 ".repeat(5_000)));
 }
 
 #[test]
 fn patterns_and_messages_are_limited() {
-    assert_stops_at(MAX_PATTERN_BYTES, "{{regexMatch (repeat 10000 `a`) ``}}");
-    assert_stops_at(
+    assert_exceeds_limit(MAX_PATTERN_BYTES, "{{regexMatch (repeat 10000 `a`) ``}}");
+    assert_exceeds_limit(
         MAX_PATTERN_NESTING,
         "{{regexMatch (print (repeat 99 `(`) (repeat 99 `)`)) ``}}",
     );
-    assert_stops_at(MAX_REGEX_BYTES, "{{regexMatch `(a{1000}){1000}` ``}}");
+    assert_exceeds_limit(MAX_REGEX_BYTES, "{{regexMatch `(a{1000}){1000}` ``}}");
     let error = render("{{fail (repeat 10000 `é`)}}", &json!({})).unwrap_err();
     assert!(error.message.len() <= MAX_MESSAGE_BYTES);
 }
