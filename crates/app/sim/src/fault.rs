@@ -430,7 +430,7 @@ async fn kill_at(kill_switch: &KillSwitch, writes: u32, moment: KillPoint) {
 }
 
 async fn fill_disk(fleet: &Fleet, cluster: &Cluster, duration: Duration) {
-    cluster.disk.set_capacity(Some(cluster.disk.used()));
+    cluster.disk.set_capacity(Some(cluster.disk.used_bytes()));
     tokio::time::sleep(duration).await;
     cluster.disk.set_capacity(None);
     fleet.trace.line(cluster.name(), "has disk space again");

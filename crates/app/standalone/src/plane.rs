@@ -367,7 +367,7 @@ mod tests {
     async fn creates_startup_objects_once_the_disk_has_space() {
         let (disk, env) = (Arc::new(SimDisk::new(1)), Env::system());
         let store = Store::open(disk.clone(), Options::default(), Mode::Inline).unwrap();
-        disk.set_capacity(Some(disk.used()));
+        disk.set_capacity(Some(disk.used_bytes()));
         let pki = Pki::ephemeral(&[], &env).unwrap();
         let server = start_api_server(&store, &pki, &env, None, &Settings::default())
             .await

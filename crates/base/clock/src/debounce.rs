@@ -20,7 +20,7 @@ pub struct Window {
 
 impl Window {
     /// Creates a window with this quiet period. The maximum delay is twice that, and at least two seconds.
-    pub fn of(quiet_period: Duration) -> Self {
+    pub fn from_quiet_period(quiet_period: Duration) -> Self {
         Self {
             quiet_period,
             max_delay: MAX_DELAY_FLOOR.max(quiet_period * 2),
@@ -36,75 +36,80 @@ struct OpenWindow {
     /// Until this time, further edits are not delayed. It is later than `due` only if continuous edits hit the maximum
     /// delay; otherwise, consumers that act in sequence would each find a new window open.
     closes_at: Duration,
-    /// The key's time in [`Debouncer::due`], unless it has been popped.
+    /// The key's time in [`Debouncer::due_queue`], unless it has been popped.
     queued_for: Duration,
 }
 
 /// The keys that are being debounced.
 #[derive(Debug)]
 pub struct Debouncer<K> {
-    open: BTreeMap<K, OpenWindow>,
+    open_windows: BTreeMap<K, OpenWindow>,
     /// The due times. Each key appears once, because callers that use only [`Self::remaining`] never pop.
-    due: BTreeSet<(Duration, K)>,
+    due_queue: BTreeSet<(Duration, K)>,
 }
 
 impl<K> Default for Debouncer<K> {
     fn default() -> Self {
         Self {
-            open: BTreeMap::new(),
-            due: BTreeSet::new(),
+            open_windows: BTreeMap::new(),
+            due_queue: BTreeSet::new(),
         }
     }
 }
 
 impl<K: Ord + Clone> Debouncer<K> {
-    pub fn edited(&mut self, key: K, window: Window, now: Duration) {
-        let previous = self.open.get(&key).copied();
+    /// Records an edit of a key, which opens or extends its window.
+    pub fn record_edit(&mut self, key: K, window: Window, now: Duration) {
+        let previous = self.open_windows.get(&key).copied();
         if let Some(previous) = &previous {
-            self.due.remove(&(previous.queued_for, key.clone()));
+            self.due_queue.remove(&(previous.queued_for, key.clone()));
         }
         let open = match previous.filter(|open| now < open.due.max(open.closes_at)) {
             Some(open) if now >= open.due => OpenWindow {
                 queued_for: now,
                 ..open
             },
-            Some(open) => OpenWindow::from(open.first_edit, window, now),
-            None => OpenWindow::from(now, window, now),
+            Some(open) => OpenWindow::new(open.first_edit, window, now),
+            None => OpenWindow::new(now, window, now),
         };
-        self.due.insert((open.queued_for, key.clone()));
-        self.open.insert(key, open);
+        self.due_queue.insert((open.queued_for, key.clone()));
+        self.open_windows.insert(key, open);
     }
 
     /// Returns a key's remaining delay, or `None` if it is not being debounced.
     pub fn remaining(&self, key: &K, now: Duration) -> Option<Duration> {
-        let open = self.open.get(key)?;
+        let open = self.open_windows.get(key)?;
         open.due.checked_sub(now).filter(|delay| !delay.is_zero())
     }
 
     /// Removes and returns the next key that is due.
     pub fn pop(&mut self, now: Duration) -> Option<K> {
-        let (at, key) = self.due.first().filter(|(at, _)| *at <= now)?.clone();
-        self.due.remove(&(at, key.clone()));
-        if self.open.get(&key).is_some_and(|open| now >= open.closes_at) {
-            self.open.remove(&key);
+        let (at, key) = self.due_queue.first().filter(|(at, _)| *at <= now)?.clone();
+        self.due_queue.remove(&(at, key.clone()));
+        if self
+            .open_windows
+            .get(&key)
+            .is_some_and(|open| now >= open.closes_at)
+        {
+            self.open_windows.remove(&key);
         }
         Some(key)
     }
 
     /// Returns when the next key is due.
     pub fn next_due(&self) -> Option<Duration> {
-        self.due.first().map(|(at, _)| *at)
+        self.due_queue.first().map(|(at, _)| *at)
     }
 
     pub fn forget(&mut self, key: &K) {
-        if let Some(open) = self.open.remove(key) {
-            self.due.remove(&(open.queued_for, key.clone()));
+        if let Some(open) = self.open_windows.remove(key) {
+            self.due_queue.remove(&(open.queued_for, key.clone()));
         }
     }
 }
 
 impl OpenWindow {
-    fn from(first_edit: Duration, window: Window, now: Duration) -> Self {
+    fn new(first_edit: Duration, window: Window, now: Duration) -> Self {
         let (quiet_period_end, deadline) = (now + window.quiet_period, first_edit + window.max_delay);
         let due = quiet_period_end.min(deadline);
         let closes_at = if deadline < quiet_period_end {
@@ -139,7 +144,7 @@ mod tests {
                 times.push(now);
             }
             while edits.next_if_eq(&now).is_some() {
-                debouncer.edited("a", Window::of(ms(quiet_period)), ms(now));
+                debouncer.record_edit("a", Window::from_quiet_period(ms(quiet_period)), ms(now));
             }
         }
         assert_eq!(debouncer.next_due(), None);
@@ -185,9 +190,9 @@ mod tests {
     fn reports_the_remaining_delay() {
         let mut debouncer = Debouncer::default();
         assert_eq!(debouncer.remaining(&"a", ms(0)), None);
-        debouncer.edited("a", Window::of(ms(250)), ms(0));
+        debouncer.record_edit("a", Window::from_quiet_period(ms(250)), ms(0));
         assert_eq!(debouncer.remaining(&"a", ms(100)), Some(ms(150)));
-        debouncer.edited("a", Window::of(ms(250)), ms(100));
+        debouncer.record_edit("a", Window::from_quiet_period(ms(250)), ms(100));
         assert_eq!(debouncer.remaining(&"a", ms(100)), Some(ms(250)));
         assert_eq!(debouncer.remaining(&"a", ms(350)), None);
         assert_eq!(
@@ -210,11 +215,15 @@ mod tests {
             .into_iter()
             .chain((10_000..14_000).step_by(100))
         {
-            debouncer.edited("a", Window::of(ms(250)), ms(now));
-            assert_eq!((debouncer.open.len(), debouncer.due.len()), (1, 1), "{now}");
+            debouncer.record_edit("a", Window::from_quiet_period(ms(250)), ms(now));
+            assert_eq!(
+                (debouncer.open_windows.len(), debouncer.due_queue.len()),
+                (1, 1),
+                "{now}"
+            );
         }
         debouncer.forget(&"a");
-        assert!(debouncer.open.is_empty() && debouncer.due.is_empty());
+        assert!(debouncer.open_windows.is_empty() && debouncer.due_queue.is_empty());
     }
 
     /// All consumers that act at the end of a window find it closed, although edits continue.
@@ -222,10 +231,10 @@ mod tests {
     fn all_consumers_find_the_window_closed_during_continuous_edits() {
         let mut debouncer = Debouncer::default();
         for now in (0..=2_100).step_by(100) {
-            debouncer.edited("a", Window::of(ms(250)), ms(now));
+            debouncer.record_edit("a", Window::from_quiet_period(ms(250)), ms(now));
         }
         assert_eq!(debouncer.remaining(&"a", ms(2_150)), None);
-        debouncer.edited("a", Window::of(ms(250)), ms(2_300));
+        debouncer.record_edit("a", Window::from_quiet_period(ms(250)), ms(2_300));
         assert_eq!(
             debouncer.remaining(&"a", ms(2_310)),
             Some(ms(240)),

@@ -1,3 +1,5 @@
+//! Wall time and randomness as injectable dependencies.
+
 use std::fmt;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 //! value from it) as an argument, so that a simulation can inject its own. Monotonic time is tokio's, which a paused
 //! runtime controls. The entry types are [`Env`] and [`disk::Disk`].
 //!
-//! It also has helpers that every layer needs: [`MutexExt`], [`fnv1a`] and the cache [`Recent`].
+//! It also has helpers that every layer needs: [`MutexExt`], [`fnv1a`] and [`LruCache`].
 
 pub mod backoff;
 pub mod debounce;
@@ -12,12 +12,12 @@ pub mod disk;
 mod env;
 mod hash;
 mod lock;
+mod lru;
 mod random;
-mod recent;
 
 pub use backoff::Backoff;
 pub use env::{Clock, Env, ManualClock, OsRandom, Random, SystemClock};
 pub use hash::fnv1a;
 pub use lock::{MutexExt, RwLockExt};
+pub use lru::LruCache;
 pub use random::{SeededRandom, SplitMix};
-pub use recent::Recent;

@@ -60,6 +60,7 @@ pub enum Error {
 /// The resource limits of a process.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
+    /// The wall-clock timeout.
     pub time: Duration,
     /// Bytes of anonymous memory; enforced on Linux.
     pub memory: u64,
@@ -72,8 +73,8 @@ pub struct Limits {
 pub struct Workspace {
     folder: TempDir,
     /// The in-memory files, which exist only while they are open.
-    files: Vec<File>,
-    variables: Vec<(&'static str, String)>,
+    secret_files: Vec<File>,
+    env_vars: Vec<(&'static str, String)>,
 }
 
 impl Workspace {
@@ -90,8 +91,8 @@ impl Workspace {
             .map_err(|error| io::Error::other(format!("a writable /tmp or TMPDIR is required: {error}")))?;
         Ok(Self {
             folder,
-            files: Vec::new(),
-            variables: Vec::new(),
+            secret_files: Vec::new(),
+            env_vars: Vec::new(),
         })
     }
 
@@ -115,7 +116,7 @@ impl Workspace {
             std::fs::read_link("/proc/self")?.display(),
             file.as_raw_fd()
         );
-        self.files.push(file);
+        self.secret_files.push(file);
         Ok(path)
     }
 
@@ -127,7 +128,7 @@ impl Workspace {
     pub fn secret_file(&mut self, content: &[u8]) -> io::Result<String> {
         let (mut file, path) = tempfile::NamedTempFile::new_in(self.path())?.keep()?;
         file.write_all(content)?;
-        self.files.push(file);
+        self.secret_files.push(file);
         Ok(path.display().to_string())
     }
 
@@ -135,15 +136,15 @@ impl Workspace {
     ///
     /// # Errors
     /// If the file cannot be created.
-    pub fn set_file(&mut self, variable: &'static str, content: &[u8]) -> io::Result<()> {
+    pub fn set_env_to_secret_file(&mut self, variable: &'static str, content: &[u8]) -> io::Result<()> {
         let path = self.secret_file(content)?;
-        self.variables.push((variable, path));
+        self.env_vars.push((variable, path));
         Ok(())
     }
 
     /// Sets an environment variable, which must hold no secret.
     pub fn set(&mut self, variable: &'static str, value: &str) {
-        self.variables.push((variable, value.to_owned()));
+        self.env_vars.push((variable, value.to_owned()));
     }
 
     /// Runs a process to completion and returns its standard output. Dropping the future kills it.
@@ -169,7 +170,7 @@ impl Workspace {
             .envs([("HOME", self.path()), ("TMPDIR", self.path())])
             // A soft limit, so that Go collects garbage before the process is killed.
             .env("GOMEMLIMIT", (limits.memory / 4 * 3).to_string())
-            .envs(self.variables.iter().map(|(name, value)| (name, value)))
+            .envs(self.env_vars.iter().map(|(name, value)| (name, value)))
             .current_dir(self.path())
             // Ctrl-C in a terminal then reaches only this process, which stops the child gracefully.
             .process_group(0)
@@ -188,8 +189,8 @@ impl Workspace {
         };
         let status = process.supervise(limits, stop, bytes_written).await?;
         let (stdout, stderr) = (
-            read(stdout, limits.size.unwrap_or(OUTPUT_LIMIT))?,
-            read(stderr, OUTPUT_LIMIT)?,
+            read_output(stdout, limits.size.unwrap_or(OUTPUT_LIMIT))?,
+            read_output(stderr, OUTPUT_LIMIT)?,
         );
         if status.success() {
             return Ok(stdout);
@@ -295,7 +296,7 @@ fn directory_size(folder: &Path) -> u64 {
         .sum()
 }
 
-fn read(mut file: File, limit: u64) -> io::Result<String> {
+fn read_output(mut file: File, limit: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.take(limit).read_to_end(&mut bytes)?;
@@ -322,7 +323,7 @@ mod tests {
     #[tokio::test]
     async fn isolates_the_process_and_cleans_up() {
         let mut workspace = Workspace::new("test").unwrap();
-        workspace.set_file("KUBECONFIG", b"token ").unwrap();
+        workspace.set_env_to_secret_file("KUBECONFIG", b"token ").unwrap();
         // Cargo sets CARGO_MANIFEST_DIR for tests; the child must not inherit it.
         let script = "cat \"$KUBECONFIG\" - && touch ~/cache && printf %s \"$CARGO_MANIFEST_DIR\"";
         assert_eq!(
@@ -339,7 +340,7 @@ mod tests {
     #[tokio::test]
     async fn failures_and_limits_are_reported() {
         let workspace = Workspace::new("test").unwrap();
-        let no_time = Limits {
+        let zero_timeout = Limits {
             time: Duration::ZERO,
             ..GENEROUS_LIMITS
         };
@@ -347,7 +348,7 @@ mod tests {
             memory: 8 << 20,
             ..GENEROUS_LIMITS
         };
-        let mut table = vec![
+        let mut cases = vec![
             (
                 "echo 'Error: no' >&2; exit 1",
                 GENEROUS_LIMITS,
@@ -359,13 +360,13 @@ mod tests {
                 "was stopped because it wrote more than 1 MiB",
             ),
             ("kill -KILL $$", GENEROUS_LIMITS, "failed with signal: 9"),
-            ("exec sleep 600", no_time, "did not finish within 0 s"),
+            ("exec sleep 600", zero_timeout, "did not finish within 0 s"),
         ];
         if cfg!(target_os = "linux") {
             let script = "x=$(head -c 20000000 /dev/zero | tr '\\0' x); while :; do :; done";
-            table.push((script, low_memory, "was killed because it used more than 8 MiB"));
+            cases.push((script, low_memory, "was killed because it used more than 8 MiB"));
         }
-        for (script, limits, expected) in table {
+        for (script, limits, expected) in cases {
             let error = run_shell(&workspace, script, limits)
                 .await
                 .unwrap_err()

@@ -13,10 +13,10 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 /// The verbosity cap that applies on top of any filter. `kube`'s client logs failures that its caller handles and
 /// reports, and the protocol crates log headers, including tokens, at trace level.
-const CEILING: &str = "debug,kube_client::client::builder=off";
+const MAX_VERBOSITY_FILTER: &str = "debug,kube_client::client::builder=off";
 
 /// The log targets of earlier releases, mapped to their current names.
-const FORMER_TARGETS: [(&str, &[&str]); 17] = [
+const RENAMED_LOG_TARGETS: [(&str, &[&str]); 17] = [
     ("api", &["fleet_api"]),
     ("assembly", &["standalone", "sim"]),
     ("assembly::sim", &["sim"]),
@@ -41,10 +41,10 @@ const FORMER_TARGETS: [(&str, &[&str]); 17] = [
 
 /// Copies each directive that names a former target, once for each current name. The given directive is kept too,
 /// because targets match by prefix: `api` also selects `apiserver`.
-fn with_current_names(filter: &str) -> String {
+fn expand_renamed_targets(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
-        for (former, current) in FORMER_TARGETS {
+        for (former, current) in RENAMED_LOG_TARGETS {
             let rest = directive.trim_start().strip_prefix(former);
             if let Some(rest) = rest.filter(|rest| rest.is_empty() || rest.starts_with([':', '=', '['])) {
                 directives.extend(current.iter().map(|target| format!("{target}{rest}")));
@@ -69,10 +69,10 @@ pub enum LogFormat {
 /// # Errors
 /// When the filter cannot be parsed, or a subscriber is installed already.
 pub fn init_tracing(filter: &str, format: LogFormat) -> Result<(), super::BoxError> {
-    // An event must pass both filters, so the ceiling enables nothing by itself.
+    // An event must pass both filters, so the verbosity cap enables nothing by itself.
     let registry = tracing_subscriber::registry()
-        .with(EnvFilter::try_new(with_current_names(filter))?)
-        .with(EnvFilter::try_new(CEILING)?);
+        .with(EnvFilter::try_new(expand_renamed_targets(filter))?)
+        .with(EnvFilter::try_new(MAX_VERBOSITY_FILTER)?);
     match format {
         LogFormat::Text => {
             let colours = std::io::stderr().is_terminal();
@@ -94,9 +94,9 @@ pub fn init_tracing(filter: &str, format: LogFormat) -> Result<(), super::BoxErr
 pub fn trace_thread(subscriber: impl Subscriber + Send + Sync + 'static) -> DefaultGuard {
     // With a single subscriber, `tracing` caches a callsite's interest from the first thread that reaches it, and a
     // thread without a subscriber disables the callsite. With two subscribers, it consults both.
-    static SECOND: LazyLock<Dispatch> =
+    static DISABLED_SUBSCRIBER: LazyLock<Dispatch> =
         LazyLock::new(|| Dispatch::new(tracing_subscriber::registry().with(LevelFilter::OFF)));
-    LazyLock::force(&SECOND);
+    LazyLock::force(&DISABLED_SUBSCRIBER);
     tracing::subscriber::set_default(subscriber)
 }
 
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_may_name_a_former_crate() {
+    fn filters_accept_the_old_names_of_renamed_crates() {
         for (filter, expected) in [
             ("warn,kubeio=debug", "warn,k8s_client=debug,kubeio=debug"),
             ("rest::listen=off", "kube_http::listen=off,rest::listen=off"),
@@ -113,7 +113,7 @@ mod tests {
             ("apiserver=debug,tunnel", "apiserver=debug,tunnel"),
             ("", ""),
         ] {
-            assert_eq!(with_current_names(filter), expected);
+            assert_eq!(expand_renamed_targets(filter), expected);
         }
     }
 

@@ -59,19 +59,19 @@ pub fn replay(folder: impl AsRef<Path>, rounds: usize, target: fn(&[u8])) {
         folder.display()
     );
     corpus.iter().for_each(|bytes| target(bytes));
-    let mut random = Random(0x5eed);
+    let mut mutator = Mutator(0x5eed);
     for _ in 0..rounds {
-        let mut bytes = corpus[random.below(corpus.len())].clone();
-        let other = &corpus[random.below(corpus.len())];
-        random.mutate(&mut bytes, other);
+        let mut bytes = corpus[mutator.below(corpus.len())].clone();
+        let splice_source = &corpus[mutator.below(corpus.len())];
+        mutator.mutate(&mut bytes, splice_source);
         target(&bytes);
     }
 }
 
-/// SplitMix64.
-struct Random(u64);
+/// Mutates inputs at random. The field is the state of a SplitMix64 generator.
+struct Mutator(u64);
 
-impl Random {
+impl Mutator {
     /// Returns a number below `limit`, or 0 if `limit` is 0.
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -85,7 +85,7 @@ impl Random {
         u8::try_from(self.below(256)).expect("below 256")
     }
 
-    fn mutate(&mut self, bytes: &mut Vec<u8>, other: &[u8]) {
+    fn mutate(&mut self, bytes: &mut Vec<u8>, splice_source: &[u8]) {
         for _ in 0..=self.below(4) {
             let at = self.below(bytes.len() + 1);
             let end = (at + self.below(24)).min(bytes.len());
@@ -95,9 +95,9 @@ impl Random {
                 2 => drop(bytes.drain(at..end)),
                 3 => drop(bytes.splice(at..end, FRAGMENTS[self.below(FRAGMENTS.len())].iter().copied())),
                 4 => {
-                    let from = self.below(other.len());
-                    let to = (from + self.below(48)).min(other.len());
-                    bytes.splice(at..at, other[from..to].iter().copied());
+                    let from = self.below(splice_source.len());
+                    let to = (from + self.below(48)).min(splice_source.len());
+                    bytes.splice(at..at, splice_source[from..to].iter().copied());
                 }
                 5 => {
                     let copy = bytes[at..end].to_vec();
@@ -128,11 +128,11 @@ mod tests {
     #[test]
     fn mutations_are_deterministic_and_varied() {
         let run = || {
-            let mut random = Random(7);
+            let mut mutator = Mutator(7);
             (0..50)
                 .map(|_| {
                     let mut bytes = b"{\"a\": [1, 2]}".to_vec();
-                    random.mutate(&mut bytes, b"other");
+                    mutator.mutate(&mut bytes, b"other");
                     bytes
                 })
                 .collect::<Vec<_>>()

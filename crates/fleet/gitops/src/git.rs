@@ -167,7 +167,7 @@ fn configure(workspace: &mut Workspace, remote: &Remote<'_>) -> io::Result<()> {
     ] {
         workspace.set(name, value);
     }
-    workspace.set_file("GIT_CONFIG_GLOBAL", lines.join("\n").as_bytes())?;
+    workspace.set_env_to_secret_file("GIT_CONFIG_GLOBAL", lines.join("\n").as_bytes())?;
     // The archive must hold what a checkout holds.
     fs::create_dir(workspace.path().join("info"))?;
     fs::write(

@@ -245,7 +245,7 @@ impl Helm {
                 .unwrap_or(Err(Error::Interrupted));
         }
         let (mut workspace, gateway) = (Workspace::new("helm")?, Gateway::bind(env).await?);
-        workspace.set_file("KUBECONFIG", gateway.kubeconfig().to_string().as_bytes())?;
+        workspace.set_env_to_secret_file("KUBECONFIG", gateway.kubeconfig().to_string().as_bytes())?;
         let mut values = String::new();
         if let Some((chart, supplied)) = job.content {
             std::fs::write(workspace.path().join(command::ARCHIVE), &chart.archive)?;

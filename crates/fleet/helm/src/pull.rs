@@ -141,7 +141,7 @@ impl Helm {
                 command::repository_config(source, trust),
             ),
         };
-        workspace.set_file(variable, config.to_string().as_bytes())?;
+        workspace.set_env_to_secret_file(variable, config.to_string().as_bytes())?;
         for arguments in command::pull(major, source, trust) {
             self.run(&workspace, &arguments, b"", PULL_TIMEOUT, &no_stop)
                 .await?;

@@ -281,8 +281,8 @@ impl<'a> Scheduler<'a> {
         if subscription.bound.clusters.is_empty() {
             self.queue.add(key, subscription.priority, now);
         } else {
-            let window = Window::of(known.settle.unwrap_or(self.config.settle));
-            self.debouncer.edited(key, window, now);
+            let window = Window::from_quiet_period(known.settle.unwrap_or(self.config.settle));
+            self.debouncer.record_edit(key, window, now);
         }
     }
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use super::{Disk, DiskFile};
 
 /// The directory's lock file. Hidden files are not part of the [`Disk`].
-const LOCK: &str = ".lock";
+const LOCK_FILE: &str = ".lock";
 
 /// The chunk of zeros that is written to reserve space.
 const ZEROS: &[u8] = &[0; 256 * 1024];
@@ -39,12 +39,15 @@ impl SystemDisk {
     pub fn open(root: &Path) -> io::Result<Self> {
         create_private_dir(root)?;
         std::fs::set_permissions(root, Permissions::from_mode(0o700))?;
-        let lock = options().create(true).truncate(false).open(root.join(LOCK))?;
+        let lock = private_write_options()
+            .create(true)
+            .truncate(false)
+            .open(root.join(LOCK_FILE))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                let text = format!("directory \"{}\" is in use by another process", root.display());
-                return Err(io::Error::new(io::ErrorKind::WouldBlock, text));
+                let message = format!("directory \"{}\" is in use by another process", root.display());
+                return Err(io::Error::new(io::ErrorKind::WouldBlock, message));
             }
             Err(TryLockError::Error(error)) => return Err(error),
         }
@@ -61,14 +64,14 @@ impl SystemDisk {
 
     fn path(&self, name: &str) -> io::Result<PathBuf> {
         if name.is_empty() || name.starts_with('.') || name.contains('/') {
-            let text = format!("\"{name}\" is not a plain file name");
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+            let message = format!("\"{name}\" is not a plain file name");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         Ok(self.root.join(name))
     }
 }
 
-fn options() -> OpenOptions {
+fn private_write_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).mode(0o600);
     options
@@ -101,12 +104,17 @@ impl Disk for SystemDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let file = options().create(true).truncate(true).open(self.path(name)?)?;
+        let file = private_write_options()
+            .create(true)
+            .truncate(true)
+            .open(self.path(name)?)?;
         Ok(Box::new(SystemFile(file)))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(SystemFile(options().open(self.path(name)?)?)))
+        Ok(Box::new(SystemFile(
+            private_write_options().open(self.path(name)?)?,
+        )))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -159,7 +167,7 @@ impl DiskFile for SystemFile {
 
 /// Creates or truncates a file for writing. A new one is readable by its owner only.
 pub fn create_private(path: &Path) -> io::Result<File> {
-    options().create(true).truncate(true).open(path)
+    private_write_options().create(true).truncate(true).open(path)
 }
 
 /// Creates a directory and its missing parents, accessible to their owner only.

@@ -107,8 +107,8 @@ fn crashes_and_disk_errors_lose_nothing_that_was_flushed() {
             match random.below(12) {
                 0 | 1 => disk.crash_at(step),
                 2 => disk.fail_sync_at(step),
-                3 => disk.fill_at(step),
-                4 => disk.set_capacity(Some(disk.used() + random.below(30_000) as u64)),
+                3 => disk.fail_with_disk_full_at(step),
+                4 => disk.set_capacity(Some(disk.used_bytes() + random.below(30_000) as u64)),
                 5..=7 => disk.set_capacity(None),
                 _ => {}
             }
@@ -275,9 +275,9 @@ fn the_log_stays_bounded_and_keeps_appending_while_compaction_lacks_space() {
     };
     disk.set_capacity(Some(1_600_000));
     churn(2..100);
-    assert!(disk.used() > 1_400_000 && disk.list().unwrap() == [LOG]);
+    assert!(disk.used_bytes() > 1_400_000 && disk.list().unwrap() == [LOG]);
     disk.set_capacity(Some(2_500_000));
     churn(100..600);
-    assert!(disk.used() < 1_400_000);
+    assert!(disk.used_bytes() < 1_400_000);
     assert_eq!(tables_by_name(&open(&disk)), tables_by_name(&mirror));
 }

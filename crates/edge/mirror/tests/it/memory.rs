@@ -104,7 +104,7 @@ fn a_version_is_stored_once_unless_its_bytes_differ() {
         "1",
     );
     mirror.flush().unwrap();
-    assert!(disk.used() < 55_000, "{}", disk.used());
+    assert!(disk.used_bytes() < 55_000, "{}", disk.used_bytes());
     for mirror in [mirror, open(&disk)] {
         let [a, b, c] = keys
             .each_ref()
@@ -220,7 +220,7 @@ async fn the_writer_persists_changes_and_bookmarks_and_retries() {
         sleep_seconds(61).await;
         assert!(is_durable());
 
-        disk.set_capacity(Some(disk.used()));
+        disk.set_capacity(Some(disk.used_bytes()));
         mirror.cache_put("version", b"1.34");
         sleep_seconds(1).await;
         assert!(!is_durable() && mirror.stats().write_error.is_some());

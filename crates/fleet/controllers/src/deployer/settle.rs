@@ -55,9 +55,10 @@ impl Settle {
 
     /// Records an edit to a Subscription or to something it distributes.
     pub(super) fn edited(&self, subscription: &Value) {
-        let window = Window::of(fleet_api::settle::for_subscription(subscription, self.window));
+        let window =
+            Window::from_quiet_period(fleet_api::settle::for_subscription(subscription, self.window));
         let uid = meta::uid(subscription).to_owned();
-        self.edits().edited(uid, window, self.now());
+        self.edits().record_edit(uid, window, self.now());
     }
 
     /// Returns how long a Subscription's edits still have to settle.

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use clock::{MutexExt as _, Recent};
+use clock::{LruCache, MutexExt as _};
 use distribution::render::base::base_name;
 use fleet_api::apps::{BASES, DESCRIPTIONS};
 use fleet_api::entry::{self, Digest, Reference};
@@ -55,7 +55,7 @@ pub struct Store {
     client: Client,
     /// Converts a payload into the form in which it is cached and returned.
     encode: fn(Vec<u8>) -> Vec<u8>,
-    cache: Mutex<Recent<Digest, Arc<[u8]>>>,
+    cache: Mutex<LruCache<Digest, Arc<[u8]>>>,
     /// Held while the cache is filled, because all clusters ask for a new payload at once.
     filling: tokio::sync::Mutex<()>,
 }
@@ -65,7 +65,7 @@ impl Store {
         Self {
             client,
             encode,
-            cache: Mutex::new(Recent::new(CACHE_BYTES)),
+            cache: Mutex::new(LruCache::new(CACHE_BYTES)),
             filling: tokio::sync::Mutex::default(),
         }
     }

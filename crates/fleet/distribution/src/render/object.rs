@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::{Arc, Mutex};
 
-use clock::{MutexExt as _, Recent};
+use clock::{LruCache, MutexExt as _};
 use fleet_api::apps::Manifest;
 use fleet_api::entry::{Digest, Entry, Reference};
 use fleet_api::run::When;
@@ -99,8 +99,8 @@ impl RenderedObject {
 /// Recently rendered objects, by a hash of their inputs.
 #[derive(Debug)]
 pub struct RenderCache {
-    objects: Mutex<Recent<[u64; 2], Arc<RenderedObject>>>,
-    directories: Mutex<Recent<[u64; 2], Arc<Loaded>>>,
+    objects: Mutex<LruCache<[u64; 2], Arc<RenderedObject>>>,
+    directories: Mutex<LruCache<[u64; 2], Arc<Loaded>>>,
     /// Two random keys, so that no user can make two inputs collide.
     hashers: [RandomState; 2],
 }
@@ -108,8 +108,8 @@ pub struct RenderCache {
 impl Default for RenderCache {
     fn default() -> Self {
         Self {
-            objects: Mutex::new(Recent::new(CACHE_BYTES)),
-            directories: Mutex::new(Recent::new(CACHE_BYTES)),
+            objects: Mutex::new(LruCache::new(CACHE_BYTES)),
+            directories: Mutex::new(LruCache::new(CACHE_BYTES)),
             hashers: Default::default(),
         }
     }

@@ -258,7 +258,7 @@ fn renews_every_certificate_on_a_full_disk_without_leaving_temporary_files() {
     let disk = SimDisk::new(1);
     Pki::load_or_create(&disk, &[], &Env::with_manual_clock(NOW).0).unwrap();
     let files = disk.list().unwrap();
-    disk.set_capacity(Some(disk.used()));
+    disk.set_capacity(Some(disk.used_bytes()));
     for age in [LEAF_LIFETIME, CA_LIFETIME] {
         let (env, _) = Env::with_manual_clock(NOW + age.as_secs());
         let pki = Pki::load_or_create(&disk, &[], &env).unwrap();

@@ -72,7 +72,7 @@ fn writer_on_full_disk(names: &[&str]) -> (SimDisk, Writer) {
             .reserve_up_to(writer.required_reserve(0).total())
             .unwrap()
     );
-    disk.set_capacity(Some(disk.used()));
+    disk.set_capacity(Some(disk.used_bytes()));
     (disk, writer)
 }
 
@@ -113,13 +113,13 @@ fn writes_fail_independently_on_a_full_disk() {
 fn stays_read_only_until_the_failed_write_fits() {
     let (disk, mut writer) = writer_on_full_disk(&["a", "b", "c"]);
     assert_eq!(outcomes(&writer.commit(vec![put("x", 2_500)])), ["full"]);
-    disk.set_capacity(Some(disk.used() + 1_000));
+    disk.set_capacity(Some(disk.used_bytes() + 1_000));
     assert_eq!(outcomes(&writer.commit(vec![put("small", 100)])), ["ok"]);
     assert!(
         writer.disk_full.is_read_only(),
         "the failed write still does not fit"
     );
-    disk.set_capacity(Some(disk.used() + 6_000));
+    disk.set_capacity(Some(disk.used_bytes() + 6_000));
     assert_eq!(outcomes(&writer.commit(vec![put("small", 100)])), ["ok"]);
     assert_eq!(outcomes(&writer.commit(vec![put("another", 100)])), ["ok"]);
     assert!(!writer.disk_full.is_read_only() && !writer.shared.counters.read_only.get());

@@ -86,7 +86,7 @@ fn a_full_disk_is_not_reported_as_corruption() {
         for step in 1..=complete.steps() {
             type Fault = fn(&SimDisk, u64);
             for fault in [
-                SimDisk::fill_at as Fault,
+                SimDisk::fail_with_disk_full_at as Fault,
                 SimDisk::crash_at,
                 SimDisk::fail_sync_at,
             ] {

@@ -253,7 +253,7 @@ async fn a_full_disk_rejects_writes_until_space_is_freed() {
     }
     assert!(matches!(tracker.error, Some(Error::Full)), "{:?}", tracker.error);
     tracker.error = None;
-    assert!(disk.used() <= 6_000);
+    assert!(disk.used_bytes() <= 6_000);
     assert_eq!(
         list_objects(&store).await,
         tracker.expected,
@@ -310,7 +310,7 @@ async fn running_out_of_space_at_any_step_leaves_no_partial_write() {
         for seed in 0..6 {
             let context = format!("step {step}, seed {seed}");
             let disk = SimDisk::new(seed * 1_000 + step);
-            disk.fill_at(step);
+            disk.fail_with_disk_full_at(step);
             let mut tracker = WriteTracker::default();
             let Ok(store) = open(&disk, small_options(), Mode::Inline) else {
                 continue;

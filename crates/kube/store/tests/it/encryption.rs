@@ -92,7 +92,11 @@ async fn reports_wrong_keys_without_changing_files() {
 
 #[tokio::test]
 async fn key_rotation_leaves_no_old_data_under_any_fault() {
-    let faults: [fn(&SimDisk, u64); 3] = [SimDisk::crash_at, SimDisk::fail_sync_at, SimDisk::fill_at];
+    let faults: [fn(&SimDisk, u64); 3] = [
+        SimDisk::crash_at,
+        SimDisk::fail_sync_at,
+        SimDisk::fail_with_disk_full_at,
+    ];
     for (old, new, old_marker) in [
         ("identity", "new-key=2", PLAINTEXT_MARKER),
         ("old-key=1", "new-key=2", "old-key"),

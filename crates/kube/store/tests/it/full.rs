@@ -82,7 +82,7 @@ async fn deleting_objects_frees_space() {
                     store = reopen(&disk, store);
                 }
             }
-            assert!(disk.used() <= DISK_CAPACITY);
+            assert!(disk.used_bytes() <= DISK_CAPACITY);
             assert_eq!(list_objects(&store).await, tracker.expected, "{context}");
             store = reopen(&disk, store);
             check_recovered(&store, &mut tracker, &context).await;
@@ -118,7 +118,7 @@ async fn deletes_and_small_updates_succeed_on_a_full_disk() {
     };
     fill_disk(&store, &mut tracker).await;
     // Another user of the disk takes the remaining space.
-    disk.set_capacity(Some(disk.used()));
+    disk.set_capacity(Some(disk.used_bytes()));
     while store.write(put("another", "x")).await.is_ok() {
         store.write(delete("another")).await.unwrap();
     }
@@ -276,7 +276,7 @@ async fn compacts_a_long_log_on_open() {
         reopened.close().await;
         let store = open(&disk, options, mode).unwrap();
         store.close().await;
-        assert!(disk.used() < 100_000, "{}", disk.used());
+        assert!(disk.used_bytes() < 100_000, "{}", disk.used_bytes());
         let store = open(&disk, self::options(), mode).unwrap();
         assert_eq!(list_objects(&store).await, before);
     }

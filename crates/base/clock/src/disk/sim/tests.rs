@@ -96,14 +96,14 @@ fn an_unlinked_file_takes_no_memory() {
     disk.create("new").unwrap().write_at(0, b"new").unwrap();
     disk.rename("new", "old").unwrap();
     assert_eq!(
-        disk.inner().files.len(),
+        disk.state().files.len(),
         2,
         "a crash may restore the unlinked file"
     );
     disk.sync_directory().unwrap();
-    assert_eq!(disk.inner().files.len(), 1);
+    assert_eq!(disk.state().files.len(), 1);
     assert_eq!(disk.read("old").unwrap(), b"new");
     disk.remove("old").unwrap();
     disk.sync_directory().unwrap();
-    assert_eq!(disk.inner().files.len(), 0);
+    assert_eq!(disk.state().files.len(), 0);
 }

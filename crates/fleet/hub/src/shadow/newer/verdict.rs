@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use clock::{MutexExt as _, Recent};
+use clock::{LruCache, MutexExt as _};
 use deployer::dropped_field;
 use extension::delegated::cache;
 use fleet_api::annotations::{KUBECTL_LAST_APPLIED, SKIP_VALIDATING};
@@ -44,11 +44,11 @@ pub(crate) enum Verdict {
     },
 }
 
-pub(crate) struct Verdicts(Mutex<Recent<cache::Key, (Instant, Verdict)>>);
+pub(crate) struct Verdicts(Mutex<LruCache<cache::Key, (Instant, Verdict)>>);
 
 impl Verdicts {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(Recent::new(CACHE_BYTES)))
+        Self(Mutex::new(LruCache::new(CACHE_BYTES)))
     }
 
     fn get(&self, key: &cache::Key) -> Option<Verdict> {

@@ -1,17 +1,17 @@
-//! A cache of recently used values, bounded by their size.
+//! An approximate LRU cache, bounded by the total size of its values.
 
 use std::collections::BTreeMap;
 
 /// Keeps the entries used in the current or the previous generation. A generation ends when it fills half the capacity.
 #[derive(Debug)]
-pub struct Recent<K, V> {
+pub struct LruCache<K, V> {
     capacity: usize,
     current: BTreeMap<K, (V, usize)>,
     previous: BTreeMap<K, (V, usize)>,
     current_bytes: usize,
 }
 
-impl<K: Ord, V: Clone> Recent<K, V> {
+impl<K: Ord, V: Clone> LruCache<K, V> {
     /// Creates a cache for about `capacity` bytes.
     pub fn new(capacity: usize) -> Self {
         Self {
@@ -43,7 +43,7 @@ impl<K: Ord, V: Clone> Recent<K, V> {
 
 #[test]
 fn keeps_recently_used_entries_within_the_capacity() {
-    let mut cache = Recent::new(16);
+    let mut cache = LruCache::new(16);
     for key in 0..100 {
         cache.insert(key, key, 1);
         assert_eq!(cache.get(&0), Some(0));
