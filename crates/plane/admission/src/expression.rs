@@ -6,7 +6,7 @@ use machinery::cel::{Budget, CelError, Environment, Program};
 use serde_json::{Value, json};
 
 use crate::json::{items, text};
-use crate::{AccessCheck, Facts, Lookup, Review, Stop};
+use crate::{AccessCheck, EarlyExit, Lookup, LookupResults, Review};
 
 /// A CEL expression. Compile errors are reported on evaluation.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Expression {
     }
 
     /// The `matchConditions` of a webhook or a policy.
-    pub(crate) fn conditions(owner: &Value) -> Vec<Self> {
+    pub(crate) fn match_conditions(owner: &Value) -> Vec<Self> {
         items(&owner["matchConditions"])
             .map(|condition| Self::new(&condition["expression"]))
             .collect()
@@ -67,29 +67,29 @@ pub(crate) fn all_conditions_match<'a>(
     failures.dedup();
     match failures.as_slice() {
         [] => Ok(true),
-        [one] => Err(one.clone()),
+        [failure] => Err(failure.clone()),
         many => Err(format!("[{}]", many.join(", "))),
     }
 }
 
-/// The CEL `authorizer` variable. It reads decisions from the facts, and records the first one that is missing.
+/// The CEL `authorizer` variable. It reads decisions that were looked up, and records the first missing one.
 pub(crate) struct Authorizer<'a> {
-    facts: &'a Facts,
+    lookups: &'a LookupResults,
     value: Value,
-    pending: Cell<Option<Stop>>,
+    missing_lookup: Cell<Option<EarlyExit>>,
 }
 
 impl<'a> Authorizer<'a> {
-    pub(crate) fn new(review: &Review<'_>, facts: &'a Facts) -> Self {
+    pub(crate) fn new(review: &Review<'_>, lookups: &'a LookupResults) -> Self {
         let (request, resource) = (&review.request, &review.request["requestResource"]);
         let value = json!({"requestResource": {
             "group": [resource["group"]], "resource": [resource["resource"]], "subresource": [request["subResource"]],
             "namespace": [request["namespace"]], "name": [request["name"]],
         }});
         Self {
-            facts,
+            lookups,
             value,
-            pending: Cell::new(None),
+            missing_lookup: Cell::new(None),
         }
     }
 
@@ -111,28 +111,29 @@ impl<'a> Authorizer<'a> {
     }
 
     pub(crate) fn look_up(&self, check: &Value) -> Option<&'a Value> {
-        let part = |call: &str| text(&check[call][0]);
+        // `check` maps each method of the CEL call chain to its arguments.
+        let argument = |call: &str| text(&check[call][0]);
         let account = check.get("serviceAccount");
         let access = AccessCheck {
             service_account: account.map(|account| (text(&account[0]).into(), text(&account[1]).into())),
-            verb: part("check").into(),
-            path: part("path").into(),
-            group: part("group").into(),
-            resource: match part("subresource") {
-                "" => part("resource").into(),
-                subresource => format!("{}/{subresource}", part("resource")).into(),
+            verb: argument("check").into(),
+            path: argument("path").into(),
+            group: argument("group").into(),
+            resource: match argument("subresource") {
+                "" => argument("resource").into(),
+                subresource => format!("{}/{subresource}", argument("resource")).into(),
             },
-            namespace: part("namespace").into(),
-            name: part("name").into(),
+            namespace: argument("namespace").into(),
+            name: argument("name").into(),
         };
-        let decision = self.facts.get(Lookup::AccessCheck(Box::new(access)));
+        let decision = self.lookups.get(Lookup::AccessCheck(Box::new(access)));
         decision
-            .map_err(|stop| self.pending.set(self.pending.take().or(Some(stop))))
+            .map_err(|exit| self.missing_lookup.set(self.missing_lookup.take().or(Some(exit))))
             .ok()
     }
 
     /// Returns `outcome`, unless evaluation needed an authorization decision that must be looked up first.
-    pub(crate) fn finish<T>(&self, outcome: T) -> Result<T, Stop> {
-        self.pending.take().map_or(Ok(outcome), Err)
+    pub(crate) fn unless_lookup_needed<T>(&self, outcome: T) -> Result<T, EarlyExit> {
+        self.missing_lookup.take().map_or(Ok(outcome), Err)
     }
 }

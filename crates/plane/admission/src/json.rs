@@ -5,7 +5,7 @@ pub(crate) use machinery::json::{items, text};
 use serde_json::Value;
 
 /// Appends to the list in a field, which is created if it is missing.
-pub(crate) fn push(parent: &mut Value, field: &str, item: Value) {
+pub(crate) fn push_to_list(parent: &mut Value, field: &str, item: Value) {
     if let Some(list) = list_mut(parent, field) {
         list.push(item);
     }

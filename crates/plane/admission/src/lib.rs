@@ -1,12 +1,12 @@
 //! Admission control: mutates and validates a write after it is authorized.
 //!
-//! Everything here is a function of a [`Request`] and [`Facts`]. A function that lacks a fact (another object, an
-//! authorization decision) returns [`Stop::Needs`] and is called again after the server looks it up. The crate is
-//! independent of HTTP and storage.
+//! Everything here is a function of a [`Request`] and [`LookupResults`]. A function that needs another object or an
+//! authorization decision returns [`EarlyExit::NeedsLookup`], and is called again after the server looks it up. The
+//! crate is independent of HTTP and storage.
 
 mod expression;
-mod facts;
 mod json;
+mod lookups;
 mod matching;
 pub mod plugins;
 mod policy;
@@ -14,11 +14,11 @@ mod request;
 mod review;
 mod webhook;
 
-pub use facts::{AccessCheck, Facts, Lookup, ObjectFilter, Stop};
+pub use lookups::{AccessCheck, EarlyExit, Lookup, LookupResults, ObjectFilter};
 pub use matching::Matcher;
 pub use policy::{Binding, Evaluation, Policy};
 pub use request::{Operation, Request};
-pub use review::{Attributes, Diagnostics, Endpoint, Review};
+pub use review::{Attributes, Diagnostics, EquivalentResource, Review};
 pub use webhook::{Verdict, Webhook};
 
 /// The API group of webhook configurations, policies and bindings.

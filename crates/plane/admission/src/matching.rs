@@ -5,17 +5,17 @@ use machinery::selector::LabelSelector;
 use serde_json::Value;
 
 use crate::json::{items, text};
-use crate::{Attributes, Endpoint, Facts, Operation, Request, Stop};
+use crate::{Attributes, EarlyExit, EquivalentResource, LookupResults, Operation, Request};
 
-/// Rules and selectors.
+/// The resource rules and label selectors of a webhook, a policy or a binding.
 #[derive(Debug)]
 pub struct Matcher {
     /// `None` stands for every resource.
     rules: Option<Vec<Value>>,
-    excluded: Vec<Value>,
-    is_exact: bool,
-    namespaces: LabelSelector,
-    objects: LabelSelector,
+    exclude_rules: Vec<Value>,
+    requires_exact_version: bool,
+    namespace_selector: LabelSelector,
+    object_selector: LabelSelector,
 }
 
 impl Matcher {
@@ -33,10 +33,10 @@ impl Matcher {
                 .as_array()
                 .filter(|rules| !rules.is_empty())
                 .cloned(),
-            excluded: items(&resources["excludeResourceRules"]).cloned().collect(),
-            is_exact: resources["matchPolicy"] == "Exact",
-            namespaces: selector("namespaceSelector"),
-            objects: selector("objectSelector"),
+            exclude_rules: items(&resources["excludeResourceRules"]).cloned().collect(),
+            requires_exact_version: resources["matchPolicy"] == "Exact",
+            namespace_selector: selector("namespaceSelector"),
+            object_selector: selector("objectSelector"),
         }
     }
 
@@ -63,75 +63,85 @@ impl Matcher {
         self.rules == other.rules
     }
 
-    /// Returns the index of the matching endpoint, if any.
+    /// Returns the index of the equivalent resource that matches, if any.
     ///
     /// # Errors
-    /// Needs the request's Namespace if there is a namespace selector, and denies the request if it does not exist.
+    /// Exits early to look up the Namespace if there is a namespace selector. Denies the request if it does not exist.
     pub fn matches(
         &self,
         attributes: &Attributes<'_>,
         object: &Value,
-        facts: &Facts,
-    ) -> Result<Option<usize>, Stop> {
+        lookups: &LookupResults,
+    ) -> Result<Option<usize>, EarlyExit> {
         let request = &attributes.request;
         // The namespace selector is cheaper than the rules. Its error is reported only if everything else matches.
-        let selects_namespace = self.selects_namespace(request, object, facts);
+        let selects_namespace = self.selects_namespace(request, object, lookups);
         if matches!(selects_namespace, Ok(false)) {
             return Ok(None);
         }
-        let endpoint = self
+        let index = self
             .rules
             .as_ref()
-            .map_or(Some(0), |rules| self.matching_endpoint(rules, attributes));
-        let matches = endpoint.is_some()
+            .map_or(Some(0), |rules| self.matching_resource_index(rules, attributes));
+        let matches = index.is_some()
             && self.may_match(request)
-            && self.matching_endpoint(&self.excluded, attributes).is_none()
-            && (matches_object_selector(&self.objects, object)
-                || matches_object_selector(&self.objects, request.old))
+            && self
+                .matching_resource_index(&self.exclude_rules, attributes)
+                .is_none()
+            && (matches_object_selector(&self.object_selector, object)
+                || matches_object_selector(&self.object_selector, request.old))
             && selects_namespace?;
-        Ok(endpoint.filter(|_| matches))
+        Ok(index.filter(|_| matches))
     }
 
-    /// Returns the requested endpoint if a rule matches it, else the first equivalent endpoint that does.
-    fn matching_endpoint(&self, rules: &[Value], attributes: &Attributes<'_>) -> Option<usize> {
-        let matches_group_version = |rule: &Value, endpoint: &Endpoint<'_>| {
-            matches_any(&rule["apiGroups"], endpoint.group)
-                && matches_any(&rule["apiVersions"], endpoint.version)
+    /// Returns 0 if a rule matches the requested version, else the index of the first matching equivalent resource.
+    fn matching_resource_index(&self, rules: &[Value], attributes: &Attributes<'_>) -> Option<usize> {
+        let matches_group_version = |rule: &Value, resource: &EquivalentResource<'_>| {
+            matches_any(&rule["apiGroups"], resource.group)
+                && matches_any(&rule["apiVersions"], resource.version)
         };
         let rules = rules
             .iter()
             .filter(|rule| rule_matches(rule, &attributes.request));
         let indexes = rules.filter_map(|rule| {
             attributes
-                .endpoints
+                .equivalent_resources
                 .iter()
-                .position(|endpoint| matches_group_version(rule, endpoint))
+                .position(|resource| matches_group_version(rule, resource))
         });
         indexes
             .min_by_key(|index| *index > 0)
-            .filter(|index| *index == 0 || !self.is_exact)
+            .filter(|index| *index == 0 || !self.requires_exact_version)
     }
 
-    fn selects_namespace(&self, request: &Request<'_>, object: &Value, facts: &Facts) -> Result<bool, Stop> {
+    fn selects_namespace(
+        &self,
+        request: &Request<'_>,
+        object: &Value,
+        lookups: &LookupResults,
+    ) -> Result<bool, EarlyExit> {
         if request.is_namespace() {
             let sets_labels = request.operation != Operation::Delete && request.subresource.is_empty();
             return Ok(matches_object_selector(
-                &self.namespaces,
+                &self.namespace_selector,
                 if sets_labels { object } else { request.old },
             ));
         }
-        Ok(self.namespaces.is_everything()
+        Ok(self.namespace_selector.is_everything()
             || request.namespace.is_empty()
-            || matches_object_selector(&self.namespaces, namespace(request, facts)?))
+            || matches_object_selector(&self.namespace_selector, request_namespace(request, lookups)?))
     }
 }
 
 /// Returns the request's Namespace; null for a cluster-scoped request.
-pub(crate) fn namespace<'a>(request: &Request<'_>, facts: &'a Facts) -> Result<&'a Value, Stop> {
+pub(crate) fn request_namespace<'a>(
+    request: &Request<'_>,
+    lookups: &'a LookupResults,
+) -> Result<&'a Value, EarlyExit> {
     if request.namespace.is_empty() {
         return Ok(&Value::Null);
     }
-    let object = facts.object(("v1", "Namespace"), "", request.namespace)?;
+    let object = lookups.object(("v1", "Namespace"), "", request.namespace)?;
     Ok(object.ok_or_else(|| ApiError::not_found("", "namespaces", request.namespace))?)
 }
 
@@ -149,7 +159,7 @@ fn matches_any(patterns: &Value, value: &str) -> bool {
 
 /// Whether a rule matches a request, ignoring group and version.
 fn rule_matches(rule: &Value, request: &Request<'_>) -> bool {
-    let is_resource = |pattern: &str| {
+    let matches_resource = |pattern: &str| {
         let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
         ["*", request.resource].contains(&resource) && ["*", request.subresource].contains(&subresource)
     };
@@ -159,7 +169,7 @@ fn rule_matches(rule: &Value, request: &Request<'_>) -> bool {
         "Cluster"
     };
     let mut names = items(&rule["resourceNames"]);
-    items(&rule["resources"]).map(text).any(is_resource)
+    items(&rule["resources"]).map(text).any(matches_resource)
         && matches_any(&rule["operations"], request.operation.as_str())
         && rule["scope"] != other_scope
         && (names.len() == 0 || names.any(|name| name == request.name))

@@ -9,14 +9,16 @@ use serde_json::{Value, json};
 
 use crate::expression::{Authorizer, Expression, all_conditions_match};
 use crate::json::{items, text};
-use crate::{Attributes, Diagnostics, Facts, Matcher, ObjectFilter, Request, Review, Stop, matching};
+use crate::{
+    Attributes, Diagnostics, EarlyExit, LookupResults, Matcher, ObjectFilter, Request, Review, matching,
+};
 
 /// The audit annotation of a binding with the action `Audit`.
-const FAILURE_KEY: &str = "validation.policy.admission.k8s.io/validation_failure";
+const VALIDATION_FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 /// Longer `messageExpression` results are ignored.
-const MESSAGE_LIMIT: usize = 5 * 1_024;
+const MAX_MESSAGE_BYTES: usize = 5 * 1_024;
 /// Longer audit annotation values are truncated.
-const ANNOTATION_LIMIT: usize = 10 * 1_024;
+const MAX_ANNOTATION_BYTES: usize = 10 * 1_024;
 
 /// A ValidatingAdmissionPolicy, compiled.
 #[derive(Debug)]
@@ -24,9 +26,10 @@ pub struct Policy {
     pub name: String,
     /// Selects the requests that the policy applies to.
     pub matcher: Matcher,
+    /// Whether `failurePolicy` is `Ignore`.
     fails_open: bool,
     param_kind: Value,
-    conditions: Vec<Expression>,
+    match_conditions: Vec<Expression>,
     variables: Vec<(String, Result<Program, CelError>)>,
     validations: Vec<Validation>,
     annotations: Vec<(String, Expression)>,
@@ -43,6 +46,7 @@ struct Validation {
 /// A ValidatingAdmissionPolicyBinding.
 #[derive(Debug)]
 pub struct Binding {
+    /// The name of the bound policy.
     pub policy: String,
     name: String,
     matcher: Matcher,
@@ -94,7 +98,7 @@ impl Policy {
             matcher: Matcher::from_match_resources(&spec["matchConstraints"]),
             fails_open: spec["failurePolicy"] == "Ignore",
             param_kind: spec["paramKind"].clone(),
-            conditions: Expression::conditions(spec),
+            match_conditions: Expression::match_conditions(spec),
             variables: items(&spec["variables"]).map(variable).collect(),
             validations: items(&spec["validations"]).map(Validation::new).collect(),
             annotations: items(&spec["auditAnnotations"]).map(annotation).collect(),
@@ -109,17 +113,17 @@ impl Policy {
     /// Evaluates the policy for a matching request, once per binding.
     ///
     /// # Errors
-    /// Needs the namespace, the parameters and authorization decisions.
+    /// Exits early to look up the namespace, the parameters and authorization decisions.
     pub fn evaluate(
         &self,
         bindings: &[&Binding],
         attributes: &Attributes<'_>,
         review: &Review<'_>,
-        facts: &Facts,
-    ) -> Result<Evaluation, Stop> {
+        lookups: &LookupResults,
+    ) -> Result<Evaluation, EarlyExit> {
         let request = &attributes.request;
         let mut evaluation = Evaluation::default();
-        if !self.param_kind.is_null() && facts.resource(&self.param_kind)?.is_null() {
+        if !self.param_kind.is_null() && lookups.resource(&self.param_kind)?.is_null() {
             let message = format!(
                 "ValidatingAdmissionPolicy '{}' denied request: failed to configure policy: failed to find resource \
                  referenced by paramKind: '{}'",
@@ -135,10 +139,10 @@ impl Policy {
         for &binding in bindings {
             if binding
                 .matcher
-                .matches(attributes, &review.object, facts)?
+                .matches(attributes, &review.object, lookups)?
                 .is_some()
             {
-                matched_bindings.push((binding, binding.params(&self.param_kind, request, facts)?));
+                matched_bindings.push((binding, binding.params(&self.param_kind, request, lookups)?));
             }
         }
         let mut findings = Vec::new();
@@ -151,25 +155,30 @@ impl Policy {
                 &[]
             });
             for param in params {
-                let param_findings = self.run(review, param, matching::namespace(request, facts)?, facts)?;
+                let param_findings = self.evaluate_with_param(
+                    review,
+                    param,
+                    matching::request_namespace(request, lookups)?,
+                    lookups,
+                )?;
                 findings.extend(param_findings.into_iter().map(|finding| (binding, finding)));
             }
         }
         Ok(self.enforce(findings, request, review))
     }
 
-    fn run(
+    fn evaluate_with_param(
         &self,
         review: &Review<'_>,
         param: &Value,
         namespace: &Value,
-        facts: &Facts,
-    ) -> Result<Vec<Finding<'_>>, Stop> {
-        let authorizer = Authorizer::new(review, facts);
+        lookups: &LookupResults,
+    ) -> Result<Vec<Finding<'_>>, EarlyExit> {
+        let authorizer = Authorizer::new(review, lookups);
         let values = authorizer.variables(review, param, namespace);
         let authorize = |check: &Value| authorizer.look_up(check);
         let environment = &mut Environment::new(&values, &self.variables, &authorize);
-        match authorizer.finish(all_conditions_match(&self.conditions, environment))? {
+        match authorizer.unless_lookup_needed(all_conditions_match(&self.match_conditions, environment))? {
             Ok(true) => {}
             Ok(false) => return Ok(Vec::new()),
             Err(why) => return Ok(vec![Finding::Error(0, why)]),
@@ -177,7 +186,7 @@ impl Policy {
         let mut findings = Vec::new();
         let budget = &mut Budget::default();
         for (index, validation) in self.validations.iter().enumerate() {
-            match authorizer.finish(validation.expression.evaluate(environment, budget))? {
+            match authorizer.unless_lookup_needed(validation.expression.evaluate(environment, budget))? {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => findings.push(Finding::Violation(
                     index,
@@ -192,7 +201,7 @@ impl Policy {
             match expression.evaluate(environment, budget) {
                 Ok(Value::String(value)) if !value.trim().is_empty() => {
                     let value = value.trim();
-                    let value = &value[..value.floor_char_boundary(ANNOTATION_LIMIT)];
+                    let value = &value[..value.floor_char_boundary(MAX_ANNOTATION_BYTES)];
                     findings.push(Finding::Annotation(key, value.to_owned()));
                 }
                 Ok(Value::String(_) | Value::Null) => {}
@@ -206,7 +215,7 @@ impl Policy {
                 Err(why) => findings.push(Finding::Misconfigured(why)),
             }
         }
-        authorizer.finish(findings)
+        authorizer.unless_lookup_needed(findings)
     }
 
     /// Applies the failure policy and the bindings' validation actions to the findings.
@@ -222,12 +231,12 @@ impl Policy {
             diagnostics,
             enforced,
         } = &mut evaluation;
-        let mut values: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let mut annotation_values: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         let deny = json!(["Deny"]);
         for (binding, finding) in findings {
             let (actions, index, reason, message) = match finding {
                 Finding::Annotation(key, value) => {
-                    let distinct = values.entry(key).or_default();
+                    let distinct = annotation_values.entry(key).or_default();
                     if !distinct.contains(&value) {
                         distinct.push(value);
                     }
@@ -238,7 +247,7 @@ impl Policy {
                 Finding::Error(index, why) => (&binding.actions, index, Reason::Invalid, why),
                 Finding::Misconfigured(why) => (&deny, 0, Reason::Invalid, why),
             };
-            let source_text = format!(
+            let policy_and_binding = format!(
                 "ValidatingAdmissionPolicy '{}' with binding '{}'",
                 self.name, binding.name
             );
@@ -247,7 +256,7 @@ impl Policy {
                     "Warn" => {
                         diagnostics
                             .warnings
-                            .push(format!("Validation failed for {source_text}: {message}"));
+                            .push(format!("Validation failed for {policy_and_binding}: {message}"));
                         "warn"
                     }
                     "Audit" => {
@@ -257,7 +266,7 @@ impl Policy {
                         }]);
                         diagnostics
                             .annotations
-                            .push((FAILURE_KEY.to_owned(), failure.to_string()));
+                            .push((VALIDATION_FAILURE_ANNOTATION.to_owned(), failure.to_string()));
                         "audit"
                     }
                     _ => {
@@ -266,7 +275,7 @@ impl Policy {
                                 request,
                                 review,
                                 reason,
-                                format!("{source_text} denied request: {message}"),
+                                format!("{policy_and_binding} denied request: {message}"),
                             )
                         });
                         "deny"
@@ -275,7 +284,7 @@ impl Policy {
                 enforced.push((binding.name.clone(), action_label));
             }
         }
-        for (key, values) in values {
+        for (key, values) in annotation_values {
             diagnostics
                 .annotations
                 .push((format!("{}/{key}", self.name), values.join(", ")));
@@ -323,7 +332,7 @@ impl Validation {
             .as_ref()
             .and_then(|expression| expression.evaluate(environment, budget).ok());
         let evaluated = evaluated.as_ref().map_or("", text).trim();
-        let is_usable = (1..=MESSAGE_LIMIT).contains(&evaluated.len()) && !evaluated.contains('\n');
+        let is_usable = (1..=MAX_MESSAGE_BYTES).contains(&evaluated.len()) && !evaluated.contains('\n');
         if is_usable { evaluated } else { &self.message }.to_owned()
     }
 }
@@ -345,13 +354,13 @@ impl Binding {
         &self,
         kind: &Value,
         request: &Request<'_>,
-        facts: &'a Facts,
-    ) -> Result<Result<&'a [Value], &'static str>, Stop> {
+        lookups: &'a LookupResults,
+    ) -> Result<Result<&'a [Value], &'static str>, EarlyExit> {
         let reference = &self.param_ref;
         if kind.is_null() || reference.is_null() {
             return Ok(Ok(&[Value::Null]));
         }
-        let is_namespaced = facts.resource(kind)?["namespaced"] == true;
+        let is_namespaced = lookups.resource(kind)?["namespaced"] == true;
         let namespace = match (is_namespaced, text(&reference["namespace"]), request.namespace) {
             (true, "", "") => {
                 return Ok(Err(
@@ -370,11 +379,11 @@ impl Binding {
             reference["name"].as_str(),
             reference.get("selector").map(LabelSelector::from_value),
         ) {
-            (Some(name), None) => ObjectFilter::Named(name.into()),
-            (None, Some(Ok(selector))) => ObjectFilter::Selected(selector.to_string()),
+            (Some(name), None) => ObjectFilter::Name(name.into()),
+            (None, Some(Ok(selector))) => ObjectFilter::LabelSelector(selector.to_string()),
             _ => return Ok(Err("one of name or selector must be provided")),
         };
-        let objects = facts.objects((meta::api_version(kind), meta::kind(kind)), namespace, filter)?;
+        let objects = lookups.objects((meta::api_version(kind), meta::kind(kind)), namespace, filter)?;
         if objects.is_empty() && reference["parameterNotFoundAction"] != "Allow" {
             return Ok(Err(
                 "no params found for policy binding with `Deny` parameterNotFoundAction",

@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 
 use crate::Request;
 
-/// A group and version under which a resource is served.
+/// One of the groups and versions under which a resource is served, as in `matchPolicy: Equivalent`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint<'a> {
+pub struct EquivalentResource<'a> {
     pub group: &'a str,
     pub version: &'a str,
-    /// The kind of bodies, which for a subresource may be of another group.
+    /// The kind of the request's object. For a subresource it may be in another group.
     pub kind: Gvk,
 }
 
@@ -20,15 +20,15 @@ pub struct Endpoint<'a> {
 #[derive(Debug)]
 pub struct Attributes<'a> {
     pub request: Request<'a>,
-    /// The endpoint that was called, then the equivalent ones.
-    pub endpoints: Vec<Endpoint<'a>>,
+    /// The requested group and version first, then the others that serve the resource.
+    pub equivalent_resources: Vec<EquivalentResource<'a>>,
     /// The requesting user, as a `UserInfo`.
     pub user: Value,
     /// `CreateOptions`, `UpdateOptions` or `DeleteOptions`; null for a connect.
     pub options: Value,
 }
 
-/// A request as seen through one of its equivalent endpoints.
+/// An admission request for one of the equivalent resources.
 #[derive(Debug)]
 pub struct Review<'a> {
     /// The `AdmissionRequest`, without its UID and its objects.
@@ -49,18 +49,21 @@ pub struct Diagnostics {
 }
 
 impl<'a> Attributes<'a> {
-    /// Builds the review for the endpoint at this index. The caller must convert its objects.
-    pub fn review(&self, endpoint: usize, object: &'a Value) -> Review<'a> {
+    /// Builds the review for the equivalent resource at this index. The caller must convert its objects.
+    pub fn review(&self, resource_index: usize, object: &'a Value) -> Review<'a> {
         let request = &self.request;
-        let (requested, matched) = (&self.endpoints[0], &self.endpoints[endpoint]);
+        let (requested, matched) = (
+            &self.equivalent_resources[0],
+            &self.equivalent_resources[resource_index],
+        );
         let kind =
             |Gvk { group, version, kind }: &Gvk| json!({"group": group, "version": version, "kind": kind});
-        let resource = |served: &Endpoint<'_>| {
+        let resource = |equivalent: &EquivalentResource<'_>| {
             json!({
-                "group": served.group, "version": served.version, "resource": request.resource,
+                "group": equivalent.group, "version": equivalent.version, "resource": request.resource,
             })
         };
-        let mut fields = json!({
+        let mut admission_request = json!({
             "kind": kind(&matched.kind), "resource": resource(matched), "subResource": request.subresource,
             "requestKind": kind(&requested.kind), "requestResource": resource(requested),
             "requestSubResource": request.subresource, "name": request.name,
@@ -68,11 +71,11 @@ impl<'a> Attributes<'a> {
             "operation": request.operation.as_str(), "userInfo": self.user,
             "dryRun": !self.options["dryRun"].is_null(), "options": self.options,
         });
-        if let Some(fields) = fields.as_object_mut() {
+        if let Some(fields) = admission_request.as_object_mut() {
             fields.retain(|_, value| value != "");
         }
         Review {
-            request: fields,
+            request: admission_request,
             object: Cow::Borrowed(object),
             old: Cow::Borrowed(request.old),
         }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::expression::{Authorizer, Expression, all_conditions_match};
 use crate::json::{items, text};
-use crate::{Diagnostics, Facts, Matcher, Request, Review, Stop};
+use crate::{Diagnostics, EarlyExit, LookupResults, Matcher, Request, Review};
 
 /// The maximum number of warnings, and of audit annotations, kept from one response.
 const MAX_DIAGNOSTICS: usize = 50;
@@ -18,6 +18,7 @@ const MAX_DIAGNOSTICS: usize = 50;
 #[derive(Debug)]
 pub struct Webhook {
     pub name: String,
+    /// The name of the webhook configuration that declares it.
     pub configuration: String,
     /// Selects the requests that the webhook applies to.
     pub matcher: Matcher,
@@ -32,7 +33,7 @@ pub struct Webhook {
     fails_open: bool,
     has_side_effects: bool,
     uses_v1beta1: bool,
-    conditions: Vec<Expression>,
+    match_conditions: Vec<Expression>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -59,7 +60,7 @@ impl Webhook {
                 has_side_effects: !matches!(text(&webhook["sideEffects"]), "None" | "NoneOnDryRun"),
                 uses_v1beta1: versions.find(|version| matches!(*version, "v1" | "v1beta1"))
                     == Some("v1beta1"),
-                conditions: Expression::conditions(webhook),
+                match_conditions: Expression::match_conditions(webhook),
             }
         })
     }
@@ -67,19 +68,22 @@ impl Webhook {
     /// Whether to call the webhook for a request that its matcher matches.
     ///
     /// # Errors
-    /// Needs authorization decisions. Denies the request if a condition cannot be evaluated, or if a dry run would have
-    /// side effects.
+    /// Exits early to look up authorization decisions. Denies the request if a condition cannot be evaluated, or if a
+    /// dry run would have side effects.
     pub fn should_call(
         &self,
         request: &Request<'_>,
         review: &Review<'_>,
-        facts: &Facts,
-    ) -> Result<bool, Stop> {
-        let authorizer = Authorizer::new(review, facts);
+        lookups: &LookupResults,
+    ) -> Result<bool, EarlyExit> {
+        let authorizer = Authorizer::new(review, lookups);
         let values = authorizer.variables(review, &Value::Null, &Value::Null);
         let authorize = |check: &Value| authorizer.look_up(check);
-        let matches = all_conditions_match(&self.conditions, &mut Environment::new(&values, &[], &authorize));
-        match authorizer.finish(matches)? {
+        let matches = all_conditions_match(
+            &self.match_conditions,
+            &mut Environment::new(&values, &[], &authorize),
+        );
+        match authorizer.unless_lookup_needed(matches)? {
             Ok(true) if self.has_side_effects && review.request["dryRun"] == true => {
                 let why = format!("admission webhook {:?} does not support dry run", self.name);
                 Err(ApiError::bad_request(why).into())
@@ -105,18 +109,22 @@ impl Webhook {
         review_request
     }
 
-    /// Parses the response to the `AdmissionReview` in `sent`.
+    /// Parses the response to the `AdmissionReview` in `sent_review`.
     ///
     /// # Errors
     /// Why the response is invalid. This counts as a failed call.
-    pub fn parse_response(&self, sent: &Value, reply: &Value) -> Result<(Verdict, Diagnostics), String> {
-        let response = &reply["response"];
+    pub fn parse_response(
+        &self,
+        sent_review: &Value,
+        received_review: &Value,
+    ) -> Result<(Verdict, Diagnostics), String> {
+        let response = &received_review["response"];
         if !response.is_object() {
             return Err("webhook response was absent".to_owned());
         }
         // `v1beta1` has looser requirements for responses.
         if !self.uses_v1beta1 {
-            self.check_response(sent, reply)?;
+            self.check_response(sent_review, received_review)?;
         }
         let verdict = match (&response["allowed"], &response["patch"]) {
             (Value::Bool(false) | Value::Null, _) => {
@@ -174,13 +182,13 @@ impl Webhook {
         Ok(Some(patched).filter(|patched| patched != object))
     }
 
-    fn check_response(&self, sent: &Value, reply: &Value) -> Result<(), String> {
-        let response = &reply["response"];
-        let (expected, actual) = (text(&sent["request"]["uid"]), text(&response["uid"]));
+    fn check_response(&self, sent_review: &Value, received_review: &Value) -> Result<(), String> {
+        let response = &received_review["response"];
+        let (expected, actual) = (text(&sent_review["request"]["uid"]), text(&response["uid"]));
         if expected != actual {
             return Err(format!("expected response.uid={expected:?}, got {actual:?}"));
         }
-        let (expected, actual) = (meta::gvk(sent), meta::gvk(reply));
+        let (expected, actual) = (meta::gvk(sent_review), meta::gvk(received_review));
         if expected != actual {
             return Err(format!("expected webhook response of {expected}, got {actual}"));
         }

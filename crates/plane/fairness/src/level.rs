@@ -11,28 +11,29 @@ pub struct Limits {
     /// The maximum number of concurrent requests; at least 1.
     pub seats: u64,
     /// The maximum number of queued requests; 0 for a level that rejects instead.
-    pub waiting: u64,
+    pub max_queued: u64,
     /// The maximum number of queued requests per flow.
-    pub waiting_per_flow: u64,
+    pub max_queued_per_flow: u64,
 }
 
 /// The limits of each PriorityLevelConfiguration; `None` for exempt ones.
 pub fn limits(levels: &[Value]) -> Vec<Option<Limits>> {
-    let number = |value: &Value| value.as_u64().unwrap_or(0).min(u32::MAX.into());
-    let shares = |level: &Value, part: &str| number(&level["spec"][part]["nominalConcurrencyShares"]);
-    let total: u64 = levels
+    let to_u64 = |value: &Value| value.as_u64().unwrap_or(0).min(u32::MAX.into());
+    let shares =
+        |level: &Value, spec_field: &str| to_u64(&level["spec"][spec_field]["nominalConcurrencyShares"]);
+    let total_shares: u64 = levels
         .iter()
         .map(|level| shares(level, "limited") + shares(level, "exempt"))
         .sum();
     let limits_of = |level: &Value| {
         let queuing = &level["spec"]["limited"]["limitResponse"]["queuing"];
-        let length = number(&queuing["queueLengthLimit"]);
+        let queue_length = to_u64(&queuing["queueLengthLimit"]);
         (level["spec"]["type"] != "Exempt").then(|| Limits {
             seats: (TOTAL_SEATS * shares(level, "limited"))
-                .div_ceil(total.max(1))
+                .div_ceil(total_shares.max(1))
                 .max(1),
-            waiting: length * number(&queuing["queues"]),
-            waiting_per_flow: length * number(&queuing["handSize"]),
+            max_queued: queue_length * to_u64(&queuing["queues"]),
+            max_queued_per_flow: queue_length * to_u64(&queuing["handSize"]),
         })
     };
     levels.iter().map(limits_of).collect()
@@ -48,11 +49,11 @@ mod tests {
     fn divides_seats_by_shares_with_at_least_one_each() {
         let mut levels = crate::defaults::levels().to_vec();
         levels.push(json!({"spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 0}}}));
-        let limited = |seats, waiting, waiting_per_flow| {
+        let limited = |seats, max_queued, max_queued_per_flow| {
             Some(Limits {
                 seats,
-                waiting,
-                waiting_per_flow,
+                max_queued,
+                max_queued_per_flow,
             })
         };
         assert_eq!(

@@ -30,11 +30,11 @@ pub enum Rejection {
     QueueFull,
 }
 
-/// Identifies a running or queued request until it is passed to [`Queues::leave`].
+/// Identifies a running or queued request until it is passed to [`Queues::release`].
 #[derive(Debug)]
 pub struct Ticket<F> {
     flow: F,
-    number: u64,
+    sequence: u64,
     weight: Weight,
 }
 
@@ -44,26 +44,27 @@ pub struct Queues<F, W> {
     /// Lowering the limits evicts no running or queued request.
     pub limits: Limits,
     flows: BTreeMap<F, Flow<W>>,
-    /// The flows with queued requests, ordered by [`Flow::rank`].
-    ranking: BTreeMap<(u64, u64), F>,
+    /// The flows with queued requests, ordered by [`Flow::dispatch_order`].
+    waiting_flows: BTreeMap<(u64, u64), F>,
     running: u64,
     waiting: u64,
-    /// The sequence counter for requests and turns.
-    counter: u64,
+    /// The last sequence number given to a request or to a flow's turn.
+    last_sequence: u64,
 }
 
 #[derive(Debug)]
 struct Flow<W> {
     /// The weight of its running requests.
     load: u64,
-    /// The counter's value when the flow arrived or was last dequeued.
-    turn: u64,
+    /// The sequence number at which the flow arrived or was last dequeued, for round-robin order.
+    last_turn: u64,
+    /// The queued requests by sequence number.
     queue: BTreeMap<u64, (Weight, W)>,
 }
 
 impl<W> Flow<W> {
-    fn rank(&self) -> (u64, u64) {
-        (self.load, self.turn)
+    fn dispatch_order(&self) -> (u64, u64) {
+        (self.load, self.last_turn)
     }
 }
 
@@ -73,10 +74,10 @@ impl<F: Ord + Clone, W> Queues<F, W> {
         Self {
             limits,
             flows: BTreeMap::new(),
-            ranking: BTreeMap::new(),
+            waiting_flows: BTreeMap::new(),
             running: 0,
             waiting: 0,
-            counter: 0,
+            last_sequence: 0,
         }
     }
 
@@ -91,11 +92,11 @@ impl<F: Ord + Clone, W> Queues<F, W> {
     }
 
     /// Admits a request. It gets a seat at once unless `waiter` is called; then it is queued until
-    /// [`Queues::seat_next`] returns that waiter.
+    /// [`Queues::dispatch_next`] returns that waiter.
     ///
     /// # Errors
     /// [`Rejection`]; a rejected request leaves no state.
-    pub fn arrive(
+    pub fn admit(
         &mut self,
         flow: F,
         weight: Weight,
@@ -105,27 +106,31 @@ impl<F: Ord + Clone, W> Queues<F, W> {
             .flows
             .get(&flow)
             .map_or((0, 0), |state| (state.load, state.queue.len() as u64));
-        let free_slots = self.limits.waiting.saturating_sub(self.waiting);
-        self.counter += 1;
-        let number = self.counter;
+        let free_slots = self.limits.max_queued.saturating_sub(self.waiting);
+        self.last_sequence += 1;
+        let sequence = self.last_sequence;
         if queued == 0 && self.has_seat_for(load) {
             self.running += 1;
             self.update_flow(&flow, |state| state.load += weight as u64);
-        } else if queued < free_slots.min(self.limits.waiting_per_flow) {
+        } else if queued < free_slots.min(self.limits.max_queued_per_flow) {
             self.waiting += 1;
-            self.update_flow(&flow, |state| state.queue.insert(number, (weight, waiter())));
-        } else if self.limits.waiting == 0 {
+            self.update_flow(&flow, |state| state.queue.insert(sequence, (weight, waiter())));
+        } else if self.limits.max_queued == 0 {
             return Err(Rejection::NoSeat);
         } else {
             return Err(Rejection::QueueFull);
         }
-        Ok(Ticket { flow, number, weight })
+        Ok(Ticket {
+            flow,
+            sequence,
+            weight,
+        })
     }
 
     /// Removes a running or queued request.
-    pub fn leave(&mut self, ticket: Ticket<F>) {
+    pub fn release(&mut self, ticket: Ticket<F>) {
         let was_queued = self.update_flow(&ticket.flow, |state| {
-            let was_queued = state.queue.remove(&ticket.number).is_some();
+            let was_queued = state.queue.remove(&ticket.sequence).is_some();
             if !was_queued {
                 state.load -= ticket.weight as u64;
             }
@@ -138,18 +143,18 @@ impl<F: Ord + Clone, W> Queues<F, W> {
         }
     }
 
-    /// Gives a waiting request its seat. Drain until `None` after [`Queues::leave`] and after a change of limits.
-    pub fn seat_next(&mut self) -> Option<W> {
-        let ((load, _), flow) = self.ranking.first_key_value()?;
+    /// Gives a waiting request its seat. Drain until `None` after [`Queues::release`] and after a change of limits.
+    pub fn dispatch_next(&mut self) -> Option<W> {
+        let ((load, _), flow) = self.waiting_flows.first_key_value()?;
         let flow = self.has_seat_for(*load).then(|| flow.clone())?;
-        self.counter += 1;
+        self.last_sequence += 1;
         self.waiting -= 1;
         self.running += 1;
-        let turn = self.counter;
+        let last_turn = self.last_sequence;
         self.update_flow(&flow, |state| {
             let (_, (weight, waiter)) = state.queue.pop_first()?;
             state.load += weight as u64;
-            state.turn = turn;
+            state.last_turn = last_turn;
             Some(waiter)
         })
     }
@@ -158,17 +163,17 @@ impl<F: Ord + Clone, W> Queues<F, W> {
         load < self.limits.seats.saturating_sub(self.running).min(MAX_FLOW_LOAD)
     }
 
-    /// Updates a flow and its rank.
+    /// Updates a flow and its position in the dispatch order.
     fn update_flow<T>(&mut self, name: &F, change: impl FnOnce(&mut Flow<W>) -> T) -> T {
         let flow = self.flows.entry(name.clone()).or_insert_with(|| Flow {
             load: 0,
-            turn: self.counter,
+            last_turn: self.last_sequence,
             queue: BTreeMap::new(),
         });
-        self.ranking.remove(&flow.rank());
+        self.waiting_flows.remove(&flow.dispatch_order());
         let outcome = change(flow);
         if !flow.queue.is_empty() {
-            self.ranking.insert(flow.rank(), name.clone());
+            self.waiting_flows.insert(flow.dispatch_order(), name.clone());
         } else if flow.load == 0 {
             self.flows.remove(name);
         }
@@ -184,17 +189,17 @@ mod tests {
 
     /// Runs a script: a letter is a request of that flow (a capital one is heavy), `-` finishes the oldest. The output
     /// has the letter of each request that is seated, `.` for each that has to wait, and `!` for each that is refused.
-    fn run_script(seats: u64, waiting: u64, script: &str) -> String {
+    fn run_script(seats: u64, max_queued: u64, script: &str) -> String {
         let mut queues = Queues::new(Limits {
             seats,
-            waiting,
-            waiting_per_flow: 3,
+            max_queued,
+            max_queued_per_flow: 3,
         });
         let (mut tickets, mut outcomes) = (Vec::new(), String::new());
         for letter in script.chars() {
             if letter == '-' {
-                queues.leave(tickets.remove(0));
-                outcomes.extend(std::iter::from_fn(|| queues.seat_next()));
+                queues.release(tickets.remove(0));
+                outcomes.extend(std::iter::from_fn(|| queues.dispatch_next()));
                 continue;
             }
             let weight = if letter.is_uppercase() {
@@ -203,7 +208,7 @@ mod tests {
                 Weight::Light
             };
             let mut outcome = letter;
-            match queues.arrive(letter.to_ascii_lowercase(), weight, || {
+            match queues.admit(letter.to_ascii_lowercase(), weight, || {
                 std::mem::replace(&mut outcome, '.')
             }) {
                 Ok(ticket) => tickets.push(ticket),
@@ -216,7 +221,7 @@ mod tests {
 
     #[test]
     fn no_flow_starves_another() {
-        for (seats, waiting, script, expected, why) in [
+        for (seats, max_queued, script, expected, why) in [
             (
                 4,
                 99,
@@ -248,7 +253,7 @@ mod tests {
                 "the flow with the least load goes first",
             ),
         ] {
-            assert_eq!(run_script(seats, waiting, script), expected, "{why}");
+            assert_eq!(run_script(seats, max_queued, script), expected, "{why}");
         }
     }
 
@@ -258,23 +263,23 @@ mod tests {
             seats in 1..40_u64,
             steps in prop::collection::vec((0..5_u8, 0..6_u8, any::<prop::sample::Index>()), 0..200),
         ) {
-            let mut queues = Queues::new(Limits { seats, waiting: 12, waiting_per_flow: 4 });
+            let mut queues = Queues::new(Limits { seats, max_queued: 12, max_queued_per_flow: 4 });
             let mut tickets = Vec::new();
             for (step, flow, index) in steps {
                 match step {
-                    0 | 1 if !tickets.is_empty() => queues.leave(tickets.swap_remove(index.index(tickets.len()))),
-                    2 => tickets.extend(queues.arrive(flow, Weight::Heavy, || ())),
-                    _ => tickets.extend(queues.arrive(flow, Weight::Light, || ())),
+                    0 | 1 if !tickets.is_empty() => queues.release(tickets.swap_remove(index.index(tickets.len()))),
+                    2 => tickets.extend(queues.admit(flow, Weight::Heavy, || ())),
+                    _ => tickets.extend(queues.admit(flow, Weight::Light, || ())),
                 }
-                while queues.seat_next().is_some() {}
+                while queues.dispatch_next().is_some() {}
                 prop_assert!(queues.running() <= seats && queues.waiting() <= 12);
                 prop_assert_eq!(queues.running() + queues.waiting(), tickets.len() as u64);
                 prop_assert!(queues.running() == seats || queues.flows.values().all(|flow| flow.load > 0));
             }
             for ticket in tickets {
-                queues.leave(ticket);
+                queues.release(ticket);
             }
-            prop_assert!(queues.flows.is_empty() && queues.ranking.is_empty());
+            prop_assert!(queues.flows.is_empty() && queues.waiting_flows.is_empty());
         }
     }
 }

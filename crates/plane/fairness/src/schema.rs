@@ -38,14 +38,14 @@ pub enum Target<'a> {
 pub struct FlowSchema {
     /// The matching schema with the lowest value wins; ties are broken by name.
     pub matching_precedence: i32,
-    priority_level_configuration: Name,
+    priority_level_configuration: ObjectReference,
     distinguisher_method: Option<Distinguisher>,
     rules: Vec<Rule>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Name {
+struct ObjectReference {
     namespace: String,
     name: String,
 }
@@ -68,9 +68,9 @@ struct Rule {
 #[derive(Debug, Deserialize)]
 #[serde(tag = "kind", rename_all_fields = "camelCase")]
 enum Subject {
-    User { user: Name },
-    Group { group: Name },
-    ServiceAccount { service_account: Name },
+    User { user: ObjectReference },
+    Group { group: ObjectReference },
+    ServiceAccount { service_account: ObjectReference },
 }
 
 /// A resource or non-resource rule: each leaves the other's fields empty.
@@ -139,7 +139,7 @@ impl PolicyRule {
     fn matches(&self, request: &Request<'_>) -> bool {
         let matches_any =
             |patterns: &[String], text: &str| patterns.iter().any(|pattern| matches_pattern(pattern, text));
-        let is_target = match request.target {
+        let matches_target = match request.target {
             Target::Path(path) => self.paths.iter().any(|pattern| is_under_path(path, pattern)),
             Target::Resource {
                 group,
@@ -147,7 +147,7 @@ impl PolicyRule {
                 subresource,
                 namespace,
             } => {
-                let is_match = |pattern: &String| {
+                let matches_resource = |pattern: &String| {
                     pattern == "*"
                         || pattern.split_once('/').unwrap_or((pattern, "")) == (resource, subresource)
                 };
@@ -156,10 +156,12 @@ impl PolicyRule {
                 } else {
                     matches_any(self.namespaces.as_deref().unwrap_or_default(), namespace)
                 };
-                in_scope && matches_any(&self.api_groups, group) && self.resources.iter().any(is_match)
+                in_scope
+                    && matches_any(&self.api_groups, group)
+                    && self.resources.iter().any(matches_resource)
             }
         };
-        is_target && matches_any(&self.verbs, request.verb)
+        matches_target && matches_any(&self.verbs, request.verb)
     }
 }
 

@@ -7,13 +7,17 @@ use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer as _, X509CertificationRequest};
 
 use crate::json::text;
-use crate::{AccessCheck, Facts, Request, Stop};
+use crate::{AccessCheck, EarlyExit, LookupResults, Request};
 
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 const PEM_HEADER: &str = "-----BEGIN CERTIFICATE REQUEST";
 
 /// Rejects client CSRs for `system:masters`, whose permissions cannot be revoked.
-pub(super) fn check_subject(request: &Request<'_>, object: &Value, _: &Facts) -> Result<(), Stop> {
+pub(super) fn check_subject(
+    request: &Request<'_>,
+    object: &Value,
+    _: &LookupResults,
+) -> Result<(), EarlyExit> {
     if object["spec"]["signerName"] != CLIENT_SIGNER {
         return Ok(());
     }
@@ -39,21 +43,34 @@ fn organizations(encoded: &str) -> Option<Vec<String>> {
 }
 
 /// Approving or denying requires permission to `approve` for the signer.
-pub(super) fn check_approver(request: &Request<'_>, object: &Value, facts: &Facts) -> Result<(), Stop> {
-    check_permission(request, object, facts, "approve")
+pub(super) fn check_approver(
+    request: &Request<'_>,
+    object: &Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
+    check_permission(request, object, lookups, "approve")
 }
 
 /// Changing the certificate or the conditions requires permission to `sign` for the signer.
-pub(super) fn check_signer(request: &Request<'_>, object: &Value, facts: &Facts) -> Result<(), Stop> {
+pub(super) fn check_signer(
+    request: &Request<'_>,
+    object: &Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
     let is_unchanged = |field: &str| object["status"][field] == request.old["status"][field];
     if is_unchanged("certificate") && is_unchanged("conditions") {
         return Ok(());
     }
-    check_permission(request, object, facts, "sign")
+    check_permission(request, object, lookups, "sign")
 }
 
 /// The permission is granted for one signer, or as `DOMAIN/*` for all signers of a domain.
-fn check_permission(request: &Request<'_>, object: &Value, facts: &Facts, verb: &str) -> Result<(), Stop> {
+fn check_permission(
+    request: &Request<'_>,
+    object: &Value,
+    lookups: &LookupResults,
+    verb: &str,
+) -> Result<(), EarlyExit> {
     let signer = text(&request.old["spec"]["signerName"]);
     let domain = signer.split('/').next().unwrap_or_default();
     let access = |name: &str| AccessCheck {
@@ -63,7 +80,7 @@ fn check_permission(request: &Request<'_>, object: &Value, facts: &Facts, verb: 
         name: name.into(),
         ..AccessCheck::default()
     };
-    if facts.allows(access(signer))? || facts.allows(access(&format!("{domain}/*")))? {
+    if lookups.is_authorized(access(signer))? || lookups.is_authorized(access(&format!("{domain}/*")))? {
         return Ok(());
     }
     let why = format!("user not permitted to {verb} requests with signerName {signer:?}");

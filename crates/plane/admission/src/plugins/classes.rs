@@ -7,7 +7,7 @@ use machinery::meta;
 use machinery::quantity::Quantity;
 use serde_json::Value;
 
-use crate::{Facts, ObjectFilter, Request, Stop};
+use crate::{EarlyExit, LookupResults, ObjectFilter, Request};
 
 /// A class kind, such as StorageClass, and how objects reference it.
 struct ClassKind {
@@ -20,7 +20,7 @@ struct ClassKind {
     annotation: &'static str,
 }
 
-const STORAGE: ClassKind = ClassKind {
+const STORAGE_CLASS: ClassKind = ClassKind {
     kind: ("storage.k8s.io/v1", "StorageClass"),
     default_annotations: &[
         "storageclass.kubernetes.io/is-default-class",
@@ -30,7 +30,7 @@ const STORAGE: ClassKind = ClassKind {
     annotation: "volume.beta.kubernetes.io/storage-class",
 };
 
-const INGRESS: ClassKind = ClassKind {
+const INGRESS_CLASS: ClassKind = ClassKind {
     kind: ("networking.k8s.io/v1", "IngressClass"),
     default_annotations: &["ingressclass.kubernetes.io/is-default-class"],
     field: "ingressClassName",
@@ -43,12 +43,12 @@ impl ClassKind {
     }
 
     /// Assigns the newest default class to an object without a class.
-    fn assign_default_class(&self, object: &mut Value, facts: &Facts) -> Result<(), Stop> {
+    fn assign_default_class(&self, object: &mut Value, lookups: &LookupResults) -> Result<(), EarlyExit> {
         if self.class_name(object).is_some() {
             return Ok(());
         }
-        let newest = facts
-            .objects(self.kind, "", ObjectFilter::Containing("is-default-class"))?
+        let newest = lookups
+            .objects(self.kind, "", ObjectFilter::JsonSubstring("is-default-class"))?
             .iter()
             .filter(|class| {
                 self.default_annotations
@@ -65,16 +65,28 @@ impl ClassKind {
     }
 }
 
-pub(super) fn default_storage_class(_: &Request<'_>, claim: &mut Value, facts: &Facts) -> Result<(), Stop> {
-    STORAGE.assign_default_class(claim, facts)
+pub(super) fn default_storage_class(
+    _: &Request<'_>,
+    claim: &mut Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
+    STORAGE_CLASS.assign_default_class(claim, lookups)
 }
 
-pub(super) fn default_ingress_class(_: &Request<'_>, ingress: &mut Value, facts: &Facts) -> Result<(), Stop> {
-    INGRESS.assign_default_class(ingress, facts)
+pub(super) fn default_ingress_class(
+    _: &Request<'_>,
+    ingress: &mut Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
+    INGRESS_CLASS.assign_default_class(ingress, lookups)
 }
 
 /// Allows a PVC to grow only if it is bound and its StorageClass allows expansion.
-pub(super) fn check_resize(request: &Request<'_>, claim: &Value, facts: &Facts) -> Result<(), Stop> {
+pub(super) fn check_resize(
+    request: &Request<'_>,
+    claim: &Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
     let size = |claim: &Value| Quantity::from_json(&claim["spec"]["resources"]["requests"]["storage"]).ok();
     if size(claim) <= size(request.old) {
         return Ok(());
@@ -83,9 +95,9 @@ pub(super) fn check_resize(request: &Request<'_>, claim: &Value, facts: &Facts) 
         let why = "Only bound persistent volume claims can be expanded";
         return Err(request.forbidden(claim, why).into());
     }
-    if let Some(name) = STORAGE.class_name(claim)
-        && STORAGE.class_name(request.old) == Some(name)
-        && let Some(class) = facts.object(STORAGE.kind, "", name)?
+    if let Some(name) = STORAGE_CLASS.class_name(claim)
+        && STORAGE_CLASS.class_name(request.old) == Some(name)
+        && let Some(class) = lookups.object(STORAGE_CLASS.kind, "", name)?
         && class["allowVolumeExpansion"] == true
     {
         return Ok(());

@@ -11,13 +11,13 @@ mod service_account;
 use serde_json::Value;
 
 use crate::Operation::{Create, Update};
-use crate::{Facts, Request, Stop};
+use crate::{EarlyExit, LookupResults, Request};
 
 /// Mutates a request's object. Must be idempotent.
-pub type Mutator = fn(&Request<'_>, &mut Value, &Facts) -> Result<(), Stop>;
+pub type Mutator = fn(&Request<'_>, &mut Value, &LookupResults) -> Result<(), EarlyExit>;
 
 /// Validates a request's object as it would be stored.
-pub type Validator = fn(&Request<'_>, &Value, &Facts) -> Result<(), Stop>;
+pub type Validator = fn(&Request<'_>, &Value, &LookupResults) -> Result<(), EarlyExit>;
 
 /// The mutating plugins for a request, in order.
 pub fn mutators(request: &Request<'_>) -> &'static [Mutator] {
@@ -28,12 +28,12 @@ pub fn mutators(request: &Request<'_>) -> &'static [Mutator] {
         request.operation,
     ) {
         ("", "pods", "", Create) => &[
-            service_account::assign,
+            service_account::apply_defaults,
             scheduling::resolve_priority,
-            scheduling::default_tolerations,
+            scheduling::add_default_tolerations,
             scheduling::apply_runtime_class,
         ],
-        ("", "pods", "", Update) => &[scheduling::keep_priority, scheduling::default_tolerations],
+        ("", "pods", "", Update) => &[scheduling::keep_priority, scheduling::add_default_tolerations],
         ("", "persistentvolumeclaims", "", Create) => &[classes::default_storage_class],
         ("networking.k8s.io", "ingresses", "", Create) => &[classes::default_ingress_class],
         _ => &[],
@@ -50,14 +50,16 @@ pub fn validators(request: &Request<'_>) -> &'static [Validator] {
         request.subresource,
         request.operation,
     ) {
-        ("", "pods", "", Create) => &[service_account::check, scheduling::check_overhead],
-        ("", "pods", "ephemeralcontainers", Update) => &[service_account::check_ephemeral],
+        ("", "pods", "", Create) => &[service_account::check_pod, scheduling::check_overhead],
+        ("", "pods", "ephemeralcontainers", Update) => &[service_account::check_ephemeral_containers],
         ("", "persistentvolumeclaims", "", Update) => &[classes::check_resize],
-        ("scheduling.k8s.io", "priorityclasses", "", Create | Update) => &[scheduling::check_one_default],
-        ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates", "", Create) => {
-            &[devices::check_requests]
+        ("scheduling.k8s.io", "priorityclasses", "", Create | Update) => {
+            &[scheduling::check_single_default_priority_class]
         }
-        ("resource.k8s.io", "resourceclaims", "status", Update) => &[devices::check_allocation],
+        ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates", "", Create) => {
+            &[devices::check_admin_access_requests]
+        }
+        ("resource.k8s.io", "resourceclaims", "status", Update) => &[devices::check_admin_access_allocation],
         (CERTIFICATES, CSRS, "", Create) => &[certificates::check_subject],
         (CERTIFICATES, CSRS, "approval", Update) => &[certificates::check_approver],
         (CERTIFICATES, CSRS, "status", Update) => &[certificates::check_signer],

@@ -5,12 +5,17 @@ use machinery::{ApiError, Cause, meta};
 use serde_json::Value;
 
 use crate::json::text;
-use crate::{AccessCheck, Facts, Request, Stop};
+use crate::{AccessCheck, EarlyExit, LookupResults, Request};
 
 /// Setting `paramKind` requires permission to get all objects of that kind.
-pub(super) fn check_policy(request: &Request<'_>, policy: &Value, facts: &Facts) -> Result<(), Stop> {
+pub(super) fn check_policy(
+    request: &Request<'_>,
+    policy: &Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
     let kind = &policy["spec"]["paramKind"];
-    if kind.is_null() || *kind == request.old["spec"]["paramKind"] || may_get(kind, "*", "*", facts)? {
+    if kind.is_null() || *kind == request.old["spec"]["paramKind"] || can_get_params(kind, "*", "*", lookups)?
+    {
         return Ok(());
     }
     let why = format!(
@@ -23,24 +28,28 @@ pub(super) fn check_policy(request: &Request<'_>, policy: &Value, facts: &Facts)
 }
 
 /// Setting `paramRef` requires permission to get the referenced objects.
-pub(super) fn check_binding(request: &Request<'_>, binding: &Value, facts: &Facts) -> Result<(), Stop> {
+pub(super) fn check_binding(
+    request: &Request<'_>,
+    binding: &Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
     const POLICY: (&str, &str) = ("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicy");
     let (spec, old) = (&binding["spec"], &request.old["spec"]);
-    let reference = &spec["paramRef"];
-    if reference.is_null() || (*reference == old["paramRef"] && spec["policyName"] == old["policyName"]) {
+    let param_ref = &spec["paramRef"];
+    if param_ref.is_null() || (*param_ref == old["paramRef"] && spec["policyName"] == old["policyName"]) {
         return Ok(());
     }
-    let policy = facts.object(POLICY, "", text(&spec["policyName"]))?;
+    let policy = lookups.object(POLICY, "", text(&spec["policyName"]))?;
     let kind = &policy.unwrap_or(&Value::Null)["spec"]["paramKind"];
-    if may_get(
+    if can_get_params(
         kind,
-        text(&reference["namespace"]),
-        text(&reference["name"]),
-        facts,
+        text(&param_ref["namespace"]),
+        text(&param_ref["name"]),
+        lookups,
     )? {
         return Ok(());
     }
-    let scope = if facts.resource(kind)?.is_null() {
+    let scope = if lookups.resource(kind)?.is_null() {
         "for all resources, which is required while the policy's paramKind is unknown"
     } else {
         "on the object referenced by paramRef"
@@ -50,21 +59,26 @@ pub(super) fn check_binding(request: &Request<'_>, binding: &Value, facts: &Fact
 }
 
 /// Whether the user may get the parameters. A kind that cannot be resolved yet is checked as a wildcard.
-fn may_get(kind: &Value, namespace: &str, name: &str, facts: &Facts) -> Result<bool, Stop> {
+fn can_get_params(
+    kind: &Value,
+    namespace: &str,
+    name: &str,
+    lookups: &LookupResults,
+) -> Result<bool, EarlyExit> {
     let group = kind["apiVersion"]
         .as_str()
         .map_or("*", |api_version| split_api_version(api_version).0);
-    facts.allows(AccessCheck {
+    lookups.is_authorized(AccessCheck {
         verb: "get".into(),
         group: group.into(),
-        resource: facts.resource(kind)?["resource"].as_str().unwrap_or("*").into(),
+        resource: lookups.resource(kind)?["resource"].as_str().unwrap_or("*").into(),
         namespace: namespace.into(),
         name: name.into(),
         ..AccessCheck::default()
     })
 }
 
-fn invalid_error(request: &Request<'_>, object: &Value, field: &str, why: &str) -> Stop {
+fn invalid_error(request: &Request<'_>, object: &Value, field: &str, why: &str) -> EarlyExit {
     let causes = vec![Cause::forbidden(field, why)];
     ApiError::invalid(request.group, meta::kind(object), request.name, causes).into()
 }

@@ -5,8 +5,8 @@ use machinery::meta;
 use machinery::quantity::Quantity;
 use serde_json::{Value, json};
 
-use crate::json::{items, push, text};
-use crate::{Facts, ObjectFilter, Operation, Request, Stop};
+use crate::json::{items, push_to_list, text};
+use crate::{EarlyExit, LookupResults, ObjectFilter, Operation, Request};
 
 const PRIORITY_CLASS: (&str, &str) = ("scheduling.k8s.io/v1", "PriorityClass");
 
@@ -17,10 +17,14 @@ const TOLERATION_SECONDS: u32 = 300;
 const MAX_COMPARED_TOLERATIONS: usize = 256;
 
 /// Gives a new pod the priority and the preemption policy of its class.
-pub(super) fn resolve_priority(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> Result<(), Stop> {
+pub(super) fn resolve_priority(
+    request: &Request<'_>,
+    pod: &mut Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
     let class = match text(&pod["spec"]["priorityClassName"]) {
-        "" => default_class(facts)?.unwrap_or(&Value::Null),
-        name => facts
+        "" => default_priority_class(lookups)?.unwrap_or(&Value::Null),
+        name => lookups
             .object(PRIORITY_CLASS, "", name)?
             .ok_or_else(|| request.forbidden(pod, &format!("no PriorityClass with name {name} was found")))?,
     };
@@ -60,7 +64,11 @@ pub(super) fn resolve_priority(request: &Request<'_>, pod: &mut Value, facts: &F
 }
 
 /// Preserves the priority fields that an update omits, since the client never set them.
-pub(super) fn keep_priority(request: &Request<'_>, pod: &mut Value, _: &Facts) -> Result<(), Stop> {
+pub(super) fn keep_priority(
+    request: &Request<'_>,
+    pod: &mut Value,
+    _: &LookupResults,
+) -> Result<(), EarlyExit> {
     for field in ["priority", "preemptionPolicy"] {
         if let (Some(spec), Some(old)) = (pod.get_mut("spec"), request.old["spec"].get(field)) {
             default_field(spec, field, old.clone());
@@ -70,9 +78,13 @@ pub(super) fn keep_priority(request: &Request<'_>, pod: &mut Value, _: &Facts) -
 }
 
 /// Refuses a second default PriorityClass.
-pub(super) fn check_one_default(request: &Request<'_>, class: &Value, facts: &Facts) -> Result<(), Stop> {
+pub(super) fn check_single_default_priority_class(
+    request: &Request<'_>,
+    class: &Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
     if class["globalDefault"] == true
-        && let Some(other) = default_class(facts)?.map(meta::name)
+        && let Some(other) = default_priority_class(lookups)?.map(meta::name)
         && (request.operation == Operation::Create || other != meta::name(class))
     {
         let why = format!("PriorityClass {other} is already marked as default. Only one default can exist");
@@ -82,14 +94,18 @@ pub(super) fn check_one_default(request: &Request<'_>, class: &Value, facts: &Fa
 }
 
 /// The default PriorityClass: the one with the lowest value, if a race has created several.
-fn default_class(facts: &Facts) -> Result<Option<&Value>, Stop> {
-    let classes = facts.objects(PRIORITY_CLASS, "", ObjectFilter::Containing("globalDefault"))?;
+fn default_priority_class(lookups: &LookupResults) -> Result<Option<&Value>, EarlyExit> {
+    let classes = lookups.objects(PRIORITY_CLASS, "", ObjectFilter::JsonSubstring("globalDefault"))?;
     let defaults = classes.iter().filter(|class| class["globalDefault"] == true);
     Ok(defaults.min_by_key(|class| class["value"].as_i64().unwrap_or(0)))
 }
 
 /// Adds the default `not-ready` and `unreachable` tolerations.
-pub(super) fn default_tolerations(_: &Request<'_>, pod: &mut Value, _: &Facts) -> Result<(), Stop> {
+pub(super) fn add_default_tolerations(
+    _: &Request<'_>,
+    pod: &mut Value,
+    _: &LookupResults,
+) -> Result<(), EarlyExit> {
     let Some(spec) = field_mut(pod, "spec") else {
         return Ok(());
     };
@@ -102,18 +118,22 @@ pub(super) fn default_tolerations(_: &Request<'_>, pod: &mut Value, _: &Facts) -
             let toleration = json!({
                 "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS,
             });
-            push(spec, "tolerations", toleration);
+            push_to_list(spec, "tolerations", toleration);
         }
     }
     Ok(())
 }
 
 /// Gives a new pod the overhead, the node selector and the tolerations of its RuntimeClass.
-pub(super) fn apply_runtime_class(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> Result<(), Stop> {
-    let class = runtime_class(request, pod, facts)?;
+pub(super) fn apply_runtime_class(
+    request: &Request<'_>,
+    pod: &mut Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
+    let class = runtime_class(request, pod, lookups)?;
     if let Some(overhead) = class["overhead"].get("podFixed") {
         default_field(&mut pod["spec"], "overhead", overhead.clone());
-        check_overhead(request, pod, facts)?;
+        check_overhead(request, pod, lookups)?;
     }
     let Some(scheduling) = class.get("scheduling") else {
         return Ok(());
@@ -141,12 +161,16 @@ pub(super) fn apply_runtime_class(request: &Request<'_>, pod: &mut Value, facts:
 }
 
 /// Rejects a pod whose overhead differs from its RuntimeClass's.
-pub(super) fn check_overhead(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result<(), Stop> {
+pub(super) fn check_overhead(
+    request: &Request<'_>,
+    pod: &Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
     fn quantities(list: &Value) -> impl Iterator<Item = (&String, Option<Quantity>)> {
         let list = list.as_object().into_iter().flatten();
         list.map(|(resource, amount)| (resource, Quantity::from_json(amount).ok()))
     }
-    let class_overhead = &runtime_class(request, pod, facts)?["overhead"];
+    let class_overhead = &runtime_class(request, pod, lookups)?["overhead"];
     if quantities(&pod["spec"]["overhead"]).eq(quantities(&class_overhead["podFixed"])) {
         return Ok(());
     }
@@ -159,37 +183,42 @@ pub(super) fn check_overhead(request: &Request<'_>, pod: &Value, facts: &Facts) 
 }
 
 /// A pod's RuntimeClass, null if it has no `runtimeClassName`.
-fn runtime_class<'a>(request: &Request<'_>, pod: &Value, facts: &'a Facts) -> Result<&'a Value, Stop> {
+fn runtime_class<'a>(
+    request: &Request<'_>,
+    pod: &Value,
+    lookups: &'a LookupResults,
+) -> Result<&'a Value, EarlyExit> {
     let Some(name) = pod["spec"]["runtimeClassName"].as_str() else {
         return Ok(&Value::Null);
     };
-    let missing = || request.forbidden(pod, &format!("pod rejected: RuntimeClass {name:?} not found"));
-    Ok(facts
+    let not_found_error =
+        || request.forbidden(pod, &format!("pod rejected: RuntimeClass {name:?} not found"));
+    Ok(lookups
         .object(("node.k8s.io/v1", "RuntimeClass"), "", name)?
-        .ok_or_else(missing)?)
+        .ok_or_else(not_found_error)?)
 }
 
 /// Removes tolerations that another one covers.
 fn dedup_tolerations(tolerations: Vec<Value>) -> Vec<Value> {
-    let mut kept: Vec<Value> = Vec::new();
+    let mut deduplicated: Vec<Value> = Vec::new();
     for next in tolerations {
-        if !kept.iter().any(|earlier| covers(earlier, &next)) {
-            kept.retain(|earlier| !covers(&next, earlier));
-            kept.push(next);
+        if !deduplicated.iter().any(|earlier| is_superset(earlier, &next)) {
+            deduplicated.retain(|earlier| !is_superset(&next, earlier));
+            deduplicated.push(next);
         }
     }
-    kept
+    deduplicated
 }
 
 /// Whether a toleration tolerates every taint that another does, and for as long.
-fn covers(wide: &Value, narrow: &Value) -> bool {
-    let same = |field: &str| text(&wide[field]) == text(&narrow[field]);
-    let any_or_same = |field: &str| text(&wide[field]).is_empty() || same(field);
+fn is_superset(superset: &Value, subset: &Value) -> bool {
+    let same = |field: &str| text(&superset[field]) == text(&subset[field]);
+    let any_or_same = |field: &str| text(&superset[field]).is_empty() || same(field);
     let seconds = |toleration: &Value| toleration["tolerationSeconds"].as_i64().unwrap_or(i64::MAX);
-    let covers_taints = if wide["operator"] == "Exists" {
+    let covers_taints = if superset["operator"] == "Exists" {
         any_or_same("key")
     } else {
-        narrow["operator"] == "Equal" && same("key") && same("value")
+        subset["operator"] == "Equal" && same("key") && same("value")
     };
-    wide == narrow || covers_taints && any_or_same("effect") && seconds(wide) >= seconds(narrow)
+    superset == subset || covers_taints && any_or_same("effect") && seconds(superset) >= seconds(subset)
 }

@@ -4,45 +4,54 @@ use builtin_kinds::{field_mut, items_mut, set_field};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::json::{items, push, text};
-use crate::{Facts, Lookup, Request, Stop};
+use crate::json::{items, push_to_list, text};
+use crate::{EarlyExit, Lookup, LookupResults, Request};
 
-const DEFAULT: &str = "default";
-const VOLUME_PREFIX: &str = "kube-api-access-";
-const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const DEFAULT_ACCOUNT: &str = "default";
+const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
+const TOKEN_MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// Container list fields, each with its name in error messages.
-type Containers = &'static [(&'static str, &'static str)];
-const REGULAR: Containers = &[("initContainers", "init container"), ("containers", "container")];
-const EPHEMERAL: Containers = &[("ephemeralContainers", "ephemeral container")];
+type ContainerFields = &'static [(&'static str, &'static str)];
+const REGULAR_CONTAINERS: ContainerFields =
+    &[("initContainers", "init container"), ("containers", "container")];
+const EPHEMERAL_CONTAINERS: ContainerFields = &[("ephemeralContainers", "ephemeral container")];
 
 /// Gives a new pod its account, the volume with its token, and its pull secrets.
-pub(super) fn assign(request: &Request<'_>, pod: &mut Value, facts: &Facts) -> Result<(), Stop> {
+pub(super) fn apply_defaults(
+    request: &Request<'_>,
+    pod: &mut Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
     if is_mirror(pod) {
-        return check(request, pod, facts);
+        return check_pod(request, pod, lookups);
     }
-    let account = look_up_account(request, pod, facts)?;
+    let account = look_up_account(request, pod, lookups)?;
     let Some(spec) = field_mut(pod, "spec") else {
         return Ok(());
     };
     if spec["serviceAccountName"].is_null() || spec["serviceAccountName"] == "" {
-        set_field(spec, "serviceAccountName", DEFAULT);
-        set_field(spec, "serviceAccount", DEFAULT);
+        set_field(spec, "serviceAccountName", DEFAULT_ACCOUNT);
+        set_field(spec, "serviceAccount", DEFAULT_ACCOUNT);
     }
     let automount = |owner: &Value| owner["automountServiceAccountToken"].as_bool();
     if automount(spec).or(automount(account)).unwrap_or(true) {
-        mount_token(spec, facts)?;
+        mount_token(spec, lookups)?;
     }
     if items(&spec["imagePullSecrets"]).next().is_none() {
         for secret in items(&account["imagePullSecrets"]) {
-            push(spec, "imagePullSecrets", secret.clone());
+            push_to_list(spec, "imagePullSecrets", secret.clone());
         }
     }
-    check(request, pod, facts)
+    check_pod(request, pod, lookups)
 }
 
 /// Refuses a new pod whose ServiceAccount is missing or does not list the Secrets that the pod uses.
-pub(super) fn check(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result<(), Stop> {
+pub(super) fn check_pod(
+    request: &Request<'_>,
+    pod: &Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
     let spec = &pod["spec"];
     let violation = if is_mirror(pod) {
         mirror_violation(spec).map(|action| format!("a mirror pod may not {action}"))
@@ -53,28 +62,36 @@ pub(super) fn check(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result
             meta::name(pod)
         ))
     } else {
-        let account = look_up_account(request, pod, facts)?;
-        let mounted = volume_secrets(spec).chain(env_secrets(spec, REGULAR));
+        let account = look_up_account(request, pod, lookups)?;
+        let mounted = volume_secrets(spec).chain(env_secrets(spec, REGULAR_CONTAINERS));
         first_unmountable_secret(account, "secrets", mounted)
             .or_else(|| first_unmountable_secret(account, "imagePullSecrets", pull_secrets(spec)))
     };
     violation.map_or(Ok(()), |why| Err(request.forbidden(pod, &why).into()))
 }
 
-/// Like [`check`], for ephemeral containers.
-pub(super) fn check_ephemeral(request: &Request<'_>, pod: &Value, facts: &Facts) -> Result<(), Stop> {
-    let used = env_secrets(&pod["spec"], EPHEMERAL);
-    let violation = first_unmountable_secret(look_up_account(request, pod, facts)?, "secrets", used);
+/// Like [`check_pod`], for ephemeral containers.
+pub(super) fn check_ephemeral_containers(
+    request: &Request<'_>,
+    pod: &Value,
+    lookups: &LookupResults,
+) -> Result<(), EarlyExit> {
+    let secret_uses = env_secrets(&pod["spec"], EPHEMERAL_CONTAINERS);
+    let violation = first_unmountable_secret(look_up_account(request, pod, lookups)?, "secrets", secret_uses);
     violation.map_or(Ok(()), |why| Err(request.forbidden(pod, &why).into()))
 }
 
 /// Returns a pod's ServiceAccount; null if it is `default` and has not been created yet.
-fn look_up_account<'a>(request: &Request<'_>, pod: &Value, facts: &'a Facts) -> Result<&'a Value, Stop> {
+fn look_up_account<'a>(
+    request: &Request<'_>,
+    pod: &Value,
+    lookups: &'a LookupResults,
+) -> Result<&'a Value, EarlyExit> {
     let name = Some(text(&pod["spec"]["serviceAccountName"])).filter(|name| !name.is_empty());
-    let (namespace, name) = (request.namespace, name.unwrap_or(DEFAULT));
-    match facts.object(("v1", "ServiceAccount"), namespace, name)? {
+    let (namespace, name) = (request.namespace, name.unwrap_or(DEFAULT_ACCOUNT));
+    match lookups.object(("v1", "ServiceAccount"), namespace, name)? {
         Some(account) => Ok(account),
-        None if name == DEFAULT => Ok(&Value::Null),
+        None if name == DEFAULT_ACCOUNT => Ok(&Value::Null),
         None => {
             let why = format!(
                 "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
@@ -85,26 +102,29 @@ fn look_up_account<'a>(request: &Request<'_>, pod: &Value, facts: &'a Facts) -> 
 }
 
 /// Mounts the token in every container that has no mount at the token's path.
-fn mount_token(spec: &mut Value, facts: &Facts) -> Result<(), Stop> {
+fn mount_token(spec: &mut Value, lookups: &LookupResults) -> Result<(), EarlyExit> {
     let mut names = items(&spec["volumes"]).map(|volume| text(&volume["name"]));
-    let (name, is_new) = match names.find(|name| name.starts_with(VOLUME_PREFIX)) {
+    let (name, needs_volume) = match names.find(|name| name.starts_with(TOKEN_VOLUME_PREFIX)) {
         Some(name) => (name.to_owned(), false),
         None => (
-            format!("{VOLUME_PREFIX}{}", text(facts.get(Lookup::Suffix)?)),
+            format!(
+                "{TOKEN_VOLUME_PREFIX}{}",
+                text(lookups.get(Lookup::RandomSuffix)?)
+            ),
             true,
         ),
     };
-    let mut is_used = false;
-    for (list, _) in REGULAR {
+    let mut is_mounted = false;
+    for (list, _) in REGULAR_CONTAINERS {
         for container in items_mut(spec, &[list]) {
-            if !items(&container["volumeMounts"]).any(|mount| mount["mountPath"] == MOUNT_PATH) {
-                let mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
-                push(container, "volumeMounts", mount);
-                is_used = true;
+            if !items(&container["volumeMounts"]).any(|mount| mount["mountPath"] == TOKEN_MOUNT_PATH) {
+                let mount = json!({"name": name, "readOnly": true, "mountPath": TOKEN_MOUNT_PATH});
+                push_to_list(container, "volumeMounts", mount);
+                is_mounted = true;
             }
         }
     }
-    if is_new && is_used {
+    if needs_volume && is_mounted {
         let volume = json!({"name": name, "projected": {"defaultMode": 0o644, "sources": [
             {"serviceAccountToken": {"expirationSeconds": 3_607, "path": "token"}},
             {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
@@ -112,7 +132,7 @@ fn mount_token(spec: &mut Value, facts: &Facts) -> Result<(), Stop> {
                 {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}},
             ]}},
         ]}});
-        push(spec, "volumes", volume);
+        push_to_list(spec, "volumes", volume);
     }
     Ok(())
 }
@@ -125,14 +145,14 @@ fn is_mirror(pod: &Value) -> bool {
 /// Returns a forbidden reference in a mirror pod, which would give its node access to credentials.
 fn mirror_violation(spec: &Value) -> Option<&'static str> {
     const SECRET_FIELDS: [&str; 3] = ["secretName", "secretRef", "nodePublishSecretRef"];
-    let projects = |kind: &str| {
+    let has_projected_source = |kind: &str| {
         let mut sources = items(&spec["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
         sources.any(|source| !source[kind].is_null())
     };
     let mut sources = items(&spec["volumes"]).filter_map(Value::as_object).flatten();
     let has_secrets = sources.any(|(_, source)| SECRET_FIELDS.iter().any(|field| !source[field].is_null()))
-        || projects("secret")
-        || env_secrets(spec, REGULAR)
+        || has_projected_source("secret")
+        || env_secrets(spec, REGULAR_CONTAINERS)
             .chain(pull_secrets(spec))
             .next()
             .is_some();
@@ -143,7 +163,7 @@ fn mirror_violation(spec: &Value) -> Option<&'static str> {
         ),
         (has_secrets, "reference secrets"),
         (
-            projects("serviceAccountToken"),
+            has_projected_source("serviceAccountToken"),
             "use ServiceAccountToken volume projections",
         ),
     ];
@@ -165,7 +185,7 @@ fn pull_secrets(spec: &Value) -> impl Iterator<Item = SecretUse<'_>> {
     secrets.map(|(index, secret)| (format!("imagePullSecrets[{index}].name"), text(&secret["name"])))
 }
 
-fn env_secrets(spec: &Value, lists: Containers) -> impl Iterator<Item = SecretUse<'_>> {
+fn env_secrets(spec: &Value, lists: ContainerFields) -> impl Iterator<Item = SecretUse<'_>> {
     let containers = lists
         .iter()
         .flat_map(|(list, noun)| items(&spec[*list]).map(move |container| (noun, container)));

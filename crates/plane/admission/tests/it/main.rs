@@ -7,7 +7,9 @@ mod plugins;
 mod policies;
 mod webhooks;
 
-use admission::{Attributes, Endpoint, Facts, Lookup, ObjectFilter, Operation, Request, Stop};
+use admission::{
+    Attributes, EarlyExit, EquivalentResource, Lookup, LookupResults, ObjectFilter, Operation, Request,
+};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, Gvk, builtin, meta};
 use serde_json::{Value, json};
@@ -30,13 +32,16 @@ impl FakeCluster {
         }
     }
 
-    fn decide<T>(&self, mut decision: impl FnMut(&Facts) -> Result<T, Stop>) -> Result<T, ApiError> {
-        let mut facts = Facts::default();
+    fn run_with_lookups<T>(
+        &self,
+        mut decision: impl FnMut(&LookupResults) -> Result<T, EarlyExit>,
+    ) -> Result<T, ApiError> {
+        let mut lookups = LookupResults::default();
         loop {
-            match decision(&facts) {
+            match decision(&lookups) {
                 Ok(decided) => return Ok(decided),
-                Err(Stop::Denied(error)) => return Err(*error),
-                Err(Stop::Needs(lookup)) => facts.insert(lookup.clone(), self.look_up(lookup)),
+                Err(EarlyExit::Denied(error)) => return Err(*error),
+                Err(EarlyExit::NeedsLookup(lookup)) => lookups.insert(lookup.clone(), self.look_up(lookup)),
             }
         }
     }
@@ -50,11 +55,11 @@ impl FakeCluster {
                 ..
             } => {
                 let is_selected = |object: &&Value| match &filter {
-                    ObjectFilter::Named(name) => meta::name(object) == name,
-                    ObjectFilter::Selected(selector) => LabelSelector::parse(selector)
+                    ObjectFilter::Name(name) => meta::name(object) == name,
+                    ObjectFilter::LabelSelector(selector) => LabelSelector::parse(selector)
                         .unwrap()
                         .matches_labels(&object["metadata"]["labels"]),
-                    ObjectFilter::Containing(word) => object.to_string().contains(word),
+                    ObjectFilter::JsonSubstring(word) => object.to_string().contains(word),
                 };
                 let is_in_scope =
                     |object: &&Value| meta::kind(object) == kind && meta::namespace(object) == namespace;
@@ -84,7 +89,7 @@ impl FakeCluster {
                 words.retain(|word| !word.is_empty());
                 json!({"allowed": self.permissions.contains(&&*words.join(" ")), "reason": "listed", "error": ""})
             }
-            Lookup::Suffix => json!("abcde"),
+            Lookup::RandomSuffix => json!("abcde"),
         }
     }
 }
@@ -113,14 +118,14 @@ fn request<'a>(target: &'a str, old: &'a Value) -> Request<'a> {
 
 /// A request in `v1` of a resource that has a `v2` as well.
 fn attributes(request: Request<'_>) -> Attributes<'_> {
-    let endpoint = |version| Endpoint {
+    let resource = |version| EquivalentResource {
         group: request.group,
         version,
         kind: Gvk::new(version, "Thing"),
     };
     Attributes {
         request,
-        endpoints: ["v1", "v2"].map(endpoint).into(),
+        equivalent_resources: ["v1", "v2"].map(resource).into(),
         user: json!({"username": request.user}),
         options: json!({}),
     }

@@ -5,23 +5,23 @@ use serde_json::{Value, json};
 
 use crate::{FakeCluster, attributes, request, with_patch};
 
-fn rule(change: &Value) -> Value {
+fn rule(patch: &Value) -> Value {
     with_patch(
         json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}),
-        change,
+        patch,
     )
 }
 
-fn matching_endpoint(constraints: &Value, request: Request<'_>, object: &Value) -> Option<usize> {
+fn matching_resource_index(constraints: &Value, request: Request<'_>, object: &Value) -> Option<usize> {
     let matcher = Policy::new(&json!({"spec": {"matchConstraints": constraints}})).matcher;
     FakeCluster::new([])
-        .decide(|facts| matcher.matches(&attributes(request), object, facts))
+        .run_with_lookups(|lookups| matcher.matches(&attributes(request), object, lookups))
         .unwrap()
 }
 
 #[test]
 fn every_field_of_a_rule_must_match() {
-    for (change, target, matches) in [
+    for (patch, target, matches) in [
         (json!({}), "pods", true),
         (json!({}), "pods/status", false),
         (
@@ -40,19 +40,19 @@ fn every_field_of_a_rule_must_match() {
         (json!({"resourceNames": ["db"]}), "pods", false),
         (json!({"resourceNames": ["db", "web"]}), "pods", true),
     ] {
-        let matched = matching_endpoint(
-            &json!({"resourceRules": [rule(&change)]}),
+        let matched = matching_resource_index(
+            &json!({"resourceRules": [rule(&patch)]}),
             request(target, &Value::Null),
             &json!({}),
         );
-        assert_eq!(matched.is_some(), matches, "{change} at {target}");
+        assert_eq!(matched.is_some(), matches, "{patch} at {target}");
     }
 }
 
 #[test]
 fn requested_version_precedes_an_equivalent_one() {
     let [v1, v2, v3] = ["v1", "v2", "v3"].map(|version| rule(&json!({"apiVersions": [version]})));
-    for (constraints, endpoint) in [
+    for (constraints, expected_index) in [
         (json!({"resourceRules": [v2]}), Some(1)),
         (json!({"resourceRules": [v2, v1]}), Some(0)),
         (json!({"resourceRules": [v3]}), None),
@@ -64,8 +64,8 @@ fn requested_version_precedes_an_equivalent_one() {
         ),
     ] {
         assert_eq!(
-            matching_endpoint(&constraints, request("pods", &Value::Null), &json!({})),
-            endpoint,
+            matching_resource_index(&constraints, request("pods", &Value::Null), &json!({})),
+            expected_index,
             "{constraints}"
         );
     }
@@ -110,7 +110,7 @@ fn selectors_match_either_object_and_the_namespace() {
     ] {
         let constraints = json!({selector: {"matchLabels": {"env": env}}});
         assert_eq!(
-            matching_endpoint(&constraints, request, object).is_some(),
+            matching_resource_index(&constraints, request, object).is_some(),
             matches,
             "{constraints} {request:?}"
         );

@@ -12,13 +12,13 @@ fn cluster() -> FakeCluster {
     let object = |kind: &str, name: &str, rest: Value| {
         with_patch(json!({"kind": kind, "metadata": {"name": name}}), &rest)
     };
-    let default = |prefix: &str, year: &str| {
+    let default_class = |prefix: &str, year: &str| {
         let annotation = format!("{prefix}.kubernetes.io/is-default-class");
         json!({"metadata": {"creationTimestamp": year, "annotations": {annotation: "true"}}})
     };
     let strict = json!({
         "metadata": {"namespace": "shop", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}},
-        "automountServiceAccountToken": false, "secrets": [{"name": "own"}], "imagePullSecrets": [{"name": "pull"}],
+        "automountServiceAccountToken": false, "secrets": [{"name": "allowed"}], "imagePullSecrets": [{"name": "pull"}],
     });
     let sandbox = json!({
         "overhead": {"podFixed": {"memory": "1Ki"}},
@@ -28,7 +28,7 @@ fn cluster() -> FakeCluster {
         object("ServiceAccount", "strict", strict),
         object(
             "PriorityClass",
-            "usual",
+            "normal",
             json!({"value": 5, "globalDefault": true}),
         ),
         object(
@@ -37,10 +37,22 @@ fn cluster() -> FakeCluster {
             json!({"value": 9, "preemptionPolicy": "Never"}),
         ),
         object("RuntimeClass", "sandbox", sandbox),
-        object("StorageClass", "early", default("storageclass", "2020")),
-        object("StorageClass", "late", default("storageclass", "2021")),
-        object("StorageClass", "growing", json!({"allowVolumeExpansion": true})),
-        object("IngressClass", "front", default("ingressclass", "2020")),
+        object(
+            "StorageClass",
+            "older-default",
+            default_class("storageclass", "2020"),
+        ),
+        object(
+            "StorageClass",
+            "newer-default",
+            default_class("storageclass", "2021"),
+        ),
+        object(
+            "StorageClass",
+            "expandable",
+            json!({"allowVolumeExpansion": true}),
+        ),
+        object("IngressClass", "nginx", default_class("ingressclass", "2020")),
         object(
             "ValidatingAdmissionPolicy",
             "p",
@@ -51,7 +63,7 @@ fn cluster() -> FakeCluster {
         "approve certificates.k8s.io signers a.io/*",
         "sign certificates.k8s.io signers a.io/one",
         "get configmaps * *",
-        "get secrets shop own",
+        "get secrets shop allowed",
     ];
     cluster
 }
@@ -61,13 +73,13 @@ fn admit(target: &str, old: &Value, mut object: Value) -> Result<Value, ApiError
     let (cluster, request) = (cluster(), request(target, old));
     let mut mutate = || {
         for plugin in mutators(&request) {
-            cluster.decide(|facts| plugin(&request, &mut object, facts))?;
+            cluster.run_with_lookups(|lookups| plugin(&request, &mut object, lookups))?;
         }
         Ok::<_, ApiError>(object.clone())
     };
     assert_eq!(mutate()?, mutate()?);
     for plugin in validators(&request) {
-        cluster.decide(|facts| plugin(&request, &object, facts))?;
+        cluster.run_with_lookups(|lookups| plugin(&request, &object, lookups))?;
     }
     Ok(object)
 }
@@ -125,7 +137,10 @@ fn new_pod_may_not_contradict_its_account_or_classes() {
             json!({"serviceAccountName": "none"}),
             "error looking up service account shop/none",
         ),
-        (strict("volumes", json!({"secret": {"secretName": "own"}})), ""),
+        (
+            strict("volumes", json!({"secret": {"secretName": "allowed"}})),
+            "",
+        ),
         (
             strict("volumes", json!({"secret": {"secretName": "x"}})),
             "secretName=\"x\" is not allowed",
@@ -138,7 +153,7 @@ fn new_pod_may_not_contradict_its_account_or_classes() {
             "init container",
         ),
         (
-            strict("imagePullSecrets", json!({"name": "own"})),
+            strict("imagePullSecrets", json!({"name": "allowed"})),
             "that imagePullSecret",
         ),
         (
@@ -198,7 +213,7 @@ fn an_object_without_a_class_gets_the_newest_default() {
         (
             "persistentvolumeclaims",
             json!({}),
-            json!({"storageClassName": "late"}),
+            json!({"storageClassName": "newer-default"}),
         ),
         (
             "persistentvolumeclaims",
@@ -208,7 +223,7 @@ fn an_object_without_a_class_gets_the_newest_default() {
         (
             "networking.k8s.io ingresses",
             json!({}),
-            json!({"ingressClassName": "front"}),
+            json!({"ingressClassName": "nginx"}),
         ),
     ] {
         assert_eq!(
@@ -221,10 +236,10 @@ fn an_object_without_a_class_gets_the_newest_default() {
 #[test]
 fn only_bound_expandable_claims_grow() {
     for (class, phase, size, expected_denial) in [
-        ("growing", "Bound", "2Gi", ""),
-        ("growing", "Pending", "2Gi", "Only bound"),
-        ("late", "Bound", "2Gi", "must support resize"),
-        ("late", "Bound", "1024Mi", ""),
+        ("expandable", "Bound", "2Gi", ""),
+        ("expandable", "Pending", "2Gi", "Only bound"),
+        ("newer-default", "Bound", "2Gi", "must support resize"),
+        ("newer-default", "Bound", "1024Mi", ""),
     ] {
         let [old, new] = ["1Gi", size].map(|size| {
             json!({"spec": {"storageClassName": class, "resources": {"requests": {"storage": size}}}, "status": {"phase": phase}})
@@ -262,7 +277,7 @@ fn signing_and_approving_need_signer_permissions() {
 
 #[test]
 fn new_objects_cannot_escalate_privileges() {
-    let client = |pem: &str| {
+    let client_csr = |pem: &str| {
         let spec =
             json!({"signerName": "kubernetes.io/kube-apiserver-client", "request": STANDARD.encode(pem)});
         (
@@ -287,17 +302,17 @@ fn new_objects_cannot_escalate_privileges() {
     let mut two_blocks = include_str!("people.csr").replace("END CERTIFICATE", "END OTHER");
     two_blocks.push_str(include_str!("masters.csr"));
     for ((target, object), expected_denial) in [
-        (client(include_str!("people.csr")), ""),
-        (client(&two_blocks), "failed to parse CSR"),
+        (client_csr(include_str!("people.csr")), ""),
+        (client_csr(&two_blocks), "failed to parse CSR"),
         (
-            client(include_str!("masters.csr")),
+            client_csr(include_str!("masters.csr")),
             "system:masters group is not allowed",
         ),
         (policy("ConfigMap"), ""),
         (policy("Secret"), "spec.paramKind: Forbidden"),
-        (binding("p", "own"), ""),
+        (binding("p", "allowed"), ""),
         (binding("p", "other"), "spec.paramRef: Forbidden"),
-        (binding("later", "own"), "for all resources"),
+        (binding("missing-policy", "allowed"), "for all resources"),
         (
             (
                 "scheduling.k8s.io priorityclasses",

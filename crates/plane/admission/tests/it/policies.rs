@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use crate::{FakeCluster, assert_denial, attributes, request, with_patch};
 
 fn evaluate_object(policy: &Value, binding: &Value, request: Request<'_>, object: &Value) -> Evaluation {
-    let limit = |namespace, name, max_replicas| {
+    let limit_config_map = |namespace, name, max_replicas| {
         let metadata = json!({"namespace": namespace, "name": name, "labels": {"tier": name}});
         json!({"kind": "ConfigMap", "metadata": metadata, "maxReplicas": max_replicas})
     };
     let mut cluster = FakeCluster::new([
-        limit("shop", "high", 9),
-        limit("shop", "low", 1),
-        limit("other", "low", 8),
+        limit_config_map("shop", "high", 9),
+        limit_config_map("shop", "low", 1),
+        limit_config_map("other", "low", 8),
     ]);
     cluster.permissions = vec![
         "scale apps deployments shop web",
@@ -25,7 +25,9 @@ fn evaluate_object(policy: &Value, binding: &Value, request: Request<'_>, object
     let binding = Binding::new(&json!({"metadata": {"name": "b"}, "spec": spec}));
     let attributes = attributes(request);
     cluster
-        .decide(|facts| policy.evaluate(&[&binding], &attributes, &attributes.review(0, object), facts))
+        .run_with_lookups(|lookups| {
+            policy.evaluate(&[&binding], &attributes, &attributes.review(0, object), lookups)
+        })
         .unwrap()
 }
 
@@ -132,7 +134,7 @@ fn failed_message_expression_uses_the_static_message() {
 
 #[test]
 fn every_parameter_must_pass() {
-    for (kind, reference, expected_denial) in [
+    for (kind, param_ref, expected_denial) in [
         ("ConfigMap", json!({"name": "high"}), ""),
         ("ConfigMap", json!({"name": "low"}), "failed expression"),
         ("ConfigMap", json!({"name": "low", "namespace": "other"}), ""),
@@ -164,7 +166,7 @@ fn every_parameter_must_pass() {
             "validations": [{"expression": "object.replicas <= params.maxReplicas"}],
         });
         assert_denial(
-            evaluate(&policy, &json!({"paramRef": reference})).denial,
+            evaluate(&policy, &json!({"paramRef": param_ref})).denial,
             expected_denial,
         );
     }
@@ -172,7 +174,8 @@ fn every_parameter_must_pass() {
 
 #[test]
 fn actions_apply_to_violations_and_to_errors_that_are_not_ignored() {
-    for (expression, failure, actions, expected) in [
+    // `expected` is the denial's status code, the number of warnings and the number of audit annotations.
+    for (expression, failure_policy, actions, expected) in [
         ("false", "Ignore", json!(["Deny"]), (Some(422), 0, 0)),
         ("false", "Fail", json!(["Warn", "Audit"]), (None, 1, 1)),
         ("object.nothing", "Fail", json!(["Warn"]), (None, 1, 0)),
@@ -184,7 +187,7 @@ fn actions_apply_to_violations_and_to_errors_that_are_not_ignored() {
         ),
         ("object.nothing", "Ignore", json!(["Deny", "Audit"]), (None, 0, 0)),
     ] {
-        let policy = json!({"failurePolicy": failure, "validations": [{"expression": expression}]});
+        let policy = json!({"failurePolicy": failure_policy, "validations": [{"expression": expression}]});
         let Evaluation {
             denial, diagnostics, ..
         } = evaluate(&policy, &json!({"validationActions": actions}));
@@ -214,7 +217,7 @@ fn audit_annotations_join_the_distinct_values_of_all_parameters() {
 }
 
 #[test]
-fn member_policy_is_valid_and_matches_its_function() {
+fn hub_member_policy_is_valid_and_agrees_with_the_rust_implementation() {
     use fleet_api::install::{HubClusterOptions, hub_cluster, limits};
     let options = HubClusterOptions::default();
     let mut policy = hub_cluster(&options)

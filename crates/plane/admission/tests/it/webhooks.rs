@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 
 use crate::{FakeCluster, assert_denial, attributes, request, with_patch};
 
-fn webhook(phase: &str, change: &Value) -> Webhook {
+fn webhook(phase: &str, overrides: &Value) -> Webhook {
     let webhook = with_patch(
         json!({"name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v1"]}),
-        change,
+        overrides,
     );
     let configuration = json!({"kind": format!("{phase}WebhookConfiguration"), "webhooks": [webhook]});
     Webhook::from_configuration(&configuration).next().unwrap()
@@ -120,7 +120,7 @@ fn a_denial_always_has_a_failure_code() {
 #[test]
 fn a_false_match_condition_overrides_an_evaluation_error() {
     let (passes, fails) = ("request.name == 'web'", "object.nothing == 1");
-    for (expressions, policy, effects, expected) in [
+    for (expressions, failure_policy, side_effects, expected) in [
         ([passes, passes], "Fail", "NoneOnDryRun", Ok(true)),
         ([fails, "false"], "Fail", "None", Ok(false)),
         ([passes, fails], "Fail", "None", Err(403)),
@@ -134,12 +134,15 @@ fn a_false_match_condition_overrides_an_evaluation_error() {
         ([passes, passes], "Ignore", "Some", Err(400)),
     ] {
         let conditions = expressions.map(|expression| json!({"expression": expression}));
-        let change = json!({"matchConditions": conditions, "failurePolicy": policy, "sideEffects": effects});
-        let (webhook, object) = (webhook("Validating", &change), json!({}));
+        let overrides = json!({
+            "matchConditions": conditions, "failurePolicy": failure_policy, "sideEffects": side_effects,
+        });
+        let (webhook, object) = (webhook("Validating", &overrides), json!({}));
         let mut attributes = attributes(request("pods", &Value::Null));
         attributes.options = json!({"dryRun": ["All"]});
-        let actual = FakeCluster::default()
-            .decide(|facts| webhook.should_call(&attributes.request, &attributes.review(0, &object), facts));
-        assert_eq!(actual.map_err(|error| error.code), expected, "{change}");
+        let actual = FakeCluster::default().run_with_lookups(|lookups| {
+            webhook.should_call(&attributes.request, &attributes.review(0, &object), lookups)
+        });
+        assert_eq!(actual.map_err(|error| error.code), expected, "{overrides}");
     }
 }

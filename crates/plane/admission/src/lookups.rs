@@ -25,18 +25,18 @@ pub enum Lookup {
     /// The authorizer's decision, as `{allowed, reason, error}`.
     AccessCheck(Box<AccessCheck>),
     /// Five random characters, as in a generated name's suffix.
-    Suffix,
+    RandomSuffix,
 }
 
 /// Which objects of a kind are needed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ObjectFilter {
     /// The object with this name.
-    Named(SmolStr),
+    Name(SmolStr),
     /// Objects that match a label selector string.
-    Selected(String),
+    LabelSelector(String),
     /// At least the objects whose JSON contains this substring. The others need not be parsed.
-    Containing(&'static str),
+    JsonSubstring(&'static str),
 }
 
 /// The attributes of an authorization check. Empty fields are unspecified.
@@ -56,13 +56,13 @@ pub struct AccessCheck {
 
 /// Why an admission function returned early.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stop {
-    /// Add this lookup's result to the facts and call the function again; it is idempotent.
-    Needs(Lookup),
+pub enum EarlyExit {
+    /// Add this lookup's result to the [`LookupResults`] and call the function again; it is idempotent.
+    NeedsLookup(Lookup),
     Denied(Box<ApiError>),
 }
 
-impl From<ApiError> for Stop {
+impl From<ApiError> for EarlyExit {
     fn from(error: ApiError) -> Self {
         Self::Denied(Box::new(error))
     }
@@ -70,16 +70,16 @@ impl From<ApiError> for Stop {
 
 /// The lookup results for one request.
 #[derive(Debug, Default)]
-pub struct Facts(BTreeMap<Lookup, Value>);
+pub struct LookupResults(BTreeMap<Lookup, Value>);
 
-impl Facts {
+impl LookupResults {
     /// Records a lookup's result.
     pub fn insert(&mut self, lookup: Lookup, result: Value) {
         self.0.insert(lookup, result);
     }
 
-    pub(crate) fn get(&self, lookup: Lookup) -> Result<&Value, Stop> {
-        self.0.get(&lookup).ok_or(Stop::Needs(lookup))
+    pub(crate) fn get(&self, lookup: Lookup) -> Result<&Value, EarlyExit> {
+        self.0.get(&lookup).ok_or(EarlyExit::NeedsLookup(lookup))
     }
 
     /// Objects of an `apiVersion` and kind.
@@ -88,7 +88,7 @@ impl Facts {
         (api_version, kind): (&str, &str),
         namespace: &str,
         filter: ObjectFilter,
-    ) -> Result<&[Value], Stop> {
+    ) -> Result<&[Value], EarlyExit> {
         let list = self.get(Lookup::Objects {
             api_version: api_version.into(),
             kind: kind.into(),
@@ -103,21 +103,21 @@ impl Facts {
         kind: (&str, &str),
         namespace: &str,
         name: &str,
-    ) -> Result<Option<&Value>, Stop> {
+    ) -> Result<Option<&Value>, EarlyExit> {
         Ok(self
-            .objects(kind, namespace, ObjectFilter::Named(name.into()))?
+            .objects(kind, namespace, ObjectFilter::Name(name.into()))?
             .first())
     }
 
     /// Resolves an `apiVersion` and `kind` to its resource.
-    pub(crate) fn resource(&self, kind: &Value) -> Result<&Value, Stop> {
+    pub(crate) fn resource(&self, kind: &Value) -> Result<&Value, EarlyExit> {
         self.get(Lookup::Resource {
             api_version: text(&kind["apiVersion"]).into(),
             kind: text(&kind["kind"]).into(),
         })
     }
 
-    pub(crate) fn allows(&self, access: AccessCheck) -> Result<bool, Stop> {
+    pub(crate) fn is_authorized(&self, access: AccessCheck) -> Result<bool, EarlyExit> {
         Ok(self.get(Lookup::AccessCheck(Box::new(access)))?["allowed"] == true)
     }
 }
