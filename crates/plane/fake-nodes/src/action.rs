@@ -43,7 +43,16 @@ pub enum Action {
 }
 
 impl Action {
-    pub(crate) fn delete_pod(pod: &Value, immediate: bool) -> Self {
+    pub(crate) fn delete_pod(pod: &Value) -> Self {
+        Self::pod_deletion(pod, false)
+    }
+
+    /// Deletes a pod without a grace period.
+    pub(crate) fn force_delete_pod(pod: &Value) -> Self {
+        Self::pod_deletion(pod, true)
+    }
+
+    fn pod_deletion(pod: &Value, immediate: bool) -> Self {
         Self::Delete {
             resource: &PODS,
             namespace: namespace(pod).to_owned(),

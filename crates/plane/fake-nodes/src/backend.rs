@@ -31,11 +31,10 @@ impl PodBackend for SimulatedPods {
         request: Request<Body>,
     ) -> BoxFuture<'_, Response<Body>> {
         let result = match info.subresource.as_str() {
-            "log" => {
-                LogOptions::from_query(&info.name, &query(&request)).and_then(|options| log(target, &options))
-            }
-            "exec" | "attach" => exec::handle(&info, target, request),
-            "portforward" => exec::forward(&info, target.object, request),
+            "log" => LogOptions::from_query(&info.name, &query(&request))
+                .and_then(|options| log_response(target, &options)),
+            "exec" | "attach" => exec::exec_or_attach(&info, target, request),
+            "portforward" => exec::port_forward(&info, target.object, request),
             other => Err(ApiError::new(
                 Reason::MethodNotAllowed,
                 format!(
@@ -64,7 +63,7 @@ pub(crate) fn error_response(error: &ApiError) -> Response<Body> {
 }
 
 /// Returns the requested container, which defaults to the only one.
-pub(crate) fn container<'a>(pod: &'a Value, requested: &str) -> Result<&'a Value, ApiError> {
+pub(crate) fn select_container<'a>(pod: &'a Value, requested: &str) -> Result<&'a Value, ApiError> {
     let containers_in = |field: &str| list(&pod["spec"][field]).iter();
     if !requested.is_empty() {
         return ["containers", "initContainers", "ephemeralContainers"]
@@ -95,16 +94,16 @@ pub(crate) fn container<'a>(pod: &'a Value, requested: &str) -> Result<&'a Value
     }
 }
 
-fn log(target: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, ApiError> {
+fn log_response(target: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, ApiError> {
     let pod = &target.object;
-    let container = container(pod, &options.container)?.clone();
+    let container = select_container(pod, &options.container)?.clone();
     let (container_name, pod_name) = (text(&container, "/name"), name(pod));
     if options.previous {
         return Err(ApiError::bad_request(format!(
             "previous terminated container \"{container_name}\" in pod \"{pod_name}\" not found"
         )));
     }
-    let Some((_, state)) = container_logs::state(pod, container_name) else {
+    let Some((_, state)) = container_logs::container_state(pod, container_name) else {
         return Err(ApiError::bad_request(format!(
             "container \"{container_name}\" in pod \"{pod_name}\" is waiting to start"
         )));
@@ -140,12 +139,12 @@ fn log(target: ConnectTarget, options: &LogOptions) -> Result<Response<Body>, Ap
 fn filter_log(full_log: &str, time: &str, options: &LogOptions) -> Vec<u8> {
     let is_older = |since| time.parse::<Timestamp>().is_ok_and(|time| time < since);
     let lines: Vec<&str> = full_log.split_inclusive('\n').collect();
-    let number =
-        |number: Option<i64>| number.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
+    let limit_or_max =
+        |limit: Option<i64>| limit.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
     let line_count = if options.since.is_some_and(is_older) {
         0
     } else {
-        number(options.tail_lines)
+        limit_or_max(options.tail_lines)
     };
     let mut text = String::new();
     for line in &lines[lines.len().saturating_sub(line_count)..] {
@@ -156,7 +155,7 @@ fn filter_log(full_log: &str, time: &str, options: &LogOptions) -> Vec<u8> {
         text.push_str(line);
     }
     let mut bytes = text.into_bytes();
-    bytes.truncate(number(options.limit_bytes));
+    bytes.truncate(limit_or_max(options.limit_bytes));
     bytes
 }
 
@@ -201,13 +200,15 @@ mod tests {
             "container=a&stream=All",
         ] {
             let options = LogOptions::from_query("p", &Query::parse(query));
-            outcomes.push(match options.and_then(|options| log(target(&pod), &options)) {
-                Ok(result) => {
-                    let body = http_body_util::BodyExt::collect(result.into_body()).await;
-                    String::from_utf8_lossy(&body.unwrap().to_bytes()).into_owned()
-                }
-                Err(error) => format!("{}: {error}", error.code),
-            });
+            outcomes.push(
+                match options.and_then(|options| log_response(target(&pod), &options)) {
+                    Ok(result) => {
+                        let body = http_body_util::BodyExt::collect(result.into_body()).await;
+                        String::from_utf8_lossy(&body.unwrap().to_bytes()).into_owned()
+                    }
+                    Err(error) => format!("{}: {error}", error.code),
+                },
+            );
         }
         assert_eq!(
             outcomes,

@@ -110,7 +110,7 @@ fn scaled_value(value: &Value, total: i64) -> i64 {
 fn expected_scale(snapshot: &Snapshot, pods: &[&Value]) -> i64 {
     let replicas = |object: &Value| number(object, "/spec/replicas").unwrap_or(1);
     let controls_a_pod = |owner: &Value| pods.iter().any(|pod| is_controlled_by(pod, owner));
-    let sets: Vec<&Value> = snapshot
+    let replica_sets: Vec<&Value> = snapshot
         .replica_sets
         .iter()
         .map(|set| &**set)
@@ -119,16 +119,16 @@ fn expected_scale(snapshot: &Snapshot, pods: &[&Value]) -> i64 {
     let deployments = snapshot
         .deployments
         .iter()
-        .filter(|deployment| sets.iter().any(|set| is_controlled_by(set, deployment)));
-    let unowned = |set: &&&Value| {
+        .filter(|deployment| replica_sets.iter().any(|set| is_controlled_by(set, deployment)));
+    let has_no_deployment = |set: &&&Value| {
         !snapshot
             .deployments
             .iter()
             .any(|owner| is_controlled_by(set, owner))
     };
-    let stateful = snapshot.stateful_sets.iter().filter(|set| controls_a_pod(set));
+    let stateful_sets = snapshot.stateful_sets.iter().filter(|set| controls_a_pod(set));
     let has_controller = |pod: &&&Value| {
-        sets.iter().any(|set| is_controlled_by(pod, set))
+        replica_sets.iter().any(|set| is_controlled_by(pod, set))
             || snapshot
                 .stateful_sets
                 .iter()
@@ -136,9 +136,13 @@ fn expected_scale(snapshot: &Snapshot, pods: &[&Value]) -> i64 {
     };
     let standalone_pods = pods.iter().filter(|pod| !has_controller(pod)).count();
     deployments
-        .chain(stateful)
+        .chain(stateful_sets)
         .map(|owner| replicas(owner))
         .sum::<i64>()
-        + sets.iter().filter(unowned).map(|set| replicas(set)).sum::<i64>()
+        + replica_sets
+            .iter()
+            .filter(has_no_deployment)
+            .map(|set| replicas(set))
+            .sum::<i64>()
         + i64::try_from(standalone_pods).unwrap_or(i64::MAX)
 }

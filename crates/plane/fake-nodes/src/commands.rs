@@ -34,12 +34,12 @@ pub(crate) fn container_output(pod: &Value, container: &Value) -> Option<Output>
     let words = split_words(&command);
     let is_script = command.first().map(String::as_str) != words.first().copied();
     let has_no_shell_syntax = !is_script || !words.iter().any(|word| word.contains(SHELL_CHARS));
-    let is_supported = words.first().is_some_and(|word| KNOWN_COMMANDS.contains(word));
+    let is_supported = words.first().is_some_and(|word| EXITING_COMMANDS.contains(word));
     (has_no_shell_syntax && is_supported).then(|| run(pod, &command))
 }
 
 /// The supported commands that exit on their own.
-const KNOWN_COMMANDS: [&str; 6] = ["echo", "hostname", "env", "true", "false", "exit"];
+const EXITING_COMMANDS: [&str; 6] = ["echo", "hostname", "env", "true", "false", "exit"];
 
 /// Splits a command into words, unwrapping `sh -c`.
 fn split_words(command: &[String]) -> Vec<&str> {

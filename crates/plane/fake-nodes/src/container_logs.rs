@@ -59,8 +59,8 @@ pub(crate) fn follow(
     .boxed()
 }
 
-/// A container's state, or its last state while it waits for a restart.
-pub(crate) fn state<'a>(pod: &'a Value, container: &str) -> Option<(&'a str, &'a Value)> {
+/// The name and details of a container's state, or of its last state while it waits for a restart.
+pub(crate) fn container_state<'a>(pod: &'a Value, container: &str) -> Option<(&'a str, &'a Value)> {
     let statuses = pod["status"]["containerStatuses"].as_array()?;
     let status = statuses.iter().find(|status| status["name"] == container)?;
     [
@@ -69,11 +69,11 @@ pub(crate) fn state<'a>(pod: &'a Value, container: &str) -> Option<(&'a str, &'a
         ("lastState", "terminated"),
     ]
     .into_iter()
-    .find_map(|(field, phase)| Some((phase, status.get(field)?.get(phase)?)))
+    .find_map(|(field, state_name)| Some((state_name, status.get(field)?.get(state_name)?)))
 }
 
 fn is_running(pod: &Value, container: &str) -> bool {
-    state(pod, container).is_some_and(|(phase, _)| phase == "running")
+    container_state(pod, container).is_some_and(|(state_name, _)| state_name == "running")
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::action::Action;
-use crate::owned;
-use crate::replicasets::push_status;
+use crate::owned_objects;
+use crate::replicasets::patch_status_if_changed;
 use crate::snapshot::{
     DEPLOYMENTS, REPLICA_SETS, Snapshot, controlled_by, is_terminating, name, namespace, number, text,
 };
@@ -20,21 +20,21 @@ pub(crate) fn plan(snapshot: &Snapshot, now: &str, actions: &mut Vec<Action>) {
         .filter(|deployment| !is_terminating(deployment))
     {
         let sets = controlled_by(&snapshot.replica_sets, deployment);
-        let hash = owned::suffix(owned::hash(&deployment["spec"]["template"], ""), 10);
+        let hash = owned_objects::encode_hash(owned_objects::hash(&deployment["spec"]["template"], ""), 10);
         let desired = number(deployment, "/spec/replicas").unwrap_or(1);
         let current = sets.iter().copied().find(|set| template_hash(set) == hash);
-        let old: Vec<&Value> = sets
+        let old_sets: Vec<&Value> = sets
             .iter()
             .copied()
             .filter(|set| template_hash(set) != hash)
             .collect();
-        let newest_old = old.iter().map(|set| revision(set)).max().unwrap_or(0);
-        let newest = match current.map(revision) {
-            Some(current) if current > newest_old => current,
-            Some(_) | None => newest_old + 1,
+        let max_old_revision = old_sets.iter().map(|set| revision(set)).max().unwrap_or(0);
+        let latest_revision = match current.map(revision) {
+            Some(current) if current > max_old_revision => current,
+            Some(_) | None => max_old_revision + 1,
         };
         if current.is_none() {
-            let initial_replicas = if old.is_empty() {
+            let initial_replicas = if old_sets.is_empty() {
                 desired
             } else {
                 max_surge(deployment, desired).min(desired)
@@ -42,25 +42,25 @@ pub(crate) fn plan(snapshot: &Snapshot, now: &str, actions: &mut Vec<Action>) {
             actions.push(Action::Create {
                 resource: &REPLICA_SETS,
                 namespace: Some(namespace(deployment).to_owned()),
-                object: replica_set(deployment, &hash, initial_replicas, newest),
+                object: replica_set(deployment, &hash, initial_replicas, latest_revision),
             });
         }
         // The Deployment's revision is updated once its ReplicaSet exists.
         for (object, resource) in current
             .into_iter()
             .flat_map(|set| [(set, &REPLICA_SETS), (&**deployment, &DEPLOYMENTS)])
-            .filter(|(object, _)| revision(object) != newest)
+            .filter(|(object, _)| revision(object) != latest_revision)
         {
             actions.push(Action::Patch {
                 resource,
                 namespace: Some(namespace(object).to_owned()),
                 name: name(object).to_owned(),
                 subresource: None,
-                patch: json!({"metadata": {"annotations": {REVISION: newest.to_string()}}}),
+                patch: json!({"metadata": {"annotations": {REVISION: latest_revision.to_string()}}}),
             });
         }
         if let Some(current) = current {
-            plan_rollout(deployment, current, &old, desired, actions);
+            plan_rollout(deployment, current, &old_sets, desired, actions);
         }
         update_status(deployment, &sets, current, desired, now, actions);
     }
@@ -92,7 +92,7 @@ fn replica_set(deployment: &Value, hash: &str, replicas: i64, revision: i64) -> 
                 "deployment.kubernetes.io/desired-replicas": replicas.to_string(),
                 REVISION: revision.to_string(),
             },
-            "ownerReferences": [owned::owner_reference("apps/v1", "Deployment", deployment)],
+            "ownerReferences": [owned_objects::owner_reference("apps/v1", "Deployment", deployment)],
         },
         "spec": {"replicas": replicas, "selector": selector, "template": template},
     })
@@ -103,11 +103,11 @@ fn rollout_limit(deployment: &Value, field: &str, desired: i64, round_up: bool) 
     match deployment.pointer(&format!("/spec/strategy/rollingUpdate/{field}")) {
         Some(Value::Number(number)) => number.as_i64().unwrap_or(0),
         Some(Value::String(percent)) => {
-            let share: i64 = percent.trim_end_matches('%').parse().unwrap_or(25);
+            let percentage: i64 = percent.trim_end_matches('%').parse().unwrap_or(25);
             if round_up {
-                (desired * share + 99) / 100
+                (desired * percentage + 99) / 100
             } else {
-                desired * share / 100
+                desired * percentage / 100
             }
         }
         _ => {
@@ -127,7 +127,7 @@ fn max_surge(deployment: &Value, desired: i64) -> i64 {
 fn plan_rollout(
     deployment: &Value,
     current: &Value,
-    old: &[&Value],
+    old_sets: &[&Value],
     desired: i64,
     actions: &mut Vec<Action>,
 ) {
@@ -139,8 +139,8 @@ fn plan_rollout(
             .min(replicas(set))
     };
     let recreate = text(deployment, "/spec/strategy/type") == "Recreate";
-    let old_total: i64 = old.iter().map(|set| replicas(set)).sum();
-    let old_pods: i64 = old
+    let old_desired_replicas: i64 = old_sets.iter().map(|set| replicas(set)).sum();
+    let old_pods: i64 = old_sets
         .iter()
         .map(|set| number(set, "/status/replicas").unwrap_or(0))
         .sum();
@@ -156,27 +156,27 @@ fn plan_rollout(
         };
         (desired + surge, desired - unavailable)
     };
-    let target = if old_total == 0 {
+    let new_replicas = if old_desired_replicas == 0 {
         desired
     } else {
-        (max_total - old_total).clamp(replicas(current).min(desired), desired)
+        (max_total - old_desired_replicas).clamp(replicas(current).min(desired), desired)
     };
-    if target != replicas(current) {
-        actions.push(scale(current, target));
+    if new_replicas != replicas(current) {
+        actions.push(scale(current, new_replicas));
     }
     // The number of old pods to remove: available ones above the minimum, plus unavailable ones.
     let mut removable = if recreate {
-        old_total
+        old_desired_replicas
     } else {
-        available(current) + old.iter().map(|set| available(set)).sum::<i64>() - min_available
+        available(current) + old_sets.iter().map(|set| available(set)).sum::<i64>() - min_available
     };
-    for set in old {
+    for set in old_sets {
         let unhealthy = (replicas(set) - available(set)).max(0);
-        let healthy = removable.clamp(0, replicas(set) - unhealthy);
-        let remove = unhealthy + healthy;
-        removable -= healthy;
-        if remove > 0 {
-            actions.push(scale(set, replicas(set) - remove));
+        let healthy_to_remove = removable.clamp(0, replicas(set) - unhealthy);
+        let to_remove = unhealthy + healthy_to_remove;
+        removable -= healthy_to_remove;
+        if to_remove > 0 {
+            actions.push(scale(set, replicas(set) - to_remove));
         }
     }
 }
@@ -244,9 +244,10 @@ fn update_status(
         "replicas": replicas, "updatedReplicas": updated, "readyReplicas": ready, "availableReplicas": available,
         "unavailableReplicas": (desired - available).max(0), "conditions": conditions,
     });
-    push_status(deployment, &DEPLOYMENTS, status, actions);
+    patch_status_if_changed(deployment, &DEPLOYMENTS, status, actions);
 }
 
+/// Builds a condition. `reasons` and `messages` hold the text for `True`, then for `False`.
 fn condition(
     object: &Value,
     kind: &str,

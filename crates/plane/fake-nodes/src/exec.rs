@@ -17,11 +17,11 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Error;
 use tokio_tungstenite::tungstenite::protocol::Message;
 
-use crate::backend::{container, query};
+use crate::backend::{query, select_container};
 use crate::commands;
 use crate::container_logs::{self, LogEvent};
 use crate::snapshot::is_pod_ready;
-use crate::streams::{Exec, Forward, Task, echo_input};
+use crate::streams::{ExecHandler, PortForwardHandler, SimulatedProcess, echo_input};
 use crate::upgrade::{self, Connection};
 
 const STDIN: u8 = 0;
@@ -36,65 +36,70 @@ const FORWARD_WEBSOCKET: [&str; 1] = ["SPDY/3.1+portforward.k8s.io"];
 const FORWARD_SPDY: [&str; 1] = ["portforward.k8s.io"];
 
 /// Handles an `exec` or `attach` request.
-pub(crate) fn handle(
+pub(crate) fn exec_or_attach(
     info: &RequestInfo,
     target: ConnectTarget,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     check_running(info, &target.object)?;
     let query = query(&request);
-    let container = container(&target.object, query.get("container").unwrap_or_default())?.clone();
+    let container = select_container(&target.object, query.get("container").unwrap_or_default())?.clone();
     let protocol = upgrade::negotiate(request.headers(), &EXEC_WEBSOCKET, &EXEC_SPDY)?;
-    let terminal = query.is_on("tty");
+    let has_tty = query.is_on("tty");
     // A TTY merges stderr into stdout.
-    let requested: Vec<&'static str> = ["stdin", "stdout", "stderr"]
+    let requested_streams: Vec<&'static str> = ["stdin", "stdout", "stderr"]
         .into_iter()
-        .filter(|name| query.is_on(name) && !(*name == "stderr" && terminal))
+        .filter(|name| query.is_on(name) && !(*name == "stderr" && has_tty))
         .collect();
-    let (task, events) = if info.subresource == "exec" {
+    let (process, events) = if info.subresource == "exec" {
         let command: Vec<String> = query.all("command").map(ToOwned::to_owned).collect();
-        let task = task(&target.object, &command);
-        (task, stream::pending().boxed())
+        let process = simulate_command(&target.object, &command);
+        (process, stream::pending().boxed())
     } else {
-        let printed = container_logs::command_output(&target.object, &container);
-        let echoes = printed.is_none() && container["stdin"] == true;
-        let has_heartbeat = printed.is_none() && !echoes;
-        let task = Task::Running {
+        let initial_output = container_logs::command_output(&target.object, &container);
+        let echoes_stdin = initial_output.is_none() && container["stdin"] == true;
+        let has_heartbeat = initial_output.is_none() && !echoes_stdin;
+        let process = SimulatedProcess::Running {
             banner: container_logs::banner(&target.object, &container) + "\n",
-            printed: printed.unwrap_or_default(),
-            echoes,
+            initial_output: initial_output.unwrap_or_default(),
+            echoes_stdin,
         };
-        (task, container_logs::follow(target, &container, has_heartbeat))
+        (process, container_logs::follow(target, &container, has_heartbeat))
     };
-    let task = if terminal { task.on_terminal() } else { task };
-    upgrade::switch(&mut request, protocol, move |connection| async move {
+    let process = if has_tty { process.with_tty() } else { process };
+    upgrade::switch_protocols(&mut request, protocol, move |connection| async move {
         match connection {
             Connection::WebSocket(socket) => {
-                Ok(serve_channels(*socket, &task, terminal, &requested, events).await?)
+                Ok(serve_channels(*socket, &process, has_tty, &requested_streams, events).await?)
             }
-            Connection::Raw(_) => {
-                let requested = [&["error"], &requested[..]].concat();
-                upgrade::serve(connection, Exec::new(task, terminal, requested), events).await
+            Connection::Spdy(_) => {
+                let requested_streams = [&["error"], &requested_streams[..]].concat();
+                upgrade::serve_spdy(
+                    connection,
+                    ExecHandler::new(process, has_tty, requested_streams),
+                    events,
+                )
+                .await
             }
         }
     })
 }
 
-/// Returns the task that simulates a command.
-pub(crate) fn task(pod: &Value, command: &[String]) -> Task {
+/// Returns the process that simulates a command.
+pub(crate) fn simulate_command(pod: &Value, command: &[String]) -> SimulatedProcess {
     if commands::reads_input(command) {
-        Task::Running {
+        SimulatedProcess::Running {
             banner: String::new(),
-            printed: String::new(),
-            echoes: true,
+            initial_output: String::new(),
+            echoes_stdin: true,
         }
     } else {
-        Task::Finished(commands::run(pod, command))
+        SimulatedProcess::Finished(commands::run(pod, command))
     }
 }
 
 /// Handles a request to forward ports.
-pub(crate) fn forward(
+pub(crate) fn port_forward(
     info: &RequestInfo,
     pod: Value,
     mut request: Request<Body>,
@@ -102,8 +107,8 @@ pub(crate) fn forward(
     check_running(info, &pod)?;
     ForwardOptions::from_query(&query(&request))?;
     let protocol = upgrade::negotiate(request.headers(), &FORWARD_WEBSOCKET, &FORWARD_SPDY)?;
-    upgrade::switch(&mut request, protocol, move |connection| {
-        upgrade::serve(connection, Forward::new(pod), stream::pending())
+    upgrade::switch_protocols(&mut request, protocol, move |connection| {
+        upgrade::serve_spdy(connection, PortForwardHandler::new(pod), stream::pending())
     })
 }
 
@@ -120,27 +125,33 @@ fn check_running(info: &RequestInfo, pod: &Value) -> Result<(), ApiError> {
 /// Serves the stdio of a command or container over WebSocket channels, until either side ends.
 pub(crate) async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
     mut socket: WebSocketStream<S>,
-    task: &Task,
-    terminal: bool,
-    requested: &[&str],
+    process: &SimulatedProcess,
+    has_tty: bool,
+    requested_streams: &[&str],
     events: BoxStream<'static, LogEvent>,
 ) -> Result<(), Error> {
-    let banner_channel = if requested.contains(&"stderr") {
+    let banner_channel = if requested_streams.contains(&"stderr") {
         STDERR
     } else {
         STDOUT
     };
-    let (parts, code) = match task {
-        Task::Finished(output) => ([(STDOUT, &output.stdout), (STDERR, &output.stderr)], output.code),
-        Task::Running { banner, printed, .. } => ([(banner_channel, banner), (STDOUT, printed)], 0),
+    let (parts, code) = match process {
+        SimulatedProcess::Finished(output) => {
+            ([(STDOUT, &output.stdout), (STDERR, &output.stderr)], output.code)
+        }
+        SimulatedProcess::Running {
+            banner,
+            initial_output,
+            ..
+        } => ([(banner_channel, banner), (STDOUT, initial_output)], 0),
     };
     for (channel, text) in parts {
         if !text.is_empty() {
             socket.send(frame(channel, text.as_bytes())).await?;
         }
     }
-    if let Task::Running { echoes, .. } = task {
-        relay(&mut socket, *echoes, terminal, events).await?;
+    if let SimulatedProcess::Running { echoes_stdin, .. } = process {
+        relay(&mut socket, *echoes_stdin, has_tty, events).await?;
     }
     socket
         .send(frame(STATUS, exit_status(code).to_string().as_bytes()))
@@ -151,8 +162,8 @@ pub(crate) async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
 /// Relays input and output until either ends or the client disconnects.
 async fn relay<S: AsyncRead + AsyncWrite + Unpin>(
     socket: &mut WebSocketStream<S>,
-    echoes: bool,
-    terminal: bool,
+    echoes_stdin: bool,
+    has_tty: bool,
     mut events: BoxStream<'static, LogEvent>,
 ) -> Result<(), Error> {
     loop {
@@ -167,14 +178,14 @@ async fn relay<S: AsyncRead + AsyncWrite + Unpin>(
             message = socket.next() => message.transpose()?,
         };
         match message {
-            Some(Message::Binary(bytes)) if echoes && bytes.first() == Some(&STDIN) => {
-                let (line, is_eof) = echo_input(&bytes[1..], terminal);
+            Some(Message::Binary(bytes)) if echoes_stdin && bytes.first() == Some(&STDIN) => {
+                let (line, is_eof) = echo_input(&bytes[1..], has_tty);
                 socket.send(frame(STDOUT, &line)).await?;
                 if is_eof {
                     return Ok(());
                 }
             }
-            Some(Message::Binary(bytes)) if echoes && bytes.first() == Some(&CLOSE) => return Ok(()),
+            Some(Message::Binary(bytes)) if echoes_stdin && bytes.first() == Some(&CLOSE) => return Ok(()),
             None | Some(Message::Close(_)) => return Ok(()),
             Some(
                 Message::Binary(_)

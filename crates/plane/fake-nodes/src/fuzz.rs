@@ -13,10 +13,10 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 use crate::action::Action;
 use crate::behaviour::Behaviour;
 use crate::container_logs;
-use crate::exec::{serve_channels, task};
+use crate::exec::{serve_channels, simulate_command};
 use crate::snapshot::{Snapshot, containers};
 use crate::spdy::Session;
-use crate::streams::{Exec, Forward, StreamHandler};
+use crate::streams::{ExecHandler, PortForwardHandler, StreamHandler};
 use crate::upgrade::web_socket;
 use crate::{commands, plan};
 
@@ -25,20 +25,20 @@ use crate::{commands, plan};
 pub fn fuzz_spdy(bytes: &[u8]) {
     let pod = json!({"metadata": {"name": "web", "namespace": "shop"},
         "spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80}]}]}});
-    let command = |terminal| {
+    let exec_handler = |has_tty| {
         let requested = vec!["error", "stdin", "stdout"];
-        Exec::new(task(&pod, &["cat".to_owned()]), terminal, requested)
+        ExecHandler::new(simulate_command(&pod, &["cat".to_owned()]), has_tty, requested)
     };
-    let streams: [Box<dyn StreamHandler>; 3] = [
-        Box::new(Forward::new(pod.clone())),
-        Box::new(command(false)),
-        Box::new(command(true)),
+    let handlers: [Box<dyn StreamHandler>; 3] = [
+        Box::new(PortForwardHandler::new(pod.clone())),
+        Box::new(exec_handler(false)),
+        Box::new(exec_handler(true)),
     ];
-    for mut streams in streams {
+    for mut handler in handlers {
         let mut session = Session::new();
         session.receive(bytes);
         while let Ok(Some(event)) = session.poll_event() {
-            streams.handle(event, &mut session);
+            handler.handle(event, &mut session);
         }
         let output_len = session.take_output().len();
         assert!(
@@ -58,23 +58,23 @@ pub fn fuzz_channels(bytes: &[u8]) {
         .enable_time()
         .build();
     let runtime = runtime.expect("building a runtime without I/O succeeds");
-    for (command, terminal) in [("cat", false), ("cat", true), ("false", true)] {
-        let task = task(&pod, &[command.to_owned()]);
-        let task = if terminal { task.on_terminal() } else { task };
-        let (response, messages) = runtime.block_on(async {
+    for (command, has_tty) in [("cat", false), ("cat", true), ("false", true)] {
+        let process = simulate_command(&pod, &[command.to_owned()]);
+        let process = if has_tty { process.with_tty() } else { process };
+        let (response_len, messages) = runtime.block_on(async {
             let mut response = Vec::new();
             let socket = web_socket(tokio::io::join(bytes, &mut response)).await;
             let requested = ["stdin", "stdout", "stderr"];
             let _result =
-                serve_channels(socket, &task, terminal, &requested, stream::pending().boxed()).await;
+                serve_channels(socket, &process, has_tty, &requested, stream::pending().boxed()).await;
             let received = tokio::io::join(&response[..], tokio::io::sink());
             let client = WebSocketStream::from_raw_socket(received, Role::Client, None).await;
             let messages: Vec<_> = client.collect().await;
             (response.len(), messages)
         });
         assert!(
-            response <= 2 * bytes.len() + 1_024,
-            "{response} output bytes for {} input bytes",
+            response_len <= 2 * bytes.len() + 1_024,
+            "{response_len} output bytes for {} input bytes",
             bytes.len()
         );
         let replies = messages.into_iter().filter_map(Result::ok);
@@ -85,6 +85,7 @@ pub fn fuzz_channels(bytes: &[u8]) {
                 Message::Ping(_) | Message::Pong(_) | Message::Close(_) | Message::Frame(_) => None,
             })
             .collect();
+        // Channel 1 is stdout, 2 is stderr and 3 is the exit status.
         let outputs = channels.strip_suffix(&[3]).unwrap_or(&channels);
         assert!(
             outputs.iter().all(|channel| matches!(channel, 1 | 2)),
@@ -102,16 +103,16 @@ pub fn fuzz_behaviour(bytes: &[u8]) {
     assert!(!behaviour.restarts || pod["spec"]["restartPolicy"] != "Never");
     for container in containers(&pod) {
         container_logs::banner(&pod, container);
-        let printed = container_logs::command_output(&pod, container);
+        let initial_output = container_logs::command_output(&pod, container);
         assert_eq!(
-            printed.is_some(),
+            initial_output.is_some(),
             commands::container_output(&pod, container).is_some()
         );
-        assert!(printed.is_none_or(|text| text.len() <= bytes.len() + 64));
+        assert!(initial_output.is_none_or(|text| text.len() <= bytes.len() + 64));
     }
     let schema = machinery::builtin::schema(&Gvk::new("v1", "Pod")).expect("pods have a schema");
-    let is_pod = |pod: &Value| schema.validate(pod).is_empty();
-    if !is_pod(&pod) {
+    let is_valid_pod = |pod: &Value| schema.validate(pod).is_empty();
+    if !is_valid_pod(&pod) {
         return;
     }
     let node = Arc::new(json!({"metadata": {"name": "node"}}));
@@ -133,7 +134,7 @@ pub fn fuzz_behaviour(bytes: &[u8]) {
             (None, Some(wake)) => now = wake,
             (None, None) => return,
         }
-        assert!(is_pod(&pod), "{:?}: {pod}", schema.validate(&pod));
+        assert!(is_valid_pod(&pod), "{:?}: {pod}", schema.validate(&pod));
     }
     panic!("{pod} does not converge");
 }

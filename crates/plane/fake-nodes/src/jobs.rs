@@ -3,18 +3,18 @@
 use serde_json::{Value, json};
 
 use crate::action::Action;
+use crate::owned_objects;
 use crate::plan::PodQuota;
-use crate::replicasets::push_status;
+use crate::replicasets::patch_status_if_changed;
 use crate::snapshot::{
     JOBS, PODS, Snapshot, condition, controlled_by, is_pod_active, is_terminating, name, namespace, number,
     text,
 };
-use crate::{kubelet, owned};
 
 pub(crate) fn plan(
     snapshot: &Snapshot,
     now: &str,
-    random: u64,
+    name_seed: u64,
     quota: &mut PodQuota,
     actions: &mut Vec<Action>,
 ) {
@@ -46,16 +46,18 @@ pub(crate) fn plan(
         let backoff_limit = usize::try_from(number(job, "/spec/backoffLimit").unwrap_or(6)).unwrap_or(0);
         let (complete, has_failed) = (succeeded >= completions, failed > backoff_limit);
         if !complete && !has_failed {
-            let missing = completions
+            let pods_to_create = completions
                 .saturating_sub(succeeded)
                 .min(parallelism)
                 .saturating_sub(active);
             let used_names: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
-            for pod_name in owned::fresh_names(job, random, &used_names, quota.take(missing)) {
+            for pod_name in
+                owned_objects::generate_pod_names(job, name_seed, &used_names, quota.take(pods_to_create))
+            {
                 actions.push(Action::Create {
                     resource: &PODS,
                     namespace: Some(namespace(job).to_owned()),
-                    object: owned::pod("batch/v1", "Job", job, &pod_name),
+                    object: owned_objects::pod_from_template("batch/v1", "Job", job, &pod_name),
                 });
             }
         }
@@ -89,7 +91,7 @@ pub(crate) fn plan(
                 pods.iter()
                     .copied()
                     .filter(|pod| is_pod_active(pod))
-                    .map(kubelet::remove),
+                    .map(Action::force_delete_pod),
             );
         } else if has_failed {
             let message = "Job has reached the specified backoff limit";
@@ -98,7 +100,7 @@ pub(crate) fn plan(
                 final_condition("Failed", "BackoffLimitExceeded", message, now),
             ]);
         }
-        push_status(job, &JOBS, status, actions);
+        patch_status_if_changed(job, &JOBS, status, actions);
     }
 }
 

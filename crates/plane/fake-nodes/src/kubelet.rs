@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::action::Action;
 use crate::behaviour::{Behaviour, Failure};
-use crate::owned;
+use crate::owned_objects;
 use crate::plan::Timers;
 use crate::snapshot::{
     PODS, Snapshot, condition, containers, is_pod_ready, is_terminating, name, namespace, text, time, uid,
@@ -18,7 +18,7 @@ pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<A
             // Simulated containers stop immediately, and none runs on a deleted node. Finalizers may still block
             // removal.
             if pod["metadata"]["deletionGracePeriodSeconds"] != 0 {
-                actions.push(remove(pod));
+                actions.push(Action::force_delete_pod(pod));
             }
             continue;
         }
@@ -35,10 +35,6 @@ pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<A
             });
         }
     }
-}
-
-pub(crate) fn remove(pod: &Value) -> Action {
-    Action::delete_pod(pod, true)
 }
 
 /// The pod's next status, `None` while there is nothing to do or it is not time yet.
@@ -117,14 +113,14 @@ fn container_statuses(pod: &Value, status: impl Fn(&Value) -> Value) -> Value {
 }
 
 fn running_status(pod: &Value, is_ready: bool, now: Timestamp) -> Value {
-    let hash = owned::hash(&json!(uid(pod)), "ip");
+    let hash = owned_objects::hash(&json!(uid(pod)), "ip");
     let address = format!("198.19.{}.{}", (hash >> 8) % 256, hash % 254 + 1);
     json!({
         "phase": "Running", "podIP": address, "podIPs": [{"ip": address}],
         "conditions": conditions(is_ready, if is_ready { "" } else { "ContainersNotReady" }, now),
         "containerStatuses": container_statuses(pod, |container| json!({
             "ready": is_ready, "started": true, "restartCount": 0,
-            "containerID": format!("simulated://{:016x}", owned::hash(&container["name"], uid(pod))),
+            "containerID": format!("simulated://{:016x}", owned_objects::hash(&container["name"], uid(pod))),
             "state": {"running": {"startedAt": format_time(now)}},
         })),
     })

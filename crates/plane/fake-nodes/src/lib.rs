@@ -19,7 +19,7 @@ mod jobs;
 mod kubelet;
 mod metrics;
 mod nodes;
-mod owned;
+mod owned_objects;
 mod plan;
 mod replicasets;
 mod runner;

@@ -12,8 +12,9 @@ pub struct NodeSpec {
     pub cpu: String,
     /// The memory capacity, as a quantity.
     pub memory: String,
+    /// The maximum number of pods.
     pub pods: u32,
-    /// Labels besides the usual ones.
+    /// Labels to add to the standard node labels.
     pub labels: Vec<(String, String)>,
 }
 
@@ -36,7 +37,7 @@ pub(crate) fn plan(specs: &[NodeSpec], snapshot: &Snapshot, now: &str, actions: 
             actions.push(Action::Create {
                 resource: &NODES,
                 namespace: None,
-                object: object(spec),
+                object: node_object(spec),
             });
             continue;
         };
@@ -52,7 +53,7 @@ pub(crate) fn plan(specs: &[NodeSpec], snapshot: &Snapshot, now: &str, actions: 
     }
 }
 
-fn object(spec: &NodeSpec) -> Value {
+fn node_object(spec: &NodeSpec) -> Value {
     let mut labels = json!({
         "kubernetes.io/hostname": spec.name, "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64",
         "type": "simulated", "node-role.kubernetes.io/simulated": "",

@@ -15,17 +15,21 @@ const MAX_PODS: usize = 3_000;
 
 /// The remaining pod quota.
 #[derive(Debug)]
-pub(crate) struct PodQuota(usize);
+pub(crate) struct PodQuota {
+    remaining: usize,
+}
 
 impl PodQuota {
     fn from_snapshot(snapshot: &Snapshot) -> Self {
-        Self(MAX_PODS.saturating_sub(snapshot.pods.len()))
+        Self {
+            remaining: MAX_PODS.saturating_sub(snapshot.pods.len()),
+        }
     }
 
     /// Reserves quota for up to `requested` pods, and returns the number granted.
     pub(crate) fn take(&mut self, requested: usize) -> usize {
-        let granted = requested.min(self.0);
-        self.0 -= granted;
+        let granted = requested.min(self.remaining);
+        self.remaining -= granted;
         granted
     }
 }
@@ -51,10 +55,10 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    /// Whether `span` has elapsed; if not, schedules a wakeup at its end. A start more than a second in the future,
+    /// Whether `duration` has elapsed; if not, schedules a wakeup at its end. A start more than a second in the future,
     /// beyond any rounding, counts as elapsed: the clock was set back by an unknown amount.
-    pub(crate) fn has_elapsed(&mut self, since: Timestamp, span: Duration) -> bool {
-        let due = since.checked_add(span).unwrap_or(Timestamp::MAX);
+    pub(crate) fn has_elapsed(&mut self, since: Timestamp, duration: Duration) -> bool {
+        let due = since.checked_add(duration).unwrap_or(Timestamp::MAX);
         if due <= self.now || since.duration_since(self.now) > SignedDuration::from_secs(1) {
             return true;
         }
@@ -65,19 +69,19 @@ impl Timers {
 
 /// Plans the actions of all controllers of a simulated cluster.
 ///
-/// `random` seeds new names. The same snapshot and seed give the same names, so a create whose response was lost is not
-/// duplicated.
-pub fn plan(specs: &[NodeSpec], snapshot: &Snapshot, now: Timestamp, random: u64) -> Plan {
+/// `name_seed` seeds new names. The same snapshot and seed give the same names, so a create whose response was lost is
+/// not duplicated.
+pub fn plan(specs: &[NodeSpec], snapshot: &Snapshot, now: Timestamp, name_seed: u64) -> Plan {
     let mut actions = Vec::new();
     let now_text = now.round(jiff::Unit::Second).unwrap_or(now).to_string();
     let mut timers = Timers { now, wake_at: None };
     nodes::plan(specs, snapshot, &now_text, &mut actions);
     deployments::plan(snapshot, &now_text, &mut actions);
     let mut quota = PodQuota::from_snapshot(snapshot);
-    replicasets::plan(snapshot, random, &mut quota, &mut actions);
+    replicasets::plan(snapshot, name_seed, &mut quota, &mut actions);
     statefulsets::plan(snapshot, &mut quota, &mut actions);
-    daemonsets::plan(snapshot, random, &mut actions);
-    jobs::plan(snapshot, &now_text, random, &mut quota, &mut actions);
+    daemonsets::plan(snapshot, name_seed, &mut actions);
+    jobs::plan(snapshot, &now_text, name_seed, &mut quota, &mut actions);
     scheduling::plan(snapshot, &mut actions);
     kubelet::plan(snapshot, &mut timers, &mut actions);
     budgets::plan(snapshot, &mut timers, &mut actions);
@@ -93,7 +97,7 @@ mod tests {
     use crate::kubelet::format_time;
 
     #[test]
-    fn span_does_not_elapse_early_at_any_subsecond_start() {
+    fn rounded_start_times_do_not_make_timers_expire_early() {
         for millis in (0..1_000).step_by(100) {
             let now = Timestamp::from_millisecond(1_800_000_000_000 + millis).unwrap();
             let since: Timestamp = format_time(now).parse().unwrap();

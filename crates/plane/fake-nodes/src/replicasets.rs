@@ -5,14 +5,14 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::action::Action;
-use crate::owned;
+use crate::owned_objects;
 use crate::plan::{PodQuota, quota_message};
 use crate::snapshot::{
     PODS, REPLICA_SETS, Snapshot, is_controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
     namespace, number, text, uid,
 };
 
-pub(crate) fn plan(snapshot: &Snapshot, random: u64, quota: &mut PodQuota, actions: &mut Vec<Action>) {
+pub(crate) fn plan(snapshot: &Snapshot, name_seed: u64, quota: &mut PodQuota, actions: &mut Vec<Action>) {
     for set in snapshot.replica_sets.iter().filter(|set| !is_terminating(set)) {
         let pods: Vec<&Arc<Value>> = snapshot
             .pods
@@ -26,13 +26,13 @@ pub(crate) fn plan(snapshot: &Snapshot, random: u64, quota: &mut PodQuota, actio
             .collect();
         let desired = usize::try_from(number(set, "/spec/replicas").unwrap_or(1)).unwrap_or(0);
         let used_names: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
-        let missing = desired.saturating_sub(active.len());
-        let granted = quota.take(missing);
-        for pod_name in owned::fresh_names(set, random, &used_names, granted) {
+        let pods_to_create = desired.saturating_sub(active.len());
+        let granted = quota.take(pods_to_create);
+        for pod_name in owned_objects::generate_pod_names(set, name_seed, &used_names, granted) {
             actions.push(Action::Create {
                 resource: &PODS,
                 namespace: Some(namespace(set).to_owned()),
-                object: owned::pod("apps/v1", "ReplicaSet", set, &pod_name),
+                object: owned_objects::pod_from_template("apps/v1", "ReplicaSet", set, &pod_name),
             });
         }
         for pod in pods_to_delete(&active, desired) {
@@ -56,12 +56,12 @@ pub(crate) fn plan(snapshot: &Snapshot, random: u64, quota: &mut PodQuota, actio
         let has_quota_failure = set["status"]
             .get("conditions")
             .is_some_and(|conditions| *conditions == quota_failure);
-        if granted < missing {
+        if granted < pods_to_create {
             status["conditions"] = quota_failure;
         } else if has_quota_failure {
             status["conditions"] = Value::Null;
         }
-        push_status(set, &REPLICA_SETS, status, actions);
+        patch_status_if_changed(set, &REPLICA_SETS, status, actions);
     }
 }
 
@@ -80,7 +80,7 @@ fn pods_to_delete<'a>(active: &[&'a Value], desired: usize) -> Vec<&'a Value> {
 }
 
 /// Adds a status patch if any desired field differs from the current status.
-pub(crate) fn push_status(
+pub(crate) fn patch_status_if_changed(
     object: &Value,
     resource: &'static machinery::ApiResource,
     status: Value,

@@ -40,11 +40,13 @@ pub enum Error {
     DuplicateNode(String),
 }
 
-struct Caches(BTreeMap<&'static str, Cache>);
+struct Caches {
+    by_plural: BTreeMap<&'static str, Cache>,
+}
 
 impl Caches {
     fn start(client: &Client) -> Self {
-        let kinds: [&'static ApiResource; 8] = [
+        let resources: [&'static ApiResource; 8] = [
             &NODES,
             &PODS,
             &DEPLOYMENTS,
@@ -60,11 +62,13 @@ impl Caches {
                 Cache::start(client.clone(), resource.clone(), CacheOptions::default()),
             )
         };
-        Self(kinds.into_iter().map(start).collect())
+        Self {
+            by_plural: resources.into_iter().map(start).collect(),
+        }
     }
 
     fn snapshot(&self) -> Snapshot {
-        let list = |resource: &ApiResource| self.0[&*resource.plural].list();
+        let list = |resource: &ApiResource| self.by_plural[&*resource.plural].list();
         Snapshot {
             nodes: list(&NODES),
             pods: list(&PODS),
@@ -77,7 +81,7 @@ impl Caches {
         }
     }
 
-    async fn changed(changes: &mut [Changes]) {
+    async fn wait_for_change(changes: &mut [Changes]) {
         select_all(changes.iter_mut().map(|changes| Box::pin(changes.next()))).await;
         for changes in changes {
             while changes.try_next().is_some() {}
@@ -99,24 +103,24 @@ pub async fn run(config: Config, client: Client, env: Env, shutdown: Cancellatio
     tokio::select! {
         biased;
         () = shutdown.cancelled() => return Ok(()),
-        _ = join_all(caches.0.values().map(Cache::ready)) => {}
+        _ = join_all(caches.by_plural.values().map(Cache::ready)) => {}
     }
-    let mut changes: Vec<Changes> = caches.0.values().map(Cache::subscribe).collect();
-    let mut random = env.random_u64();
+    let mut changes: Vec<Changes> = caches.by_plural.values().map(Cache::subscribe).collect();
+    let mut name_seed = env.random_u64();
     // Created pods that are not in the cache yet. While there are any, the seed is kept, so that replanning creates no
     // duplicates.
     let mut expected_pods: Vec<ObjectKey> = Vec::new();
     let mut expectation_deadline = env.now();
     loop {
-        expected_pods.retain(|pod| caches.0[&*PODS.plural].get_key(pod).is_none());
+        expected_pods.retain(|pod| caches.by_plural[&*PODS.plural].get_key(pod).is_none());
         if expected_pods.is_empty() || env.now() > expectation_deadline {
             expected_pods.clear();
-            random = env.random_u64();
+            name_seed = env.random_u64();
         }
-        let plan = plan(&config.nodes, &caches.snapshot(), env.now(), random);
+        let plan = plan(&config.nodes, &caches.snapshot(), env.now(), name_seed);
         let created = plan.actions.iter().filter_map(Action::created_pod);
         let created: Vec<ObjectKey> = created.collect();
-        let failed = apply_all(&client, &caches, plan.actions).await;
+        let needs_retry = apply_all(&client, &caches, plan.actions).await;
         if !created.is_empty() {
             expectation_deadline = env.now() + EXPECTATION_TIMEOUT;
             expected_pods.extend(created);
@@ -124,7 +128,7 @@ pub async fn run(config: Config, client: Client, env: Env, shutdown: Cancellatio
         let until_due = plan.wake_at.map_or(RESYNC_PERIOD, |due| {
             Duration::try_from(due.duration_since(env.now())).unwrap_or(Duration::from_millis(1))
         });
-        let pause = if failed {
+        let delay = if needs_retry {
             until_due.min(RETRY_AFTER)
         } else {
             until_due
@@ -132,8 +136,8 @@ pub async fn run(config: Config, client: Client, env: Env, shutdown: Cancellatio
         tokio::select! {
             biased;
             () = shutdown.cancelled() => return Ok(()),
-            () = Caches::changed(&mut changes) => {}
-            () = tokio::time::sleep(pause) => {}
+            () = Caches::wait_for_change(&mut changes) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
@@ -144,9 +148,10 @@ async fn apply_all(client: &Client, caches: &Caches, actions: Vec<Action>) -> bo
         .buffered(CONCURRENT_WRITES)
         .collect::<Vec<bool>>()
         .await;
-    outcomes.into_iter().any(|failed| failed)
+    outcomes.into_iter().any(|needs_retry| needs_retry)
 }
 
+/// Applies one action. Returns whether it needs a timed retry.
 async fn apply(client: &Client, caches: &Caches, action: Action) -> bool {
     let outcome = match &action {
         Action::Create {
@@ -208,7 +213,7 @@ async fn apply(client: &Client, caches: &Caches, action: Action) -> bool {
     };
     match outcome {
         Ok(Some((resource, object))) => {
-            caches.0[&*resource.plural].put(object);
+            caches.by_plural[&*resource.plural].put(object);
             false
         }
         Ok(None) => false,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::action::Action;
 use crate::snapshot::{Snapshot, containers, is_terminating, name, namespace, text};
 
-/// A node's free resources.
+/// Amounts of resources: free on a node, or requested by a pod.
 #[derive(Debug, Clone, Copy)]
 struct Resources {
     cpu_milli: i128,

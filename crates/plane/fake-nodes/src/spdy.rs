@@ -10,9 +10,9 @@ use std::sync::LazyLock;
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 
 /// The maximum size of a data frame; clients send 32 KiB.
-const MAX_DATA: usize = 1 << 20;
+const MAX_DATA_FRAME_BYTES: usize = 1 << 20;
 /// The maximum size of a control frame, also after header decompression.
-const MAX_CONTROL: usize = 16 << 10;
+const MAX_CONTROL_FRAME_BYTES: usize = 16 << 10;
 
 const SYN_STREAM: u16 = 1;
 const SYN_REPLY: u16 = 2;
@@ -22,8 +22,8 @@ const GOAWAY: u16 = 7;
 const HEADERS: u16 = 8;
 
 const FIN: u8 = 1;
-/// The `REFUSED_STREAM` status code.
-const REFUSED: u32 = 3;
+/// The status code in an `RST_STREAM` frame that rejects a stream.
+const REFUSED_STREAM: u32 = 3;
 
 /// The zlib dictionary for header blocks (the draft's appendix): length-prefixed words, then plain text.
 static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
@@ -60,7 +60,7 @@ pub(crate) enum Event {
     /// The client sent bytes on a stream.
     Data { stream: u32, bytes: Vec<u8> },
     /// The client half-closed a stream.
-    Finished { stream: u32 },
+    HalfClosed { stream: u32 },
     /// The client reset a stream.
     Reset { stream: u32 },
     /// The client ends the session.
@@ -85,7 +85,7 @@ pub(crate) struct Session {
     /// The number of input bytes already parsed.
     consumed: usize,
     /// The pending second event of a frame that produced two.
-    next: Option<Event>,
+    pending_event: Option<Event>,
     output: Vec<u8>,
     decompressor: Decompress,
     compressor: Compress,
@@ -100,7 +100,7 @@ impl Session {
         Self {
             input: Vec::new(),
             consumed: 0,
-            next: None,
+            pending_event: None,
             output: Vec::new(),
             decompressor: Decompress::new(true),
             compressor,
@@ -117,37 +117,42 @@ impl Session {
     /// Returns the next event, or `None` if more input is needed.
     pub(crate) fn poll_event(&mut self) -> Result<Option<Event>, SpdyError> {
         loop {
-            if let Some(event) = self.next.take() {
+            if let Some(event) = self.pending_event.take() {
                 return Ok(Some(event));
             }
-            let Some((head, rest)) = self.input[self.consumed..].split_first_chunk::<8>() else {
+            let Some((header, rest)) = self.input[self.consumed..].split_first_chunk::<8>() else {
                 return Ok(None);
             };
-            let is_control = head[0] & 0x80 != 0;
-            let flags = head[4];
-            let length = usize::from(head[5]) << 16 | usize::from(head[6]) << 8 | usize::from(head[7]);
-            let limit = if is_control { MAX_CONTROL } else { MAX_DATA };
+            let is_control = header[0] & 0x80 != 0;
+            let flags = header[4];
+            let length = usize::from(header[5]) << 16 | usize::from(header[6]) << 8 | usize::from(header[7]);
+            let limit = if is_control {
+                MAX_CONTROL_FRAME_BYTES
+            } else {
+                MAX_DATA_FRAME_BYTES
+            };
             if length > limit {
                 return Err(SpdyError::TooLong { length, limit });
             }
             if rest.len() < length {
                 return Ok(None);
             }
-            let first = u32::from_be_bytes([head[0] & 0x7f, head[1], head[2], head[3]]);
+            // The version and type of a control frame, or the stream ID of a data frame.
+            let first_word = u32::from_be_bytes([header[0] & 0x7f, header[1], header[2], header[3]]);
             let frame = rest[..length].to_vec();
             self.consumed += 8 + length;
             let event = if is_control {
-                let (version, kind) = ((first >> 16) as u16, first as u16);
+                let (version, kind) = ((first_word >> 16) as u16, first_word as u16);
                 if version != 3 {
                     return Err(SpdyError::Version(version));
                 }
                 self.handle_control_frame(kind, flags, &frame)?
             } else {
                 if flags & FIN != 0 {
-                    self.next = Some(Event::Finished { stream: first });
+                    self.pending_event = Some(Event::HalfClosed { stream: first_word });
                 }
                 (!frame.is_empty()).then_some(Event::Data {
-                    stream: first,
+                    stream: first_word,
                     bytes: frame,
                 })
             };
@@ -163,7 +168,7 @@ impl Session {
         flags: u8,
         frame: &[u8],
     ) -> Result<Option<Event>, SpdyError> {
-        let number = |at: usize| {
+        let read_u32 = |at: usize| {
             let bytes = frame.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
             bytes
                 .map(|bytes| u32::from_be_bytes(bytes) & 0x7fff_ffff)
@@ -171,10 +176,10 @@ impl Session {
         };
         match kind {
             SYN_STREAM => {
-                let stream = number(0)?;
+                let stream = read_u32(0)?;
                 let headers = self.decompress(frame.get(10..).ok_or(SpdyError::TooShort)?)?;
                 if flags & FIN != 0 {
-                    self.next = Some(Event::Finished { stream });
+                    self.pending_event = Some(Event::HalfClosed { stream });
                 }
                 Ok(Some(Event::Opened { stream, headers }))
             }
@@ -183,9 +188,9 @@ impl Session {
                 self.decompress(frame.get(4..).ok_or(SpdyError::TooShort)?)?;
                 Ok(None)
             }
-            RST_STREAM => Ok(Some(Event::Reset { stream: number(0)? })),
+            RST_STREAM => Ok(Some(Event::Reset { stream: read_u32(0)? })),
             PING => {
-                number(0)?;
+                read_u32(0)?;
                 self.write_control_frame(PING, 0, frame);
                 Ok(None)
             }
@@ -206,7 +211,7 @@ impl Session {
 
     /// Rejects a stream with `RST_STREAM`.
     pub(crate) fn reject(&mut self, stream: u32) {
-        let frame = [stream.to_be_bytes(), REFUSED.to_be_bytes()].concat();
+        let frame = [stream.to_be_bytes(), REFUSED_STREAM.to_be_bytes()].concat();
         self.write_control_frame(RST_STREAM, 0, &frame);
     }
 
@@ -217,7 +222,7 @@ impl Session {
     }
 
     /// Half-closes a stream.
-    pub(crate) fn finish(&mut self, stream: u32) {
+    pub(crate) fn half_close(&mut self, stream: u32) {
         self.write_data_frame(stream, FIN, &[]);
     }
 
@@ -228,18 +233,18 @@ impl Session {
 
     fn write_data_frame(&mut self, stream: u32, flags: u8, bytes: &[u8]) {
         self.output.extend(stream.to_be_bytes());
-        self.put_length(flags, bytes.len());
+        self.write_flags_and_length(flags, bytes.len());
         self.output.extend_from_slice(bytes);
     }
 
     fn write_control_frame(&mut self, kind: u16, flags: u8, bytes: &[u8]) {
         self.output.extend(0x8003_u16.to_be_bytes());
         self.output.extend(kind.to_be_bytes());
-        self.put_length(flags, bytes.len());
+        self.write_flags_and_length(flags, bytes.len());
         self.output.extend_from_slice(bytes);
     }
 
-    fn put_length(&mut self, flags: u8, length: usize) {
+    fn write_flags_and_length(&mut self, flags: u8, length: usize) {
         let length = u32::try_from(length).expect("frames are short").to_be_bytes();
         self.output.extend([flags, length[1], length[2], length[3]]);
     }
@@ -253,9 +258,9 @@ impl Session {
     }
 
     fn decompress(&mut self, block: &[u8]) -> Result<StreamHeaders, SpdyError> {
-        let mut text = vec![0; MAX_CONTROL];
+        let mut text = vec![0; MAX_CONTROL_FRAME_BYTES];
         let start = (self.decompressor.total_in(), self.decompressor.total_out());
-        let consumed = |decompress: &Decompress| {
+        let progress = |decompress: &Decompress| {
             let since = |total: u64, start: u64| usize::try_from(total - start).unwrap_or(usize::MAX);
             (
                 since(decompress.total_in(), start.0),
@@ -263,16 +268,16 @@ impl Session {
             )
         };
         loop {
-            let (read, written) = consumed(&self.decompressor);
+            let (read, written) = progress(&self.decompressor);
             if read >= block.len() {
                 text.truncate(written);
-                return parse(&text).ok_or(SpdyError::Headers);
+                return parse_header_block(&text).ok_or(SpdyError::Headers);
             }
-            let step =
+            let result =
                 self.decompressor
                     .decompress(&block[read..], &mut text[written..], FlushDecompress::Sync);
-            match step {
-                Ok(_) if consumed(&self.decompressor) == (read, written) => return Err(SpdyError::Headers),
+            match result {
+                Ok(_) if progress(&self.decompressor) == (read, written) => return Err(SpdyError::Headers),
                 Ok(_) => {}
                 Err(error) if error.needs_dictionary().is_some() => {
                     self.decompressor
@@ -286,24 +291,24 @@ impl Session {
 }
 
 /// Parses a header block: a count, then length-prefixed names and values.
-fn parse(block: &[u8]) -> Option<StreamHeaders> {
-    fn number(rest: &mut &[u8]) -> Option<usize> {
-        let (head, tail) = rest.split_first_chunk::<4>()?;
+fn parse_header_block(block: &[u8]) -> Option<StreamHeaders> {
+    fn read_u32(rest: &mut &[u8]) -> Option<usize> {
+        let (bytes, tail) = rest.split_first_chunk::<4>()?;
         *rest = tail;
-        usize::try_from(u32::from_be_bytes(*head)).ok()
+        usize::try_from(u32::from_be_bytes(*bytes)).ok()
     }
-    fn text(rest: &mut &[u8]) -> Option<String> {
-        let length = number(rest)?;
-        let (head, tail) = rest.split_at_checked(length)?;
+    fn read_string(rest: &mut &[u8]) -> Option<String> {
+        let length = read_u32(rest)?;
+        let (bytes, tail) = rest.split_at_checked(length)?;
         *rest = tail;
-        Some(String::from_utf8_lossy(head).into_owned())
+        Some(String::from_utf8_lossy(bytes).into_owned())
     }
     let mut rest = block;
-    let count = number(&mut rest)?;
+    let count = read_u32(&mut rest)?;
     let mut headers = StreamHeaders::new();
     for _ in 0..count {
-        let name = text(&mut rest)?.to_ascii_lowercase();
-        headers.insert(name, text(&mut rest)?);
+        let name = read_string(&mut rest)?.to_ascii_lowercase();
+        headers.insert(name, read_string(&mut rest)?);
     }
     Some(headers)
 }
@@ -338,8 +343,8 @@ pub(crate) mod tests {
             self.0.take_output()
         }
 
-        pub(crate) fn finish(&mut self, stream: u32) -> Vec<u8> {
-            self.0.finish(stream);
+        pub(crate) fn half_close(&mut self, stream: u32) -> Vec<u8> {
+            self.0.half_close(stream);
             self.0.take_output()
         }
 
@@ -366,14 +371,14 @@ pub(crate) mod tests {
 
     #[test]
     fn streams_work_with_any_input_split() {
-        for step in [1, 7, 10_000] {
+        for chunk_size in [1, 7, 10_000] {
             let (mut client, mut session) = (TestClient::new(), Session::new());
             let mut bytes = client.open(1, &[("streamtype", "error"), ("port", "80")]);
             bytes.extend(client.open(3, &[("streamtype", "data"), ("port", "80")]));
             bytes.extend(client.send(3, b"hello"));
-            bytes.extend(client.finish(3));
+            bytes.extend(client.half_close(3));
             let mut received = Vec::new();
-            for part in bytes.chunks(step) {
+            for part in bytes.chunks(chunk_size) {
                 session.receive(part);
                 received.extend(events(&mut session));
             }
@@ -398,7 +403,7 @@ pub(crate) mod tests {
                         stream: 3,
                         bytes: b"hello".to_vec()
                     },
-                    Event::Finished { stream: 3 },
+                    Event::HalfClosed { stream: 3 },
                 ]
             );
         }
@@ -411,7 +416,7 @@ pub(crate) mod tests {
         bytes.extend([0, 0, 0, 1, FIN, 0, 0, 0]);
         // Shifting the buffer after every frame would take most of a minute.
         session.receive(&bytes);
-        assert_eq!(events(&mut session), [Event::Finished { stream: 1 }]);
+        assert_eq!(events(&mut session), [Event::HalfClosed { stream: 1 }]);
     }
 
     #[test]
@@ -424,7 +429,7 @@ pub(crate) mod tests {
         session.accept(1);
         session.accept(3);
         session.send(3, b"x");
-        session.finish(3);
+        session.half_close(3);
         session.reject(5);
         let response = session.take_output();
         assert_eq!(
@@ -434,7 +439,7 @@ pub(crate) mod tests {
                     stream: 3,
                     bytes: b"x".to_vec()
                 },
-                Event::Finished { stream: 3 },
+                Event::HalfClosed { stream: 3 },
                 Event::Reset { stream: 5 },
             ]
         );
@@ -454,14 +459,14 @@ pub(crate) mod tests {
             &[0, 0, 0, 1, 0, 0xff, 0xff, 0xff],
             SpdyError::TooLong {
                 length: 0xff_ffff,
-                limit: MAX_DATA,
+                limit: MAX_DATA_FRAME_BYTES,
             },
         );
         check(
             &[0x80, 3, 0, 1, 0, 1, 0, 0],
             SpdyError::TooLong {
                 length: 1 << 16,
-                limit: MAX_CONTROL,
+                limit: MAX_CONTROL_FRAME_BYTES,
             },
         );
         check(
@@ -470,7 +475,7 @@ pub(crate) mod tests {
         );
         // A small block that decompresses to a large one.
         let mut client = TestClient::new();
-        let bomb = "x".repeat(2 * MAX_CONTROL);
+        let bomb = "x".repeat(2 * MAX_CONTROL_FRAME_BYTES);
         check(&client.open(1, &[("a", &bomb)]), SpdyError::Headers);
     }
 }

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use crate::action::Action;
-use crate::owned;
+use crate::owned_objects;
 use crate::plan::PodQuota;
-use crate::replicasets::push_status;
+use crate::replicasets::patch_status_if_changed;
 use crate::snapshot::{
     PODS, STATEFUL_SETS, Snapshot, controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
     namespace, number, text,
@@ -18,29 +18,30 @@ pub(crate) fn plan(snapshot: &Snapshot, quota: &mut PodQuota, actions: &mut Vec<
         let revision = format!(
             "{}-{}",
             name(set),
-            owned::suffix(owned::hash(&set["spec"]["template"], ""), 10)
+            owned_objects::encode_hash(owned_objects::hash(&set["spec"]["template"], ""), 10)
         );
         let desired = number(set, "/spec/replicas").unwrap_or(1).max(0);
         let parallel = text(set, "/spec/podManagementPolicy") == "Parallel";
         let pods = controlled_by(&snapshot.pods, set);
-        let last = pods.iter().filter_map(|pod| ordinal(set, pod)).max();
-        let current = last.map_or(0, |last| last.saturating_add(1));
-        let missing = usize::try_from(desired.saturating_sub(current)).unwrap_or(0);
-        let desired = desired.min(current.saturating_add(i64::try_from(quota.take(missing)).unwrap_or(0)));
-        let find = |ordinal: i64| {
+        let highest_ordinal = pods.iter().filter_map(|pod| ordinal(set, pod)).max();
+        let next_ordinal = highest_ordinal.map_or(0, |highest_ordinal| highest_ordinal.saturating_add(1));
+        let pods_to_create = usize::try_from(desired.saturating_sub(next_ordinal)).unwrap_or(0);
+        let desired =
+            desired.min(next_ordinal.saturating_add(i64::try_from(quota.take(pods_to_create)).unwrap_or(0)));
+        let pod_with_ordinal = |ordinal: i64| {
             let pod_name = format!("{}-{ordinal}", name(set));
             pods.iter().copied().find(|pod| name(pod) == pod_name)
         };
         let mut is_stable = true;
         for ordinal in 0..desired {
-            match find(ordinal) {
+            match pod_with_ordinal(ordinal) {
                 None => {
-                    actions.push(create(set, ordinal, &revision));
+                    actions.push(create_pod(set, ordinal, &revision));
                     is_stable = false;
                 }
                 Some(pod) if !is_pod_active(pod) => {
                     if !is_terminating(pod) {
-                        actions.push(Action::delete_pod(pod, false));
+                        actions.push(Action::delete_pod(pod));
                     }
                     is_stable = false;
                 }
@@ -63,16 +64,16 @@ pub(crate) fn plan(snapshot: &Snapshot, quota: &mut PodQuota, actions: &mut Vec<
                 .take(max_deletions)
                 .filter(|pod| !is_terminating(pod))
             {
-                actions.push(Action::delete_pod(pod, false));
+                actions.push(Action::delete_pod(pod));
             }
             if surplus.is_empty() && text(set, "/spec/updateStrategy/type") != "OnDelete" {
                 // Replace one outdated pod at a time, from the highest ordinal.
                 let outdated = (0..desired)
                     .rev()
-                    .filter_map(find)
+                    .filter_map(pod_with_ordinal)
                     .find(|pod| revision_of(pod) != revision);
                 if let Some(pod) = outdated.filter(|pod| !is_terminating(pod)) {
-                    actions.push(Action::delete_pod(pod, false));
+                    actions.push(Action::delete_pod(pod));
                 }
             }
         }
@@ -88,9 +89,9 @@ fn revision_of(pod: &Value) -> &str {
     text(pod, "/metadata/labels/controller-revision-hash")
 }
 
-fn create(set: &Value, ordinal: i64, revision: &str) -> Action {
+fn create_pod(set: &Value, ordinal: i64, revision: &str) -> Action {
     let pod_name = format!("{}-{ordinal}", name(set));
-    let mut pod = owned::pod("apps/v1", "StatefulSet", set, &pod_name);
+    let mut pod = owned_objects::pod_from_template("apps/v1", "StatefulSet", set, &pod_name);
     pod["metadata"]["labels"][REVISION_LABEL] = json!(revision);
     pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"] = json!(pod_name);
     pod["metadata"]["labels"]["apps.kubernetes.io/pod-index"] = json!(ordinal.to_string());
@@ -114,8 +115,8 @@ fn mount_claims(set: &Value, pod_name: &str, pod: &mut Value) {
         }
         if let Some(volumes) = volumes.as_array_mut() {
             volumes.retain(|volume| volume["name"] != claim);
-            let claimed = json!({"claimName": format!("{claim}-{pod_name}")});
-            volumes.push(json!({"name": claim, "persistentVolumeClaim": claimed}));
+            let volume_source = json!({"claimName": format!("{claim}-{pod_name}")});
+            volumes.push(json!({"name": claim, "persistentVolumeClaim": volume_source}));
         }
     }
 }
@@ -130,5 +131,5 @@ fn update_status(set: &Value, pods: &[&Value], revision: &str, actions: &mut Vec
         "currentReplicas": updated, "updatedReplicas": updated,
         "currentRevision": revision, "updateRevision": revision, "collisionCount": 0,
     });
-    push_status(set, &STATEFUL_SETS, status, actions);
+    patch_status_if_changed(set, &STATEFUL_SETS, status, actions);
 }

@@ -12,6 +12,8 @@ use crate::spdy::{Event, Session, StreamHeaders};
 
 /// The maximum number of open streams per session.
 const MAX_STREAMS: usize = 256;
+/// The stream types of an exec session: error, stdin, stdout, stderr and resize.
+const MAX_EXEC_STREAMS: usize = 5;
 
 /// Handles a session's events.
 pub(crate) trait StreamHandler: Send {
@@ -26,7 +28,7 @@ pub(crate) trait StreamHandler: Send {
 
 /// The simulated process of an `exec` or `attach` session.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Task {
+pub(crate) enum SimulatedProcess {
     /// A command that has run.
     Finished(Output),
     /// A running process. It prints its initial output, and may echo its input.
@@ -34,38 +36,38 @@ pub(crate) enum Task {
         /// The notice that the container is simulated; empty for a command.
         banner: String,
         /// The output so far.
-        printed: String,
+        initial_output: String,
         /// Whether stdin is echoed to stdout.
-        echoes: bool,
+        echoes_stdin: bool,
     },
 }
 
-impl Task {
-    /// Adapts the task to a TTY: merges stderr into stdout, and uses CRLF line endings.
-    pub(crate) fn on_terminal(self) -> Self {
-        let lines = |text: String| text.replace('\n', "\r\n");
+impl SimulatedProcess {
+    /// Adapts the process to a TTY: merges stderr into stdout, and uses CRLF line endings.
+    pub(crate) fn with_tty(self) -> Self {
+        let to_crlf = |text: String| text.replace('\n', "\r\n");
         match self {
             Self::Finished(output) => Self::Finished(Output {
-                stdout: lines(output.stdout + &output.stderr),
+                stdout: to_crlf(output.stdout + &output.stderr),
                 stderr: String::new(),
                 code: output.code,
             }),
             Self::Running {
                 banner,
-                printed,
-                echoes,
+                initial_output,
+                echoes_stdin,
             } => Self::Running {
-                banner: lines(banner),
-                printed: lines(printed),
-                echoes,
+                banner: to_crlf(banner),
+                initial_output: to_crlf(initial_output),
+                echoes_stdin,
             },
         }
     }
 }
 
 /// Returns the echo of the input, and whether it ends the session (Ctrl-C or Ctrl-D on a TTY).
-pub(crate) fn echo_input(bytes: &[u8], terminal: bool) -> (Vec<u8>, bool) {
-    if !terminal {
+pub(crate) fn echo_input(bytes: &[u8], has_tty: bool) -> (Vec<u8>, bool) {
+    if !has_tty {
         return (bytes.to_vec(), false);
     }
     let end = bytes.iter().position(|byte| matches!(byte, 3 | 4));
@@ -84,27 +86,27 @@ pub(crate) fn echo_input(bytes: &[u8], terminal: bool) -> (Vec<u8>, bool) {
 }
 
 /// Forwarded connections (`portforward.k8s.io`). Each has a data stream and an error stream with one request ID.
-pub(crate) struct Forward {
+pub(crate) struct PortForwardHandler {
     pod: Value,
     /// Open data streams.
     connections: BTreeMap<u32, Connection>,
     /// Streams for errors, by request id.
-    errors: BTreeMap<String, u32>,
+    error_streams: BTreeMap<String, u32>,
     done: bool,
 }
 
 struct Connection {
     port: String,
-    request: String,
+    request_id: String,
     /// The HTTP request head received so far; `None` once bytes are echoed.
-    head: Option<Vec<u8>>,
+    http_head: Option<Vec<u8>>,
 }
 
 /// The maximum length of the request ID that pairs two streams. Clients use a counter.
-const MAX_REQUEST_ID: usize = 64;
+const MAX_REQUEST_ID_BYTES: usize = 64;
 /// The maximum size of an HTTP request head.
-const MAX_HEAD: usize = 16 << 10;
-const METHODS: [&[u8]; 7] = [
+const MAX_HTTP_HEAD_BYTES: usize = 16 << 10;
+const HTTP_METHOD_PREFIXES: [&[u8]; 7] = [
     b"GET ",
     b"HEAD ",
     b"POST ",
@@ -114,38 +116,38 @@ const METHODS: [&[u8]; 7] = [
     b"OPTIONS ",
 ];
 
-impl Forward {
+impl PortForwardHandler {
     pub(crate) fn new(pod: Value) -> Self {
         Self {
             pod,
             connections: BTreeMap::new(),
-            errors: BTreeMap::new(),
+            error_streams: BTreeMap::new(),
             done: false,
         }
     }
 
     fn open(&mut self, stream: u32, headers: &StreamHeaders, session: &mut Session) {
         let header = |name: &str| headers.get(name).map(String::as_str).unwrap_or_default();
-        let (port, request) = (header("port").parse::<u16>(), header("requestid").to_owned());
-        let full = self.connections.len() + self.errors.len() >= MAX_STREAMS;
+        let (port, request_id) = (header("port").parse::<u16>(), header("requestid").to_owned());
+        let is_at_stream_limit = self.connections.len() + self.error_streams.len() >= MAX_STREAMS;
         let Ok(port) = port.map(|port| port.to_string()) else {
             return session.reject(stream);
         };
-        if full || request.len() > MAX_REQUEST_ID {
+        if is_at_stream_limit || request_id.len() > MAX_REQUEST_ID_BYTES {
             return session.reject(stream);
         }
         match header("streamtype") {
             "error" => {
                 session.accept(stream);
-                self.errors.insert(request, stream);
+                self.error_streams.insert(request_id, stream);
             }
             "data" => {
                 session.accept(stream);
                 if self.listens_on(&port) {
                     let connection = Connection {
                         port,
-                        request,
-                        head: Some(Vec::new()),
+                        request_id,
+                        http_head: Some(Vec::new()),
                     };
                     self.connections.insert(stream, connection);
                 } else {
@@ -154,7 +156,7 @@ impl Forward {
                         namespace(&self.pod),
                         name(&self.pod)
                     );
-                    self.end(stream, &request, &text, session);
+                    self.close_connection(stream, &request_id, &text, session);
                 }
             }
             _ => session.reject(stream),
@@ -176,16 +178,20 @@ impl Forward {
         let Some(connection) = self.connections.get_mut(&stream) else {
             return;
         };
-        let Some(head) = &mut connection.head else {
+        let Some(http_head) = &mut connection.http_head else {
             return session.send(stream, bytes);
         };
-        head.extend_from_slice(bytes);
-        if !METHODS.iter().any(|method| head.starts_with(method)) || head.len() > MAX_HEAD {
-            session.send(stream, head);
-            connection.head = None;
+        http_head.extend_from_slice(bytes);
+        if !HTTP_METHOD_PREFIXES
+            .iter()
+            .any(|method| http_head.starts_with(method))
+            || http_head.len() > MAX_HTTP_HEAD_BYTES
+        {
+            session.send(stream, http_head);
+            connection.http_head = None;
             return;
         }
-        if !head.windows(4).any(|end| end == b"\r\n\r\n") {
+        if !http_head.windows(4).any(|end| end == b"\r\n\r\n") {
             return;
         }
         let text = format!(
@@ -194,37 +200,41 @@ impl Forward {
             name(&self.pod),
             connection.port
         );
-        let body = if head.starts_with(b"HEAD ") { "" } else { &text };
+        let body = if http_head.starts_with(b"HEAD ") {
+            ""
+        } else {
+            &text
+        };
         let response = format!(
             "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
             text.len()
         );
         session.send(stream, response.as_bytes());
-        let request = connection.request.clone();
-        self.end(stream, &request, "", session);
+        let request_id = connection.request_id.clone();
+        self.close_connection(stream, &request_id, "", session);
     }
 
     /// Ends a connection, with an error if there is one.
-    fn end(&mut self, stream: u32, request: &str, error: &str, session: &mut Session) {
+    fn close_connection(&mut self, stream: u32, request_id: &str, error: &str, session: &mut Session) {
         self.connections.remove(&stream);
-        if let Some(errors) = self.errors.remove(request) {
-            session.send(errors, error.as_bytes());
-            session.finish(errors);
+        if let Some(error_stream) = self.error_streams.remove(request_id) {
+            session.send(error_stream, error.as_bytes());
+            session.half_close(error_stream);
         }
-        session.finish(stream);
+        session.half_close(stream);
     }
 }
 
-impl StreamHandler for Forward {
+impl StreamHandler for PortForwardHandler {
     fn handle(&mut self, event: Event, session: &mut Session) {
         match event {
             Event::Opened { stream, headers } => self.open(stream, &headers, session),
             Event::Data { stream, bytes } => self.on_data(stream, &bytes, session),
-            Event::Finished { stream } | Event::Reset { stream } => {
+            Event::HalfClosed { stream } | Event::Reset { stream } => {
                 // Clients normally half-close the error stream, so only data streams matter here.
                 if let Some(connection) = self.connections.get(&stream) {
-                    let request = connection.request.clone();
-                    self.end(stream, &request, "", session);
+                    let request_id = connection.request_id.clone();
+                    self.close_connection(stream, &request_id, "", session);
                 }
             }
             Event::GoAway => self.done = true,
@@ -240,12 +250,13 @@ impl StreamHandler for Forward {
 
 /// A command, or a container that a client attaches to (`v4.channel.k8s.io`): stdin, stdout, stderr and the exit status
 /// each have their own stream.
-pub(crate) struct Exec {
-    task: Task,
-    terminal: bool,
+pub(crate) struct ExecHandler {
+    process: SimulatedProcess,
+    has_tty: bool,
     /// The streams that the client requested.
-    expected: Vec<&'static str>,
-    open: BTreeMap<String, u32>,
+    requested_streams: Vec<&'static str>,
+    /// The IDs of the open streams, by stream type.
+    open_streams: BTreeMap<String, u32>,
     /// Input that came before all streams were open.
     early_input: Vec<u8>,
     input_ended: bool,
@@ -263,14 +274,18 @@ enum State {
     Done,
 }
 
-impl Exec {
-    /// `expected` names the streams that the client opens.
-    pub(crate) fn new(task: Task, terminal: bool, expected: Vec<&'static str>) -> Self {
+impl ExecHandler {
+    /// `requested_streams` names the streams that the client opens.
+    pub(crate) fn new(
+        process: SimulatedProcess,
+        has_tty: bool,
+        requested_streams: Vec<&'static str>,
+    ) -> Self {
         Self {
-            task,
-            terminal,
-            expected,
-            open: BTreeMap::new(),
+            process,
+            has_tty,
+            requested_streams,
+            open_streams: BTreeMap::new(),
             early_input: Vec::new(),
             input_ended: false,
             exited: false,
@@ -279,99 +294,110 @@ impl Exec {
     }
 
     fn start(&mut self, session: &mut Session) {
-        if self.state != State::Opening || !self.expected.iter().all(|name| self.open.contains_key(*name)) {
+        if self.state != State::Opening
+            || !self
+                .requested_streams
+                .iter()
+                .all(|name| self.open_streams.contains_key(*name))
+        {
             return;
         }
-        match &self.task {
-            Task::Finished(output) => {
+        match &self.process {
+            SimulatedProcess::Finished(output) => {
                 self.print("stdout", output.stdout.as_bytes(), session);
                 self.print("stderr", output.stderr.as_bytes(), session);
                 let code = output.code;
-                self.end(code, session);
+                self.exit(code, session);
             }
-            Task::Running {
+            SimulatedProcess::Running {
                 banner,
-                printed,
-                echoes,
+                initial_output,
+                echoes_stdin,
             } => {
-                let output_stream = if self.open.contains_key("stderr") {
+                let output_stream = if self.open_streams.contains_key("stderr") {
                     "stderr"
                 } else {
                     "stdout"
                 };
                 self.print(output_stream, banner.as_bytes(), session);
-                self.print("stdout", printed.as_bytes(), session);
-                self.input_ended |= *echoes && !self.open.contains_key("stdin");
+                self.print("stdout", initial_output.as_bytes(), session);
+                self.input_ended |= *echoes_stdin && !self.open_streams.contains_key("stdin");
                 self.state = State::Running;
                 let early_input = std::mem::take(&mut self.early_input);
                 self.echo(&early_input, session);
                 if self.exited {
-                    self.end(0, session);
+                    self.exit(0, session);
                 }
             }
         }
     }
 
     fn print(&self, name: &str, bytes: &[u8], session: &mut Session) {
-        if let Some(stream) = self.open.get(name).filter(|_| !bytes.is_empty()) {
+        if let Some(stream) = self.open_streams.get(name).filter(|_| !bytes.is_empty()) {
             session.send(*stream, bytes);
         }
     }
 
-    fn echoes(&self) -> bool {
-        matches!(self.task, Task::Running { echoes: true, .. })
+    fn echoes_stdin(&self) -> bool {
+        matches!(
+            self.process,
+            SimulatedProcess::Running {
+                echoes_stdin: true,
+                ..
+            }
+        )
     }
 
     fn echo(&mut self, bytes: &[u8], session: &mut Session) {
-        if !self.echoes() {
+        if !self.echoes_stdin() {
             return;
         }
-        let (line, is_eof) = echo_input(bytes, self.terminal);
+        let (line, is_eof) = echo_input(bytes, self.has_tty);
         self.print("stdout", &line, session);
         if is_eof || self.input_ended {
-            self.end(0, session);
+            self.exit(0, session);
         }
     }
 
-    fn end(&mut self, code: i32, session: &mut Session) {
+    fn exit(&mut self, code: i32, session: &mut Session) {
         if std::mem::replace(&mut self.state, State::Done) == State::Done {
             return;
         }
-        if let Some(status) = self.open.get("error") {
+        if let Some(status) = self.open_streams.get("error") {
             session.send(*status, exit_status(code).to_string().as_bytes());
         }
-        for stream in self.open.values() {
-            session.finish(*stream);
+        for stream in self.open_streams.values() {
+            session.half_close(*stream);
         }
     }
 }
 
-impl StreamHandler for Exec {
+impl StreamHandler for ExecHandler {
     fn handle(&mut self, event: Event, session: &mut Session) {
         let is_input = |open: &BTreeMap<String, u32>, stream: u32| open.get("stdin") == Some(&stream);
         match event {
             Event::Opened { stream, headers } => {
                 let kind = headers.get("streamtype").cloned().unwrap_or_default();
-                if self.open.len() >= 5 || self.open.contains_key(&kind) {
+                if self.open_streams.len() >= MAX_EXEC_STREAMS || self.open_streams.contains_key(&kind) {
                     return session.reject(stream);
                 }
                 session.accept(stream);
-                self.open.insert(kind, stream);
+                self.open_streams.insert(kind, stream);
                 self.start(session);
             }
-            Event::Data { stream, bytes } if is_input(&self.open, stream) => match self.state {
+            Event::Data { stream, bytes } if is_input(&self.open_streams, stream) => match self.state {
                 // Bound the buffer: a well-behaved client never sends this much before all streams are open.
                 State::Opening if self.early_input.len() < 1 << 20 => self.early_input.extend(bytes),
                 State::Running => self.echo(&bytes, session),
                 State::Opening | State::Done => {}
             },
-            Event::Finished { stream } if is_input(&self.open, stream) => {
+            Event::HalfClosed { stream } if is_input(&self.open_streams, stream) => {
                 self.input_ended = true;
-                if self.state == State::Running && self.echoes() {
-                    self.end(0, session);
+                if self.state == State::Running && self.echoes_stdin() {
+                    self.exit(0, session);
                 }
             }
-            Event::Data { .. } | Event::Finished { .. } | Event::Reset { .. } => {}
+            Event::Data { .. } | Event::HalfClosed { .. } | Event::Reset { .. } => {}
             Event::GoAway => self.state = State::Done,
         }
     }
@@ -379,7 +405,7 @@ impl StreamHandler for Exec {
     fn on_output(&mut self, event: LogEvent, session: &mut Session) {
         match (&self.state, event) {
             (State::Running, LogEvent::Line(line)) => self.print("stdout", line.as_bytes(), session),
-            (State::Running, LogEvent::Exited) => self.end(0, session),
+            (State::Running, LogEvent::Exited) => self.exit(0, session),
             (State::Opening, LogEvent::Exited) => self.exited = true,
             (State::Opening | State::Done, _) => {}
         }
@@ -395,22 +421,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::exec::task;
+    use crate::exec::simulate_command;
     use crate::spdy::tests::TestClient;
 
     /// A test client connected to a session and its handler.
     struct TestSession<S> {
         client: TestClient,
         session: Session,
-        streams: S,
+        handler: S,
     }
 
     impl<S: StreamHandler> TestSession<S> {
-        fn new(streams: S) -> Self {
+        fn new(handler: S) -> Self {
             Self {
                 client: TestClient::new(),
                 session: Session::new(),
-                streams,
+                handler,
             }
         }
 
@@ -420,7 +446,7 @@ mod tests {
             let bytes = act(&mut self.client);
             self.session.receive(&bytes);
             while let Some(event) = self.session.poll_event().unwrap() {
-                self.streams.handle(event, &mut self.session);
+                self.handler.handle(event, &mut self.session);
             }
             let output = self.session.take_output();
             let received = self.client.read(&output).into_iter();
@@ -429,7 +455,7 @@ mod tests {
                     Event::Data { stream, bytes } => {
                         format!("{stream} {}", String::from_utf8(bytes).unwrap())
                     }
-                    Event::Finished { stream } => format!("{stream} end"),
+                    Event::HalfClosed { stream } => format!("{stream} end"),
                     Event::Reset { stream } => format!("{stream} refused"),
                     other @ (Event::Opened { .. } | Event::GoAway) => panic!("{other:?}"),
                 })
@@ -438,7 +464,7 @@ mod tests {
 
         /// Returns the events that the client receives for container output.
         fn on_output(&mut self, event: LogEvent) -> Vec<String> {
-            self.streams.on_output(event, &mut self.session);
+            self.handler.on_output(event, &mut self.session);
             self.exchange(|_| Vec::new())
         }
 
@@ -452,15 +478,15 @@ mod tests {
             "spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80}]}]}})
     }
 
-    fn connect(harness: &mut TestSession<Forward>, first: u32, port: &str) -> Vec<String> {
-        let id = first.to_string();
+    fn connect(harness: &mut TestSession<PortForwardHandler>, error_stream: u32, port: &str) -> Vec<String> {
+        let id = error_stream.to_string();
         let mut received = harness.open(
-            first,
+            error_stream,
             &[("streamtype", "error"), ("port", port), ("requestid", &id)],
         );
-        received.extend(harness.exchange(|client| client.finish(first)));
+        received.extend(harness.exchange(|client| client.half_close(error_stream)));
         received.extend(harness.open(
-            first + 2,
+            error_stream + 2,
             &[("streamtype", "data"), ("port", port), ("requestid", &id)],
         ));
         received
@@ -468,7 +494,7 @@ mod tests {
 
     #[test]
     fn a_forwarded_port_serves_http_and_echoes_other_traffic() {
-        let mut harness = TestSession::new(Forward::new(pod()));
+        let mut harness = TestSession::new(PortForwardHandler::new(pod()));
         assert!(connect(&mut harness, 1, "80").is_empty());
         assert!(
             harness
@@ -485,12 +511,15 @@ mod tests {
         assert!(connect(&mut harness, 5, "80").is_empty());
         assert_eq!(harness.exchange(|client| client.send(7, b"hello")), ["7 hello"]);
         assert_eq!(harness.exchange(|client| client.send(7, b"GET ")), ["7 GET "]);
-        assert_eq!(harness.exchange(|client| client.finish(7)), ["5 end", "7 end"]);
+        assert_eq!(
+            harness.exchange(|client| client.half_close(7)),
+            ["5 end", "7 end"]
+        );
     }
 
     #[test]
     fn undeclared_port_refuses_connections() {
-        let mut harness = TestSession::new(Forward::new(pod()));
+        let mut harness = TestSession::new(PortForwardHandler::new(pod()));
         let received = connect(&mut harness, 1, "81");
         assert!(
             received[0].contains("declares no port 81: connection refused"),
@@ -499,14 +528,18 @@ mod tests {
         assert_eq!(received[1..], ["1 end", "3 end"]);
         let mut without_ports = pod();
         without_ports["spec"]["containers"][0]["ports"] = Value::Null;
-        let mut harness = TestSession::new(Forward::new(without_ports));
+        let mut harness = TestSession::new(PortForwardHandler::new(without_ports));
         assert!(connect(&mut harness, 1, "81").is_empty());
         assert_eq!(harness.open(5, &[("streamtype", "video")]), ["5 refused"]);
     }
 
-    fn exec(command: &[&str], expected: &[&'static str]) -> TestSession<Exec> {
+    fn exec(command: &[&str], expected: &[&'static str]) -> TestSession<ExecHandler> {
         let command: Vec<String> = command.iter().map(|word| (*word).to_owned()).collect();
-        TestSession::new(Exec::new(task(&pod(), &command), false, expected.to_vec()))
+        TestSession::new(ExecHandler::new(
+            simulate_command(&pod(), &command),
+            false,
+            expected.to_vec(),
+        ))
     }
 
     #[test]
@@ -517,7 +550,7 @@ mod tests {
         assert_eq!(received[0], "3 hi\n");
         assert!(received[1].contains("\"Success\""), "{received:?}");
         assert_eq!(received[2..], ["1 end", "3 end"]);
-        assert!(harness.streams.is_done());
+        assert!(harness.handler.is_done());
         let mut failing = exec(&["false"], &["error"]);
         let received = failing.open(1, &[("streamtype", "error")]);
         assert!(received[0].contains("NonZeroExitCode"), "{received:?}");
@@ -531,28 +564,28 @@ mod tests {
         assert!(harness.exchange(|client| client.send(3, b"early ")).is_empty());
         assert_eq!(harness.open(5, &[("streamtype", "stdout")]), ["5 early "]);
         assert_eq!(harness.exchange(|client| client.send(3, b"late")), ["5 late"]);
-        let end = harness.exchange(|client| client.finish(3));
+        let final_events = harness.exchange(|client| client.half_close(3));
         assert!(
-            end[0].contains("\"Success\"") && harness.streams.is_done(),
-            "{end:?}"
+            final_events[0].contains("\"Success\"") && harness.handler.is_done(),
+            "{final_events:?}"
         );
         let mut without_input = exec(&["cat"], &["error"]);
-        let end = without_input.open(1, &[("streamtype", "error")]);
-        assert!(end[0].contains("\"Success\""), "{end:?}");
+        let final_events = without_input.open(1, &[("streamtype", "error")]);
+        assert!(final_events[0].contains("\"Success\""), "{final_events:?}");
     }
 
     fn attach_session(
-        printed: &str,
-        echoes: bool,
-        terminal: bool,
+        initial_output: &str,
+        echoes_stdin: bool,
+        has_tty: bool,
         expected: &[&'static str],
-    ) -> TestSession<Exec> {
-        let task = Task::Running {
+    ) -> TestSession<ExecHandler> {
+        let process = SimulatedProcess::Running {
             banner: "simulated\n".to_owned(),
-            printed: printed.to_owned(),
-            echoes,
+            initial_output: initial_output.to_owned(),
+            echoes_stdin,
         };
-        let mut harness = TestSession::new(Exec::new(task, terminal, expected.to_vec()));
+        let mut harness = TestSession::new(ExecHandler::new(process, has_tty, expected.to_vec()));
         for (stream, name) in [1, 3, 5, 7].into_iter().zip(&expected[..expected.len() - 1]) {
             assert!(harness.open(stream, &[("streamtype", *name)]).is_empty());
         }
@@ -565,13 +598,13 @@ mod tests {
         let received = harness.open(7, &[("streamtype", "stderr")]);
         assert_eq!(received, ["7 simulated\n", "5 hi\n"]);
         assert!(harness.exchange(|client| client.send(3, b"unread")).is_empty());
-        assert!(harness.exchange(|client| client.finish(3)).is_empty());
+        assert!(harness.exchange(|client| client.half_close(3)).is_empty());
         let received = harness.on_output(LogEvent::Line("more\n".to_owned()));
         assert_eq!(received, ["5 more\n"]);
-        let end = harness.on_output(LogEvent::Exited);
+        let final_events = harness.on_output(LogEvent::Exited);
         assert!(
-            end[0].contains("\"Success\"") && harness.streams.is_done(),
-            "{end:?}"
+            final_events[0].contains("\"Success\"") && harness.handler.is_done(),
+            "{final_events:?}"
         );
         assert!(harness.on_output(LogEvent::Exited).is_empty());
 
@@ -579,7 +612,7 @@ mod tests {
         assert!(exits_early.on_output(LogEvent::Exited).is_empty());
         let received = exits_early.open(3, &[("streamtype", "stdout")]);
         assert_eq!(received[..2], ["3 simulated\n", "3 hi\n"]);
-        assert!(exits_early.streams.is_done());
+        assert!(exits_early.handler.is_done());
     }
 
     #[test]
@@ -587,23 +620,23 @@ mod tests {
         let mut harness = attach_session("", true, true, &["error", "stdin", "stdout"]);
         assert_eq!(harness.open(5, &[("streamtype", "stdout")]), ["5 simulated\n"]);
         assert_eq!(harness.exchange(|client| client.send(3, b"ls\r")), ["5 ls\r\n"]);
-        let end = harness.exchange(|client| client.send(3, b"x\x04y"));
-        assert_eq!(end[0], "5 x");
-        assert!(harness.streams.is_done(), "{end:?}");
-        let failed = task(&pod(), &["nginx".to_owned()]).on_terminal();
-        let Task::Finished(output) = failed else {
+        let final_events = harness.exchange(|client| client.send(3, b"x\x04y"));
+        assert_eq!(final_events[0], "5 x");
+        assert!(harness.handler.is_done(), "{final_events:?}");
+        let failed = simulate_command(&pod(), &["nginx".to_owned()]).with_tty();
+        let SimulatedProcess::Finished(output) = failed else {
             panic!("{failed:?}");
         };
         assert!(
             output.stdout.ends_with("exit\r\n") && output.stderr.is_empty(),
             "{output:?}"
         );
-        for (bytes, terminal, expected) in [
+        for (bytes, has_tty, expected) in [
             (&b"a\r\x03b"[..], true, (&b"a\r\n"[..], true)),
             (b"a\r\x04b", false, (b"a\r\x04b", false)),
             (b"", true, (b"", false)),
         ] {
-            let (line, is_eof) = echo_input(bytes, terminal);
+            let (line, is_eof) = echo_input(bytes, has_tty);
             assert_eq!((&line[..], is_eof), expected, "{bytes:?}");
         }
     }

@@ -40,7 +40,7 @@ pub(crate) enum Protocol {
 
 /// An upgraded connection.
 pub(crate) enum Connection {
-    Raw(TokioIo<Upgraded>),
+    Spdy(TokioIo<Upgraded>),
     WebSocket(Box<WebSocketStream<TokioIo<Upgraded>>>),
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn negotiate(
 ///
 /// # Errors
 /// 400 if the connection cannot be upgraded.
-pub(crate) fn switch<F>(
+pub(crate) fn switch_protocols<F>(
     request: &mut Request<Body>,
     negotiated: Protocol,
     handler: impl FnOnce(Connection) -> F + Send + 'static,
@@ -118,7 +118,7 @@ where
         let Ok(upgraded) = upgrade.await else { return };
         let io = TokioIo::new(upgraded);
         let connection = match negotiated {
-            Protocol::Spdy(_) => Connection::Raw(io),
+            Protocol::Spdy(_) => Connection::Spdy(io),
             Protocol::WebSocket(_) => Connection::WebSocket(Box::new(web_socket(io).await)),
         };
         if let Err(error) = handler(connection).await {
@@ -159,14 +159,14 @@ fn switching_response(request: &HeaderMap, negotiated: Protocol) -> Response<Bod
 }
 
 /// Serves a SPDY session until it is done or the client disconnects. `events` is the container's output.
-pub(crate) async fn serve(
+pub(crate) async fn serve_spdy(
     mut connection: Connection,
-    mut streams: impl StreamHandler,
+    mut handler: impl StreamHandler,
     events: impl Stream<Item = LogEvent> + Send,
 ) -> Result<(), SessionError> {
     let mut session = Session::new();
     let mut events = pin!(events);
-    while !streams.is_done() {
+    while !handler.is_done() {
         tokio::select! {
             bytes = connection.read() => {
                 let Some(bytes) = bytes? else {
@@ -174,10 +174,10 @@ pub(crate) async fn serve(
                 };
                 session.receive(&bytes);
                 while let Some(event) = session.poll_event()? {
-                    streams.handle(event, &mut session);
+                    handler.handle(event, &mut session);
                 }
             }
-            Some(log_event) = events.next() => streams.on_output(log_event, &mut session),
+            Some(log_event) = events.next() => handler.on_output(log_event, &mut session),
         }
         let output = session.take_output();
         if !output.is_empty() {
@@ -191,7 +191,7 @@ impl Connection {
     /// The next bytes, `None` at the end.
     async fn read(&mut self) -> Result<Option<Bytes>, SessionError> {
         match self {
-            Self::Raw(io) => {
+            Self::Spdy(io) => {
                 let mut buffer = Vec::with_capacity(32 << 10);
                 let read = io.read_buf(&mut buffer).await?;
                 Ok((read > 0).then(|| Bytes::from(buffer)))
@@ -208,7 +208,7 @@ impl Connection {
 
     async fn write(&mut self, bytes: Vec<u8>) -> Result<(), SessionError> {
         match self {
-            Self::Raw(io) => Ok(io.write_all(&bytes).await?),
+            Self::Spdy(io) => Ok(io.write_all(&bytes).await?),
             Self::WebSocket(socket) => Ok(socket.send(Message::Binary(bytes.into())).await?),
         }
     }
@@ -217,7 +217,7 @@ impl Connection {
     /// last bytes sent.
     async fn shutdown(&mut self) -> Result<(), SessionError> {
         match self {
-            Self::Raw(io) => {
+            Self::Spdy(io) => {
                 io.shutdown().await?;
                 let mut rest = tokio::io::sink();
                 let _timed_out = tokio::time::timeout(CLOSE_TIMEOUT, tokio::io::copy(io, &mut rest)).await;
@@ -232,11 +232,11 @@ impl Connection {
 pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin>(
     socket: &mut WebSocketStream<S>,
 ) -> Result<(), tungstenite::Error> {
-    let done = CloseFrame {
+    let close_frame = CloseFrame {
         code: CloseCode::Normal,
         reason: Utf8Bytes::default(),
     };
-    socket.close(Some(done)).await?;
+    socket.close(Some(close_frame)).await?;
     let close_acknowledged = async { while let Some(Ok(_)) = socket.next().await {} };
     let _timed_out = tokio::time::timeout(CLOSE_TIMEOUT, close_acknowledged).await;
     Ok(())
@@ -260,13 +260,20 @@ mod tests {
             check(&[key, ("upgrade", "websocket"), ("sec-websocket-protocol", "a, b")]),
             Ok(Protocol::WebSocket("b"))
         );
-        let streams = "x-stream-protocol-version";
+        let protocol_header = "x-stream-protocol-version";
         assert_eq!(
-            check(&[("upgrade", "SPDY/3.1"), (streams, "q"), (streams, "s")]),
+            check(&[
+                ("upgrade", "SPDY/3.1"),
+                (protocol_header, "q"),
+                (protocol_header, "s")
+            ]),
             Ok(Protocol::Spdy("s"))
         );
         assert_eq!(check(&[key, ("sec-websocket-protocol", "c")]), Err(400));
-        assert_eq!(check(&[("upgrade", "SPDY/3.1"), (streams, "a")]), Err(400));
+        assert_eq!(
+            check(&[("upgrade", "SPDY/3.1"), (protocol_header, "a")]),
+            Err(400)
+        );
         assert_eq!(check(&[("sec-websocket-protocol", "a")]), Err(400));
     }
 }

@@ -12,25 +12,25 @@ use serde_json::{Value, json};
 
 /// Objects by (plural, namespace, name), and a clock.
 struct Cluster {
-    specs: Vec<NodeSpec>,
+    node_specs: Vec<NodeSpec>,
     objects: BTreeMap<(String, String, String), Value>,
     now: Timestamp,
-    uids: u32,
-    passes: u64,
+    last_uid: u32,
+    pass_count: u64,
 }
 
 impl Cluster {
     fn new(nodes: usize) -> Self {
-        let specs = (0..nodes)
+        let node_specs = (0..nodes)
             .map(|index| NodeSpec::named(format!("node-{index}")))
             .collect();
         let now = "2026-01-01T00:00:00Z".parse().expect("the timestamp is valid");
         Self {
-            specs,
+            node_specs,
             objects: BTreeMap::new(),
             now,
-            uids: 0,
-            passes: 0,
+            last_uid: 0,
+            pass_count: 0,
         }
     }
 
@@ -38,7 +38,7 @@ impl Cluster {
         let list = |plural: &str| -> Vec<Arc<Value>> {
             self.objects
                 .iter()
-                .filter(|(key, _)| key.0 == plural)
+                .filter(|((resource, ..), _)| resource == plural)
                 .map(|(_, value)| Arc::new(value.clone()))
                 .collect()
         };
@@ -55,8 +55,8 @@ impl Cluster {
     }
 
     fn create(&mut self, plural: &str, mut object: Value) {
-        self.uids += 1;
-        object["metadata"]["uid"] = json!(format!("uid-{}", self.uids));
+        self.last_uid += 1;
+        object["metadata"]["uid"] = json!(format!("uid-{}", self.last_uid));
         object["metadata"]["generation"] = json!(1);
         object["metadata"]["creationTimestamp"] = json!(self.now.to_string());
         let text = |pointer: &str| {
@@ -115,8 +115,8 @@ impl Cluster {
     /// Plans and applies until idle, advancing the clock to each timer until none is due soon.
     fn converge(&mut self) {
         for _ in 0..400 {
-            self.passes += 1;
-            let plan = plan(&self.specs, &self.snapshot(), self.now, self.passes);
+            self.pass_count += 1;
+            let plan = plan(&self.node_specs, &self.snapshot(), self.now, self.pass_count);
             if !plan.actions.is_empty() {
                 plan.actions.into_iter().for_each(|action| self.apply(action));
             } else if let Some(due) = plan.wake_at {
@@ -131,8 +131,8 @@ impl Cluster {
     /// Plans and applies until there are no more actions and every pod is running.
     fn converge_until_running(&mut self) {
         for _ in 0..400 {
-            self.passes += 1;
-            let plan = plan(&self.specs, &self.snapshot(), self.now, self.passes);
+            self.pass_count += 1;
+            let plan = plan(&self.node_specs, &self.snapshot(), self.now, self.pass_count);
             let running = |pod: &&Value| pod["status"]["phase"] == "Running";
             if !plan.actions.is_empty() {
                 plan.actions.into_iter().for_each(|action| self.apply(action));
@@ -152,12 +152,12 @@ impl Cluster {
     fn pods(&self) -> Vec<&Value> {
         self.objects
             .iter()
-            .filter(|(key, _)| key.0 == "pods")
+            .filter(|((resource, ..), _)| resource == "pods")
             .map(|(_, pod)| pod)
             .collect()
     }
 
-    fn set(&mut self, plural: &str, name: &str, patch: Value) {
+    fn patch(&mut self, plural: &str, name: &str, patch: Value) {
         let key = (plural.to_owned(), "demo".to_owned(), name.to_owned());
         let object = self.objects.get_mut(&key).expect("the object exists");
         merge_patch(object, &patch);
@@ -199,13 +199,13 @@ fn pods_start_despite_a_clock_step_back() {
         let mut cluster = Cluster::new(1);
         cluster.create("deployments", workload("Deployment", 1, json!({})));
         for step in 0..steps {
-            let plan = plan(&cluster.specs, &cluster.snapshot(), cluster.now, step);
+            let plan = plan(&cluster.node_specs, &cluster.snapshot(), cluster.now, step);
             plan.actions.into_iter().for_each(|action| cluster.apply(action));
         }
         cluster.now -= SignedDuration::from_hours(1);
-        let latest = cluster.now + SignedDuration::from_mins(1);
+        let deadline = cluster.now + SignedDuration::from_mins(1);
         cluster.converge_until_running();
-        assert!(cluster.now < latest, "after {steps} steps");
+        assert!(cluster.now < deadline, "after {steps} steps");
     }
 }
 
@@ -217,7 +217,7 @@ fn a_deployment_starts_scales_and_rolls_out() {
     assert_eq!(cluster.get("deployments", "web")["status"]["readyReplicas"], 3);
     assert_eq!(cluster.pods().len(), 3);
 
-    cluster.set("deployments", "web", json!({"spec": {"replicas": 1}}));
+    cluster.patch("deployments", "web", json!({"spec": {"replicas": 1}}));
     cluster.converge();
     assert_eq!(cluster.pods().len(), 1);
     assert_eq!(
@@ -225,10 +225,10 @@ fn a_deployment_starts_scales_and_rolls_out() {
         2
     );
 
-    cluster.set("deployments", "web", json!({"spec": {"replicas": 4}}));
+    cluster.patch("deployments", "web", json!({"spec": {"replicas": 4}}));
     cluster.converge();
     let new_template = json!({"spec": {"template": {"metadata": {"labels": {"v": "2"}}}}});
-    cluster.set("deployments", "web", new_template);
+    cluster.patch("deployments", "web", new_template);
     cluster.converge();
     let status = &cluster.get("deployments", "web")["status"];
     assert_eq!(
@@ -249,7 +249,7 @@ fn deployment_templates_get_revisions() {
     cluster.create("deployments", workload("Deployment", 2, json!({})));
     let revisions = |cluster: &mut Cluster, version: &str| {
         let patch = json!({"spec": {"template": {"metadata": {"labels": {"v": version}}}}});
-        cluster.set("deployments", "web", patch);
+        cluster.patch("deployments", "web", patch);
         cluster.converge();
         let revision_of = |object: &Value| {
             object["metadata"]["annotations"]["deployment.kubernetes.io/revision"]
@@ -260,7 +260,7 @@ fn deployment_templates_get_revisions() {
         let mut sets: Vec<String> = cluster
             .objects
             .iter()
-            .filter(|(key, _)| key.0 == "replicasets")
+            .filter(|((resource, ..), _)| resource == "replicasets")
             .map(|(_, set)| revision_of(set))
             .collect();
         sets.sort();
@@ -284,11 +284,11 @@ fn failing_rollout_respects_max_unavailable() {
     let mut cluster = Cluster::new(2);
     cluster.create("deployments", workload("Deployment", 4, json!({})));
     cluster.converge();
-    let fails = json!({"members.tombolo.io/fail": "CrashLoopBackOff"});
-    cluster.set(
+    let crash_annotations = json!({"members.tombolo.io/fail": "CrashLoopBackOff"});
+    cluster.patch(
         "deployments",
         "web",
-        json!({"spec": {"template": {"metadata": {"annotations": fails}}}}),
+        json!({"spec": {"template": {"metadata": {"annotations": crash_annotations}}}}),
     );
     cluster.converge();
     let status = &cluster.get("deployments", "web")["status"];
@@ -307,7 +307,7 @@ fn recreate_deletes_the_old_pods_before_it_starts_new_ones() {
     cluster.create("deployments", deployment);
     cluster.converge();
     let labels = json!({"spec": {"template": {"metadata": {"labels": {"v": "2"}}}}});
-    cluster.set("deployments", "web", labels);
+    cluster.patch("deployments", "web", labels);
     cluster.converge();
     assert_eq!(cluster.get("deployments", "web")["status"]["updatedReplicas"], 2);
     assert_eq!(cluster.pods().len(), 2);
@@ -316,17 +316,17 @@ fn recreate_deletes_the_old_pods_before_it_starts_new_ones() {
 #[test]
 fn enforces_the_cluster_pod_limit() {
     let mut cluster = Cluster::new(1);
-    let many = i64::from(i32::MAX);
-    cluster.create("replicasets", workload("ReplicaSet", many, json!({})));
-    let mut parallel = workload("StatefulSet", many, json!({}));
+    let huge_count = i64::from(i32::MAX);
+    cluster.create("replicasets", workload("ReplicaSet", huge_count, json!({})));
+    let mut parallel = workload("StatefulSet", huge_count, json!({}));
     parallel["spec"]["podManagementPolicy"] = json!("Parallel");
     cluster.create("statefulsets", parallel);
     let job = json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "web", "namespace": "demo"},
-        "spec": {"completions": many, "parallelism": many, "template": template(json!({}))},
+        "spec": {"completions": huge_count, "parallelism": huge_count, "template": template(json!({}))},
     });
     cluster.create("jobs", job);
-    let plan = plan(&cluster.specs, &cluster.snapshot(), cluster.now, 1);
+    let plan = plan(&cluster.node_specs, &cluster.snapshot(), cluster.now, 1);
     let is_pod_create =
         |action: &&Action| matches!(action, Action::Create { resource, .. } if resource.plural == "pods");
     assert_eq!(plan.actions.iter().filter(is_pod_create).count(), 3_000);
@@ -356,7 +356,7 @@ fn stateful_pods_use_ordinals_and_scale_down_in_reverse() {
             .collect()
     };
     assert_eq!(names(&cluster), ["web-0", "web-1", "web-2"]);
-    cluster.set("statefulsets", "web", json!({"spec": {"replicas": 1}}));
+    cluster.patch("statefulsets", "web", json!({"spec": {"replicas": 1}}));
     cluster.converge();
     assert_eq!(names(&cluster), ["web-0"]);
     assert_eq!(cluster.get("statefulsets", "web")["status"]["readyReplicas"], 1);
@@ -391,7 +391,7 @@ fn a_daemon_set_has_a_pod_on_each_node() {
     // A duplicate pod is deleted.
     let mut duplicate = Value::clone(cluster.pods()[0]);
     let first = duplicate["metadata"]["name"].clone();
-    duplicate["metadata"]["name"] = json!("a-twin");
+    duplicate["metadata"]["name"] = json!("a-duplicate");
     cluster.now += jiff::SignedDuration::from_secs(10);
     cluster.create("pods", duplicate);
     cluster.converge();
@@ -434,7 +434,7 @@ fn replacement_pods_get_new_names_except_in_stateful_sets() {
             .collect()
         };
         let before = names(&cluster);
-        cluster.set(
+        cluster.patch(
             "pods",
             &before[0],
             json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
@@ -460,8 +460,8 @@ fn same_seed_plans_the_same_pods() {
         cluster.converge();
         cluster.create(plural, object);
         let stale_snapshot = cluster.snapshot();
-        let mut planned = |snapshot: &Snapshot, random: u64| -> Vec<String> {
-            let actions = plan(&cluster.specs, snapshot, cluster.now, random).actions;
+        let mut planned = |snapshot: &Snapshot, seed: u64| -> Vec<String> {
+            let actions = plan(&cluster.node_specs, snapshot, cluster.now, seed).actions;
             let mut names = Vec::new();
             for action in actions {
                 if let Action::Create { object, .. } = &action {
@@ -553,7 +553,7 @@ fn exited_pods_terminate_or_back_off() {
 
 #[test]
 fn budget_reports_allowed_disruptions() {
-    for (spec, expected, desired, allowed) in [
+    for (spec, expected_pods, desired_healthy, allowed_disruptions) in [
         (json!({"minAvailable": 2}), 3, 2, 1),
         (json!({"minAvailable": 5}), 3, 5, 0),
         (json!({"minAvailable": "50%"}), 3, 2, 1),
@@ -578,7 +578,11 @@ fn budget_reports_allowed_disruptions() {
                 "observedGeneration",
             ];
             let actual = numbers.map(|field| status[field].as_i64().unwrap_or(-1));
-            assert_eq!(actual, [3, expected, desired, allowed, 1], "{plural} {spec}");
+            assert_eq!(
+                actual,
+                [3, expected_pods, desired_healthy, allowed_disruptions, 1],
+                "{plural} {spec}"
+            );
         }
     }
 }
@@ -599,8 +603,8 @@ fn evicted_pod_is_disrupted_until_deletion_or_timeout() {
     assert_eq!(allowed(&cluster), 1);
     let evicted = json!({"web-1": cluster.now.to_string(), "gone": cluster.now.to_string()});
     let status = json!({"status": {"disruptionsAllowed": 0, "disruptedPods": evicted}});
-    cluster.set("poddisruptionbudgets", "web", status);
-    let plan = plan(&cluster.specs, &cluster.snapshot(), cluster.now, 0);
+    cluster.patch("poddisruptionbudgets", "web", status);
+    let plan = plan(&cluster.node_specs, &cluster.snapshot(), cluster.now, 0);
     assert!(plan.wake_at.is_some());
     plan.actions.into_iter().for_each(|action| cluster.apply(action));
     let budget = cluster.get("poddisruptionbudgets", "web");

@@ -13,7 +13,7 @@ pub(crate) fn owner_reference(api_version: &str, kind: &str, owner: &Value) -> V
 }
 
 /// A pod from the owner's template.
-pub(crate) fn pod(api_version: &str, kind: &str, owner: &Value, pod_name: &str) -> Value {
+pub(crate) fn pod_from_template(api_version: &str, kind: &str, owner: &Value, pod_name: &str) -> Value {
     let template = owner
         .pointer("/spec/template")
         .cloned()
@@ -36,7 +36,7 @@ pub(crate) fn hash(value: &Value, salt: &str) -> u64 {
 }
 
 /// `length` characters of the alphabet that Kubernetes uses for suffixes, derived from a hash.
-pub(crate) fn suffix(mut hash: u64, length: usize) -> String {
+pub(crate) fn encode_hash(mut hash: u64, length: usize) -> String {
     const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
     let mut out = String::with_capacity(length);
     for _ in 0..length {
@@ -48,13 +48,13 @@ pub(crate) fn suffix(mut hash: u64, length: usize) -> String {
 }
 
 /// The first `count` names of the form `<owner>-<5 characters>` that `seed` generates and that are not in use.
-pub(crate) fn fresh_names(owner: &Value, seed: u64, used_names: &[&str], count: usize) -> Vec<String> {
+pub(crate) fn generate_pod_names(owner: &Value, seed: u64, used_names: &[&str], count: usize) -> Vec<String> {
     (0_u64..)
         .map(|index| {
             format!(
                 "{}-{}",
                 name(owner),
-                suffix(hash(&json!(uid(owner)), &format!("{seed} {index}")), 5)
+                encode_hash(hash(&json!(uid(owner)), &format!("{seed} {index}")), 5)
             )
         })
         .filter(|candidate| !used_names.contains(&candidate.as_str()))
@@ -69,11 +69,11 @@ mod tests {
     #[test]
     fn generated_names_are_deterministic_and_unused() {
         let owner = json!({"metadata": {"name": "web", "uid": "u1"}});
-        let first = fresh_names(&owner, 1, &[], 3);
+        let first = generate_pod_names(&owner, 1, &[], 3);
         assert_eq!(first[0], "web-qd25d");
-        assert_eq!(fresh_names(&owner, 1, &[], 3), first);
-        assert_eq!(fresh_names(&owner, 1, &[first[0].as_str()], 2), first[1..]);
-        let others = fresh_names(&owner, 2, &[], 3);
+        assert_eq!(generate_pod_names(&owner, 1, &[], 3), first);
+        assert_eq!(generate_pod_names(&owner, 1, &[first[0].as_str()], 2), first[1..]);
+        let others = generate_pod_names(&owner, 2, &[], 3);
         assert!(others.iter().all(|name| !first.contains(name)), "{others:?}");
         assert!(first.iter().all(|name| name.len() == "web-".len() + 5));
     }
