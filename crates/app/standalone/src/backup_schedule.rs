@@ -42,7 +42,7 @@ pub(crate) async fn start(
     plane
         .server
         .metrics()
-        .hook(move |text| text.push_str(&exported.metrics()));
+        .add_scrape_hook(move |text| text.push_str(&exported.metrics()));
     let (plane, env, shutdown) = (plane.clone(), env.clone(), roles.shutdown().clone());
     let run = async move {
         loop {

@@ -123,14 +123,14 @@ pub(crate) fn start_roles(
     plane
         .server
         .metrics()
-        .hook(move |text| text.push_str(&metrics_source.metrics()));
+        .add_scrape_hook(move |text| text.push_str(&metrics_source.metrics()));
     if !excluded.contains(&Role::Scheduler) {
         let scheduler_config = scheduler::Config::default();
         let metrics = scheduler_config.metrics.clone();
         plane
             .server
             .metrics()
-            .hook(move |text| text.push_str(&metrics.render()));
+            .add_scrape_hook(move |text| text.push_str(&metrics.render()));
         let client = plane.account(names::SCHEDULER).with_server(&plane.url);
         tasks.spawn(
             Role::Scheduler.name(),
@@ -141,7 +141,10 @@ pub(crate) fn start_roles(
         hub.watch_controllers();
     } else {
         let metrics = controllers_config.metrics_renderer();
-        plane.server.metrics().hook(move |text| text.push_str(&metrics()));
+        plane
+            .server
+            .metrics()
+            .add_scrape_hook(move |text| text.push_str(&metrics()));
         let client = plane.account(names::CONTROLLERS).with_server(&plane.url);
         tasks.spawn(
             Role::Controllers.name(),

@@ -107,7 +107,7 @@ pub async fn start_member(
     plane
         .server
         .metrics()
-        .hook(move |text| text.push_str(&agent_metrics.render()));
+        .add_scrape_hook(move |text| text.push_str(&agent_metrics.render()));
     let connector: Arc<dyn HubConnector> = Arc::new(hub);
     let agent = agent::run(
         agent_config,

@@ -108,7 +108,7 @@ impl ControlPlane {
         let stats_store = store.clone();
         server
             .metrics()
-            .hook(move |text| text.push_str(&stats_store.stats().to_metrics()));
+            .add_scrape_hook(move |text| text.push_str(&stats_store.stats().to_metrics()));
 
         let (listener, address) = bind(listen)?;
         let url = format!("https://{address}");

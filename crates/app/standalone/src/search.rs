@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use catalog::{Catalog, StorageConfig};
 use clock::Env;
-use extension::delegated::{self, Delegated};
-use extension::{Registration, Serving};
+use extension::delegated::{self, AggregatedServer};
+use extension::{Registration, ServingCertManager};
 use k8s_client::controller::{self, Manager};
 use k8s_client::{Cache, CacheOptions, Client, ElectorConfig};
 use kube_http::listen::{self, Limits};
@@ -181,7 +181,7 @@ pub(crate) async fn start(
     let (attempted, first_attempt) = tokio::sync::oneshot::channel::<()>();
     let opened = Arc::<OnceLock<Weak<dyn Catalog>>>::default();
     let database = Arc::clone(&opened);
-    server.metrics().hook(move |text| {
+    server.metrics().add_scrape_hook(move |text| {
         let is_up = database
             .get()
             .and_then(Weak::upgrade)
@@ -293,13 +293,13 @@ pub async fn serve_search(
         api_services: Vec::from_iter(has_api.then(|| API_SERVICE.to_owned())),
         names: Vec::new(),
     };
-    let starting = Serving::start(registration, client.clone(), env.clone());
+    let starting = ServingCertManager::start(registration, client.clone(), env.clone());
     let Some(serving) = shutdown.run_until_cancelled(starting).await.transpose()? else {
         return Ok(());
     };
     let reviews = Arc::new(hub::reviews(client));
     let groups = Vec::from_iter(has_api.then(|| search.api(&shutdown)));
-    let server = Delegated::new(delegated::Config {
+    let server = AggregatedServer::new(delegated::Config {
         groups,
         tokens: reviews.clone(),
         access: reviews,
@@ -334,7 +334,7 @@ pub async fn serve_search(
     let metrics = queues.clone();
     server
         .metrics()
-        .hook(move |text| text.push_str(&metrics.render()));
+        .add_scrape_hook(move |text| text.push_str(&metrics.render()));
     let listening = listen::serve(
         listener,
         server_config(serving.certificate(), &[])?,

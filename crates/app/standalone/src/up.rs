@@ -376,7 +376,7 @@ async fn start_roles(
     hub_plane
         .server
         .metrics()
-        .hook(move |text| text.push_str(&metrics.render()));
+        .add_scrape_hook(move |text| text.push_str(&metrics.render()));
     let controllers = controllers::Config {
         queue_metrics: queues.clone(),
         profile_server: hub_plane.url.clone(),

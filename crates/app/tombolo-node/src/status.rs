@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clock::Env;
-use extension::Reviews;
-use extension::delegated::{self, Delegated};
+use extension::ReviewClient;
+use extension::delegated::{self, AggregatedServer};
 use jiff::SignedDuration;
 use k8s_client::Client;
 use kube_http::listen::{self, Limits};
@@ -84,13 +84,15 @@ async fn serve_status(
 ) -> Result<(), PkiError> {
     let ca = CertificateAuthority::create(name, env.now(), &env)?;
     let identity = ca.issue_server(name, &["localhost".to_owned()], LIFETIME, &env)?;
-    let delegated = Delegated::new(delegated::Config {
+    let delegated = AggregatedServer::new(delegated::Config {
         groups: Vec::new(),
-        tokens: Arc::new(Reviews::new(client.clone())),
-        access: Arc::new(Reviews::new(client)),
+        tokens: Arc::new(ReviewClient::new(client.clone())),
+        access: Arc::new(ReviewClient::new(client)),
         env,
     });
-    delegated.metrics().hook(move |text| text.push_str(&metrics()));
+    delegated
+        .metrics()
+        .add_scrape_hook(move |text| text.push_str(&metrics()));
     let tls = server_config(ServingCertificate::new(&identity)?, &[])?;
     listen::serve(listener, tls, delegated, Limits::default(), shutdown).await;
     Ok(())

@@ -29,7 +29,7 @@ pub(crate) async fn run(args: PoolsArgs, shutdown: CancellationToken) -> Result<
         ..Manager::new(client, env, edge_api::SERVICE_ACCOUNT)
     };
     let (metrics, queues) = (kube_http::metrics::Metrics::new(), manager.metrics.clone());
-    metrics.hook(move |text| text.push_str(&queues.render()));
+    metrics.add_scrape_hook(move |text| text.push_str(&queues.render()));
 
     let listen = async |flag: &str, address: SocketAddr| {
         kube_http::listen::bind(address)

@@ -94,7 +94,7 @@ impl Heartbeat {
         let header = |name| parts.headers.get(name).and_then(|value| value.to_str().ok());
         let offer = Offer {
             protobuf: true,
-            forms: false,
+            tables_and_metadata: false,
         };
         let encoding = negotiate(header(header::ACCEPT).unwrap_or_default(), offer)?.encoding;
         if parts.method != Method::GET {

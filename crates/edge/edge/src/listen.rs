@@ -34,7 +34,7 @@ pub(crate) fn shared_limits() -> Limits {
         connections: defaults.connections / 4,
         handshakes: defaults.handshakes / 4,
         // Watches never end by themselves.
-        drain: Duration::from_millis(200),
+        shutdown_drain: Duration::from_millis(200),
         ..defaults
     }
 }

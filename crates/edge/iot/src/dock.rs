@@ -121,10 +121,10 @@ impl Dock {
             controller = leader.objects(kind).watch(kind, controller);
         }
         controller
-            .alongside(leader.warn_of_missing_pool())
-            .alongside(leader.poll_edgex())
-            .alongside(leader.poll_properties())
-            .alongside(leader.listen_for_events())
+            .with_background_task(leader.warn_of_missing_pool())
+            .with_background_task(leader.poll_edgex())
+            .with_background_task(leader.poll_properties())
+            .with_background_task(leader.listen_for_events())
             .serve(leader.context.stop(), |key| leader.reconcile(key))
             .await;
         *self.unready_reason.locked() = None;

@@ -11,7 +11,7 @@ use edge_api::device::{
 };
 use iot_plan::{Kind, extras, names, properties, status};
 use k8s_client::controller::Controller;
-use k8s_client::{Bounds, Cache, CacheOptions, Changes, Client};
+use k8s_client::{Cache, CacheOptions, Changes, Client, ReadLimits};
 use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
@@ -126,9 +126,9 @@ impl ObjectCache {
         let client = client
             .clone()
             .with_optional_field_selectors()
-            .with_bounds(Bounds {
+            .with_read_limits(ReadLimits {
                 page_size: PAGE_SIZE,
-                ..Bounds::default()
+                ..ReadLimits::default()
             });
         let pool = config.pool.clone();
         let options = CacheOptions {
@@ -264,7 +264,9 @@ impl ObjectCache {
         object: &Value,
         patch: &Value,
     ) -> Result<(), k8s_client::Error> {
-        self.cache.patch_status_quietly(client, object, patch).await
+        self.cache
+            .patch_status_without_download(client, object, patch)
+            .await
     }
 
     /// Caches the response to a write, so that the next reconcile sees it.

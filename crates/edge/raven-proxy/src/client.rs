@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use edge_api::raven::AGENT_USER;
 use futures::future::BoxFuture;
-use k8s_client::{CancellationToken, Counted};
+use k8s_client::{CancellationToken, CountingStream};
 use kube_http::pki::client_config;
 use rustls::pki_types::ServerName;
 use tunnel::client::ClientConfig;
@@ -80,7 +80,7 @@ impl Connector for NodeDialer {
             let name = ServerName::try_from(server_name()).map_err(io::Error::other)?;
             let socket = tokio::net::TcpStream::connect(&address).await?;
             socket.set_nodelay(true)?;
-            let socket = Counted::new(socket, &address.parse().unwrap_or_default());
+            let socket = CountingStream::new(socket, &address.parse().unwrap_or_default());
             Ok(Box::new(tls.connect(name, socket).await?) as BoxIo)
         })
     }

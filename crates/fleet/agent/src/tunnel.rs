@@ -129,7 +129,7 @@ pub(crate) async fn run(
     loop {
         let mut client = client.clone();
         if *metered.borrow_and_update() {
-            client.limits.ping_every = metered::PING_INTERVAL;
+            client.limits.ping_interval = metered::PING_INTERVAL;
         }
         let sockets = connector.tunnel(credential).map_err(Error::Tunnel)?;
         let running = run_client(

@@ -174,8 +174,8 @@ impl Deployer {
                 .workers_first()
                 .waits_for(&self.descriptions)
                 .on_change(&self.descriptions, |change| self.on_description(change))
-                .alongside(self.watch_mode())
-                .alongside(self.run_orphan_scans())
+                .with_background_task(self.watch_mode())
+                .with_background_task(self.run_orphan_scans())
                 .serve(&shutdown, |key| self.reconcile(key))
                 .await;
         })

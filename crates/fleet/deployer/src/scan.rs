@@ -128,7 +128,7 @@ fn owner_and_id(object: Value) -> Option<(ObjectKey, ObjectId)> {
 #[cfg(test)]
 mod tests {
     use fleet_api::annotations;
-    use k8s_client::Discovered;
+    use k8s_client::DiscoveredResource;
     use serde_json::json;
 
     use super::*;
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn scans_only_listable_and_deletable_kinds() {
-        let resource = |plural: &'static str, verbs: &[&str]| Discovered {
+        let resource = |plural: &'static str, verbs: &[&str]| DiscoveredResource {
             resource: ApiResource::namespaced("", "v1", plural, plural),
             verbs: verbs.iter().map(ToString::to_string).collect(),
             short_names: Vec::new(),

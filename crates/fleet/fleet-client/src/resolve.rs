@@ -1,7 +1,7 @@
 //! Resolves command-line arguments to resources of the hub. Templates are in the shadow group, and the fleet's own
 //! kinds in their own groups.
 
-use k8s_client::{Discovered, ListOptions};
+use k8s_client::{DiscoveredResource, ListOptions};
 use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
 
@@ -127,14 +127,14 @@ impl Selection {
 /// The resources that a hub serves.
 pub struct ApiDiscovery {
     /// Preferred groups and versions first.
-    pub resources: Vec<Discovered>,
+    pub resources: Vec<DiscoveredResource>,
     /// The `APIResourceList` of the shadow group, which records the original group of each plural.
     pub shadow: Value,
 }
 
 impl ApiDiscovery {
     /// Takes the shadow group from its own list, since an aggregator's copy in `resources` may be a minute old.
-    pub fn new(mut resources: Vec<Discovered>, mut shadow: Value) -> Self {
+    pub fn new(mut resources: Vec<DiscoveredResource>, mut shadow: Value) -> Self {
         resources.retain(|found| found.resource.group != SHADOW);
         if let Some(Value::Array(listed)) = shadow.get_mut("resources") {
             add_unlisted_kinds(listed, &resources);
@@ -145,7 +145,7 @@ impl ApiDiscovery {
             if text("name").contains('/') {
                 continue;
             }
-            resources.push(Discovered {
+            resources.push(DiscoveredResource {
                 resource: ApiResource {
                     group: SHADOW.into(),
                     version: hub::shadow::VERSION.into(),
@@ -206,12 +206,12 @@ impl ApiDiscovery {
 
 /// Adds the custom kinds that the hub cluster serves and the shadow group does not list yet. That list follows a new CRD
 /// with a delay, but a request for the kind works at once.
-fn add_unlisted_kinds(listed: &mut Vec<Value>, served: &[Discovered]) {
+fn add_unlisted_kinds(listed: &mut Vec<Value>, served: &[DiscoveredResource]) {
     // Clusternet's hub names no original groups, and serves only what it lists.
     if !listed.iter().any(|entry| entry["group"] == "apps") {
         return;
     }
-    for Discovered { resource, verbs, .. } in served {
+    for DiscoveredResource { resource, verbs, .. } in served {
         let ApiResource { group, plural, .. } = resource;
         let qualified = format!("{plural}.{group}");
         let has_plural = |entry: &Value| entry["name"] == **plural;
@@ -267,7 +267,7 @@ pub fn resolve_types(discovery: &ApiDiscovery, word: &str) -> Result<Vec<Resourc
         .split_once('.')
         .map_or((word, None), |(name, group)| (name, Some(group)));
     let name = name.to_lowercase();
-    let is_match = |candidate: &&Discovered| {
+    let is_match = |candidate: &&DiscoveredResource| {
         let resource = &candidate.resource;
         let by_name = bare_plural(resource) == name
             || resource.kind.to_lowercase() == name
@@ -300,7 +300,7 @@ pub fn resolve_types(discovery: &ApiDiscovery, word: &str) -> Result<Vec<Resourc
         return Ok(vec![one]);
     }
     let mut members: Vec<ResourceType> = Vec::new();
-    let in_category = |found: &&Discovered| found.categories.iter().any(|category| category == word);
+    let in_category = |found: &&DiscoveredResource| found.categories.iter().any(|category| category == word);
     for found in discovery.resources.iter().filter(in_category) {
         let member = addressable_type(discovery, &found.resource);
         members.extend(member.filter(|member| members.iter().all(|other| other.resource != member.resource)));
@@ -484,8 +484,8 @@ impl ObjectRef {
 mod tests {
     use super::*;
 
-    fn discovered(resource: ApiResource, short: &str) -> Discovered {
-        Discovered {
+    fn discovered(resource: ApiResource, short: &str) -> DiscoveredResource {
+        DiscoveredResource {
             resource,
             verbs: vec!["get".into()],
             short_names: vec![short.into()],
@@ -519,7 +519,7 @@ mod tests {
                     ApiResource::namespaced(SHADOW, "v1alpha1", "deployments", "Deployment"),
                     "",
                 ),
-                Discovered {
+                DiscoveredResource {
                     categories: Vec::new(),
                     ..discovered(fleet_api::apps::SUBSCRIPTIONS, "subs")
                 },
@@ -663,7 +663,7 @@ mod tests {
 
     #[test]
     fn a_kind_is_usable_before_the_shadow_group_lists_it() {
-        let served = |group, plural, kind| Discovered {
+        let served = |group, plural, kind| DiscoveredResource {
             verbs: vec!["create".into(), "get".into()],
             ..discovered(ApiResource::namespaced(group, "v1", plural, kind), "")
         };

@@ -133,6 +133,6 @@ pub fn is_credential(key: &str) -> bool {
 }
 
 /// Returns a client for token and access reviews that withholds member cluster credentials.
-pub fn reviews(client: Client) -> extension::Reviews {
-    extension::Reviews::new(client).redacting(is_credential)
+pub fn reviews(client: Client) -> extension::ReviewClient {
+    extension::ReviewClient::new(client).redacting(is_credential)
 }

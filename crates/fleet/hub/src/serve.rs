@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use clock::Env;
-use extension::delegated::{self, Delegated};
-use extension::{Registration, Serving};
+use extension::delegated::{self, AggregatedServer};
+use extension::{Registration, ServingCertManager};
 use fleet_api::names::{HUB, SYSTEM_NAMESPACE};
 use futures::future::BoxFuture;
 use jiff::SignedDuration;
@@ -73,14 +73,14 @@ pub async fn serve(
         api_services: API_SERVICES.map(str::to_owned).to_vec(),
         names: config.names.into_iter().chain(advertised).collect(),
     };
-    let starting = Serving::start(registration, client.clone(), env.clone());
+    let starting = ServingCertManager::start(registration, client.clone(), env.clone());
     let Some(certificates) = shutdown.run_until_cancelled(starting).await.transpose()? else {
         return Ok(());
     };
     let (ca, certificate) = (certificates.ca(), certificates.certificate());
     let hub = Hub::new(client.clone(), env.clone(), hub_config, shutdown.clone());
     hub.watch_controllers();
-    let delegated = Delegated::new(delegated::Config {
+    let delegated = AggregatedServer::new(delegated::Config {
         groups: hub.groups(),
         tokens: Arc::new(crate::reviews(client.clone())),
         access: Arc::new(crate::reviews(client.clone())),
@@ -117,7 +117,7 @@ pub async fn serve(
     let metrics_hub = hub.clone();
     delegated
         .metrics()
-        .hook(move |text| text.push_str(&metrics_hub.metrics()));
+        .add_scrape_hook(move |text| text.push_str(&metrics_hub.metrics()));
     let serving = listen::serve(
         listener,
         server_config(certificate, &[])?,

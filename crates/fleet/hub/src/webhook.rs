@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use distribution::overrides::scoped;
 use distribution::rollout::checks::{self, QuerySyntax};
-use extension::delegated::Delegated;
+use extension::delegated::AggregatedServer;
 use fleet_api::install::admission::WEBHOOK_PATH;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
@@ -55,7 +55,7 @@ pub fn validate_with(old: &Value, new: &Value, syntax: Option<QuerySyntax>) -> R
 }
 
 /// Serves the webhook beside the aggregated API. kube-apiserver sends it no credential, and it reads no state.
-pub(crate) struct WithWebhook(pub(crate) Arc<Delegated>, pub(crate) Option<QuerySyntax>);
+pub(crate) struct WithWebhook(pub(crate) Arc<AggregatedServer>, pub(crate) Option<QuerySyntax>);
 
 impl Handle for WithWebhook {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {

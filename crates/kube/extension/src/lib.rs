@@ -1,5 +1,6 @@
-//! Support for aggregated API servers: delegated authentication and authorization ([`delegated`], [`Reviews`]), a
-//! serving certificate, and the APIServices that trust it ([`Serving`]). It does not know which APIs are served.
+//! Support for aggregated API servers: delegated authentication and authorization ([`delegated`], [`ReviewClient`]), a
+//! serving certificate, and the APIServices that trust it ([`ServingCertManager`]). It does not know which APIs are
+//! served.
 
 pub mod delegated;
 mod reviews;
@@ -8,8 +9,8 @@ mod serving;
 use machinery::{ApiError, Reason};
 
 pub use delegated::fuzz;
-pub use reviews::Reviews;
-pub use serving::{Error, Registration, Serving};
+pub use reviews::ReviewClient;
+pub use serving::{Error, Registration, ServingCertManager};
 
 /// Converts a failed kube-apiserver request into a response: that server's `Status`, or 503.
 pub fn to_api_error(error: k8s_client::Error) -> ApiError {

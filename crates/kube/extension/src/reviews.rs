@@ -21,12 +21,12 @@ const ACCESS_REVIEWS: ApiResource = ApiResource::cluster(
 
 /// Delegates authentication and authorization to a cluster.
 #[derive(Debug)]
-pub struct Reviews {
+pub struct ReviewClient {
     client: Client,
     is_secret: fn(&str) -> bool,
 }
 
-impl Reviews {
+impl ReviewClient {
     /// Creates a reviewer. The client needs permission to create both kinds of reviews.
     pub fn new(client: Client) -> Self {
         Self {
@@ -41,7 +41,7 @@ impl Reviews {
     }
 }
 
-impl TokenReviewer for Reviews {
+impl TokenReviewer for ReviewClient {
     fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Option<UserInfo>, ApiError>> {
         Box::pin(async move {
             let review = json!({
@@ -58,7 +58,7 @@ impl TokenReviewer for Reviews {
     }
 }
 
-impl AccessReviewer for Reviews {
+impl AccessReviewer for ReviewClient {
     fn review<'a>(
         &'a self,
         user: &'a UserInfo,

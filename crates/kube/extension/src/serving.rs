@@ -14,14 +14,14 @@ use kube_http::pki::{CertificateAuthority, Identity, PkiError, ServingCertificat
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
-use crate::delegated::Delegated;
+use crate::delegated::AggregatedServer;
 
 /// How long a serving certificate is valid.
 const LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 /// How often the authentication settings, the Secret and the APIServices are reconciled.
-const RESYNC: Duration = Duration::from_secs(60);
+const RESYNC_PERIOD: Duration = Duration::from_secs(60);
 /// The retry delay after a failure.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How long before its expiry a serving certificate is renewed.
 const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 60);
 
@@ -40,7 +40,7 @@ const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secre
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// kube-apiserver is unreachable or rejected the request.
-    #[error("the parent cluster cannot be read")]
+    #[error("a request to the parent cluster failed")]
     ApiServer(#[from] k8s_client::Error),
     /// A certificate cannot be read or issued.
     #[error("the serving certificate is not usable")]
@@ -67,7 +67,7 @@ pub struct Registration {
 }
 
 impl Registration {
-    fn issue(&self, ca: &CertificateAuthority, env: &Env) -> Result<Identity, PkiError> {
+    fn issue_certificate(&self, ca: &CertificateAuthority, env: &Env) -> Result<Identity, PkiError> {
         let service = format!("{}.{}.svc", self.service, self.namespace);
         let mut names = vec![
             service.clone(),
@@ -91,7 +91,7 @@ impl Registration {
     ) -> Result<CertificateAuthority, Error> {
         let namespace = Some(self.namespace.as_str());
         if let Some(secret) = client.get_opt(&SECRETS, namespace, &self.secret).await? {
-            return from_secret(&secret);
+            return ca_from_secret(&secret);
         }
         let created;
         let ca = match current {
@@ -110,11 +110,11 @@ impl Registration {
             },
         });
         // Another replica may create it first.
-        from_secret(&client.create_or_get(&SECRETS, namespace, &secret).await?)
+        ca_from_secret(&client.create_or_get(&SECRETS, namespace, &secret).await?)
     }
 }
 
-fn from_secret(secret: &Value) -> Result<CertificateAuthority, Error> {
+fn ca_from_secret(secret: &Value) -> Result<CertificateAuthority, Error> {
     let text = |key: &str| {
         let bytes = secret["data"][key]
             .as_str()
@@ -131,7 +131,7 @@ fn from_secret(secret: &Value) -> Result<CertificateAuthority, Error> {
 
 /// Issues and renews a server's certificate.
 #[derive(Debug)]
-pub struct Serving {
+pub struct ServingCertManager {
     registration: Registration,
     client: Client,
     env: Env,
@@ -140,7 +140,7 @@ pub struct Serving {
     identity: Identity,
 }
 
-impl Serving {
+impl ServingCertManager {
     /// Reads or creates the CA and issues a certificate. Retries for as long as requests to kube-apiserver fail.
     ///
     /// # Errors
@@ -152,11 +152,11 @@ impl Serving {
                 Err(Error::Pki(error)) => return Err(error),
                 Err(Error::ApiServer(error)) => {
                     tracing::warn!(error = %runtime::Chain(&error), "the serving CA cannot be read");
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         };
-        let identity = registration.issue(&ca, &env)?;
+        let identity = registration.issue_certificate(&ca, &env)?;
         let certificate = ServingCertificate::new(&identity)?;
         Ok(Self {
             identity,
@@ -173,13 +173,13 @@ impl Serving {
         &self.ca
     }
 
-    /// The certificate for the listener. [`Serving::run`] renews it in place.
+    /// The certificate for the listener. [`ServingCertManager::run`] renews it in place.
     pub fn certificate(&self) -> Arc<ServingCertificate> {
         Arc::clone(&self.certificate)
     }
 
     /// Keeps the certificate, the APIServices and the server's authentication settings current. Never returns.
-    pub async fn run(mut self, server: Arc<Delegated>) {
+    pub async fn run(mut self, server: Arc<AggregatedServer>) {
         loop {
             let authentication_result = self.read_authentication(&server).await;
             let ca_result = match self.adopt_ca().await {
@@ -189,7 +189,7 @@ impl Serving {
             if self.identity.not_after().duration_since(self.env.now()) < RENEW_BEFORE
                 && let Err(error) = self
                     .registration
-                    .issue(&self.ca, &self.env)
+                    .issue_certificate(&self.ca, &self.env)
                     .and_then(|it| self.replace_certificate(it))
             {
                 tracing::error!(error = %runtime::Chain(&error), "the serving certificate was not renewed");
@@ -199,17 +199,17 @@ impl Serving {
                 .metrics()
                 .set_certificate("serving", &self.identity.certificate_pem);
             let wait = match authentication_result.and(ca_result) {
-                Ok(()) => RESYNC,
+                Ok(()) => RESYNC_PERIOD,
                 Err(error) => {
                     tracing::warn!(error = %runtime::Chain(&error), "the aggregated API is not set up yet");
-                    RETRY
+                    RETRY_DELAY
                 }
             };
             tokio::time::sleep(wait).await;
         }
     }
 
-    async fn read_authentication(&self, server: &Delegated) -> Result<(), Error> {
+    async fn read_authentication(&self, server: &AggregatedServer) -> Result<(), Error> {
         let name = "extension-apiserver-authentication";
         let config_map = self.client.get(&CONFIG_MAPS, Some("kube-system"), name).await?;
         Ok(server.set_authentication(&config_map)?)
@@ -222,7 +222,7 @@ impl Serving {
             .load_ca(&self.client, &self.env, Some(&self.ca))
             .await?;
         if stored.certificate_pem() != self.ca.certificate_pem() {
-            self.replace_certificate(self.registration.issue(&stored, &self.env)?)?;
+            self.replace_certificate(self.registration.issue_certificate(&stored, &self.env)?)?;
             self.ca = stored;
             tracing::warn!(
                 secret = self.registration.secret,
@@ -285,20 +285,20 @@ mod tests {
     use super::*;
 
     /// Returns the client of a fake API server that stores one Secret.
-    fn fake_api_server(slot: &Arc<Mutex<Option<Value>>>) -> Client {
-        let slot = Arc::clone(slot);
+    fn fake_api_server(stored_secret: &Arc<Mutex<Option<Value>>>) -> Client {
+        let stored_secret = Arc::clone(stored_secret);
         Client::from_service(tower::service_fn(
             move |request: http::Request<http_body_util::Full<bytes::Bytes>>| {
-                let slot = Arc::clone(&slot);
+                let stored_secret = Arc::clone(&stored_secret);
                 async move {
                     if request.method() == http::Method::POST {
                         let body = request.into_body().collect().await?.to_bytes();
-                        *slot.lock().unwrap() = serde_json::from_slice(&body).ok();
+                        *stored_secret.lock().unwrap() = serde_json::from_slice(&body).ok();
                     }
-                    let secret = slot.lock().unwrap().clone();
-                    let missing = || machinery::ApiError::not_found("", "secrets", "serving").to_value();
+                    let secret = stored_secret.lock().unwrap().clone();
+                    let not_found = || machinery::ApiError::not_found("", "secrets", "serving").to_value();
                     let status = if secret.is_some() { 200 } else { 404 };
-                    let body = secret.unwrap_or_else(missing).to_string();
+                    let body = secret.unwrap_or_else(not_found).to_string();
                     let response = http::Response::builder().status(status).body(body);
                     Ok::<_, std::convert::Infallible>(response.unwrap())
                 }
@@ -320,21 +320,21 @@ mod tests {
 
     #[tokio::test]
     async fn all_replicas_follow_the_ca_in_their_secret() {
-        let slot = Arc::new(Mutex::new(None));
+        let stored_secret = Arc::new(Mutex::new(None));
         let start = async || {
-            Serving::start(registration(), fake_api_server(&slot), Env::system())
+            ServingCertManager::start(registration(), fake_api_server(&stored_secret), Env::system())
                 .await
                 .unwrap()
         };
-        let pem = |replica: &Serving| replica.ca.certificate_pem().to_owned();
+        let pem = |replica: &ServingCertManager| replica.ca.certificate_pem().to_owned();
         let mut old = start().await;
         let first = pem(&old);
         // A running replica recreates a deleted Secret, and new replicas use it.
-        *slot.lock().unwrap() = None;
+        *stored_secret.lock().unwrap() = None;
         old.adopt_ca().await.unwrap();
         assert_eq!((pem(&old), pem(&start().await)), (first.clone(), first.clone()));
         // The Secret is deleted, and another replica recreates it first.
-        *slot.lock().unwrap() = None;
+        *stored_secret.lock().unwrap() = None;
         let mut new = start().await;
         assert_ne!(pem(&new), first);
         for replica in [&mut old, &mut new] {
@@ -345,9 +345,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_secret_without_a_ca_is_an_error() {
-        let slot = Arc::new(Mutex::new(Some(json!({}))));
+        let stored_secret = Arc::new(Mutex::new(Some(json!({}))));
         assert!(
-            Serving::start(registration(), fake_api_server(&slot), Env::system())
+            ServingCertManager::start(registration(), fake_api_server(&stored_secret), Env::system())
                 .await
                 .is_err()
         );

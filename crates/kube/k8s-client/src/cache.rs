@@ -7,8 +7,8 @@
 //! transform drops are not reported.
 
 mod changes;
-mod echoes;
 mod options;
+mod own_writes;
 mod packed;
 mod reflector;
 mod strings;
@@ -25,10 +25,10 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use changes::{Change, Changes};
-use changes::{Pending, States};
+use changes::{OldAndNew, PendingChanges};
 pub use options::CacheOptions;
 use packed::Packer;
-pub(crate) use packed::Stored;
+pub(crate) use packed::StoredObject;
 use reflector::{MemoryUsage, Reflector};
 
 use crate::client::Client;
@@ -48,21 +48,22 @@ pub(crate) enum Freshness {
 type Objects<T> = BTreeMap<ObjectKey, Entry<T>>;
 
 struct Entry<T> {
-    object: Stored<T>,
+    object: StoredObject<T>,
     /// The resource version, if it is an integer.
     revision: Option<u64>,
-    /// The estimated size in bytes, or 0 if the cache is unbounded.
+    /// The estimated size in bytes, or 0 if the cache has no size limit.
     size: usize,
 }
 
 /// The cached objects and their subscribers.
 struct Store<T> {
     objects: RwLock<Objects<T>>,
-    subscribers: Mutex<Vec<Weak<Pending<T>>>>,
+    subscribers: Mutex<Vec<Weak<PendingChanges<T>>>>,
     list_count: AtomicUsize,
     /// The resource version up to which the list and the watch have delivered every change.
-    observed: AtomicU64,
-    echoes: echoes::Echoes,
+    observed_version: AtomicU64,
+    /// Tracks this cache's own status writes, whose watch events need not carry the object.
+    own_writes: own_writes::OwnStatusWrites,
 }
 
 impl<T> Default for Store<T> {
@@ -71,8 +72,8 @@ impl<T> Default for Store<T> {
             objects: RwLock::default(),
             subscribers: Mutex::default(),
             list_count: AtomicUsize::new(0),
-            observed: AtomicU64::new(0),
-            echoes: echoes::Echoes::default(),
+            observed_version: AtomicU64::new(0),
+            own_writes: own_writes::OwnStatusWrites::default(),
         }
     }
 }
@@ -123,9 +124,9 @@ impl<T: PartialEq> Store<T> {
         Some(size)
     }
 
-    fn observe(&self, resource_version: &str) {
+    fn set_observed_version(&self, resource_version: &str) {
         if let Ok(version) = resource_version.parse() {
-            self.observed.store(version, Ordering::SeqCst);
+            self.observed_version.store(version, Ordering::SeqCst);
         }
     }
 
@@ -144,7 +145,7 @@ impl<T: PartialEq> Store<T> {
     }
 }
 
-fn broadcast<T: PartialEq>(subscribers: &[Weak<Pending<T>>], key: &ObjectKey, states: &States<T>) {
+fn broadcast<T: PartialEq>(subscribers: &[Weak<PendingChanges<T>>], key: &ObjectKey, states: &OldAndNew<T>) {
     for subscriber in subscribers.iter().filter_map(Weak::upgrade) {
         subscriber.push(key.clone(), states.clone());
     }
@@ -156,7 +157,7 @@ type Transform<T> = dyn Fn(Value) -> T + Send + Sync;
 /// A watch cache of one resource. Clones share it, and dropping the last one stops its task.
 pub struct Cache<T = Value> {
     store: Arc<Store<T>>,
-    synced: watch::Receiver<Freshness>,
+    freshness: watch::Receiver<Freshness>,
     /// Stops the task when dropped.
     stop: Arc<DropGuard>,
     resource: ApiResource,
@@ -167,7 +168,7 @@ impl<T> Clone for Cache<T> {
     fn clone(&self) -> Self {
         Self {
             store: Arc::clone(&self.store),
-            synced: self.synced.clone(),
+            freshness: self.freshness.clone(),
             stop: Arc::clone(&self.stop),
             resource: self.resource.clone(),
             builder: self.builder.clone(),
@@ -178,7 +179,7 @@ impl<T> Clone for Cache<T> {
 /// A reference to a cache that does not keep it running.
 pub(crate) struct WeakCache {
     store: Weak<Store<Value>>,
-    synced: watch::Receiver<Freshness>,
+    freshness: watch::Receiver<Freshness>,
     stop: Weak<DropGuard>,
     resource: ApiResource,
     builder: EntryBuilder<Value>,
@@ -189,7 +190,7 @@ impl WeakCache {
         Some(Cache {
             stop: self.stop.upgrade()?,
             store: self.store.upgrade()?,
-            synced: self.synced.clone(),
+            freshness: self.freshness.clone(),
             resource: self.resource.clone(),
             builder: self.builder.clone(),
         })
@@ -197,11 +198,13 @@ impl WeakCache {
 }
 
 struct EntryBuilder<T> {
+    /// The path of the array items to drop; see [`CacheOptions::omit`].
     omit: &'static [&'static str],
     project: fn(Value) -> Value,
     transform: Arc<Transform<T>>,
+    /// Set if objects are stored in a compact encoding.
     packer: Option<Arc<Packer<T>>>,
-    is_bounded: bool,
+    has_size_limit: bool,
 }
 
 impl<T> Clone for EntryBuilder<T> {
@@ -219,7 +222,7 @@ impl<T> EntryBuilder<T> {
         crate::page::prune(&mut object, self.omit);
         let revision = parse_revision(&object);
         let object = (self.project)(object);
-        let size = if self.is_bounded {
+        let size = if self.has_size_limit {
             estimate_size(&object)
         } else {
             0
@@ -227,7 +230,7 @@ impl<T> EntryBuilder<T> {
         let object = Arc::new((self.transform)(object));
         let object = match &self.packer {
             Some(packer) => packer.pack(&object),
-            None => Stored::Plain(object),
+            None => StoredObject::Plain(object),
         };
         Entry {
             object,
@@ -264,14 +267,14 @@ impl<T> fmt::Debug for Cache<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             store,
-            synced,
+            freshness,
             stop: _,
             resource,
             builder: _,
         } = self;
         f.debug_struct("Cache")
             .field("resource", &resource.plural)
-            .field("synced", &*synced.borrow())
+            .field("freshness", &*freshness.borrow())
             .field("objects", &store.objects.read_locked().len())
             .finish()
     }
@@ -287,7 +290,7 @@ impl Cache {
     pub(crate) fn downgrade(&self) -> WeakCache {
         WeakCache {
             store: Arc::downgrade(&self.store),
-            synced: self.synced.clone(),
+            freshness: self.freshness.clone(),
             stop: Arc::downgrade(&self.stop),
             resource: self.resource.clone(),
             builder: self.builder.clone(),
@@ -314,14 +317,14 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         packer: Option<Arc<Packer<T>>>,
     ) -> Self {
         let store = Arc::new(Store::default());
-        let (synced, receiver) = watch::channel(Freshness::Empty);
+        let (freshness, receiver) = watch::channel(Freshness::Empty);
         let token = CancellationToken::new();
         let builder = EntryBuilder {
             omit: options.omit,
             project: options.project,
             transform,
             packer,
-            is_bounded: client.bounds().total_bytes < usize::MAX,
+            has_size_limit: client.read_limits().total_bytes < usize::MAX,
         };
         let reflector = Reflector {
             usage: MemoryUsage::new(&client),
@@ -330,7 +333,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
             options,
             store: store.clone(),
             builder: builder.clone(),
-            synced,
+            freshness,
         };
         let stop = token.clone();
         tokio::spawn(async move {
@@ -342,7 +345,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         });
         Self {
             store,
-            synced: receiver,
+            freshness: receiver,
             stop: Arc::new(token.drop_guard()),
             resource,
             builder,
@@ -397,24 +400,29 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
     /// Waits until the cache [has synced](Cache::has_synced).
     pub async fn ready(&self) {
         // An error means that the task has ended, which happens only at runtime shutdown.
-        drop(self.synced.clone().wait_for(|it| *it != Freshness::Empty).await);
+        drop(
+            self.freshness
+                .clone()
+                .wait_for(|it| *it != Freshness::Empty)
+                .await,
+        );
     }
 
-    /// Returns whether the first list has arrived and fits the client's [`Bounds`](crate::Bounds). A cache that exceeds
-    /// them is emptied, and is unsynced until the objects fit again.
+    /// Returns whether the first list has arrived and fits the client's [`ReadLimits`](crate::ReadLimits). A cache
+    /// that exceeds them is emptied, and is unsynced until the objects fit again.
     pub fn has_synced(&self) -> bool {
-        *self.synced.borrow() != Freshness::Empty
+        *self.freshness.borrow() != Freshness::Empty
     }
 
     /// Returns whether the cache has synced and is current. After 30 s of failures it is not ready and holds the last
     /// known state.
     pub fn is_ready(&self) -> bool {
-        *self.synced.borrow() == Freshness::Current
+        *self.freshness.borrow() == Freshness::Current
     }
 
     /// Changes whenever [`Cache::is_ready`] does.
     pub(crate) fn readiness(&self) -> watch::Receiver<Freshness> {
-        self.synced.clone()
+        self.freshness.clone()
     }
 
     /// Returns the number of lists so far. While it is unchanged, the cache has seen every state of every object.
@@ -427,7 +435,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         let mut subscribers = self.store.subscribers.locked();
         subscribers.retain(|subscriber| subscriber.strong_count() > 0);
         let objects = self.store.objects.read_locked();
-        let pending = Arc::new(Pending::new(
+        let pending = Arc::new(PendingChanges::new(
             objects
                 .iter()
                 .map(|(key, it)| (key.clone(), [None, Some(it.object.clone())]))
@@ -439,13 +447,13 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
 
     /// Returns whether the cache has received every change up to this resource version.
     pub fn has_observed(&self, resource_version: u64) -> bool {
-        self.store.observed.load(Ordering::SeqCst) >= resource_version
+        self.store.observed_version.load(Ordering::SeqCst) >= resource_version
     }
 
     /// Stores the response to a write immediately, without waiting for the watch. It takes effect only if the cache has
-    /// the object at an older, integer resource version. A bounded cache always waits for the watch.
+    /// the object at an older, integer resource version. A size-limited cache waits for the watch.
     pub fn put(&self, object: Value) {
-        if self.builder.is_bounded {
+        if self.builder.has_size_limit {
             return;
         }
         let key = ObjectKey::from_object(&object);

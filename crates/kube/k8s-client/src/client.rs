@@ -3,7 +3,7 @@
 //! Every verb delegates to a boxed future, because otherwise the body of an `async fn` is compiled into each crate that
 //! awaits it.
 
-mod narrow;
+mod small_responses;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ const CACHE_WATCH_TIMEOUT: Duration = Duration::from_secs(290);
 
 /// Limits on how much data is read from a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
+pub struct ReadLimits {
     /// The limit for one response. Default 512 MiB.
     pub response_bytes: usize,
     /// The limit for a complete list, and for all objects in the watch caches of a client and its clones. Default
@@ -52,7 +52,7 @@ pub struct Bounds {
     pub page_size: u32,
 }
 
-impl Default for Bounds {
+impl Default for ReadLimits {
     fn default() -> Self {
         Self {
             response_bytes: 512 << 20,
@@ -68,7 +68,7 @@ pub struct Client {
     transport: Transport,
     server: String,
     user_agent: HeaderValue,
-    bounds: Bounds,
+    read_limits: ReadLimits,
     /// The total time allowed for reading one body.
     body_timeout: Option<Duration>,
     /// How long one watch of a cache lasts.
@@ -107,7 +107,7 @@ impl Client {
             transport: Transport::service(service),
             server: String::new(),
             user_agent: USER_AGENT,
-            bounds: Bounds::default(),
+            read_limits: ReadLimits::default(),
             body_timeout: None,
             watch_timeout: CACHE_WATCH_TIMEOUT,
             cache_bytes: Arc::default(),
@@ -181,7 +181,7 @@ impl Client {
             server: https.server(),
             transport: https.into_transport()?,
             user_agent: USER_AGENT,
-            bounds: Bounds::default(),
+            read_limits: ReadLimits::default(),
             body_timeout: None,
             watch_timeout: CACHE_WATCH_TIMEOUT,
             cache_bytes: Arc::default(),
@@ -197,7 +197,7 @@ impl Client {
             server: format!("{}{path}", self.server),
             transport: self.transport.with_prefix(path, headers),
             user_agent: self.user_agent.clone(),
-            bounds: self.bounds,
+            read_limits: self.read_limits,
             body_timeout: self.body_timeout,
             watch_timeout: self.watch_timeout,
             cache_bytes: Arc::default(),
@@ -237,9 +237,9 @@ impl Client {
 
     /// Applies read limits, for an untrusted server.
     #[must_use]
-    pub fn with_bounds(self, bounds: Bounds) -> Self {
+    pub fn with_read_limits(self, read_limits: ReadLimits) -> Self {
         Self {
-            bounds,
+            read_limits,
             body_timeout: Some(UNTRUSTED_BODY_TIMEOUT),
             ..self
         }
@@ -253,8 +253,8 @@ impl Client {
         self
     }
 
-    pub(crate) fn bounds(&self) -> Bounds {
-        self.bounds
+    pub(crate) fn read_limits(&self) -> ReadLimits {
+        self.read_limits
     }
 
     pub(crate) fn jitter(&self, name: &str) -> clock::SplitMix {
@@ -356,11 +356,15 @@ impl Client {
     ) -> BoxFuture<'a, Result<(ListResult, usize), Error>> {
         Box::pin(async move {
             let path = path(resource, namespace, None, None) + options.query().as_str();
-            let label = self.describe(&Method::GET, &path);
+            let request_label = self.describe_request(&Method::GET, &path);
             let request = request(Method::GET, &path, None, "application/json")?;
-            let response = self.send_checked(&label, request).await?;
+            let response = self.send_checked(&request_label, request).await?;
             let bytes = self
-                .read_body(&label, response.into_body(), self.bounds.response_bytes)
+                .read_body(
+                    &request_label,
+                    response.into_body(),
+                    self.read_limits.response_bytes,
+                )
                 .await?;
             let api_version = resource.api_version();
             let with_type = |mut item: Value| {
@@ -372,9 +376,9 @@ impl Client {
                 }
                 on_item(item);
             };
-            let metadata = crate::page::read(&bytes, options.omit, with_type).map_err(|error| {
+            let metadata = crate::page::parse(&bytes, options.omit, with_type).map_err(|error| {
                 Error::InvalidResponse {
-                    request: label,
+                    request: request_label,
                     problem: error.to_string(),
                 }
             })?;
@@ -417,7 +421,7 @@ impl Client {
         map: impl Fn(Value) -> T + Sync,
     ) -> Result<(Vec<T>, String), Error> {
         let mut page = ListOptions {
-            limit: self.bounds.page_size,
+            limit: self.read_limits.page_size,
             continue_token: String::new(),
             ..options.clone()
         };
@@ -432,15 +436,15 @@ impl Client {
             match self.list_page(resource, namespace, &page, collect).await {
                 Ok((next, page_bytes)) => {
                     bytes = bytes.saturating_add(page_bytes);
-                    if bytes > self.bounds.total_bytes {
+                    if bytes > self.read_limits.total_bytes {
                         return Err(Error::TooLarge {
                             request: format!("GET {}", path(resource, namespace, None, None)),
-                            limit: self.bounds.total_bytes,
+                            limit: self.read_limits.total_bytes,
                         });
                     }
                     list.continue_token = next.continue_token;
                 }
-                Err(error) if error.is_expired() && bytes <= self.bounds.response_bytes / 4 => {
+                Err(error) if error.is_expired() && bytes <= self.read_limits.response_bytes / 4 => {
                     let unpaged = ListOptions {
                         limit: 0,
                         continue_token: String::new(),
@@ -472,7 +476,7 @@ impl Client {
             let accept = HeaderValue::from_static(ResponseFormat::Tables.accept());
             request.headers_mut().insert(header::ACCEPT, accept);
             Ok(self
-                .read_value(self.describe(&Method::GET, &path), request)
+                .read_value(self.describe_request(&Method::GET, &path), request)
                 .await?
                 .0)
         })
@@ -626,13 +630,13 @@ impl Client {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<WatchStream, Error>> {
         Box::pin(async move {
-            let label = self.describe(&Method::GET, path);
+            let request_label = self.describe_request(&Method::GET, path);
             let mut request = request(Method::GET, path, None, "")?;
             let accept = HeaderValue::from_static(format.accept());
             request.headers_mut().insert(header::ACCEPT, accept);
-            let response = self.send_checked(&label, request).await?;
+            let response = self.send_checked(&request_label, request).await?;
             let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout + WATCH_GRACE);
-            Ok(WatchStream::new(label, response.into_body(), deadline))
+            Ok(WatchStream::new(request_label, response.into_body(), deadline))
         })
     }
 
@@ -647,11 +651,11 @@ impl Client {
         path: &'a str,
     ) -> BoxFuture<'a, Result<BoxStream<'static, Result<Bytes, Error>>, Error>> {
         Box::pin(async move {
-            let label = self.describe(&Method::GET, path);
+            let request_label = self.describe_request(&Method::GET, path);
             let request = request(Method::GET, path, None, "")?;
-            let body = self.send_checked(&label, request).await?.into_body();
+            let body = self.send_checked(&request_label, request).await?.into_body();
             let transport_error = move |source| Error::Transport {
-                request: label.clone(),
+                request: request_label.clone(),
                 source,
             };
             Ok(body.into_data_stream().map_err(transport_error).boxed())
@@ -663,7 +667,8 @@ impl Client {
     /// # Errors
     /// [`Error::Transport`], [`Error::Timeout`] or [`Error::TooLarge`].
     pub async fn request(&self, request: Request<Vec<u8>>) -> Result<Response<Bytes>, Error> {
-        self.request_at_most(request, self.bounds.response_bytes).await
+        self.request_at_most(request, self.read_limits.response_bytes)
+            .await
     }
 
     /// Like [`Client::request`], but reads at most `limit` bytes, for untrusted servers.
@@ -673,11 +678,11 @@ impl Client {
         limit: usize,
     ) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
         Box::pin(async move {
-            let label = self.describe(request.method(), request.uri().path());
+            let request_label = self.describe_request(request.method(), request.uri().path());
             let request = request.map(|body| Full::new(Bytes::from(body)));
-            let response = self.send(&label, request).await?;
+            let response = self.send(&request_label, request).await?;
             let (parts, body) = response.into_parts();
-            let bytes = self.read_body(&label, body, limit).await?;
+            let bytes = self.read_body(&request_label, body, limit).await?;
             Ok(Response::from_parts(parts, bytes))
         })
     }
@@ -688,7 +693,7 @@ impl Client {
     /// # Errors
     /// [`Error::Transport`] or [`Error::Timeout`].
     pub fn forward(&self, mut request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Body>, Error>> {
-        request.extensions_mut().insert(crate::https::Dedicated);
+        request.extensions_mut().insert(crate::https::DedicatedConnection);
         self.forward_multiplexed(request)
     }
 
@@ -699,7 +704,7 @@ impl Client {
         request: Request<Bytes>,
     ) -> BoxFuture<'_, Result<Response<Body>, Error>> {
         Box::pin(async move {
-            let label = self.describe(request.method(), request.uri().path());
+            let request_label = self.describe_request(request.method(), request.uri().path());
             let request = request.map(Full::new);
             let sending = async {
                 match self.transport.send(request.clone()).await {
@@ -708,16 +713,16 @@ impl Client {
                 }
             };
             let sent = tokio::time::timeout(REQUEST_TIMEOUT, sending).await;
-            sent.map_err(|_| timeout_error(&label, REQUEST_TIMEOUT))?
+            sent.map_err(|_| timeout_error(&request_label, REQUEST_TIMEOUT))?
                 .map_err(|source| Error::Transport {
-                    request: label,
+                    request: request_label,
                     source,
                 })
         })
     }
 
     /// Describes a request for errors: the method and the URL, without a user name or password.
-    fn describe(&self, method: &Method, path: &str) -> String {
+    fn describe_request(&self, method: &Method, path: &str) -> String {
         let Some((scheme, rest)) = self.server.split_once("://") else {
             return format!("{method} {}{path}", self.server);
         };
@@ -738,24 +743,28 @@ impl Client {
         content_type: &'static str,
     ) -> BoxFuture<'a, Result<Value, Error>> {
         Box::pin(async move {
-            let label = self.describe(&method, path);
+            let request_label = self.describe_request(&method, path);
             let request = request(method, path, body, content_type)?;
-            Ok(self.read_value(label, request).await?.0)
+            Ok(self.read_value(request_label, request).await?.0)
         })
     }
 
     /// Returns a successful response as JSON, with its size in bytes.
     async fn read_value(
         &self,
-        label: String,
+        request_label: String,
         request: Request<Full<Bytes>>,
     ) -> Result<(Value, usize), Error> {
-        let response = self.send_checked(&label, request).await?;
+        let response = self.send_checked(&request_label, request).await?;
         let bytes = self
-            .read_body(&label, response.into_body(), self.bounds.response_bytes)
+            .read_body(
+                &request_label,
+                response.into_body(),
+                self.read_limits.response_bytes,
+            )
             .await?;
-        let value = crate::nested::response(&bytes).map_err(|error| Error::InvalidResponse {
-            request: label,
+        let value = crate::deep_nesting::parse_response(&bytes).map_err(|error| Error::InvalidResponse {
+            request: request_label,
             problem: error.to_string(),
         })?;
         Ok((value, bytes.len()))
@@ -764,10 +773,10 @@ impl Client {
     /// Sends a request and converts a failure status to an error. A successful body is left unread.
     async fn send_checked(
         &self,
-        label: &str,
+        request_label: &str,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Body>, Error> {
-        let response = self.send(label, request).await?;
+        let response = self.send(request_label, request).await?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -778,7 +787,11 @@ impl Client {
             .and_then(|value| value.to_str().ok())
             .and_then(|value| value.parse().ok());
         let bytes = self
-            .read_body(label, response.into_body(), self.bounds.response_bytes)
+            .read_body(
+                request_label,
+                response.into_body(),
+                self.read_limits.response_bytes,
+            )
             .await?;
         let mut error = ApiError::from_body(code, &bytes);
         if let (0, Some(seconds)) = (error.retry_after_seconds, retry_after) {
@@ -787,7 +800,11 @@ impl Client {
         Err(Error::Api(error))
     }
 
-    async fn send(&self, label: &str, mut request: Request<Full<Bytes>>) -> Result<Response<Body>, Error> {
+    async fn send(
+        &self,
+        request_label: &str,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<Response<Body>, Error> {
         request
             .headers_mut()
             .entry(header::USER_AGENT)
@@ -796,32 +813,32 @@ impl Client {
         loop {
             let sending = self.transport.send(request.clone());
             let outcome = tokio::time::timeout(REQUEST_TIMEOUT, sending).await;
-            let outcome = outcome.map_err(|_| timeout_error(label, REQUEST_TIMEOUT))?;
+            let outcome = outcome.map_err(|_| timeout_error(request_label, REQUEST_TIMEOUT))?;
             let Some(pause) = retries.delay(request.method(), &outcome) else {
                 return outcome.map_err(|source| Error::Transport {
-                    request: label.to_owned(),
+                    request: request_label.to_owned(),
                     source,
                 });
             };
             drop(outcome);
-            tracing::debug!(request = label, ?pause, "retrying a request");
+            tracing::debug!(request = request_label, ?pause, "retrying a request");
             tokio::time::sleep(pause).await;
         }
     }
 
     /// Reads a body of at most `limit` bytes. A slow link is tolerated as long as data keeps arriving.
-    async fn read_body(&self, label: &str, mut body: Body, limit: usize) -> Result<Bytes, Error> {
+    async fn read_body(&self, request_label: &str, mut body: Body, limit: usize) -> Result<Bytes, Error> {
         let started = Instant::now();
         let mut buffer = BytesMut::new();
         while let Some(frame) = tokio::time::timeout(REQUEST_TIMEOUT, body.frame())
             .await
-            .map_err(|_| timeout_error(label, REQUEST_TIMEOUT))?
+            .map_err(|_| timeout_error(request_label, REQUEST_TIMEOUT))?
         {
             if let Some(max_time) = self.body_timeout.filter(|max_time| started.elapsed() > *max_time) {
-                return Err(timeout_error(label, max_time));
+                return Err(timeout_error(request_label, max_time));
             }
             let frame = frame.map_err(|source| Error::Transport {
-                request: label.to_owned(),
+                request: request_label.to_owned(),
                 source,
             })?;
             let Ok(data) = frame.into_data() else {
@@ -829,7 +846,7 @@ impl Client {
             };
             if buffer.len() + data.len() > limit {
                 return Err(Error::TooLarge {
-                    request: label.to_owned(),
+                    request: request_label.to_owned(),
                     limit,
                 });
             }
@@ -839,9 +856,9 @@ impl Client {
     }
 }
 
-fn timeout_error(label: &str, limit: Duration) -> Error {
+fn timeout_error(request_label: &str, limit: Duration) -> Error {
     Error::Timeout {
-        request: label.to_owned(),
+        request: request_label.to_owned(),
         limit,
     }
 }
@@ -890,15 +907,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::fake::{Fake, json_response};
+    use crate::fake::{FakeServer, json_response};
 
     #[tokio::test]
     async fn dry_runs_set_the_query_parameter() {
-        let (fake, object) = (Fake::default(), json!({"metadata": {"name": "a"}}));
+        let (fake, object) = (FakeServer::default(), json!({"metadata": {"name": "a"}}));
         let client = fake.client();
         let pods = ApiResource::namespaced("", "v1", "pods", "Pod");
         for _ in 0..3 {
-            fake.reply(json_response(&object));
+            fake.queue_response(json_response(&object));
         }
         client.dry_run_create(&pods, Some("n"), &object).await.unwrap();
         let apply = Patch::Apply {

@@ -63,12 +63,12 @@ pub struct Elector {
 
 /// The last observed record, and when it last changed by the local monotonic clock.
 #[derive(Debug)]
-struct Observed {
+struct ObservedRecord {
     spec: Value,
     since: Instant,
 }
 
-impl Observed {
+impl ObservedRecord {
     fn now(lease: &Value) -> Self {
         Self {
             spec: lease["spec"].clone(),
@@ -111,7 +111,7 @@ impl Elector {
                     return Some(output);
                 }
                 // Polled before the work, which may use up the task's cooperative budget.
-                () = self.renew(lease) => {
+                () = self.renew_until_lost(lease) => {
                     tracing::warn!(lease = %self.config.name, "leadership lost: the Lease was taken, or the API server did not renew it in time");
                     lost.cancel();
                     work.await;
@@ -173,9 +173,9 @@ impl Elector {
     }
 
     /// Renews the Lease until it is lost.
-    fn renew(&self, lease: Value) -> BoxFuture<'_, ()> {
+    fn renew_until_lost(&self, lease: Value) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let mut observed = Some(Observed::now(&lease));
+            let mut observed = Some(ObservedRecord::now(&lease));
             let mut renewed = Instant::now();
             loop {
                 tokio::time::sleep(self.config.retry_period).await;
@@ -197,7 +197,10 @@ impl Elector {
 
     /// Makes one attempt to acquire or renew the Lease. Returns `None` if another candidate holds it. A conflict is an
     /// error, because it does not reveal the holder.
-    async fn try_acquire_or_renew(&self, observed: &mut Option<Observed>) -> Result<Option<Value>, Error> {
+    async fn try_acquire_or_renew(
+        &self,
+        observed: &mut Option<ObservedRecord>,
+    ) -> Result<Option<Value>, Error> {
         let ElectorConfig {
             namespace,
             name,
@@ -213,14 +216,14 @@ impl Elector {
                 "spec": lease_spec(identity, *lease_duration, now, now, 0),
             });
             let lease = self.client.create(&LEASES, Some(namespace), &lease).await?;
-            *observed = Some(Observed::now(&lease));
+            *observed = Some(ObservedRecord::now(&lease));
             return Ok(Some(lease));
         };
         if observed
             .as_ref()
             .is_none_or(|observed| observed.spec != lease["spec"])
         {
-            *observed = Some(Observed::now(&lease));
+            *observed = Some(ObservedRecord::now(&lease));
         }
         let age = observed
             .as_ref()
@@ -234,7 +237,7 @@ impl Elector {
             .client
             .replace(&LEASES, Some(namespace), name, &lease)
             .await?;
-        *observed = Some(Observed::now(&lease));
+        *observed = Some(ObservedRecord::now(&lease));
         Ok(Some(lease))
     }
 

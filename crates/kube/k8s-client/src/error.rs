@@ -40,6 +40,7 @@ impl Error {
         }
     }
 
+    /// Matches by reason, or by HTTP `code` if the server gave no known reason. A `code` of 0 matches by reason only.
     fn has_status(&self, reason: Reason, code: u16) -> bool {
         self.api().is_some_and(|error| {
             error.reason == reason || (error.reason == Reason::Unknown && error.code == code)

@@ -19,7 +19,7 @@ type FakeResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
 /// Clones share the script. A request waits until a response is queued.
 #[derive(Clone, Default)]
-pub(crate) struct Fake {
+pub(crate) struct FakeServer {
     shared: Arc<Shared>,
 }
 
@@ -30,28 +30,28 @@ struct Shared {
     notify: Notify,
 }
 
-impl Fake {
-    pub(crate) fn reply(&self, reply: FakeResponse) {
+impl FakeServer {
+    pub(crate) fn queue_response(&self, reply: FakeResponse) {
         self.shared.responses.lock().unwrap().push_back(Ok(reply));
         self.shared.notify.notify_waiters();
     }
 
     /// Queues a transport error.
-    pub(crate) fn fail(&self, kind: std::io::ErrorKind) {
+    pub(crate) fn queue_error(&self, kind: std::io::ErrorKind) {
         let error = std::io::Error::from(kind);
         self.shared.responses.lock().unwrap().push_back(Err(error.into()));
         self.shared.notify.notify_waiters();
     }
 
     /// Queues a watch stream.
-    pub(crate) fn stream(&self) -> Stream {
+    pub(crate) fn queue_watch(&self) -> FakeWatch {
         let (sender, receiver) = mpsc::unbounded_channel();
         let frames = futures::stream::unfold(receiver, |mut receiver| async {
             let item: Option<Result<Bytes, BoxError>> = receiver.recv().await;
             item.map(|item| (item.map(Frame::data), receiver))
         });
-        self.reply(Response::new(UnsyncBoxBody::new(StreamBody::new(frames.boxed()))));
-        Stream { sender }
+        self.queue_response(Response::new(UnsyncBoxBody::new(StreamBody::new(frames.boxed()))));
+        FakeWatch { sender }
     }
 
     /// Returns the method and path of each request so far.
@@ -60,7 +60,7 @@ impl Fake {
         requests.iter().map(|(line, _)| line.clone()).collect()
     }
 
-    pub(crate) fn body(&self, index: usize) -> Value {
+    pub(crate) fn request_body(&self, index: usize) -> Value {
         self.shared.requests.lock().unwrap()[index].1.clone()
     }
 
@@ -86,11 +86,11 @@ impl Fake {
 }
 
 /// The server's end of a watch.
-pub(crate) struct Stream {
+pub(crate) struct FakeWatch {
     sender: mpsc::UnboundedSender<Result<Bytes, BoxError>>,
 }
 
-impl Stream {
+impl FakeWatch {
     pub(crate) fn event(&self, kind: &str, object: &Value) {
         let line = format!("{}\n", json!({"type": kind, "object": object}));
         self.sender.send(Ok(Bytes::from(line))).unwrap();

@@ -6,14 +6,14 @@ use machinery::ApiError;
 use serde_json::Value;
 
 use crate::kubeconfig::{self, ConfigOverrides, Kubeconfig};
-use crate::watch::{Lines, decode};
+use crate::watch::{LineSplitter, decode};
 
 /// A watch stream that arrives in chunks; the first byte chooses their size.
 pub fn fuzz_watch(bytes: &[u8]) {
     let Some((size, stream)) = bytes.split_first() else {
         return;
     };
-    let mut lines = Lines::default();
+    let mut lines = LineSplitter::default();
     for chunk in stream.chunks(usize::from(*size).max(1)) {
         lines.push(chunk);
         while let Some(Ok(line)) = lines.next_line() {

@@ -56,13 +56,13 @@ impl Kubeconfig {
     /// [`Error::Config`] if a file is unreadable or malformed, or if none exists.
     pub fn read(files: &[PathBuf]) -> Result<Self, Error> {
         let mut merged: Option<kube::config::Kubeconfig> = None;
-        let mut missing = None;
+        let mut first_missing_file = None;
         for file in files {
             let file_error = |problem: &dyn Display| config_error(format!("{}: {problem}", file.display()));
             let bytes = match std::fs::read(file) {
                 Ok(bytes) => bytes,
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    missing = missing.or(Some(file));
+                    first_missing_file = first_missing_file.or(Some(file));
                     continue;
                 }
                 Err(error) => return Err(file_error(&error)),
@@ -74,9 +74,9 @@ impl Kubeconfig {
                 Some(earlier) => earlier.merge(parsed).map_err(|error| file_error(&error))?,
             });
         }
-        merged.map(Self).ok_or_else(|| match missing {
+        merged.map(Self).ok_or_else(|| match first_missing_file {
             Some(file) if files.len() == 1 => config_error(format!("{} does not exist", file.display())),
-            _ => config_error("none of its files exists"),
+            _ => config_error("none of the kubeconfig files exists"),
         })
     }
 
@@ -158,7 +158,7 @@ impl Kubeconfig {
         let name = selected.ok_or_else(|| {
             let available = quoted_list(available());
             config_error(format!(
-                "it has no current-context: choose one of its contexts ({available})"
+                "the kubeconfig has no current-context: choose one of its contexts ({available})"
             ))
         })?;
         let context = self.0.contexts.iter().find(|entry| entry.name == *name);
@@ -181,7 +181,7 @@ impl Kubeconfig {
 pub(crate) fn parse(bytes: &[u8], dir: &Path) -> Result<kube::config::Kubeconfig, BoxError> {
     let mut config = kube::config::Kubeconfig::from_yaml(&decode_text(bytes)?).map_err(redact_parse_error)?;
     config.current_context = config.current_context.filter(|name| !name.is_empty());
-    let absolute = |path: &mut Option<String>| {
+    let make_absolute = |path: &mut Option<String>| {
         if let Some(path) = path
             && let Some(joined) = dir.join(&path).to_str()
         {
@@ -199,7 +199,7 @@ pub(crate) fn parse(bytes: &[u8], dir: &Path) -> Result<kube::config::Kubeconfig
             &mut cluster.proxy_url,
             &mut cluster.tls_server_name,
         ]);
-        absolute(&mut cluster.certificate_authority);
+        make_absolute(&mut cluster.certificate_authority);
     }
     for user in config
         .auth_infos
@@ -218,9 +218,9 @@ pub(crate) fn parse(bytes: &[u8], dir: &Path) -> Result<kube::config::Kubeconfig
         for secret in [&mut user.token, &mut user.client_key_data] {
             secret.take_if(|secret| secret.expose_secret().is_empty());
         }
-        absolute(&mut user.client_certificate);
-        absolute(&mut user.client_key);
-        absolute(&mut user.token_file);
+        make_absolute(&mut user.client_certificate);
+        make_absolute(&mut user.client_key);
+        make_absolute(&mut user.token_file);
         // A bare command name is looked up on PATH.
         if let Some(exec) = &mut user.exec
             && exec
@@ -228,7 +228,7 @@ pub(crate) fn parse(bytes: &[u8], dir: &Path) -> Result<kube::config::Kubeconfig
                 .as_ref()
                 .is_some_and(|command| command.contains(MAIN_SEPARATOR))
         {
-            absolute(&mut exec.command);
+            make_absolute(&mut exec.command);
         }
     }
     Ok(config)
@@ -264,7 +264,7 @@ fn decode_text(bytes: &[u8]) -> Result<String, BoxError> {
         _ => return Ok(str::from_utf8(bytes)?.to_owned()),
     };
     let (units, []) = bytes[2..].as_chunks() else {
-        return Err("it is truncated UTF-16".into());
+        return Err("the file is truncated UTF-16".into());
     };
     let units: Vec<u16> = units.iter().copied().map(unit).collect();
     Ok(String::from_utf16(&units)?)
@@ -274,9 +274,7 @@ fn read_ca(cluster: &Cluster) -> Result<Option<Vec<u8>>, Error> {
     if let Some(data) = &cluster.certificate_authority_data {
         let decoded = STANDARD.decode(data);
         return decoded.map(Some).map_err(|error| {
-            config_error(format!(
-                "its certificate-authority-data is not valid base64: {error}"
-            ))
+            config_error(format!("certificate-authority-data is not valid base64: {error}"))
         });
     }
     let Some(file) = &cluster.certificate_authority else {
@@ -376,14 +374,18 @@ mod tests {
             (
                 &alone,
                 None,
-                "it has no current-context: choose one of its contexts (\"here\")",
+                "the kubeconfig has no current-context: choose one of its contexts (\"here\")",
             ),
             (
                 &alone,
                 Some("there"),
                 "there is no context \"there\"; available: \"here\"",
             ),
-            (&list(&[&missing, &missing]), None, "none of its files exists"),
+            (
+                &list(&[&missing, &missing]),
+                None,
+                "none of the kubeconfig files exists",
+            ),
             (
                 &list(&[&missing]),
                 None,
@@ -422,8 +424,8 @@ mod tests {
             assert_eq!(decode_text(bytes).unwrap(), "kind: Config");
         }
         for (bytes, message) in [
-            (&big[..big.len() - 1], "it is truncated UTF-16"),
-            (b"\xff\xfe\x00", "it is truncated UTF-16"),
+            (&big[..big.len() - 1], "the file is truncated UTF-16"),
+            (b"\xff\xfe\x00", "the file is truncated UTF-16"),
             (b"\xfe\xff\xd8\x00", "invalid utf-16: lone surrogate found"),
             (b"\xff", "invalid utf-8 sequence of 1 bytes from index 0"),
         ] {

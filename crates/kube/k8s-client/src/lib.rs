@@ -7,6 +7,7 @@
 mod cache;
 mod client;
 pub mod controller;
+pub mod deep_nesting;
 mod elect;
 mod error;
 pub mod fuzz;
@@ -15,7 +16,6 @@ mod impersonation;
 mod key;
 mod kubeconfig;
 mod mapper;
-pub mod nested;
 mod options;
 mod page;
 mod queue;
@@ -31,13 +31,13 @@ mod watch;
 mod fake;
 
 pub use cache::{Cache, CacheOptions, Change, Changes};
-pub use client::{Bounds, Client, ListResult};
+pub use client::{Client, ListResult, ReadLimits};
 pub use elect::{Elector, ElectorConfig, Leadership};
 pub use error::{BoxError, Error};
-pub use https::{BundleVerifier, Connection, Counted, Dialer, Trust, traffic_metrics};
+pub use https::{BundleVerifier, Connection, CountingStream, Dialer, Trust, traffic_metrics};
 pub use key::ObjectKey;
 pub use kubeconfig::{ConfigOverrides, Kubeconfig, Target};
-pub use mapper::{AGGREGATED_DISCOVERY, Discovered, Discovery, Mapper};
+pub use mapper::{AGGREGATED_DISCOVERY, DiscoveredResource, Discovery, Mapper};
 pub use options::{
     DeleteOptions, DryRun, ListOptions, Patch, Propagation, ResponseFormat, WatchOptions, query_string,
 };

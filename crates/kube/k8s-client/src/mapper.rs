@@ -29,7 +29,7 @@ const MAX_RESOURCES: usize = 20_000;
 
 /// A resource as discovery describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Discovered {
+pub struct DiscoveredResource {
     pub resource: ApiResource,
     pub verbs: Vec<String>,
     pub short_names: Vec<String>,
@@ -42,7 +42,7 @@ pub struct Discovered {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Discovery {
     /// The resources, preferred groups and versions first.
-    pub resources: Vec<Discovered>,
+    pub resources: Vec<DiscoveredResource>,
     /// The group versions whose server is unavailable.
     pub failed: Vec<String>,
 }
@@ -54,10 +54,10 @@ impl Client {
     /// # Errors
     /// Fails only if `/api` or `/apis` cannot be read.
     pub fn discover(&self) -> BoxFuture<'_, Result<Discovery, Error>> {
-        Box::pin(async move { self.discover_counting(&mut 0).await })
+        Box::pin(async move { self.discover_and_count_requests(&mut 0).await })
     }
 
-    async fn discover_counting(&self, requests: &mut u32) -> Result<Discovery, Error> {
+    async fn discover_and_count_requests(&self, requests: &mut u32) -> Result<Discovery, Error> {
         let mut discovery = Discovery::default();
         for root in ["/api", "/apis"] {
             *requests += 1;
@@ -143,7 +143,7 @@ pub(crate) fn from_aggregated(list: &Value) -> Discovery {
             }
             for resource in array(version, "resources") {
                 let kind = &resource["responseKind"];
-                discovery.resources.push(Discovered {
+                discovery.resources.push(DiscoveredResource {
                     resource: ApiResource {
                         group: group.to_owned().into(),
                         version: name.to_owned().into(),
@@ -183,7 +183,7 @@ pub(crate) fn from_group_list(list: &Value) -> Vec<String> {
 }
 
 /// Parses an `APIResourceList`.
-pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
+pub(crate) fn from_resource_list(list: &Value) -> Vec<DiscoveredResource> {
     let (group, version) = split_api_version(text(list, "groupVersion"));
     let mut subresources: BTreeMap<&str, (Vec<String>, bool)> = BTreeMap::new();
     let mut resources = Vec::new();
@@ -195,7 +195,7 @@ pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
             names.push(subresource.to_owned());
             continue;
         }
-        resources.push(Discovered {
+        resources.push(DiscoveredResource {
             resource: ApiResource {
                 group: group.to_owned().into(),
                 version: version.to_owned().into(),
@@ -218,7 +218,7 @@ pub(crate) fn from_resource_list(list: &Value) -> Vec<Discovered> {
     resources.extend(
         subresources
             .into_iter()
-            .map(|(parent, (names, namespaced))| Discovered {
+            .map(|(parent, (names, namespaced))| DiscoveredResource {
                 resource: ApiResource {
                     group: group.to_owned().into(),
                     version: version.to_owned().into(),
@@ -269,7 +269,7 @@ impl CachedDiscovery {
         // A group whose server is unavailable keeps its last known resources.
         self.resources
             .retain(|kind, _| discovery.failed.contains(&kind.api_version()) && !stale.contains(kind));
-        for Discovered { resource, .. } in discovery.resources {
+        for DiscoveredResource { resource, .. } in discovery.resources {
             let kind = Gvk {
                 group: resource.group.to_string(),
                 version: resource.version.to_string(),
@@ -300,11 +300,11 @@ impl Mapper {
         }
         let mut refilled_at = self.refilled_at.lock().await;
         let now = Instant::now();
-        let from = refilled_at.map_or(now, |until| until.max(now));
-        if self.cached.locked().get_fresh(kind).is_none() && from <= now + BURST {
+        let budget_used_until = refilled_at.map_or(now, |until| until.max(now));
+        if self.cached.locked().get_fresh(kind).is_none() && budget_used_until <= now + BURST {
             let mut requests = 0;
-            let discovery = self.client.discover_counting(&mut requests).await?;
-            *refilled_at = Some(from + REQUEST_PERIOD * requests);
+            let discovery = self.client.discover_and_count_requests(&mut requests).await?;
+            *refilled_at = Some(budget_used_until + REQUEST_PERIOD * requests);
             self.cached.locked().update(discovery);
         }
         let cached = self.cached.locked();
@@ -327,7 +327,7 @@ impl Mapper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Fake, json_response, status_response};
+    use crate::fake::{FakeServer, json_response, status_response};
     use serde_json::json;
 
     fn gvk(api_version: &str, kind: &str) -> Gvk {
@@ -336,7 +336,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_aggregated_discovery_and_refreshes_only_for_unknown_kinds() {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         let widgets = json!({"kind": "APIGroupDiscoveryList", "items": [{"metadata": {"name": "x.io"}, "versions": [
             {"version": "v1", "freshness": "Current", "resources": [{"resource": "widgets", "scope": "Cluster",
               "responseKind": {"group": "x.io", "version": "v1", "kind": "Widget"}, "verbs": ["get"],
@@ -344,7 +344,7 @@ mod tests {
             {"version": "v2", "freshness": "Stale"}]}]});
         let core = json!({"kind": "APIGroupDiscoveryList", "items": []});
         for document in [&core, &widgets, &core, &widgets, &core, &widgets] {
-            fake.reply(json_response(document));
+            fake.queue_response(json_response(document));
         }
         let mapper = Mapper::new(fake.client());
         for _ in 0..3 {
@@ -364,17 +364,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_missing_kind_is_rediscovered_at_a_limited_rate() {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         let serve = |kind: &str| {
-            fake.reply(json_response(
+            fake.queue_response(json_response(
                 &json!({"kind": "APIVersions", "versions": vec!["v1"; 58]}),
             ));
             for _ in 0..58 {
-                fake.reply(json_response(
+                fake.queue_response(json_response(
                     &json!({"groupVersion": "v1", "resources": [{"name": "things", "kind": kind}]}),
                 ));
             }
-            fake.reply(json_response(&json!({"kind": "APIGroupList"})));
+            fake.queue_response(json_response(&json!({"kind": "APIGroupList"})));
         };
         let (mapper, start) = (Mapper::new(fake.client()), Instant::now());
         let (old, new) = (gvk("v1", "Old"), gvk("v1", "New"));
@@ -432,17 +432,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_legacy_discovery_and_tolerates_a_failed_group() {
-        let fake = Fake::default();
-        fake.reply(json_response(&json!({"kind": "APIVersions", "versions": ["v1"]})));
-        fake.reply(json_response(
+        let fake = FakeServer::default();
+        fake.queue_response(json_response(&json!({"kind": "APIVersions", "versions": ["v1"]})));
+        fake.queue_response(json_response(
             &json!({"kind": "APIResourceList", "groupVersion": "v1", "resources": [
             {"name": "pods", "kind": "Pod", "namespaced": true, "verbs": ["get"], "shortNames": ["po"]},
             {"name": "pods/log", "kind": "Pod", "namespaced": true, "verbs": ["get"]}]}),
         ));
-        fake.reply(json_response(&json!({"kind": "APIGroupList", "groups": [
+        fake.queue_response(json_response(&json!({"kind": "APIGroupList", "groups": [
             {"name": "a", "versions": [{"groupVersion": "a/v1"}, {"groupVersion": "a/v2"}], "preferredVersion": {"groupVersion": "a/v2"}}]})));
-        fake.reply(status_response(503, "ServiceUnavailable"));
-        fake.reply(json_response(
+        fake.queue_response(status_response(503, "ServiceUnavailable"));
+        fake.queue_response(json_response(
             &json!({"kind": "APIResourceList", "groupVersion": "a/v1", "resources": [
             {"name": "things", "kind": "Thing", "namespaced": false, "verbs": []}]}),
         ));

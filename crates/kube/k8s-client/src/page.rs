@@ -9,20 +9,26 @@ use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, V
 use serde_json::{Map, Value};
 
 /// Passes each item to `on_item`, and returns the list's metadata.
-pub(crate) fn read(bytes: &[u8], omit: &[&str], mut on_item: impl FnMut(Value)) -> serde_json::Result<Value> {
+pub(crate) fn parse(
+    bytes: &[u8],
+    omit: &[&str],
+    mut on_item: impl FnMut(Value),
+) -> serde_json::Result<Value> {
     let text = str::from_utf8(bytes).map_err(serde_json::Error::custom)?;
     let (mut parser, mut count) = (serde_json::Deserializer::from_str(text), 0);
     let counted = &mut |item| {
         count += 1;
         on_item(item);
     };
-    if let Ok(metadata) = parser.deserialize_map(Page(Items(omit, counted)))
-        && parser.end().is_ok()
+    if let Ok(metadata) = parser.deserialize_map(PageVisitor(ItemsVisitor {
+        omit,
+        on_item: counted,
+    })) && parser.end().is_ok()
     {
         return Ok(metadata);
     }
     // An item nests too deep or has an unexpected shape, or the page is malformed.
-    let (metadata, rest) = crate::nested::parse_page(bytes, count)?;
+    let (metadata, rest) = crate::deep_nesting::parse_page(bytes, count)?;
     for mut item in rest {
         prune(&mut item, omit);
         on_item(item);
@@ -30,7 +36,8 @@ pub(crate) fn read(bytes: &[u8], omit: &[&str], mut on_item: impl FnMut(Value)) 
     Ok(metadata)
 }
 
-/// Removes the items that `omit` selects from a parsed object.
+/// Removes flagged array items from a parsed object. `omit` is a path of field names that passes through arrays; an
+/// item is removed if the last field of the path is `true` in it.
 pub(crate) fn prune(value: &mut Value, omit: &[&str]) {
     match (value, omit) {
         (Value::Array(items), [_, ..]) => {
@@ -48,9 +55,9 @@ pub(crate) fn prune(value: &mut Value, omit: &[&str]) {
     }
 }
 
-struct Page<'a>(Items<'a>);
+struct PageVisitor<'a>(ItemsVisitor<'a>);
 
-impl<'de> Visitor<'de> for Page<'_> {
+impl<'de> Visitor<'de> for PageVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -70,9 +77,13 @@ impl<'de> Visitor<'de> for Page<'_> {
     }
 }
 
-struct Items<'a>(&'a [&'a str], &'a mut dyn FnMut(Value));
+/// Passes each of a list's `items` to a callback as soon as it is parsed.
+struct ItemsVisitor<'a> {
+    omit: &'a [&'a str],
+    on_item: &'a mut dyn FnMut(Value),
+}
 
-impl<'de> DeserializeSeed<'de> for &mut Items<'_> {
+impl<'de> DeserializeSeed<'de> for &mut ItemsVisitor<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
@@ -80,7 +91,7 @@ impl<'de> DeserializeSeed<'de> for &mut Items<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for &mut Items<'_> {
+impl<'de> Visitor<'de> for &mut ItemsVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -88,35 +99,37 @@ impl<'de> Visitor<'de> for &mut Items<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        while let Some(item) = items.next_element_seed(Pruned(self.0))? {
-            self.1(item.ok_or_else(|| A::Error::custom(NOT_AN_ITEM))?);
+        while let Some(item) = items.next_element_seed(PruningSeed { omit: self.omit })? {
+            (self.on_item)(item.ok_or_else(|| A::Error::custom(CANNOT_OMIT))?);
         }
         Ok(())
     }
 }
 
-const NOT_AN_ITEM: &str = "only the items of an object's arrays are omitted";
+const CANNOT_OMIT: &str = "only an item of a nested array can be omitted";
 
 /// A field name that is only copied if it has escapes.
 #[derive(serde::Deserialize)]
-struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// Parses a value along the rest of the path. Yields `None` for an object to omit.
 #[derive(Clone, Copy)]
-struct Pruned<'a>(&'a [&'a str]);
+struct PruningSeed<'a> {
+    omit: &'a [&'a str],
+}
 
-impl<'de> DeserializeSeed<'de> for Pruned<'_> {
+impl<'de> DeserializeSeed<'de> for PruningSeed<'_> {
     type Value = Option<Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Option<Value>, D::Error> {
-        if self.0.is_empty() {
+        if self.omit.is_empty() {
             return serde::Deserialize::deserialize(parser).map(Some);
         }
         parser.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Pruned<'_> {
+impl<'de> Visitor<'de> for PruningSeed<'_> {
     type Value = Option<Value>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -133,10 +146,12 @@ impl<'de> Visitor<'de> for Pruned<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Option<Value>, A::Error> {
         let mut fields = Map::new();
-        while let Some(Name(name)) = map.next_key()? {
-            let rest = self.0.strip_prefix(&[&*name]);
-            let value = map.next_value_seed(Pruned(rest.unwrap_or_default()))?;
-            let value = value.ok_or_else(|| A::Error::custom(NOT_AN_ITEM))?;
+        while let Some(FieldName(name)) = map.next_key()? {
+            let rest = self.omit.strip_prefix(&[&*name]);
+            let value = map.next_value_seed(PruningSeed {
+                omit: rest.unwrap_or_default(),
+            })?;
+            let value = value.ok_or_else(|| A::Error::custom(CANNOT_OMIT))?;
             if rest.is_some_and(<[_]>::is_empty) && value == true {
                 return IgnoredAny.visit_map(map).map(|_| None);
             }
@@ -156,7 +171,7 @@ mod tests {
 
     fn items(page: &str, omit: &[&str]) -> serde_json::Result<Value> {
         let mut items = Vec::new();
-        let metadata = read(page.as_bytes(), omit, |it| items.push(it))?;
+        let metadata = parse(page.as_bytes(), omit, |it| items.push(it))?;
         assert_eq!(metadata, json!({"continue": "x"}));
         Ok(items.into())
     }
@@ -170,17 +185,17 @@ mod tests {
 
     #[test]
     fn only_flagged_items_at_the_path_are_omitted() {
-        let kept = json!([{"a": 1, "ok": false}, {"ok": "true"}, {"b": {"ok": true}}]);
-        let mut all = kept.clone();
+        let unflagged = json!([{"a": 1, "ok": false}, {"ok": "true"}, {"b": {"ok": true}}]);
+        let mut all = unflagged.clone();
         let flagged = [json!({"ok": true, "z": [1]}), json!({"a": {}, "ok": true})];
         all.as_array_mut().unwrap().splice(1..1, flagged);
         let object = |details: &Value| json!({"details": all, "feeds": [{"details": details, "ok": true}], "ok": true});
         let page = page(&[&object(&all).to_string()]);
-        assert_eq!(items(&page, OMIT).unwrap(), json!([object(&kept)]));
+        assert_eq!(items(&page, OMIT).unwrap(), json!([object(&unflagged)]));
         assert_eq!(items(&page, &[]).unwrap(), json!([object(&all)]));
         let mut parsed = object(&all);
         prune(&mut parsed, OMIT);
-        assert_eq!(parsed, object(&kept));
+        assert_eq!(parsed, object(&unflagged));
     }
 
     #[test]

@@ -49,11 +49,11 @@ pub enum Outcome {
 
 /// The function that processes an item. It is boxed so that the loop around it is compiled once for each type of key,
 /// and not once for each controller.
-pub(crate) type Work<'a, K, T> = Box<dyn Fn(K) -> BoxFuture<'a, T> + Send + Sync + 'a>;
+pub(crate) type WorkFn<'a, K, T> = Box<dyn Fn(K) -> BoxFuture<'a, T> + Send + Sync + 'a>;
 
 pub(crate) fn box_work<'a, K, R: Future + Send + 'a>(
     work: impl Fn(K) -> R + Send + Sync + 'a,
-) -> Work<'a, K, R::Output> {
+) -> WorkFn<'a, K, R::Output> {
     Box::new(move |item| Box::pin(work(item)))
 }
 
@@ -88,7 +88,7 @@ struct State<K> {
     /// Items with a lower priority than those in `ready`.
     backlog: VecDeque<K>,
     /// The number of items taken so far.
-    taken: u64,
+    taken_count: u64,
     /// Items in `ready` or re-added during processing, with the time they were added.
     dirty: BTreeMap<K, Instant>,
     /// Items being processed, with their start time.
@@ -96,7 +96,7 @@ struct State<K> {
     /// Items by due time, with a sequence number that orders equal times.
     delayed: BTreeMap<(Instant, u64), K>,
     /// Each delayed item's key in `delayed`.
-    delayed_at: BTreeMap<K, (Instant, u64)>,
+    delayed_keys: BTreeMap<K, (Instant, u64)>,
     failures: BTreeMap<K, u32>,
     sequence: u64,
     closed: bool,
@@ -124,7 +124,7 @@ impl<K: Ord + Clone> State<K> {
         if let Some(metrics) = &self.metrics {
             metrics.record_retried();
         }
-        if let Some(at) = self.delayed_at.get(&item).copied() {
+        if let Some(at) = self.delayed_keys.get(&item).copied() {
             if at.0 <= due {
                 return;
             }
@@ -133,7 +133,7 @@ impl<K: Ord + Clone> State<K> {
         self.sequence += 1;
         let at = (due, self.sequence);
         self.delayed.insert(at, item.clone());
-        self.delayed_at.insert(item, at);
+        self.delayed_keys.insert(item, at);
     }
 
     fn enqueue_due(&mut self, now: Instant) {
@@ -142,14 +142,14 @@ impl<K: Ord + Clone> State<K> {
                 return;
             }
             let item = entry.remove();
-            self.delayed_at.remove(&item);
+            self.delayed_keys.remove(&item);
             self.add(item);
         }
     }
 
     fn take(&mut self) -> Option<K> {
-        self.taken += 1;
-        let mut is_backlog_turn = self.taken.is_multiple_of(BACKLOG_SHARE);
+        self.taken_count += 1;
+        let mut is_backlog_turn = self.taken_count.is_multiple_of(BACKLOG_SHARE);
         while (std::mem::take(&mut is_backlog_turn) || self.ready.is_empty())
             && let Some(item) = self.backlog.pop_front()
         {
@@ -192,11 +192,11 @@ impl<K: Ord + Clone> Queue<K> {
                 state: Mutex::new(State {
                     ready: VecDeque::new(),
                     backlog: VecDeque::new(),
-                    taken: 0,
+                    taken_count: 0,
                     dirty: BTreeMap::new(),
                     processing: BTreeMap::new(),
                     delayed: BTreeMap::new(),
-                    delayed_at: BTreeMap::new(),
+                    delayed_keys: BTreeMap::new(),
                     failures: BTreeMap::new(),
                     sequence: 0,
                     closed: false,
@@ -223,7 +223,7 @@ impl<K: Ord + Clone> Queue<K> {
         let state = &mut *self.state();
         for item in items {
             let was_delayed = state
-                .delayed_at
+                .delayed_keys
                 .remove(&item)
                 .and_then(|it| state.delayed.remove(&it))
                 .is_some();
@@ -338,7 +338,7 @@ impl<K: Ord + Clone> Queue<K> {
         &self,
         workers: usize,
         shutdown: &CancellationToken,
-        work: Work<'_, K, Outcome>,
+        work: WorkFn<'_, K, Outcome>,
     ) {
         let worker = || async {
             loop {

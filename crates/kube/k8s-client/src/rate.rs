@@ -17,7 +17,7 @@ pub struct Rate {
 #[derive(Debug)]
 pub(crate) struct Limiter {
     interval: Duration,
-    tolerance: Duration,
+    burst_tolerance: Duration,
     /// When the next request would be due if all were evenly spaced.
     due: Mutex<Instant>,
 }
@@ -27,7 +27,7 @@ impl Limiter {
         let interval = Duration::from_secs(1) / rate.per_second.max(1);
         Self {
             interval,
-            tolerance: interval * rate.burst.max(1),
+            burst_tolerance: interval * rate.burst.max(1),
             due: Mutex::new(Instant::now()),
         }
     }
@@ -45,7 +45,8 @@ impl Limiter {
         let now = Instant::now();
         let mut due = self.due.locked();
         *due = (*due).max(now) + self.interval;
-        due.checked_sub(self.tolerance).map_or(now, |at| at.max(now))
+        due.checked_sub(self.burst_tolerance)
+            .map_or(now, |at| at.max(now))
     }
 }
 

@@ -17,10 +17,10 @@ use crate::options::Patch;
 const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
 const NOTE_LIMIT: usize = 1_024;
 /// The number of queued events beyond which new ones are dropped.
-const BACKLOG: usize = 256;
+const MAX_QUEUED: usize = 256;
 /// How many events are remembered so that a repeat only increments a count.
 const MAX_RECENT: usize = 512;
-/// After a burst of routine events with one reason, one is recorded in each interval.
+/// The rate limit of routine (frequent, normal) events, per reason: this burst, then one event per interval.
 const ROUTINE_BURST: u32 = 10;
 const ROUTINE_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -42,7 +42,7 @@ impl EventType {
 /// Records events as one component. Clones share its writer.
 #[derive(Debug, Clone)]
 pub struct Recorder {
-    sender: mpsc::Sender<Entry>,
+    sender: mpsc::Sender<QueuedEvent>,
     /// The time at which each routine event reason has its full burst allowance again.
     refilled_at: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
@@ -58,7 +58,7 @@ struct EventKey {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct QueuedEvent {
     reference: Value,
     event_type: EventType,
     reason: String,
@@ -68,13 +68,13 @@ struct Entry {
 impl Recorder {
     /// Starts the writer on the current runtime. It stops when the last clone is dropped.
     pub fn start(client: Client, env: Env, component: &'static str) -> Self {
-        let (sender, receiver) = mpsc::channel(BACKLOG);
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED);
         let writer = Writer {
             client,
             env,
             component,
             recorded: BTreeMap::new(),
-            order: VecDeque::new(),
+            oldest_first: VecDeque::new(),
         };
         tokio::spawn(writer.run(receiver));
         Self {
@@ -96,7 +96,7 @@ impl Recorder {
     /// Records an event about an object, of which the kind, namespace, name and UID are read. Never blocks: the event
     /// is dropped if the backlog is full.
     pub fn record(&self, object: &Value, event_type: EventType, reason: &str, note: &str) {
-        let entry = Entry {
+        let entry = QueuedEvent {
             reference: object_reference(object),
             event_type,
             reason: reason.to_owned(),
@@ -146,17 +146,17 @@ struct Writer {
     env: Env,
     component: &'static str,
     recorded: BTreeMap<EventKey, RecordedEvent>,
-    order: VecDeque<EventKey>,
+    oldest_first: VecDeque<EventKey>,
 }
 
 impl Writer {
-    async fn run(mut self, mut entries: mpsc::Receiver<Entry>) {
+    async fn run(mut self, mut entries: mpsc::Receiver<QueuedEvent>) {
         while let Some(entry) = entries.recv().await {
             self.write(entry).await;
         }
     }
 
-    async fn write(&mut self, entry: Entry) {
+    async fn write(&mut self, entry: QueuedEvent) {
         let now = self.env.now();
         let key = EventKey {
             uid: entry.reference["uid"].as_str().unwrap_or_default().to_owned(),
@@ -184,7 +184,7 @@ impl Writer {
                 // The Event has expired, so create it again.
                 Err(error) if error.is_not_found() => {
                     self.recorded.remove(&key);
-                    self.order.retain(|other| other != &key);
+                    self.oldest_first.retain(|other| other != &key);
                 }
                 Err(error) => {
                     tracing::debug!(reason = %entry.reason, %error, "event not updated");
@@ -205,12 +205,12 @@ impl Writer {
     }
 
     fn remember(&mut self, key: EventKey, namespace: String, name: String) {
-        if self.order.len() >= MAX_RECENT
-            && let Some(oldest) = self.order.pop_front()
+        if self.oldest_first.len() >= MAX_RECENT
+            && let Some(oldest) = self.oldest_first.pop_front()
         {
             self.recorded.remove(&oldest);
         }
-        self.order.push_back(key.clone());
+        self.oldest_first.push_back(key.clone());
         self.recorded.insert(
             key,
             RecordedEvent {
@@ -222,7 +222,7 @@ impl Writer {
     }
 }
 
-fn build_event(entry: &Entry, component: &str, namespace: &str, name: &str, now: Timestamp) -> Value {
+fn build_event(entry: &QueuedEvent, component: &str, namespace: &str, name: &str, now: Timestamp) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Event",
         "metadata": {"name": name, "namespace": namespace},
@@ -241,13 +241,13 @@ fn build_event(entry: &Entry, component: &str, namespace: &str, name: &str, now:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Fake, json_response, status_response};
+    use crate::fake::{FakeServer, json_response, status_response};
 
     fn involved_object() -> Value {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "a", "name": "x", "uid": "u"}})
     }
 
-    async fn wait_for_requests(fake: &Fake, count: usize) {
+    async fn wait_for_requests(fake: &FakeServer, count: usize) {
         while fake.requests().len() < count {
             tokio::task::yield_now().await;
         }
@@ -263,14 +263,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn counts_repeats_and_recreates_an_expired_event() {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         for response in [
             json_response(&json!({})),
             json_response(&json!({})),
             status_response(404, "NotFound"),
             json_response(&json!({})),
         ] {
-            fake.reply(response);
+            fake.queue_response(response);
         }
         let recorder = Recorder::start(fake.client(), Env::system(), "tester");
         for _ in 0..3 {
@@ -283,10 +283,10 @@ mod tests {
             "{requests:?}"
         );
         assert!(requests[1].starts_with("PATCH"), "{requests:?}");
-        assert_eq!(fake.body(1)["count"], 2);
+        assert_eq!(fake.request_body(1)["count"], 2);
         assert!(requests[3].starts_with("POST"), "{requests:?}");
-        assert_eq!(fake.body(0)["involvedObject"]["uid"], "u");
-        assert_eq!(fake.body(0)["source"]["component"], "tester");
+        assert_eq!(fake.request_body(0)["involvedObject"]["uid"], "u");
+        assert_eq!(fake.request_body(0)["source"]["component"], "tester");
     }
 
     #[test]

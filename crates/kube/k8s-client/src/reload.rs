@@ -4,7 +4,7 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kube::config::Kubeconfig as Parsed;
+use kube::config::Kubeconfig as KubeconfigFile;
 use tokio::sync::watch;
 
 use crate::client::Client;
@@ -52,7 +52,7 @@ fn read_all(paths: &[PathBuf]) -> Vec<Vec<u8>> {
 /// Reads a kubeconfig and the files that it references. The transport reloads token files itself.
 fn read_files(path: &Path) -> Result<Vec<Vec<u8>>, BoxError> {
     let mut contents = vec![std::fs::read(path)?];
-    let config = Parsed::read_from(path).unwrap_or_default();
+    let config = KubeconfigFile::read_from(path).unwrap_or_default();
     let clusters = config.clusters.iter().flat_map(|named| &named.cluster);
     let users = config.auth_infos.iter().flat_map(|named| &named.auth_info);
     let referenced = clusters
@@ -101,12 +101,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::fake::{Fake, json_response};
+    use crate::fake::{FakeServer, json_response};
 
     fn responding_with(text: &str) -> Transport {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         for _ in 0..10 {
-            fake.reply(json_response(&json!({"text": text})));
+            fake.queue_response(json_response(&json!({"text": text})));
         }
         fake.client().transport()
     }
@@ -162,7 +162,7 @@ mod tests {
         };
         let contents = read_files(&path).unwrap();
         let polling = tokio::spawn(poll_files(vec![path.clone()], contents, transports, load));
-        let client = Fake::default()
+        let client = FakeServer::default()
             .client()
             .with_transport(Transport::latest(transport));
         for (text, expected) in [

@@ -64,23 +64,24 @@ fn causes(error: &BoxError) -> impl Iterator<Item = &(dyn std::error::Error + 's
 /// Whether the server is known not to have acted on the request (RFC 9113, section 8.7), so that a write is safe to
 /// repeat. `h2` reports a GOAWAY only to the streams after the last one that the server accepted.
 fn is_unprocessed(error: &(dyn std::error::Error + 'static)) -> bool {
-    let refused = |error: &h2::Error| {
+    let was_refused = |error: &h2::Error| {
         error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
     };
-    error.is::<NotSent>() || error.downcast_ref().is_some_and(refused)
+    error.is::<NotSent>() || error.downcast_ref().is_some_and(was_refused)
 }
 
 /// Whether an established connection was reset or closed before the response came.
 fn is_connection_lost(error: &BoxError) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    let lost = |error: &io::Error| matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof);
+    let is_disconnect =
+        |error: &io::Error| matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof);
     causes(error)
         .skip_while(|cause| !cause.is::<hyper::Error>())
         .any(|cause| {
             cause
                 .downcast_ref()
                 .is_some_and(hyper::Error::is_incomplete_message)
-                || cause.downcast_ref().is_some_and(lost)
+                || cause.downcast_ref().is_some_and(is_disconnect)
         })
 }
 

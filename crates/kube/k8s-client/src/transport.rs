@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tower::{Service, ServiceExt};
 
 use crate::error::BoxError;
-use crate::https::Dedicated;
+use crate::https::DedicatedConnection;
 use crate::rate::{Limiter, Rate};
 
 /// A response body.
@@ -71,7 +71,7 @@ impl Transport {
                 Err(error) => return Box::pin(std::future::ready(Err(error.into()))),
             }
             request.headers_mut().extend(headers.clone());
-            request.extensions_mut().insert(Dedicated);
+            request.extensions_mut().insert(DedicatedConnection);
             inner(request)
         })
     }

@@ -108,7 +108,7 @@ mod tests {
 
     use super::*;
     use crate::Patch;
-    use crate::fake::{Fake, json_response};
+    use crate::fake::{FakeServer, json_response};
 
     #[test]
     fn reads_the_texts_of_warning_headers() {
@@ -124,11 +124,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_writes_ask_for_validation() {
-        let (fake, object) = (Fake::default(), json!({}));
+        let (fake, object) = (FakeServer::default(), json!({}));
         let client = fake.client().with_field_validation(FieldValidation::Strict);
         let nodes = ApiResource::cluster("", "v1", "nodes", "Node");
         for _ in 0..3 {
-            fake.reply(json_response(&object));
+            fake.queue_response(json_response(&object));
         }
         client.get(&nodes, None, "a").await.unwrap();
         client.create(&nodes, None, &object).await.unwrap();

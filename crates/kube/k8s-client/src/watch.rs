@@ -41,36 +41,36 @@ impl WatchEvent {
 }
 
 /// An event, with the key of the object that it skips for nesting too deep.
-pub(crate) type Decoded = (WatchEvent, Option<ObjectKey>);
+pub(crate) type DecodedEvent = (WatchEvent, Option<ObjectKey>);
 
 /// Splits a byte stream into lines of bounded length.
 #[derive(Debug, Default)]
-pub(crate) struct Lines {
+pub(crate) struct LineSplitter {
     buffer: BytesMut,
-    searched: usize,
+    scanned_bytes: usize,
 }
 
 /// A line longer than [`MAX_LINE`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct TooLong;
+pub(crate) struct LineTooLong;
 
-impl Lines {
+impl LineSplitter {
     pub(crate) fn push(&mut self, chunk: &[u8]) {
         self.buffer.extend_from_slice(chunk);
     }
 
     /// Returns the next complete, non-blank line, without its terminator.
-    pub(crate) fn next_line(&mut self) -> Option<Result<Bytes, TooLong>> {
+    pub(crate) fn next_line(&mut self) -> Option<Result<Bytes, LineTooLong>> {
         loop {
-            let Some(end) = memchr::memchr(b'\n', &self.buffer[self.searched..]) else {
-                self.searched = self.buffer.len();
-                return (self.buffer.len() > MAX_LINE).then_some(Err(TooLong));
+            let Some(end) = memchr::memchr(b'\n', &self.buffer[self.scanned_bytes..]) else {
+                self.scanned_bytes = self.buffer.len();
+                return (self.buffer.len() > MAX_LINE).then_some(Err(LineTooLong));
             };
-            let line = self.buffer.split_to(self.searched + end).freeze();
+            let line = self.buffer.split_to(self.scanned_bytes + end).freeze();
             self.buffer.advance(1);
-            self.searched = 0;
+            self.scanned_bytes = 0;
             if line.len() > MAX_LINE {
-                return Some(Err(TooLong));
+                return Some(Err(LineTooLong));
             }
             if !line.trim_ascii().is_empty() {
                 return Some(Ok(line));
@@ -87,10 +87,12 @@ pub(crate) enum LineError {
 }
 
 /// Decodes one line of a watch stream.
-pub(crate) fn decode(line: &[u8]) -> Result<Decoded, LineError> {
+pub(crate) fn decode(line: &[u8]) -> Result<DecodedEvent, LineError> {
     match serde_json::from_slice(line) {
         Ok(event) => Ok((parse_event(event)?, None)),
-        Err(error) => crate::nested::parse_event(line).ok_or_else(|| LineError::Malformed(error.to_string())),
+        Err(error) => {
+            crate::deep_nesting::parse_event(line).ok_or_else(|| LineError::Malformed(error.to_string()))
+        }
     }
 }
 
@@ -125,8 +127,8 @@ fn parse_event(mut event: Value) -> Result<WatchEvent, LineError> {
 pub struct WatchStream {
     request: String,
     body: Body,
-    lines: Lines,
-    events: VecDeque<Result<Decoded, Error>>,
+    lines: LineSplitter,
+    events: VecDeque<Result<DecodedEvent, Error>>,
     deadline: Option<Instant>,
     ended: bool,
 }
@@ -144,7 +146,7 @@ impl WatchStream {
         Self {
             request,
             body,
-            lines: Lines::default(),
+            lines: LineSplitter::default(),
             events: VecDeque::new(),
             deadline,
             ended: false,
@@ -162,7 +164,7 @@ impl WatchStream {
     }
 
     /// Like [`WatchStream::next`], but also returns the key of an object that was skipped because it [nests too
-    /// deep](crate::nested).
+    /// deep](crate::deep_nesting).
     pub async fn next_with_skipped(&mut self) -> Option<Result<(WatchEvent, Option<ObjectKey>), Error>> {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -203,7 +205,9 @@ impl WatchStream {
                     LineError::Api(error) => Error::Api(*error),
                     LineError::Malformed(problem) => self.invalid_response(problem),
                 }),
-                Err(TooLong) => Err(self.invalid_response(format!("a line longer than {MAX_LINE} bytes"))),
+                Err(LineTooLong) => {
+                    Err(self.invalid_response(format!("a line longer than {MAX_LINE} bytes")))
+                }
             };
             let failed = event.is_err();
             self.events.push_back(event);
@@ -230,7 +234,7 @@ mod tests {
     fn splits_lines_across_chunks() {
         let text = b"{\"a\":1}\n\n{\"b\":2}\r\n{\"c\"";
         for size in 1..text.len() {
-            let mut lines = Lines::default();
+            let mut lines = LineSplitter::default();
             let mut received = Vec::new();
             for chunk in text.chunks(size) {
                 lines.push(chunk);
@@ -248,11 +252,11 @@ mod tests {
 
     #[test]
     fn rejects_an_overlong_line() {
-        let mut lines = Lines::default();
+        let mut lines = LineSplitter::default();
         lines.push(&vec![b'x'; MAX_LINE]);
         assert_eq!(lines.next_line(), None);
         lines.push(b"x");
-        assert_eq!(lines.next_line(), Some(Err(TooLong)));
+        assert_eq!(lines.next_line(), Some(Err(LineTooLong)));
     }
 
     #[test]

@@ -122,7 +122,7 @@ impl Attributes {
                 name,
                 ..
             } => {
-                let full = if subresource.is_empty() {
+                let resource_path = if subresource.is_empty() {
                     resource.to_string()
                 } else {
                     format!("{resource}/{subresource}")
@@ -137,7 +137,7 @@ impl Attributes {
                     resource,
                     name,
                     &format!(
-                        "{subject} cannot {verb} resource {full:?} in API group {:?} {scope}{suffix}",
+                        "{subject} cannot {verb} resource {resource_path:?} in API group {:?} {scope}{suffix}",
                         group.as_str()
                     ),
                 )

@@ -10,7 +10,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 
-use crate::bulk::{FairBudget, LARGE, MinRate, with_guard};
+use crate::bulk::{FairBudget, LARGE_BODY_BYTES, MinRate, with_guard};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -62,7 +62,7 @@ impl Body {
     }
 
     /// Like [`Self::read`], but a large body that is still arriving reserves memory until its bytes are dropped.
-    pub(crate) async fn read_within(
+    pub(crate) async fn read_within_budget(
         self,
         limit: usize,
         budget: &FairBudget,
@@ -91,17 +91,19 @@ impl Body {
             discard(stream).await;
             return Err(ReadError::TooLarge(limit));
         }
-        let mut first = Bytes::new();
-        let mut rest: Option<BytesMut> = None;
+        let mut first_chunk = Bytes::new();
+        let mut joined: Option<BytesMut> = None;
         let mut reservation = None;
         let mut min_rate: Option<MinRate> = None;
         loop {
-            let received = rest.as_ref().map_or(first.len(), BytesMut::len);
+            let received = joined.as_ref().map_or(first_chunk.len(), BytesMut::len);
             let frame = match &min_rate {
                 Some(min_rate) => tokio::time::timeout_at(min_rate.deadline(received), stream.frame()).await,
                 None => Ok(stream.frame().await),
             };
-            let Some(frame) = frame.map_err(|_| ReadError::Transport("it arrives too slowly".into()))? else {
+            let Some(frame) =
+                frame.map_err(|_| ReadError::Transport("the transfer rate is too low".into()))?
+            else {
                 break;
             };
             let Ok(data) = frame.map_err(ReadError::Transport)?.into_data() else {
@@ -110,32 +112,32 @@ impl Body {
             let size = received + data.len();
             if size > limit {
                 // The minimum rate does not apply to the discarded remainder.
-                drop((first, rest, data, reservation));
+                drop((first_chunk, joined, data, reservation));
                 discard(stream).await;
                 return Err(ReadError::TooLarge(limit));
             }
-            match &mut rest {
+            match &mut joined {
                 Some(buffer) => buffer.extend_from_slice(&data),
-                None if first.is_empty() => first = data,
+                None if first_chunk.is_empty() => first_chunk = data,
                 None => {
                     let mut buffer = BytesMut::with_capacity(size * 2);
-                    buffer.extend_from_slice(&first);
+                    buffer.extend_from_slice(&first_chunk);
                     buffer.extend_from_slice(&data);
-                    rest = Some(buffer);
+                    joined = Some(buffer);
                 }
             }
             if let Some((budget, user)) = budget.filter(|_| reservation.is_none() && !stream.is_end_stream())
             {
                 let remaining = stream.size_hint().exact();
                 let remaining = remaining.and_then(|remaining| usize::try_from(remaining).ok());
-                if size + remaining.unwrap_or(0) >= LARGE {
+                if size + remaining.unwrap_or(0) >= LARGE_BODY_BYTES {
                     let total = remaining.map_or(limit, |remaining| size + remaining);
                     reservation = budget.reserve(user, total).await;
                     min_rate = Some(MinRate::start(total));
                 }
             }
         }
-        let bytes = rest.map_or(first, BytesMut::freeze);
+        let bytes = joined.map_or(first_chunk, BytesMut::freeze);
         Ok(match reservation {
             Some(reservation) => with_guard(bytes, reservation),
             None => bytes,
@@ -250,7 +252,10 @@ mod tests {
 
     /// Returns a body of known or unknown length that is fed through a channel.
     fn channel_body(length: Option<usize>) -> (mpsc::UnboundedSender<Bytes>, Body) {
-        struct ChannelBody(Option<u64>, mpsc::UnboundedReceiver<Bytes>);
+        struct ChannelBody {
+            remaining: Option<u64>,
+            receiver: mpsc::UnboundedReceiver<Bytes>,
+        }
         impl HttpBody for ChannelBody {
             type Data = Bytes;
             type Error = BoxError;
@@ -261,40 +266,57 @@ mod tests {
                 if self.is_end_stream() {
                     return Poll::Ready(None);
                 }
-                let polled = self.1.poll_recv(context);
-                if let (Some(remaining), Poll::Ready(Some(bytes))) = (&mut self.0, &polled) {
+                let polled = self.receiver.poll_recv(context);
+                if let (Some(remaining), Poll::Ready(Some(bytes))) = (&mut self.remaining, &polled) {
                     *remaining -= bytes.len() as u64;
                 }
                 polled.map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
             }
             fn is_end_stream(&self) -> bool {
-                self.0 == Some(0)
+                self.remaining == Some(0)
             }
             fn size_hint(&self) -> SizeHint {
-                self.0.map_or_else(SizeHint::default, SizeHint::with_exact)
+                self.remaining
+                    .map_or_else(SizeHint::default, SizeHint::with_exact)
             }
         }
         let (sender, receiver) = mpsc::unbounded_channel();
         let length = length.map(|length| length as u64);
-        (sender, Body::new(ChannelBody(length, receiver)))
+        (
+            sender,
+            Body::new(ChannelBody {
+                remaining: length,
+                receiver,
+            }),
+        )
     }
 
     #[tokio::test]
     async fn a_stalled_body_loses_its_reservation() {
         tokio::time::pause();
-        let (budget, start) = (FairBudget::new(LARGE, LARGE), tokio::time::Instant::now());
-        let (sender, body) = channel_body(Some(LARGE));
+        let (budget, start) = (
+            FairBudget::new(LARGE_BODY_BYTES, LARGE_BODY_BYTES),
+            tokio::time::Instant::now(),
+        );
+        let (sender, body) = channel_body(Some(LARGE_BODY_BYTES));
         sender.send(Bytes::from_static(b"{")).unwrap();
-        assert!(body.read_within(LARGE, &budget, "ann").await.is_err());
-        assert_eq!((start.elapsed().as_secs(), budget.available()), (5, LARGE));
+        assert!(
+            body.read_within_budget(LARGE_BODY_BYTES, &budget, "ann")
+                .await
+                .is_err()
+        );
+        assert_eq!(
+            (start.elapsed().as_secs(), budget.available()),
+            (5, LARGE_BODY_BYTES)
+        );
     }
 
     #[tokio::test]
     async fn an_oversized_body_is_drained_without_a_reservation() {
-        let budget = FairBudget::new(LARGE, LARGE);
+        let budget = FairBudget::new(LARGE_BODY_BYTES, LARGE_BODY_BYTES);
         let (sender, body) = channel_body(None);
-        let mut read = std::pin::pin!(body.read_within(LARGE, &budget, "ann"));
-        for (chunk, available) in [(LARGE, 0), (1, LARGE)] {
+        let mut read = std::pin::pin!(body.read_within_budget(LARGE_BODY_BYTES, &budget, "ann"));
+        for (chunk, available) in [(LARGE_BODY_BYTES, 0), (1, LARGE_BODY_BYTES)] {
             sender.send(Bytes::from(vec![b'x'; chunk])).unwrap();
             assert!(futures::poll!(read.as_mut()).is_pending());
             assert_eq!(budget.available(), available);
@@ -303,32 +325,39 @@ mod tests {
 
     #[tokio::test]
     async fn only_large_bodies_wait_for_the_budget() {
-        const LIMIT: usize = 4 * LARGE;
+        const LIMIT: usize = 4 * LARGE_BODY_BYTES;
         let budget = FairBudget::new(LIMIT, LIMIT);
         let bytes = |size: usize| Bytes::from(vec![b'x'; size]);
         // A body of unknown length reserves the whole limit once it turns out to be large.
         let (sender, unknown) = channel_body(None);
-        let mut unknown = std::pin::pin!(unknown.read_within(LIMIT, &budget, "ann"));
-        for (chunk, available) in [(LARGE - 1, LIMIT), (1, 0), (LARGE, 0)] {
+        let mut unknown = std::pin::pin!(unknown.read_within_budget(LIMIT, &budget, "ann"));
+        for (chunk, available) in [(LARGE_BODY_BYTES - 1, LIMIT), (1, 0), (LARGE_BODY_BYTES, 0)] {
             sender.send(bytes(chunk)).unwrap();
             assert!(futures::poll!(unknown.as_mut()).is_pending());
             assert_eq!(budget.available(), available);
         }
-        let (large, waiting) = channel_body(Some(LARGE));
-        let mut waiting = std::pin::pin!(waiting.read_within(LIMIT, &budget, "ann"));
+        let (large, waiting) = channel_body(Some(LARGE_BODY_BYTES));
+        let mut waiting = std::pin::pin!(waiting.read_within_budget(LIMIT, &budget, "ann"));
         large.send(bytes(1)).unwrap();
-        large.send(bytes(LARGE - 1)).unwrap();
+        large.send(bytes(LARGE_BODY_BYTES - 1)).unwrap();
         assert!(futures::poll!(waiting.as_mut()).is_pending());
         // Small bodies and fully buffered ones reserve nothing.
-        let (small, read) = channel_body(Some(LARGE - 1));
-        small.send(bytes(LARGE - 1)).unwrap();
+        let (small, read) = channel_body(Some(LARGE_BODY_BYTES - 1));
+        small.send(bytes(LARGE_BODY_BYTES - 1)).unwrap();
         assert_eq!(
-            read.read_within(LIMIT, &budget, "ann").await.unwrap().len(),
-            LARGE - 1
+            read.read_within_budget(LIMIT, &budget, "ann")
+                .await
+                .unwrap()
+                .len(),
+            LARGE_BODY_BYTES - 1
         );
         let buffered = Body::new(http_body_util::Full::new(bytes(LIMIT)));
         assert_eq!(
-            buffered.read_within(LIMIT, &budget, "ann").await.unwrap().len(),
+            buffered
+                .read_within_budget(LIMIT, &budget, "ann")
+                .await
+                .unwrap()
+                .len(),
             LIMIT
         );
         // Dropping the bytes releases the reservation.
@@ -339,14 +368,17 @@ mod tests {
         assert!(futures::poll!(waiting.as_mut()).is_pending());
         drop(part);
         let read = waiting.await.unwrap();
-        assert_eq!((read.len(), budget.available()), (LARGE, LIMIT - LARGE));
+        assert_eq!(
+            (read.len(), budget.available()),
+            (LARGE_BODY_BYTES, LIMIT - LARGE_BODY_BYTES)
+        );
         drop(read);
         // A client disconnect also releases the reservation.
-        let (large, abandoned) = channel_body(Some(LARGE));
+        let (large, abandoned) = channel_body(Some(LARGE_BODY_BYTES));
         large.send(bytes(1)).unwrap();
-        let mut abandoned = Box::pin(abandoned.read_within(LIMIT, &budget, "ann"));
+        let mut abandoned = Box::pin(abandoned.read_within_budget(LIMIT, &budget, "ann"));
         assert!(futures::poll!(abandoned.as_mut()).is_pending());
-        assert_eq!(budget.available(), LIMIT - LARGE);
+        assert_eq!(budget.available(), LIMIT - LARGE_BODY_BYTES);
         drop(abandoned);
         assert_eq!(budget.available(), LIMIT);
     }

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 /// The size in bytes from which a body counts as large.
-pub const LARGE: usize = 128 * 1_024;
+pub const LARGE_BODY_BYTES: usize = 128 * 1_024;
 /// The memory for all large bodies together.
 const BUDGET_BYTES: usize = 64 * 1_024 * 1_024;
 /// The memory for one user's large bodies, even if flow control exempts the user.
@@ -37,18 +37,18 @@ impl Default for BulkLimiter {
 impl BulkLimiter {
     /// Runs the work for a user's body of `size` bytes.
     pub async fn run<T>(&self, user: &str, size: usize, work: impl Future<Output = T>) -> T {
-        if size < LARGE {
+        if size < LARGE_BODY_BYTES {
             return work.await;
         }
         let slot = self.0.reserve(user, 1).await;
         let mut work = pin!(work);
         // Block for one poll at a time, so that the work can be cancelled while it is pending.
-        let mut steps = poll_fn(|context| run_blocking(|| work.as_mut().poll(context)));
-        let output = tokio::time::timeout(SLOT_TIMEOUT, &mut steps).await;
+        let mut blocking_work = poll_fn(|context| run_blocking(|| work.as_mut().poll(context)));
+        let output = tokio::time::timeout(SLOT_TIMEOUT, &mut blocking_work).await;
         drop(slot);
         match output {
             Ok(output) => output,
-            Err(_) => steps.await,
+            Err(_) => blocking_work.await,
         }
     }
 }
@@ -70,7 +70,7 @@ pub fn is_multi_threaded() -> bool {
 /// A budget of bytes or slots, with a cap for each user.
 #[derive(Debug)]
 pub(crate) struct FairBudget {
-    free: Arc<Semaphore>,
+    global: Arc<Semaphore>,
     share: usize,
     /// The unused share of each user who holds or awaits a reservation.
     shares: Mutex<BTreeMap<String, Weak<Semaphore>>>,
@@ -86,7 +86,7 @@ impl FairBudget {
     /// Creates a budget of `size` units, of which one user gets at most `share`.
     pub(crate) fn new(size: usize, share: usize) -> Self {
         Self {
-            free: Arc::new(Semaphore::new(size)),
+            global: Arc::new(Semaphore::new(size)),
             share,
             shares: Mutex::default(),
         }
@@ -98,7 +98,7 @@ impl FairBudget {
         let bytes = u32::try_from(bytes.min(self.share)).unwrap_or(u32::MAX);
         // Neither semaphore is ever closed.
         let user_permit = self.user_share(user).acquire_many_owned(bytes).await.ok()?;
-        let global_permit = self.free.clone().acquire_many_owned(bytes).await.ok()?;
+        let global_permit = self.global.clone().acquire_many_owned(bytes).await.ok()?;
         Some([global_permit, user_permit])
     }
 
@@ -115,7 +115,7 @@ impl FairBudget {
 
     #[cfg(test)]
     pub(crate) fn available(&self) -> usize {
-        self.free.available_permits()
+        self.global.available_permits()
     }
 }
 
@@ -178,23 +178,24 @@ mod tests {
                 bulk.run("ann", size, busy).await;
             }
         };
-        futures::future::join_all((0..9).map(|_| work(LARGE))).await;
+        futures::future::join_all((0..9).map(|_| work(LARGE_BODY_BYTES))).await;
         assert_eq!(peak.swap(0, Ordering::SeqCst), USER_CONCURRENCY);
-        futures::future::join_all((0..9).map(|_| work(LARGE - 1))).await;
+        futures::future::join_all((0..9).map(|_| work(LARGE_BODY_BYTES - 1))).await;
         assert_eq!(peak.into_inner(), 9);
     }
 
     #[tokio::test(start_paused = true)]
     async fn stuck_work_releases_its_slot() {
         let bulk = BulkLimiter::default();
-        let stuck = (0..USER_CONCURRENCY).map(|_| bulk.run("ann", LARGE, std::future::pending::<()>()));
+        let stuck =
+            (0..USER_CONCURRENCY).map(|_| bulk.run("ann", LARGE_BODY_BYTES, std::future::pending::<()>()));
         let mut stuck = futures::future::join_all(stuck);
         assert!(futures::poll!(&mut stuck).is_pending());
-        assert!(futures::poll!(pin!(bulk.run("ann", LARGE, async {}))).is_pending());
-        assert!(futures::poll!(pin!(bulk.run("bob", LARGE, async {}))).is_ready());
+        assert!(futures::poll!(pin!(bulk.run("ann", LARGE_BODY_BYTES, async {}))).is_pending());
+        assert!(futures::poll!(pin!(bulk.run("bob", LARGE_BODY_BYTES, async {}))).is_ready());
         tokio::time::advance(2 * SLOT_TIMEOUT).await;
         assert!(futures::poll!(&mut stuck).is_pending());
-        assert!(futures::poll!(pin!(bulk.run("ann", LARGE, async {}))).is_ready());
+        assert!(futures::poll!(pin!(bulk.run("ann", LARGE_BODY_BYTES, async {}))).is_ready());
     }
 
     #[tokio::test]
@@ -217,7 +218,7 @@ mod tests {
         let (sender, receiver) = std::sync::mpsc::channel();
         let busy = tokio::spawn(async move {
             // Blocks its thread until the other task has run.
-            bulk.run("ann", LARGE, async move { receiver.recv().is_ok() })
+            bulk.run("ann", LARGE_BODY_BYTES, async move { receiver.recv().is_ok() })
                 .await
         });
         let other = tokio::spawn(async move { sender.send(()).is_ok() });

@@ -22,8 +22,8 @@ impl BodyFormat {
     /// # Errors
     /// 415 for an unsupported type.
     pub fn from_content_type(content_type: &str) -> Result<Self, ApiError> {
-        let essence = content_type.split(';').next().unwrap_or_default().trim();
-        match essence.to_ascii_lowercase().as_str() {
+        let media_type = content_type.split(';').next().unwrap_or_default().trim();
+        match media_type.to_ascii_lowercase().as_str() {
             "" | "application/json" => Ok(Self::Json),
             "application/yaml" => Ok(Self::Yaml),
             "application/vnd.kubernetes.protobuf" => Ok(Self::Protobuf),
@@ -121,13 +121,13 @@ pub fn json(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
 
 /// Like [`json`], with a custom memory budget.
 pub fn json_within(body: &[u8], budget: &MemoryBudget) -> Result<(Value, Vec<String>), ApiError> {
-    let duplicates = Cell::new(false);
-    let read = |names| {
+    let has_duplicates = Cell::new(false);
+    let read = |duplicate_paths| {
         let budget = budget.clone();
         let seed = ValueSeed {
             budget: &budget,
-            duplicates: &duplicates,
-            names,
+            has_duplicates: &has_duplicates,
+            duplicate_paths,
             path: "",
             path_length: 0,
         };
@@ -137,14 +137,14 @@ pub fn json_within(body: &[u8], budget: &MemoryBudget) -> Result<(Value, Vec<Str
             .map_err(|error| decode_error(&budget, format!("the body is not valid JSON: {error}")))
     };
     let value = read(None)?;
-    if !duplicates.get() {
+    if !has_duplicates.get() {
         return Ok((value, Vec::new()));
     }
-    let names = RefCell::new(BTreeSet::new());
-    let value = read(Some(&names)).unwrap_or(value);
+    let duplicate_paths = RefCell::new(BTreeSet::new());
+    let value = read(Some(&duplicate_paths)).unwrap_or(value);
     Ok((
         value,
-        names
+        duplicate_paths
             .into_inner()
             .iter()
             .map(|path| format!("duplicate field \"{path}\""))
@@ -157,12 +157,12 @@ const PATH_LIMIT: usize = 8 * 1_024;
 /// The maximum number of duplicate fields reported.
 const MAX_DUPLICATES: usize = 1_000;
 
-/// Deserializes a value and detects duplicate keys. Records their paths only if `names` is set.
+/// Deserializes a value and detects duplicate keys. Records their paths only if `duplicate_paths` is set.
 #[derive(Clone, Copy)]
 struct ValueSeed<'a> {
     budget: &'a MemoryBudget,
-    duplicates: &'a Cell<bool>,
-    names: Option<&'a RefCell<BTreeSet<String>>>,
+    has_duplicates: &'a Cell<bool>,
+    duplicate_paths: Option<&'a RefCell<BTreeSet<String>>>,
     path: &'a str,
     path_length: usize,
 }
@@ -222,7 +222,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
         let mut items = Vec::new();
         let mut path = String::new();
         loop {
-            if self.names.is_some() {
+            if self.duplicate_paths.is_some() {
                 path = format!("{}[{}]", self.path, items.len());
             }
             match sequence.next_element_seed(ValueSeed { path: &path, ..self })? {
@@ -242,7 +242,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
                     "the path of a field is longer than {PATH_LIMIT} bytes"
                 )));
             }
-            if self.names.is_some() {
+            if self.duplicate_paths.is_some() {
                 path = if self.path.is_empty() {
                     key.clone()
                 } else {
@@ -257,11 +257,11 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
             let value = entries.next_value_seed(inner)?;
             let previous = self.budget.insert(&mut map, key, value);
             if previous.map_err(de::Error::custom)?.is_some() {
-                self.duplicates.set(true);
-                if let Some(names) = self.names
-                    && names.borrow().len() < MAX_DUPLICATES
+                self.has_duplicates.set(true);
+                if let Some(duplicate_paths) = self.duplicate_paths
+                    && duplicate_paths.borrow().len() < MAX_DUPLICATES
                 {
-                    names.borrow_mut().insert(path.clone());
+                    duplicate_paths.borrow_mut().insert(path.clone());
                 }
             }
         }

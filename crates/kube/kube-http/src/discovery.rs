@@ -117,7 +117,7 @@ impl Discovery {
             .descriptors
             .iter()
             .map(|it| (it.group.as_str(), it.version.as_str()));
-        let computed = self
+        let from_handlers = self
             .handlers
             .iter()
             .map(|handler| (handler.group(), handler.version()));
@@ -125,7 +125,7 @@ impl Discovery {
             .remote
             .iter()
             .map(|it| (it.group.as_str(), it.version.as_str()));
-        for (group, version) in descriptors.chain(computed).chain(remote) {
+        for (group, version) in descriptors.chain(from_handlers).chain(remote) {
             groups.entry(group.into()).or_default().push(version.into());
         }
         groups.remove("");
@@ -207,7 +207,7 @@ impl Discovery {
             .map(|(name, versions)| {
                 let versions: Vec<Value> = versions
                     .iter()
-                    .map(|version| self.version(name, version))
+                    .map(|version| self.aggregated_version(name, version))
                     .collect();
                 let metadata = if name.is_empty() {
                     json!({})
@@ -222,7 +222,7 @@ impl Discovery {
         })
     }
 
-    fn version(&self, group: &str, version: &str) -> Value {
+    fn aggregated_version(&self, group: &str, version: &str) -> Value {
         if let Some(remote) = self
             .remote
             .iter()
@@ -271,13 +271,13 @@ fn legacy_resource(descriptor: &Descriptor) -> Value {
     set_list(&mut value, "shortNames", &descriptor.short_names);
     set_list(&mut value, "categories", &descriptor.categories);
     if descriptor.allows("list") {
-        let core = if descriptor.storage_version.contains('/') {
+        let empty_group_prefix = if descriptor.storage_version.contains('/') {
             ""
         } else {
             "/"
         };
         let hash = Sha256::digest(format!(
-            "{core}{}/{}",
+            "{empty_group_prefix}{}/{}",
             descriptor.storage_version, descriptor.kind
         ));
         value["storageVersionHash"] = json!(base64::prelude::BASE64_STANDARD.encode(&hash[..8]));
@@ -346,14 +346,13 @@ fn to_aggregated(group: &str, version: &str, list: &Value) -> Vec<Value> {
     entries.sort_by_key(|resource| resource["name"].as_str().is_some_and(|name| name.contains('/')));
     for resource in entries {
         let name = text(&resource["name"]);
-        let response = kind(
+        let response_kind = kind(
             &field_or(resource, "group", group),
             &field_or(resource, "version", version),
             &text(&resource["kind"]),
         );
         if let Some((parent, subresource)) = name.split_once('/') {
-            let entry =
-                json!({"subresource": subresource, "responseKind": response, "verbs": resource["verbs"]});
+            let entry = json!({"subresource": subresource, "responseKind": response_kind, "verbs": resource["verbs"]});
             // As in kube-apiserver, a resource that has only subresources is listed without verbs.
             let index = *indexes.entry(parent.to_owned()).or_insert(resources.len());
             if index == resources.len() {
@@ -376,7 +375,7 @@ fn to_aggregated(group: &str, version: &str, list: &Value) -> Vec<Value> {
         }
         let mut map = Map::new();
         map.insert("resource".to_owned(), json!(name));
-        map.insert("responseKind".to_owned(), response);
+        map.insert("responseKind".to_owned(), response_kind);
         map.insert("scope".to_owned(), json!(scope(resource)));
         map.insert(
             "singularResource".to_owned(),

@@ -5,14 +5,15 @@ use serde_json::{Value, json};
 use crate::decode::{BodyFormat, decode};
 use crate::negotiate::{Offer, accepts_gzip, negotiate};
 use crate::options::{
-    DeleteOptions, ForwardOptions, ListOptions, LogOptions, Match, WriteOptions, WriteVerb, get_revision,
+    DeleteOptions, ListOptions, LogOptions, Match, PortForwardOptions, WriteOptions, WriteVerb,
+    min_resource_version,
 };
 use crate::query::Query;
 use crate::table::IncludeObject;
 
 /// Applies one edit per line: a JSON pointer, a space, and JSON or plain text. Missing parents are created. Unlike
 /// JSON, this format still yields an object after the fuzzer has mutated it.
-pub fn edit(value: &mut Value, text: &str) {
+pub fn apply_edits(value: &mut Value, text: &str) {
     for line in text.lines() {
         let (pointer, new) = line.split_once(' ').unwrap_or((line, "null"));
         let new = serde_json::from_str(new).unwrap_or_else(|_| Value::from(new));
@@ -64,7 +65,7 @@ pub fn fuzz_accept(bytes: &[u8]) {
     for protobuf in [true, false] {
         let offer = Offer {
             protobuf,
-            forms: true,
+            tables_and_metadata: true,
         };
         drop(negotiate(&text, offer));
     }
@@ -102,11 +103,11 @@ pub fn fuzz_options(bytes: &[u8]) {
         assert!(at_least(options.tail_lines, 0) && at_least(options.limit_bytes, 1));
         assert!(at_least(options.since_seconds, 1));
     }
-    if let Ok(options) = ForwardOptions::from_query(&query) {
+    if let Ok(options) = PortForwardOptions::from_query(&query) {
         let requested = query.all("ports").flat_map(|list| list.split(','));
         assert_eq!(options.ports.len(), requested.count());
     }
-    drop(get_revision(&query));
+    drop(min_resource_version(&query));
     drop(IncludeObject::from_query(&query));
     let from_body = serde_json::from_str(body)
         .ok()

@@ -13,7 +13,7 @@ pub fn check_name(actual: &str, name: &str) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(if actual.is_empty() {
-        undeterminable(name)
+        missing_name_error(name)
     } else {
         ApiError::bad_request(format!(
             "the name of the object ({actual}) does not match the name on the URL ({name})"
@@ -22,7 +22,7 @@ pub fn check_name(actual: &str, name: &str) -> Result<(), ApiError> {
 }
 
 /// Returns the 400 for a body without a name.
-pub fn undeterminable(name: &str) -> ApiError {
+pub fn missing_name_error(name: &str) -> ApiError {
     ApiError::bad_request(format!(
         "the name of the object ({name} based on URL) was undeterminable: name must be provided"
     ))
@@ -45,7 +45,7 @@ pub fn check_namespace(actual: &str, namespace: &str) -> Result<(), ApiError> {
 ///
 /// # Errors
 /// 400 if the kind differs or is missing.
-pub fn check_applied(config: &Value, is_expected: impl FnOnce(&Gvk) -> bool) -> Result<(), ApiError> {
+pub fn check_apply_kind(config: &Value, is_expected: impl FnOnce(&Gvk) -> bool) -> Result<(), ApiError> {
     let gvk = meta::gvk(config);
     if is_expected(&gvk) {
         return Ok(());

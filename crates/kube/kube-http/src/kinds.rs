@@ -134,7 +134,8 @@ mod tests {
         let now = jiff::Timestamp::UNIX_EPOCH;
         let check = |kind: Kind, columns: &[&str], scale: Value| {
             let include = crate::table::IncludeObject::None;
-            let table = crate::table::templates(&kind.0, [object.clone()], json!({}), include, now, true);
+            let table =
+                crate::table::template_table(&kind.0, [object.clone()], json!({}), include, now, true);
             let visible = table["columnDefinitions"].as_array().unwrap().iter();
             let visible: Vec<&str> = visible
                 .filter(|column| column["priority"] == 0)

@@ -28,7 +28,6 @@ pub mod plain;
 pub mod present;
 pub mod pretty;
 pub mod query;
-pub mod quiet_watch;
 pub mod read;
 pub mod relay;
 pub mod request_info;
@@ -39,6 +38,7 @@ pub mod table;
 pub mod throttled_log;
 pub mod user;
 pub mod validation;
+pub mod watch_keepalive;
 
 pub use body::{Body, BoxError};
 pub use group::GroupHandler;

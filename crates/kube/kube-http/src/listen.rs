@@ -41,6 +41,7 @@ const STREAM_WINDOW: u32 = 128 * 1024;
 /// The connection limit if the process has enough file descriptors.
 const MAX_CONNECTIONS: usize = 20_000;
 
+/// Handles the requests of a listener.
 pub trait Handle: Send + Sync + 'static {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>>;
 }
@@ -57,7 +58,7 @@ pub struct Limits {
     pub connections: usize,
     /// The number of open files in the process at which new connections are closed (default: the process's limit
     /// minus a reserve of one eighth, at most 256). The reserve is for the store and outbound calls.
-    pub descriptors: usize,
+    pub file_descriptors: usize,
     /// How long an HTTP/1.1 client may take for a request's headers, and be idle between requests (default 60 s).
     pub header_timeout: Duration,
     /// How long to wait for the unread remainder of a body before closing the connection (default 5 s).
@@ -67,7 +68,7 @@ pub struct Limits {
     /// HTTP/2 streams per connection (default 250, as in Go's server).
     pub streams: u32,
     /// How long requests may continue after shutdown begins (default 5 s).
-    pub drain: Duration,
+    pub shutdown_drain: Duration,
 }
 
 impl Default for Limits {
@@ -86,29 +87,29 @@ impl Limits {
     #[must_use]
     pub fn with_reserved_descriptors(self) -> Self {
         Self {
-            descriptors: usize::MAX,
+            file_descriptors: usize::MAX,
             ..self
         }
     }
 
     fn for_file_limit(files: usize) -> Self {
-        let descriptors = files - (files / 8).min(256);
-        let connections = descriptors.min(MAX_CONNECTIONS);
+        let file_descriptors = files - (files / 8).min(256);
+        let connections = file_descriptors.min(MAX_CONNECTIONS);
         Self {
             handshakes: 1_024 * connections / MAX_CONNECTIONS,
             handshake_timeout: Duration::from_secs(10),
             connections,
-            descriptors,
+            file_descriptors,
             header_timeout: Duration::from_secs(60),
             body_drain: Duration::from_secs(5),
             header_bytes: 64 * 1024,
             streams: 250,
-            drain: Duration::from_secs(5),
+            shutdown_drain: Duration::from_secs(5),
         }
     }
 }
 
-/// Serves a listener until `shutdown`, then waits up to [`Limits::drain`] for requests in flight.
+/// Serves a listener until `shutdown`, then waits up to [`Limits::shutdown_drain`] for requests in flight.
 pub fn serve(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
@@ -143,7 +144,7 @@ async fn accept(
             () = shutdown.cancelled() => break,
             accepted = limiter.accept(&listener, &limits) => accepted,
         };
-        let (ticket, evicted) = acceptor.handshakes.begin(limits.handshakes);
+        let (pending, evicted) = acceptor.handshakes.begin(limits.handshakes);
         if evicted {
             limiter.log.warn(
                 "too many TLS handshakes in progress: closing the oldest",
@@ -152,7 +153,7 @@ async fn accept(
         }
         let acceptor = acceptor.clone();
         tasks.spawn(async move {
-            acceptor.serve_connection(stream, address, ticket).await;
+            acceptor.serve_connection(stream, address, pending).await;
             drop(permit);
         });
         // After a restart the whole fleet reconnects at once. Waiting in the kernel's backlog is free, whereas
@@ -161,7 +162,10 @@ async fn accept(
     }
     drop(listener);
     tasks.close();
-    if tokio::time::timeout(limits.drain, tasks.wait()).await.is_err() {
+    if tokio::time::timeout(limits.shutdown_drain, tasks.wait())
+        .await
+        .is_err()
+    {
         acceptor.abort.cancel();
         tasks.wait().await;
     }
@@ -181,13 +185,13 @@ struct Acceptor {
 }
 
 impl Acceptor {
-    async fn serve_connection(&self, stream: TcpStream, address: SocketAddr, ticket: Ticket) {
-        let id = ticket.id;
+    async fn serve_connection(&self, stream: TcpStream, address: SocketAddr, pending: PendingHandshake) {
+        let id = pending.id;
         let stream = tokio::select! {
             biased;
             () = self.abort.cancelled() => None,
             () = self.shutdown.cancelled() => None,
-            () = ticket.evicted.cancelled() => None,
+            () = pending.evicted.cancelled() => None,
             done = tokio::time::timeout(self.limits.handshake_timeout, self.tls.accept(stream)) => match done {
                 Ok(Ok(stream)) => Some(stream),
                 Ok(Err(error)) => {
@@ -200,8 +204,8 @@ impl Acceptor {
                 Err(_) => None,
             },
         };
-        let in_time = self.handshakes.finish(id);
-        let Some(stream) = stream.filter(|_| in_time) else {
+        let was_not_evicted = self.handshakes.finish(id);
+        let Some(stream) = stream.filter(|_| was_not_evicted) else {
             return;
         };
         let (_, session) = stream.get_ref();
@@ -396,15 +400,15 @@ struct Handshakes {
     running: Mutex<BTreeMap<u64, CancellationToken>>,
 }
 
-struct Ticket {
+struct PendingHandshake {
     id: u64,
     evicted: CancellationToken,
 }
 
 impl Handshakes {
     /// Registers a handshake, and returns whether the oldest was evicted for it.
-    fn begin(&self, limit: usize) -> (Ticket, bool) {
-        let ticket = Ticket {
+    fn begin(&self, limit: usize) -> (PendingHandshake, bool) {
+        let pending = PendingHandshake {
             id: self.next.fetch_add(1, Ordering::Relaxed),
             evicted: CancellationToken::new(),
         };
@@ -414,13 +418,13 @@ impl Handshakes {
         } else {
             None
         };
-        running.insert(ticket.id, ticket.evicted.clone());
+        running.insert(pending.id, pending.evicted.clone());
         drop(running);
         let evicted = oldest.is_some();
         if let Some((_, token)) = oldest {
             token.cancel();
         }
-        (ticket, evicted)
+        (pending, evicted)
     }
 
     /// Returns `false` if the handshake was already evicted.

@@ -34,7 +34,7 @@ struct RequestLabels {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct TotalLabels {
+struct RequestCountLabels {
     #[prometheus(flatten)]
     request: RequestLabels,
     code: u16,
@@ -65,7 +65,7 @@ pub enum ResourceLabeling {
     Unknown,
 }
 
-type Hook = Box<dyn Fn(&mut String) + Send + Sync>;
+type ScrapeHook = Box<dyn Fn(&mut String) + Send + Sync>;
 
 /// The metrics of a server. Cheap to clone.
 #[derive(Clone)]
@@ -73,9 +73,9 @@ pub struct Metrics(Arc<Inner>);
 
 struct Inner {
     registry: Mutex<Registry>,
-    hooks: Mutex<Vec<Hook>>,
+    scrape_hooks: Mutex<Vec<ScrapeHook>>,
     certificates: Mutex<BTreeMap<&'static str, String>>,
-    requests: Family<TotalLabels, Counter<u64, AtomicU64>>,
+    requests: Family<RequestCountLabels, Counter<u64, AtomicU64>>,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     in_flight: Gauge<i64, AtomicI64>,
     long_running: Family<ResourceLabels, Gauge<i64, AtomicI64>>,
@@ -104,7 +104,7 @@ impl Metrics {
     pub fn new() -> Self {
         let inner = Inner {
             registry: Mutex::default(),
-            hooks: Mutex::default(),
+            scrape_hooks: Mutex::default(),
             certificates: Mutex::default(),
             requests: Family::default(),
             durations: Family::new_with_constructor(duration_histogram),
@@ -149,8 +149,8 @@ impl Metrics {
     }
 
     /// Adds metrics that are collected on scrape. `write` appends their text.
-    pub fn hook(&self, write: impl Fn(&mut String) + Send + Sync + 'static) {
-        self.0.hooks.locked().push(Box::new(write));
+    pub fn add_scrape_hook(&self, write: impl Fn(&mut String) + Send + Sync + 'static) {
+        self.0.scrape_hooks.locked().push(Box::new(write));
     }
 
     /// Exports the expiry of a certificate that the process now uses.
@@ -174,7 +174,7 @@ impl Metrics {
                 .get_or_create(&request)
                 .observe(elapsed.as_secs_f64());
         }
-        let labels = TotalLabels { request, code };
+        let labels = RequestCountLabels { request, code };
         self.0.requests.get_or_create(&labels).inc();
     }
 
@@ -209,7 +209,7 @@ impl Metrics {
             .iter()
             .for_each(|(name, pem)| gauges.add_certificate(name, pem));
         text.push_str(&gauges.to_text());
-        for hook in self.0.hooks.locked().iter() {
+        for hook in self.0.scrape_hooks.locked().iter() {
             hook(&mut text);
         }
         text.push_str("# EOF\n");
@@ -406,7 +406,7 @@ mod tests {
             second,
         );
         let watch_guard = metrics.long_running("", "pods");
-        metrics.hook(|text| text.push_str("store_objects 7\n"));
+        metrics.add_scrape_hook(|text| text.push_str("store_objects 7\n"));
         let text = metrics.to_text();
         for line in [
             "apiserver_request_total{verb=\"LIST\",group=\"\",version=\"v1\",resource=\"pods\",subresource=\"\",scope=\"namespace\",code=\"200\"} 1",

@@ -105,7 +105,7 @@ impl Default for Accepted {
 pub struct Offer {
     pub protobuf: bool,
     /// Tables and `PartialObjectMetadata`.
-    pub forms: bool,
+    pub tables_and_metadata: bool,
 }
 
 /// Picks the best offer for an `Accept` header. An empty header means JSON.
@@ -205,7 +205,7 @@ fn match_media_range(clause: &str, offer: Offer) -> Option<Accepted> {
     };
     let form = match parameter("as") {
         None => Form::Object,
-        Some(_) if !offer.forms || parameter("g") != Some("meta.k8s.io") => return None,
+        Some(_) if !offer.tables_and_metadata || parameter("g") != Some("meta.k8s.io") => return None,
         Some("Table") => Form::Table,
         Some("PartialObjectMetadata" | "PartialObjectMetadataList") => Form::Metadata,
         Some(_) => return None,
@@ -259,7 +259,7 @@ mod tests {
     fn protobuf_is_the_last_choice_for_newer_objects() {
         let offer = Offer {
             protobuf: true,
-            forms: true,
+            tables_and_metadata: true,
         };
         for (rest, expected) in [
             (",application/json", Encoding::Json),
@@ -283,11 +283,11 @@ mod tests {
     fn follows_the_accept_header() {
         let all = Offer {
             protobuf: true,
-            forms: true,
+            tables_and_metadata: true,
         };
         let custom = Offer {
             protobuf: false,
-            forms: true,
+            tables_and_metadata: true,
         };
         let check = |accept: &str, offer: Offer| match negotiate(accept, offer) {
             Ok(accepted) => format!("{:?} {:?}", accepted.encoding, accepted.form),
@@ -302,7 +302,7 @@ mod tests {
                 kubectl,
                 Offer {
                     protobuf: true,
-                    forms: false
+                    tables_and_metadata: false
                 }
             ),
             "Json Object"

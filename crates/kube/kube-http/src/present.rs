@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::negotiate::{Accepted, Encoding, Form};
 use crate::query::Query;
 use crate::resource::Descriptor;
-use crate::table::{self, IncludeObject, Subject};
+use crate::table::{self, IncludeObject, RowKind};
 use crate::{respond, validation};
 
 /// Computes a cell from an object.
@@ -21,7 +21,7 @@ pub type Cell = fn(&Value) -> Value;
 #[derive(Debug)]
 pub struct Presenter {
     resource: Arc<Descriptor>,
-    subject: Subject,
+    row_kind: RowKind,
     accepted: Accepted,
     include: IncludeObject,
     env: Env,
@@ -35,7 +35,7 @@ impl Presenter {
     /// 400 if a Table is requested with an unknown `includeObject`.
     pub fn new(
         resource: Arc<Descriptor>,
-        subject: Subject,
+        row_kind: RowKind,
         accepted: Accepted,
         query: &Query,
         env: Env,
@@ -46,7 +46,7 @@ impl Presenter {
         };
         Ok(Self {
             resource,
-            subject,
+            row_kind,
             accepted,
             include,
             env,
@@ -66,7 +66,7 @@ impl Presenter {
     pub fn object(&self, object: Value) -> Value {
         match self.accepted.form {
             Form::Object => object,
-            Form::Metadata => partial(&object),
+            Form::Metadata => partial_metadata(&object),
             Form::Table => {
                 let metadata = list_metadata(&object);
                 self.table(vec![object], metadata)
@@ -89,7 +89,7 @@ impl Presenter {
             Form::Metadata => (
                 "meta.k8s.io/v1",
                 "PartialObjectMetadataList",
-                items.iter().map(partial).collect(),
+                items.iter().map(partial_metadata).collect(),
             ),
             Form::Object => (&*self.resource.api_version, &*self.resource.list_kind, items),
         };
@@ -116,16 +116,17 @@ impl Presenter {
     fn kind_table(&self, items: Vec<Value>, metadata: Value) -> Value {
         let (resource, include, now) = (&*self.resource, self.include, self.env.now());
         let with_columns = !self.sent_columns.swap(true, Ordering::Relaxed);
-        match self.subject {
-            Subject::Objects => table::table(resource, items, metadata, include, now, with_columns),
+        match self.row_kind {
+            RowKind::Objects => table::table(resource, items, metadata, include, now, with_columns),
             // Cells show defaults, as in a cluster; the objects in the rows are not defaulted.
-            Subject::Templates => {
+            RowKind::Templates => {
                 let defaulted = items.iter().map(|item| validation::defaulted(resource, item));
-                let mut table = table::templates(resource, defaulted, metadata, include, now, with_columns);
+                let mut table =
+                    table::template_table(resource, defaulted, metadata, include, now, with_columns);
                 for (row, item) in table["rows"].as_array_mut().into_iter().flatten().zip(items) {
                     match include {
                         IncludeObject::None => {}
-                        IncludeObject::Metadata => row["object"] = partial(&item),
+                        IncludeObject::Metadata => row["object"] = partial_metadata(&item),
                         IncludeObject::Object => row["object"] = item,
                     }
                 }
@@ -136,7 +137,7 @@ impl Presenter {
 
     /// Encodes an `ADDED`, `MODIFIED` or `DELETED` event.
     pub fn event(&self, event_type: &str, object: Value) -> Bytes {
-        frame(&self.accepted, event_type, &self.object(object))
+        watch_event(&self.accepted, event_type, &self.object(object))
     }
 
     /// Encodes a bookmark. `initial_end` marks the end of a streaming list's initial events.
@@ -149,15 +150,15 @@ impl Presenter {
             Form::Object => json!({
                 "kind": &*self.resource.kind, "apiVersion": &*self.resource.api_version, "metadata": metadata,
             }),
-            Form::Metadata => partial(&json!({"metadata": metadata})),
+            Form::Metadata => partial_metadata(&json!({"metadata": metadata})),
             Form::Table => table::bookmark(&metadata),
         };
-        frame(&self.accepted, "BOOKMARK", &bookmark)
+        watch_event(&self.accepted, "BOOKMARK", &bookmark)
     }
 
     /// Encodes the `ERROR` event that ends a watch.
     pub fn error_event(&self, error: &ApiError) -> Bytes {
-        frame(&self.accepted, "ERROR", &error.to_value())
+        watch_event(&self.accepted, "ERROR", &error.to_value())
     }
 }
 
@@ -165,12 +166,12 @@ fn list_metadata(object: &Value) -> Value {
     json!({"resourceVersion": object["metadata"]["resourceVersion"]})
 }
 
-pub fn partial(object: &Value) -> Value {
+pub fn partial_metadata(object: &Value) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object["metadata"]})
 }
 
 /// Encodes a watch event for an object that is already serialized.
-pub fn json_frame(event_type: &str, json: &[u8]) -> Bytes {
+pub fn json_watch_event(event_type: &str, json: &[u8]) -> Bytes {
     [
         b"{\"type\":\"",
         event_type.as_bytes(),
@@ -183,10 +184,10 @@ pub fn json_frame(event_type: &str, json: &[u8]) -> Bytes {
 }
 
 /// Encodes a watch event in the negotiated version and encoding.
-pub fn frame(accepted: &Accepted, event_type: &str, value: &Value) -> Bytes {
+pub fn watch_event(accepted: &Accepted, event_type: &str, value: &Value) -> Bytes {
     let value = &*accepted.in_version(value);
     match accepted.encoding {
-        Encoding::Json | Encoding::Yaml => json_frame(event_type, value.to_string().as_bytes()),
+        Encoding::Json | Encoding::Yaml => json_watch_event(event_type, value.to_string().as_bytes()),
         Encoding::Protobuf => codec::protobuf::encode_watch_event(event_type, value)
             .or_else(|error| {
                 codec::protobuf::encode_watch_event("ERROR", &respond::unencodable(error).to_value())

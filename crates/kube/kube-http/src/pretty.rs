@@ -17,7 +17,7 @@ const CHUNK_BYTES: usize = 32 * 1_024;
 
 /// Returns whether to indent the response; long-running and proxied ones never are. An explicit `pretty` disables
 /// compression, which would run first.
-pub fn prepare(request: &mut Request<Body>, is_proxied: impl FnOnce(&RequestInfo) -> bool) -> bool {
+pub fn should_indent(request: &mut Request<Body>, is_proxied: impl FnOnce(&RequestInfo) -> bool) -> bool {
     let is_interactive = request.headers().get(USER_AGENT).is_some_and(|agent| {
         ["curl", "Wget", "Mozilla/5.0"]
             .iter()
@@ -64,7 +64,7 @@ pub fn indent(mut response: Response<Body>) -> Response<Body> {
             }
             let mut piece = Vec::new();
             while piece.len() < CHUNK_BYTES && !chunk.is_empty() {
-                indenter.put(chunk.get_u8(), &mut piece);
+                indenter.push_byte(chunk.get_u8(), &mut piece);
             }
             Poll::Ready(Some(Ok(Bytes::from(piece))))
         }))
@@ -84,15 +84,15 @@ enum PreviousByte {
 #[derive(Default)]
 struct Indenter {
     depth: usize,
-    last: PreviousByte,
+    previous: PreviousByte,
 }
 
 impl Indenter {
-    fn put(&mut self, byte: u8, out: &mut Vec<u8>) {
-        if matches!(self.last, PreviousByte::InString | PreviousByte::Backslash) {
-            self.last = match byte {
-                b'\\' if self.last == PreviousByte::InString => PreviousByte::Backslash,
-                b'"' if self.last == PreviousByte::InString => PreviousByte::Other,
+    fn push_byte(&mut self, byte: u8, out: &mut Vec<u8>) {
+        if matches!(self.previous, PreviousByte::InString | PreviousByte::Backslash) {
+            self.previous = match byte {
+                b'\\' if self.previous == PreviousByte::InString => PreviousByte::Backslash,
+                b'"' if self.previous == PreviousByte::InString => PreviousByte::Other,
                 _ => PreviousByte::InString,
             };
             return out.push(byte);
@@ -100,7 +100,7 @@ impl Indenter {
         if byte.is_ascii_whitespace() {
             return;
         }
-        let is_first = std::mem::take(&mut self.last) == PreviousByte::Opening;
+        let is_first = std::mem::take(&mut self.previous) == PreviousByte::Opening;
         let closes = matches!(byte, b'}' | b']');
         self.depth = self.depth.saturating_sub(usize::from(closes));
         // Empty brackets stay on their line.
@@ -111,9 +111,9 @@ impl Indenter {
         match byte {
             b'{' | b'[' => {
                 self.depth += 1;
-                self.last = PreviousByte::Opening;
+                self.previous = PreviousByte::Opening;
             }
-            b'"' => self.last = PreviousByte::InString,
+            b'"' => self.previous = PreviousByte::InString,
             b',' => self.new_line(out),
             b':' => out.push(b' '),
             _ => {}

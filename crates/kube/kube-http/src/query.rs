@@ -87,7 +87,7 @@ pub fn decode(text: &str, form: bool) -> String {
 }
 
 /// Returns the user-extra key for a header name's suffix: lower-cased, and percent-decoded if all escapes are valid.
-pub fn extra_key(suffix: &str) -> String {
+pub fn user_extra_key(suffix: &str) -> String {
     let lower = suffix.to_ascii_lowercase();
     let is_escape = |rest: &str| {
         let digits = rest.as_bytes().get(..2);
@@ -117,7 +117,7 @@ mod tests {
             ("a+b", "a+b"),
             ("", ""),
         ] {
-            assert_eq!(extra_key(suffix), key, "{suffix}");
+            assert_eq!(user_extra_key(suffix), key, "{suffix}");
         }
     }
 

@@ -29,7 +29,7 @@ const BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 /// # Errors
 /// 413 above 3 MiB, 504 after a minute, 400 if it is truncated.
 pub async fn read_body(body: Body, user: &str) -> Result<Bytes, ApiError> {
-    let read = tokio::time::timeout(BODY_TIMEOUT, body.read_within(BODY_LIMIT, &BUDGET, user)).await;
+    let read = tokio::time::timeout(BODY_TIMEOUT, body.read_within_budget(BODY_LIMIT, &BUDGET, user)).await;
     let read = read.map_err(|_| {
         ApiError::new(
             Reason::Timeout,

@@ -29,15 +29,15 @@ pub fn is_hop_by_hop(name: &HeaderName) -> bool {
         )
 }
 
-/// Removes credentials, hop-by-hop headers and headers with a `private` prefix. Keeps an upgrade.
-pub fn filter_request(headers: &mut HeaderMap, private: &[&str]) {
+/// Removes credentials, hop-by-hop headers and headers that start with one of `private_prefixes`. Keeps an upgrade.
+pub fn filter_request(headers: &mut HeaderMap, private_prefixes: &[&str]) {
     let upgrade = requested_upgrade(headers);
     let length = headers.get(CONTENT_LENGTH).cloned();
     let connection_headers = connection_header_names(headers);
     let removed: Vec<HeaderName> = headers
         .keys()
         .filter(|name| {
-            is_hop_by_hop(name) || is_credential(name, private) || connection_headers.contains(name)
+            is_hop_by_hop(name) || is_credential(name, private_prefixes) || connection_headers.contains(name)
         })
         .cloned()
         .collect();
@@ -108,12 +108,12 @@ fn connection_header_names(headers: &HeaderMap) -> Vec<HeaderName> {
         .collect()
 }
 
-fn is_credential(name: &HeaderName, private: &[&str]) -> bool {
+fn is_credential(name: &HeaderName, private_prefixes: &[&str]) -> bool {
     let name = name.as_str();
     name == "authorization"
         || ["x-remote-", "impersonate-"]
             .iter()
-            .chain(private)
+            .chain(private_prefixes)
             .any(|prefix| name.starts_with(prefix))
 }
 

@@ -21,8 +21,9 @@ pub fn scale_of(paths: &ScalePaths, object: &Value) -> Value {
             None if value.is_null() => String::new(),
             // A ReplicationController's selector is a plain map.
             None => {
-                let typed = value.get("matchLabels").is_some() || value.get("matchExpressions").is_some();
-                let value = if typed {
+                let is_label_selector =
+                    value.get("matchLabels").is_some() || value.get("matchExpressions").is_some();
+                let value = if is_label_selector {
                     value.clone()
                 } else {
                     json!({"matchLabels": value})

@@ -15,27 +15,27 @@ pub struct ThrottledLog(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    last: Option<Instant>,
-    times: u64,
+    last_logged: Option<Instant>,
+    occurrences: u64,
 }
 
 impl ThrottledLog {
     pub fn warn(&self, description: &'static str, detail: &dyn Display) {
-        if let Some(times) = self.count(Instant::now()) {
-            tracing::warn!(%detail, times, "{description}");
+        if let Some(occurrences) = self.count(Instant::now()) {
+            tracing::warn!(%detail, occurrences, "{description}");
         }
     }
 
     /// Counts an occurrence. Returns the count since the last line if another line is due.
     fn count(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.locked();
-        state.times += 1;
-        let is_early = |last| now.duration_since(last) < PERIOD;
-        if state.last.is_some_and(is_early) {
+        state.occurrences += 1;
+        let is_early = |last_logged| now.duration_since(last_logged) < PERIOD;
+        if state.last_logged.is_some_and(is_early) {
             return None;
         }
-        state.last = Some(now);
-        Some(std::mem::take(&mut state.times))
+        state.last_logged = Some(now);
+        Some(std::mem::take(&mut state.occurrences))
     }
 }
 

@@ -1,4 +1,4 @@
-//! One frame: `varint id, varint connID, varint type`, for Data and Connect `varint deadlineMillis`, then a payload.
+//! One frame: `varint id, varint streamID, varint type`, for Data and Connect `varint deadlineMillis`, then a payload.
 
 use std::fmt;
 
@@ -12,14 +12,17 @@ pub const MAX_TEXT: usize = 100;
 /// The deadline that senders write and receivers ignore.
 const DEADLINE_MILLIS: i64 = 15_000;
 
+/// The type codes of the frames that carry a deadline.
+const DATA: i64 = 1;
+const CONNECT: i64 = 2;
 /// The maximum header size: four varints.
 pub(crate) const MAX_HEADER: usize = 4 * varint::MAX_LEN;
 
 /// Identifies one stream within a session. The dialing side allocates them, from 2 upwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConnId(pub i64);
+pub struct StreamId(pub i64);
 
-impl fmt::Display for ConnId {
+impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -53,7 +56,7 @@ pub struct Frame {
     /// A counter with a random start; receivers ignore it.
     pub id: i64,
     /// The stream that the frame belongs to.
-    pub conn: ConnId,
+    pub stream: StreamId,
     pub kind: Kind,
 }
 
@@ -85,15 +88,15 @@ impl Frame {
             Ok(value)
         };
         let id = next()?;
-        let conn = ConnId(next()?);
+        let stream = StreamId(next()?);
         let kind = next()?;
-        if matches!(kind, 1 | 2) {
+        if matches!(kind, DATA | CONNECT) {
             next()?;
         }
         bytes::Buf::advance(&mut bytes, offset);
         let kind = match kind {
-            1 => Kind::Data(bytes),
-            2 => Kind::Connect(bytes.slice(..bytes.len().min(MAX_TEXT + 1))),
+            DATA => Kind::Data(bytes),
+            CONNECT => Kind::Connect(bytes.slice(..bytes.len().min(MAX_TEXT + 1))),
             3 => Kind::Error(
                 truncate(&String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_TEXT)])).to_owned(),
             ),
@@ -103,13 +106,13 @@ impl Frame {
             7 => Kind::Resume,
             other => Kind::Unknown(other),
         };
-        Ok(Self { id, conn, kind })
+        Ok(Self { id, stream, kind })
     }
 
     pub fn encode(&self) -> Bytes {
         let (type_code, payload): (i64, &[u8]) = match &self.kind {
-            Kind::Data(bytes) => (1, bytes),
-            Kind::Connect(target) => (2, target),
+            Kind::Data(bytes) => (DATA, bytes),
+            Kind::Connect(target) => (CONNECT, target),
             Kind::Error(text) => (3, truncate(text).as_bytes()),
             Kind::AddClient => (4, &[]),
             Kind::RemoveClient => (5, &[]),
@@ -118,24 +121,24 @@ impl Frame {
             Kind::Unknown(type_code) => (*type_code, &[]),
         };
         let mut out = BytesMut::with_capacity(MAX_HEADER + payload.len());
-        put_header(&mut out, self.id, self.conn, type_code);
+        put_header(&mut out, self.id, self.stream, type_code);
         out.put_slice(payload);
         out.freeze()
     }
 }
 
 /// Starts a Data frame that has capacity for `payload` bytes.
-pub(crate) fn start_data(id: i64, conn: ConnId, payload: usize) -> BytesMut {
+pub(crate) fn start_data(id: i64, stream: StreamId, payload: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(MAX_HEADER + payload);
-    put_header(&mut out, id, conn, 1);
+    put_header(&mut out, id, stream, DATA);
     out
 }
 
-fn put_header(out: &mut BytesMut, id: i64, conn: ConnId, type_code: i64) {
+fn put_header(out: &mut BytesMut, id: i64, stream: StreamId, type_code: i64) {
     varint::put(out, id);
-    varint::put(out, conn.0);
+    varint::put(out, stream.0);
     varint::put(out, type_code);
-    if matches!(type_code, 1 | 2) {
+    if matches!(type_code, DATA | CONNECT) {
         varint::put(out, DEADLINE_MILLIS);
     }
 }
@@ -162,7 +165,7 @@ mod tests {
     fn frame(kind: Kind) -> Frame {
         Frame {
             id: 1,
-            conn: ConnId(2),
+            stream: StreamId(2),
             kind,
         }
     }

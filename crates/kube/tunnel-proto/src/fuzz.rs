@@ -23,18 +23,18 @@ pub fn fuzz_session(bytes: &[u8]) {
     let limits = Limits {
         pause_above: 64,
         resume_below: 16,
-        conn_inbox_hard: 256,
-        session_inbox_soft: 256,
-        session_inbox_hard: 512,
-        max_conns: 4,
+        stream_unread_hard_limit: 256,
+        session_unread_soft_limit: 256,
+        session_unread_hard_limit: 512,
+        max_streams: 4,
         ..Limits::default()
     };
     for role in [Role::Hub, Role::Agent] {
         let config = Config {
             role,
-            client_key: "fuzz".to_owned(),
-            session_key: 1,
-            first_frame: 7,
+            cluster_id: "fuzz".to_owned(),
+            session_id: 1,
+            first_frame_id: 7,
             limits: limits.clone(),
         };
         let mut session = Session::new(config, Duration::ZERO);
@@ -58,27 +58,30 @@ pub fn fuzz_session(bytes: &[u8]) {
             session.handle_timeout(now);
             drain(&mut session, now, length % 3);
             let stats = session.stats();
-            assert!(stats.inbox_bytes <= limits.session_inbox_hard, "{stats:?}");
-            assert!(stats.conns <= limits.max_conns, "{stats:?}");
+            assert!(
+                stats.unread_bytes <= limits.session_unread_hard_limit,
+                "{stats:?}"
+            );
+            assert!(stats.streams <= limits.max_streams, "{stats:?}");
         }
     }
 }
 
-fn drain(session: &mut Session, now: Duration, mode: u8) {
+fn drain(session: &mut Session, now: Duration, reaction: u8) {
     while let Some(event) = session.poll_event() {
         match event {
-            Event::Opened { conn, .. } => match mode {
-                0 => session.fail(conn, "refused"),
-                1 => session.release(conn, now),
+            Event::Opened { stream, .. } => match reaction {
+                0 => session.fail(stream, "refused"),
+                1 => session.release(stream, now),
                 _ => {
-                    session.write(conn, b"hello");
+                    session.write(stream, b"hello");
                     assert!(
-                        !matches!(session.read(conn, 8), Read::Bytes(_)),
+                        !matches!(session.read(stream, 8), Read::Bytes(_)),
                         "a new stream has no data"
                     );
                 }
             },
-            Event::Readable(conn) => while let Read::Bytes(_) = session.read(conn, 8) {},
+            Event::Readable(stream) => while let Read::Bytes(_) = session.read(stream, 8) {},
             Event::Writable(_) | Event::Ended(_) => {}
         }
     }

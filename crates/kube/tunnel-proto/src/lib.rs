@@ -10,14 +10,14 @@
 
 mod frame;
 pub mod fuzz;
-mod inbox;
 mod limits;
 mod payload;
 mod ping;
+mod receive_buffer;
 mod session;
 mod varint;
 
-pub use frame::{ConnId, Frame, FrameError, Kind, MAX_TEXT};
+pub use frame::{Frame, FrameError, Kind, MAX_TEXT, StreamId};
 pub use limits::Limits;
 pub use payload::Payload;
 pub use session::{

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 /// The bounds of one session. Both ends use [`Limits::default`]; tests use smaller limits.
 ///
-/// A peer can make this end buffer at most `session_inbox_hard` plus one frame of received bytes (up to four times that
-/// if frames share the I/O layer's read buffer), and `session_outbox` plus 16 KiB per stream of unsent bytes.
+/// A peer can make this end buffer at most `session_unread_hard_limit` plus one frame of received bytes (up to four
+/// times that if frames share the I/O layer's read buffer), and `session_unsent_limit` plus 16 KiB per stream of
+/// unsent bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
     /// The longest message accepted, in bytes. Default 4 MiB. The I/O layer rejects longer ones before it allocates.
@@ -13,25 +14,25 @@ pub struct Limits {
     /// The longest payload that this end puts in one Data frame, in bytes. Default [`Limits::PAYLOAD`].
     pub max_payload: usize,
     /// The maximum number of concurrent streams. Default 2,048; one more is rejected with an Error frame.
-    pub max_conns: usize,
+    pub max_streams: usize,
     /// The peer is paused when a stream has more unread bytes than this. Default 2 MiB.
     pub pause_above: usize,
     /// The peer is resumed when a stream has fewer unread bytes than this. Default 256 KiB.
     pub resume_below: usize,
     /// A stream with more unread bytes than this is closed, because the peer ignores Pause. Default 32 MiB.
-    pub conn_inbox_hard: usize,
+    pub stream_unread_hard_limit: usize,
     /// Above this total of unread bytes, each stream that receives data is paused. Default 32 MiB.
-    pub session_inbox_soft: usize,
+    pub session_unread_soft_limit: usize,
     /// Above this total of unread bytes, the stream with the most is closed. Default 64 MiB.
-    pub session_inbox_hard: usize,
+    pub session_unread_hard_limit: usize,
     /// Bytes waiting to be sent in one stream before its writer blocks. Default four full frames, about 256 KiB.
-    pub conn_outbox: usize,
+    pub stream_unsent_limit: usize,
     /// Above this total of unsent bytes, each stream may buffer only 16 KiB. Default 32 MiB.
-    pub session_outbox: usize,
+    pub session_unsent_limit: usize,
     /// The interval between this end's pings. Default 20 s, enough to keep alive a NAT mapping with a 30 s timeout.
     /// It must be under 60 s, because remotedialer closes a tunnel after that long without a ping. If an agent
     /// announces a longer interval, the hub adopts it.
-    pub ping_every: Duration,
+    pub ping_interval: Duration,
 }
 
 impl Limits {
@@ -46,15 +47,15 @@ impl Default for Limits {
         Self {
             max_message: 4 * MIB,
             max_payload: Self::PAYLOAD,
-            max_conns: 2_048,
+            max_streams: 2_048,
             pause_above: 2 * MIB,
             resume_below: 256 * KIB,
-            conn_inbox_hard: 32 * MIB,
-            session_inbox_soft: 32 * MIB,
-            session_inbox_hard: 64 * MIB,
-            conn_outbox: 4 * Self::PAYLOAD,
-            session_outbox: 32 * MIB,
-            ping_every: Duration::from_secs(20),
+            stream_unread_hard_limit: 32 * MIB,
+            session_unread_soft_limit: 32 * MIB,
+            session_unread_hard_limit: 64 * MIB,
+            stream_unsent_limit: 4 * Self::PAYLOAD,
+            session_unsent_limit: 32 * MIB,
+            ping_interval: Duration::from_secs(20),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::{Buf as _, BufMut, BytesMut};
 
-use crate::frame::{self, ConnId, MAX_HEADER};
+use crate::frame::{self, MAX_HEADER, StreamId};
 use crate::limits::Limits;
 
 /// Up to [`Limits::PAYLOAD`] bytes, after space reserved for a frame header.
@@ -41,8 +41,8 @@ impl Payload {
     }
 
     /// Converts the buffer into a Data frame.
-    pub(crate) fn into_frame(mut self, id: i64, conn: ConnId) -> BytesMut {
-        let header = frame::start_data(id, conn, 0);
+    pub(crate) fn into_frame(mut self, id: i64, stream: StreamId) -> BytesMut {
+        let header = frame::start_data(id, stream, 0);
         self.0.advance(MAX_HEADER - header.len());
         self.0[..header.len()].copy_from_slice(&header);
         self.0

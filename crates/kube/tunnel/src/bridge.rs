@@ -8,12 +8,12 @@ use tunnel_proto::{Limits, Payload};
 
 use crate::connector::BoxIo;
 use crate::dialer::Dialer;
-use crate::link::Opened;
+use crate::link::OpenedStream;
 use crate::stream::TunnelStream;
 
 /// Dials a stream's target and forwards bytes until it closes.
-pub(crate) async fn forward(opened: Opened, dialer: Arc<dyn Dialer>) {
-    let Opened {
+pub(crate) async fn forward(opened: OpenedStream, dialer: Arc<dyn Dialer>) {
+    let OpenedStream {
         stream,
         proto,
         address,
@@ -26,7 +26,7 @@ pub(crate) async fn forward(opened: Opened, dialer: Arc<dyn Dialer>) {
             }
         }
         Err(dial_error) => {
-            tracing::warn!(proto, address, error = %dial_error, "dial refused");
+            tracing::warn!(proto, address, error = %dial_error, "cannot dial the target that the hub requested");
             stream.fail(&dial_error.to_string());
         }
     }
@@ -36,7 +36,7 @@ pub(crate) async fn forward(opened: Opened, dialer: Arc<dyn Dialer>) {
 async fn copy(stream: &TunnelStream, target: BoxIo) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(target);
     let to_target = async {
-        while let Some(bytes) = stream.chunk(Limits::PAYLOAD).await? {
+        while let Some(bytes) = stream.read_chunk(Limits::PAYLOAD).await? {
             writer.write_all(&bytes).await?;
             writer.flush().await?;
         }

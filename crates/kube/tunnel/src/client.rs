@@ -23,7 +23,7 @@ use crate::link::{self, Link};
 use crate::progress::ProgressIo;
 
 /// The timeout for connecting, and for the handshake.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A session that lasts this long resets the reconnect backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(3);
@@ -110,7 +110,7 @@ pub enum ConnectError {
     /// The WebSocket handshake failed.
     #[error("the WebSocket handshake failed")]
     Handshake(#[source] Box<SocketError>),
-    #[error("the hub did not respond within {} s", CONNECT_DEADLINE.as_secs())]
+    #[error("the hub did not respond within {} s", CONNECT_TIMEOUT.as_secs())]
     TimedOut,
 }
 
@@ -217,7 +217,7 @@ async fn connect(
         request.headers_mut().insert(name, value.clone());
     }
     let io = tokio::time::timeout(
-        CONNECT_DEADLINE,
+        CONNECT_TIMEOUT,
         connector.connect(&target.host, target.port, target.tls),
     )
     .await
@@ -228,7 +228,7 @@ async fn connect(
     })?;
     let settings = link::web_socket_config(&config.limits);
     let upgrade = tokio_tungstenite::client_async_with_config(request, ProgressIo::new(io), Some(settings));
-    match tokio::time::timeout(CONNECT_DEADLINE, upgrade).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, upgrade).await {
         Err(_) => Err(ConnectError::TimedOut),
         Ok(Ok((socket, _))) => Ok(socket),
         Ok(Err(SocketError::Http(response))) => {
@@ -246,9 +246,9 @@ async fn connect(
 async fn serve(config: &ClientConfig, socket: Socket, dialer: Arc<dyn Dialer>, env: &Env) -> SessionEnd {
     let link = Link::new(Config {
         role: Role::Agent,
-        client_key: config.cluster_id.clone(),
-        session_key: env.random_u64() >> 1,
-        first_frame: (env.random_u64() >> 1).cast_signed(),
+        cluster_id: config.cluster_id.clone(),
+        session_id: env.random_u64() >> 1,
+        first_frame_id: (env.random_u64() >> 1).cast_signed(),
         limits: config.limits.clone(),
     });
     // Dropping this at the end of the session aborts all stream tasks.

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use crate::connector::BoxIo;
 
 /// How long a dial may take.
-const DIAL_DEADLINE: Duration = Duration::from_secs(30);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A dial error, whose message is sent to the hub.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ impl Dialer for TcpDialer {
             if proto != "tcp" {
                 return Err(DialerError::Protocol { proto });
             }
-            let dialed = match tokio::time::timeout(DIAL_DEADLINE, TcpStream::connect(&address)).await {
+            let dialed = match tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(&address)).await {
                 Ok(Ok(socket)) => configure(&socket).map(|()| socket),
                 Ok(Err(source)) => Err(source),
                 Err(_) => Err(io::ErrorKind::TimedOut.into()),

@@ -28,6 +28,6 @@ pub use connector::{BoxIo, Connector, Io, TlsConnector};
 pub use dialer::{AllowList, Dialer, DialerError, TcpDialer};
 pub use handshake::{HandshakeError, is_upgrade, switch_protocols};
 pub use metrics::Metrics;
-pub use registry::{Connected, DialFailure, Registry};
+pub use registry::{ConnectedCluster, DialFailure, Registry};
 pub use stream::TunnelStream;
 pub use tunnel_proto::{CloseReason, Limits, SessionEnd, Stats};

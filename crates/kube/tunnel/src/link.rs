@@ -15,7 +15,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
-use tunnel_proto::{Config, ConnId, Event, Incoming, Limits, Outgoing, Session, SessionEnd, Stats};
+use tunnel_proto::{Config, Event, Incoming, Limits, Outgoing, Session, SessionEnd, Stats, StreamId};
 
 use crate::progress::ProgressIo;
 use crate::stream::TunnelStream;
@@ -27,27 +27,28 @@ const BURST: usize = 32;
 const ROUNDS_PER_YIELD: usize = 16;
 
 /// How long a write may make no progress.
-const WRITE_DEADLINE: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout of the WebSocket close handshake.
-const CLOSE_DEADLINE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A session that streams and the driver share.
 pub(crate) struct Link {
     state: Mutex<State>,
-    origin: Instant,
+    started_at: Instant,
 }
 
 pub(crate) struct State {
     pub(crate) session: Session,
-    pub(crate) readers: BTreeMap<ConnId, Waker>,
-    pub(crate) writers: BTreeMap<ConnId, Waker>,
+    pub(crate) blocked_readers: BTreeMap<StreamId, Waker>,
+    pub(crate) blocked_writers: BTreeMap<StreamId, Waker>,
     driver: Option<Waker>,
-    opened: Vec<(ConnId, String, String)>,
+    /// The ID, protocol and address of each stream that the peer has opened since the last poll.
+    opened: Vec<(StreamId, String, String)>,
 }
 
 /// A stream that the peer opened.
-pub(crate) struct Opened {
+pub(crate) struct OpenedStream {
     pub(crate) stream: TunnelStream,
     pub(crate) proto: String,
     pub(crate) address: String,
@@ -63,19 +64,19 @@ impl Link {
     pub(crate) fn new(config: Config) -> Arc<Self> {
         let state = State {
             session: Session::new(config, Duration::ZERO),
-            readers: BTreeMap::new(),
-            writers: BTreeMap::new(),
+            blocked_readers: BTreeMap::new(),
+            blocked_writers: BTreeMap::new(),
             driver: None,
             opened: Vec::new(),
         };
         Arc::new(Self {
             state: Mutex::new(state),
-            origin: Instant::now(),
+            started_at: Instant::now(),
         })
     }
 
     pub(crate) fn now(&self) -> Duration {
-        self.origin.elapsed()
+        self.started_at.elapsed()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -108,14 +109,18 @@ impl State {
     fn dispatch_events(&mut self) {
         while let Some(event) = self.session.poll_event() {
             match event {
-                Event::Opened { conn, proto, address } => self.opened.push((conn, proto, address)),
-                Event::Readable(conn) => {
-                    if let Some(waker) = self.readers.remove(&conn) {
+                Event::Opened {
+                    stream,
+                    proto,
+                    address,
+                } => self.opened.push((stream, proto, address)),
+                Event::Readable(stream_id) => {
+                    if let Some(waker) = self.blocked_readers.remove(&stream_id) {
                         waker.wake();
                     }
                 }
-                Event::Writable(conn) => {
-                    if let Some(waker) = self.writers.remove(&conn) {
+                Event::Writable(stream_id) => {
+                    if let Some(waker) = self.blocked_writers.remove(&stream_id) {
                         waker.wake();
                     }
                 }
@@ -146,7 +151,7 @@ pub(crate) fn web_socket_config(limits: &Limits) -> WebSocketConfig {
 pub(crate) async fn drive<S>(
     link: Arc<Link>,
     socket: WebSocketStream<ProgressIo<S>>,
-    mut open: impl FnMut(Opened),
+    mut on_open: impl FnMut(OpenedStream),
 ) -> SessionEnd
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -158,9 +163,9 @@ where
         blocked_since: None,
         link: Arc::clone(&link),
     };
-    let end = poll_fn(|context| driver.poll(context, &mut open)).await;
+    let end = poll_fn(|context| driver.poll(context, &mut on_open)).await;
     // Ignore close errors, because the peer may be gone.
-    drop(tokio::time::timeout(CLOSE_DEADLINE, driver.socket.close(None)).await);
+    drop(tokio::time::timeout(CLOSE_TIMEOUT, driver.socket.close(None)).await);
     end
 }
 
@@ -175,7 +180,11 @@ struct Driver<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
-    fn poll(&mut self, context: &mut Context<'_>, open: &mut impl FnMut(Opened)) -> Poll<SessionEnd> {
+    fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        on_open: &mut impl FnMut(OpenedStream),
+    ) -> Poll<SessionEnd> {
         self.link.lock().driver = Some(context.waker().clone());
         for _ in 0..ROUNDS_PER_YIELD {
             let mut progressed = self.poll_write(context);
@@ -185,9 +194,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 let mut state = self.link.lock();
                 (std::mem::take(&mut state.opened), state.session.ended().cloned())
             };
-            for (conn, proto, address) in opened {
-                let stream = TunnelStream::new(Arc::clone(&self.link), conn);
-                open(Opened {
+            for (stream_id, proto, address) in opened {
+                let stream = TunnelStream::new(Arc::clone(&self.link), stream_id);
+                on_open(OpenedStream {
                     stream,
                     proto,
                     address,
@@ -293,7 +302,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         let Some(at) = self.link.lock().session.poll_timeout() else {
             return false;
         };
-        let deadline = self.link.origin + at;
+        let deadline = self.link.started_at + at;
         if self.timer.deadline() != deadline {
             self.timer.as_mut().reset(deadline);
         }
@@ -303,7 +312,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         let now = self.link.now();
         let stalled = self
             .blocked_since
-            .is_some_and(|since| since.elapsed() >= WRITE_DEADLINE);
+            .is_some_and(|since| since.elapsed() >= WRITE_TIMEOUT);
         let mut state = self.link.lock();
         if stalled {
             state

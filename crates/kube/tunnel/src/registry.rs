@@ -25,25 +25,25 @@ pub struct Registry {
 struct Shared {
     env: Env,
     limits: Limits,
-    table: Mutex<Table>,
+    state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
-    next_key: u64,
-    sessions: BTreeMap<String, Entry>,
+struct State {
+    last_session_id: u64,
+    sessions: BTreeMap<String, SessionEntry>,
     metrics: Metrics,
 }
 
 #[derive(Debug)]
-struct Entry {
-    key: u64,
+struct SessionEntry {
+    session_id: u64,
     link: Arc<Link>,
 }
 
 /// A cluster with a tunnel.
 #[derive(Debug, Clone)]
-pub struct Connected {
+pub struct ConnectedCluster {
     pub cluster_id: String,
     /// How long the cluster has been connected.
     pub age: Duration,
@@ -72,13 +72,13 @@ impl Registry {
             shared: Arc::new(Shared {
                 env,
                 limits,
-                table: Mutex::new(Table::default()),
+                state: Mutex::new(State::default()),
             }),
         }
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.shared.table.locked()
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.shared.state.locked()
     }
 
     /// Serves a cluster's tunnel on an upgraded socket, and returns why it ended. The caller must have authorized the
@@ -87,47 +87,47 @@ impl Registry {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let (key, link, older) = self.register(cluster_id);
-        if let Some(older) = older {
-            older.close(SessionEnd::Replaced);
+        let (session_id, link, replaced) = self.register(cluster_id);
+        if let Some(replaced) = replaced {
+            replaced.close(SessionEnd::Replaced);
         }
         let guard = Unregister {
             registry: self,
             cluster_id,
-            key,
+            session_id,
             link: &link,
         };
         let config = link::web_socket_config(&self.shared.limits);
         let socket =
             WebSocketStream::from_raw_socket(ProgressIo::new(socket), SocketRole::Server, Some(config)).await;
-        tracing::info!(cluster = cluster_id, session = key, "tunnel opened");
+        tracing::info!(cluster = cluster_id, session = session_id, "tunnel opened");
         let end = link::drive(Arc::clone(&link), socket, |_| {}).await;
-        tracing::info!(cluster = cluster_id, session = key, reason = %end, "tunnel closed");
+        tracing::info!(cluster = cluster_id, session = session_id, reason = %end, "tunnel closed");
         drop(guard);
         end
     }
 
     fn register(&self, cluster_id: &str) -> (u64, Arc<Link>, Option<Arc<Link>>) {
-        let mut table = self.table();
-        table.next_key += 1;
-        let key = table.next_key;
+        let mut state = self.state();
+        state.last_session_id += 1;
+        let session_id = state.last_session_id;
         let link = Link::new(Config {
             role: Role::Hub,
-            client_key: cluster_id.to_owned(),
-            session_key: key,
-            first_frame: (self.shared.env.random_u64() >> 1).cast_signed(),
+            cluster_id: cluster_id.to_owned(),
+            session_id,
+            first_frame_id: (self.shared.env.random_u64() >> 1).cast_signed(),
             limits: self.shared.limits.clone(),
         });
-        table.metrics.sessions_total += 1;
-        let entry = Entry {
-            key,
+        state.metrics.sessions_total += 1;
+        let entry = SessionEntry {
+            session_id,
             link: Arc::clone(&link),
         };
-        let older = table.sessions.insert(cluster_id.to_owned(), entry);
-        if older.is_some() {
-            table.metrics.replaced_total += 1;
+        let replaced = state.sessions.insert(cluster_id.to_owned(), entry);
+        if replaced.is_some() {
+            state.metrics.replaced_total += 1;
         }
-        (key, link, older.map(|entry| entry.link))
+        (session_id, link, replaced.map(|entry| entry.link))
     }
 
     /// Opens a stream to `address` (`host:port`) through the cluster's agent. If the agent's dial fails, the first read
@@ -137,7 +137,7 @@ impl Registry {
     /// The cluster is not connected, or its session accepts no more streams.
     pub fn dial(&self, cluster_id: &str, proto: &str, address: &str) -> Result<TunnelStream, DialFailure> {
         let link = self
-            .table()
+            .state()
             .sessions
             .get(cluster_id)
             .map(|entry| Arc::clone(&entry.link));
@@ -146,31 +146,31 @@ impl Registry {
                 cluster_id: cluster_id.to_owned(),
             }),
             Some(link) => match link.with_state(|state| state.session.dial(proto, address)) {
-                Ok(conn) => Ok(TunnelStream::new(link, conn)),
+                Ok(stream_id) => Ok(TunnelStream::new(link, stream_id)),
                 Err(source) => Err(DialFailure::Session {
                     cluster_id: cluster_id.to_owned(),
                     source,
                 }),
             },
         };
-        let mut table = self.table();
+        let mut state = self.state();
         match result {
-            Ok(_) => table.metrics.dials_total += 1,
-            Err(_) => table.metrics.dial_failures_total += 1,
+            Ok(_) => state.metrics.dials_total += 1,
+            Err(_) => state.metrics.dial_failures_total += 1,
         }
         result
     }
 
     pub fn is_connected(&self, cluster_id: &str) -> bool {
-        self.table().sessions.contains_key(cluster_id)
+        self.state().sessions.contains_key(cluster_id)
     }
 
     /// Returns the connected clusters, sorted by ID.
-    pub fn connected(&self) -> Vec<Connected> {
-        self.table()
+    pub fn connected(&self) -> Vec<ConnectedCluster> {
+        self.state()
             .sessions
             .iter()
-            .map(|(cluster_id, entry)| Connected {
+            .map(|(cluster_id, entry)| ConnectedCluster {
                 cluster_id: cluster_id.clone(),
                 age: entry.link.now(),
                 stats: entry.link.stats(),
@@ -181,7 +181,7 @@ impl Registry {
     /// Ends a cluster's tunnel, if it has one; its agent may connect again.
     pub fn disconnect(&self, cluster_id: &str) {
         let link = self
-            .table()
+            .state()
             .sessions
             .get(cluster_id)
             .map(|entry| Arc::clone(&entry.link));
@@ -192,7 +192,7 @@ impl Registry {
 
     pub fn close(&self) {
         let links: Vec<Arc<Link>> = self
-            .table()
+            .state()
             .sessions
             .values()
             .map(|entry| Arc::clone(&entry.link))
@@ -204,9 +204,9 @@ impl Registry {
 
     /// Counters since start.
     pub fn metrics(&self) -> Metrics {
-        let table = self.table();
-        let mut metrics = table.metrics.clone();
-        metrics.sessions = table.sessions.len() as u64;
+        let state = self.state();
+        let mut metrics = state.metrics.clone();
+        metrics.sessions = state.sessions.len() as u64;
         metrics
     }
 }
@@ -215,21 +215,21 @@ impl Registry {
 struct Unregister<'a> {
     registry: &'a Registry,
     cluster_id: &'a str,
-    key: u64,
+    session_id: u64,
     link: &'a Arc<Link>,
 }
 
 impl Drop for Unregister<'_> {
     fn drop(&mut self) {
         self.link.close(SessionEnd::Stopped);
-        let mut table = self.registry.table();
-        if table
+        let mut state = self.registry.state();
+        if state
             .sessions
             .get(self.cluster_id)
-            .is_some_and(|entry| entry.key == self.key)
+            .is_some_and(|entry| entry.session_id == self.session_id)
         {
-            table.sessions.remove(self.cluster_id);
+            state.sessions.remove(self.cluster_id);
         }
-        table.metrics.observe_session_end(self.link.now());
+        state.metrics.observe_session_end(self.link.now());
     }
 }

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tunnel_proto::{CloseReason, ConnId, Payload, Read, Session, Write};
+use tunnel_proto::{CloseReason, Payload, Read, Session, StreamId, Write};
 
 use crate::link::Link;
 
@@ -17,38 +17,42 @@ use crate::link::Link;
 /// writing side ends both directions once the written bytes are sent.
 pub struct TunnelStream {
     link: Arc<Link>,
-    conn: ConnId,
+    stream_id: StreamId,
 }
 
 impl TunnelStream {
-    pub(crate) fn new(link: Arc<Link>, conn: ConnId) -> Self {
-        Self { link, conn }
+    pub(crate) fn new(link: Arc<Link>, stream_id: StreamId) -> Self {
+        Self { link, stream_id }
     }
 
     /// Ends the stream with an error message for the peer.
     pub(crate) fn fail(&self, text: &str) {
-        self.link.with_state(|state| state.session.fail(self.conn, text));
+        self.link
+            .with_state(|state| state.session.fail(self.stream_id, text));
     }
 
     /// Reads up to `max` bytes without a copy. Returns `None` at EOF.
-    pub(crate) async fn chunk(&self, max: usize) -> io::Result<Option<Bytes>> {
+    pub(crate) async fn read_chunk(&self, max: usize) -> io::Result<Option<Bytes>> {
         poll_fn(|context| self.poll_chunk(context, max)).await
     }
 
     /// Writes a whole payload, leaving it empty.
     pub(crate) async fn send_all(&self, payload: &mut Payload) -> io::Result<()> {
         while !payload.bytes().is_empty() {
-            poll_fn(|context| self.poll_send(context, |it| it.write_payload(self.conn, payload))).await?;
+            poll_fn(|context| self.poll_send(context, |it| it.write_payload(self.stream_id, payload)))
+                .await?;
         }
         Ok(())
     }
 
     fn poll_chunk(&self, context: &mut Context<'_>, max: usize) -> Poll<io::Result<Option<Bytes>>> {
         self.link
-            .with_state(|state| match state.session.read(self.conn, max) {
+            .with_state(|state| match state.session.read(self.stream_id, max) {
                 Read::Bytes(bytes) => Poll::Ready(Ok(Some(bytes))),
                 Read::Blocked => {
-                    state.readers.insert(self.conn, context.waker().clone());
+                    state
+                        .blocked_readers
+                        .insert(self.stream_id, context.waker().clone());
                     Poll::Pending
                 }
                 Read::Closed(CloseReason::Eof | CloseReason::Local) => Poll::Ready(Ok(None)),
@@ -64,7 +68,9 @@ impl TunnelStream {
         self.link.with_state(|state| match write(&mut state.session) {
             Write::Accepted(size) => Poll::Ready(Ok(size)),
             Write::Blocked => {
-                state.writers.insert(self.conn, context.waker().clone());
+                state
+                    .blocked_writers
+                    .insert(self.stream_id, context.waker().clone());
                 Poll::Pending
             }
             Write::Closed(reason) => Poll::Ready(Err(io_error(reason))),
@@ -100,7 +106,7 @@ impl AsyncRead for TunnelStream {
 
 impl AsyncWrite for TunnelStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_send(context, |it| it.write(self.conn, bytes))
+        self.poll_send(context, |it| it.write(self.stream_id, bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -109,7 +115,8 @@ impl AsyncWrite for TunnelStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.link.with_state(|state| state.session.shutdown(self.conn));
+        self.link
+            .with_state(|state| state.session.shutdown(self.stream_id));
         Poll::Ready(Ok(()))
     }
 }
@@ -118,9 +125,9 @@ impl Drop for TunnelStream {
     fn drop(&mut self) {
         let now = self.link.now();
         self.link.with_state(|state| {
-            state.readers.remove(&self.conn);
-            state.writers.remove(&self.conn);
-            state.session.release(self.conn, now);
+            state.blocked_readers.remove(&self.stream_id);
+            state.blocked_writers.remove(&self.stream_id);
+            state.session.release(self.stream_id, now);
         });
     }
 }
@@ -128,7 +135,7 @@ impl Drop for TunnelStream {
 impl fmt::Debug for TunnelStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TunnelStream")
-            .field("conn", &self.conn)
+            .field("stream_id", &self.stream_id)
             .finish_non_exhaustive()
     }
 }

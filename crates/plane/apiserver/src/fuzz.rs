@@ -1,7 +1,9 @@
 //! Fuzz targets. Each takes any bytes and must not panic.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use kube_http::options::{DeleteOptions, ForwardOptions, ListOptions, LogOptions, WriteOptions, WriteVerb};
+use kube_http::options::{
+    DeleteOptions, ListOptions, LogOptions, PortForwardOptions, WriteOptions, WriteVerb,
+};
 use kube_http::query::Query;
 use kube_http::request_info::RequestInfo;
 
@@ -34,7 +36,7 @@ pub fn fuzz_request(bytes: &[u8]) {
     }
     drop(DeleteOptions::from_query(&query));
     drop(LogOptions::from_query("", &query));
-    drop(ForwardOptions::from_query(&query));
+    drop(PortForwardOptions::from_query(&query));
     is_valid_continue_token(query.get("continue").unwrap_or_default());
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName};
-use kube_http::query::extra_key;
+use kube_http::query::user_extra_key;
 use kube_http::user::{AUTHENTICATED, UNAUTHENTICATED, UserInfo};
 use machinery::ApiError;
 use machinery::names::{is_dns1123_label, is_dns1123_subdomain};
@@ -82,7 +82,7 @@ pub(crate) fn take_headers(headers: &mut HeaderMap) -> Result<Option<Impersonati
             UID_HEADER => requested.uid = values.swap_remove(0),
             GROUP_HEADER => requested.groups = values,
             other => {
-                if let Some(key) = other.strip_prefix(EXTRA_HEADER_PREFIX).map(extra_key) {
+                if let Some(key) = other.strip_prefix(EXTRA_HEADER_PREFIX).map(user_extra_key) {
                     // Control characters would corrupt the header when the key is forwarded.
                     if key.contains(char::is_control) {
                         return Err(ApiError::bad_request(format!(

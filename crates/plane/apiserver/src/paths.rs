@@ -94,7 +94,7 @@ pub(crate) async fn handle(
         .unwrap_or_default();
     let offer = Offer {
         protobuf: true,
-        forms: false,
+        tables_and_metadata: false,
     };
     let encoding = negotiate(accept, offer).map_or(Encoding::Json, |accepted| accepted.encoding);
     let body =

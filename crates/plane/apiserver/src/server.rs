@@ -150,7 +150,7 @@ impl ApiServer {
         let auth = AuthFilter::new(config.authenticator.clone(), config.authorizer.clone());
         let (metrics, flow) = (Metrics::new(), Arc::new(FlowControl::default()));
         let flow_metrics = flow.clone();
-        metrics.hook(move |text| flow_metrics.write_metrics(text));
+        metrics.add_scrape_hook(move |text| flow_metrics.write_metrics(text));
         let server = Arc::new(Self {
             config,
             registry: Registry::new(),
@@ -228,7 +228,8 @@ impl ApiServer {
     /// Enables auditing. Only the first call has an effect.
     pub fn audit(&self, auditor: Arc<Auditor>) {
         if self.auditor.set(auditor.clone()).is_ok() {
-            self.metrics.hook(move |text| text.push_str(&auditor.metrics()));
+            self.metrics
+                .add_scrape_hook(move |text| text.push_str(&auditor.metrics()));
         }
     }
 
@@ -239,7 +240,8 @@ impl ApiServer {
         caller: Caller,
     ) -> BoxFuture<'static, Response<Body>> {
         let server = self.clone();
-        let is_pretty = pretty::prepare(&mut request, |info| self.aggregator.backend_for(info).is_some());
+        let is_pretty =
+            pretty::should_indent(&mut request, |info| self.aggregator.backend_for(info).is_some());
         Box::pin(async move {
             let respond = |request, caller| server.respond(request, caller);
             let response = match server.auditor.get() {
@@ -491,7 +493,7 @@ fn error_encoding(accept: Option<&http::HeaderValue>) -> Encoding {
     let accept = accept.and_then(|value| value.to_str().ok()).unwrap_or_default();
     let offer = Offer {
         protobuf: true,
-        forms: true,
+        tables_and_metadata: true,
     };
     negotiate(accept, offer).map_or(Encoding::Json, |accepted| accepted.encoding)
 }

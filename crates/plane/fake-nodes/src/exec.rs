@@ -8,7 +8,7 @@ use apiserver::ConnectTarget;
 use futures::stream::{self, BoxStream};
 use futures::{SinkExt, StreamExt};
 use http::{Request, Response};
-use kube_http::options::ForwardOptions;
+use kube_http::options::PortForwardOptions;
 use kube_http::{Body, RequestInfo};
 use machinery::ApiError;
 use serde_json::{Value, json};
@@ -105,7 +105,7 @@ pub(crate) fn port_forward(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     check_running(info, &pod)?;
-    ForwardOptions::from_query(&query(&request))?;
+    PortForwardOptions::from_query(&query(&request))?;
     let protocol = upgrade::negotiate(request.headers(), &FORWARD_WEBSOCKET, &FORWARD_SPDY)?;
     upgrade::switch_protocols(&mut request, protocol, move |connection| {
         upgrade::serve_spdy(connection, PortForwardHandler::new(pod), stream::pending())

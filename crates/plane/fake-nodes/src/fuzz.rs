@@ -94,11 +94,11 @@ pub fn fuzz_channels(bytes: &[u8]) {
     }
 }
 
-/// Fuzzes a pod in line format (see [`kube_http::fuzz::edit`]) and parses its behaviour. For a valid pod, the kubelet
-/// must converge in a few steps and write only valid statuses.
+/// Fuzzes a pod in line format (see [`kube_http::fuzz::apply_edits`]) and parses its behaviour. For a valid pod, the
+/// kubelet must converge in a few steps and write only valid statuses.
 pub fn fuzz_behaviour(bytes: &[u8]) {
     let mut pod = json!({});
-    kube_http::fuzz::edit(&mut pod, &String::from_utf8_lossy(bytes));
+    kube_http::fuzz::apply_edits(&mut pod, &String::from_utf8_lossy(bytes));
     let behaviour = Behaviour::from_pod(&pod);
     assert!(!behaviour.restarts || pod["spec"]["restartPolicy"] != "Never");
     for container in containers(&pod) {

@@ -21,7 +21,7 @@ use fleet_client::{Hub, Lister, Objects};
 use fleet_status::overview::{Snapshot, condition};
 use fleet_status::{Causes, UnavailableItems};
 use futures::future::BoxFuture;
-use k8s_client::{Bounds, Cache, CacheOptions, Client, ListOptions};
+use k8s_client::{Cache, CacheOptions, Client, ListOptions, ReadLimits};
 use machinery::{ApiError, ApiResource, Reason, meta};
 use runtime::Chain;
 use search_api::PEDIA_CLUSTERS;
@@ -247,12 +247,14 @@ impl Source {
         let connect = async move {
             let client = fleet_status::member_client(&hub, &namespace, &id).await;
             let (response_bytes, total_bytes) = MEMBER_LIMITS;
-            let bounds = Bounds {
+            let read_limits = ReadLimits {
                 response_bytes,
                 total_bytes,
-                ..Bounds::default()
+                ..ReadLimits::default()
             };
-            Ok(client.map_err(|error| api_error(&error))?.with_bounds(bounds))
+            Ok(client
+                .map_err(|error| api_error(&error))?
+                .with_read_limits(read_limits))
         };
         let policy = RefreshPolicy {
             interval: RECHECK,

@@ -9,7 +9,7 @@ use fleet_api::labels::SUBSCRIPTION_UID;
 use fleet_api::names::CHILD_DEPLOYER_SECRET;
 use fleet_client::{Error, Hub};
 use http::{HeaderMap, HeaderValue};
-use k8s_client::{Bounds, Client, ListOptions};
+use k8s_client::{Client, ListOptions, ReadLimits};
 use machinery::selector::LabelSelector;
 use machinery::{ApiResource, meta};
 use runtime::Chain;
@@ -44,9 +44,9 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
         .client
         .get(&SECRETS, Some(namespace), CHILD_DEPLOYER_SECRET)
         .await;
-    let bounds = Bounds {
+    let read_limits = ReadLimits {
         response_bytes: MAX_RESPONSE_BYTES,
-        ..Bounds::default()
+        ..ReadLimits::default()
     };
     // Impersonation does not nest, so the impersonator sends the deployer's credential for a user who could.
     let as_deployer = json!({"verb": "impersonate", "resource": "users", "name": "clusternet"});
@@ -57,7 +57,7 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
         return Ok(hub
             .client
             .with_prefix(&path, HeaderMap::new())
-            .with_bounds(bounds));
+            .with_read_limits(read_limits));
     }
     let secret = secret.map_err(Error::hub("cannot read its credential"))?;
     let token =
@@ -73,7 +73,7 @@ pub async fn member_client(hub: &Hub, namespace: &str, id: &str) -> Result<Clien
         fleet_api::proxies::SOCKETS.path(None, Some(id))
     );
     let client = hub.impersonator.as_ref().unwrap_or(&hub.client);
-    Ok(client.with_prefix(&proxy, headers).with_bounds(bounds))
+    Ok(client.with_prefix(&proxy, headers).with_read_limits(read_limits))
 }
 
 /// Lists the first 500 pods or ReplicaSets that a workload selects.

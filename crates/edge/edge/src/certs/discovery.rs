@@ -4,7 +4,7 @@
 use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use k8s_client::{Bounds, BoxError, Client, Connection, Trust};
+use k8s_client::{BoxError, Client, Connection, ReadLimits, Trust};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::Value;
@@ -33,9 +33,9 @@ async fn cluster_info(server: String) -> Result<Value, BoxError> {
         trust: Trust::Insecure,
         token: String::new(),
     })?;
-    let client = client.with_bounds(Bounds {
+    let client = client.with_read_limits(ReadLimits {
         response_bytes: 2 << 20,
-        ..Bounds::default()
+        ..ReadLimits::default()
     });
     let info = client.get_path("/api/v1/namespaces/kube-public/configmaps/cluster-info");
     Ok(info.await?)

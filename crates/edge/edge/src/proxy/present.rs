@@ -9,8 +9,8 @@ use edge_policy::scope::Scope;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use kube_http::negotiate::{Accepted, Encoding, Form, Offer, negotiate, negotiate_lossless};
-use kube_http::present::{Presenter, frame, json_frame, partial};
-use kube_http::table::{IncludeObject, Subject};
+use kube_http::present::{Presenter, json_watch_event, partial_metadata, watch_event};
+use kube_http::table::{IncludeObject, RowKind};
 use kube_http::{Body, respond};
 use machinery::ApiError;
 use machinery::resource::join_api_version;
@@ -73,7 +73,7 @@ impl Proxy {
                 call.header(ACCEPT),
                 Offer {
                     protobuf,
-                    forms: true,
+                    tables_and_metadata: true,
                 },
             )
         };
@@ -91,7 +91,7 @@ impl Proxy {
         let table = table.map(|descriptor| {
             Presenter::new(
                 descriptor,
-                Subject::Objects,
+                RowKind::Objects,
                 accepted,
                 &call.query,
                 self.env.clone(),
@@ -216,7 +216,7 @@ impl ResponseRenderer {
     fn to_requested_form(&self, object: Value) -> Value {
         match (self.accepted.form, &self.table) {
             (Form::Table, Some(table)) => self.with_cloud_columns(table.object(object)),
-            (Form::Metadata, _) => partial(&object),
+            (Form::Metadata, _) => partial_metadata(&object),
             (Form::Object | Form::Table, _) => object,
         }
     }
@@ -287,7 +287,7 @@ impl ResponseRenderer {
                 match self.include {
                     IncludeObject::None => *object = Value::Null,
                     IncludeObject::Metadata => {
-                        *object = self.accepted.in_version(&partial(object)).into_owned()
+                        *object = self.accepted.in_version(&partial_metadata(object)).into_owned()
                     }
                     IncludeObject::Object => {}
                 }
@@ -396,9 +396,9 @@ impl ResponseRenderer {
     /// A watch event for an object that is filtered already.
     pub(super) fn event(&self, event: &str, json: &[u8]) -> Bytes {
         if self.is_plain_json() {
-            json_frame(event, json)
+            json_watch_event(event, json)
         } else {
-            frame(&self.accepted, event, &self.to_requested_form(parse(json)))
+            watch_event(&self.accepted, event, &self.to_requested_form(parse(json)))
         }
     }
 
@@ -412,7 +412,7 @@ impl ResponseRenderer {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         let kind = self.proxy.kind(&self.collection);
-        frame(
+        watch_event(
             &self.accepted,
             "BOOKMARK",
             &self.to_requested_form(
@@ -423,6 +423,6 @@ impl ResponseRenderer {
 
     /// Encodes the `ERROR` event that ends a watch.
     pub(super) fn error_event(&self, error: &ApiError) -> Bytes {
-        frame(&self.accepted, "ERROR", &error.to_value())
+        watch_event(&self.accepted, "ERROR", &error.to_value())
     }
 }

@@ -7,7 +7,7 @@ mod webhooks;
 use std::sync::Arc;
 use std::time::Duration;
 
-use extension::{Registration, Serving};
+use extension::{Registration, ServingCertManager};
 use futures::future::BoxFuture;
 use jiff::SignedDuration;
 use k8s_client::CancellationToken;
@@ -138,7 +138,7 @@ impl Server {
             names: Vec::new(),
         };
         issue(
-            Serving::start(registration, self.manager.client.clone(), env.clone())
+            ServingCertManager::start(registration, self.manager.client.clone(), env.clone())
                 .await?
                 .ca(),
         )

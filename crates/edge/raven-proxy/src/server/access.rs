@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clock::{Env, MutexExt as _};
 use edge_api::raven::{AGENT_USER, USER_GROUP};
-use extension::Reviews;
+use extension::ReviewClient;
 use extension::delegated::{AccessReviewer, TokenReviewer};
 use http::{Method, Request};
 use k8s_client::Client;
@@ -26,7 +26,7 @@ const MAX_CACHED_REVIEWS: usize = 50_000;
 
 pub(super) struct AccessControl {
     certificates: CertificateVerifier,
-    reviews: Reviews,
+    reviews: ReviewClient,
     env: Env,
     users_by_token: TtlCache<UserInfo>,
     allowed_requests: TtlCache<()>,
@@ -36,7 +36,7 @@ impl AccessControl {
     pub(super) fn new(client_ca: &str, client: Client, env: Env) -> Result<Self, PkiError> {
         Ok(Self {
             certificates: CertificateVerifier::new(client_ca)?,
-            reviews: Reviews::new(client),
+            reviews: ReviewClient::new(client),
             env,
             users_by_token: TtlCache {
                 entries: Mutex::default(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use fleet_api::{kubernetes, reasons};
 use k8s_client::controller::{Action, Context, Controller, EventKind, Plan};
-use k8s_client::{Cache, CacheOptions, Discovered, Error, QueueOptions};
+use k8s_client::{Cache, CacheOptions, DiscoveredResource, Error, QueueOptions};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -102,7 +102,7 @@ async fn reconcile(context: &Context, (clusters, sets): (ApiResource, ApiResourc
 }
 
 /// Returns the first supported version of a resource. Discovery lists the preferred one first.
-fn preferred_version(served: &[Discovered], group: &str, plural: &str) -> Option<ApiResource> {
+fn preferred_version(served: &[DiscoveredResource], group: &str, plural: &str) -> Option<ApiResource> {
     let mut resources = served.iter().map(|it| &it.resource);
     resources
         .find(|it| it.group == group && it.plural == plural && VERSIONS.contains(&&*it.version))
@@ -175,8 +175,8 @@ mod tests {
 
     #[test]
     fn uses_the_preferred_supported_version() {
-        let served = |versions: &[&str]| -> Vec<Discovered> {
-            let discovered = |version: &&str| Discovered {
+        let served = |versions: &[&str]| -> Vec<DiscoveredResource> {
+            let discovered = |version: &&str| DiscoveredResource {
                 resource: ApiResource {
                     group: "cluster.x-k8s.io".into(),
                     version: (*version).to_owned().into(),

@@ -20,7 +20,7 @@ use clock::MutexExt as _;
 use distribution::sync;
 use fleet_api::{apps, clusters, kubernetes, names};
 use k8s_client::controller::Controller;
-use k8s_client::{Bounds, Cache, CacheOptions, Changes, ObjectKey};
+use k8s_client::{Cache, CacheOptions, Changes, ObjectKey, ReadLimits};
 use runtime::{CancellationToken, Chain};
 use sealing::KeyRing;
 use serde_json::Value;
@@ -37,7 +37,7 @@ const WORKERS: usize = 2;
 /// How long reconciles in progress may take after pushing to a cluster stops or its route changes.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 /// Limits on reads from a member, which may be hostile and must not starve the others of memory.
-const BOUNDS: Bounds = Bounds {
+const READ_LIMITS: ReadLimits = ReadLimits {
     response_bytes: 16 << 20,
     total_bytes: 128 << 20,
     page_size: 50,
@@ -322,7 +322,9 @@ async fn connect(member: &Member<'_>, secret: &Cache, changes: &mut Changes) -> 
             Ok(route) => match route.client(&shared.client) {
                 Ok(client) => {
                     errors.set(namespace, None);
-                    let client = client.with_user_agent(names::CONTROLLERS).with_bounds(BOUNDS);
+                    let client = client
+                        .with_user_agent(names::CONTROLLERS)
+                        .with_read_limits(READ_LIMITS);
                     let client = match settings.rate {
                         Some(rate) => client.with_rate_limit(rate),
                         None => client,

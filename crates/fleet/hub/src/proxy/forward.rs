@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use kube_http::{Body, BoxError, quiet_watch, relay};
+use kube_http::{Body, BoxError, relay, watch_keepalive};
 use machinery::ApiError;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -80,7 +80,7 @@ pub(crate) async fn forward(
     let upgrading = relay::requested_upgrade(request.headers()).is_some();
     let caller = upgrading.then(|| hyper::upgrade::on(&mut request));
     let mut request = prepare(call, request)?;
-    let is_quiet = quiet_watch::remove_bookmarks(&mut request);
+    let needs_keep_alive = watch_keepalive::remove_bookmarks(&mut request);
     let key = Key {
         cluster_id: call.cluster_id.to_owned(),
         tls: call.destination.tls,
@@ -99,8 +99,8 @@ pub(crate) async fn forward(
         )));
     }
     let response = into_response(response, sender, caller, Arc::clone(transport.pool), key);
-    Ok(if is_quiet {
-        quiet_watch::keep_alive(response)
+    Ok(if needs_keep_alive {
+        watch_keepalive::keep_alive(response)
     } else {
         response
     })

@@ -7,7 +7,7 @@ use fleet_api::clusters::ManagedCluster;
 use http::header::AUTHORIZATION;
 use http::{HeaderName, HeaderValue, Request, Response};
 use http_body_util::Full;
-use k8s_client::{Bounds, Client};
+use k8s_client::{Client, ReadLimits};
 use kube_http::Body;
 use machinery::{ApiError, meta};
 use serde_json::Value;
@@ -89,9 +89,9 @@ impl Members {
             let (path, request) = (request.uri().to_string(), request.map(Body::new));
             async move { members.send(&cluster, path, Vec::from_iter(user), request).await }
         });
-        Client::from_service(service).with_bounds(Bounds {
+        Client::from_service(service).with_read_limits(ReadLimits {
             response_bytes: MAX_RESPONSE_BYTES,
-            ..Bounds::default()
+            ..ReadLimits::default()
         })
     }
 }

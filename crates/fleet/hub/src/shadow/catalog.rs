@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
 use fleet_api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAMESPACE, CONFIG_VERSION};
-use k8s_client::Discovered;
+use k8s_client::DiscoveredResource;
 use machinery::json::list;
 use machinery::resource::ALL_VERBS;
 use machinery::{ApiResource, builtin, meta};
@@ -44,7 +44,7 @@ pub(crate) enum Source {
 }
 
 impl Mirror {
-    fn from_discovered(discovered: &Discovered, source: Source) -> Self {
+    fn from_discovered(discovered: &DiscoveredResource, source: Source) -> Self {
         Self {
             resource: discovered.resource.clone(),
             versions: vec![discovered.resource.version.to_string()],
@@ -273,7 +273,7 @@ fn group_kind(mirror: &Mirror) -> (String, String) {
 }
 
 /// Returns the discovered resources that can be templates, and the group versions with a resource that cannot.
-pub(crate) fn select(resources: &[Discovered]) -> (Vec<Mirror>, BTreeSet<String>) {
+pub(crate) fn select(resources: &[DiscoveredResource]) -> (Vec<Mirror>, BTreeSet<String>) {
     let (mut mirrors, mut excluded) = (Vec::new(), BTreeSet::new());
     for discovered in resources.iter().filter(|it| !is_skipped(&it.resource.group)) {
         let resource = &discovered.resource;
@@ -401,13 +401,13 @@ mod tests {
         version: &'static str,
         plural: &'static str,
         kind: &'static str,
-    ) -> Discovered {
+    ) -> DiscoveredResource {
         let verbs: &[&str] = if kind.ends_with("Review") {
             &["create"]
         } else {
             &["create", "get", "list"]
         };
-        Discovered {
+        DiscoveredResource {
             resource: ApiResource::namespaced(group, version, plural, kind),
             verbs: verbs.iter().map(|verb| (*verb).to_owned()).collect(),
             short_names: Vec::new(),
@@ -416,7 +416,7 @@ mod tests {
         }
     }
 
-    fn served(resources: &[Discovered]) -> Vec<String> {
+    fn served(resources: &[DiscoveredResource]) -> Vec<String> {
         let discovery = Catalog::build(&select(resources).0, &[], |_| None).discovery();
         let line = |it: &Value| format!("{} {}/{}", it["name"], it["group"], it["version"]).replace('"', "");
         list(&discovery["resources"]).iter().map(line).collect()

@@ -9,7 +9,7 @@ use kube_http::kinds::Kind;
 use kube_http::negotiate::{Accepted, Encoding, Offer, negotiate_lossless};
 use kube_http::present::Presenter;
 use kube_http::respond;
-use kube_http::table::Subject;
+use kube_http::table::RowKind;
 use machinery::patch::{merge_diff, merge_patch};
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ pub(super) fn accepted(headers: &HeaderMap, kind: &Kind) -> Result<Accepted, Api
         .collect();
     let offer = Offer {
         protobuf: kind.has_protobuf(),
-        forms: true,
+        tables_and_metadata: true,
     };
     negotiate_lossless(&accept.join(","), offer)
 }
@@ -147,9 +147,9 @@ impl Context<'_> {
         Presenter::new(
             resource,
             if self.scope().is_some() {
-                Subject::Objects
+                RowKind::Objects
             } else {
-                Subject::Templates
+                RowKind::Templates
             },
             self.accepted,
             &self.query,

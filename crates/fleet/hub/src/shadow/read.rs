@@ -18,7 +18,7 @@ use super::{Context, Shadow};
 
 impl Shadow {
     pub(super) async fn get(&self, ctx: &Context<'_>) -> Result<Response<Body>, ApiError> {
-        kube_http::options::get_revision(&ctx.query)?;
+        kube_http::options::min_resource_version(&ctx.query)?;
         let object = ctx.view().object(&self.manifest(ctx).await?);
         ctx.object(StatusCode::OK, object)
     }

@@ -182,7 +182,7 @@ impl Shadow {
 
     async fn apply(&self, ctx: &Context<'_>, config: &Value) -> Result<Response<Body>, ApiError> {
         let ApiResource { group, kind, .. } = ctx.resource();
-        identity::check_applied(config, |found| {
+        identity::check_apply_kind(config, |found| {
             found.group == **group && found.kind == **kind && !found.version.is_empty()
         })?;
         let mut config = config.clone();

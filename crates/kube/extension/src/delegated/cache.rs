@@ -39,14 +39,14 @@ impl<V> Default for Cache<V> {
 impl<V: Clone> Cache<V> {
     pub fn get(&self, key: &Key) -> Option<V> {
         let entries = self.0.locked();
-        let (since, value) = entries.get(key)?;
-        (since.elapsed() < TTL).then(|| value.clone())
+        let (inserted_at, value) = entries.get(key)?;
+        (inserted_at.elapsed() < TTL).then(|| value.clone())
     }
 
     pub fn put(&self, key: Key, value: V) {
         let mut entries = self.0.locked();
         if entries.len() >= CAPACITY {
-            entries.retain(|_, (since, _)| since.elapsed() < TTL);
+            entries.retain(|_, (inserted_at, _)| inserted_at.elapsed() < TTL);
             if entries.len() >= CAPACITY {
                 entries.clear();
             }

@@ -1,6 +1,6 @@
 //! An aggregated API server. It trusts front proxy headers as `extension-apiserver-authentication` specifies, delegates
 //! token and access reviews to kube-apiserver ([`TokenReviewer`], [`AccessReviewer`]), and dispatches to group
-//! handlers. Entry: [`Delegated`].
+//! handlers. Entry: [`AggregatedServer`].
 
 pub mod cache;
 pub mod fuzz;
@@ -36,7 +36,7 @@ use machinery::ApiError;
 use serde_json::{Value, json};
 
 use cache::Cache;
-use trust::Trust;
+use trust::TrustedCas;
 
 /// Authenticates bearer tokens through kube-apiserver.
 pub trait TokenReviewer: Send + Sync + 'static {
@@ -78,26 +78,26 @@ impl fmt::Debug for Config {
 }
 
 /// An aggregated API server. Serve it with [`kube_http::listen::serve`].
-pub struct Delegated {
+pub struct AggregatedServer {
     groups: Vec<Arc<dyn GroupHandler>>,
     tokens: Arc<dyn TokenReviewer>,
     access: Arc<dyn AccessReviewer>,
     env: Env,
-    trust: RwLock<Arc<Trust>>,
+    trusted_cas: RwLock<Arc<TrustedCas>>,
     token_cache: Cache<UserInfo>,
     access_cache: Cache<Decision>,
     health: Health,
     metrics: Metrics,
 }
 
-impl fmt::Debug for Delegated {
+impl fmt::Debug for AggregatedServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Delegated").finish_non_exhaustive()
+        f.debug_struct("AggregatedServer").finish_non_exhaustive()
     }
 }
 
-impl Delegated {
-    /// Creates a server that trusts no front proxy yet: see [`Delegated::set_authentication`].
+impl AggregatedServer {
+    /// Creates a server that trusts no front proxy yet: see [`AggregatedServer::set_authentication`].
     pub fn new(config: Config) -> Arc<Self> {
         let Config {
             groups,
@@ -110,7 +110,7 @@ impl Delegated {
             tokens,
             access,
             env,
-            trust: RwLock::default(),
+            trusted_cas: RwLock::default(),
             token_cache: Cache::default(),
             access_cache: Cache::default(),
             health: Health::default(),
@@ -123,8 +123,8 @@ impl Delegated {
     /// # Errors
     /// [`PkiError`] if it is invalid. The previous configuration stays in effect.
     pub fn set_authentication(&self, config_map: &Value) -> Result<(), PkiError> {
-        let trust = Arc::new(Trust::from_config_map(config_map)?);
-        *self.trust.write_locked() = trust;
+        let trusted_cas = Arc::new(TrustedCas::from_config_map(config_map)?);
+        *self.trusted_cas.write_locked() = trusted_cas;
         Ok(())
     }
 
@@ -139,7 +139,7 @@ impl Delegated {
 
     /// Handles one request. Errors become `Status` responses.
     pub async fn respond(&self, mut request: Request<Body>, peer: &Peer) -> Response<Body> {
-        let is_pretty = pretty::prepare(&mut request, |_| false);
+        let is_pretty = pretty::should_indent(&mut request, |_| false);
         let in_flight = self.metrics.begin();
         let start = tokio::time::Instant::now();
         let query = Query::parse(request.uri().query().unwrap_or_default());
@@ -199,10 +199,10 @@ impl Delegated {
     }
 
     async fn authenticate(&self, peer: &Peer, headers: &mut HeaderMap) -> Result<UserInfo, ApiError> {
-        let trust = self.trust.read_locked().clone();
+        let trusted_cas = self.trusted_cas.read_locked().clone();
         let token = take_token(headers);
         let now = self.env.now();
-        let has_invalid_credential = match trust.user(peer, headers, now) {
+        let has_invalid_credential = match trusted_cas.user(peer, headers, now) {
             Ok(Some(user)) => return Ok(user),
             Ok(None) => false,
             Err(authn_error) => {
@@ -295,7 +295,7 @@ impl Delegated {
     }
 }
 
-impl Handle for Delegated {
+impl Handle for AggregatedServer {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move { self.respond(request, &peer).await })
     }

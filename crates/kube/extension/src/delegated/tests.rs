@@ -58,11 +58,11 @@ impl AccessReviewer for FakeReviewer {
     }
 }
 
-fn setup() -> (Arc<Delegated>, Arc<FakeReviewer>, Pki) {
+fn setup() -> (Arc<AggregatedServer>, Arc<FakeReviewer>, Pki) {
     let env = Env::system();
     let pki = Pki::ephemeral(&[], &env).unwrap();
     let reviewer = Arc::new(FakeReviewer::default());
-    let server = Delegated::new(Config {
+    let server = AggregatedServer::new(Config {
         groups: vec![Arc::new(Echo)],
         tokens: reviewer.clone(),
         access: reviewer.clone(),
@@ -88,7 +88,7 @@ fn peer(identity: &Identity) -> Peer {
     }
 }
 
-async fn get(server: &Delegated, peer: &Peer, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
+async fn get(server: &AggregatedServer, peer: &Peer, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
     let mut request = Request::get(path);
     for (name, value) in headers {
         request = request.header(*name, *value);
@@ -104,23 +104,23 @@ const PODS: &str = "/apis/shadow/v1alpha1/pods";
 #[tokio::test]
 async fn trusts_the_configured_front_proxy() {
     let (server, _, pki) = setup();
-    let claimed = [("x-remote-user", "ann"), ("x-remote-extra-clusternet-token", "t")];
-    let (code, text) = get(&server, &peer(&pki.front_proxy), PODS, &claimed).await;
+    let identity_headers = [("x-remote-user", "ann"), ("x-remote-extra-clusternet-token", "t")];
+    let (code, text) = get(&server, &peer(&pki.front_proxy), PODS, &identity_headers).await;
     assert_eq!(
         (code, text.as_str()),
         (200, r#"ann list pods {"clusternet-token": ["t"]}"#)
     );
-    let (code, text) = get(&server, &Peer::default(), PODS, &claimed).await;
+    let (code, text) = get(&server, &Peer::default(), PODS, &identity_headers).await;
     assert_eq!(code, 403, "{text}");
     assert!(text.contains("system:anonymous"));
-    let (code, text) = get(&server, &peer(&pki.admin), PODS, &claimed).await;
+    let (code, text) = get(&server, &peer(&pki.admin), PODS, &identity_headers).await;
     assert_eq!(code, 200);
     assert!(text.starts_with("kubernetes-admin list pods"), "{text}");
     let (code, _) = get(
         &server,
         &peer(&pki.front_proxy),
         "/apis/shadow/v1alpha1/secrets",
-        &claimed,
+        &identity_headers,
     )
     .await;
     assert_eq!(code, 403);

@@ -9,16 +9,16 @@ use serde_json::Value;
 
 /// The trusted CAs. By default there are none.
 #[derive(Debug, Default)]
-pub(super) struct Trust {
-    clients: Option<CertificateVerifier>,
+pub(super) struct TrustedCas {
+    client_verifier: Option<CertificateVerifier>,
     pub(super) front_proxy: Option<FrontProxy>,
 }
 
-impl Trust {
+impl TrustedCas {
     pub(super) fn from_config_map(config_map: &Value) -> Result<Self, PkiError> {
         let data = &config_map["data"];
         let pem = |key: &str| data[key].as_str().filter(|text| !text.trim().is_empty());
-        let clients = pem("client-ca-file").map(CertificateVerifier::new).transpose()?;
+        let client_verifier = pem("client-ca-file").map(CertificateVerifier::new).transpose()?;
         let front_proxy = match pem("requestheader-client-ca-file") {
             None => None,
             Some(ca_pem) => {
@@ -34,11 +34,14 @@ impl Trust {
                         why: "requestheader-username-headers is missing or empty".to_owned(),
                     });
                 }
-                let names = parse_string_list(data, "requestheader-allowed-names")?;
-                Some(FrontProxy::new(ca_pem, names, headers)?)
+                let allowed_names = parse_string_list(data, "requestheader-allowed-names")?;
+                Some(FrontProxy::new(ca_pem, allowed_names, headers)?)
             }
         };
-        Ok(Self { clients, front_proxy })
+        Ok(Self {
+            client_verifier,
+            front_proxy,
+        })
     }
 
     /// Returns the user from front proxy headers or the client certificate, or `None` if there is neither. Always
@@ -50,12 +53,12 @@ impl Trust {
         now: Timestamp,
     ) -> Result<Option<UserInfo>, AuthnError> {
         if let Some(front_proxy) = &self.front_proxy {
-            let claimed = front_proxy.headers().take(headers);
+            let claimed_user = front_proxy.headers().take(headers);
             if front_proxy.is_trusted(peer, now) {
-                return claimed;
+                return claimed_user;
             }
         }
-        match &self.clients {
+        match &self.client_verifier {
             Some(verifier) if !peer.certificates.is_empty() => {
                 verifier.user(&peer.certificates, now).map(Some)
             }

@@ -8,7 +8,7 @@ use clock::MutexExt as _;
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use super::Stored;
+use super::StoredObject;
 use crate::key::ObjectKey;
 
 /// An object's change since its last notification. At least one of the two states is set.
@@ -47,22 +47,22 @@ impl<T> Change<T> {
 }
 
 /// An object's old and new state.
-pub(crate) type States<T> = [Option<Stored<T>>; 2];
+pub(crate) type OldAndNew<T> = [Option<StoredObject<T>>; 2];
 
-pub(super) struct Pending<T> {
-    changes: Mutex<BTreeMap<ObjectKey, States<T>>>,
+pub(super) struct PendingChanges<T> {
+    changes: Mutex<BTreeMap<ObjectKey, OldAndNew<T>>>,
     notify: Notify,
 }
 
-impl<T: PartialEq> Pending<T> {
-    pub(super) fn new(changes: BTreeMap<ObjectKey, States<T>>) -> Self {
+impl<T: PartialEq> PendingChanges<T> {
+    pub(super) fn new(changes: BTreeMap<ObjectKey, OldAndNew<T>>) -> Self {
         Self {
             changes: Mutex::new(changes),
             notify: Notify::new(),
         }
     }
 
-    pub(super) fn push(&self, key: ObjectKey, [old, new]: States<T>) {
+    pub(super) fn push(&self, key: ObjectKey, [old, new]: OldAndNew<T>) {
         match self.changes.locked().entry(key) {
             btree_map::Entry::Vacant(slot) => {
                 slot.insert([old, new]);
@@ -76,7 +76,7 @@ impl<T: PartialEq> Pending<T> {
 
 /// A subscriber's pending changes.
 pub struct Changes<T = Value> {
-    pub(super) pending: Arc<Pending<T>>,
+    pub(super) pending: Arc<PendingChanges<T>>,
 }
 
 impl<T> fmt::Debug for Changes<T> {
@@ -90,14 +90,14 @@ impl<T> fmt::Debug for Changes<T> {
 impl<T> Changes<T> {
     /// Waits for the next change. This is cancellation safe.
     pub async fn next(&mut self) -> Change<T> {
-        self.next_as(Stored::get).await
+        self.next_as(StoredObject::get).await
     }
 
     pub fn try_next(&mut self) -> Option<Change<T>> {
-        self.try_next_as(Stored::get)
+        self.try_next_as(StoredObject::get)
     }
 
-    pub(crate) async fn next_as<U>(&mut self, read: fn(&Stored<T>) -> Arc<U>) -> Change<U> {
+    pub(crate) async fn next_as<U>(&mut self, read: fn(&StoredObject<T>) -> Arc<U>) -> Change<U> {
         loop {
             if let Some(change) = self.try_next_as(read) {
                 return change;
@@ -106,13 +106,13 @@ impl<T> Changes<T> {
         }
     }
 
-    fn try_next_as<U>(&mut self, read: fn(&Stored<T>) -> Arc<U>) -> Option<Change<U>> {
+    fn try_next_as<U>(&mut self, read: fn(&StoredObject<T>) -> Arc<U>) -> Option<Change<U>> {
         let (key, states) = self.pop()?;
         let [old, new] = states.map(|it| it.as_ref().map(read));
         Some(Change { key, old, new })
     }
 
-    pub(crate) fn pop(&mut self) -> Option<(ObjectKey, States<T>)> {
+    pub(crate) fn pop(&mut self) -> Option<(ObjectKey, OldAndNew<T>)> {
         self.pending.changes.locked().pop_first()
     }
 }

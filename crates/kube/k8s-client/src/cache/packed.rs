@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, Weak};
 use clock::MutexExt as _;
 use serde_json::Value;
 
-use super::strings::{Strings, Token};
+use super::strings::{StringInterner, Token};
 
 /// The size of the recently used objects that stay decoded in memory, in bytes of JSON.
 const RECENT_BYTES: usize = 1 << 20;
 
 /// One cached version of an object.
-pub(crate) enum Stored<T> {
+pub(crate) enum StoredObject<T> {
     Plain(Arc<T>),
     Packed(Arc<Packed<T>>),
 }
@@ -29,12 +29,12 @@ pub(crate) struct Packed<T> {
 pub(super) struct Packer<T> {
     as_json: fn(&T) -> &Value,
     from_json: fn(Value) -> T,
-    strings: Mutex<Strings>,
-    recent: Mutex<Recent<T>>,
+    strings: Mutex<StringInterner>,
+    recent: Mutex<RecentlyDecoded<T>>,
 }
 
 #[derive(Default)]
-struct Recent<T> {
+struct RecentlyDecoded<T> {
     trees: VecDeque<(Arc<T>, usize)>,
     bytes: usize,
 }
@@ -51,11 +51,11 @@ impl Packer<Value> {
 }
 
 impl<T> Packer<T> {
-    pub(super) fn pack(self: &Arc<Self>, tree: &Arc<T>) -> Stored<T> {
+    pub(super) fn pack(self: &Arc<Self>, tree: &Arc<T>) -> StoredObject<T> {
         let mut tokens = Vec::with_capacity(256);
         let bytes = self.strings.locked().encode((self.as_json)(tree), &mut tokens);
-        self.retain(tree, bytes);
-        Stored::Packed(Arc::new(Packed {
+        self.keep_decoded(tree, bytes);
+        StoredObject::Packed(Arc::new(Packed {
             // Copied, because an allocator may not shrink in place.
             tokens: tokens.as_slice().into(),
             bytes,
@@ -64,7 +64,7 @@ impl<T> Packer<T> {
         }))
     }
 
-    fn retain(&self, tree: &Arc<T>, bytes: usize) {
+    fn keep_decoded(&self, tree: &Arc<T>, bytes: usize) {
         let mut recent = self.recent.locked();
         while recent.bytes > RECENT_BYTES
             && let Some((_, bytes)) = recent.trees.pop_front()
@@ -76,7 +76,7 @@ impl<T> Packer<T> {
     }
 }
 
-impl<T> Stored<T> {
+impl<T> StoredObject<T> {
     pub(crate) fn get(&self) -> Arc<T> {
         let Packed {
             tokens,
@@ -92,7 +92,7 @@ impl<T> Stored<T> {
             let decoded = packer.strings.locked().decode(&mut tokens.iter());
             let decoded = Arc::new((packer.from_json)(decoded));
             *tree = Arc::downgrade(&decoded);
-            packer.retain(&decoded, *bytes);
+            packer.keep_decoded(&decoded, *bytes);
             decoded
         })
     }
@@ -104,7 +104,7 @@ impl<T> Drop for Packed<T> {
     }
 }
 
-impl<T> Clone for Stored<T> {
+impl<T> Clone for StoredObject<T> {
     fn clone(&self) -> Self {
         match self {
             Self::Plain(object) => Self::Plain(Arc::clone(object)),
@@ -113,7 +113,7 @@ impl<T> Clone for Stored<T> {
     }
 }
 
-impl<T: PartialEq> PartialEq for Stored<T> {
+impl<T: PartialEq> PartialEq for StoredObject<T> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Packed(left), Self::Packed(right)) if Arc::ptr_eq(&left.packer, &right.packer) => {

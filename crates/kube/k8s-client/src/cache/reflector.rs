@@ -34,7 +34,7 @@ pub(super) struct Reflector<T> {
     pub(super) options: CacheOptions,
     pub(super) store: Arc<Store<T>>,
     pub(super) builder: EntryBuilder<T>,
-    pub(super) synced: watch::Sender<Freshness>,
+    pub(super) freshness: watch::Sender<Freshness>,
     pub(super) usage: MemoryUsage,
 }
 
@@ -87,7 +87,7 @@ enum Step {
 /// The failures since the last successful watch. A list does not reset them, or a failing watch would cause immediate
 /// relists.
 struct Failures {
-    since: Instant,
+    started_at: Instant,
     /// When the cache was last known to be current.
     last_current: Instant,
     backoff: Backoff,
@@ -97,7 +97,7 @@ struct Failures {
 impl Failures {
     fn new() -> Self {
         Self {
-            since: Instant::now(),
+            started_at: Instant::now(),
             last_current: Instant::now(),
             backoff: Backoff::new(RETRY_BASE, RETRY_MAX),
             is_logged: false,
@@ -126,13 +126,13 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
                     Err(error) if error.api().is_some_and(|it| it.code == 429) => {
                         (Step::Verify { resource_version }, Err(error))
                     }
-                    Err(error) => (next_step(&error, resource_version), Err(error)),
+                    Err(error) => (step_after_error(&error, resource_version), Err(error)),
                 },
             };
             match result {
                 Ok(()) => {}
                 // Only a bounded cache is emptied. An unbounded one keeps its last known state.
-                Err(error) if self.builder.is_bounded && error.is_too_large() => {
+                Err(error) if self.builder.has_size_limit && error.is_too_large() => {
                     tracing::warn!(
                         resource = %self.resource.plural, error = %Chain(&error),
                         "the list exceeds the watch cache's size limit; the cache stays empty"
@@ -153,17 +153,17 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
     }
 
     fn set_freshness(&self, freshness: Freshness) {
-        self.synced
+        self.freshness
             .send_if_modified(|current| std::mem::replace(current, freshness) != freshness);
     }
 
     /// Logs a failure, and warns once if failures persist.
     fn log_failure(&self, error: &Error, failures: &mut Failures) {
-        if failures.last_current.elapsed() >= STALE_AFTER && *self.synced.borrow() == Freshness::Current {
+        if failures.last_current.elapsed() >= STALE_AFTER && *self.freshness.borrow() == Freshness::Current {
             self.set_freshness(Freshness::Stale);
         }
         let (resource, error) = (&self.resource.plural, Chain(error));
-        if failures.since.elapsed() >= STALE_AFTER && !failures.is_logged {
+        if failures.started_at.elapsed() >= STALE_AFTER && !failures.is_logged {
             failures.is_logged = true;
             tracing::warn!(%resource, server = self.client.server(), %error, "list and watch keep failing");
         } else {
@@ -182,23 +182,23 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
 
     /// Lists the objects' metadata, and returns whether a watch from `resource_version` will deliver every difference.
     async fn can_resume(&self, resource_version: &str) -> Result<bool, Error> {
-        // A server restored from a snapshot reuses resource versions, including those of the expected echoes.
-        self.store.echoes.reset();
+        // A server restored from a snapshot reuses resource versions, including those recorded for own writes.
+        self.store.own_writes.reset();
         let (namespace, options) = (self.options.namespace.as_deref(), self.list_options());
         let entry = |object: Value| (ObjectKey::from_object(&object), parse_revision(&object));
         let client = self.client.clone().with_metadata_lists();
-        let (listed, latest) = client
+        let (listed, list_version) = client
             .list_mapped(&self.resource, namespace, &options, entry)
             .await?;
-        let (cached, cursor) = (self.store.objects.read_locked(), resource_version.parse().ok());
+        let (cached, watch_revision) = (self.store.objects.read_locked(), resource_version.parse().ok());
         let is_same_or_later = |(key, revision): &(ObjectKey, Option<u64>)| {
             let cached_revision = cached.get(key).and_then(|it| it.revision);
-            *revision == cached_revision || *revision > cached_revision.max(cursor)
+            *revision == cached_revision || *revision > cached_revision.max(watch_revision)
         };
         // A missing object forces a relist: it may have been deleted, or a restore may have undone its creation.
-        let remaining = listed.iter().filter(|it| cached.contains_key(&it.0)).count();
-        Ok(!is_older(latest.parse().ok(), cursor)
-            && remaining == cached.len()
+        let still_listed = listed.iter().filter(|it| cached.contains_key(&it.0)).count();
+        Ok(!is_older(list_version.parse().ok(), watch_revision)
+            && still_listed == cached.len()
             && listed.iter().all(is_same_or_later))
     }
 
@@ -216,8 +216,8 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             self.charge_memory(entry.size, 0)?;
         }
         self.store.replace_all(objects);
-        self.store.echoes.reset();
-        self.store.observe(&resource_version);
+        self.store.own_writes.reset();
+        self.store.set_observed_version(&resource_version);
         self.set_freshness(Freshness::Current);
         Ok(resource_version)
     }
@@ -235,8 +235,9 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             ..WatchOptions::default()
         };
         let namespace = self.options.namespace.as_deref();
-        let echoes = &self.store.echoes;
-        let is_table_watch = echoes.prefers_rows();
+        let own_writes = &self.store.own_writes;
+        // While most events come from this cache's own status writes, Table rows are enough and save traffic.
+        let is_table_watch = own_writes.prefers_table_watch();
         let opened = if is_table_watch {
             Box::pin(self.client.watch_rows(&self.resource, namespace, &options)).await
         } else {
@@ -244,7 +245,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         };
         let mut stream = match opened {
             Ok(stream) => stream,
-            Err(error) => return (next_step(&error, resource_version), Err(error)),
+            Err(error) => return (step_after_error(&error, resource_version), Err(error)),
         };
         self.set_freshness(Freshness::Current);
         let (started, mut has_events) = (Instant::now(), false);
@@ -258,9 +259,10 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             let version = event.resource_version();
             if is_table_watch
                 && !matches!(event, WatchEvent::Bookmark(_))
-                && !Box::pin(echoes.take(version)).await
+                && !Box::pin(own_writes.take_own_event(version)).await
             {
-                echoes.reset();
+                // The event is not from a tracked write, so watch full objects again, from before it.
+                own_writes.reset();
                 break Ok(());
             }
             if !version.is_empty() {
@@ -269,8 +271,8 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             if !is_table_watch && let Err(error) = self.apply_event(event) {
                 return (Step::List, Err(error));
             }
-            self.store.observe(&resource_version);
-            if is_table_watch != echoes.prefers_rows() {
+            self.store.set_observed_version(&resource_version);
+            if is_table_watch != own_writes.prefers_table_watch() {
                 break Ok(());
             }
         };
@@ -285,7 +287,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
             Err(Error::Transport { .. }) if was_healthy && !resource_version.is_empty() => {
                 (Step::Verify { resource_version }, result)
             }
-            Err(error) => (next_step(&error, resource_version), Err(error)),
+            Err(error) => (step_after_error(&error, resource_version), Err(error)),
             Ok(()) => {
                 let request = format!("watch {}", self.resource.plural);
                 let problem = "the watch closed immediately".to_owned();
@@ -309,17 +311,20 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
                     return Ok(());
                 }
                 let entry = self.builder.entry(object);
-                let (new, size) = (entry.revision, entry.size);
-                match self.store.apply(key, entry, |cached| !is_older(new, cached)) {
+                let (event_revision, size) = (entry.revision, entry.size);
+                match self
+                    .store
+                    .apply(key, entry, |cached| !is_older(event_revision, cached))
+                {
                     Some(before) => self.charge_memory(size, before),
                     None => Ok(()),
                 }
             }
             WatchEvent::Deleted(object) => {
-                let new = parse_revision(&object);
-                let removed = self
-                    .store
-                    .delete(ObjectKey::from_object(&object), |cached| !is_older(new, cached));
+                let event_revision = parse_revision(&object);
+                let removed = self.store.delete(ObjectKey::from_object(&object), |cached| {
+                    !is_older(event_revision, cached)
+                });
                 self.usage.replace(removed.unwrap_or(0), 0);
                 Ok(())
             }
@@ -332,7 +337,7 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
     /// # Errors
     /// [`Error::TooLarge`] if the client's limit is exceeded.
     fn charge_memory(&self, size: usize, before: usize) -> Result<(), Error> {
-        let limit = self.client.bounds().total_bytes;
+        let limit = self.client.read_limits().total_bytes;
         if self.usage.replace(before, size) > limit {
             let request = format!("watch {}", self.resource.plural);
             return Err(Error::TooLarge { request, limit });
@@ -342,15 +347,15 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
 }
 
 /// Any watch error causes a relist, unless it only means that the server is down or throttling.
-fn next_step(error: &Error, resource_version: String) -> Step {
+fn step_after_error(error: &Error, resource_version: String) -> Step {
     let first: &dyn std::error::Error = error;
-    let is_refused = iter::successors(Some(first), |cause| cause.source())
+    let is_connection_refused = iter::successors(Some(first), |cause| cause.source())
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused);
     let is_throttled = error.api().is_some_and(|status| status.code == 429);
-    if resource_version.is_empty() || !(is_refused || is_throttled) {
+    if resource_version.is_empty() || !(is_connection_refused || is_throttled) {
         Step::List
-    } else if is_refused {
+    } else if is_connection_refused {
         Step::Verify { resource_version }
     } else {
         Step::Watch { resource_version }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-/// A tag in the low bits, and above it a string's index, a length or a constant.
+/// A type tag in the low bits, and above them a string's index, a length or a boolean.
 pub(super) type Token = u32;
 
 const TAG_BITS: u32 = 3;
@@ -17,7 +17,7 @@ const ARRAY: Token = 2;
 /// Followed by a string and a value for each field.
 const OBJECT: Token = 3;
 const STRING: Token = 4;
-/// Refers to its decimal text.
+/// The payload is the index of the number's decimal text.
 const NUMBER: Token = 5;
 
 fn pack_token(tag: Token, payload: usize) -> Token {
@@ -31,14 +31,14 @@ fn unpack_token(token: Token) -> (Token, usize) {
 
 /// Reference-counted strings. Two trees that have not been released are equal if their tokens are equal.
 #[derive(Default)]
-pub(super) struct Strings {
+pub(super) struct StringInterner {
     indexes: HashMap<Arc<str>, usize, ahash::RandomState>,
     /// Each string, with the number of tokens that refer to it.
     slots: Vec<(Arc<str>, usize)>,
-    free: Vec<usize>,
+    free_slots: Vec<usize>,
 }
 
-impl Strings {
+impl StringInterner {
     /// Appends a tree's tokens, and returns the approximate size of its JSON in bytes.
     pub(super) fn encode(&mut self, tree: &Value, tokens: &mut Vec<Token>) -> usize {
         let bytes = match tree {
@@ -69,7 +69,7 @@ impl Strings {
 
     fn intern(&mut self, tag: Token, text: &str, tokens: &mut Vec<Token>) -> usize {
         let index = self.indexes.get(text).copied().unwrap_or_else(|| {
-            let index = self.free.pop().unwrap_or_else(|| {
+            let index = self.free_slots.pop().unwrap_or_else(|| {
                 self.slots.push(Default::default());
                 self.slots.len() - 1
             });
@@ -111,7 +111,7 @@ impl Strings {
                 *count -= 1;
                 if *count == 0 {
                     self.indexes.remove(&std::mem::take(text));
-                    self.free.push(index);
+                    self.free_slots.push(index);
                 }
             }
         }
@@ -130,7 +130,7 @@ mod tests {
             json!({"a": [1, "1", -1.5e300, true, false, null, "", [], {}], "own": "a"}),
             json!({"a": "1", "b": {"a": 1.0}}),
         ];
-        let mut strings = Strings::default();
+        let mut strings = StringInterner::default();
         for _ in 0..2 {
             let encoded = trees.each_ref().map(|tree| {
                 let mut tokens = Vec::new();

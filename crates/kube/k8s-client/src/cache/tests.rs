@@ -1,6 +1,6 @@
 use super::*;
 use crate::ListOptions;
-use crate::fake::{Fake, json_response, object, status_response};
+use crate::fake::{FakeServer, json_response, object, status_response};
 use serde_json::json;
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
@@ -19,12 +19,12 @@ fn names(cache: &Cache) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn lists_then_watches_and_notifies_subscribers() {
-    let fake = Fake::default();
-    fake.reply(json_response(&list(
+    let fake = FakeServer::default();
+    fake.queue_response(json_response(&list(
         "5",
         vec![object("a", "x", "3"), object("a", "y", "4")],
     )));
-    let watch = fake.stream();
+    let watch = fake.queue_watch();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     cache.ready().await;
     assert_eq!(names(&cache), ["a/x", "a/y"]);
@@ -45,14 +45,14 @@ async fn lists_then_watches_and_notifies_subscribers() {
 
 #[tokio::test(start_paused = true)]
 async fn resumes_a_broken_watch() {
-    let fake = Fake::default();
-    fake.reply(json_response(&list("5", vec![])));
-    let first = fake.stream();
-    fake.reply(json_response(&list(
+    let fake = FakeServer::default();
+    fake.queue_response(json_response(&list("5", vec![])));
+    let first = fake.queue_watch();
+    fake.queue_response(json_response(&list(
         "13",
         vec![object("a", "x", "9"), object("a", "z", "13")],
     )));
-    let second = fake.stream();
+    let second = fake.queue_watch();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     let mut changes = cache.subscribe();
     first.event("ADDED", &object("a", "x", "9"));
@@ -68,22 +68,22 @@ async fn resumes_a_broken_watch() {
 
 #[tokio::test(start_paused = true)]
 async fn relists_after_410_and_notifies_the_diff() {
-    let fake = Fake::default();
-    fake.reply(json_response(&list(
+    let fake = FakeServer::default();
+    fake.queue_response(json_response(&list(
         "5",
         vec![object("a", "x", "3"), object("a", "y", "4")],
     )));
-    fake.reply(status_response(410, "Expired"));
+    fake.queue_response(status_response(410, "Expired"));
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     cache.ready().await;
     let mut changes = cache.subscribe();
     changes.next().await;
     changes.next().await;
-    fake.reply(json_response(&list(
+    fake.queue_response(json_response(&list(
         "50",
         vec![object("a", "y", "4"), object("a", "z", "44")],
     )));
-    fake.stream();
+    fake.queue_watch();
     let mut received = [changes.next().await, changes.next().await];
     received.sort_by(|a, b| a.key.cmp(&b.key));
     assert_eq!(received[0].key.name, "x");
@@ -99,11 +99,11 @@ async fn slow_subscriber_sees_only_the_latest_state() {
         let entry = Entry {
             revision: parse_revision(&object),
             size: 0,
-            object: Stored::Plain(Arc::new(object.clone())),
+            object: StoredObject::Plain(Arc::new(object.clone())),
         };
         store.apply(ObjectKey::from_object(&object), entry, |_| true);
     };
-    let pending = Arc::new(Pending::new(BTreeMap::new()));
+    let pending = Arc::new(PendingChanges::new(BTreeMap::new()));
     store.subscribers.lock().unwrap().push(Arc::downgrade(&pending));
     let mut changes = Changes { pending };
     for version in ["1", "2", "3"] {
@@ -124,12 +124,12 @@ async fn slow_subscriber_sees_only_the_latest_state() {
 
 #[tokio::test(start_paused = true)]
 async fn expired_page_falls_back_to_a_full_list() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let mut first = list("5", vec![object("a", "x", "3")]);
     first["metadata"]["continue"] = json!("next");
-    fake.reply(json_response(&first));
-    fake.reply(status_response(410, "Expired"));
-    fake.reply(json_response(&list(
+    fake.queue_response(json_response(&first));
+    fake.queue_response(status_response(410, "Expired"));
+    fake.queue_response(json_response(&list(
         "8",
         vec![object("a", "x", "3"), object("a", "y", "7")],
     )));
@@ -152,9 +152,9 @@ async fn expired_page_falls_back_to_a_full_list() {
 
 #[tokio::test(start_paused = true)]
 async fn dropping_the_last_clone_stops_the_task() {
-    let fake = Fake::default();
-    fake.reply(json_response(&list("5", vec![])));
-    let watch = fake.stream();
+    let fake = FakeServer::default();
+    fake.queue_response(json_response(&list("5", vec![])));
+    let watch = fake.queue_watch();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     cache.ready().await;
     drop(cache);
@@ -163,7 +163,7 @@ async fn dropping_the_last_clone_stops_the_task() {
 
 #[tokio::test(start_paused = true)]
 async fn bounded_cache_empties_over_its_limit_and_refills() {
-    let bounds = crate::Bounds {
+    let read_limits = crate::ReadLimits {
         response_bytes: 16 << 10,
         total_bytes: 4 << 10,
         page_size: 2,
@@ -173,10 +173,14 @@ async fn bounded_cache_empties_over_its_limit_and_refills() {
         large["data"] = json!("x".repeat(2 << 10));
         large
     };
-    let fake = Fake::default();
-    fake.reply(json_response(&list("5", vec![object("a", "x", "3")])));
-    let watch = fake.stream();
-    let cache = Cache::start(fake.client().with_bounds(bounds), PODS, CacheOptions::default());
+    let fake = FakeServer::default();
+    fake.queue_response(json_response(&list("5", vec![object("a", "x", "3")])));
+    let watch = fake.queue_watch();
+    let cache = Cache::start(
+        fake.client().with_read_limits(read_limits),
+        PODS,
+        CacheOptions::default(),
+    );
     let mut changes = cache.subscribe();
     // A large object fits as a replacement for another, but not in addition to it.
     for (name, version, expected) in [("y", "6", "y"), ("y", "7", "y"), ("z", "8", "x")] {
@@ -187,13 +191,13 @@ async fn bounded_cache_empties_over_its_limit_and_refills() {
     assert_eq!(names(&cache), Vec::<String>::new());
 
     // A list over the total limit, one over the response limit, and one that fits.
-    fake.reply(json_response(&list("9", vec![large("y", "7"), large("z", "8")])));
-    fake.reply(json_response(&list(
+    fake.queue_response(json_response(&list("9", vec![large("y", "7"), large("z", "8")])));
+    fake.queue_response(json_response(&list(
         "9",
-        vec![json!("x".repeat(bounds.response_bytes))],
+        vec![json!("x".repeat(read_limits.response_bytes))],
     )));
-    fake.reply(json_response(&list("9", vec![large("y", "7")])));
-    fake.stream();
+    fake.queue_response(json_response(&list("9", vec![large("y", "7")])));
+    fake.queue_watch();
     cache.ready().await;
     assert_eq!(names(&cache), ["a/y"]);
     assert!(fake.requests()[0].ends_with("limit=2"));
@@ -201,16 +205,16 @@ async fn bounded_cache_empties_over_its_limit_and_refills() {
 
 #[tokio::test(start_paused = true)]
 async fn expired_page_of_a_large_list_is_an_error() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let mut page = list("5", vec![object("a", "x", "3")]);
     page["metadata"]["continue"] = json!("next");
-    let bounds = crate::Bounds {
+    let read_limits = crate::ReadLimits {
         response_bytes: 3 * page.to_string().len(),
-        ..crate::Bounds::default()
+        ..crate::ReadLimits::default()
     };
-    fake.reply(json_response(&page));
-    fake.reply(status_response(410, "Expired"));
-    let client = fake.client().with_bounds(bounds);
+    fake.queue_response(json_response(&page));
+    fake.queue_response(status_response(410, "Expired"));
+    let client = fake.client().with_read_limits(read_limits);
     let error = client.list_all(&PODS, None, &ListOptions::default()).await;
     assert!(error.unwrap_err().is_expired());
     assert_eq!(fake.requests().len(), 2);
@@ -218,17 +222,17 @@ async fn expired_page_of_a_large_list_is_an_error() {
 
 #[tokio::test(start_paused = true)]
 async fn rejects_pages_whose_total_is_too_large() {
-    let bounds = crate::Bounds {
+    let read_limits = crate::ReadLimits {
         total_bytes: 200,
-        ..crate::Bounds::default()
+        ..crate::ReadLimits::default()
     };
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let mut page = list("5", vec![object("a", "x", "3")]);
     page["metadata"]["continue"] = json!("next");
     for _ in 0..2 {
-        fake.reply(json_response(&page));
+        fake.queue_response(json_response(&page));
     }
-    let client = fake.client().with_bounds(bounds);
+    let client = fake.client().with_read_limits(read_limits);
     let error = client.list_all(&PODS, None, &ListOptions::default()).await;
     assert!(error.unwrap_err().is_too_large());
 }
@@ -240,9 +244,9 @@ async fn stores_the_transformed_object() {
         object["metadata"]["labels"] = json!({"k": label});
         object
     };
-    let fake = Fake::default();
-    fake.reply(json_response(&list("5", vec![labelled("3", "one")])));
-    let watch = fake.stream();
+    let fake = FakeServer::default();
+    fake.queue_response(json_response(&list("5", vec![labelled("3", "one")])));
+    let watch = fake.queue_watch();
     let transform = |object: Value| object["metadata"]["labels"]["k"].as_str().map(str::to_owned);
     let cache = Cache::start_with_transform(fake.client(), PODS, CacheOptions::default(), transform);
     let mut changes = cache.subscribe();
@@ -267,9 +271,9 @@ async fn stores_the_transformed_object() {
 
 #[tokio::test(start_paused = true)]
 async fn ignores_events_older_than_a_put() {
-    let fake = Fake::default();
-    fake.reply(json_response(&list("5", vec![object("a", "x", "3")])));
-    let watch = fake.stream();
+    let fake = FakeServer::default();
+    fake.queue_response(json_response(&list("5", vec![object("a", "x", "3")])));
+    let watch = fake.queue_watch();
     let cache = Cache::start(fake.client(), PODS, CacheOptions::default());
     let mut changes = cache.subscribe();
     changes.next().await;
@@ -299,14 +303,14 @@ async fn put_does_not_undo_a_concurrent_event() {
         let entry = Entry {
             revision: Some(9),
             size: 0,
-            object: Stored::Plain(Arc::new(object("a", "x", "9"))),
+            object: StoredObject::Plain(Arc::new(object("a", "x", "9"))),
         };
         store.apply(ObjectKey::new("a", "x"), entry, |_| true);
     };
     for (race, expected) in [(deleted, None), (newer, Some("9"))] {
-        let fake = Fake::default();
-        fake.reply(json_response(&list("5", vec![object("a", "x", "3")])));
-        let _watch = fake.stream();
+        let fake = FakeServer::default();
+        fake.queue_response(json_response(&list("5", vec![object("a", "x", "3")])));
+        let _watch = fake.queue_watch();
         let store = Arc::new(std::sync::OnceLock::<Arc<Store<Value>>>::new());
         let shared_store = Arc::clone(&store);
         let transform = move |object: Value| {
@@ -327,14 +331,18 @@ async fn put_does_not_undo_a_concurrent_event() {
 
 #[tokio::test(start_paused = true)]
 async fn bounded_cache_ignores_put() {
-    let bounds = crate::Bounds {
+    let read_limits = crate::ReadLimits {
         total_bytes: 4 << 10,
-        ..crate::Bounds::default()
+        ..crate::ReadLimits::default()
     };
-    let fake = Fake::default();
-    fake.reply(json_response(&list("5", vec![object("a", "x", "3")])));
-    let watch = fake.stream();
-    let cache = Cache::start(fake.client().with_bounds(bounds), PODS, CacheOptions::default());
+    let fake = FakeServer::default();
+    fake.queue_response(json_response(&list("5", vec![object("a", "x", "3")])));
+    let watch = fake.queue_watch();
+    let cache = Cache::start(
+        fake.client().with_read_limits(read_limits),
+        PODS,
+        CacheOptions::default(),
+    );
     let mut changes = cache.subscribe();
     changes.next().await;
     let mut large = object("a", "x", "8");

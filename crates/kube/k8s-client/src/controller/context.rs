@@ -43,8 +43,8 @@ impl Manager {
         shutdown: &CancellationToken,
         controllers: impl Fn(Context) -> R,
     ) {
-        let term = |stop| controllers(Context::start(self.clone(), stop));
-        Elector::lead(self.election.clone(), &self.client, &self.env, shutdown, term).await;
+        let run_term = |stop| controllers(Context::start(self.clone(), stop));
+        Elector::lead(self.election.clone(), &self.client, &self.env, shutdown, run_term).await;
     }
 }
 
@@ -124,7 +124,7 @@ impl Context {
     }
 
     /// Puts the response to a write into the informers that have the object, so that the next plan sees it.
-    pub(super) fn observe(&self, resource: &ApiResource, object: Value) {
+    pub(super) fn update_informers(&self, resource: &ApiResource, object: Value) {
         // A terminating object without finalizers is already deleted.
         if meta::is_deleting(&object) && meta::finalizers(&object).next().is_none() {
             return;

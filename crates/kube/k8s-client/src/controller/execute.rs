@@ -25,7 +25,7 @@ pub fn is_stale(error: &Error) -> bool {
 }
 
 /// For each object that a plan has patched, the resource version it was planned from and its current one.
-type Versions = BTreeMap<Target, (String, String)>;
+type PatchedVersions = BTreeMap<Target, (String, String)>;
 
 impl Context {
     /// Executes a plan and returns its [`Plan::next`]. Several patches of one object, planned from one resource
@@ -41,7 +41,7 @@ impl Context {
     /// Like [`Context::execute`], but the error identifies the action that failed.
     pub fn execute_actions(&self, actions: Vec<Action>) -> BoxFuture<'_, Result<(), Box<FailedAction>>> {
         Box::pin(async move {
-            let mut versions = Versions::new();
+            let mut versions = PatchedVersions::new();
             for action in actions {
                 if let Err(error) = self.execute_action(&action, &mut versions).await {
                     return Err(Box::new(FailedAction { action, error }));
@@ -73,6 +73,7 @@ impl Context {
     pub fn record(&self, object: &Value, kind: EventKind, reason: &str, note: &str) {
         let kind = match kind {
             EventKind::Normal => EventType::Normal,
+            // A normal event that is rate limited by reason.
             EventKind::Routine => return self.recorder.record_routine(object, reason, note),
             EventKind::Warning => EventType::Warning,
         };
@@ -86,12 +87,12 @@ impl Context {
         }
     }
 
-    async fn execute_action(&self, action: &Action, versions: &mut Versions) -> Result<(), Error> {
+    async fn execute_action(&self, action: &Action, versions: &mut PatchedVersions) -> Result<(), Error> {
         let client = self.client();
         match action {
             Action::Create { resource, object } => {
                 let key = ObjectKey::from_object(object);
-                self.observe(resource, client.create(resource, key.namespace(), object).await?);
+                self.update_informers(resource, client.create(resource, key.namespace(), object).await?);
             }
             Action::Apply { resource, object } => {
                 let key = ObjectKey::from_object(object);
@@ -100,7 +101,7 @@ impl Context {
                     force: true,
                 };
                 let applied = client.patch(resource, key.namespace(), &key.name, None, apply, object);
-                self.observe(resource, applied.await?);
+                self.update_informers(resource, applied.await?);
             }
             Action::Patch {
                 resource,
@@ -108,22 +109,22 @@ impl Context {
                 subresource,
                 patch,
             } => {
-                let planned = meta::resource_version(patch);
+                let planned_version = meta::resource_version(patch);
                 let mut patch = patch.clone();
                 if !target.uid.is_empty() {
                     meta::ensure_metadata(&mut patch).insert("uid".to_owned(), json!(target.uid));
                 }
-                if let Some((_, current)) = versions.get(target).filter(|(from, _)| from == planned) {
+                if let Some((_, current)) = versions.get(target).filter(|(from, _)| from == planned_version) {
                     patch["metadata"]["resourceVersion"] = json!(current);
                 }
                 let (namespace, name) = (namespace(target), &target.name);
                 let patched = client.patch(resource, namespace, name, *subresource, Patch::Merge, &patch);
                 let patched = patched.await?;
-                if !planned.is_empty() {
+                if !planned_version.is_empty() {
                     let current = meta::resource_version(&patched).to_owned();
-                    versions.insert(target.clone(), (planned.to_owned(), current));
+                    versions.insert(target.clone(), (planned_version.to_owned(), current));
                 }
-                self.observe(resource, patched);
+                self.update_informers(resource, patched);
             }
             Action::Delete { resource, target } => {
                 let options = DeleteOptions {

@@ -8,13 +8,15 @@ use clock::MutexExt as _;
 use serde_json::Value;
 
 use super::REPLAY_BATCH;
-use crate::cache::Stored;
+use crate::cache::StoredObject;
 use crate::{Cache, Changes, ObjectKey};
 
 /// The objects of an informer by their index keys. It catches up at each lookup, so it never lags behind the informer.
 pub struct Index<K, V = Arc<Value>> {
     informer: Cache,
+    /// Returns the index keys of an object.
     keys: fn(&Value) -> Vec<K>,
+    /// Computes the value that lookups return for an object.
     derive: Box<Derive<V>>,
     /// Whether the values of a packed informer are derived at each lookup.
     is_lazy: bool,
@@ -25,14 +27,14 @@ type Derive<V> = dyn Fn(&Arc<Value>) -> V + Send + Sync;
 
 struct State<K, V> {
     changes: Changes,
-    objects: BTreeMap<K, Bucket<Item<V>>>,
+    objects: BTreeMap<K, Bucket<IndexedValue<V>>>,
 }
 
 #[derive(Clone)]
-enum Item<V> {
+enum IndexedValue<V> {
     Derived(V),
     /// Derived at each lookup, so that the index holds no decoded JSON.
-    Packed(Stored<Value>),
+    Packed(StoredObject<Value>),
 }
 
 /// Most keys have one object, for which a map would allocate a whole node.
@@ -122,8 +124,8 @@ impl<K: Ord, V: Clone> Index<K, V> {
         bucket
             .flat_map(Bucket::iter)
             .map(|(_, item)| match item {
-                Item::Derived(value) => value.clone(),
-                Item::Packed(object) => (self.derive)(&object.get()),
+                IndexedValue::Derived(value) => value.clone(),
+                IndexedValue::Packed(object) => (self.derive)(&object.get()),
             })
             .collect()
     }
@@ -138,7 +140,7 @@ impl<K: Ord, V: Clone> Index<K, V> {
         let buckets = keys.iter().filter_map(|key| state.objects.get(key));
         buckets
             .flat_map(Bucket::iter)
-            .map(|it| ObjectKey::clone(it.0))
+            .map(|(object_key, _)| ObjectKey::clone(object_key))
             .collect()
     }
 
@@ -151,27 +153,33 @@ impl<K: Ord, V: Clone> Index<K, V> {
     /// Applies up to `limit` changes, and returns whether it reached the limit.
     fn apply_changes(&self, state: &mut State<K, V>, limit: usize) -> bool {
         for _ in 0..limit {
-            let Some((name, [old, new])) = state.changes.pop() else {
+            let Some((object_key, [old, new])) = state.changes.pop() else {
                 return false;
             };
             for key in old.iter().flat_map(|old| (self.keys)(&old.get())) {
-                if state.objects.get_mut(&key).is_some_and(|it| it.remove(&name)) {
+                if state
+                    .objects
+                    .get_mut(&key)
+                    .is_some_and(|it| it.remove(&object_key))
+                {
                     state.objects.remove(&key);
                 }
             }
             let Some(new) = new else { continue };
             let object = new.get();
-            let (keys, name) = ((self.keys)(&object), Arc::new(name));
+            let (keys, object_key) = ((self.keys)(&object), Arc::new(object_key));
             let item = match new {
-                Stored::Packed(_) if self.is_lazy => Item::Packed(new),
-                Stored::Packed(_) | Stored::Plain(_) => Item::Derived((self.derive)(&object)),
+                StoredObject::Packed(_) if self.is_lazy => IndexedValue::Packed(new),
+                StoredObject::Packed(_) | StoredObject::Plain(_) => {
+                    IndexedValue::Derived((self.derive)(&object))
+                }
             };
             for key in keys {
                 state
                     .objects
                     .entry(key)
-                    .and_modify(|it| it.insert(name.clone(), item.clone()))
-                    .or_insert_with(|| Bucket::One(name.clone(), item.clone()));
+                    .and_modify(|it| it.insert(object_key.clone(), item.clone()))
+                    .or_insert_with(|| Bucket::One(object_key.clone(), item.clone()));
             }
         }
         true

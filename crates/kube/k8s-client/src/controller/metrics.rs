@@ -20,11 +20,11 @@ const BUCKETS: [f64; 10] = [1e-8, 1e-7, 1e-6, 1e-5, 1e-4, 1e-3, 0.01, 0.1, 1.0, 
 /// The metrics of named queues; clones share them. A registry can register them as a collector.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
-    queues: Arc<Mutex<BTreeMap<&'static str, Arc<Series>>>>,
+    queues: Arc<Mutex<BTreeMap<&'static str, Arc<QueueSeries>>>>,
 }
 
 #[derive(Debug)]
-struct Series {
+struct QueueSeries {
     depth: Gauge,
     adds: Counter,
     retries: Counter,
@@ -34,7 +34,7 @@ struct Series {
     running: Mutex<Vec<Instant>>,
 }
 
-impl Series {
+impl QueueSeries {
     fn running(&self) -> MutexGuard<'_, Vec<Instant>> {
         self.running.locked()
     }
@@ -58,7 +58,7 @@ impl Metrics {
     pub(super) fn queue(&self, name: &'static str) -> QueueMetrics {
         let mut queues = self.queues.locked();
         let series = queues.entry(name).or_insert_with(|| {
-            Arc::new(Series {
+            Arc::new(QueueSeries {
                 depth: Gauge::default(),
                 adds: Counter::default(),
                 retries: Counter::default(),
@@ -75,7 +75,7 @@ impl Metrics {
         encoder: &mut DescriptorEncoder<'_>,
         name: &str,
         help: &str,
-        metric: impl Fn(&Series) -> M,
+        metric: impl Fn(&QueueSeries) -> M,
     ) -> fmt::Result {
         let queues = self.queues.locked();
         let Some(first) = queues.values().next() else {
@@ -95,18 +95,18 @@ impl Collector for Metrics {
         self.encode_family(
             encoder,
             "workqueue_depth",
-            "Keys that wait for a worker.",
+            "Current depth of the work queue.",
             |series| series.depth.clone(),
         )?;
-        self.encode_family(encoder, "workqueue_adds", "Keys that were added.", |series| {
-            series.adds.clone()
-        })?;
         self.encode_family(
             encoder,
-            "workqueue_retries",
-            "Keys that were requeued with a delay.",
-            |it| it.retries.clone(),
+            "workqueue_adds",
+            "Total adds to the work queue.",
+            |series| series.adds.clone(),
         )?;
+        self.encode_family(encoder, "workqueue_retries", "Total delayed requeues.", |it| {
+            it.retries.clone()
+        })?;
         let help = "How long a key waits for a worker.";
         self.encode_family(encoder, "workqueue_queue_duration_seconds", help, |series| {
             series.queue_duration.clone()
@@ -115,7 +115,7 @@ impl Collector for Metrics {
         self.encode_family(encoder, "workqueue_work_duration_seconds", help, |series| {
             series.work_duration.clone()
         })?;
-        let help = "How long the running reconciles have taken together.";
+        let help = "Total elapsed time of the reconciles in progress.";
         self.encode_family(encoder, "workqueue_unfinished_work_seconds", help, |series| {
             ConstGauge::new(series.running_seconds().fold(0.0, |sum, seconds| sum + seconds))
         })?;
@@ -131,7 +131,7 @@ impl Collector for Metrics {
 
 /// A queue's handle to its series. Dropping it resets the gauges.
 #[derive(Debug)]
-pub(crate) struct QueueMetrics(Arc<Series>);
+pub(crate) struct QueueMetrics(Arc<QueueSeries>);
 
 impl QueueMetrics {
     pub(crate) fn record_added(&self) {

@@ -77,7 +77,7 @@ pub use machinery::reconcile::{Action, EventKind, Next, Plan};
 pub use metrics::Metrics;
 pub(crate) use metrics::QueueMetrics;
 
-use crate::queue::{Work, box_work};
+use crate::queue::{WorkFn, box_work};
 use crate::{Cache, Change, Changes, Client, Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 
 /// How many cached objects are replayed at startup before yielding, so that the same task can renew the leader's Lease.
@@ -95,7 +95,7 @@ pub struct Controller<'a, K = ObjectKey, E = Executor<'a, K>> {
     queue: Queue<K>,
     workers: usize,
     workers_first: bool,
-    synced: Vec<BoxFuture<'a, ()>>,
+    informer_syncs: Vec<BoxFuture<'a, ()>>,
     /// Each handler yields once for every event that it has handled.
     handlers: Vec<BoxStream<'a, ()>>,
     tasks: Vec<BoxFuture<'a, ()>>,
@@ -144,7 +144,7 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
             queue,
             workers: 1,
             workers_first: false,
-            synced: Vec::new(),
+            informer_syncs: Vec::new(),
             handlers: Vec::new(),
             tasks: Vec::new(),
         }
@@ -193,7 +193,8 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
     /// Starts only once an informer has synced.
     pub fn waits_for<T: PartialEq + Send + Sync + 'static>(mut self, informer: &Cache<T>) -> Self {
         let informer = informer.clone();
-        self.synced.push(Box::pin(async move { informer.ready().await }));
+        self.informer_syncs
+            .push(Box::pin(async move { informer.ready().await }));
         self
     }
 
@@ -204,9 +205,9 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
 
     /// Like [`Controller::on_change`], without the replay of the cached objects, which the caller enqueues itself.
     pub fn on_later_change(self, informer: &Cache, mut handler: impl FnMut(&Change) + Send + 'a) -> Self {
-        let mut later = informer.subscribe();
-        while later.pop().is_some() {}
-        self.on_event(to_stream(later, informer), move |change| handler(&change))
+        let mut later_changes = informer.subscribe();
+        while later_changes.pop().is_some() {}
+        self.on_event(to_stream(later_changes, informer), move |change| handler(&change))
     }
 
     /// Like [`Controller::on_change`], for any source of events.
@@ -220,7 +221,7 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
     }
 
     /// Runs `task` for as long as the workers run.
-    pub fn alongside(mut self, task: impl Future<Output = ()> + Send + 'a) -> Self {
+    pub fn with_background_task(mut self, task: impl Future<Output = ()> + Send + 'a) -> Self {
         self.tasks.push(Box::pin(task));
         self
     }
@@ -238,10 +239,12 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
         Box::pin(self.serve_boxed(stop, box_work(reconcile)))
     }
 
-    async fn serve_boxed(mut self, stop: &CancellationToken, reconcile: Work<'_, K, Outcome>) {
+    async fn serve_boxed(mut self, stop: &CancellationToken, reconcile: WorkFn<'_, K, Outcome>) {
         let replay = async {
-            join_all(self.synced).await;
-            while poll_fn(|context| Poll::Ready(dispatch(&mut self.handlers, REPLAY_BATCH, context))).await {
+            join_all(self.informer_syncs).await;
+            while poll_fn(|context| Poll::Ready(dispatch_events(&mut self.handlers, REPLAY_BATCH, context)))
+                .await
+            {
                 tokio::task::yield_now().await;
             }
         };
@@ -251,7 +254,7 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
             () = replay => {}
         }
         let handlers = poll_fn(|context| {
-            dispatch(&mut self.handlers, usize::MAX, context);
+            dispatch_events(&mut self.handlers, usize::MAX, context);
             Poll::<()>::Pending
         });
         let background = join(handlers, join_all(self.tasks));
@@ -306,7 +309,7 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
         Box::pin(self.run_boxed(box_work(plan)))
     }
 
-    async fn run_boxed(self, plan: Work<'a, K, Result<Plan, Error>>) {
+    async fn run_boxed(self, plan: WorkFn<'a, K, Result<Plan, Error>>) {
         let Executor {
             name: controller,
             context,
@@ -338,7 +341,11 @@ impl<'a, K: Ord + Clone + fmt::Debug + Send + Sync + 'static> Controller<'a, K> 
 
 /// Handles up to `limit` pending events, starting over at the first handler after each one. Returns whether it reached
 /// the limit.
-fn dispatch(handlers: &mut [BoxStream<'_, ()>], limit: usize, context: &mut std::task::Context<'_>) -> bool {
+fn dispatch_events(
+    handlers: &mut [BoxStream<'_, ()>],
+    limit: usize,
+    context: &mut std::task::Context<'_>,
+) -> bool {
     (0..limit).all(|_| {
         handlers
             .iter_mut()
@@ -403,7 +410,7 @@ impl<K: Ord + Clone + Send + Sync + 'static> Handle<K> {
     pub fn watch(&self, owner: K, informer: Cache, map: impl Fn(&Value) -> Vec<K> + Send + 'static) -> Watch {
         let (queue, stop) = (self.queue.clone(), CancellationToken::new());
         let handle = self.clone();
-        let route = changes(&informer).for_each(move |change| {
+        let enqueue_changes = changes(&informer).for_each(move |change| {
             change.states().flat_map(&map).for_each(|key| handle.add(key));
             std::future::ready(())
         });
@@ -414,7 +421,7 @@ impl<K: Ord + Clone + Send + Sync + 'static> Handle<K> {
                 queue.add(owner.clone());
             }
         };
-        let work = join(route, wake_owner);
+        let work = join(enqueue_changes, wake_owner);
         tokio::spawn(stop.clone().run_until_cancelled_owned(work));
         Watch {
             informer,

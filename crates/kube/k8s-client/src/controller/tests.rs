@@ -7,26 +7,26 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::CacheOptions;
-use crate::fake::{Fake, Stream, json_response, object, status_response};
+use crate::fake::{FakeServer, FakeWatch, json_response, object, status_response};
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
-const SETS: ApiResource = ApiResource::namespaced("apps", "v1", "daemonsets", "DaemonSet");
+const DAEMON_SETS: ApiResource = ApiResource::namespaced("apps", "v1", "daemonsets", "DaemonSet");
 
-fn context(fake: &Fake) -> Context {
+fn context(fake: &FakeServer) -> Context {
     let manager = Manager::new(fake.client(), Env::system(), "tester");
     Context::start(manager, CancellationToken::new())
 }
 
-fn serve(fake: &Fake, items: &[Value]) -> Stream {
-    fake.reply(json_response(
+fn queue_list_and_watch(fake: &FakeServer, items: &[Value]) -> FakeWatch {
+    fake.queue_response(json_response(
         &json!({"metadata": {"resourceVersion": "5"}, "items": items}),
     ));
-    fake.stream()
+    fake.queue_watch()
 }
 
 /// Returns an informer that has synced and is watching.
-async fn synced_pod_informer(fake: &Fake, context: &Context, items: &[Value]) -> (Cache, Stream) {
-    let stream = serve(fake, items);
+async fn synced_pod_informer(fake: &FakeServer, context: &Context, items: &[Value]) -> (Cache, FakeWatch) {
+    let stream = queue_list_and_watch(fake, items);
     let informer = context.informer(PODS, CacheOptions::default());
     informer.ready().await;
     (informer, stream)
@@ -48,7 +48,7 @@ fn scrape(context: &Context) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn equal_informers_share_one_watch_until_the_last_is_dropped() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let (first, stream) = synced_pod_informer(&fake, &context, &[object("a", "x", "3")]).await;
     let second = context.informer(PODS, CacheOptions::default());
@@ -68,16 +68,16 @@ async fn equal_informers_share_one_watch_until_the_last_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn executes_in_order_and_stops_at_the_first_conflict() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let mut pod = object("a", "x", "3");
     pod["metadata"]["uid"] = json!("u");
     let (informer, _stream) = synced_pod_informer(&fake, &context, &[pod.clone()]).await;
     for (name, version) in [("x", "6"), ("x", "7"), ("y", "8"), ("y", "9")] {
-        fake.reply(json_response(&object("a", name, version)));
+        fake.queue_response(json_response(&object("a", name, version)));
     }
-    fake.reply(status_response(404, "NotFound"));
-    fake.reply(status_response(409, "Conflict"));
+    fake.queue_response(status_response(404, "NotFound"));
+    fake.queue_response(status_response(409, "Conflict"));
     let other = object("a", "y", "");
     let plan = Plan::from_iter([
         Action::add_finalizer(&PODS, &pod, "f").unwrap(),
@@ -107,11 +107,11 @@ async fn executes_in_order_and_stops_at_the_first_conflict() {
         ]
     );
     assert_eq!(
-        fake.body(2)["metadata"],
+        fake.request_body(2)["metadata"],
         json!({"finalizers": ["f"], "resourceVersion": "3", "uid": "u"})
     );
     assert_eq!(
-        fake.body(3)["metadata"],
+        fake.request_body(3)["metadata"],
         json!({"resourceVersion": "6", "uid": "u"})
     );
     assert_eq!(
@@ -122,13 +122,13 @@ async fn executes_in_order_and_stops_at_the_first_conflict() {
 
 #[tokio::test(start_paused = true)]
 async fn retries_with_backoff_requeues_and_records_metrics() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let pod = object("a", "x", "3");
     let (informer, _stream) = synced_pod_informer(&fake, &context, std::slice::from_ref(&pod)).await;
-    fake.reply(status_response(409, "Conflict"));
-    fake.reply(status_response(500, "InternalError"));
-    fake.reply(json_response(&pod));
+    fake.queue_response(status_response(409, "Conflict"));
+    fake.queue_response(status_response(500, "InternalError"));
+    fake.queue_response(json_response(&pod));
     let (start, times, errors) = (Instant::now(), Mutex::new(Vec::new()), Mutex::new(Vec::new()));
     let (context, pod, times) = (&context, &pod, &times);
     Controller::new("test", context)
@@ -173,13 +173,16 @@ async fn owner_change_enqueues_both_owners_and_updates_the_index() {
             json!([{"apiVersion": api_version, "kind": "DaemonSet", "name": owner, "controller": true}]);
         pod
     };
-    assert_eq!(controller_key(&owned("other.io/v1", "one", "3"), &SETS), None);
-    let fake = Fake::default();
+    assert_eq!(
+        controller_key(&owned("other.io/v1", "one", "3"), &DAEMON_SETS),
+        None
+    );
+    let fake = FakeServer::default();
     let context = context(&fake);
     let (informer, stream) = synced_pod_informer(&fake, &context, &[owned("apps/v1", "one", "3")]).await;
-    let index = Index::new(&informer, |pod| Vec::from_iter(controller_key(pod, &SETS)));
+    let index = Index::new(&informer, |pod| Vec::from_iter(controller_key(pod, &DAEMON_SETS)));
     let counts = || ["one", "two"].map(|name| index.find(&ObjectKey::new("a", name)).len());
-    let mut keys = spawn(Controller::new("test", &context).owns(&informer, &SETS));
+    let mut keys = spawn(Controller::new("test", &context).owns(&informer, &DAEMON_SETS));
     assert_eq!(keys.recv().await.unwrap(), "a/one");
     assert_eq!(counts(), [1, 0]);
     stream.event("MODIFIED", &owned("apps/v1beta2", "two", "6"));
@@ -190,13 +193,13 @@ async fn owner_change_enqueues_both_owners_and_updates_the_index() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_is_added_at_run_time_waits_for_its_crd_and_ends_when_dropped() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let controller = Controller::new("test", &context);
     let handle = controller.handle();
     let mut keys = spawn(controller);
-    fake.reply(status_response(404, "NotFound"));
-    let stream = serve(&fake, &[]);
+    fake.queue_response(status_response(404, "NotFound"));
+    let stream = queue_list_and_watch(&fake, &[]);
     let informer = context.informer(PODS, CacheOptions::default());
     let watch = handle.watch(ObjectKey::new("", "policy"), informer, |object| {
         vec![ObjectKey::from_object(object)]
@@ -216,16 +219,19 @@ async fn polls_handlers_tasks_and_workers_in_priority_order() {
         (true, "a high b high key task"),
     ] {
         let (queue, stop, log) = (Queue::default(), CancellationToken::new(), Mutex::new(Vec::new()));
-        let (sender, mut high) = mpsc::unbounded_channel();
+        let (sender, mut high_priority) = mpsc::unbounded_channel();
         let record = |event: &'static str| log.lock().unwrap().push(event);
         queue.add("key");
         let mut controller = Controller::for_queue(&queue, 1)
-            .on_event(stream::poll_fn(|context| high.poll_recv(context)), record)
+            .on_event(
+                stream::poll_fn(|context| high_priority.poll_recv(context)),
+                record,
+            )
             .on_event(stream::iter(["a", "b"]), |event| {
                 record(event);
                 sender.send("high").unwrap();
             })
-            .alongside(async { record("task") });
+            .with_background_task(async { record("task") });
         if workers_first {
             controller = controller.workers_first();
         }
@@ -241,7 +247,7 @@ async fn polls_handlers_tasks_and_workers_in_priority_order() {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_replay_yields_its_task_and_precedes_the_workers() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let context = context(&fake);
     let items = Vec::from_iter((0..4 * REPLAY_BATCH).map(|it| object("a", &it.to_string(), "3")));
     let (informer, _stream) = synced_pod_informer(&fake, &context, &items).await;

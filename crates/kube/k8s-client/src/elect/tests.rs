@@ -1,5 +1,5 @@
 use super::*;
-use crate::fake::{Fake, json_response, status_response};
+use crate::fake::{FakeServer, json_response, status_response};
 
 fn config() -> ElectorConfig {
     ElectorConfig::new("system", "agent", "me")
@@ -27,16 +27,16 @@ fn the_next_lease_record_matches_client_go() {
 
 #[tokio::test(start_paused = true)]
 async fn creates_the_lease_leads_and_releases_it_at_shutdown() {
-    let fake = Fake::default();
-    fake.reply(status_response(404, "NotFound"));
-    fake.reply(json_response(&lease("me", "1")));
+    let fake = FakeServer::default();
+    fake.queue_response(status_response(404, "NotFound"));
+    fake.queue_response(json_response(&lease("me", "1")));
     let shutdown = CancellationToken::new();
     let elector = Elector::new(fake.client(), Env::system(), config());
     let stop = shutdown.clone();
     let uid = elector
         .run(&shutdown, |leadership| {
-            fake.reply(json_response(&lease("me", "1")));
-            fake.reply(json_response(&lease("", "2")));
+            fake.queue_response(json_response(&lease("me", "1")));
+            fake.queue_response(json_response(&lease("", "2")));
             stop.cancel();
             async move {
                 leadership.lost.cancelled().await;
@@ -47,16 +47,16 @@ async fn creates_the_lease_leads_and_releases_it_at_shutdown() {
     assert_eq!(uid.as_deref(), Some("u-1"));
     let requests = fake.requests();
     assert_eq!(requests.len(), 4, "{requests:?}");
-    assert_eq!(fake.body(3)["spec"]["holderIdentity"], "");
-    assert_eq!(fake.body(3)["spec"]["leaseDurationSeconds"], 1);
+    assert_eq!(fake.request_body(3)["spec"]["holderIdentity"], "");
+    assert_eq!(fake.request_body(3)["spec"]["leaseDurationSeconds"], 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn busy_work_does_not_delay_the_renewal() {
-    let fake = Fake::default();
-    fake.reply(status_response(404, "NotFound"));
+    let fake = FakeServer::default();
+    fake.queue_response(status_response(404, "NotFound"));
     for _ in 0..4 {
-        fake.reply(json_response(&lease("me", "1")));
+        fake.queue_response(json_response(&lease("me", "1")));
     }
     let elector = Elector::new(fake.client(), Env::system(), config());
     let work = |_| async {
@@ -73,19 +73,19 @@ async fn busy_work_does_not_delay_the_renewal() {
 #[tokio::test(start_paused = true)]
 async fn works_with_and_without_an_election() {
     for election in [None, Some(config())] {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         let elected = election.is_some();
         if elected {
-            fake.reply(status_response(404, "NotFound"));
-            fake.reply(json_response(&lease("me", "1")));
+            fake.queue_response(status_response(404, "NotFound"));
+            fake.queue_response(json_response(&lease("me", "1")));
         }
         let shutdown = CancellationToken::new();
         let mut runs = 0;
         Elector::lead(election, &fake.client(), &Env::system(), &shutdown, |stop| {
             runs += 1;
             if elected {
-                fake.reply(json_response(&lease("me", "1")));
-                fake.reply(json_response(&lease("", "2")));
+                fake.queue_response(json_response(&lease("me", "1")));
+                fake.queue_response(json_response(&lease("", "2")));
             }
             shutdown.cancel();
             async move { stop.cancelled().await }
@@ -98,11 +98,11 @@ async fn works_with_and_without_an_election() {
 
 #[tokio::test(start_paused = true)]
 async fn acquires_an_expired_lease() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     let elector = Elector::new(fake.client(), Env::system(), config());
     let start = Instant::now();
     let mut observed = None;
-    fake.reply(json_response(&lease("other", "1")));
+    fake.queue_response(json_response(&lease("other", "1")));
     assert!(
         elector
             .try_acquire_or_renew(&mut observed)
@@ -111,8 +111,8 @@ async fn acquires_an_expired_lease() {
             .is_none()
     );
     tokio::time::advance(Duration::from_secs(15)).await;
-    fake.reply(json_response(&lease("other", "1")));
-    fake.reply(json_response(&lease("me", "2")));
+    fake.queue_response(json_response(&lease("other", "1")));
+    fake.queue_response(json_response(&lease("me", "2")));
     assert!(
         elector
             .try_acquire_or_renew(&mut observed)
@@ -125,13 +125,13 @@ async fn acquires_an_expired_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn gives_up_after_the_renew_deadline() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     for _ in 0..20 {
-        fake.reply(status_response(500, "InternalError"));
+        fake.queue_response(status_response(500, "InternalError"));
     }
     let elector = Elector::new(fake.client(), Env::system(), config());
     let start = Instant::now();
-    elector.renew(lease("me", "1")).await;
+    elector.renew_until_lost(lease("me", "1")).await;
     assert!(
         start.elapsed() >= Duration::from_secs(10),
         "{:?}",
@@ -142,10 +142,10 @@ async fn gives_up_after_the_renew_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn conflicts_are_retried_until_the_renew_deadline() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     for is_conflict in [true, false, true, true, true, true, true] {
-        fake.reply(json_response(&lease("me", "1")));
-        fake.reply(if is_conflict {
+        fake.queue_response(json_response(&lease("me", "1")));
+        fake.queue_response(if is_conflict {
             status_response(409, "Conflict")
         } else {
             json_response(&lease("me", "2"))
@@ -153,7 +153,7 @@ async fn conflicts_are_retried_until_the_renew_deadline() {
     }
     let start = Instant::now();
     Elector::new(fake.client(), Env::system(), config())
-        .renew(lease("me", "1"))
+        .renew_until_lost(lease("me", "1"))
         .await;
     assert_eq!(start.elapsed(), Duration::from_secs(4 + 10));
 }

@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tower::Service;
 
 use super::proxy::{Protocol, Proxy};
-use super::traffic::Counted;
+use super::traffic::CountingStream;
 use super::{Connection, tls};
 use crate::error::{BoxError, Error};
 
@@ -34,7 +34,7 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A connection to the server or to a proxy.
-type Hop = MaybeHttpsStream<TokioIo<TcpStream>>;
+type FirstHop = MaybeHttpsStream<TokioIo<TcpStream>>;
 
 /// Opens connections with the CAs and the proxy that a [`Client`](crate::Client) of the same server uses.
 #[derive(Clone)]
@@ -110,7 +110,7 @@ impl Dialer {
         }
         match alpn {
             Alpn::Http1 => https.enable_http1().wrap_connector(self.route.clone()),
-            Alpn::Both => https.enable_all_versions().wrap_connector(self.route.clone()),
+            Alpn::Http2AndHttp1 => https.enable_all_versions().wrap_connector(self.route.clone()),
         }
     }
 }
@@ -119,7 +119,7 @@ impl Dialer {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Alpn {
     Http1,
-    Both,
+    Http2AndHttp1,
 }
 
 /// Races IPv6 against IPv4 (RFC 8305), and tries the addresses of one family in turn.
@@ -145,7 +145,7 @@ struct ProxyError {
 }
 
 impl Service<Uri> for Route {
-    type Response = TokioIo<Counted<TokioIo<Hop>>>;
+    type Response = TokioIo<CountingStream<TokioIo<FirstHop>>>;
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
@@ -156,14 +156,14 @@ impl Service<Uri> for Route {
     fn call(&mut self, server: Uri) -> Self::Future {
         let route = self.clone();
         Box::pin(async move {
-            let hop = match route {
+            let first_hop = match route {
                 Self::Direct => {
                     MaybeHttpsStream::Http(tcp_connector(GaiResolver::new()).call(server.clone()).await?)
                 }
                 Self::Proxied(proxied) => {
                     let (proxy, connector) = (*proxied).clone();
                     let address = proxy.address.authority().map(ToString::to_string);
-                    handshake(proxy, connector, server.clone())
+                    proxy_handshake(proxy, connector, server.clone())
                         .await
                         .map_err(|source| {
                             let proxy = address.unwrap_or_default();
@@ -171,17 +171,20 @@ impl Service<Uri> for Route {
                         })?
                 }
             };
-            Ok(TokioIo::new(Counted::new(TokioIo::new(hop), &server)))
+            Ok(TokioIo::new(CountingStream::new(
+                TokioIo::new(first_hop),
+                &server,
+            )))
         })
     }
 }
 
 /// Opens a tunnel to the server through a proxy. The proxy resolves the server's name.
-async fn handshake(
+async fn proxy_handshake(
     proxy: Proxy,
     connector: HttpsConnector<HttpConnector>,
     server: Uri,
-) -> Result<Hop, BoxError> {
+) -> Result<FirstHop, BoxError> {
     let default_port = if server.scheme_str() == Some("http") {
         80
     } else {

@@ -25,10 +25,10 @@ use tower::ServiceBuilder;
 use self::credentials::{Credential, Credentials};
 pub use self::dial::Dialer;
 use self::pool::Pool;
-pub(crate) use self::pool::{Dedicated, NotSent};
+pub(crate) use self::pool::{DedicatedConnection, NotSent};
 pub(crate) use self::proxy::Proxy;
 pub use self::tls::BundleVerifier;
-pub use self::traffic::{Counted, traffic_metrics};
+pub use self::traffic::{CountingStream, traffic_metrics};
 use crate::error::{BoxError, Error};
 use crate::transport::{Body, Transport};
 
@@ -162,12 +162,13 @@ impl Https {
 
     /// A new client certificate needs new connections. Requests in flight finish on the old ones.
     fn pool(&self, credential: &Credential) -> Arc<Pool> {
-        let mut pool = self.pool.locked();
+        let (pool_certificate, pool) = &mut *self.pool.locked();
         let certificate = &credential.certificate;
-        if pool.0.as_ref().map(|key| &key.cert) != certificate.as_ref().map(|key| &key.cert) {
+        if pool_certificate.as_ref().map(|key| &key.cert) != certificate.as_ref().map(|key| &key.cert) {
             let dialer = self.dialer.with_certificate(certificate.clone());
-            *pool = (certificate.clone(), Arc::new(Pool::new(dialer)));
+            *pool = Arc::new(Pool::new(dialer));
+            pool_certificate.clone_from(certificate);
         }
-        Arc::clone(&pool.1)
+        Arc::clone(pool)
     }
 }

@@ -40,7 +40,7 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 
 /// A request extension: use an HTTP/1.1 connection that no other request shares meanwhile.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Dedicated;
+pub(crate) struct DedicatedConnection;
 
 /// The connection closed before the request was written, so it can be sent again.
 #[derive(Debug, thiserror::Error)]
@@ -88,11 +88,11 @@ struct Http2Connection {
     /// Owned by the connection's task, and dropped once it accepts no more requests.
     driver: Weak<Mutex<Driver>>,
     /// Whether it was used in this idle period. Each open stream holds a strong reference, as does the task.
-    used: Weak<AtomicBool>,
+    recently_used: Weak<AtomicBool>,
 }
 
 /// A reservation of one stream.
-struct Slot {
+struct StreamSlot {
     sender: http2::SendRequest<Full<Bytes>>,
     guard: Arc<AtomicBool>,
 }
@@ -108,7 +108,7 @@ impl Pool {
             http1: legacy::Client::builder(TokioExecutor::new())
                 .pool_timer(TokioTimer::new())
                 .build(http1),
-            connector: dialer.connector(Alpn::Both),
+            connector: dialer.connector(Alpn::Http2AndHttp1),
             state: Mutex::default(),
         }
     }
@@ -117,14 +117,14 @@ impl Pool {
         self: Arc<Self>,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Body>, BoxError> {
-        let use_http2 =
-            request.uri().scheme_str() == Some("https") && request.extensions().get::<Dedicated>().is_none();
+        let use_http2 = request.uri().scheme_str() == Some("https")
+            && request.extensions().get::<DedicatedConnection>().is_none();
         let slot = if use_http2 {
             self.reserve_slot(request.uri()).await?
         } else {
             None
         };
-        let Some(Slot { mut sender, guard }) = slot else {
+        let Some(StreamSlot { mut sender, guard }) = slot else {
             let response = self.http1.request(request).await?;
             return Ok(response.map(|body| Body::new(body.map_err(BoxError::from))));
         };
@@ -144,14 +144,14 @@ impl Pool {
 
     /// Reserves a stream on the oldest connection that has one free. Returns `None` if the server does not speak
     /// HTTP/2.
-    async fn reserve_slot(self: &Arc<Self>, server: &Uri) -> Result<Option<Slot>, BoxError> {
+    async fn reserve_slot(self: &Arc<Self>, server: &Uri) -> Result<Option<StreamSlot>, BoxError> {
         loop {
             let dialing = {
                 let mut state = self.state.locked();
                 state.open.retain(|connection| !connection.sender.is_closed());
-                let free = state.open.iter().find_map(Http2Connection::take_slot);
-                if free.is_some() || state.http1_only {
-                    return Ok(free);
+                let free_slot = state.open.iter().find_map(Http2Connection::take_slot);
+                if free_slot.is_some() || state.http1_only {
+                    return Ok(free_slot);
                 }
                 let dialing = state.dialing.get_or_insert_with(|| self.dial(server.clone()));
                 dialing.clone()
@@ -195,15 +195,15 @@ impl Http2Connection {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(stream)
             .await?;
-        let (driver, used) = (Arc::new(Mutex::new(driver)), Arc::new(AtomicBool::new(true)));
+        let (driver, recently_used) = (Arc::new(Mutex::new(driver)), Arc::new(AtomicBool::new(true)));
         let connection = Self {
             sender,
             driver: Arc::downgrade(&driver),
-            used: Arc::downgrade(&used),
+            recently_used: Arc::downgrade(&recently_used),
         };
         tokio::spawn(async move {
             let idle = async {
-                while used.swap(false, Ordering::Relaxed) || Arc::strong_count(&used) > 1 {
+                while recently_used.swap(false, Ordering::Relaxed) || Arc::strong_count(&recently_used) > 1 {
                     tokio::time::sleep(IDLE_PERIOD).await;
                 }
             };
@@ -223,11 +223,14 @@ impl Http2Connection {
         driver.map_or(0, |driver| driver.locked().current_max_send_streams())
     }
 
-    fn take_slot(&self) -> Option<Slot> {
-        let streams = self.used.strong_count().checked_sub(1)?;
-        let guard = self.used.upgrade().filter(|_| streams < self.stream_limit())?;
+    fn take_slot(&self) -> Option<StreamSlot> {
+        let streams = self.recently_used.strong_count().checked_sub(1)?;
+        let guard = self
+            .recently_used
+            .upgrade()
+            .filter(|_| streams < self.stream_limit())?;
         guard.store(true, Ordering::Relaxed);
         let sender = self.sender.clone();
-        Some(Slot { sender, guard })
+        Some(StreamSlot { sender, guard })
     }
 }

@@ -41,7 +41,7 @@ impl Proxy {
         let first_set = |names: [&str; 2]| names.into_iter().filter_map(&get).find(|value| !value.is_empty());
         let no_proxy = first_set(["NO_PROXY", "no_proxy"]).unwrap_or_default();
         first_set(["HTTPS_PROXY", "https_proxy"])
-            .filter(|_| server.scheme_str() == Some("https") && !is_exempt(server, &no_proxy))
+            .filter(|_| server.scheme_str() == Some("https") && !bypasses_proxy(server, &no_proxy))
             .map(|url| Self::parse("HTTPS_PROXY", &url))
             .transpose()
     }
@@ -77,7 +77,7 @@ impl Proxy {
 }
 
 /// Whether an HTTPS server is reached directly although `HTTPS_PROXY` is set.
-fn is_exempt(server: &Uri, no_proxy: &str) -> bool {
+fn bypasses_proxy(server: &Uri, no_proxy: &str) -> bool {
     let host = server.host().unwrap_or_default().to_ascii_lowercase();
     let address = parse_ip(&host);
     let port = server.port_u16().unwrap_or(443);
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn parses_no_proxy_like_go() {
-        for (host, no_proxy, exempt) in [
+        for (host, no_proxy, is_bypassed) in [
             ("api.example.com", "", false),
             ("localhost:6443", "", true),
             ("127.0.0.2", "", true),
@@ -155,7 +155,7 @@ mod tests {
                 "no_proxy" => Some(no_proxy.to_owned()),
                 _ => None,
             });
-            assert_eq!(proxy.unwrap().is_none(), exempt, "{host} with {no_proxy:?}");
+            assert_eq!(proxy.unwrap().is_none(), is_bypassed, "{host} with {no_proxy:?}");
         }
     }
 

@@ -47,15 +47,15 @@ fn root_store(cas: &[Vec<u8>]) -> RootCertStore {
 
 /// TLS to the API server, without a client certificate.
 pub(super) fn for_server(config: &kube::Config) -> Result<ClientConfig, BoxError> {
-    let mut anonymous = config.clone();
-    anonymous.auth_info = kube::config::AuthInfo::default();
+    let mut without_credentials = config.clone();
+    without_credentials.auth_info = kube::config::AuthInfo::default();
     // These two cases verify no certificate, and must work on a system without CAs.
     if config.accept_invalid_certs || config.cluster_url.scheme_str() == Some("http") {
-        anonymous.root_cert = Some(Vec::new());
+        without_credentials.root_cert = Some(Vec::new());
     }
-    let mut tls = anonymous.rustls_client_config()?;
+    let mut tls = without_credentials.rustls_client_config()?;
     // In a pod, keep the verifier from `kube`, because it reloads the CA file.
-    if let Some(cas) = anonymous.root_cert.filter(|cas| !cas.is_empty())
+    if let Some(cas) = without_credentials.root_cert.filter(|cas| !cas.is_empty())
         && config.root_cert_file.is_none()
     {
         tls.dangerous()
@@ -100,7 +100,7 @@ pub(super) fn client_certificate(chain: &[u8], key: &[u8]) -> Result<Arc<Certifi
 #[derive(Debug)]
 pub struct BundleVerifier {
     cas: Vec<Vec<u8>>,
-    chains: Arc<WebPkiServerVerifier>,
+    web_pki: Arc<WebPkiServerVerifier>,
 }
 
 impl BundleVerifier {
@@ -109,9 +109,9 @@ impl BundleVerifier {
     /// # Errors
     /// None of them is a valid trust anchor.
     pub fn new(cas: Vec<Vec<u8>>) -> Result<Arc<Self>, VerifierBuilderError> {
-        let chains =
+        let web_pki =
             WebPkiServerVerifier::builder_with_provider(root_store(&cas).into(), provider()).build()?;
-        Ok(Arc::new(Self { cas, chains }))
+        Ok(Arc::new(Self { cas, web_pki }))
     }
 }
 
@@ -126,7 +126,7 @@ impl ServerCertVerifier for BundleVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         if !self.cas.iter().any(|ca| **ca == **leaf) {
             return self
-                .chains
+                .web_pki
                 .verify_server_cert(leaf, intermediates, name, ocsp, now);
         }
         let (_, parsed) = parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
@@ -153,7 +153,7 @@ impl ServerCertVerifier for BundleVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls12_signature(message, leaf, signature)
+        self.web_pki.verify_tls12_signature(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -162,10 +162,10 @@ impl ServerCertVerifier for BundleVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls13_signature(message, leaf, signature)
+        self.web_pki.verify_tls13_signature(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.web_pki.supported_verify_schemes()
     }
 }

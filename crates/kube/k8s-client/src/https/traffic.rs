@@ -41,12 +41,12 @@ pub fn traffic_metrics() -> String {
 
 /// A stream whose bytes are counted in [`traffic_metrics`].
 #[derive(Debug)]
-pub struct Counted<S> {
+pub struct CountingStream<S> {
     stream: S,
     counters: Arc<Counters>,
 }
 
-impl<S> Counted<S> {
+impl<S> CountingStream<S> {
     pub fn new(stream: S, server: &Uri) -> Self {
         // The URL's userinfo may contain a password.
         let address = server.authority().and_then(|it| it.as_str().rsplit('@').next());
@@ -62,13 +62,13 @@ impl<S> Counted<S> {
     }
 }
 
-impl<S: Connection> Connection for Counted<S> {
+impl<S: Connection> Connection for CountingStream<S> {
     fn connected(&self) -> Connected {
         self.stream.connected()
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CountingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -82,7 +82,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CountingStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -124,7 +124,7 @@ mod tests {
     async fn counts_traffic_per_server_and_omits_passwords_from_labels() {
         for _ in 0..2 {
             let (client, mut server) = tokio::io::duplex(64);
-            let mut client = Counted::new(
+            let mut client = CountingStream::new(
                 client,
                 &Uri::from_static("https://user:secret@counted.test:6443/x"),
             );

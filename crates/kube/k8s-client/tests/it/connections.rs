@@ -28,10 +28,10 @@ async fn opens_a_connection_only_when_the_others_are_full() {
 
 #[tokio::test]
 async fn uses_the_servers_stream_limit_and_reuses_slots() {
-    for (streams, connections) in [(5, 3), (250, 1)] {
+    for (max_streams, connections) in [(5, 3), (250, 1)] {
         let server = Server::start(
             Options {
-                streams,
+                max_streams,
                 ..Options::default()
             },
             echo,
@@ -42,8 +42,8 @@ async fn uses_the_servers_stream_limit_and_reuses_slots() {
             client.get_path("/").await.unwrap();
         }
         assert_eq!(server.connections(), 1);
-        let _watches = open_watches(&client, (streams as usize - 1) * connections).await;
-        assert_eq!(server.connections(), connections, "{streams} streams");
+        let _watches = open_watches(&client, (max_streams as usize - 1) * connections).await;
+        assert_eq!(server.connections(), connections, "{max_streams} streams");
     }
 }
 

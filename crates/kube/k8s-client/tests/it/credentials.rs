@@ -8,42 +8,47 @@ use k8s_client::{Client, Connection, Trust};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::server::{Server, client, error_chain, rerun};
+use crate::server::{Server, client, error_chain, rerun_in_subprocess};
 
-const V1: &str = "client.authentication.k8s.io/v1";
+const EXEC_API_VERSION: &str = "client.authentication.k8s.io/v1";
 
 /// An exec plugin that prints the test's latest output and records its input on each run.
-struct Plugin(TempDir);
+struct Plugin {
+    dir: TempDir,
+}
 
 impl Plugin {
     fn new(status: Value) -> Self {
-        let plugin = Self(tempfile::tempdir().unwrap());
+        let plugin = Self {
+            dir: tempfile::tempdir().unwrap(),
+        };
         plugin.set_output(status);
         plugin
     }
 
     fn set_output(&self, status: Value) {
-        let output = json!({"apiVersion": V1, "kind": "ExecCredential", "status": status});
-        std::fs::write(self.0.path().join("output"), output.to_string()).unwrap();
+        let output = json!({"apiVersion": EXEC_API_VERSION, "kind": "ExecCredential", "status": status});
+        std::fs::write(self.dir.path().join("output"), output.to_string()).unwrap();
     }
 
     fn exec(&self) -> Value {
-        let mut exec = shell(r#"cd "$FOLDER"; printf '%s\n' "$KUBERNETES_EXEC_INFO" >> runs; cat output"#);
-        exec["env"] = json!([{"name": "FOLDER", "value": self.0.path()}]);
+        let mut exec =
+            shell_plugin(r#"cd "$FOLDER"; printf '%s\n' "$KUBERNETES_EXEC_INFO" >> runs; cat output"#);
+        exec["env"] = json!([{"name": "FOLDER", "value": self.dir.path()}]);
         exec["provideClusterInfo"] = json!(true);
         exec
     }
 
     fn runs(&self) -> Vec<Value> {
-        let runs = std::fs::read_to_string(self.0.path().join("runs")).unwrap_or_default();
+        let runs = std::fs::read_to_string(self.dir.path().join("runs")).unwrap_or_default();
         runs.lines()
             .map(|line| serde_json::from_str(line).unwrap())
             .collect()
     }
 }
 
-fn shell(script: &str) -> Value {
-    json!({"apiVersion": V1, "command": "sh", "args": ["-c", script], "interactiveMode": "Never"})
+fn shell_plugin(script: &str) -> Value {
+    json!({"apiVersion": EXEC_API_VERSION, "command": "sh", "args": ["-c", script], "interactiveMode": "Never"})
 }
 
 async fn authorization(client: &Client) -> Value {
@@ -57,7 +62,7 @@ async fn provoke_401(client: &Client) {
 #[tokio::test]
 async fn the_credential_is_chosen_as_kubectl_chooses_it() {
     let (server, plugin) = (Server::start_echo().await, Plugin::new(json!({"token": "exec"})));
-    let (file, missing) = (plugin.0.path().join("token"), plugin.0.path().join("gone"));
+    let (file, missing) = (plugin.dir.path().join("token"), plugin.dir.path().join("gone"));
     std::fs::write(&file, "file\n").unwrap();
     for (user, expected) in [
         (json!({"tokenFile": file}), json!("Bearer file")),
@@ -164,7 +169,7 @@ async fn a_plugins_new_certificate_is_presented_on_a_new_connection() {
 #[tokio::test]
 async fn a_plugins_stderr_reaches_the_user() {
     if std::env::var("TEST_RERUN").is_err() {
-        let stderr = rerun(
+        let stderr = rerun_in_subprocess(
             "credentials::a_plugins_stderr_reaches_the_user",
             &[("TEST_RERUN", "1")],
         )
@@ -172,7 +177,7 @@ async fn a_plugins_stderr_reaches_the_user() {
         assert_eq!(stderr, "log in first\n");
         return;
     }
-    let user = json!({"exec": shell("echo log in first >&2; exit 3")});
+    let user = json!({"exec": shell_plugin("echo log in first >&2; exit 3")});
     let error = client(json!({"server": "http://127.0.0.1:1"}), user)
         .await
         .unwrap_err();
@@ -186,9 +191,10 @@ async fn a_plugins_stderr_reaches_the_user() {
 async fn errors_name_the_invalid_field_without_leaking_secrets() {
     let valid = json!({"server": "http://127.0.0.1:1"});
     let with = |field: &str, value: &str| json!({"server": "http://127.0.0.1:1", field: value});
-    let missing =
-        json!({"apiVersion": V1, "command": "no-such-plugin", "installHint": "Install it with apt."});
-    let printing = |output: &str| json!({"exec": shell(&format!("echo '{output}'"))});
+    let missing = json!({
+        "apiVersion": EXEC_API_VERSION, "command": "no-such-plugin", "installHint": "Install it with apt.",
+    });
+    let printing = |output: &str| json!({"exec": shell_plugin(&format!("echo '{output}'"))});
     let clusters = [
         (
             with("server", "127.0.0.1:6443"),
@@ -227,7 +233,7 @@ async fn errors_name_the_invalid_field_without_leaking_secrets() {
         ),
         (
             printing(&format!(
-                "{{apiVersion: {V1}, status: {{clientKeyData: secret}}}}"
+                "{{apiVersion: {EXEC_API_VERSION}, status: {{clientKeyData: secret}}}}"
             )),
             "status needs a token",
         ),

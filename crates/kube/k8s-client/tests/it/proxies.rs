@@ -9,11 +9,11 @@ use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::server::{Identity, NAME, Server, client, error_chain, rerun};
+use crate::server::{Identity, SERVER_NAME, Server, client, error_chain, rerun_in_subprocess};
 
 /// `user:p@ss`, in a URL and in a header.
 const LOGIN: &str = "user:p%40ss";
-const BASIC: &str = "Proxy-Authorization: Basic dXNlcjpwQHNz\r\n";
+const LOGIN_HEADER: &str = "Proxy-Authorization: Basic dXNlcjpwQHNz\r\n";
 
 /// A proxy that requires [`LOGIN`], records the requested targets, and connects all of them to one server.
 struct Proxy {
@@ -58,19 +58,22 @@ async fn relay(
     let target = if scheme == "socks5" {
         stream.read_u8().await?;
         read_field(&mut stream).await?;
+        // SOCKS version 5 (RFC 1928): select user name and password authentication.
         stream.write_all(&[5, 2]).await?;
         stream.read_u8().await?;
         assert_eq!(
             [read_field(&mut stream).await?, read_field(&mut stream).await?],
             ["user", "p@ss"]
         );
+        // Authentication succeeded (RFC 1929).
         stream.write_all(&[1, 0]).await?;
         assert_eq!(
             stream.read_u32().await?.to_be_bytes(),
             [5, 1, 0, 3],
-            "connect by name"
+            "expected a CONNECT command with a domain name"
         );
         let target = format!("{}:{}", read_field(&mut stream).await?, stream.read_u16().await?);
+        // The connection succeeded, with the bound address 0.0.0.0:0.
         stream.write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await?;
         target
     } else {
@@ -78,11 +81,11 @@ async fn relay(
         while !head.ends_with("\r\n\r\n") {
             head.push(stream.read_u8().await?.into());
         }
-        // `denied:denied`
+        // The base64 of the login `denied:denied`.
         if head.contains("ZGVuaWVkOmRlbmllZA==") {
             return stream.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n").await;
         }
-        if !head.contains(BASIC) {
+        if !head.contains(LOGIN_HEADER) {
             return stream
                 .write_all(b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n")
                 .await;
@@ -114,7 +117,7 @@ async fn proxy_url_is_used_for_shared_and_dedicated_connections() {
     for scheme in ["http", "https", "socks5"] {
         let proxy = Proxy::start(scheme, server.address).await;
         let cluster = json!({
-            "server": format!("https://{NAME}"),
+            "server": format!("https://{SERVER_NAME}"),
             "proxy-url": format!("{scheme}://{LOGIN}@{}", proxy.address),
             "certificate-authority-data": base64::engine::general_purpose::STANDARD.encode(server.ca.clone() + &proxy.ca),
         });
@@ -162,7 +165,7 @@ async fn https_proxy_is_used_by_clients_and_tunnels_except_for_loopback() {
             ("HTTPS_PROXY", &format!("http://{LOGIN}@{}", proxy.address)),
             ("NO_PROXY", "other.test"),
         ];
-        rerun(
+        rerun_in_subprocess(
             "proxies::https_proxy_is_used_by_clients_and_tunnels_except_for_loopback",
             &variables,
         )
@@ -171,7 +174,10 @@ async fn https_proxy_is_used_by_clients_and_tunnels_except_for_loopback() {
         assert_eq!(server.connections(), 6);
         return;
     };
-    for server in [format!("https://{NAME}:6443"), format!("https://{address}")] {
+    for server in [
+        format!("https://{SERVER_NAME}:6443"),
+        format!("https://{address}"),
+    ] {
         let mut cluster = crate::server::cluster(address.parse().unwrap(), &ca);
         cluster["server"] = json!(server);
         client(cluster, json!({}))

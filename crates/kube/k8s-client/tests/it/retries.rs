@@ -58,26 +58,29 @@ async fn retry_after_is_obeyed_within_bounds() {
     }
 }
 
+// HTTP/2 frame types, an error code and flags (RFC 9113).
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
+const REFUSED_STREAM: u32 = 7;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 /// `:status: 200` in HPACK.
-const OK: [u8; 1] = [0x88];
+const STATUS_200: [u8; 1] = [0x88];
 
 /// The server's end of an HTTP/2 connection, frame by frame.
-struct Frames(TlsStream<TcpStream>);
+struct RawHttp2Connection(TlsStream<TcpStream>);
 
-impl Frames {
+impl RawHttp2Connection {
     async fn accept(listener: &TcpListener, identity: &Identity) -> Self {
         let socket = listener.accept().await.unwrap().0;
-        let mut frames = Self(identity.acceptor(&["h2"]).accept(socket).await.unwrap());
-        frames.0.read_exact(&mut [0; 24]).await.unwrap();
-        frames.send(SETTINGS, 0, 0, &[]).await;
-        frames
+        let mut connection = Self(identity.acceptor(&["h2"]).accept(socket).await.unwrap());
+        // Skip the client's connection preface.
+        connection.0.read_exact(&mut [0; 24]).await.unwrap();
+        connection.send(SETTINGS, 0, 0, &[]).await;
+        connection
     }
 
     async fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
@@ -87,7 +90,7 @@ impl Frames {
         self.0.flush().await.unwrap();
     }
 
-    /// The stream of the next request.
+    /// Waits for the next request and returns its stream ID.
     async fn request(&mut self) -> u32 {
         loop {
             let [a, b, c, kind] = self.0.read_u32().await.unwrap().to_be_bytes();
@@ -103,7 +106,8 @@ impl Frames {
 
     async fn respond(&mut self) {
         let stream = self.request().await;
-        self.send(HEADERS, END_HEADERS | END_STREAM, stream, &OK).await;
+        self.send(HEADERS, END_HEADERS | END_STREAM, stream, &STATUS_200)
+            .await;
     }
 
     async fn go_away(&mut self, last_stream: u32) {
@@ -135,12 +139,12 @@ async fn send(client: &Client, method: Method) -> Result<Response<Bytes>, k8s_cl
 async fn goaway_retries_a_write_and_keeps_an_earlier_watch_open() {
     let (listener, identity, client) = setup().await;
     let server = async {
-        let mut old = Frames::accept(&listener, &identity).await;
+        let mut old = RawHttp2Connection::accept(&listener, &identity).await;
         let watch = old.request().await;
-        old.send(HEADERS, END_HEADERS, watch, &OK).await;
+        old.send(HEADERS, END_HEADERS, watch, &STATUS_200).await;
         old.request().await;
         old.go_away(watch).await;
-        let mut new = Frames::accept(&listener, &identity).await;
+        let mut new = RawHttp2Connection::accept(&listener, &identity).await;
         new.respond().await;
         old.send(DATA, 0, watch, b"event").await;
         (old, new)
@@ -157,11 +161,13 @@ async fn goaway_retries_a_write_and_keeps_an_earlier_watch_open() {
 async fn a_write_on_a_refused_stream_is_retried() {
     let (listener, identity, client) = setup().await;
     let server = async {
-        let mut frames = Frames::accept(&listener, &identity).await;
-        let stream = frames.request().await;
-        frames.send(RST_STREAM, 0, stream, &7_u32.to_be_bytes()).await;
-        frames.respond().await;
-        frames
+        let mut connection = RawHttp2Connection::accept(&listener, &identity).await;
+        let stream = connection.request().await;
+        connection
+            .send(RST_STREAM, 0, stream, &REFUSED_STREAM.to_be_bytes())
+            .await;
+        connection.respond().await;
+        connection
     };
     let (_frames, response) = tokio::join!(server, send(&client, Method::POST));
     assert_eq!(response.unwrap().status(), 200);
@@ -169,22 +175,22 @@ async fn a_write_on_a_refused_stream_is_retried() {
 
 #[tokio::test]
 async fn retries_only_reads_if_the_server_may_have_processed_them() {
-    for (method, repeated) in [
+    for (method, is_retried) in [
         (Method::GET, true),
         (Method::POST, false),
         (Method::DELETE, false),
     ] {
         let (listener, identity, client) = setup().await;
         tokio::spawn(async move {
-            let mut lost = Frames::accept(&listener, &identity).await;
-            let stream = lost.request().await;
-            lost.go_away(stream).await;
-            lost.0.shutdown().await.unwrap();
-            let mut next = Frames::accept(&listener, &identity).await;
+            let mut closing = RawHttp2Connection::accept(&listener, &identity).await;
+            let stream = closing.request().await;
+            closing.go_away(stream).await;
+            closing.0.shutdown().await.unwrap();
+            let mut next = RawHttp2Connection::accept(&listener, &identity).await;
             next.respond().await;
             std::future::pending::<()>().await;
         });
         let outcome = send(&client, method.clone()).await;
-        assert_eq!(outcome.is_ok(), repeated, "{method}: {outcome:?}");
+        assert_eq!(outcome.is_ok(), is_retried, "{method}: {outcome:?}");
     }
 }

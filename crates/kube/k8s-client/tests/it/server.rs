@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 /// A name that only the proxies of these tests resolve.
-pub(crate) const NAME: &str = "api.test";
+pub(crate) const SERVER_NAME: &str = "api.test";
 
 /// A server's certificate and key, and the CA bundle that verifies it.
 pub(crate) struct Identity {
@@ -39,7 +39,7 @@ impl Identity {
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
         let key = KeyPair::generate().unwrap();
-        let leaf = CertificateParams::new(["127.0.0.1".to_owned(), NAME.to_owned()]).unwrap();
+        let leaf = CertificateParams::new(["127.0.0.1".to_owned(), SERVER_NAME.to_owned()]).unwrap();
         Self {
             ca: ca.pem(),
             certificate: leaf.signed_by(&key, &ca).unwrap().der().clone(),
@@ -49,7 +49,7 @@ impl Identity {
 
     pub(crate) fn acceptor(&self, alpn: &[&str]) -> TlsAcceptor {
         let key = PrivateKeyDer::try_from(self.key.serialize_der()).unwrap();
-        let builder = ServerConfig::builder().with_client_cert_verifier(Arc::new(AnyClient));
+        let builder = ServerConfig::builder().with_client_cert_verifier(Arc::new(AcceptAnyCertificate));
         let mut config = builder
             .with_single_cert(vec![self.certificate.clone()], key)
             .unwrap();
@@ -67,7 +67,7 @@ pub(crate) struct Server {
 pub(crate) struct Options {
     pub(crate) identity: Identity,
     pub(crate) alpn: &'static [&'static str],
-    pub(crate) streams: u32,
+    pub(crate) max_streams: u32,
 }
 
 impl Default for Options {
@@ -75,7 +75,7 @@ impl Default for Options {
         Self {
             identity: Identity::new(),
             alpn: &["h2", "http/1.1"],
-            streams: 100,
+            max_streams: 100,
         }
     }
 }
@@ -102,7 +102,7 @@ impl Server {
             accepted: Arc::clone(&accepted),
         };
         let mut http = auto::Builder::new(TokioExecutor::new());
-        http.http2().max_concurrent_streams(options.streams);
+        http.http2().max_concurrent_streams(options.max_streams);
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
                 accepted.fetch_add(1, Ordering::Relaxed);
@@ -201,7 +201,7 @@ pub(crate) fn body(bytes: impl Into<Bytes>) -> Body {
 }
 
 /// Runs one test of this binary again in a process with more environment variables. Returns its stderr.
-pub(crate) async fn rerun(test: &str, variables: &[(&str, &str)]) -> String {
+pub(crate) async fn rerun_in_subprocess(test: &str, variables: &[(&str, &str)]) -> String {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test]).envs(variables.iter().copied());
     let output = tokio::task::spawn_blocking(move || command.output()).await;
@@ -216,9 +216,9 @@ pub(crate) async fn rerun(test: &str, variables: &[(&str, &str)]) -> String {
 
 /// Accepts any client certificate, so that tests can see which one was sent.
 #[derive(Debug)]
-struct AnyClient;
+struct AcceptAnyCertificate;
 
-impl ClientCertVerifier for AnyClient {
+impl ClientCertVerifier for AcceptAnyCertificate {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -11,7 +11,7 @@ use futures::{StreamExt as _, stream};
 use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use k8s_client::{Body, Bounds, Client, Error};
+use k8s_client::{Body, Client, Error, ReadLimits};
 use serde_json::json;
 
 use crate::server::{Options, Server, body, client};
@@ -37,7 +37,7 @@ async fn only_untrusted_servers_have_a_total_body_timeout() {
     assert_eq!(response_length(&steady).await.unwrap(), 100);
     for (client, seconds) in [
         (slow_server_client(Duration::from_secs(61), 1), 60),
-        (steady.with_bounds(Bounds::default()), 600),
+        (steady.with_read_limits(ReadLimits::default()), 600),
     ] {
         let error = response_length(&client).await.unwrap_err();
         assert!(
@@ -104,11 +104,11 @@ async fn every_member_of_a_gzip_stream_is_read() {
 #[tokio::test]
 async fn the_size_limit_counts_decompressed_bytes() {
     let server = gzip_server(gzip(&vec![b' '; 1 << 20]), 1 << 20).await;
-    let bounds = Bounds {
+    let read_limits = ReadLimits {
         response_bytes: 100_000,
-        ..Bounds::default()
+        ..ReadLimits::default()
     };
-    let error = response_length(&server.client(json!({})).await.with_bounds(bounds))
+    let error = response_length(&server.client(json!({})).await.with_read_limits(read_limits))
         .await
         .unwrap_err();
     assert!(error.is_too_large(), "{error}");

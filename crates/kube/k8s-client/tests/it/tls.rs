@@ -6,7 +6,7 @@ use k8s_client::{Client, Connection, Trust};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd};
 use serde_json::json;
 
-use crate::server::{Identity, Options, Server, client, echo, error_chain, rerun};
+use crate::server::{Identity, Options, Server, client, echo, error_chain, rerun_in_subprocess};
 
 #[tokio::test]
 async fn an_x509_v1_client_certificate_is_sent_if_its_key_matches() {
@@ -16,6 +16,7 @@ async fn an_x509_v1_client_certificate_is_sent_if_its_key_matches() {
         .unwrap()
         .der()
         .to_vec();
+    // Find the DER encoding of the version field, and change its value from 2 (X.509 v3) to 0 (v1).
     let version = der
         .windows(5)
         .position(|field| field == [0xa0, 3, 2, 1, 2])
@@ -127,7 +128,7 @@ async fn a_custom_ca_can_be_added_to_the_system_cas() {
             ("TEST_ADDRESS", &*public.address.to_string()),
             ("SSL_CERT_FILE", file.path().to_str().unwrap()),
         ];
-        rerun("tls::a_custom_ca_can_be_added_to_the_system_cas", &variables).await;
+        rerun_in_subprocess("tls::a_custom_ca_can_be_added_to_the_system_cas", &variables).await;
         return;
     };
     let private = Server::start_echo().await;

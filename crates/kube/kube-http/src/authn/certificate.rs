@@ -20,18 +20,18 @@ use crate::user::{AUTHENTICATED, UserInfo};
 /// The maximum number of cached chains.
 const CACHE_SIZE: usize = 1_024;
 /// Longer chains are rejected without being verified.
-const MAX_CHAIN: usize = 8;
+const MAX_CHAIN_LENGTH: usize = 8;
 
 /// Verifies client certificates and extracts their users.
 #[derive(Debug)]
 pub struct CertificateVerifier {
     verifier: Arc<dyn ClientCertVerifier>,
     /// Keyed by the hash of the chain. The validity period is checked on every use.
-    cache: Mutex<BTreeMap<[u8; 32], Arc<Verified>>>,
+    cache: Mutex<BTreeMap<[u8; 32], Arc<VerifiedChain>>>,
 }
 
 #[derive(Debug)]
-struct Verified {
+struct VerifiedChain {
     user: UserInfo,
     not_before: Timestamp,
     not_after: Timestamp,
@@ -67,12 +67,16 @@ impl CertificateVerifier {
         Ok(verified.user.clone())
     }
 
-    fn verify(&self, chain: &[CertificateDer<'static>], now: Timestamp) -> Result<Arc<Verified>, AuthnError> {
+    fn verify(
+        &self,
+        chain: &[CertificateDer<'static>],
+        now: Timestamp,
+    ) -> Result<Arc<VerifiedChain>, AuthnError> {
         let (end_entity, intermediates) = match chain {
             [] => return Err(AuthnError::Certificate("is missing".to_owned())),
-            chain if chain.len() > MAX_CHAIN => {
+            chain if chain.len() > MAX_CHAIN_LENGTH => {
                 let why = format!(
-                    "comes with {} certificates, the limit is {MAX_CHAIN}",
+                    "comes with {} certificates, the limit is {MAX_CHAIN_LENGTH}",
                     chain.len()
                 );
                 return Err(AuthnError::Certificate(why));
@@ -106,7 +110,7 @@ impl CertificateVerifier {
 fn parse_chain(
     end_entity: &CertificateDer<'_>,
     chain: &[CertificateDer<'static>],
-) -> Result<Verified, AuthnError> {
+) -> Result<VerifiedChain, AuthnError> {
     let malformed = |error: &dyn std::fmt::Display| AuthnError::Certificate(format!("is malformed: {error}"));
     let (_, certificate) = X509Certificate::from_der(end_entity).map_err(|error| malformed(&error))?;
     let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
@@ -139,7 +143,7 @@ fn parse_chain(
         "authentication.kubernetes.io/credential-id".to_owned(),
         vec![credential],
     )]);
-    Ok(Verified {
+    Ok(VerifiedChain {
         user: UserInfo {
             name,
             uid: String::new(),

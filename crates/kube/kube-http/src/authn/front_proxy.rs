@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::{AuthnError, CertificateVerifier};
 use crate::pki::PkiError;
-use crate::query::extra_key;
+use crate::query::user_extra_key;
 use crate::user::{Peer, UserInfo};
 
 /// The names of the headers that carry a user, in order of preference.
@@ -74,7 +74,7 @@ impl FrontProxyHeaders {
         let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (header, value) in headers {
             if let Some(key) = self.strip_extra_prefix(header.as_str()) {
-                extra.entry(extra_key(key)).or_default().push(text(value)?);
+                extra.entry(user_extra_key(key)).or_default().push(text(value)?);
             }
         }
         Ok(name.map(|name| {

@@ -32,7 +32,7 @@ pub fn unauthorized() -> ApiError {
 }
 
 /// The subprotocol prefix that carries a token for browsers, which cannot set WebSocket headers.
-pub const WEBSOCKET_TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
+pub const WEBSOCKET_TOKEN_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Removes and returns a request's bearer token. Other schemes count as anonymous, as in kube-apiserver: kubeconfigs
 /// with `username: system:anonymous` send `Basic`.
@@ -60,7 +60,7 @@ fn take_websocket_token(headers: &mut HeaderMap) -> Option<String> {
             .split(',')
             .map(str::trim)
         {
-            match protocol.strip_prefix(WEBSOCKET_TOKEN) {
+            match protocol.strip_prefix(WEBSOCKET_TOKEN_PREFIX) {
                 Some(encoded) => {
                     // A badly encoded token is still a secret: strip it, and let authentication reject it.
                     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded);

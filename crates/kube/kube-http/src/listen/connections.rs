@@ -17,8 +17,8 @@ use tokio::task::JoinSet;
 use super::Limits;
 use crate::throttled_log::ThrottledLog;
 
-/// An address with this many connections gets none of the reserved connections.
-const RESERVE_CUTOFF: usize = 16;
+/// Only an address with fewer connections than this may use the reserved ones.
+const FEW_CONNECTIONS: usize = 16;
 
 /// Runs `serve` in a task for each connection. Never returns; dropping the future closes the connections.
 pub async fn serve_connections<F, E>(
@@ -81,17 +81,24 @@ impl Limiter {
             if let Err(error) = stream.set_nodelay(true) {
                 tracing::debug!(%error, "cannot set TCP_NODELAY");
             }
-            return (stream, address, Permit(self.connections.clone(), address.ip()));
+            let permit = Permit {
+                connections: self.connections.clone(),
+                address: address.ip(),
+            };
+            return (stream, address, permit);
         }
     }
 }
 
 /// Counts a connection until it is dropped.
-pub(super) struct Permit(Arc<Mutex<Connections>>, IpAddr);
+pub(super) struct Permit {
+    connections: Arc<Mutex<Connections>>,
+    address: IpAddr,
+}
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.locked().close(self.1);
+        self.connections.locked().close(self.address);
     }
 }
 
@@ -107,13 +114,13 @@ impl Connections {
     fn admit(&mut self, address: IpAddr, descriptor: usize, limits: &Limits) -> bool {
         let count = self.by_address.get(&address).copied().unwrap_or(0);
         let cap = |limit: usize| {
-            if count < RESERVE_CUTOFF {
+            if count < FEW_CONNECTIONS {
                 limit
             } else {
                 limit - limit / 8
             }
         };
-        let has_capacity = self.total < cap(limits.connections) && descriptor < cap(limits.descriptors);
+        let has_capacity = self.total < cap(limits.connections) && descriptor < cap(limits.file_descriptors);
         if has_capacity {
             self.total += 1;
             self.by_address.insert(address, count + 1);
@@ -168,7 +175,7 @@ mod tests {
         let mut connections = Connections::default();
         let limits = Limits {
             connections: 160,
-            descriptors: 800,
+            file_descriptors: 800,
             ..Limits::default()
         };
         let addresses = [1, 2, 3, 4].map(|last| IpAddr::from([192, 0, 2, last]));
@@ -177,12 +184,12 @@ mod tests {
                 .filter(|_| connections.admit(address, 0, &limits))
                 .count()
         });
-        assert_eq!(admitted, [140, RESERVE_CUTOFF, 4, 0]);
+        assert_eq!(admitted, [140, FEW_CONNECTIONS, 4, 0]);
         for (address, count) in addresses.into_iter().zip(admitted) {
             (0..count).for_each(|_| connections.close(address));
         }
         assert_eq!((connections.total, connections.by_address.len()), (0, 0));
-        for (descriptor, count) in [(800, 0), (700, RESERVE_CUTOFF)] {
+        for (descriptor, count) in [(800, 0), (700, FEW_CONNECTIONS)] {
             assert_eq!(
                 (0..500)
                     .filter(|_| connections.admit(addresses[0], descriptor, &limits))

@@ -11,7 +11,7 @@ use http_body_util::BodyExt as _;
 use tokio::sync::oneshot;
 
 /// The maximum number of bytes drained to keep a connection, as in Go's server.
-const LIMIT: u64 = 256 * 1_024;
+const MAX_DRAIN_BYTES: u64 = 256 * 1_024;
 
 /// A body that is lent to the handler, and returned if the handler drops it before its end.
 pub(super) struct LentBody<B: HttpBody> {
@@ -38,11 +38,11 @@ impl<B: HttpBody<Data = Bytes> + Unpin> Remainder<B> {
         let Ok(mut body) = self.0.try_recv() else {
             return true;
         };
-        if expects_continue || body.size_hint().lower() > LIMIT {
+        if expects_continue || body.size_hint().lower() > MAX_DRAIN_BYTES {
             return false;
         }
         let read_all = async {
-            let mut remaining = LIMIT;
+            let mut remaining = MAX_DRAIN_BYTES;
             while let Some(frame) = body.frame().await {
                 let Ok(frame) = frame else { return false };
                 let size = frame.data_ref().map_or(0, |data| data.len() as u64);

@@ -13,14 +13,14 @@ use crate::pki::{Identity, Pki, ServingCertificate, client_config, server_config
 struct Echo {
     handled: AtomicUsize,
     /// Requests for `/slow` wait for this.
-    gate: Notify,
+    finish_slow_request: Notify,
 }
 
 impl Handle for Echo {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move {
             if request.uri().path() == "/slow" {
-                self.gate.notified().await;
+                self.finish_slow_request.notified().await;
             }
             self.handled.fetch_add(1, Ordering::SeqCst);
             Response::new(Body::from(format!(
@@ -171,7 +171,7 @@ async fn a_response_may_outlast_the_header_timeout() {
         let mut idle = server.connect(None, "http/1.1").await;
         let _read_result = idle.read_to_end(&mut Vec::new()).await;
     }
-    server.handler.gate.notify_one();
+    server.handler.finish_slow_request.notify_one();
     let mut response = String::new();
     waiting.read_to_string(&mut response).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
@@ -203,7 +203,7 @@ async fn rejects_oversized_headers() {
 #[tokio::test]
 async fn shutdown_aborts_requests_after_the_drain_period() {
     let server = start_server(Limits {
-        drain: Duration::from_millis(200),
+        shutdown_drain: Duration::from_millis(200),
         ..Limits::default()
     })
     .await;
@@ -291,7 +291,7 @@ fn fewer_descriptors_mean_fewer_connections_and_handshakes() {
     ] {
         let limits = Limits::for_file_limit(files);
         assert_eq!(
-            (limits.descriptors, limits.connections, limits.handshakes),
+            (limits.file_descriptors, limits.connections, limits.handshakes),
             expected
         );
     }
@@ -300,7 +300,7 @@ fn fewer_descriptors_mean_fewer_connections_and_handshakes() {
 #[tokio::test]
 async fn connections_cannot_use_reserved_descriptors() {
     let server = start_server(Limits {
-        descriptors: 3,
+        file_descriptors: 3,
         ..Limits::default()
     })
     .await;

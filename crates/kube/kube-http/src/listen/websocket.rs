@@ -21,7 +21,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, O
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_util::sync::CancellationToken;
 
-use crate::authn::WEBSOCKET_TOKEN;
+use crate::authn::WEBSOCKET_TOKEN_PREFIX;
 use crate::body::{Body, BoxError};
 use crate::negotiate::Encoding;
 use crate::respond::WatchMarker;
@@ -52,7 +52,7 @@ impl Handshake {
             .iter()
             .flat_map(|value| value.to_str().unwrap_or_default().split(','))
             .map(str::trim)
-            .find(|name| !name.is_empty() && !name.contains(WEBSOCKET_TOKEN));
+            .find(|name| !name.is_empty() && !name.contains(WEBSOCKET_TOKEN_PREFIX));
         if let Some(protocol) = protocol {
             let protocol = HeaderValue::from_str(protocol).ok()?;
             accept_response

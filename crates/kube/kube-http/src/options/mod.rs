@@ -11,7 +11,7 @@ mod write;
 
 pub use delete::{DeleteOptions, Propagation};
 pub use list::{ListOptions, Match};
-pub use pods::{ForwardOptions, LogOptions};
+pub use pods::{LogOptions, PortForwardOptions};
 pub use write::{FieldValidation, WriteOptions, WriteVerb};
 
 use builtin_kinds::Problems;
@@ -24,7 +24,7 @@ use crate::query::Query;
 ///
 /// # Errors
 /// 400 for the `export` option, which Kubernetes removed.
-pub fn get_revision(query: &Query) -> Result<&str, ApiError> {
+pub fn min_resource_version(query: &Query) -> Result<&str, ApiError> {
     if query.is_on("export") {
         return Err(ApiError::bad_request(
             "the export parameter, deprecated since v1.14, is no longer supported",

@@ -85,11 +85,11 @@ fn parse_time(text: &str) -> Result<Option<Timestamp>, ApiError> {
 
 /// `PodPortForwardOptions`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ForwardOptions {
+pub struct PortForwardOptions {
     pub ports: Vec<u16>,
 }
 
-impl ForwardOptions {
+impl PortForwardOptions {
     /// Parses the comma-separated `ports` parameters.
     ///
     /// # Errors

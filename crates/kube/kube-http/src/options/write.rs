@@ -31,11 +31,11 @@ pub enum WriteVerb {
 impl WriteVerb {
     /// Returns `None` for other verbs.
     pub fn from_request(verb: &str, content_type: &str) -> Option<Self> {
-        let essence = content_type.split(';').next().unwrap_or_default().trim();
+        let media_type = content_type.split(';').next().unwrap_or_default().trim();
         match verb {
             "create" => Some(Self::Create),
             "update" => Some(Self::Update),
-            "patch" if essence.eq_ignore_ascii_case("application/apply-patch+yaml") => Some(Self::Apply),
+            "patch" if media_type.eq_ignore_ascii_case("application/apply-patch+yaml") => Some(Self::Apply),
             "patch" => Some(Self::Patch),
             _ => None,
         }

@@ -9,17 +9,18 @@ use jiff::{SignedDuration, Timestamp};
 use rcgen::KeyPair;
 
 use super::issue::{
-    CertificateAuthority, Identity, Leaf, issued_at, matches_key, new_key, not_after, parse_key,
+    CertificateAuthority, Identity, LeafSubject, issued_at, matches_key, new_key, not_after, parse_key,
     with_certificate,
 };
 use super::{LEAF_LIFETIME, LEAF_RENEWAL, Phase, PkiError, Secret};
 
-/// The next CA, and the previous CA's certificate.
-pub(super) const NEXT: &str = "ca-next";
-const PREVIOUS: &str = "ca-previous.crt";
+/// The base name of the files of the CA that a rotation introduces.
+pub(super) const NEXT_CA_NAME: &str = "ca-next";
+/// The certificate of the CA that a rotation has replaced.
+const PREVIOUS_CA_FILE: &str = "ca-previous.crt";
 
 /// The key that signs service-account tokens.
-pub(super) const TOKEN_KEY: &str = "sa.key";
+pub(super) const SERVICE_ACCOUNT_KEY_FILE: &str = "sa.key";
 
 fn file_error(file: &str) -> impl FnOnce(io::Error) -> PkiError + '_ {
     move |source| PkiError::File {
@@ -122,40 +123,40 @@ pub(super) fn retire_key(disk: &dyn Disk) -> Result<String, PkiError> {
         .max()
         .map_or(0, |(number, _)| u64::from(number));
     let file = format!("sa-retired-{}.key", last + 1);
-    disk.rename(TOKEN_KEY, &file)
+    disk.rename(SERVICE_ACCOUNT_KEY_FILE, &file)
         .and_then(|()| disk.sync_directory())
-        .map_err(file_error(TOKEN_KEY))?;
+        .map_err(file_error(SERVICE_ACCOUNT_KEY_FILE))?;
     Ok(file)
 }
 
 /// Returns the PEM bundle of trusted CAs and the rotation phase.
 pub(super) fn trust_bundle(disk: &dyn Disk, ca: &CertificateAuthority) -> Result<(String, Phase), PkiError> {
     let current = ca.certificate_pem();
-    let since = |file: &str, pem: &str| {
+    let issue_time = |file: &str, pem: &str| {
         with_certificate(pem, issued_at).map_err(|error| PkiError::Corrupt {
             file: file.to_owned(),
             why: error.to_string(),
         })
     };
-    let next = format!("{NEXT}.crt");
+    let next = format!("{NEXT_CA_NAME}.crt");
     if let Some(pem) = read(disk, &next)? {
-        let since = since(&next, &pem)?;
+        let since = issue_time(&next, &pem)?;
         return Ok((format!("{current}{pem}"), Phase::Announced { since }));
     }
-    if let Some(pem) = read(disk, PREVIOUS)? {
-        since(PREVIOUS, &pem)?;
-        let since = since("ca.crt", current)?;
+    if let Some(pem) = read(disk, PREVIOUS_CA_FILE)? {
+        issue_time(PREVIOUS_CA_FILE, &pem)?;
+        let since = issue_time("ca.crt", current)?;
         return Ok((format!("{current}{pem}"), Phase::Promoted { since }));
     }
     let expires = ca.not_after();
     Ok((current.to_owned(), Phase::Single { expires }))
 }
 
-/// Replaces the signing CA and its key with the announced one. Each of the three steps is durable before the next;
+/// Replaces the signing CA and its key with the next CA. Each of the three steps is durable before the next;
 /// after a crash [`finish_promotion`] performs the last.
 pub(super) fn promote_next(disk: &dyn Disk, ca: &CertificateAuthority) -> Result<(), PkiError> {
-    write(disk, PREVIOUS, ca.certificate_pem())?;
-    let key = format!("{NEXT}.key");
+    write(disk, PREVIOUS_CA_FILE, ca.certificate_pem())?;
+    let key = format!("{NEXT_CA_NAME}.key");
     disk.rename(&key, "ca.key")
         .and_then(|()| disk.sync_directory())
         .map_err(file_error(&key))?;
@@ -164,7 +165,7 @@ pub(super) fn promote_next(disk: &dyn Disk, ca: &CertificateAuthority) -> Result
 
 /// Renames the next CA's certificate to `ca.crt` if its key is already `ca.key`.
 pub(super) fn finish_promotion(disk: &dyn Disk) -> Result<(), PkiError> {
-    let next = format!("{NEXT}.crt");
+    let next = format!("{NEXT_CA_NAME}.crt");
     let (Some(pem), Some(key)) = (read(disk, &next)?, load_key(disk, "ca.key")?) else {
         return Ok(());
     };
@@ -178,9 +179,9 @@ pub(super) fn finish_promotion(disk: &dyn Disk) -> Result<(), PkiError> {
 
 /// Stops trusting the previous CA.
 pub(super) fn remove_previous(disk: &dyn Disk) -> Result<(), PkiError> {
-    disk.remove(PREVIOUS)
+    disk.remove(PREVIOUS_CA_FILE)
         .and_then(|()| disk.sync_directory())
-        .map_err(file_error(PREVIOUS))
+        .map_err(file_error(PREVIOUS_CA_FILE))
 }
 
 /// Loads or creates the CA in `NAME.crt` and `NAME.key`. Reissues it for the same key if less than `renewal` remains.
@@ -232,7 +233,7 @@ pub(super) fn load_leaf(
     disk: &dyn Disk,
     name: &str,
     ca: &CertificateAuthority,
-    leaf: &Leaf,
+    leaf: &LeafSubject,
     now: Timestamp,
     env: &Env,
 ) -> Result<Identity, PkiError> {
@@ -260,7 +261,7 @@ pub(super) fn load_leaf(
             });
         }
     }
-    let certificate_pem = ca.certify(leaf, &key, LEAF_LIFETIME, now, env)?;
+    let certificate_pem = ca.sign_leaf(leaf, &key, LEAF_LIFETIME, now, env)?;
     write_certificate(disk, &certificate_file, &certificate_pem)?;
     Ok(Identity {
         certificate_pem,

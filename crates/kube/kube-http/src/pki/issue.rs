@@ -24,14 +24,14 @@ pub(super) fn new_key() -> Result<KeyPair, PkiError> {
 
 /// The subject and names of a leaf certificate.
 #[derive(Debug, Clone)]
-pub(crate) struct Leaf {
+pub(crate) struct LeafSubject {
     common_name: String,
     organizations: Vec<String>,
     /// Host names and addresses; empty for clients.
     names: Vec<String>,
 }
 
-impl Leaf {
+impl LeafSubject {
     pub(crate) fn client(user: &str, groups: &[String]) -> Self {
         Self {
             common_name: user.to_owned(),
@@ -236,7 +236,7 @@ impl CertificateAuthority {
                 why: format!("{} groups are given, the limit is 1", groups.len()),
             });
         }
-        self.issue(&Leaf::client(user, groups), lifetime, env.now(), env)
+        self.issue(&LeafSubject::client(user, groups), lifetime, env.now(), env)
     }
 
     /// Issues a serving certificate for host names and addresses.
@@ -251,7 +251,7 @@ impl CertificateAuthority {
         env: &Env,
     ) -> Result<Identity, PkiError> {
         self.issue(
-            &Leaf::server(common_name, names.to_vec()),
+            &LeafSubject::server(common_name, names.to_vec()),
             lifetime,
             env.now(),
             env,
@@ -260,22 +260,22 @@ impl CertificateAuthority {
 
     pub(crate) fn issue(
         &self,
-        leaf: &Leaf,
+        leaf: &LeafSubject,
         lifetime: SignedDuration,
         now: Timestamp,
         env: &Env,
     ) -> Result<Identity, PkiError> {
         let key = new_key()?;
-        let certificate_pem = self.certify(leaf, &key, lifetime, now, env)?;
+        let certificate_pem = self.sign_leaf(leaf, &key, lifetime, now, env)?;
         Ok(Identity {
             certificate_pem,
             key_pem: Secret::new(key.serialize_pem()),
         })
     }
 
-    pub(super) fn certify(
+    pub(super) fn sign_leaf(
         &self,
-        leaf: &Leaf,
+        leaf: &LeafSubject,
         key: &KeyPair,
         lifetime: SignedDuration,
         now: Timestamp,

@@ -48,13 +48,13 @@ const SERVING_NAMES: [&str; 7] = [
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// A file could not be read or written.
-    #[error("file \"{file}\" of the key directory")]
+    #[error("cannot read or write \"{file}\" in the key directory")]
     File {
         file: String,
         #[source]
         source: std::io::Error,
     },
-    #[error("file \"{file}\" of the key directory is corrupt: {why}")]
+    #[error("file \"{file}\" in the key directory is corrupt: {why}")]
     Corrupt { file: String, why: String },
     #[error("cannot issue a certificate")]
     Issue(#[from] rcgen::Error),
@@ -125,10 +125,10 @@ impl Pki {
             now,
             env,
         )?;
-        let serving = files::load_leaf(disk, "apiserver", &ca, &serving_names(names), now, env)?;
-        let admin_subject = issue::Leaf::client("kubernetes-admin", &["system:masters".to_owned()]);
+        let serving = files::load_leaf(disk, "apiserver", &ca, &serving_subject(names), now, env)?;
+        let admin_subject = issue::LeafSubject::client("kubernetes-admin", &["system:masters".to_owned()]);
         let admin = files::load_leaf(disk, "admin", &ca, &admin_subject, now, env)?;
-        let proxy_subject = issue::Leaf::client(FRONT_PROXY, &[]);
+        let proxy_subject = issue::LeafSubject::client(FRONT_PROXY, &[]);
         let front_proxy = files::load_leaf(
             disk,
             "front-proxy-client",
@@ -137,7 +137,7 @@ impl Pki {
             now,
             env,
         )?;
-        let service_account_key = files::load_or_create_key(disk, files::TOKEN_KEY)?;
+        let service_account_key = files::load_or_create_key(disk, files::SERVICE_ACCOUNT_KEY_FILE)?;
         Ok(Self {
             ca,
             serving,
@@ -163,7 +163,7 @@ impl Pki {
         let (step, _) = rotation::next(phase);
         match step {
             Step::Announce => {
-                files::load_ca(disk, files::NEXT, "tombolo-ca", CA_REISSUE, now, env)?;
+                files::load_ca(disk, files::NEXT_CA_NAME, "tombolo-ca", CA_REISSUE, now, env)?;
             }
             Step::Promote => files::promote_next(disk, &ca)?,
             Step::Retire => files::remove_previous(disk)?,
@@ -187,7 +187,7 @@ impl Pki {
         let now = env.now();
         let ca = CertificateAuthority::create("tombolo-ca", now, env)?;
         let front_proxy_ca = CertificateAuthority::create("tombolo-front-proxy-ca", now, env)?;
-        let serving = ca.issue(&serving_names(names), LEAF_LIFETIME, now, env)?;
+        let serving = ca.issue(&serving_subject(names), LEAF_LIFETIME, now, env)?;
         let admin = ca.issue_client(
             "kubernetes-admin",
             &["system:masters".to_owned()],
@@ -231,14 +231,14 @@ impl Pki {
     }
 }
 
-fn serving_names(names: &[String]) -> issue::Leaf {
+fn serving_subject(names: &[String]) -> issue::LeafSubject {
     let mut all: Vec<String> = SERVING_NAMES.iter().map(|name| (*name).to_owned()).collect();
     for name in names {
         if !name.is_empty() && !all.contains(name) {
             all.push(name.clone());
         }
     }
-    issue::Leaf::server("kube-apiserver", all)
+    issue::LeafSubject::server("kube-apiserver", all)
 }
 
 #[cfg(test)]

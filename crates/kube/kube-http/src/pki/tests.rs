@@ -28,13 +28,16 @@ impl MemoryDisk {
 }
 
 #[derive(Debug)]
-struct MemoryFile(MemoryDisk, String);
+struct MemoryFile {
+    disk: MemoryDisk,
+    name: String,
+}
 
 impl DiskFile for MemoryFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.count_write()?;
-        let mut files = self.0.files.lock().unwrap();
-        let file = files.entry(self.1.clone()).or_default();
+        self.disk.count_write()?;
+        let mut files = self.disk.files.lock().unwrap();
+        let file = files.entry(self.name.clone()).or_default();
         file.truncate(usize::try_from(offset).unwrap());
         file.extend_from_slice(bytes);
         Ok(())
@@ -64,10 +67,16 @@ impl Disk for MemoryDisk {
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         self.count_write()?;
         self.files.lock().unwrap().insert(name.to_owned(), Vec::new());
-        Ok(Box::new(MemoryFile(self.clone(), name.to_owned())))
+        Ok(Box::new(MemoryFile {
+            disk: self.clone(),
+            name: name.to_owned(),
+        }))
     }
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(MemoryFile(self.clone(), name.to_owned())))
+        Ok(Box::new(MemoryFile {
+            disk: self.clone(),
+            name: name.to_owned(),
+        }))
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.count_write()?;
@@ -130,14 +139,14 @@ fn renews_leaves_on_expiry_or_new_names_and_keeps_keys() {
 #[test]
 fn completes_a_directory_after_a_crash_at_any_write() {
     let (env, _) = Env::with_manual_clock(NOW);
-    for crash in 0..40 {
+    for writes_before_crash in 0..40 {
         let disk = MemoryDisk::default();
-        *disk.writes_left.lock().unwrap() = Some(crash);
+        *disk.writes_left.lock().unwrap() = Some(writes_before_crash);
         let crashed = Pki::load_or_create(&disk, &[], &env).is_err();
         *disk.writes_left.lock().unwrap() = None;
         Pki::load_or_create(&disk, &[], &env).unwrap();
         if !crashed {
-            assert!(crash > 20);
+            assert!(writes_before_crash > 20);
             return;
         }
     }
@@ -155,7 +164,7 @@ fn ca_rotation_survives_a_crash_at_any_write() {
     let steps = [Step::Announce, Step::Promote, Step::Retire];
     let mut crashes = 0;
     for step in steps {
-        for crash in 0.. {
+        for writes_before_crash in 0.. {
             let disk = MemoryDisk::default();
             let load = || Pki::load_or_create(&disk, &[], &env).unwrap();
             let mut before = load();
@@ -164,7 +173,7 @@ fn ca_rotation_survives_a_crash_at_any_write() {
                 before = load();
             }
             assert_eq!(before.next_step.0, step);
-            *disk.writes_left.lock().unwrap() = Some(crash);
+            *disk.writes_left.lock().unwrap() = Some(writes_before_crash);
             let crashed = Pki::rotate_ca(&disk, &env).is_err();
             *disk.writes_left.lock().unwrap() = None;
             let mut after = load();
@@ -191,7 +200,7 @@ fn ca_rotation_survives_a_crash_at_any_write() {
                 Step::Promote => old == new && new.len() == 2,
                 Step::Retire => new.is_subset(&old) && new.len() == 1,
             };
-            assert!(expected, "{step:?}, crash {crash}");
+            assert!(expected, "{step:?}, crash {writes_before_crash}");
             let same = before.ca.certificate_pem() == after.ca.certificate_pem();
             assert_eq!(same, step != Step::Promote);
             let same = before.serving.certificate_pem == after.serving.certificate_pem;

@@ -34,7 +34,7 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError>
         .collect::<Result<_, _>>()
         .map_err(|error| invalid(error.to_string()))?;
     if all.is_empty() {
-        return Err(invalid("none was found".to_owned()));
+        return Err(invalid("the PEM text contains no certificate".to_owned()));
     }
     Ok(all)
 }

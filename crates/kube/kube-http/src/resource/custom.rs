@@ -64,7 +64,7 @@ fn descriptor(crd: &Value, version: &Value) -> Descriptor {
     let spec = &crd["spec"];
     let group = text(&spec["group"]);
     let names = crd["status"].get("acceptedNames").unwrap_or(&spec["names"]);
-    let stored = crd::storage_version(crd).unwrap_or_default();
+    let storage_version_name = crd::storage_version(crd).unwrap_or_default();
     let (name, plural, kind) = (
         text(&version["name"]),
         text(&spec["names"]["plural"]),
@@ -100,7 +100,7 @@ fn descriptor(crd: &Value, version: &Value) -> Descriptor {
         verbs: &ALL_VERBS,
         subresources: served_subresources,
         api_version: api_version(group, name),
-        storage_version: api_version(group, stored),
+        storage_version: api_version(group, storage_version_name),
         storage: storage_api::Resource::new(group, plural),
         has_status,
         scale,

@@ -121,7 +121,7 @@ impl Descriptor {
     }
 
     /// Returns the name for messages, such as `deployments.apps`.
-    pub fn qualified(&self) -> String {
+    pub fn qualified_name(&self) -> String {
         if self.group.is_empty() {
             self.plural.to_string()
         } else {

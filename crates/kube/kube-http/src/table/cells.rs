@@ -22,7 +22,7 @@ fn join_items<'a>(items: impl IntoIterator<Item = &'a Value>, separator: &str) -
     items.into_iter().map(text).collect::<Vec<_>>().join(separator)
 }
 
-/// Computes the cell of a named function.
+/// Computes the cell of a column whose definition in `columns.rs` is `!name`.
 pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
     let spec = &object["spec"];
     let status = &object["status"];
@@ -30,7 +30,7 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
         "pod-ready" => pods::ready_cell(object),
         "pod-status" => pod_status(object),
         "pod-restarts" => pods::restarts_cell(object, now),
-        "pod-gates" => pods::readiness_gates_cell(object),
+        "pod-readiness-gates" => pods::readiness_gates_cell(object),
         "containers" => join_items(containers(object).iter().map(|container| &container["name"]), ","),
         "images" => join_items(
             containers(object).iter().map(|container| &container["image"]),
@@ -47,19 +47,19 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
         ),
         "phase" if !object["metadata"]["deletionTimestamp"].is_null() => "Terminating".to_owned(),
         "phase" => text(&status["phase"]).to_owned(),
-        "claim" => match (&spec["claimRef"]["namespace"], &spec["claimRef"]["name"]) {
+        "claim-ref" => match (&spec["claimRef"]["namespace"], &spec["claimRef"]["name"]) {
             (Value::String(namespace), Value::String(name)) => format!("{namespace}/{name}"),
             _ => String::new(),
         },
         "access-modes" if object["kind"] == "PersistentVolume" => format_access_modes(spec),
         "access-modes" => format_access_modes(status),
         "endpoints" => format_endpoints(object),
-        "config-keys" => {
+        "config-map-key-count" => {
             let count = |map: &str| object[map].as_object().map_or(0, Map::len);
             return Value::from(count("data") + count("binaryData"));
         }
-        "slice-ports" => format_slice_ports(object),
-        "slice-endpoints" => or_placeholder(
+        "endpoint-slice-ports" => format_slice_ports(object),
+        "endpoint-slice-addresses" => or_placeholder(
             truncated_list(
                 items(&object["endpoints"])
                     .flat_map(|endpoint| list(&endpoint["addresses"]))
@@ -67,10 +67,12 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
             ),
             "<unset>",
         ),
-        "node-status" | "node-roles" | "node-internal" | "node-external" => node_cell(name, object),
-        "service-external" => format_external_ips(object),
+        "node-status" | "node-roles" | "node-internal-ip" | "node-external-ip" => node_cell(name, object),
+        "service-external-ip" => format_external_ips(object),
         "service-ports" => format_service_ports(object),
-        "event-last" | "event-first" | "event-object" | "event-source" => event_cell(name, object, now),
+        "event-last-seen" | "event-first-seen" | "event-object" | "event-source" => {
+            event_cell(name, object, now)
+        }
         "event-count" => {
             let count = object["series"]["count"].as_i64().or(object["count"].as_i64());
             return Value::from(count.unwrap_or(1));
@@ -87,19 +89,29 @@ pub(super) fn cell(name: &str, object: &Value, now: Timestamp) -> Value {
 /// The placeholder for status cells of templates.
 pub(super) const NO_STATUS: &str = "<none>";
 
-/// Like [`cell`] for a template, which has no status: `0/3` becomes `-/3`.
+/// Like [`cell`] for a template (a manifest stored on the hub), which has no status: `0/3` becomes `-/3`.
 pub(super) fn template_cell(name: &str, object: &Value, now: Timestamp) -> Value {
     let value = cell(name, object, now);
     match name {
-        "replicas-ready" | "pod-ready" | "pod-gates" | "job-completions" => {
+        "replicas-ready" | "pod-ready" | "pod-readiness-gates" | "job-completions" => {
             let desired = value.as_str().and_then(|text| text.strip_prefix("0/"));
             desired.map_or(value.clone(), |desired| Value::from(format!("-/{desired}")))
         }
-        "pod-status" | "pod-restarts" | "phase" | "node-status" | "node-internal" | "node-external"
-        | "job-status" | "job-duration" | "last-schedule" | "csr-condition" | "api-available"
-        | "missing-level" | "claim-state" => Value::from(NO_STATUS),
+        "pod-status"
+        | "pod-restarts"
+        | "phase"
+        | "node-status"
+        | "node-internal-ip"
+        | "node-external-ip"
+        | "job-status"
+        | "job-duration"
+        | "last-schedule"
+        | "csr-condition"
+        | "api-service-available"
+        | "missing-priority-level"
+        | "resource-claim-state" => Value::from(NO_STATUS),
         "access-modes" => Value::from(format_access_modes(&object["spec"])),
-        "service-external" if value == "<pending>" => Value::from(NO_STATUS),
+        "service-external-ip" if value == "<pending>" => Value::from(NO_STATUS),
         _ => value,
     }
 }
@@ -117,14 +129,14 @@ fn uncommon_cell(name: &str, object: &Value) -> String {
         "component-status" => "Unhealthy".to_owned(),
         "component-message" => text(&object["conditions"][0]["message"]).to_owned(),
         "component-error" => text(&object["conditions"][0]["error"]).to_owned(),
-        "role" => format!(
+        "role-ref" => format!(
             "{}/{}",
             text(&object["roleRef"]["kind"]),
             text(&object["roleRef"]["name"])
         ),
-        "users" => format_subjects(object, "User"),
-        "groups" => format_subjects(object, "Group"),
-        "accounts" => format_subjects(object, "ServiceAccount"),
+        "subject-users" => format_subjects(object, "User"),
+        "subject-groups" => format_subjects(object, "Group"),
+        "subject-service-accounts" => format_subjects(object, "ServiceAccount"),
         "api-service" => match (
             spec["service"]["namespace"].as_str(),
             spec["service"]["name"].as_str(),
@@ -132,7 +144,7 @@ fn uncommon_cell(name: &str, object: &Value) -> String {
             (Some(namespace), Some(name)) => format!("{namespace}/{name}"),
             _ => "Local".to_owned(),
         },
-        "api-available" => match condition(object, "Available") {
+        "api-service-available" => match condition(object, "Available") {
             Some(condition) if condition["status"] == "True" => "True".to_owned(),
             Some(condition) => format!("{} ({})", text(&condition["status"]), text(&condition["reason"])),
             None => "Unknown".to_owned(),
@@ -140,20 +152,20 @@ fn uncommon_cell(name: &str, object: &Value) -> String {
         "controller" => items(&object["metadata"]["ownerReferences"])
             .find(|owner| owner["controller"] == true)
             .map_or_else(|| "<none>".to_owned(), format_controller),
-        "scale-target" => format!(
+        "hpa-scale-target" => format!(
             "{}/{}",
             text(&spec["scaleTargetRef"]["kind"]),
             text(&spec["scaleTargetRef"]["name"])
         ),
-        "scale-metrics" => super::autoscalers::format_targets(object),
-        "claim-state" => claim_state(object),
+        "hpa-targets" => super::autoscalers::format_targets(object),
+        "resource-claim-state" => resource_claim_state(object),
         "param-kind" => format_param_kind(&spec["paramKind"]),
         "param-ref" => format_param_ref(&spec["paramRef"]),
         "storage-class" => {
             let annotated = object["metadata"]["annotations"].get("volume.beta.kubernetes.io/storage-class");
             text(annotated.unwrap_or(&spec["storageClassName"])).to_owned()
         }
-        "class-name" => class_name(&object["metadata"]),
+        "storage-class-name" => storage_class_name(&object["metadata"]),
         "quota-requests" => format_quota(object, false),
         "quota-limits" => format_quota(object, true),
         "ingress-hosts" => or_placeholder(
@@ -167,7 +179,7 @@ fn uncommon_cell(name: &str, object: &Value) -> String {
         "ingress-address" => format_addresses(&status["loadBalancer"]["ingress"]),
         "ingress-ports" if list(&spec["tls"]).is_empty() => "80".to_owned(),
         "ingress-ports" => "80, 443".to_owned(),
-        "class-parameters" => match spec["parameters"]["kind"].as_str() {
+        "ingress-class-parameters" => match spec["parameters"]["kind"].as_str() {
             Some(kind) => {
                 let group = text(&spec["parameters"]["apiGroup"]);
                 let dot = if group.is_empty() { "" } else { "." };
@@ -175,13 +187,15 @@ fn uncommon_cell(name: &str, object: &Value) -> String {
             }
             None => "<none>".to_owned(),
         },
-        "missing-level" => match condition(object, "Dangling") {
+        "missing-priority-level" => match condition(object, "Dangling") {
             Some(condition) => text(&condition["status"]).to_owned(),
             None => "?".to_owned(),
         },
-        "parent" => format_parent_ref(&spec["parentRef"]),
+        "parent-ref" => format_parent_ref(&spec["parentRef"]),
         "cidrs" => join_items(list(&spec["cidrs"]), ","),
-        "modes" => or_placeholder(join_items(list(&spec["volumeLifecycleModes"]), ","), "<none>"),
+        "volume-lifecycle-modes" => {
+            or_placeholder(join_items(list(&spec["volumeLifecycleModes"]), ","), "<none>")
+        }
         "token-requests" => or_placeholder(
             join_items(
                 items(&spec["tokenRequests"]).map(|request| &request["audience"]),
@@ -216,8 +230,8 @@ fn format_labels(value: &Value) -> String {
 }
 
 fn format_selector(value: &Value) -> String {
-    let typed = value.get("matchLabels").is_some() || value.get("matchExpressions").is_some();
-    if !typed {
+    let is_label_selector = value.get("matchLabels").is_some() || value.get("matchExpressions").is_some();
+    if !is_label_selector {
         return format_labels(value);
     }
     let selector = LabelSelector::from_value(value).map(|selector| selector.to_string());
@@ -311,8 +325,8 @@ fn node_cell(name: &str, object: &Value) -> String {
             )
     };
     match name {
-        "node-internal" => address("InternalIP"),
-        "node-external" => address("ExternalIP"),
+        "node-internal-ip" => address("InternalIP"),
+        "node-external-ip" => address("ExternalIP"),
         "node-roles" => {
             let mut roles = Vec::new();
             for (key, value) in object["metadata"]["labels"].as_object().into_iter().flatten() {
@@ -386,8 +400,8 @@ fn event_cell(name: &str, object: &Value, now: Timestamp) -> String {
     let age = |time: Option<&str>| time.map_or_else(|| "<unknown>".to_owned(), |time| since(time, now));
     let involved = &object["involvedObject"];
     match name {
-        "event-last" => age(last),
-        "event-first" => age(first),
+        "event-last-seen" => age(last),
+        "event-first-seen" => age(first),
         "event-object" if text(&involved["name"]).is_empty() => text(&involved["kind"]).to_lowercase(),
         "event-object" => format!(
             "{}/{}",
@@ -488,7 +502,7 @@ fn format_controller(owner: &Value) -> String {
     }
 }
 
-fn claim_state(claim: &Value) -> String {
+fn resource_claim_state(claim: &Value) -> String {
     let deleted = machinery::meta::is_deleting(claim);
     let allocated = claim["status"]["allocation"].is_object();
     let reserved = !list(&claim["status"]["reservedFor"]).is_empty();
@@ -501,7 +515,7 @@ fn claim_state(claim: &Value) -> String {
     states.into_iter().flatten().collect::<Vec<_>>().join(",")
 }
 
-fn class_name(metadata: &Value) -> String {
+fn storage_class_name(metadata: &Value) -> String {
     let annotations = [
         "storageclass.kubernetes.io/is-default-class",
         "storageclass.beta.kubernetes.io/is-default-class",

@@ -2,7 +2,7 @@
 //!
 //! A column is `Name=CELL`, `Name*=CELL` for wide output only, or `Name:integer=CELL` for a type other than string. A
 //! cell is a path (`.spec.holderIdentity`, or `.x|<none>` with a default), the size of a list or map (`#.data`), an age
-//! (`@.metadata.creationTimestamp`) or a function (`!pod`).
+//! (`@.metadata.creationTimestamp`) or the name of a function in `cells.rs` (`!pod-status`).
 
 /// A resource's storage name and its columns.
 type Columns = (&'static str, &'static [&'static str]);
@@ -31,19 +31,19 @@ pub(super) const COLUMNS: &[Columns] = &[
             "Error=!component-error",
         ],
     ),
-    ("configmaps", &["Data=!config-keys", AGE]),
+    ("configmaps", &["Data=!config-map-key-count", AGE]),
     ("endpoints", &["Endpoints=!endpoints", AGE]),
     (
         "events",
         &[
-            "Last Seen=!event-last",
+            "Last Seen=!event-last-seen",
             "Type=.type",
             "Reason=.reason",
             "Object=!event-object",
             "Subobject*=.involvedObject.fieldPath",
             "Source*=!event-source",
             "Message=.message",
-            "First Seen*=!event-first",
+            "First Seen*=!event-first-seen",
             "Count*=!event-count",
             "Name*=.metadata.name",
         ],
@@ -57,8 +57,8 @@ pub(super) const COLUMNS: &[Columns] = &[
             "Roles=!node-roles",
             AGE,
             "Version=.status.nodeInfo.kubeletVersion",
-            "Internal-IP*=!node-internal",
-            "External-IP*=!node-external",
+            "Internal-IP*=!node-internal-ip",
+            "External-IP*=!node-external-ip",
             "OS-Image*=.status.nodeInfo.osImage|<unknown>",
             "Kernel-Version*=.status.nodeInfo.kernelVersion|<unknown>",
             "Container-Runtime*=.status.nodeInfo.containerRuntimeVersion|<unknown>",
@@ -84,7 +84,7 @@ pub(super) const COLUMNS: &[Columns] = &[
             "Access Modes=!access-modes",
             "Reclaim Policy=.spec.persistentVolumeReclaimPolicy",
             "Status=!phase",
-            "Claim=!claim",
+            "Claim=!claim-ref",
             "StorageClass=!storage-class",
             "VolumeAttributesClass=.spec.volumeAttributesClassName|<unset>",
             "Reason=.status.reason",
@@ -102,7 +102,7 @@ pub(super) const COLUMNS: &[Columns] = &[
             "IP*=.status.podIP|<none>",
             "Node*=.spec.nodeName|<none>",
             "Nominated Node*=.status.nominatedNodeName|<none>",
-            "Readiness Gates*=!pod-gates",
+            "Readiness Gates*=!pod-readiness-gates",
         ],
     ),
     (
@@ -136,7 +136,7 @@ pub(super) const COLUMNS: &[Columns] = &[
         &[
             "Type=.spec.type",
             "Cluster-IP=.spec.clusterIP|<none>",
-            "External-IP=!service-external",
+            "External-IP=!service-external-ip",
             "Port(s)=!service-ports",
             AGE,
             "Selector*=!selector",
@@ -165,7 +165,7 @@ pub(super) const COLUMNS: &[Columns] = &[
     ("apiextensions.k8s.io/customresourcedefinitions", &[CREATED]),
     (
         "apiregistration.k8s.io/apiservices",
-        &["Service=!api-service", "Available=!api-available", AGE],
+        &["Service=!api-service", "Available=!api-service-available", AGE],
     ),
     (
         "apps/controllerrevisions",
@@ -217,8 +217,8 @@ pub(super) const COLUMNS: &[Columns] = &[
     (
         "autoscaling/horizontalpodautoscalers",
         &[
-            "Reference=!scale-target",
-            "Targets=!scale-metrics",
+            "Reference=!hpa-scale-target",
+            "Targets=!hpa-targets",
             "MinPods=.spec.minReplicas|<unset>",
             "MaxPods=.spec.maxReplicas",
             "Replicas=.status.currentReplicas|0",
@@ -269,8 +269,8 @@ pub(super) const COLUMNS: &[Columns] = &[
         "discovery.k8s.io/endpointslices",
         &[
             "AddressType=.addressType",
-            "Ports=!slice-ports",
-            "Endpoints=!slice-endpoints",
+            "Ports=!endpoint-slice-ports",
+            "Endpoints=!endpoint-slice-addresses",
             AGE,
         ],
     ),
@@ -281,7 +281,7 @@ pub(super) const COLUMNS: &[Columns] = &[
             "MatchingPrecedence=.spec.matchingPrecedence",
             "DistinguisherMethod=.spec.distinguisherMethod.type|<none>",
             AGE,
-            "MissingPL=!missing-level",
+            "MissingPL=!missing-priority-level",
         ],
     ),
     (
@@ -297,7 +297,11 @@ pub(super) const COLUMNS: &[Columns] = &[
     ),
     (
         "networking.k8s.io/ingressclasses",
-        &["Controller=.spec.controller", "Parameters=!class-parameters", AGE],
+        &[
+            "Controller=.spec.controller",
+            "Parameters=!ingress-class-parameters",
+            AGE,
+        ],
     ),
     (
         "networking.k8s.io/ingresses",
@@ -309,7 +313,7 @@ pub(super) const COLUMNS: &[Columns] = &[
             AGE,
         ],
     ),
-    ("networking.k8s.io/ipaddresses", &["ParentRef=!parent"]),
+    ("networking.k8s.io/ipaddresses", &["ParentRef=!parent-ref"]),
     (
         "networking.k8s.io/networkpolicies",
         &["Pod-Selector=!pod-selector", AGE],
@@ -328,26 +332,29 @@ pub(super) const COLUMNS: &[Columns] = &[
     (
         "rbac.authorization.k8s.io/clusterrolebindings",
         &[
-            "Role=!role",
+            "Role=!role-ref",
             AGE,
-            "Users*=!users",
-            "Groups*=!groups",
-            "ServiceAccounts*=!accounts",
+            "Users*=!subject-users",
+            "Groups*=!subject-groups",
+            "ServiceAccounts*=!subject-service-accounts",
         ],
     ),
     ("rbac.authorization.k8s.io/clusterroles", &[CREATED]),
     (
         "rbac.authorization.k8s.io/rolebindings",
         &[
-            "Role=!role",
+            "Role=!role-ref",
             AGE,
-            "Users*=!users",
-            "Groups*=!groups",
-            "ServiceAccounts*=!accounts",
+            "Users*=!subject-users",
+            "Groups*=!subject-groups",
+            "ServiceAccounts*=!subject-service-accounts",
         ],
     ),
     ("rbac.authorization.k8s.io/roles", &[CREATED]),
-    ("resource.k8s.io/resourceclaims", &["State=!claim-state", AGE]),
+    (
+        "resource.k8s.io/resourceclaims",
+        &["State=!resource-claim-state", AGE],
+    ),
     (
         "resource.k8s.io/resourceslices",
         &[
@@ -374,7 +381,7 @@ pub(super) const COLUMNS: &[Columns] = &[
             "StorageCapacity:boolean=.spec.storageCapacity|false",
             "TokenRequests=!token-requests",
             "RequiresRepublish:boolean=.spec.requiresRepublish|false",
-            "Modes=!modes",
+            "Modes=!volume-lifecycle-modes",
             AGE,
         ],
     ),

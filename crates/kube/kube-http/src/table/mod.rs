@@ -64,10 +64,10 @@ impl Column {
 
 /// What a Table's rows represent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Subject {
+pub enum RowKind {
     /// Live objects with a status.
     Objects,
-    /// Templates, whose status cells show a placeholder.
+    /// Manifests that the hub stores for distribution. They have no status, so status cells show a placeholder.
     Templates,
 }
 
@@ -79,11 +79,11 @@ pub fn table(
     now: Timestamp,
     with_columns: bool,
 ) -> Value {
-    let layout = layout(descriptor, Subject::Objects);
+    let layout = layout(descriptor, RowKind::Objects);
     build_table(&layout, items, metadata, include, now, with_columns)
 }
 
-pub fn templates(
+pub fn template_table(
     descriptor: &Descriptor,
     items: impl IntoIterator<Item = Value>,
     metadata: Value,
@@ -91,7 +91,7 @@ pub fn templates(
     now: Timestamp,
     with_columns: bool,
 ) -> Value {
-    let layout = layout(descriptor, Subject::Templates);
+    let layout = layout(descriptor, RowKind::Templates);
     build_table(&layout, items, metadata, include, now, with_columns)
 }
 
@@ -99,7 +99,7 @@ pub fn templates(
 pub(crate) fn scale(item: Value, metadata: Value, include: IncludeObject, now: Timestamp) -> Value {
     let layout = Layout {
         convert: None,
-        subject: Subject::Objects,
+        row_kind: RowKind::Objects,
         columns: std::iter::once(name_column())
             .chain(columns::SCALE.iter().map(|text| built_in_column(text)))
             .collect(),
@@ -123,7 +123,7 @@ fn build_table(
             match include {
                 IncludeObject::None => {}
                 IncludeObject::Metadata => {
-                    row.insert("object".to_owned(), crate::present::partial(&item));
+                    row.insert("object".to_owned(), crate::present::partial_metadata(&item));
                 }
                 IncludeObject::Object => {
                     row.insert("object".to_owned(), item);
@@ -156,7 +156,7 @@ type Convert = fn(&mut Value, &str);
 struct Layout {
     /// Converts objects to the version that the columns refer to.
     convert: Option<(Convert, SmolStr)>,
-    subject: Subject,
+    row_kind: RowKind,
     columns: Vec<(Column, Cell)>,
 }
 
@@ -180,15 +180,16 @@ impl Layout {
         let item = converted.as_ref().unwrap_or(item);
         self.columns
             .iter()
-            .map(|(_, cell)| match self.subject {
-                Subject::Objects => cell.value(item, now),
-                Subject::Templates => cell.template_value(item, now),
+            .map(|(_, cell)| match self.row_kind {
+                RowKind::Objects => cell.value(item, now),
+                RowKind::Templates => cell.template_value(item, now),
             })
             .collect()
     }
 }
 
 impl Cell {
+    /// Parses `!function`, `#.path` (a count), `@.path` (an age), `.path` or `.path|default`.
     fn parse(text: &'static str, integer: bool) -> Self {
         let path = |path: &str| {
             path.trim_start_matches('.')
@@ -268,6 +269,7 @@ fn name_column() -> (Column, Cell) {
     )
 }
 
+/// Parses `Name=CELL`. `Name*` marks a column for wide output only, and `Name:TYPE` a type other than string.
 fn built_in_column(text: &'static str) -> (Column, Cell) {
     let (head, cell) = text.split_once('=').unwrap_or((text, ""));
     let (head, priority) = match head.strip_suffix('*') {
@@ -285,11 +287,11 @@ fn built_in_column(text: &'static str) -> (Column, Cell) {
     (column, Cell::parse(cell, kind == "integer"))
 }
 
-fn layout(descriptor: &Descriptor, subject: Subject) -> Layout {
+fn layout(descriptor: &Descriptor, row_kind: RowKind) -> Layout {
     if let Some(custom) = &descriptor.custom {
         return Layout {
             convert: None,
-            subject,
+            row_kind,
             columns: custom::columns(custom),
         };
     }
@@ -299,7 +301,7 @@ fn layout(descriptor: &Descriptor, subject: Subject) -> Layout {
         .map_or(columns::DEFAULT, |(_, columns)| columns);
     let name = match descriptor.storage.as_str() {
         "events" => None,
-        "storage.k8s.io/storageclasses" => Some((name_column().0, Cell::Function("class-name"))),
+        "storage.k8s.io/storageclasses" => Some((name_column().0, Cell::Function("storage-class-name"))),
         _ => Some(name_column()),
     };
     let convert = descriptor
@@ -308,7 +310,7 @@ fn layout(descriptor: &Descriptor, subject: Subject) -> Layout {
         .filter(|_| descriptor.api_version != descriptor.storage_version);
     Layout {
         convert: convert.map(|convert| (convert, descriptor.storage_version.clone())),
-        subject,
+        row_kind,
         columns: name
             .into_iter()
             .chain(columns.iter().map(|text| built_in_column(text)))
@@ -321,16 +323,16 @@ mod tests {
     use super::*;
 
     fn check(group: &str, plural: &str, object: Value, expected: &str) {
-        check_as(Subject::Objects, group, plural, object, expected);
+        check_as(RowKind::Objects, group, plural, object, expected);
     }
 
-    fn check_as(subject: Subject, group: &str, plural: &str, object: Value, expected: &str) {
+    fn check_as(row_kind: RowKind, group: &str, plural: &str, object: Value, expected: &str) {
         let descriptor = crate::resource::builtin::find(group, "v1", plural).unwrap();
         let now = "2026-01-01T00:05:00Z".parse().unwrap();
         let include = IncludeObject::None;
-        let table = match subject {
-            Subject::Objects => table(descriptor, [object], json!({}), include, now, true),
-            Subject::Templates => templates(descriptor, [object], json!({}), include, now, true),
+        let table = match row_kind {
+            RowKind::Objects => table(descriptor, [object], json!({}), include, now, true),
+            RowKind::Templates => template_table(descriptor, [object], json!({}), include, now, true),
         };
         let cells: Vec<String> = table["rows"][0]["cells"]
             .as_array()
@@ -495,9 +497,9 @@ mod tests {
             ),
         ] {
             let object = json!({"metadata": meta, "spec": spec});
-            check_as(Subject::Templates, group, plural, object, expected);
+            check_as(RowKind::Templates, group, plural, object, expected);
         }
         let data = json!({"metadata": meta, "data": {"a": "b"}});
-        check_as(Subject::Templates, "", "configmaps", data, "x | 1 | 5m");
+        check_as(RowKind::Templates, "", "configmaps", data, "x | 1 | 5m");
     }
 }

@@ -21,7 +21,7 @@ pub fn validate(
         return;
     };
     let mut causes = std::mem::take(problems).into_causes();
-    let is_written = |cause: &Cause| {
+    let is_in_written_part = |cause: &Cause| {
         part != Part::Status || matches!(cause.field.split(['.', '[']).next(), Some("status" | "<nil>"))
     };
     causes.extend(
@@ -29,7 +29,7 @@ pub fn validate(
             .get()
             .validate_values(object, old)
             .into_iter()
-            .filter(is_written),
+            .filter(is_in_written_part),
     );
     if let Some(scale) = &descriptor.scale {
         if part != Part::Status {

@@ -38,7 +38,7 @@ pub fn check_depth(object: &Value) -> Result<(), ApiError> {
 
 pub fn validate(descriptor: &Descriptor, part: Part, metadata: Field<'_>) {
     let (name, prefix) = (metadata.at("name"), metadata.at("generateName"));
-    let checks = Checks::new(descriptor, part, metadata);
+    let checks = OptionalChecks::new(descriptor, part, metadata);
     if !metadata.is_update() {
         name.required_as("name or generateName is required")
             .is(descriptor.strategy.name);
@@ -55,7 +55,7 @@ pub fn validate(descriptor: &Descriptor, part: Part, metadata: Field<'_>) {
     metadata.at("annotations").annotations();
     metadata.at("ownerReferences").then(validate_owner_references);
     let list = metadata.at("finalizers").then(validate_finalizers);
-    for finalizer in list.items().filter(|_| checks.domains) {
+    for finalizer in list.items().filter(|_| checks.finalizer_domains) {
         finalizer.is(names::qualified_name_problems).must(
             finalizer.text().contains('/') || STANDARD_FINALIZERS.contains(&finalizer.text()),
             "name is neither a standard finalizer name nor is it fully qualified",
@@ -76,14 +76,14 @@ pub fn is_checked_last(descriptor: &Descriptor) -> bool {
 }
 
 /// The checks that kube-apiserver applies only to some writes of some kinds.
-struct Checks {
+struct OptionalChecks {
     /// `generateName` must be a valid name prefix.
     prefix: bool,
     /// Finalizers must have a domain.
-    domains: bool,
+    finalizer_domains: bool,
 }
 
-impl Checks {
+impl OptionalChecks {
     fn new(descriptor: &Descriptor, part: Part, metadata: Field<'_>) -> Self {
         let (group, plural) = (&*descriptor.group, &*descriptor.plural);
         let is_custom_or_in =
@@ -94,11 +94,11 @@ impl Checks {
             Part::EphemeralContainers | Part::Resize => true,
             Part::Finalize | Part::Approval => false,
         };
-        let is_lax =
+        let skips_optional_checks =
             is_checked_last(descriptor) || (group, plural, part) == ("batch", "cronjobs", Part::Status);
         Self {
-            prefix: !is_lax && (checks_updates || !metadata.is_update()),
-            domains: !is_lax && !is_custom_or_in(&FINALIZERS_WITHOUT_DOMAIN),
+            prefix: !skips_optional_checks && (checks_updates || !metadata.is_update()),
+            finalizer_domains: !skips_optional_checks && !is_custom_or_in(&FINALIZERS_WITHOUT_DOMAIN),
         }
     }
 }

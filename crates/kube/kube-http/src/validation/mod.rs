@@ -40,15 +40,15 @@ pub fn prune_and_default(descriptor: &Descriptor, object: &mut Value) -> Result<
             }
         }
     }
-    let mut empty = descriptor.strategy.empty_lists.to_vec();
-    empty.retain(|(parent, name)| {
+    let mut preserved_empty_lists = descriptor.strategy.empty_lists.to_vec();
+    preserved_empty_lists.retain(|(parent, name)| {
         object
             .pointer(parent)
             .is_some_and(|parent| parent[name] == json!([]))
     });
     canonical::normalize(object)
         .map_err(|error| ApiError::bad_request(format!("{}: {error}", decode_error_prefix(descriptor))))?;
-    for (parent, name) in empty {
+    for (parent, name) in preserved_empty_lists {
         if let Some(parent) = object.pointer_mut(parent) {
             builtin_kinds::set_field(parent, name, json!([]));
         }

@@ -1,15 +1,15 @@
 //! When one end of a tunnel pings, and when it declares its peer dead.
 //!
 //! The agent pings at its interval, and the hub only when that ping is overdue. After sending a frame, the hub expects
-//! traffic from the agent within [`GRACE`], so an agent with no data to send back sends an early ping. Clusternet's
-//! agent and earlier releases meet that deadline because they ping every few seconds.
+//! traffic from the agent within [`GRACE_PERIOD`], so an agent with no data to send back sends an early ping.
+//! Clusternet's agent and earlier releases meet that deadline because they ping every few seconds.
 
 use std::time::Duration;
 
 use super::Role;
 
 /// How long expected traffic may be overdue before the peer counts as dead.
-const GRACE: Duration = Duration::from_secs(9);
+const GRACE_PERIOD: Duration = Duration::from_secs(9);
 /// How long an agent waits for reply data before it pings instead, and how long a hub waits for an overdue ping.
 const PING_DELAY: Duration = Duration::from_secs(2);
 /// The longest interval that a hub accepts from its agent.
@@ -92,6 +92,6 @@ impl Liveness {
 
     fn dead_at(&self) -> Duration {
         let sent = self.unanswered_since.filter(|_| self.role == Role::Hub);
-        (self.last_activity + self.interval).min(sent.unwrap_or(Duration::MAX)) + GRACE
+        (self.last_activity + self.interval).min(sent.unwrap_or(Duration::MAX)) + GRACE_PERIOD
     }
 }

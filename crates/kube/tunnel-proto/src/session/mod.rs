@@ -4,8 +4,8 @@
 //! `&mut self`, the caller drains [`Session::poll_event`] and, as fast as its socket accepts messages,
 //! [`Session::poll_transmit`].
 
-mod conn;
 mod liveness;
+mod stream;
 mod types;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,40 +13,40 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::conn::{Conn, State};
 use self::liveness::Liveness;
+use self::stream::{State, Stream};
 pub use self::types::{
     CloseReason, Config, DialError, Event, Incoming, Outgoing, Read, Role, SessionEnd, Stats, Write,
 };
-use crate::frame::{ConnId, Frame, Kind, MAX_TEXT};
+use crate::frame::{Frame, Kind, MAX_TEXT, StreamId};
 use crate::payload::Payload;
 use crate::ping;
 
 /// The maximum number of queued errors for unknown streams. More are dropped; the peer's next Data frame triggers
 /// another.
-const MAX_UNKNOWN: usize = 1_024;
+const MAX_QUEUED_ERRORS: usize = 1_024;
 
 /// The maximum number of queued control frames. A peer that triggers more without reading them is disconnected.
-const MAX_CONTROL: usize = 16_384;
+const MAX_CONTROL_FRAMES: usize = 16_384;
 
 /// One end of one tunnel.
 #[derive(Debug)]
 pub struct Session {
     config: Config,
-    next_frame: i64,
-    next_conn: i64,
-    conns: BTreeMap<ConnId, Conn>,
+    next_frame_id: i64,
+    last_stream_id: i64,
+    streams: BTreeMap<StreamId, Stream>,
     /// The round-robin queue of streams that may have data to send, without duplicates.
-    ready: VecDeque<ConnId>,
+    ready: VecDeque<StreamId>,
     /// The queued control frames, at most a few per stream.
-    control: VecDeque<Frame>,
+    control_frames: VecDeque<Frame>,
     /// The unknown streams that the peer sent data on, each waiting for an Error frame in reply.
-    unknown: BTreeSet<ConnId>,
+    unknown_streams: BTreeSet<StreamId>,
     events: VecDeque<Event>,
-    inbox_bytes: usize,
-    outbox_bytes: usize,
-    /// Whether the session's soft inbox limit is exceeded, which pauses streams with unread bytes.
-    pressure: bool,
+    unread_bytes: usize,
+    unsent_bytes: usize,
+    /// Whether the session's soft limit on unread bytes is exceeded, which pauses streams with unread bytes.
+    is_over_soft_limit: bool,
     ping_due: bool,
     liveness: Liveness,
     ended: Option<SessionEnd>,
@@ -58,19 +58,19 @@ impl Session {
     /// Creates a session on a WebSocket that was just opened.
     pub fn new(config: Config, now: Duration) -> Self {
         Self {
-            next_frame: config.first_frame,
-            next_conn: 1,
-            conns: BTreeMap::new(),
+            next_frame_id: config.first_frame_id,
+            last_stream_id: 1,
+            streams: BTreeMap::new(),
             ready: VecDeque::new(),
-            control: VecDeque::new(),
-            unknown: BTreeSet::new(),
+            control_frames: VecDeque::new(),
+            unknown_streams: BTreeSet::new(),
             events: VecDeque::new(),
-            inbox_bytes: 0,
-            outbox_bytes: 0,
-            pressure: false,
+            unread_bytes: 0,
+            unsent_bytes: 0,
+            is_over_soft_limit: false,
             // Ping immediately, to announce the interval.
             ping_due: true,
-            liveness: Liveness::new(config.role, config.limits.ping_every, now),
+            liveness: Liveness::new(config.role, config.limits.ping_interval, now),
             ended: None,
             close_due: false,
             stats: Stats::default(),
@@ -138,41 +138,41 @@ impl Session {
         }
         if std::mem::take(&mut self.ping_due) {
             return Some(Outgoing::Ping(ping::encode_interval(
-                self.config.limits.ping_every,
+                self.config.limits.ping_interval,
             )));
         }
-        if let Some(mut frame) = self.control.pop_front() {
-            frame.id = self.frame_id();
+        if let Some(mut frame) = self.control_frames.pop_front() {
+            frame.id = self.allocate_frame_id();
             return Some(self.record_sent(frame.encode()));
         }
-        if let Some(conn) = self.unknown.pop_first() {
+        if let Some(stream) = self.unknown_streams.pop_first() {
             let text = format!(
-                "no stream {}/{}/{conn}",
-                self.config.client_key, self.config.session_key
+                "no stream {}/{}/{stream}",
+                self.config.cluster_id, self.config.session_id
             );
             let frame = Frame {
-                id: self.frame_id(),
-                conn,
+                id: self.allocate_frame_id(),
+                stream,
                 kind: Kind::Error(text),
             };
             return Some(self.record_sent(frame.encode()));
         }
         while let Some(id) = self.ready.pop_front() {
-            let Some(conn) = self.conns.get_mut(&id) else {
+            let Some(stream) = self.streams.get_mut(&id) else {
                 continue;
             };
-            conn.queued = false;
-            let Some((bytes, payload)) = conn.take_frame() else {
+            stream.queued = false;
+            let Some((bytes, payload)) = stream.take_frame() else {
                 continue;
             };
-            self.outbox_bytes -= payload;
-            let wake = conn.want_write && conn.outbox_bytes <= self.config.limits.conn_outbox / 2;
+            self.unsent_bytes -= payload;
+            let wake = stream.want_write && stream.unsent_bytes <= self.config.limits.stream_unsent_limit / 2;
             if wake {
-                conn.want_write = false;
+                stream.want_write = false;
                 self.events.push_back(Event::Writable(id));
             }
-            if conn.has_frame_to_send() {
-                conn.queued = true;
+            if stream.has_frame_to_send() {
+                stream.queued = true;
                 self.ready.push_back(id);
             }
             self.finish_flushing(id);
@@ -187,8 +187,8 @@ impl Session {
             Some(_) => self.close_due,
             None => {
                 self.ping_due
-                    || !self.control.is_empty()
-                    || !self.unknown.is_empty()
+                    || !self.control_frames.is_empty()
+                    || !self.unknown_streams.is_empty()
                     || !self.ready.is_empty()
             }
         }
@@ -200,7 +200,7 @@ impl Session {
     /// # Errors
     /// Fails if this end is not a hub, the target is too long for a Connect frame, the stream limit is reached, or the
     /// session has ended.
-    pub fn dial(&mut self, proto: &str, address: &str) -> Result<ConnId, DialError> {
+    pub fn dial(&mut self, proto: &str, address: &str) -> Result<StreamId, DialError> {
         if let Some(end) = &self.ended {
             return Err(DialError::Ended(end.clone()));
         }
@@ -212,107 +212,108 @@ impl Session {
         if target.len() > MAX_TEXT {
             return Err(DialError::TargetTooLong { size: target.len() });
         }
-        if self.conns.len() >= self.config.limits.max_conns {
+        if self.streams.len() >= self.config.limits.max_streams {
             self.evict_released();
         }
-        if self.conns.len() >= self.config.limits.max_conns {
-            self.stats.refused_conns += 1;
-            return Err(DialError::TooManyConns {
-                limit: self.config.limits.max_conns,
+        if self.streams.len() >= self.config.limits.max_streams {
+            self.stats.rejected_streams += 1;
+            return Err(DialError::TooManyStreams {
+                limit: self.config.limits.max_streams,
             });
         }
-        self.next_conn += 1;
-        let id = ConnId(self.next_conn);
-        let mut conn = Conn::new();
+        self.last_stream_id += 1;
+        let id = StreamId(self.last_stream_id);
+        let mut stream = Stream::new();
         let frame = Frame {
-            id: self.frame_id(),
-            conn: id,
+            id: self.allocate_frame_id(),
+            stream: id,
             kind: Kind::Connect(target.into()),
         };
-        conn.push_connect(&frame);
-        self.conns.insert(id, conn);
-        self.stats.opened_conns += 1;
-        self.queue(id);
+        stream.push_connect(&frame);
+        self.streams.insert(id, stream);
+        self.stats.opened_streams += 1;
+        self.mark_ready(id);
         Ok(id)
     }
 
-    /// Queues as many bytes on a stream as its outbox allows.
-    pub fn write(&mut self, id: ConnId, bytes: &[u8]) -> Write {
+    /// Queues as many bytes on a stream as its send buffer allows.
+    pub fn write(&mut self, id: StreamId, bytes: &[u8]) -> Write {
         let max_payload = self.config.limits.max_payload;
-        self.reserve_outbox(id, bytes.len(), |conn, frame, size| {
-            conn.push_data(frame, id, &bytes[..size], max_payload);
+        self.reserve_send_buffer(id, bytes.len(), |stream, frame_id, size| {
+            stream.push_data(frame_id, id, &bytes[..size], max_payload);
         })
     }
 
     /// Like [`Session::write`], but consumes the accepted bytes from `payload`. A well-filled buffer is sent without a
     /// copy.
-    pub fn write_payload(&mut self, id: ConnId, payload: &mut Payload) -> Write {
+    pub fn write_payload(&mut self, id: StreamId, payload: &mut Payload) -> Write {
         let max_payload = self.config.limits.max_payload;
-        self.reserve_outbox(id, payload.bytes().len(), |conn, frame, size| {
+        self.reserve_send_buffer(id, payload.bytes().len(), |stream, frame_id, size| {
             if size == payload.bytes().len() && payload.is_well_filled() {
-                conn.push_frame(std::mem::take(payload).into_frame(frame, id), size);
+                stream.push_frame(std::mem::take(payload).into_frame(frame_id, id), size);
             } else {
-                conn.push_data(frame, id, &payload.bytes()[..size], max_payload);
+                stream.push_data(frame_id, id, &payload.bytes()[..size], max_payload);
                 payload.consume(size);
             }
         })
     }
 
-    /// Reserves outbox space for up to `requested` bytes. `push` receives the stream, a frame ID and the accepted size.
-    fn reserve_outbox(
+    /// Reserves send buffer space for up to `requested` bytes. `push` receives the stream, a frame ID and the accepted
+    /// size.
+    fn reserve_send_buffer(
         &mut self,
-        id: ConnId,
+        id: StreamId,
         requested: usize,
-        push: impl FnOnce(&mut Conn, i64, usize),
+        push: impl FnOnce(&mut Stream, i64, usize),
     ) -> Write {
-        if self.outbox_bytes >= self.config.limits.session_outbox {
+        if self.unsent_bytes >= self.config.limits.session_unsent_limit {
             self.evict_released();
         }
         let limits = &self.config.limits;
-        let is_over_limit = self.outbox_bytes >= limits.session_outbox;
+        let is_over_limit = self.unsent_bytes >= limits.session_unsent_limit;
         let available = if is_over_limit {
-            limits.conn_outbox.min(16 << 10)
+            limits.stream_unsent_limit.min(16 << 10)
         } else {
-            limits.conn_outbox
+            limits.stream_unsent_limit
         };
-        let frame = self.next_frame;
-        let Some(conn) = self.conns.get_mut(&id) else {
+        let frame_id = self.next_frame_id;
+        let Some(stream) = self.streams.get_mut(&id) else {
             return Write::Closed(CloseReason::Local);
         };
-        match &conn.state {
+        match &stream.state {
             State::Open => {}
             State::Flushing => return Write::Closed(CloseReason::Local),
             State::Ended(reason) => return Write::Closed(reason.clone()),
         }
         let size = requested
             .min(limits.max_payload)
-            .min(available.saturating_sub(conn.outbox_bytes));
+            .min(available.saturating_sub(stream.unsent_bytes));
         if size == 0 && requested > 0 {
-            conn.want_write = true;
+            stream.want_write = true;
             return Write::Blocked;
         }
-        push(conn, frame, size);
-        self.next_frame = self.next_frame.wrapping_add(1);
-        self.outbox_bytes += size;
-        self.queue(id);
+        push(stream, frame_id, size);
+        self.next_frame_id = self.next_frame_id.wrapping_add(1);
+        self.unsent_bytes += size;
+        self.mark_ready(id);
         Write::Accepted(size)
     }
 
     /// Reads up to `max` bytes. Buffered bytes are returned before the stream is reported as closed.
-    pub fn read(&mut self, id: ConnId, max: usize) -> Read {
-        let Some(conn) = self.conns.get_mut(&id) else {
+    pub fn read(&mut self, id: StreamId, max: usize) -> Read {
+        let Some(stream) = self.streams.get_mut(&id) else {
             return Read::Closed(CloseReason::Local);
         };
-        let Some(bytes) = conn.inbox.pop(max) else {
-            return match &conn.state {
+        let Some(bytes) = stream.receive_buffer.pop(max) else {
+            return match &stream.state {
                 State::Open | State::Flushing => {
-                    conn.want_read = true;
+                    stream.want_read = true;
                     Read::Blocked
                 }
                 State::Ended(reason) => Read::Closed(reason.clone()),
             };
         };
-        self.inbox_bytes -= bytes.len();
+        self.unread_bytes -= bytes.len();
         self.stats.bytes_read += bytes.len() as u64;
         self.resume_after_read(id);
         Read::Bytes(bytes)
@@ -320,25 +321,27 @@ impl Session {
 
     /// Closes a stream gracefully: sends the queued bytes, then `EOF`. Both directions close (the protocol has no
     /// half-close), but received bytes stay readable.
-    pub fn shutdown(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.get_mut(&id)
-            && matches!(conn.state, State::Open)
+    pub fn shutdown(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get_mut(&id)
+            && matches!(stream.state, State::Open)
         {
-            conn.state = State::Flushing;
+            stream.state = State::Flushing;
             self.finish_flushing(id);
         }
     }
 
     /// Aborts a stream and sends the peer an error message, such as that of a failed dial.
-    pub fn fail(&mut self, id: ConnId, text: &str) {
-        let Some(conn) = self.conns.get(&id) else { return };
-        match conn.state {
+    pub fn fail(&mut self, id: StreamId, text: &str) {
+        let Some(stream) = self.streams.get(&id) else {
+            return;
+        };
+        match stream.state {
             State::Open | State::Flushing => {
-                if !conn.is_connect_pending() {
-                    self.control.push_back(error_frame(id, text));
+                if !stream.is_connect_pending() {
+                    self.control_frames.push_back(error_frame(id, text));
                 }
-                self.finish(id, CloseReason::Error(text.to_owned()));
-                self.drop_inbox(id);
+                self.mark_closed(id, CloseReason::Error(text.to_owned()));
+                self.drop_unread(id);
             }
             State::Ended(_) => {}
         }
@@ -346,18 +349,18 @@ impl Session {
 
     /// Releases a stream: shuts it down if it is open, and removes it once it is flushed. If the peer has paused it, it
     /// is kept until other streams need its capacity.
-    pub fn release(&mut self, id: ConnId, now: Duration) {
+    pub fn release(&mut self, id: StreamId, now: Duration) {
         self.shutdown(id);
-        self.drop_inbox(id);
-        if let Some(conn) = self.conns.get_mut(&id) {
-            match conn.state {
+        self.drop_unread(id);
+        if let Some(stream) = self.streams.get_mut(&id) {
+            match stream.state {
                 State::Open | State::Flushing => {
-                    conn.released_at = Some(now);
-                    conn.want_read = false;
-                    conn.want_write = false;
+                    stream.released_at = Some(now);
+                    stream.want_read = false;
+                    stream.want_write = false;
                 }
                 State::Ended(_) => {
-                    self.conns.remove(&id);
+                    self.streams.remove(&id);
                 }
             }
         }
@@ -366,10 +369,10 @@ impl Session {
     /// Closes the oldest released stream that the peer still pauses, if any.
     fn evict_released(&mut self) {
         let oldest = self
-            .conns
+            .streams
             .iter()
-            .filter(|(_, conn)| conn.paused_by_peer)
-            .filter_map(|(id, conn)| Some((conn.released_at?, *id)))
+            .filter(|(_, stream)| stream.paused_by_peer)
+            .filter_map(|(id, stream)| Some((stream.released_at?, *id)))
             .min();
         if let Some((_, id)) = oldest {
             self.fail(
@@ -391,9 +394,9 @@ impl Session {
 
     pub fn stats(&self) -> Stats {
         Stats {
-            conns: self.conns.len(),
-            inbox_bytes: self.inbox_bytes,
-            outbox_bytes: self.outbox_bytes,
+            streams: self.streams.len(),
+            unread_bytes: self.unread_bytes,
+            unsent_bytes: self.unsent_bytes,
             ..self.stats
         }
     }
@@ -413,30 +416,30 @@ impl Session {
             Ok(frame) => frame,
             Err(error) => return self.end(SessionEnd::Frame(error)),
         };
-        let id = frame.conn;
+        let id = frame.stream;
         match frame.kind {
             Kind::Connect(target) => self.handle_connect(id, &target),
             Kind::Data(bytes) => self.handle_data(id, bytes),
             Kind::Error(text) => self.handle_error(id, text),
             Kind::Pause => {
-                if let Some(conn) = self.established_conn(id) {
-                    conn.paused_by_peer = true;
+                if let Some(stream) = self.established_stream(id) {
+                    stream.paused_by_peer = true;
                 }
             }
             Kind::Resume => {
-                if let Some(conn) = self.established_conn(id) {
-                    conn.paused_by_peer = false;
-                    self.queue(id);
+                if let Some(stream) = self.established_stream(id) {
+                    stream.paused_by_peer = false;
+                    self.mark_ready(id);
                 }
             }
             Kind::AddClient | Kind::RemoveClient | Kind::Unknown(_) => {}
         }
-        if self.control.len() > MAX_CONTROL {
-            self.end(SessionEnd::Protocol("it does not read the replies to its frames"));
+        if self.control_frames.len() > MAX_CONTROL_FRAMES {
+            self.end(SessionEnd::Protocol("too many control frames are unread"));
         }
     }
 
-    fn handle_connect(&mut self, id: ConnId, target: &[u8]) {
+    fn handle_connect(&mut self, id: StreamId, target: &[u8]) {
         match self.config.role {
             Role::Hub => return self.end(SessionEnd::Protocol("an agent asked the hub to dial")),
             Role::Agent => {}
@@ -445,119 +448,119 @@ impl Session {
         let Some((proto, address)) = text.split_once('/') else {
             return self.end(SessionEnd::Protocol("a Connect frame has no protocol"));
         };
-        if self.conns.contains_key(&id) {
+        if self.streams.contains_key(&id) {
             return self.end(SessionEnd::Protocol(
                 "a Connect frame reuses the ID of an open stream",
             ));
         }
-        let limit = self.config.limits.max_conns;
-        if self.conns.len() >= limit {
+        let limit = self.config.limits.max_streams;
+        if self.streams.len() >= limit {
             self.evict_released();
         }
         if target.len() > MAX_TEXT {
             let text = format!("the address is longer than {MAX_TEXT} bytes");
             self.reject(id, &text);
-        } else if self.conns.len() >= limit {
+        } else if self.streams.len() >= limit {
             self.reject(id, &format!("too many streams (limit {limit})"));
         } else {
-            self.conns.insert(id, Conn::new());
-            self.stats.opened_conns += 1;
+            self.streams.insert(id, Stream::new());
+            self.stats.opened_streams += 1;
             self.events.push_back(Event::Opened {
-                conn: id,
+                stream: id,
                 proto: proto.to_owned(),
                 address: address.to_owned(),
             });
         }
     }
 
-    /// Rejects a stream that was never opened. At most [`MAX_UNKNOWN`] rejections wait to be sent.
-    fn reject(&mut self, id: ConnId, text: &str) {
-        self.stats.refused_conns += 1;
-        if self.control.len() < MAX_UNKNOWN + 4 * self.conns.len() {
-            self.control.push_back(error_frame(id, text));
+    /// Rejects a stream that was never opened. At most [`MAX_QUEUED_ERRORS`] rejections wait to be sent.
+    fn reject(&mut self, id: StreamId, text: &str) {
+        self.stats.rejected_streams += 1;
+        if self.control_frames.len() < MAX_QUEUED_ERRORS + 4 * self.streams.len() {
+            self.control_frames.push_back(error_frame(id, text));
         } else {
             self.stats.dropped_replies += 1;
         }
     }
 
-    fn handle_data(&mut self, id: ConnId, bytes: Bytes) {
+    fn handle_data(&mut self, id: StreamId, bytes: Bytes) {
         let size = bytes.len();
         let limits = self.config.limits.clone();
-        let Some(conn) = self.established_conn(id) else {
-            if self.unknown.len() < MAX_UNKNOWN {
-                self.unknown.insert(id);
+        let Some(stream) = self.established_stream(id) else {
+            if self.unknown_streams.len() < MAX_QUEUED_ERRORS {
+                self.unknown_streams.insert(id);
             } else {
                 self.stats.dropped_replies += 1;
             }
             return;
         };
-        if conn.released_at.is_some() || size == 0 {
+        if stream.released_at.is_some() || size == 0 {
             return;
         }
-        conn.inbox.push(bytes);
-        let unread = conn.inbox.len();
-        let wake = std::mem::take(&mut conn.want_read);
-        self.inbox_bytes += size;
+        stream.receive_buffer.push(bytes);
+        let unread = stream.receive_buffer.len();
+        let wake = std::mem::take(&mut stream.want_read);
+        self.unread_bytes += size;
         if wake {
             self.events.push_back(Event::Readable(id));
         }
-        if self.inbox_bytes > limits.session_inbox_soft {
-            self.pressure = true;
+        if self.unread_bytes > limits.session_unread_soft_limit {
+            self.is_over_soft_limit = true;
         }
-        if unread > limits.conn_inbox_hard {
-            self.close_on_overflow(id, limits.conn_inbox_hard);
-        } else if self.inbox_bytes > limits.session_inbox_hard {
+        if unread > limits.stream_unread_hard_limit {
+            self.close_on_overflow(id, limits.stream_unread_hard_limit);
+        } else if self.unread_bytes > limits.session_unread_hard_limit {
             let largest = self
-                .conns
+                .streams
                 .iter()
-                .max_by_key(|(id, conn)| (conn.inbox.len(), **id))
+                .max_by_key(|(id, stream)| (stream.receive_buffer.len(), **id))
                 .map(|(id, _)| *id);
-            self.close_on_overflow(largest.unwrap_or(id), limits.session_inbox_hard);
-        } else if unread > limits.pause_above || self.pressure {
+            self.close_on_overflow(largest.unwrap_or(id), limits.session_unread_hard_limit);
+        } else if unread > limits.pause_above || self.is_over_soft_limit {
             self.pause(id);
         }
     }
 
-    fn close_on_overflow(&mut self, id: ConnId, limit: usize) {
-        self.stats.overflowed_conns += 1;
+    fn close_on_overflow(&mut self, id: StreamId, limit: usize) {
+        self.stats.overflowed_streams += 1;
         self.fail(id, &format!("more than {limit} bytes unread: pause was ignored"));
     }
 
-    fn handle_error(&mut self, id: ConnId, text: String) {
-        if self.established_conn(id).is_none() {
+    fn handle_error(&mut self, id: StreamId, text: String) {
+        if self.established_stream(id).is_none() {
             return;
         }
-        self.control.push_back(error_frame(id, &text));
+        self.control_frames.push_back(error_frame(id, &text));
         let reason = if text == "EOF" {
             CloseReason::Eof
         } else {
             CloseReason::Error(text)
         };
-        self.finish(id, reason);
+        self.mark_closed(id, reason);
     }
 
-    fn pause(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.get_mut(&id)
-            && !conn.pausing_peer
+    fn pause(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get_mut(&id)
+            && !stream.pausing_peer
         {
-            conn.pausing_peer = true;
+            stream.pausing_peer = true;
             self.stats.pauses_sent += 1;
-            self.control.push_back(Frame {
+            self.control_frames.push_back(Frame {
                 id: 0,
-                conn: id,
+                stream: id,
                 kind: Kind::Pause,
             });
         }
     }
 
     /// Resumes paused streams after bytes were read (or dropped) from one stream.
-    fn resume_after_read(&mut self, id: ConnId) {
-        if self.pressure && self.inbox_bytes <= self.config.limits.session_inbox_soft / 2 {
-            self.pressure = false;
-            let paused: Vec<ConnId> = self
-                .conns
+    fn resume_after_read(&mut self, id: StreamId) {
+        if self.is_over_soft_limit && self.unread_bytes <= self.config.limits.session_unread_soft_limit / 2 {
+            self.is_over_soft_limit = false;
+            let paused: Vec<StreamId> = self
+                .streams
                 .iter()
-                .filter(|(_, conn)| conn.pausing_peer)
+                .filter(|(_, stream)| stream.pausing_peer)
                 .map(|(id, _)| *id)
                 .collect();
             for id in paused {
@@ -568,61 +571,62 @@ impl Session {
         }
     }
 
-    fn resume_if_low(&mut self, id: ConnId) {
-        let pressure = self.pressure;
+    fn resume_if_low(&mut self, id: StreamId) {
+        let is_over_soft_limit = self.is_over_soft_limit;
         let below = self.config.limits.resume_below;
-        if let Some(conn) = self.established_conn(id)
-            && conn.pausing_peer
-            && (conn.inbox.len() == 0 || (conn.inbox.len() < below && !pressure))
+        if let Some(stream) = self.established_stream(id)
+            && stream.pausing_peer
+            && (stream.receive_buffer.len() == 0
+                || (stream.receive_buffer.len() < below && !is_over_soft_limit))
         {
-            conn.pausing_peer = false;
-            self.control.push_back(Frame {
+            stream.pausing_peer = false;
+            self.control_frames.push_back(Frame {
                 id: 0,
-                conn: id,
+                stream: id,
                 kind: Kind::Resume,
             });
         }
     }
 
     /// Returns a stream if it is also open on the peer's side.
-    fn established_conn(&mut self, id: ConnId) -> Option<&mut Conn> {
-        self.conns
+    fn established_stream(&mut self, id: StreamId) -> Option<&mut Stream> {
+        self.streams
             .get_mut(&id)
-            .filter(|conn| !matches!(conn.state, State::Ended(_)))
+            .filter(|stream| !matches!(stream.state, State::Ended(_)))
     }
 
-    fn finish_flushing(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.get(&id)
-            && matches!(conn.state, State::Flushing)
-            && conn.outbox_is_empty()
+    fn finish_flushing(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get(&id)
+            && matches!(stream.state, State::Flushing)
+            && stream.is_flushed()
         {
-            self.control.push_back(error_frame(id, "EOF"));
-            self.finish(id, CloseReason::Local);
+            self.control_frames.push_back(error_frame(id, "EOF"));
+            self.mark_closed(id, CloseReason::Local);
         }
     }
 
     /// Marks a stream as closed. Its unread bytes are kept unless it was released.
-    fn finish(&mut self, id: ConnId, reason: CloseReason) {
-        let Some(conn) = self.conns.get_mut(&id) else {
+    fn mark_closed(&mut self, id: StreamId, reason: CloseReason) {
+        let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
-        self.outbox_bytes -= conn.clear_outbox();
-        conn.state = State::Ended(reason);
-        if std::mem::take(&mut conn.want_read) {
+        self.unsent_bytes -= stream.clear_send_buffer();
+        stream.state = State::Ended(reason);
+        if std::mem::take(&mut stream.want_read) {
             self.events.push_back(Event::Readable(id));
         }
-        if std::mem::take(&mut conn.want_write) {
+        if std::mem::take(&mut stream.want_write) {
             self.events.push_back(Event::Writable(id));
         }
-        if conn.released_at.is_some() {
-            self.conns.remove(&id);
+        if stream.released_at.is_some() {
+            self.streams.remove(&id);
         }
     }
 
-    fn drop_inbox(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.get_mut(&id) {
-            self.inbox_bytes -= conn.inbox.len();
-            conn.inbox.clear();
+    fn drop_unread(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            self.unread_bytes -= stream.receive_buffer.len();
+            stream.receive_buffer.clear();
             self.resume_after_read(id);
         }
     }
@@ -633,30 +637,30 @@ impl Session {
         }
         self.ended = Some(reason.clone());
         self.close_due = true;
-        self.control.clear();
-        self.unknown.clear();
-        let ids: Vec<ConnId> = self.conns.keys().copied().collect();
+        self.control_frames.clear();
+        self.unknown_streams.clear();
+        let ids: Vec<StreamId> = self.streams.keys().copied().collect();
         for id in ids {
-            if self.established_conn(id).is_some() {
-                self.finish(id, CloseReason::Session(reason.clone()));
+            if self.established_stream(id).is_some() {
+                self.mark_closed(id, CloseReason::Session(reason.clone()));
             }
         }
         self.events.push_back(Event::Ended(reason));
     }
 
-    fn queue(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.get_mut(&id)
-            && !conn.queued
-            && conn.has_frame_to_send()
+    fn mark_ready(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get_mut(&id)
+            && !stream.queued
+            && stream.has_frame_to_send()
         {
-            conn.queued = true;
+            stream.queued = true;
             self.ready.push_back(id);
         }
     }
 
-    fn frame_id(&mut self) -> i64 {
-        let id = self.next_frame;
-        self.next_frame = id.wrapping_add(1);
+    fn allocate_frame_id(&mut self) -> i64 {
+        let id = self.next_frame_id;
+        self.next_frame_id = id.wrapping_add(1);
         id
     }
 
@@ -667,10 +671,10 @@ impl Session {
     }
 }
 
-fn error_frame(conn: ConnId, text: &str) -> Frame {
+fn error_frame(stream: StreamId, text: &str) -> Frame {
     Frame {
         id: 0,
-        conn,
+        stream,
         kind: Kind::Error(text.to_owned()),
     }
 }

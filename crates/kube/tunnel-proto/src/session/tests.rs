@@ -6,17 +6,17 @@ const START: Duration = Duration::ZERO;
 fn config(role: Role) -> Config {
     Config {
         role,
-        client_key: "edge-7".to_owned(),
-        session_key: 9,
-        first_frame: 100,
+        cluster_id: "edge-7".to_owned(),
+        session_id: 9,
+        first_frame_id: 100,
         limits: Limits {
             pause_above: 100,
             resume_below: 20,
-            conn_inbox_hard: 400,
-            session_inbox_soft: 300,
-            session_inbox_hard: 600,
-            conn_outbox: 50,
-            max_conns: 3,
+            stream_unread_hard_limit: 400,
+            session_unread_soft_limit: 300,
+            session_unread_hard_limit: 600,
+            stream_unsent_limit: 50,
+            max_streams: 3,
             ..Limits::default()
         },
     }
@@ -29,28 +29,28 @@ fn session(role: Role) -> Session {
     session
 }
 
-fn receive(session: &mut Session, conn: i64, kind: Kind) {
+fn receive(session: &mut Session, stream: i64, kind: Kind) {
     let frame = Frame {
         id: 1,
-        conn: ConnId(conn),
+        stream: StreamId(stream),
         kind,
     };
     session.handle_message(Incoming::Binary(frame.encode()), START);
 }
 
-fn connect(session: &mut Session, conn: i64, target: &str) {
+fn connect(session: &mut Session, stream: i64, target: &str) {
     receive(
         session,
-        conn,
+        stream,
         Kind::Connect(Bytes::copy_from_slice(target.as_bytes())),
     );
 }
 
-fn receive_data(session: &mut Session, conn: i64, size: usize) {
-    receive(session, conn, Kind::Data(vec![7; size].into()));
+fn receive_data(session: &mut Session, stream: i64, size: usize) {
+    receive(session, stream, Kind::Data(vec![7; size].into()));
 }
 
-/// Drains the session's outgoing frames, formatted as `conn:frame`.
+/// Drains the session's outgoing frames, formatted as `STREAM_ID:FRAME`.
 fn drain_frames(session: &mut Session) -> Vec<String> {
     std::iter::from_fn(|| session.poll_transmit())
         .map(|message| match message {
@@ -68,7 +68,7 @@ fn drain_frames(session: &mut Session) -> Vec<String> {
                         panic!("a session never sends this")
                     }
                 };
-                format!("{}:{description}", frame.conn)
+                format!("{}:{description}", frame.stream)
             }
         })
         .collect()
@@ -137,34 +137,34 @@ fn unknown_streams_get_one_error_for_data_and_other_frames_are_ignored() {
 #[test]
 fn a_peers_error_is_echoed_once_and_read_after_the_buffered_bytes() {
     let mut hub = session(Role::Hub);
-    let conn = hub.dial("tcp", "a:1").unwrap();
+    let stream = hub.dial("tcp", "a:1").unwrap();
     drain_frames(&mut hub);
-    assert_eq!(hub.read(conn, 10), Read::Blocked);
+    assert_eq!(hub.read(stream, 10), Read::Blocked);
     receive_data(&mut hub, 2, 5);
     receive(&mut hub, 2, Kind::Error("dial tcp a:1: refused".to_owned()));
     receive(&mut hub, 2, Kind::Error("dial tcp a:1: refused".to_owned()));
     assert_eq!(drain_frames(&mut hub), ["2:error dial tcp a:1: refused"]);
-    assert_eq!(drain_events(&mut hub), [Event::Readable(conn)]);
+    assert_eq!(drain_events(&mut hub), [Event::Readable(stream)]);
     let reason = CloseReason::Error("dial tcp a:1: refused".to_owned());
-    assert_eq!(hub.write(conn, b"x"), Write::Closed(reason.clone()));
-    assert_eq!(hub.read(conn, 10), Read::Bytes(Bytes::from_static(&[7; 5])));
-    assert_eq!(hub.read(conn, 10), Read::Closed(reason));
-    hub.release(conn, START);
-    assert_eq!(hub.stats().conns, 0);
+    assert_eq!(hub.write(stream, b"x"), Write::Closed(reason.clone()));
+    assert_eq!(hub.read(stream, 10), Read::Bytes(Bytes::from_static(&[7; 5])));
+    assert_eq!(hub.read(stream, 10), Read::Closed(reason));
+    hub.release(stream, START);
+    assert_eq!(hub.stats().streams, 0);
 }
 
 #[test]
 fn shutdown_sends_the_last_bytes_then_eof() {
     let mut hub = session(Role::Hub);
-    let conn = hub.dial("tcp", "a:1").unwrap();
-    hub.write(conn, b"bye");
-    hub.shutdown(conn);
-    assert_eq!(hub.write(conn, b"x"), Write::Closed(CloseReason::Local));
+    let stream = hub.dial("tcp", "a:1").unwrap();
+    hub.write(stream, b"bye");
+    hub.shutdown(stream);
+    assert_eq!(hub.write(stream, b"x"), Write::Closed(CloseReason::Local));
     assert_eq!(
         drain_frames(&mut hub),
         ["2:connect tcp/a:1", "2:data 3", "2:error EOF"]
     );
-    assert_eq!(hub.read(conn, 10), Read::Closed(CloseReason::Local));
+    assert_eq!(hub.read(stream, 10), Read::Closed(CloseReason::Local));
 }
 
 #[test]
@@ -172,8 +172,8 @@ fn a_released_stream_waits_for_a_live_pausing_peer() {
     let mut agent = session(Role::Agent);
     connect(&mut agent, 2, "tcp/a:1");
     receive(&mut agent, 2, Kind::Pause);
-    agent.write(ConnId(2), b"bye");
-    agent.release(ConnId(2), START);
+    agent.write(StreamId(2), b"bye");
+    agent.release(StreamId(2), START);
     for minute in 1..600 {
         let now = Duration::from_mins(minute);
         agent.handle_message(Incoming::Pong, now);
@@ -182,7 +182,7 @@ fn a_released_stream_waits_for_a_live_pausing_peer() {
     }
     receive(&mut agent, 2, Kind::Resume);
     assert_eq!(drain_frames(&mut agent), ["2:data 3", "2:error EOF"]);
-    assert_eq!(agent.stats().conns, 0);
+    assert_eq!(agent.stats().streams, 0);
 }
 
 #[test]
@@ -191,23 +191,26 @@ fn evicts_the_oldest_released_stream_under_pressure() {
     // The limits are three streams and 100 bytes. Each stream holds 50.
     let full_session = |released: &[i64]| {
         let mut agent = session(Role::Agent);
-        agent.config.limits.session_outbox = 100;
-        for conn in 2..5 {
-            connect(&mut agent, conn, "tcp/a:1");
-            receive(&mut agent, conn, Kind::Pause);
+        agent.config.limits.session_unsent_limit = 100;
+        for stream in 2..5 {
+            connect(&mut agent, stream, "tcp/a:1");
+            receive(&mut agent, stream, Kind::Pause);
         }
-        agent.write(ConnId(2), &[0; 50]);
-        agent.write(ConnId(3), &[0; 50]);
-        for (second, conn) in (1..).zip(released) {
-            agent.release(ConnId(*conn), Duration::from_secs(second));
+        agent.write(StreamId(2), &[0; 50]);
+        agent.write(StreamId(3), &[0; 50]);
+        for (second, stream) in (1..).zip(released) {
+            agent.release(StreamId(*stream), Duration::from_secs(second));
         }
         drain_frames(&mut agent);
         agent
     };
     for (released, evicted) in [(&[3, 2][..], Some(3)), (&[2], Some(2)), (&[], None)] {
-        let expected_errors: Vec<String> = evicted.iter().map(|conn| format!("{conn}:{EVICTED}")).collect();
+        let expected_errors: Vec<String> = evicted
+            .iter()
+            .map(|stream| format!("{stream}:{EVICTED}"))
+            .collect();
         let mut agent = full_session(released);
-        agent.write(ConnId(4), b"x");
+        agent.write(StreamId(4), b"x");
         assert_eq!(
             drain_frames(&mut agent),
             expected_errors,
@@ -232,21 +235,21 @@ fn evicts_the_oldest_released_stream_under_pressure() {
 #[test]
 fn pause_blocks_the_writer_until_resume() {
     let mut hub = session(Role::Hub);
-    let conn = hub.dial("tcp", "a:1").unwrap();
+    let stream = hub.dial("tcp", "a:1").unwrap();
     drain_frames(&mut hub);
     receive(&mut hub, 2, Kind::Pause);
-    assert_eq!(hub.write(conn, &[0; 80]), Write::Accepted(50));
-    assert_eq!(hub.write(conn, &[0; 30]), Write::Blocked);
+    assert_eq!(hub.write(stream, &[0; 80]), Write::Accepted(50));
+    assert_eq!(hub.write(stream, &[0; 30]), Write::Blocked);
     assert_eq!(drain_frames(&mut hub), Vec::<String>::new());
     receive(&mut hub, 2, Kind::Resume);
     assert_eq!(drain_frames(&mut hub), ["2:data 50"]);
-    assert_eq!(drain_events(&mut hub), [Event::Writable(conn)]);
+    assert_eq!(drain_events(&mut hub), [Event::Writable(stream)]);
 }
 
 #[test]
 fn both_ends_may_pause_each_other_at_once() {
     let mut hub = session(Role::Hub);
-    let conn = hub.dial("tcp", "a:1").unwrap();
+    let stream = hub.dial("tcp", "a:1").unwrap();
     drain_frames(&mut hub);
     receive(&mut hub, 2, Kind::Pause);
     receive_data(&mut hub, 2, 101);
@@ -255,8 +258,8 @@ fn both_ends_may_pause_each_other_at_once() {
         ["2:pause"],
         "a paused end still pauses its peer"
     );
-    hub.write(conn, b"x");
-    assert!(matches!(hub.read(conn, 90), Read::Bytes(_)));
+    hub.write(stream, b"x");
+    assert!(matches!(hub.read(stream, 90), Read::Bytes(_)));
     assert_eq!(
         drain_frames(&mut hub),
         ["2:resume"],
@@ -279,16 +282,16 @@ fn a_peer_that_ignores_pause_loses_the_stream_only() {
         out,
         ["2:pause", "2:error more than 400 bytes unread: pause was ignored"]
     );
-    assert_eq!(agent.stats().inbox_bytes, 0);
+    assert_eq!(agent.stats().unread_bytes, 0);
     receive_data(&mut agent, 3, 10);
-    assert!(matches!(agent.read(ConnId(3), 10), Read::Bytes(_)));
+    assert!(matches!(agent.read(StreamId(3), 10), Read::Bytes(_)));
 }
 
 #[test]
 fn the_session_limit_ends_the_largest_stream() {
     let mut agent = session(Role::Agent);
-    for conn in 2..5 {
-        connect(&mut agent, conn, "tcp/a:1");
+    for stream in 2..5 {
+        connect(&mut agent, stream, "tcp/a:1");
     }
     for _ in 0..4 {
         receive_data(&mut agent, 2, 60);
@@ -300,35 +303,35 @@ fn the_session_limit_ends_the_largest_stream() {
     receive_data(&mut agent, 4, 10);
     let out = drain_frames(&mut agent);
     assert_eq!(out, ["2:error more than 600 bytes unread: pause was ignored"]);
-    assert!(agent.stats().inbox_bytes <= 600);
+    assert!(agent.stats().unread_bytes <= 600);
 }
 
 #[test]
 fn session_pressure_pauses_and_resumes_small_streams() {
     let mut agent = session(Role::Agent);
-    for conn in 2..5 {
-        connect(&mut agent, conn, "tcp/a:1");
+    for stream in 2..5 {
+        connect(&mut agent, stream, "tcp/a:1");
     }
-    for conn in 2..5 {
-        receive_data(&mut agent, conn, 100);
+    for stream in 2..5 {
+        receive_data(&mut agent, stream, 100);
     }
     receive_data(&mut agent, 4, 1);
     assert_eq!(drain_frames(&mut agent), ["4:pause"]);
-    agent.read(ConnId(4), 95);
+    agent.read(StreamId(4), 95);
     assert_eq!(
         drain_frames(&mut agent),
         Vec::<String>::new(),
         "the session is still under memory pressure"
     );
-    agent.read(ConnId(2), 100);
+    agent.read(StreamId(2), 100);
     assert_eq!(drain_frames(&mut agent), ["4:resume"]);
 }
 
 #[test]
 fn rejects_streams_beyond_the_limit() {
     let mut agent = session(Role::Agent);
-    for conn in 2..6 {
-        connect(&mut agent, conn, "tcp/a:1");
+    for stream in 2..6 {
+        connect(&mut agent, stream, "tcp/a:1");
     }
     assert_eq!(drain_frames(&mut agent), ["5:error too many streams (limit 3)"]);
     connect(&mut agent, 6, &format!("tcp/{}", "a".repeat(100)));
@@ -344,16 +347,19 @@ fn rejects_streams_beyond_the_limit() {
     for _ in 0..3 {
         hub.dial("tcp", "a:1").unwrap();
     }
-    assert_eq!(hub.dial("tcp", "a:1"), Err(DialError::TooManyConns { limit: 3 }));
+    assert_eq!(
+        hub.dial("tcp", "a:1"),
+        Err(DialError::TooManyStreams { limit: 3 })
+    );
 }
 
 #[test]
 fn pings_and_notices_a_dead_peer() {
     let seconds = Duration::from_secs;
     let mut hub = session(Role::Hub);
-    let conn = hub.dial("tcp", "a:1").unwrap();
+    let stream = hub.dial("tcp", "a:1").unwrap();
     drain_frames(&mut hub);
-    hub.read(conn, 1);
+    hub.read(stream, 1);
     assert_eq!(hub.poll_timeout(), Some(seconds(20)));
     hub.handle_timeout(seconds(20));
     assert_eq!(drain_frames(&mut hub), ["ping"]);
@@ -367,9 +373,9 @@ fn pings_and_notices_a_dead_peer() {
     };
     assert_eq!(
         drain_events(&mut hub),
-        [Event::Readable(conn), Event::Ended(end.clone())]
+        [Event::Readable(stream), Event::Ended(end.clone())]
     );
-    assert_eq!(hub.read(conn, 1), Read::Closed(CloseReason::Session(end)));
+    assert_eq!(hub.read(stream, 1), Read::Closed(CloseReason::Session(end)));
     assert_eq!(hub.poll_timeout(), None);
     assert_eq!(drain_frames(&mut hub), ["close"]);
 }
@@ -418,25 +424,25 @@ fn a_hub_pings_only_when_the_agents_ping_is_overdue() {
 #[test]
 fn a_payload_arrives_intact_for_any_size_and_window() {
     for size in [1, 1_000, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
-        for outbox_limit in [999, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
+        for unsent_limit in [999, Limits::PAYLOAD - 1, Limits::PAYLOAD] {
             let mut hub = session(Role::Hub);
-            hub.config.limits.conn_outbox = outbox_limit;
-            let conn = hub.dial("tcp", "a:1").unwrap();
+            hub.config.limits.stream_unsent_limit = unsent_limit;
+            let stream = hub.dial("tcp", "a:1").unwrap();
             drain_frames(&mut hub);
             let bytes: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
             let (mut payload, mut arrived) = (Payload::default(), Vec::new());
             bytes::BufMut::put_slice(&mut payload.spare(), &bytes);
             while !payload.bytes().is_empty() {
-                hub.write_payload(conn, &mut payload);
+                hub.write_payload(stream, &mut payload);
                 let Some(Outgoing::Frame(frame)) = hub.poll_transmit() else {
-                    panic!("{size} in {outbox_limit}: nothing is sent");
+                    panic!("{size} in {unsent_limit}: nothing is sent");
                 };
                 if let Kind::Data(part) = Frame::decode(frame).unwrap().kind {
                     arrived.extend_from_slice(&part);
                 }
             }
-            assert!(arrived == bytes, "{size} in {outbox_limit}");
-            assert_eq!(hub.stats().outbox_bytes, 0);
+            assert!(arrived == bytes, "{size} in {unsent_limit}");
+            assert_eq!(hub.stats().unsent_bytes, 0);
         }
     }
 }
@@ -453,17 +459,17 @@ fn write_progress_on_a_full_socket_counts_as_liveness() {
 fn a_hundred_thousand_one_byte_frames_stay_bounded() {
     let mut agent = session(Role::Agent);
     connect(&mut agent, 2, "tcp/a:1");
-    for conn in 0..100_000 {
+    for stream in 0..100_000 {
         receive_data(&mut agent, 2, 1);
-        receive_data(&mut agent, 10 + conn, 1);
-        receive(&mut agent, 10 + conn, Kind::Error("x".to_owned()));
+        receive_data(&mut agent, 10 + stream, 1);
+        receive(&mut agent, 10 + stream, Kind::Error("x".to_owned()));
     }
     let stats = agent.stats();
-    assert!(stats.inbox_bytes <= 400);
-    assert!(drain_frames(&mut agent).len() < 2 * MAX_UNKNOWN);
-    for conn in 0..100_000 {
-        connect(&mut agent, 1_000 + conn, "tcp/a:1");
+    assert!(stats.unread_bytes <= 400);
+    assert!(drain_frames(&mut agent).len() < 2 * MAX_QUEUED_ERRORS);
+    for stream in 0..100_000 {
+        connect(&mut agent, 1_000 + stream, "tcp/a:1");
     }
-    assert!(drain_frames(&mut agent).len() < 2 * MAX_UNKNOWN);
-    assert!(agent.stats().conns <= 3);
+    assert!(drain_frames(&mut agent).len() < 2 * MAX_QUEUED_ERRORS);
+    assert!(agent.stats().streams <= 3);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::frame::{ConnId, FrameError};
+use crate::frame::{FrameError, StreamId};
 use crate::limits::Limits;
 
 /// Which end a session is.
@@ -20,11 +20,11 @@ pub enum Role {
 pub struct Config {
     pub role: Role,
     /// The cluster id, for error messages.
-    pub client_key: String,
+    pub cluster_id: String,
     /// A number for this session, for error messages.
-    pub session_key: u64,
+    pub session_id: u64,
     /// The first frame's id; random by convention.
-    pub first_frame: i64,
+    pub first_frame_id: i64,
     pub limits: Limits,
 }
 
@@ -59,16 +59,16 @@ pub enum Event {
     /// The hub opened a stream. The receiver owns it: it dials and forwards bytes, or calls `Session::fail`, and must
     /// release it.
     Opened {
-        conn: ConnId,
+        stream: StreamId,
         /// The network, such as `tcp`.
         proto: String,
         /// The address, such as `10.0.0.1:443`.
         address: String,
     },
     /// A blocked reader can retry: data arrived or the stream closed.
-    Readable(ConnId),
-    /// A blocked writer can retry: the outbox has space or the stream closed.
-    Writable(ConnId),
+    Readable(StreamId),
+    /// A blocked writer can retry: the send buffer has space or the stream closed.
+    Writable(StreamId),
     /// The session and all its streams have ended.
     Ended(SessionEnd),
 }
@@ -128,7 +128,7 @@ pub enum DialError {
     },
     /// The session's stream limit is reached.
     #[error("too many streams in this tunnel (limit {limit})")]
-    TooManyConns { limit: usize },
+    TooManyStreams { limit: usize },
     #[error("the tunnel is disconnected: {0}")]
     Ended(SessionEnd),
 }
@@ -147,7 +147,7 @@ pub enum Read {
 pub enum Write {
     /// The number of bytes queued, at least one unless the input was empty.
     Accepted(usize),
-    /// The outbox is full; [`Event::Writable`] follows.
+    /// The send buffer is full; [`Event::Writable`] follows.
     Blocked,
     /// The stream is closed.
     Closed(CloseReason),
@@ -157,11 +157,11 @@ pub enum Write {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
     /// The current number of streams.
-    pub conns: usize,
+    pub streams: usize,
     /// The buffered unread bytes.
-    pub inbox_bytes: usize,
+    pub unread_bytes: usize,
     /// The buffered unsent bytes.
-    pub outbox_bytes: usize,
+    pub unsent_bytes: usize,
     pub frames_in: u64,
     /// Bytes received in frames.
     pub bytes_in: u64,
@@ -170,11 +170,11 @@ pub struct Stats {
     pub bytes_out: u64,
     /// Bytes given to readers.
     pub bytes_read: u64,
-    pub opened_conns: u64,
+    pub opened_streams: u64,
     /// Streams rejected because of a limit.
-    pub refused_conns: u64,
+    pub rejected_streams: u64,
     /// Streams ended because the peer ignored Pause.
-    pub overflowed_conns: u64,
+    pub overflowed_streams: u64,
     pub pauses_sent: u64,
     /// Error replies dropped because their queue was full.
     pub dropped_replies: u64,

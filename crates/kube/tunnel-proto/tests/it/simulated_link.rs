@@ -6,29 +6,30 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use tunnel_proto::{
-    CloseReason, Config, ConnId, Event, Incoming, Limits, Outgoing, Read, Role, Session, Write,
+    CloseReason, Config, Event, Incoming, Limits, Outgoing, Read, Role, Session, StreamId, Write,
 };
 
+/// One step. `end` is 0 for the hub and 1 for the agent, and `stream` is an index into the open streams.
 #[derive(Debug, Clone)]
 enum Op {
     Dial,
     Write {
         end: usize,
-        conn: usize,
+        stream: usize,
         size: usize,
     },
     Read {
         end: usize,
-        conn: usize,
+        stream: usize,
         size: usize,
     },
     Shutdown {
         end: usize,
-        conn: usize,
+        stream: usize,
     },
     Fail {
         end: usize,
-        conn: usize,
+        stream: usize,
     },
     /// Delivers a number of messages from one end.
     Deliver {
@@ -42,13 +43,15 @@ enum Op {
 
 fn op() -> impl Strategy<Value = Op> {
     let end = 0..2_usize;
-    let conn = 0..6_usize;
+    let stream = 0..6_usize;
     prop_oneof![
         2 => Just(Op::Dial),
-        8 => (end.clone(), conn.clone(), 1..400_usize).prop_map(|(end, conn, size)| Op::Write { end, conn, size }),
-        6 => (end.clone(), conn.clone(), 1..400_usize).prop_map(|(end, conn, size)| Op::Read { end, conn, size }),
-        1 => (end.clone(), conn.clone()).prop_map(|(end, conn)| Op::Shutdown { end, conn }),
-        1 => (end.clone(), conn).prop_map(|(end, conn)| Op::Fail { end, conn }),
+        8 => (end.clone(), stream.clone(), 1..400_usize)
+            .prop_map(|(end, stream, size)| Op::Write { end, stream, size }),
+        6 => (end.clone(), stream.clone(), 1..400_usize)
+            .prop_map(|(end, stream, size)| Op::Read { end, stream, size }),
+        1 => (end.clone(), stream.clone()).prop_map(|(end, stream)| Op::Shutdown { end, stream }),
+        1 => (end.clone(), stream).prop_map(|(end, stream)| Op::Fail { end, stream }),
         8 => (end, 1..6_usize).prop_map(|(end, messages)| Op::Deliver { end, messages }),
         1 => (1..4_000_u64).prop_map(|millis| Op::Advance { millis }),
     ]
@@ -66,12 +69,14 @@ struct Direction {
 }
 
 struct Simulation {
+    /// The hub (end 0) and the agent (end 1).
     ends: [Session; 2],
+    /// The messages in flight from each end.
     links: [VecDeque<Outgoing>; 2],
-    conns: Vec<ConnId>,
+    streams: Vec<StreamId>,
     /// The streams whose Connect the agent has received.
-    opened: Vec<ConnId>,
-    model: BTreeMap<(usize, ConnId), Direction>,
+    opened: Vec<StreamId>,
+    model: BTreeMap<(usize, StreamId), Direction>,
     now: Duration,
 }
 
@@ -79,20 +84,20 @@ fn limits() -> Limits {
     Limits {
         pause_above: 500,
         resume_below: 100,
-        conn_inbox_hard: 1 << 20,
-        session_inbox_soft: 1_200,
-        session_inbox_hard: 1 << 20,
-        conn_outbox: 300,
-        session_outbox: 800,
+        stream_unread_hard_limit: 1 << 20,
+        session_unread_soft_limit: 1_200,
+        session_unread_hard_limit: 1 << 20,
+        stream_unsent_limit: 300,
+        session_unsent_limit: 800,
         max_payload: 128,
-        max_conns: 64,
+        max_streams: 64,
         ..Limits::default()
     }
 }
 
 /// Returns the expected byte at an offset in one direction of a stream.
-fn byte_at(end: usize, conn: ConnId, offset: u64) -> u8 {
-    (offset.wrapping_mul(31) ^ (conn.0 as u64).wrapping_mul(7) ^ (end as u64)) as u8
+fn byte_at(end: usize, stream: StreamId, offset: u64) -> u8 {
+    (offset.wrapping_mul(31) ^ (stream.0 as u64).wrapping_mul(7) ^ (end as u64)) as u8
 }
 
 impl Simulation {
@@ -100,9 +105,9 @@ impl Simulation {
         let end = |role| {
             let config = Config {
                 role,
-                client_key: "c".to_owned(),
-                session_key: 1,
-                first_frame: i64::MAX - 5,
+                cluster_id: "c".to_owned(),
+                session_id: 1,
+                first_frame_id: i64::MAX - 5,
                 limits: limits(),
             };
             Session::new(config, Duration::ZERO)
@@ -110,43 +115,43 @@ impl Simulation {
         Self {
             ends: [end(Role::Hub), end(Role::Agent)],
             links: [VecDeque::new(), VecDeque::new()],
-            conns: Vec::new(),
+            streams: Vec::new(),
             opened: Vec::new(),
             model: BTreeMap::new(),
             now: Duration::ZERO,
         }
     }
 
-    fn opened_conn_id(&self, end: usize, conn: usize) -> Option<ConnId> {
-        let ids = if end == 0 { &self.conns } else { &self.opened };
-        ids.get(conn % ids.len().max(1)).copied()
+    fn opened_stream_id(&self, end: usize, stream: usize) -> Option<StreamId> {
+        let ids = if end == 0 { &self.streams } else { &self.opened };
+        ids.get(stream % ids.len().max(1)).copied()
     }
 
-    fn write(&mut self, end: usize, conn: ConnId, size: usize) {
-        let direction = self.model.entry((end, conn)).or_default();
+    fn write(&mut self, end: usize, stream: StreamId, size: usize) {
+        let direction = self.model.entry((end, stream)).or_default();
         let bytes: Vec<u8> = (0..size as u64)
-            .map(|n| byte_at(end, conn, direction.written + n))
+            .map(|n| byte_at(end, stream, direction.written + n))
             .collect();
-        match self.ends[end].write(conn, &bytes) {
+        match self.ends[end].write(stream, &bytes) {
             Write::Accepted(accepted) => direction.written += accepted as u64,
             Write::Blocked => assert!(
-                self.ends[end].stats().outbox_bytes > 0,
-                "a write blocked although the outbox is empty"
+                self.ends[end].stats().unsent_bytes > 0,
+                "a write blocked although the send buffer is empty"
             ),
             Write::Closed(_) => {}
         }
     }
 
     /// Returns whether anything was read.
-    fn read(&mut self, end: usize, conn: ConnId, size: usize) -> bool {
-        let direction = self.model.entry((1 - end, conn)).or_default();
-        match self.ends[end].read(conn, size) {
+    fn read(&mut self, end: usize, stream: StreamId, size: usize) -> bool {
+        let direction = self.model.entry((1 - end, stream)).or_default();
+        match self.ends[end].read(stream, size) {
             Read::Bytes(bytes) => {
                 assert!(!bytes.is_empty() && bytes.len() <= size);
                 for byte in bytes {
                     assert_eq!(
                         byte,
-                        byte_at(1 - end, conn, direction.read),
+                        byte_at(1 - end, stream, direction.read),
                         "at {}",
                         direction.read
                     );
@@ -198,9 +203,13 @@ impl Simulation {
         for end in 0..2 {
             while let Some(event) = self.ends[end].poll_event() {
                 match event {
-                    Event::Opened { conn, proto, address } => {
+                    Event::Opened {
+                        stream,
+                        proto,
+                        address,
+                    } => {
                         assert_eq!((proto.as_str(), address.as_str()), ("tcp", "a:1"));
-                        self.opened.push(conn);
+                        self.opened.push(stream);
                     }
                     Event::Readable(_) | Event::Writable(_) => {}
                     Event::Ended(reason) => panic!("end {end}: {reason}"),
@@ -212,33 +221,33 @@ impl Simulation {
     fn apply(&mut self, op: &Op) {
         match *op {
             Op::Dial => {
-                if self.conns.len() < 6 {
-                    self.conns
+                if self.streams.len() < 6 {
+                    self.streams
                         .push(self.ends[0].dial("tcp", "a:1").expect("below the stream limit"));
                 }
             }
-            Op::Write { end, conn, size } => {
-                if let Some(conn) = self.opened_conn_id(end, conn) {
-                    self.write(end, conn, size);
+            Op::Write { end, stream, size } => {
+                if let Some(stream) = self.opened_stream_id(end, stream) {
+                    self.write(end, stream, size);
                 }
             }
-            Op::Read { end, conn, size } => {
-                if let Some(conn) = self.opened_conn_id(end, conn) {
-                    self.read(end, conn, size);
+            Op::Read { end, stream, size } => {
+                if let Some(stream) = self.opened_stream_id(end, stream) {
+                    self.read(end, stream, size);
                 }
             }
-            Op::Shutdown { end, conn } => {
-                if let Some(conn) = self.opened_conn_id(end, conn) {
-                    self.ends[end].shutdown(conn);
-                    self.model.entry((end, conn)).or_default().is_shut_down = true;
-                    self.model.entry((1 - end, conn)).or_default().lossy = true;
+            Op::Shutdown { end, stream } => {
+                if let Some(stream) = self.opened_stream_id(end, stream) {
+                    self.ends[end].shutdown(stream);
+                    self.model.entry((end, stream)).or_default().is_shut_down = true;
+                    self.model.entry((1 - end, stream)).or_default().lossy = true;
                 }
             }
-            Op::Fail { end, conn } => {
-                if let Some(conn) = self.opened_conn_id(end, conn) {
-                    self.ends[end].fail(conn, "failed");
-                    self.model.entry((end, conn)).or_default().lossy = true;
-                    self.model.entry((1 - end, conn)).or_default().lossy = true;
+            Op::Fail { end, stream } => {
+                if let Some(stream) = self.opened_stream_id(end, stream) {
+                    self.ends[end].fail(stream, "failed");
+                    self.model.entry((end, stream)).or_default().lossy = true;
+                    self.model.entry((1 - end, stream)).or_default().lossy = true;
                 }
             }
             Op::Deliver { end, messages } => {
@@ -255,7 +264,7 @@ impl Simulation {
         }
         for session in &self.ends {
             let stats = session.stats();
-            assert!(stats.outbox_bytes <= 800 + 300 * 6, "{stats:?}");
+            assert!(stats.unsent_bytes <= 800 + 300 * 6, "{stats:?}");
         }
         self.take_events();
     }
@@ -264,10 +273,10 @@ impl Simulation {
     fn drain(&mut self) {
         for _ in 0..10_000 {
             let mut progressed = self.deliver(0, 50) | self.deliver(1, 50);
-            for conn in self.conns.clone() {
-                progressed |= self.read(0, conn, 64);
-                if self.opened.contains(&conn) {
-                    progressed |= self.read(1, conn, 64);
+            for stream in self.streams.clone() {
+                progressed |= self.read(0, stream, 64);
+                if self.opened.contains(&stream) {
+                    progressed |= self.read(1, stream, 64);
                 }
             }
             if !progressed {
@@ -278,34 +287,34 @@ impl Simulation {
     }
 
     fn check_drained(&mut self) {
-        for conn in &self.conns {
+        for stream in &self.streams {
             let failed = self
                 .model
-                .get(&(0, *conn))
+                .get(&(0, *stream))
                 .is_some_and(|direction| direction.lossy);
             assert!(
-                failed || self.opened.contains(conn),
-                "stream {conn} never arrived"
+                failed || self.opened.contains(stream),
+                "stream {stream} never arrived"
             );
         }
-        for ((end, conn), direction) in &self.model {
+        for ((end, stream), direction) in &self.model {
             if !direction.lossy {
                 assert_eq!(
                     direction.read, direction.written,
-                    "stream {conn} from end {end} is stuck"
+                    "stream {stream} from end {end} is stuck"
                 );
             }
         }
-        for conn in self.conns.clone() {
+        for stream in self.streams.clone() {
             for end in 0..2 {
-                self.ends[end].release(conn, self.now);
+                self.ends[end].release(stream, self.now);
             }
         }
         while self.deliver(0, 50) | self.deliver(1, 50) {}
         for end in &self.ends {
             let stats = end.stats();
             assert_eq!(
-                (stats.conns, stats.inbox_bytes, stats.outbox_bytes),
+                (stats.streams, stats.unread_bytes, stats.unsent_bytes),
                 (0, 0, 0),
                 "{stats:?}"
             );

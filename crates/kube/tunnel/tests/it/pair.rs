@@ -258,7 +258,7 @@ async fn carries_streams_both_ways_under_back_pressure() {
         .expect("the task does not panic")
         .expect("an open stream");
     let stats = hub.registry.connected()[0].stats;
-    assert!(stats.inbox_bytes + stats.outbox_bytes == 0, "{stats:?}");
+    assert!(stats.unread_bytes + stats.unsent_bytes == 0, "{stats:?}");
     writer.shutdown().await.expect("an open stream");
     let mut rest = Vec::new();
     reader
@@ -544,6 +544,7 @@ async fn a_slow_link_works_and_its_loss_is_detected_quickly() {
 /// A malicious hub sends the agent an oversized frame header.
 #[tokio::test(start_paused = true)]
 async fn the_agent_rejects_a_two_gigabyte_frame() {
+    // A final binary WebSocket frame, unmasked, whose 64-bit length follows.
     let mut initial_bytes = vec![0x82, 0x7f];
     initial_bytes.extend_from_slice(&(1_u64 << 31).to_be_bytes());
     initial_bytes.extend_from_slice(&[0; 10]);
@@ -565,6 +566,7 @@ async fn a_frame_that_claims_two_gigabytes_closes_the_tunnel() {
     let registry = Registry::new(Env::system(), Limits::default());
     let (mut client_io, server_io) = duplex(1 << 16);
     let serving = tokio::spawn(async move { registry.serve(CLUSTER, server_io).await });
+    // A final binary WebSocket frame, masked, whose 64-bit length follows.
     let mut frame = vec![0x82, 0xff];
     frame.extend_from_slice(&(1_u64 << 31).to_be_bytes());
     frame.extend_from_slice(&[0; 14]);

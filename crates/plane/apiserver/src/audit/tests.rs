@@ -176,7 +176,7 @@ async fn long_errors_displace_no_events() {
 async fn a_large_body_is_recorded_like_a_small_one() {
     let mut fixture = Fixture::with_level("Request").await;
     let mut node = json!({"metadata": {"name": "a"}}).to_string();
-    node.push_str(&" ".repeat(kube_http::bulk::LARGE));
+    node.push_str(&" ".repeat(kube_http::bulk::LARGE_BODY_BYTES));
     let response = fixture.send(Request::post(NODES), node.into()).await;
     response.into_body().read(usize::MAX).await.unwrap();
     let event = fixture.take_events().pop().unwrap();

@@ -4,7 +4,7 @@ use clock::ManualClock;
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
 use jiff::{SignedDuration, Timestamp};
-use kube_http::authn::{FrontProxyHeaders, WEBSOCKET_TOKEN};
+use kube_http::authn::{FrontProxyHeaders, WEBSOCKET_TOKEN_PREFIX};
 use kube_http::pki::{Identity, Pki};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -394,7 +394,7 @@ async fn reads_a_token_from_websocket_protocols() {
 async fn rejects_and_strips_a_malformed_websocket_token() {
     let fixture = fixture();
     for encoded in ["YQ==", "_w", "a.b", ""] {
-        let protocols = format!("{WEBSOCKET_TOKEN}{encoded}, other");
+        let protocols = format!("{WEBSOCKET_TOKEN_PREFIX}{encoded}, other");
         let mut request_headers = headers(&[("sec-websocket-protocol", &protocols)]);
         let user = fixture
             .authenticator

@@ -107,7 +107,7 @@ impl NamespaceController {
             if content.iter().any(|object| !object.head.deleting) {
                 let collection = resource_path(served, name, "");
                 if let Err(error) = self.api.delete(&collection, &background_options()).await {
-                    failures.record(name, &served.qualified(), &error);
+                    failures.record(name, &served.qualified_name(), &error);
                 }
             }
             let content = self.list_content(resource, name).await?;
@@ -115,7 +115,7 @@ impl NamespaceController {
                 let objects = content
                     .iter()
                     .map(|object| serde_json::from_slice(&object.json).unwrap_or_default());
-                remaining.insert(served.qualified(), count_remaining(objects));
+                remaining.insert(served.qualified_name(), count_remaining(objects));
                 if resource.as_str() == PODS_RESOURCE {
                     break;
                 }

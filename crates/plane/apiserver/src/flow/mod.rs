@@ -17,7 +17,7 @@ use fairness::{FlowSchema, Target, Weight};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::Body as _;
 use kube_http::body::Body;
-use kube_http::bulk::LARGE;
+use kube_http::bulk::LARGE_BODY_BYTES;
 use kube_http::health;
 use kube_http::query::Query;
 use kube_http::request_info::RequestInfo;
@@ -69,7 +69,10 @@ impl RequestLimits {
         } else {
             Some(requested_timeout(query)?.map_or(TIMEOUT, |requested| requested.min(TIMEOUT)))
         };
-        let is_small = body.size_hint().upper().is_some_and(|size| size < LARGE as u64);
+        let is_small = body
+            .size_hint()
+            .upper()
+            .is_some_and(|size| size < LARGE_BODY_BYTES as u64);
         let weight = match info.verb.as_str() {
             "list" | "watch" | "deletecollection" => Some(Weight::Heavy),
             _ if is_long_running => None,

@@ -12,7 +12,7 @@ use http::Response;
 use http_body::Body as _;
 use http_body_util::{BodyDataStream, BodyExt as _};
 use kube_http::body::{Body, BoxError};
-use kube_http::bulk::LARGE;
+use kube_http::bulk::LARGE_BODY_BYTES;
 use kube_http::request_info::RequestInfo;
 use machinery::{ApiError, Reason};
 use smol_str::SmolStr;
@@ -25,7 +25,7 @@ use super::too_many_requests;
 /// How many watches and other long-running requests one user may have open.
 const MAX_LONG_RUNNING: u32 = 12_000;
 /// The chunk size of a list response. A connection buffers every chunk that it gets, whether or not its client reads.
-const CHUNK_BYTES: usize = 4 * LARGE;
+const CHUNK_BYTES: usize = 4 * LARGE_BODY_BYTES;
 
 /// A request's permission to run.
 pub(crate) struct Permit {
@@ -61,7 +61,10 @@ impl Permit {
                 error
             }));
         }
-        let is_large = body.size_hint().upper().is_none_or(|size| size > LARGE as u64);
+        let is_large = body
+            .size_hint()
+            .upper()
+            .is_none_or(|size| size > LARGE_BODY_BYTES as u64);
         match self.seat.take().zip(self.deadline) {
             Some((seat, deadline)) if is_large && info.verb == "list" => body_with_seat(body, seat, deadline),
             Some(_) | None => body,

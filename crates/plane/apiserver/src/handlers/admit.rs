@@ -3,7 +3,7 @@
 use admission::{Operation, Request};
 use builtin_kinds::set_field;
 use kube_http::canonical;
-use kube_http::options::{DeleteOptions, ForwardOptions};
+use kube_http::options::{DeleteOptions, PortForwardOptions};
 use machinery::{ApiError, managed, meta};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
@@ -160,7 +160,7 @@ pub(super) async fn connect(call: &mut ApiCall<'_>) -> Result<(), ApiError> {
             let slash = |is_set: bool| if is_set { "/" } else { "" };
             json!({"path": format!("{}{rest}{}", slash(!rest.is_empty()), slash(call.info.path.ends_with('/')))})
         }
-        "portforward" => json!({"ports": ForwardOptions::from_query(query)?.ports}),
+        "portforward" => json!({"ports": PortForwardOptions::from_query(query)?.ports}),
         _ => json!({
             "stdin": query.is_on("stdin"), "stdout": query.is_on("stdout"), "stderr": query.is_on("stderr"),
             "tty": query.is_on("tty"), "container": query.get("container").unwrap_or_default(),

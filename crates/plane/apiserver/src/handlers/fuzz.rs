@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
-use kube_http::fuzz::edit;
-use kube_http::table::{IncludeObject, table, templates};
+use kube_http::fuzz::apply_edits;
+use kube_http::table::{IncludeObject, table, template_table};
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ use super::{Part, metadata, update};
 use crate::object;
 use crate::registry::{Registry, RegistrySnapshot, ServedResource};
 
-/// The input is an object in line format (see [`edit`]), then `---` and edits of it. The object is validated as a
+/// The input is an object in line format (see [`apply_edits`]), then `---` and edits of it. The object is validated as a
 /// create, and the edits as an update of each part, both as its own kind and as one other.
 ///
 /// # Panics
@@ -24,7 +24,7 @@ pub fn fuzz_object(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (first, edits) = text.split_once("\n---\n").unwrap_or((&text, ""));
     let mut object = json!({});
-    edit(&mut object, first);
+    apply_edits(&mut object, first);
     let field_text = |field: &str| object[field].as_str().unwrap_or_default();
     let own_kind = snapshot.find_kind(&Gvk::new(field_text("apiVersion"), field_text("kind")));
     let other_index = bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>() % snapshot.resources().len();
@@ -60,7 +60,7 @@ fn check_object(served: &ServedResource, object: Value, edits: &str) {
             continue;
         }
         let mut new = stored.clone();
-        edit(&mut new, edits);
+        apply_edits(&mut new, edits);
         if let (Ok(new), Part::Main) = (simulate_update(served, part, new, &stored), part) {
             assert_idempotent(served, &read_back(served, &new));
         }
@@ -72,7 +72,7 @@ fn table_cells(served: &ServedResource, object: &Value) -> Value {
     let include = IncludeObject::Metadata;
     let tables = [
         table(served, [object.clone()], json!({}), include, now, true),
-        templates(served, [object.clone()], json!({}), include, now, true),
+        template_table(served, [object.clone()], json!({}), include, now, true),
     ];
     for table in &tables {
         let columns = table["columnDefinitions"].as_array().map(Vec::len);

@@ -277,7 +277,7 @@ pub(crate) async fn dispatch(
     let (parts, body) = request.into_parts();
     let offer = Offer {
         protobuf: served.has_protobuf(),
-        forms: !is_review(&served),
+        tables_and_metadata: !is_review(&served),
     };
     let accept = parts
         .headers
@@ -385,7 +385,7 @@ async fn dispatch_verb(call: &mut ApiCall<'_>, body: Bytes) -> Result<Response<B
     match (verb.as_str(), call.info.name.is_empty()) {
         _ if call.served.storage.as_str() == "componentstatuses" => Box::pin(components::handle(call)).await,
         ("get", false) => {
-            let revision = options::get_revision(call.query)?;
+            let revision = options::min_resource_version(call.query)?;
             list::check_revision_reached(call, revision)?;
             let object = call.read_existing().await?;
             present::stored_response(call, http::StatusCode::OK, &object)

@@ -171,7 +171,7 @@ fn check_patched(call: &mut ApiCall<'_>, patch_type: PatchType, new: &mut Value)
     let name = call.info.name.clone();
     // Kubernetes decodes a body without `apiVersion` as an empty object of an unknown version.
     if call.served.custom.is_none() && meta::api_version(new).is_empty() {
-        return Err(identity::undeterminable(&name));
+        return Err(identity::missing_name_error(&name));
     }
     if let Err(error) = metadata::check_identity(&call.served, call.namespace(), new, Some(&name)) {
         // A type error is reported before a name or namespace mismatch.
@@ -220,12 +220,12 @@ async fn apply(call: &mut ApiCall<'_>, part: Part, body: &Bytes) -> Result<Respo
         return Err(ApiError::bad_request("the body is not an object"));
     }
     let name = call.info.name.clone();
-    identity::check_applied(&config, |gvk| {
+    identity::check_apply_kind(&config, |gvk| {
         gvk.api_version() == *call.served.api_version && gvk.kind == *call.served.kind
     })?;
     // An omitted name defaults to the target's, but an explicit null counts as empty.
     if config["metadata"].get("name").is_some_and(Value::is_null) {
-        return Err(identity::undeterminable(&name));
+        return Err(identity::missing_name_error(&name));
     }
     kube_http::validation::metadata::check_depth(&config)?;
     let may_create = create::allows_create_on_update(&call.served, part);

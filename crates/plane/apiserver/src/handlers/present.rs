@@ -10,7 +10,7 @@ use kube_http::body::Body;
 use kube_http::negotiate::{Encoding, Form};
 use kube_http::present::Presenter;
 use kube_http::respond;
-use kube_http::table::Subject;
+use kube_http::table::RowKind;
 use machinery::ApiError;
 use machinery::raw::Fields;
 use serde_json::{Value, json};
@@ -76,7 +76,7 @@ pub(super) fn unstored_response(
 
 pub(super) fn presenter(call: &ApiCall<'_>) -> Result<Presenter, ApiError> {
     let (resource, env) = (call.served.descriptor.clone(), call.server.env().clone());
-    Presenter::new(resource, Subject::Objects, call.accepted, call.query, env)
+    Presenter::new(resource, RowKind::Objects, call.accepted, call.query, env)
 }
 
 /// A list's pagination metadata.

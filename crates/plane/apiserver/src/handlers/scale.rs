@@ -54,7 +54,7 @@ pub(super) async fn handle(call: &mut ApiCall<'_>, body: Bytes) -> Result<Respon
             )?;
             let patch = if patch_type == patch::PatchType::Apply {
                 let (config, _) = decode::decode(BodyFormat::Yaml, &body)?;
-                identity::check_applied(&config, |gvk| gvk.api_version() == VERSION && gvk.kind == KIND)?;
+                identity::check_apply_kind(&config, |gvk| gvk.api_version() == VERSION && gvk.kind == KIND)?;
                 config
             } else {
                 decode::json(&body)?.0
@@ -90,7 +90,7 @@ fn requested_scale(
         Some(patch_type) => patch::patch_object(patch_type, schema, live, body)?,
     };
     if patch_type.is_some() && meta::api_version(&scale).is_empty() {
-        return Err(identity::undeterminable(name));
+        return Err(identity::missing_name_error(name));
     }
     metadata::check_subresource_identity(call, &mut scale, VERSION, KIND)?;
     let unknown = schema.map(|schema| schema.prune(&mut scale)).unwrap_or_default();

@@ -11,7 +11,7 @@ use kube_http::body::{Body, BoxError};
 use kube_http::metrics::InFlight;
 use kube_http::negotiate::{Accepted, Encoding, Form};
 use kube_http::options::ListOptions;
-use kube_http::present::{Presenter, json_frame};
+use kube_http::present::{Presenter, json_watch_event};
 use kube_http::respond;
 use machinery::ApiError;
 use prometheus_client::metrics::counter::Counter;
@@ -321,10 +321,10 @@ impl FrameEncoder {
         match (self.accepted.form, self.accepted.encoding) {
             _ if self.accepted.beta => self.reencoded_frame(event_type, &object.json),
             (Form::Object, Encoding::Json | Encoding::Yaml) => {
-                json_frame(event_type, &object::in_version(&self.served, object))
+                json_watch_event(event_type, &object::in_version(&self.served, object))
             }
             (Form::Metadata, Encoding::Json | Encoding::Yaml) => {
-                json_frame(event_type, &present::cached_metadata(object))
+                json_watch_event(event_type, &present::cached_metadata(object))
             }
             (Form::Object, Encoding::Protobuf) => match present::cached_protobuf(&self.served, object) {
                 Ok(bytes) => codec::protobuf::watch_frame(event_type, &bytes),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_client::{Bounds, ConfigOverrides, Error, Kubeconfig, ObjectKey, Patch};
+use k8s_client::{ConfigOverrides, Error, Kubeconfig, ObjectKey, Patch, ReadLimits};
 use runtime::Chain;
 use search_api::check_kubeconfig;
 use serde_json::json;
@@ -59,11 +59,11 @@ async fn provision(
         .resolve(&ConfigOverrides::default())
         .await
         .map_err(|error| failed("connect", error))?;
-    let bounds = || Bounds {
+    let read_limits = || ReadLimits {
         response_bytes: MAX_RESPONSE_BYTES,
-        ..Bounds::default()
+        ..ReadLimits::default()
     };
-    let client = target.client.with_bounds(bounds());
+    let client = target.client.with_read_limits(read_limits());
     let discovery = client
         .discover()
         .await
@@ -83,7 +83,7 @@ async fn provision(
         let probe = async {
             let kubeconfig = Kubeconfig::from_value(request.account_kubeconfig(current))?;
             let client = kubeconfig.resolve(&ConfigOverrides::default()).await?.client;
-            client.with_bounds(bounds()).get_path("/version").await
+            client.with_read_limits(read_limits()).get_path("/version").await
         };
         if !probe.await.is_err_and(|error| error.is_unauthorized()) {
             return Ok(current.clone());

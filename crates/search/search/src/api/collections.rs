@@ -102,7 +102,7 @@ pub(super) fn index(accepted: Accepted) -> Value {
         } else {
             resources.join(",")
         };
-        json!({"cells": [name, resources], "object": kube_http::present::partial(item)})
+        json!({"cells": [name, resources], "object": kube_http::present::partial_metadata(item)})
     });
     table(&["Name", "Resources"], rows.collect(), &json!({}))
 }
@@ -133,7 +133,7 @@ pub(super) async fn get(
                 meta::name(item),
                 age
             ]);
-            json!({"cells": cells, "object": kube_http::present::partial(item)})
+            json!({"cells": cells, "object": kube_http::present::partial_metadata(item)})
         });
         let columns = ["Cluster", "Group", "Version", "Kind", "Namespace", "Name", "Age"];
         return Ok(request.respond(&table(&columns, rows.collect(), &metadata)));

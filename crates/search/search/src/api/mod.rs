@@ -32,7 +32,7 @@ use kube_http::error::{no_such_path, no_such_verb};
 use kube_http::kinds::Kind;
 use kube_http::negotiate::{Accepted, Encoding, Form, Offer, negotiate_lossless};
 use kube_http::present::Presenter;
-use kube_http::table::Subject;
+use kube_http::table::RowKind;
 use kube_http::{Body, GroupHandler, RequestInfo, UserInfo, respond};
 use machinery::{ApiError, ApiResource, Reason, meta};
 use query::{Grant, Gvr, Period, Query, ResourceFilter};
@@ -229,7 +229,7 @@ fn accepted_format(headers: &HeaderMap, protobuf: bool) -> Result<Accepted, ApiE
         accept.unwrap_or_default(),
         Offer {
             protobuf,
-            forms: true,
+            tables_and_metadata: true,
         },
     )
 }
@@ -363,7 +363,7 @@ impl Server {
         }
         let presenter = Presenter::new(
             kind.descriptor().clone(),
-            Subject::Objects,
+            RowKind::Objects,
             accepted,
             parameters,
             self.env.clone(),
@@ -460,7 +460,7 @@ impl Server {
             let resource = Kind::plain(&COLLECTIONS).descriptor().clone();
             let presenter = Presenter::new(
                 resource,
-                Subject::Objects,
+                RowKind::Objects,
                 request.accepted,
                 parameters,
                 self.env.clone(),

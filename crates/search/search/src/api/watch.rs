@@ -8,7 +8,7 @@ use catalog::{Event, ObjectRow};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Response;
 use kube_http::negotiate::{Encoding, Form};
-use kube_http::present::{Presenter, json_frame};
+use kube_http::present::{Presenter, json_watch_event};
 use kube_http::{Body, BoxError, respond};
 use machinery::{ApiError, Reason};
 use query::Query;
@@ -195,7 +195,7 @@ impl Watch {
         };
         let json = item::with_sequence(&json, sequence);
         if (self.request.accepted.form, self.request.accepted.encoding) == (Form::Object, Encoding::Json) {
-            return json_frame(event_type, &json);
+            return json_watch_event(event_type, &json);
         }
         item::parse(&json).map_or_else(
             |error| self.presenter.error_event(&error),

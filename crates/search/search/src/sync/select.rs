@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_client::Discovered;
+use k8s_client::DiscoveredResource;
 use kube_http::resource::builtin;
 use machinery::ApiResource;
 use query::Gvr;
@@ -154,7 +154,7 @@ impl Selection {
 
     /// Selects among the resources that a cluster serves, preferred versions first. The first entry that matches a
     /// resource decides.
-    pub(super) fn select(&self, served: &[Discovered]) -> ResolvedSelection {
+    pub(super) fn select(&self, served: &[DiscoveredResource]) -> ResolvedSelection {
         let mut resources: BTreeMap<(&str, &str), Vec<&ApiResource>> = BTreeMap::new();
         for discovered in served {
             let key = (&*discovered.resource.group, &*discovered.resource.plural);
@@ -322,8 +322,8 @@ mod tests {
         plural: &'static str,
         kind: &'static str,
         versions: &'static str,
-    ) -> Vec<Discovered> {
-        let discovered = |version| Discovered {
+    ) -> Vec<DiscoveredResource> {
+        let discovered = |version| DiscoveredResource {
             resource: ApiResource::namespaced(group, version, plural, kind),
             verbs: vec!["list".into(), "watch".into()],
             short_names: Vec::new(),
@@ -333,7 +333,7 @@ mod tests {
         versions.split(',').map(discovered).collect()
     }
 
-    fn select(spec: Value, gates: &str, served: &[Discovered]) -> Result<ResolvedSelection, String> {
+    fn select(spec: Value, gates: &str, served: &[DiscoveredResource]) -> Result<ResolvedSelection, String> {
         let selection = Selection::new(
             &serde_json::from_value(spec).unwrap(),
             &[],

@@ -282,7 +282,7 @@ impl Syncer {
             self.set_state(SyncState::Listing);
             let mut changes = Vec::new();
             for item in items {
-                match k8s_client::nested::object(item) {
+                match k8s_client::deep_nesting::parse_object(item) {
                     Ok(object) => {
                         let key = ObjectKey::from_object(&object);
                         if let Some(record) = self.build_record(&key, object) {
@@ -314,7 +314,7 @@ impl Syncer {
         let client = self.client.clone().with_headers(move |headers| {
             headers.extend(skips_bookmarks.then(|| {
                 (
-                    kube_http::quiet_watch::HEADER,
+                    kube_http::watch_keepalive::HEADER,
                     http::HeaderValue::from_static("true"),
                 )
             }));

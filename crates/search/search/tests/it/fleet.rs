@@ -170,7 +170,7 @@ impl kube_http::listen::Handle for Member {
         if let Some((_, target)) = request.uri().to_string().split_once("/proxy/direct") {
             *request.uri_mut() = target.parse().unwrap();
             kube_http::relay::filter_request(request.headers_mut(), &[]);
-            kube_http::quiet_watch::remove_bookmarks(&mut request);
+            kube_http::watch_keepalive::remove_bookmarks(&mut request);
             return self
                 .proxied
                 .get()

@@ -36,7 +36,7 @@ async fn write_readings(node: &Node, (client, cache): &(Client, Cache)) {
         let device = cache.get(Some("default"), "meter").unwrap();
         let status = json!({"deviceProperties": {"n": {"name": "n", "actualValue": reading.to_string()}}});
         cache
-            .patch_status_quietly(client, &device, &status)
+            .patch_status_without_download(client, &device, &status)
             .await
             .unwrap();
         sleep(Duration::from_secs(10)).await;

@@ -65,7 +65,7 @@ impl Deployer {
             .on_change(cache(rollouts::ROLLOUTS), |it| self.on_rollout(it))
             .on_change(cache(kubernetes::SECRETS), |it| self.on_piece(it))
             .on_later_change(cache(revisions::REVISIONS), |it| self.on_record(it))
-            .alongside(async { self.defer_replay() })
+            .with_background_task(async { self.defer_replay() })
     }
 
     /// Every object is reconciled at the start, and nearly all of those jobs change nothing. They yield to new edits, and

@@ -256,7 +256,7 @@ impl Reader {
         if !response.status().is_success() {
             return Err(ApiError::from_body(response.status().as_u16(), response.body()));
         }
-        let value = k8s_client::nested::response(response.body())
+        let value = k8s_client::deep_nesting::parse_response(response.body())
             .map_err(|error| ApiError::internal(error.to_string()))?;
         Ok(view.filter(self.resource, value))
     }
@@ -287,7 +287,7 @@ impl Reader {
         events: WatchStream,
     ) -> impl futures::Stream<Item = Result<bytes::Bytes, BoxError>> {
         let frame = |kind: &str, object: &Value| {
-            Ok(kube_http::present::json_frame(
+            Ok(kube_http::present::json_watch_event(
                 kind,
                 object.to_string().as_bytes(),
             ))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fleet_api::clusters::is_ready;
-use k8s_client::Discovered;
+use k8s_client::DiscoveredResource;
 use machinery::names::is_dns1123_label;
 use machinery::{ApiResource, builtin};
 
@@ -50,7 +50,7 @@ pub(crate) async fn watch(members: &Arc<Members>, publish: impl Fn(Vec<Mirror>))
     }
 }
 
-fn new_kinds(mut resources: Vec<Discovered>) -> Vec<Mirror> {
+fn new_kinds(mut resources: Vec<DiscoveredResource>) -> Vec<Mirror> {
     resources.retain(|it| {
         let ApiResource {
             group,

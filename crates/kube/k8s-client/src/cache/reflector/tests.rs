@@ -2,23 +2,23 @@ use serde_json::json;
 
 use super::*;
 use crate::Cache;
-use crate::fake::{Fake, json_response, object, status_response};
+use crate::fake::{FakeServer, json_response, object, status_response};
 
 const PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
 
-fn queue_list(fake: &Fake, next: &str, items: &[Value]) {
+fn queue_list(fake: &FakeServer, next: &str, items: &[Value]) {
     let metadata = json!({"resourceVersion": "5", "continue": next});
-    fake.reply(json_response(
+    fake.queue_response(json_response(
         &json!({"kind": "PodList", "metadata": metadata, "items": items}),
     ));
 }
 
-fn start(fake: &Fake) -> Cache {
+fn start(fake: &FakeServer) -> Cache {
     Cache::start(fake.client(), PODS, CacheOptions::default())
 }
 
 /// Advances paused time until `count` requests have arrived.
-async fn wait_for_requests(fake: &Fake, count: usize) -> Vec<String> {
+async fn wait_for_requests(fake: &FakeServer, count: usize) -> Vec<String> {
     while fake.requests().len() < count {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -27,41 +27,45 @@ async fn wait_for_requests(fake: &Fake, count: usize) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn lists_again_after_any_watch_error_but_429() {
-    type Failure = fn(&Fake);
+    type Failure = fn(&FakeServer);
     let cases: [(&str, Failure, bool); 7] = [
-        ("504", |fake| fake.reply(status_response(504, "Timeout")), true),
+        (
+            "504",
+            |fake| fake.queue_response(status_response(504, "Timeout")),
+            true,
+        ),
         (
             "500",
-            |fake| fake.reply(status_response(500, "InternalError")),
+            |fake| fake.queue_response(status_response(500, "InternalError")),
             true,
         ),
         (
             "504 event",
             |fake| {
-                fake.stream()
+                fake.queue_watch()
                     .event("ERROR", &json!({"kind": "Status", "code": 504}))
             },
             true,
         ),
         (
             "unknown event",
-            |fake| fake.stream().event("NEW", &json!({})),
+            |fake| fake.queue_watch().event("NEW", &json!({})),
             true,
         ),
-        ("closes immediately", |fake| drop(fake.stream()), true),
+        ("closes immediately", |fake| drop(fake.queue_watch()), true),
         (
             "unreachable",
-            |fake| fake.fail(io::ErrorKind::HostUnreachable),
+            |fake| fake.queue_error(io::ErrorKind::HostUnreachable),
             true,
         ),
         (
             "429",
-            |fake| fake.reply(status_response(429, "TooManyRequests")),
+            |fake| fake.queue_response(status_response(429, "TooManyRequests")),
             false,
         ),
     ];
     for (case, fail, expect_relist) in cases {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         queue_list(&fake, "", &[]);
         fail(&fake);
         let _cache = start(&fake);
@@ -86,13 +90,13 @@ async fn an_interrupted_watch_resumes_unless_the_server_may_have_been_restored()
         ("a lost deletion", "9", vec![pod("x", "3"), pod("y", "1")], false),
     ] {
         for is_silent in [false, true] {
-            let fake = Fake::default();
+            let fake = FakeServer::default();
             queue_list(&fake, "", &[pod("x", "3")]);
-            let _stream = is_silent.then(|| fake.stream());
+            let _stream = is_silent.then(|| fake.queue_watch());
             if !is_silent {
-                fake.fail(io::ErrorKind::ConnectionRefused);
+                fake.queue_error(io::ErrorKind::ConnectionRefused);
             }
-            fake.reply(json_response(
+            fake.queue_response(json_response(
                 &json!({"metadata": {"resourceVersion": latest}, "items": items}),
             ));
             let _cache = start(&fake);
@@ -108,10 +112,10 @@ async fn an_interrupted_watch_resumes_unless_the_server_may_have_been_restored()
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_always_fails_does_not_cause_a_storm_of_lists() {
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     for _ in 0..8 {
         queue_list(&fake, "", &[]);
-        fake.reply(status_response(403, "Forbidden"));
+        fake.queue_response(status_response(403, "Forbidden"));
     }
     let (_cache, started) = (start(&fake), Instant::now());
     wait_for_requests(&fake, 16).await;
@@ -129,13 +133,13 @@ async fn a_cache_that_keeps_failing_warns_once_and_is_not_ready_until_it_recover
         .with_writer(log.reopen().unwrap())
         .with_max_level(tracing::Level::WARN);
     let _tracing = runtime::trace_thread(subscriber.finish());
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     queue_list(&fake, "", &[object("a", "x", "3")]);
     for _ in 0..14 {
-        fake.fail(io::ErrorKind::ConnectionRefused);
+        fake.queue_error(io::ErrorKind::ConnectionRefused);
     }
     queue_list(&fake, "", &[object("a", "x", "3")]);
-    let _stream = fake.stream();
+    let _stream = fake.queue_watch();
     let (cache, started) = (start(&fake), Instant::now());
     cache.ready().await;
     let mut readiness = cache.readiness();
@@ -156,7 +160,7 @@ async fn a_cache_that_keeps_failing_warns_once_and_is_not_ready_until_it_recover
 
 #[tokio::test(start_paused = true)]
 async fn a_page_is_projected_before_the_next_is_requested() {
-    let (fake, transformed) = (Fake::default(), Arc::new(AtomicUsize::new(0)));
+    let (fake, transformed) = (FakeServer::default(), Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&transformed);
     let count = move |_| counter.fetch_add(1, Ordering::SeqCst);
     let cache = Cache::start_with_transform(fake.client(), PODS, CacheOptions::default(), count);
@@ -189,7 +193,7 @@ async fn a_too_deep_object_does_not_block_sync() {
             .map(|it| ObjectKey::from_object(it).name)
             .collect()
     };
-    let fake = Fake::default();
+    let fake = FakeServer::default();
     queue_list(
         &fake,
         "",
@@ -199,7 +203,7 @@ async fn a_too_deep_object_does_not_block_sync() {
             object("a", "x", "4"),
         ],
     );
-    let stream = fake.stream();
+    let stream = fake.queue_watch();
     let cache = start(&fake);
     cache.ready().await;
     assert_eq!(names(&cache), ["edge", "x"]);
@@ -215,7 +219,7 @@ async fn a_too_deep_object_does_not_block_sync() {
 #[tokio::test(start_paused = true)]
 async fn jitter_is_random_for_network_clients_and_deterministic_in_process() {
     let time_of_retries = async |client: Client| {
-        let fake = Fake::default();
+        let fake = FakeServer::default();
         let mut times = Vec::new();
         let started = Instant::now();
         let _cache = Cache::start(
@@ -224,13 +228,13 @@ async fn jitter_is_random_for_network_clients_and_deterministic_in_process() {
             CacheOptions::default(),
         );
         for count in 2..8 {
-            fake.reply(status_response(500, "InternalError"));
+            fake.queue_response(status_response(500, "InternalError"));
             wait_for_requests(&fake, count).await;
             times.push(started.elapsed());
         }
         times
     };
-    let local = || Fake::default().client();
+    let local = || FakeServer::default().client();
     assert_eq!(time_of_retries(local()).await, time_of_retries(local()).await);
     // Its transport is replaced before any request.
     let network = || Client::from_config(kube::Config::new("http://127.0.0.1".parse().unwrap())).unwrap();
@@ -249,7 +253,7 @@ async fn a_refused_connection_is_recognized_through_the_real_transport() {
         .await
         .unwrap_err();
     assert!(
-        matches!(next_step(&error, "5".to_owned()), Step::Verify { .. }),
+        matches!(step_after_error(&error, "5".to_owned()), Step::Verify { .. }),
         "{error:?}"
     );
 }

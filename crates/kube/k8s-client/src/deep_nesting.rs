@@ -7,10 +7,10 @@ use machinery::raw::{self, Fields};
 use serde_json::{Value, json};
 
 use crate::key::ObjectKey;
-use crate::watch::{Decoded, WatchEvent};
+use crate::watch::{DecodedEvent, WatchEvent};
 
 /// Parses a response, omitting list items that are too deep.
-pub fn response(bytes: &[u8]) -> serde_json::Result<Value> {
+pub fn parse_response(bytes: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice(bytes).or_else(|error| parse_list(bytes).ok_or(error))
 }
 
@@ -22,7 +22,7 @@ pub(crate) fn parse_page(
     let fields = Fields::from_json(bytes)?;
     let metadata = fields.parse("metadata")?;
     let items = raw::items(fields.text("items"))?.into_iter().skip(skip);
-    Ok((metadata, items.filter_map(|item| object(item).ok())))
+    Ok((metadata, items.filter_map(|item| parse_object(item).ok())))
 }
 
 fn parse_list(bytes: &[u8]) -> Option<Value> {
@@ -33,16 +33,16 @@ fn parse_list(bytes: &[u8]) -> Option<Value> {
     if !meta::kind(&list).ends_with("List") && meta::kind(&list) != "CollectionResource" {
         return None;
     }
-    let items = items.into_iter().filter_map(|item| object(item).ok());
+    let items = items.into_iter().filter_map(|item| parse_object(item).ok());
     list["items"] = items.collect();
     Some(list)
 }
 
 /// Decodes a watch line that could not be parsed completely.
-pub(crate) fn parse_event(line: &[u8]) -> Option<Decoded> {
+pub(crate) fn parse_event(line: &[u8]) -> Option<DecodedEvent> {
     let fields = Fields::from_json(line).ok()?;
     let kind: String = fields.parse("type").ok()?;
-    let object = object(fields.0.get("object")?);
+    let object = parse_object(fields.0.get("object")?);
     let skipped = object
         .as_ref()
         .err()
@@ -62,7 +62,7 @@ pub(crate) fn parse_event(line: &[u8]) -> Option<Decoded> {
 ///
 /// # Errors
 /// If the object nests too deep, the error is a stub with only its `apiVersion`, `kind` and `metadata`.
-pub fn object(text: &str) -> Result<Value, Value> {
+pub fn parse_object(text: &str) -> Result<Value, Value> {
     serde_json::from_str(text).map_err(|error| {
         let fields = |text| Fields::from_json(text).unwrap_or_default();
         let mut outer = fields(text);

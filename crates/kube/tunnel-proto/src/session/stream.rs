@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::types::CloseReason;
-use crate::frame::{self, ConnId, Frame};
-use crate::inbox::Inbox;
+use crate::frame::{self, Frame, StreamId};
+use crate::receive_buffer::ReceiveBuffer;
 
 /// New data is appended to a queued Data frame that is shorter than this.
 const GROW_BELOW: usize = 16 << 10;
@@ -31,33 +31,33 @@ enum PendingFrame {
 
 /// A stream's state, buffers and flags.
 #[derive(Debug)]
-pub(crate) struct Conn {
+pub(crate) struct Stream {
     pub(crate) state: State,
-    pub(crate) inbox: Inbox,
-    outbox: VecDeque<PendingFrame>,
-    /// Payload bytes in `outbox`.
-    pub(crate) outbox_bytes: usize,
+    pub(crate) receive_buffer: ReceiveBuffer,
+    send_buffer: VecDeque<PendingFrame>,
+    /// Payload bytes in `send_buffer`.
+    pub(crate) unsent_bytes: usize,
     /// The peer sent Pause.
     pub(crate) paused_by_peer: bool,
     /// This end sent Pause. (Clusternet keeps both in one flag and confuses them.)
     pub(crate) pausing_peer: bool,
     /// In the session's `ready` queue.
     pub(crate) queued: bool,
-    /// The reader is blocked on an empty inbox.
+    /// The reader is blocked on an empty receive buffer.
     pub(crate) want_read: bool,
-    /// The writer is blocked on a full outbox.
+    /// The writer is blocked on a full send buffer.
     pub(crate) want_write: bool,
     /// When the owner released the stream.
     pub(crate) released_at: Option<Duration>,
 }
 
-impl Conn {
+impl Stream {
     pub(crate) fn new() -> Self {
         Self {
             state: State::Open,
-            inbox: Inbox::default(),
-            outbox: VecDeque::new(),
-            outbox_bytes: 0,
+            receive_buffer: ReceiveBuffer::default(),
+            send_buffer: VecDeque::new(),
+            unsent_bytes: 0,
             paused_by_peer: false,
             pausing_peer: false,
             queued: false,
@@ -68,17 +68,17 @@ impl Conn {
     }
 
     pub(crate) fn push_connect(&mut self, frame: &Frame) {
-        self.outbox.push_back(PendingFrame::Connect(frame.encode()));
+        self.send_buffer.push_back(PendingFrame::Connect(frame.encode()));
     }
 
-    pub(crate) fn push_data(&mut self, frame_id: i64, id: ConnId, bytes: &[u8], max_payload: usize) {
-        if let Some(PendingFrame::Data { frame, payload }) = self.outbox.back_mut()
+    pub(crate) fn push_data(&mut self, frame_id: i64, id: StreamId, bytes: &[u8], max_payload: usize) {
+        if let Some(PendingFrame::Data { frame, payload }) = self.send_buffer.back_mut()
             && *payload < GROW_BELOW
             && *payload + bytes.len() <= max_payload
         {
             frame.extend_from_slice(bytes);
             *payload += bytes.len();
-            self.outbox_bytes += bytes.len();
+            self.unsent_bytes += bytes.len();
             return;
         }
         let mut frame = frame::start_data(frame_id, id, bytes.len());
@@ -88,13 +88,13 @@ impl Conn {
 
     /// Queues a Data frame with `payload` bytes of data.
     pub(crate) fn push_frame(&mut self, frame: BytesMut, payload: usize) {
-        self.outbox_bytes += payload;
-        self.outbox.push_back(PendingFrame::Data { frame, payload });
+        self.unsent_bytes += payload;
+        self.send_buffer.push_back(PendingFrame::Data { frame, payload });
     }
 
-    /// Whether [`Conn::take_frame`] would return a frame.
+    /// Whether [`Stream::take_frame`] would return a frame.
     pub(crate) fn has_frame_to_send(&self) -> bool {
-        match self.outbox.front() {
+        match self.send_buffer.front() {
             Some(PendingFrame::Connect(_)) => true,
             Some(PendingFrame::Data { .. }) => !self.paused_by_peer,
             None => false,
@@ -106,10 +106,10 @@ impl Conn {
         if !self.has_frame_to_send() {
             return None;
         }
-        match self.outbox.pop_front()? {
+        match self.send_buffer.pop_front()? {
             PendingFrame::Connect(bytes) => Some((bytes, 0)),
             PendingFrame::Data { frame, payload } => {
-                self.outbox_bytes -= payload;
+                self.unsent_bytes -= payload;
                 Some((frame.freeze(), payload))
             }
         }
@@ -117,16 +117,16 @@ impl Conn {
 
     /// Returns whether the stream's Connect is still unsent.
     pub(crate) fn is_connect_pending(&self) -> bool {
-        matches!(self.outbox.front(), Some(PendingFrame::Connect(_)))
+        matches!(self.send_buffer.front(), Some(PendingFrame::Connect(_)))
     }
 
-    pub(crate) fn outbox_is_empty(&self) -> bool {
-        self.outbox.is_empty()
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.send_buffer.is_empty()
     }
 
     /// Drops the queued frames and returns their payload size.
-    pub(crate) fn clear_outbox(&mut self) -> usize {
-        self.outbox.clear();
-        std::mem::take(&mut self.outbox_bytes)
+    pub(crate) fn clear_send_buffer(&mut self) -> usize {
+        self.send_buffer.clear();
+        std::mem::take(&mut self.unsent_bytes)
     }
 }

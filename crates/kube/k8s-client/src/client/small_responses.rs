@@ -50,7 +50,7 @@ impl Client {
             let accept = HeaderValue::from_static(ResponseFormat::Tables.accept());
             request.headers_mut().insert(header::ACCEPT, accept);
             let (table, _) = self
-                .read_value(self.describe(&Method::PATCH, &path), request)
+                .read_value(self.describe_request(&Method::PATCH, &path), request)
                 .await?;
             Ok(meta::resource_version(&table).to_owned())
         })

@@ -10,14 +10,14 @@ const COPY_BELOW: usize = 16 << 10;
 
 /// A queue of chunks.
 #[derive(Debug, Default)]
-pub(crate) struct Inbox {
+pub(crate) struct ReceiveBuffer {
     chunks: VecDeque<Bytes>,
     /// The last chunk, to which short payloads are appended.
     tail: BytesMut,
     len: usize,
 }
 
-impl Inbox {
+impl ReceiveBuffer {
     /// Unread bytes.
     pub(crate) fn len(&self) -> usize {
         self.len
@@ -66,29 +66,29 @@ mod tests {
 
     #[test]
     fn preserves_bytes_for_any_chunk_sizes() {
-        let mut inbox = Inbox::default();
+        let mut receive_buffer = ReceiveBuffer::default();
         let mut sent = Vec::new();
         for size in [1, 0, 5, COPY_BELOW, 3, COPY_BELOW - 1, 2, COPY_BELOW + 7] {
             let bytes: Vec<u8> = (0..size).map(|n| (n * 7 + size) as u8).collect();
             sent.extend_from_slice(&bytes);
-            inbox.push(bytes.into());
+            receive_buffer.push(bytes.into());
         }
-        assert_eq!(inbox.len(), sent.len());
+        assert_eq!(receive_buffer.len(), sent.len());
         let mut read = Vec::new();
-        while let Some(bytes) = inbox.pop(1_000) {
+        while let Some(bytes) = receive_buffer.pop(1_000) {
             assert!(bytes.len() <= 1_000);
             read.extend_from_slice(&bytes);
         }
         assert_eq!(read, sent);
-        assert_eq!(inbox.len(), 0);
+        assert_eq!(receive_buffer.len(), 0);
     }
 
     #[test]
     fn many_one_byte_frames_share_chunks() {
-        let mut inbox = Inbox::default();
+        let mut receive_buffer = ReceiveBuffer::default();
         for _ in 0..100_000 {
-            inbox.push(Bytes::from_static(b"x"));
+            receive_buffer.push(Bytes::from_static(b"x"));
         }
-        assert!(inbox.chunks.len() <= 100_000 / COPY_BELOW + 1);
+        assert!(receive_buffer.chunks.len() <= 100_000 / COPY_BELOW + 1);
     }
 }

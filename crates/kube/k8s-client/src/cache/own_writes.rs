@@ -1,4 +1,4 @@
-//! Status writes whose watch events omit the full object. The entry point is [`Cache::patch_status_quietly`].
+//! Status writes whose watch events omit the full object. The entry point is [`Cache::patch_status_without_download`].
 //!
 //! An *echo* is the watch event that this cache's own status write causes. While echoes are frequent, the reflector
 //! watches Table rows, which carry little more than a resource version. When an event is not an echo, the reflector
@@ -17,26 +17,26 @@ use super::Cache;
 use crate::{Client, Error};
 
 /// The number of status writes after which switching to a Table watch is worth the two extra requests.
-const THRESHOLD: usize = 16;
+const TABLE_WATCH_THRESHOLD: usize = 16;
 /// How long to wait for in-flight writes to return before deciding whether an event is an echo.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Full objects are watched at least this often, because an edge proxy evicts cached data that is not read.
 const REFRESH_PERIOD: Duration = Duration::from_hours(24);
 
 #[derive(Default)]
-pub(super) struct Echoes(watch::Sender<State>);
+pub(super) struct OwnStatusWrites(watch::Sender<State>);
 
 #[derive(Default)]
 struct State {
     /// The resource versions of the echoes that are still to come.
-    expected: BTreeSet<u64>,
+    expected_echoes: BTreeSet<u64>,
     in_flight: usize,
     /// The number of status writes since the last reset, and the time of the first.
     writes: Option<(usize, Instant)>,
 }
 
 /// Counts a write as in flight until it is dropped.
-struct InFlight<'a>(&'a Echoes);
+struct InFlight<'a>(&'a OwnStatusWrites);
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
@@ -44,45 +44,46 @@ impl Drop for InFlight<'_> {
     }
 }
 
-impl Echoes {
+impl OwnStatusWrites {
     /// Returns whether to watch rows instead of objects.
-    pub(super) fn prefers_rows(&self) -> bool {
+    pub(super) fn prefers_table_watch(&self) -> bool {
         let writes = self.0.borrow().writes;
         if writes.is_some_and(|(_, first)| first.elapsed() >= REFRESH_PERIOD) {
             self.reset();
             return false;
         }
-        writes.is_some_and(|(count, _)| count >= THRESHOLD)
+        writes.is_some_and(|(count, _)| count >= TABLE_WATCH_THRESHOLD)
     }
 
     /// Goes back to watching objects.
     pub(super) fn reset(&self) {
         self.0.send_modify(|state| {
-            state.expected.clear();
+            state.expected_echoes.clear();
             state.writes = None;
         });
     }
 
     /// Returns whether the event with this resource version is an echo. An echo can arrive before the response to its
     /// write.
-    pub(super) async fn take(&self, resource_version: &str) -> bool {
+    pub(super) async fn take_own_event(&self, resource_version: &str) -> bool {
         let Ok(version) = resource_version.parse() else {
             return false;
         };
         let mut changes = self.0.subscribe();
-        let is_decided = |state: &State| state.in_flight == 0 || state.expected.contains(&version);
+        let is_decided = |state: &State| state.in_flight == 0 || state.expected_echoes.contains(&version);
         drop(timeout(RESPONSE_TIMEOUT, changes.wait_for(is_decided)).await);
-        self.0.send_if_modified(|state| state.expected.remove(&version))
+        self.0
+            .send_if_modified(|state| state.expected_echoes.remove(&version))
     }
 
-    fn begin(&self) -> InFlight<'_> {
+    fn begin_write(&self) -> InFlight<'_> {
         self.0.send_modify(|state| state.in_flight += 1);
         InFlight(self)
     }
 
-    fn expect(&self, version: u64) {
+    fn expect_echo(&self, version: u64) {
         self.0.send_modify(|state| {
-            state.expected.insert(version);
+            state.expected_echoes.insert(version);
             state.writes.get_or_insert_with(|| (0, Instant::now())).0 += 1;
         });
     }
@@ -94,26 +95,26 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
     ///
     /// # Errors
     /// [`Error::is_conflict`] if `object` is outdated.
-    pub async fn patch_status_quietly(
+    pub async fn patch_status_without_download(
         &self,
         client: &Client,
         object: &Value,
         status: &Value,
     ) -> Result<(), Error> {
-        let _in_flight = self.store.echoes.begin();
+        let _in_flight = self.store.own_writes.begin_write();
         // With this precondition, the new resource version contains only this change.
-        let before = meta::resource_version(object);
-        let mut patch = json!({"metadata": {"resourceVersion": before}, "status": status});
-        let after = client
+        let old_version = meta::resource_version(object);
+        let mut patch = json!({"metadata": {"resourceVersion": old_version}, "status": status});
+        let new_version = client
             .patch_status_for_version(&self.resource, object, &patch)
             .await?;
-        if after != before
-            && !self.builder.is_bounded
-            && let Ok(version) = after.parse()
+        if new_version != old_version
+            && !self.builder.has_size_limit
+            && let Ok(version) = new_version.parse()
         {
             // Register before the put, so that a relist which overwrites the object also resets the echo.
-            self.store.echoes.expect(version);
-            patch["metadata"]["resourceVersion"] = after.into();
+            self.store.own_writes.expect_echo(version);
+            patch["metadata"]["resourceVersion"] = new_version.into();
             let mut patched = object.clone();
             machinery::patch::merge_patch(&mut patched, &patch);
             self.put(patched);
