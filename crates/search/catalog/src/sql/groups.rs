@@ -36,14 +36,14 @@ pub(crate) fn groups(
             .map(column)
             .map(|it| format!(", {it}"))
             .collect();
-        let from_and_where = sql.from_and_where(query, lookup, false);
+        let from_and_where = sql.build_from_and_where(query, lookup, false);
         return sql.finish(format!(
             "SELECT count(*){columns} {from_and_where} GROUP BY {prefix}"
         ));
     }
     let expressions = Vec::from_iter(attributes.iter().map(|it| sql.column(it, "o")));
     let columns: String = expressions.iter().map(|it| format!(", {it}")).collect();
-    let from_and_where = sql.from_and_where(query, lookup, true);
+    let from_and_where = sql.build_from_and_where(query, lookup, true);
     sql.finish(match dialect {
         // SQLite groups by sorting, and would write every object to a temporary file for that.
         Dialect::Sqlite => format!("SELECT 1{columns} {from_and_where}"),

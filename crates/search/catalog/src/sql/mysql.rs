@@ -49,7 +49,7 @@ pub(crate) fn scan(snapshot: &Snapshot, query: &Query, scan: &ScanOptions) -> St
         where_sql: None,
         ..query.clone()
     };
-    let from_and_where = sql.from_and_where(&without_where_sql, None, true);
+    let from_and_where = sql.build_from_and_where(&without_where_sql, None, true);
     let columns = OBJECT_COLUMNS.replace("o.object", if scan.needs_object { "o.object" } else { "''" });
     let order = if scan.is_ordered {
         "ORDER BY o.cluster, o.namespace, o.name, o.type"

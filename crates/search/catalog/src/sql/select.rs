@@ -48,7 +48,7 @@ pub(crate) fn select(
         (Dialect::Sqlite, None) => ("o.id", "o"),
         (Dialect::Sqlite, Some(_)) => ("p.object", "p"),
     };
-    let from_and_where = sql.from_and_where(query, lookup, !query.order.is_empty());
+    let from_and_where = sql.build_from_and_where(query, lookup, !query.order.is_empty());
     let mut order = String::new();
     for sort_key in &query.order {
         order += &format!(
@@ -80,14 +80,14 @@ pub(crate) fn count(
     lookup: Option<&IndexLookup>,
 ) -> Statement {
     let mut sql = Builder::new(dialect, snapshot);
-    let from_and_where = sql.from_and_where(query, lookup, false);
+    let from_and_where = sql.build_from_and_where(query, lookup, false);
     sql.finish(format!("SELECT count(*) {from_and_where}"))
 }
 
 impl Builder<'_> {
     /// Builds the `FROM` and `WHERE` clauses. With a lookup, the alias `o` is available to the rest of the statement
     /// only if `reads_objects` is set.
-    pub(super) fn from_and_where(
+    pub(super) fn build_from_and_where(
         &mut self,
         query: &Query,
         lookup: Option<&IndexLookup>,
