@@ -1,5 +1,6 @@
-//! [`MemoryBudget`]: the memory that one decoded body may take, in any format. Small values take many times their wire
-//! size. Strings count only where they are copied, because the body's size bounds the others.
+//! [`MemoryBudget`] limits the memory that one decoded body may take, in any format. The limit is needed because small
+//! values take many times their wire size. Strings are charged only when they are copied, because the size of the body
+//! already bounds all other strings.
 
 use std::cell::Cell;
 

@@ -23,13 +23,13 @@ pub fn fuzz_yaml(bytes: &[u8]) {
                 equal(&reparsed, &document),
                 "{document} was written as {written:?}"
             ),
-            // Keys past 1,024 characters cannot be read back: the limit is YAML's.
+            // Reparsing may fail only for a long document, because YAML limits simple keys to 1,024 characters.
             Err(error) => assert!(written.len() > 1_000, "{error} in {written:?}"),
         }
     }
 }
 
-/// Whether two values are equal, where a whole float counts as an integer: Go writes both alike.
+/// Returns whether two values are equal. `1.0` equals `1` here, because Go serializes both in the same way.
 fn equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) => a == b || a.as_f64() == b.as_f64(),

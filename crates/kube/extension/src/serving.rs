@@ -58,9 +58,10 @@ pub struct Registration {
     pub secret: String,
     /// The labels of that Secret.
     pub labels: Value,
-    /// The APIServices whose `caBundle` is set. Missing ones are skipped.
+    /// The APIServices that receive the CA in their `caBundle`. Missing ones are skipped.
     pub api_services: Vec<String>,
-    /// A ValidatingWebhookConfiguration with one webhook whose `caBundle` is set, if it exists.
+    /// The name of a ValidatingWebhookConfiguration with a single webhook, which receives the CA in its `caBundle`. It
+    /// is skipped if it does not exist.
     pub webhook: Option<String>,
     /// Host names and addresses for the certificate, besides those of the Service.
     pub names: Vec<String>,
@@ -262,7 +263,8 @@ impl ServingCertManager {
                     .patch(&WEBHOOKS, None, name, None, Patch::Json, &patch)
                     .await?;
             }
-            // The manifests of an earlier release have neither the webhook nor the permission.
+            // Ignore `NotFound` and `Forbidden`. The manifests of an earlier release have neither the webhook nor the
+            // RBAC permission to read it.
             Err(error) if !error.is_not_found() && !error.is_forbidden() => return Err(error.into()),
             Ok(_) | Err(_) => {}
         }

@@ -254,7 +254,7 @@ fn estimate_size(value: &Value) -> usize {
     size_of::<Value>() + heap
 }
 
-/// Only integer resource versions can be ordered.
+/// Returns an object's resource version as an integer. Returns `None` for any other version, which cannot be ordered.
 fn parse_revision(object: &Value) -> Option<u64> {
     object["metadata"]["resourceVersion"].as_str()?.parse().ok()
 }
@@ -381,7 +381,8 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         self.map_namespace(namespace, |_, entry| entry.object.get())
     }
 
-    /// Returns the keys of one namespace's objects, which a packed cache does not have to decode.
+    /// Returns the keys of one namespace's objects. Unlike `list_namespace`, this does not make a packed cache decode
+    /// them.
     pub fn namespace_keys(&self, namespace: &str) -> Vec<ObjectKey> {
         self.map_namespace(namespace, |key, _| key.clone())
     }
@@ -425,7 +426,8 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         self.freshness.clone()
     }
 
-    /// Returns the number of lists so far. While it is unchanged, the cache has seen every state of every object.
+    /// Returns how many times the cache has listed the resource. A relist can skip intermediate states of objects, so
+    /// a caller can rely on having missed none only while this count stays the same.
     pub fn list_count(&self) -> usize {
         self.store.list_count.load(Ordering::SeqCst)
     }
@@ -450,8 +452,9 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         self.store.observed_version.load(Ordering::SeqCst) >= resource_version
     }
 
-    /// Stores the response to a write immediately, without waiting for the watch. It takes effect only if the cache has
-    /// the object at an older, integer resource version. A size-limited cache waits for the watch.
+    /// Stores the response to a write immediately, without waiting for the watch. The object is stored only if the
+    /// cache already has it at an older resource version, and both versions are integers. A cache with a size limit
+    /// ignores this call and gets the object from the watch.
     pub fn put(&self, object: Value) {
         if self.builder.has_size_limit {
             return;

@@ -205,8 +205,8 @@ impl Client {
         }
     }
 
-    /// Repeats a forbidden GET at the URI that `fallback` returns for it. If that is forbidden too, the first response
-    /// is returned.
+    /// Returns a client that retries a GET after a 403, at the URI that `fallback` returns for it. If the retry also
+    /// gets a 403, the first response is returned.
     #[must_use]
     pub fn with_read_fallback(
         self,
@@ -245,8 +245,8 @@ impl Client {
         }
     }
 
-    /// Makes caches renew their watches every hour instead of every five minutes, which saves traffic. A dead
-    /// connection is detected just as soon, by its pings or its read timeout.
+    /// Makes caches renew their watches every hour instead of every five minutes, which saves traffic. This does not
+    /// delay the detection of a dead connection, which relies on pings or the read timeout.
     #[must_use]
     pub fn with_long_watches(mut self) -> Self {
         self.watch_timeout = Duration::from_hours(1);
@@ -392,8 +392,10 @@ impl Client {
         })
     }
 
-    /// Lists everything in pages. If the continue token expires, it falls back to one unpaginated list, unless the
-    /// pages so far fill a quarter of the limit for a response: the server would build a list that cannot be read.
+    /// Lists all objects, page by page. If the continue token expires, it starts over with one unpaginated list.
+    ///
+    /// That fallback is skipped, and the error returned, if the pages read so far exceed a quarter of the response
+    /// size limit. The server would otherwise build a list that is likely too large for this client to read.
     pub fn list_all<'a>(
         &'a self,
         resource: &'a ApiResource,
@@ -430,7 +432,7 @@ impl Client {
         let (mut list, mut bytes) = self.list_page(resource, namespace, &page, collect).await?;
         while !list.continue_token.is_empty() {
             page.continue_token.clone_from(&list.continue_token);
-            // The token fixes the resource version, and servers reject requests with both.
+            // The continue token already determines the resource version, and servers reject a request that sets both.
             page.resource_version.clear();
             let collect = &mut |item| items.push(map(item));
             match self.list_page(resource, namespace, &page, collect).await {

@@ -82,9 +82,11 @@ impl Elector {
         Self { client, env, config }
     }
 
-    /// Acquires the Lease, runs `work` while holding it, and competes again after losing it. At `shutdown`, it cancels
-    /// the token of `work`, awaits it and releases the Lease. If `work` ends by itself, it releases the Lease and
-    /// returns the output.
+    /// Acquires the Lease, runs `work` while holding it, and competes for the Lease again after losing it.
+    ///
+    /// At `shutdown`, it cancels the `lost` token that `work` received, waits for `work` to end and releases the
+    /// Lease. If `work` ends by itself, the Lease is released too. In both cases the output of `work` is returned. The
+    /// result is `None` if `shutdown` comes while this candidate is not the leader.
     pub async fn run<F, R, T>(&self, shutdown: &CancellationToken, mut work: F) -> Option<T>
     where
         F: FnMut(Leadership) -> R,
@@ -110,7 +112,7 @@ impl Elector {
                     self.release().await;
                     return Some(output);
                 }
-                // Polled before the work, which may use up the task's cooperative budget.
+                // Poll the renewal before `work`, because `work` may use up the task's Tokio cooperative budget.
                 () = self.renew_until_lost(lease) => {
                     tracing::warn!(lease = %self.config.name, "leadership lost: the Lease was taken, or the API server did not renew it in time");
                     lost.cancel();
@@ -195,8 +197,8 @@ impl Elector {
         })
     }
 
-    /// Makes one attempt to acquire or renew the Lease. Returns `None` if another candidate holds it. A conflict is an
-    /// error, because it does not reveal the holder.
+    /// Makes one attempt to acquire or renew the Lease. Returns `None` if another candidate holds it. A write conflict
+    /// is returned as an error, because it does not tell who holds the Lease.
     async fn try_acquire_or_renew(
         &self,
         observed: &mut Option<ObservedRecord>,

@@ -15,8 +15,9 @@ pub struct ListOptions {
     pub continue_token: String,
     /// Empty for the most recent.
     pub resource_version: String,
-    /// A path of field names, which passes through arrays. The client drops the array items in which the last of these
-    /// fields is `true`, without parsing the rest of them.
+    /// Selects array items to drop from the listed objects. It is a path of field names that may pass through arrays.
+    /// For example, `["spec", "items", "hidden"]` drops each item of `spec.items` whose `hidden` is `true`. The client
+    /// does not parse the rest of a dropped item.
     pub omit: &'static [&'static str],
 }
 

@@ -112,7 +112,8 @@ const CANNOT_OMIT: &str = "only an item of a nested array can be omitted";
 #[derive(serde::Deserialize)]
 struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// Parses a value along the rest of the path. Yields `None` for an object to omit.
+/// Parses a value and drops the flagged array items in it. `omit` is the remaining part of the path. Yields `None` if
+/// the value itself is flagged.
 #[derive(Clone, Copy)]
 struct PruningSeed<'a> {
     omit: &'a [&'a str],

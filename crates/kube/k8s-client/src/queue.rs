@@ -217,8 +217,8 @@ impl<K: Ord + Clone> Queue<K> {
         self.shared.changed.notify_waiters();
     }
 
-    /// Moves the given items, if they are queued, to the low-priority backlog in the given order. Items that are added
-    /// later then do not have to wait for all of them.
+    /// Moves the given items to the low-priority backlog, in the given order. Items that are not queued are skipped.
+    /// Use it after enqueuing many items, so that items added later do not have to wait for all of them.
     pub fn defer(&self, items: impl IntoIterator<Item = K>) {
         let state = &mut *self.state();
         for item in items {

@@ -41,7 +41,8 @@ async fn load(paths: Vec<PathBuf>) -> Result<Client, Error> {
     Ok(kubeconfig.resolve(&ConfigOverrides::default()).await?.client)
 }
 
-/// A file that cannot be read counts as empty here; loading reports it.
+/// Reads all kubeconfigs and the files that they reference, in order to detect changes. An unreadable file counts as
+/// empty here. Its error is reported when the kubeconfig is loaded.
 fn read_all(paths: &[PathBuf]) -> Vec<Vec<u8>> {
     paths
         .iter()
@@ -58,7 +59,7 @@ fn read_files(path: &Path) -> Result<Vec<Vec<u8>>, BoxError> {
     let referenced = clusters
         .flat_map(|cluster| &cluster.certificate_authority)
         .chain(users.flat_map(|user| user.client_certificate.iter().chain(&user.client_key)));
-    // A missing file may belong to another context.
+    // A missing file is not an error, because it may belong to a context that is not in use.
     contents.extend(referenced.map(|file| std::fs::read(file).unwrap_or_default()));
     Ok(contents)
 }

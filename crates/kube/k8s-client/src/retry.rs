@@ -61,8 +61,8 @@ fn causes(error: &BoxError) -> impl Iterator<Item = &(dyn std::error::Error + 's
     std::iter::successors(Some(first), |error| error.source())
 }
 
-/// Whether the server is known not to have acted on the request (RFC 9113, section 8.7), so that a write is safe to
-/// repeat. `h2` reports a GOAWAY only to the streams after the last one that the server accepted.
+/// Returns whether the server is known not to have acted on the request (RFC 9113, section 8.7), so that a write is
+/// safe to repeat. A GOAWAY error counts, because `h2` reports it only for streams that the server had not accepted.
 fn is_unprocessed(error: &(dyn std::error::Error + 'static)) -> bool {
     let was_refused = |error: &h2::Error| {
         error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))

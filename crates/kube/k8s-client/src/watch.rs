@@ -40,7 +40,8 @@ impl WatchEvent {
     }
 }
 
-/// An event, with the key of the object that it skips for nesting too deep.
+/// A decoded event. If the event's object was skipped because it nests too deep, the second field is that object's
+/// key.
 pub(crate) type DecodedEvent = (WatchEvent, Option<ObjectKey>);
 
 /// Splits a byte stream into lines of bounded length.

@@ -61,7 +61,8 @@ impl Body {
         self.read_to_end(limit, None).await
     }
 
-    /// Like [`Self::read`], but a large body that is still arriving reserves memory until its bytes are dropped.
+    /// Like [`Self::read`], but a large streamed body first reserves memory from `budget`. The reservation is held
+    /// until the returned bytes are dropped.
     pub(crate) async fn read_within_budget(
         self,
         limit: usize,
@@ -111,7 +112,8 @@ impl Body {
             };
             let size = received + data.len();
             if size > limit {
-                // The minimum rate does not apply to the discarded remainder.
+                // Release the buffers and the reservation before draining the rest, because draining does not enforce
+                // the minimum transfer rate.
                 drop((first_chunk, joined, data, reservation));
                 discard(stream).await;
                 return Err(ReadError::TooLarge(limit));

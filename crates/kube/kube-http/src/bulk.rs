@@ -17,9 +17,10 @@ use tokio::time::Instant;
 pub const LARGE_BODY_BYTES: usize = 128 * 1_024;
 /// The memory for all large bodies together.
 const BUDGET_BYTES: usize = 64 * 1_024 * 1_024;
-/// The memory for one user's large bodies, even if flow control exempts the user.
+/// The memory limit for one user's large bodies. It also applies to users who are exempt from flow control.
 const USER_BYTES: usize = BUDGET_BYTES / 4;
-/// The number of slots per user. One more always remains for other users.
+/// How many large bodies of one user are processed at a time. The limiter has one slot more than this, so that one
+/// user cannot take them all.
 const USER_CONCURRENCY: usize = 2;
 /// A request that is still pending after this long, for example on a slow webhook, releases its slot.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -72,7 +73,8 @@ pub fn is_multi_threaded() -> bool {
 pub(crate) struct FairBudget {
     global: Arc<Semaphore>,
     share: usize,
-    /// The unused share of each user who holds or awaits a reservation.
+    /// A semaphore for each user who holds or awaits a reservation. Its permits are the unused part of that user's
+    /// share.
     shares: Mutex<BTreeMap<String, Weak<Semaphore>>>,
 }
 

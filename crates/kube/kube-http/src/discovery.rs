@@ -95,7 +95,8 @@ impl Discovery {
     }
 
     fn priority(&self, group: &str, version: &str) -> Priority {
-        // Clients pick the first resource with a name, and a handler's group may mirror the names of all others.
+        // List a handler's group last. It may mirror the resource names of all other groups, and clients pick the
+        // first resource that has the name they look for.
         if self.handlers.iter().any(|handler| handler.group() == group) {
             return Priority { group: 1, version: 1 };
         }

@@ -50,14 +50,15 @@ pub trait Handle: Send + Sync + 'static {
 /// descriptors are scarce.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Concurrent TLS handshakes (default 1,024). One more evicts the oldest.
+    /// The maximum number of concurrent TLS handshakes (default 1,024). At the limit, a new handshake evicts the
+    /// oldest.
     pub handshakes: usize,
     /// Default 10 s.
     pub handshake_timeout: Duration,
     /// Open connections (default 20,000). The last eighth is reserved for addresses with few connections.
     pub connections: usize,
-    /// The number of open files in the process at which new connections are closed (default: the process's limit
-    /// minus a reserve of one eighth, at most 256). The reserve is for the store and outbound calls.
+    /// New connections are closed once the process has this many open files. The default is the process's file limit
+    /// minus a reserve for the store and for outbound calls. The reserve is one eighth of the limit, but at most 256.
     pub file_descriptors: usize,
     /// How long an HTTP/1.1 client may take for a request's headers, and be idle between requests (default 60 s).
     pub header_timeout: Duration,
@@ -290,15 +291,16 @@ impl Acceptor {
             .timer(TokioTimer::new())
             .max_concurrent_streams(self.limits.streams)
             .max_header_list_size(self.limits.header_bytes)
-            // Clients cancel watches in bursts; a flood of resets beyond that ends the connection.
+            // Allow many stream resets, because clients cancel watches in bursts. More than this closes the
+            // connection.
             .max_pending_accept_reset_streams(200)
             .max_local_error_reset_streams(200)
             .initial_stream_window_size(STREAM_WINDOW)
-            // Cover all streams, so that unread bodies of queued requests cannot block the requests that they wait
-            // for.
+            // Make the connection window large enough for all streams. Otherwise the unread bodies of queued requests
+            // could fill it and stall the running requests that they are queued behind.
             .initial_connection_window_size(STREAM_WINDOW.saturating_mul(self.limits.streams).min(1 << 30))
             .max_send_buf_size(64 * 1024)
-            // Longer than a client's interval, because pings from both ends would add to an idle client's traffic.
+            // Ping less often than clients do. Pings from both ends would add to an idle client's traffic.
             .keep_alive_interval(Duration::from_mins(3))
             .keep_alive_timeout(Duration::from_secs(20));
         let responder = self.responder();
@@ -363,7 +365,8 @@ async fn respond_http2(
     let response = responder
         .respond(Request::from_parts(parts, Body::new(borrowed)), peer)
         .await;
-    // A stream that is left open is reset, which makes curl lose an early error response.
+    // After a client error, read the rest of the request body. Otherwise the HTTP/2 stream is reset, and curl loses
+    // the error response.
     if response.status().is_client_error() {
         remainder.drain(false, Duration::from_secs(1)).await;
     }

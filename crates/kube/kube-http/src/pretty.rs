@@ -15,8 +15,9 @@ use crate::request_info::RequestInfo;
 /// The approximate size of an output chunk, however deep the nesting.
 const CHUNK_BYTES: usize = 32 * 1_024;
 
-/// Returns whether to indent the response; long-running and proxied ones never are. An explicit `pretty` disables
-/// compression, which would run first.
+/// Returns whether to indent the response. Long-running and proxied responses are never indented. If the query sets
+/// `pretty=true`, this also removes `Accept-Encoding` from the request, because a compressed response cannot be
+/// indented.
 pub fn should_indent(request: &mut Request<Body>, is_proxied: impl FnOnce(&RequestInfo) -> bool) -> bool {
     let is_interactive = request.headers().get(USER_AGENT).is_some_and(|agent| {
         ["curl", "Wget", "Mozilla/5.0"]

@@ -29,7 +29,8 @@ pub fn is_hop_by_hop(name: &HeaderName) -> bool {
         )
 }
 
-/// Removes credentials, hop-by-hop headers and headers that start with one of `private_prefixes`. Keeps an upgrade.
+/// Removes credentials, hop-by-hop headers and headers that start with one of `private_prefixes`. The headers that
+/// request a protocol upgrade are kept.
 pub fn filter_request(headers: &mut HeaderMap, private_prefixes: &[&str]) {
     let upgrade = requested_upgrade(headers);
     let length = headers.get(CONTENT_LENGTH).cloned();
@@ -53,7 +54,7 @@ pub fn filter_request(headers: &mut HeaderMap, private_prefixes: &[&str]) {
     }
 }
 
-/// Removes hop-by-hop headers from a response. Keeps a protocol switch.
+/// Removes hop-by-hop headers from a response. A `101 Switching Protocols` response keeps its upgrade headers.
 pub fn filter_response<B>(response: &mut Response<B>) {
     let switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();

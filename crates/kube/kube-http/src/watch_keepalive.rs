@@ -16,7 +16,8 @@ pub const HEADER: HeaderName = HeaderName::from_static("x-tombolo-quiet-watch");
 const BOOKMARKS: &str = "&allowWatchBookmarks=true";
 const PERIOD: Duration = Duration::from_secs(45);
 
-/// Removes the bookmarks from a request with [`HEADER`]. Returns whether its response needs [`keep_alive`].
+/// If a request has [`HEADER`], rewrites it so that it no longer asks for bookmarks. Returns whether its response
+/// needs [`keep_alive`].
 pub fn remove_bookmarks<B>(request: &mut Request<B>) -> bool {
     let target = request
         .headers_mut()

@@ -3,7 +3,8 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// Merges a condition into a list. An equivalent one is kept, and the transition time changes only with the status.
+/// Adds a condition to a list, or replaces the one of the same type. The existing condition is kept if its status,
+/// reason, message and observed generation are unchanged. `lastTransitionTime` changes only when the status does.
 pub fn merge(conditions: &[Value], new: Value) -> Vec<Value> {
     let mut merged = conditions.to_vec();
     match merged

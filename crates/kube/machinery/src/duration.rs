@@ -32,8 +32,8 @@ pub fn parse_nanos(text: &str) -> Option<i64> {
     i64::try_from(if text.starts_with('-') { -nanos } else { nanos }).ok()
 }
 
-/// Adds up one or more unsigned terms such as `1.5h`, for callers that have other units than Go. `units` has the name
-/// and the length of each.
+/// Adds up one or more unsigned terms such as `1.5h`. `units` lists each unit's name and length, so that callers can
+/// support units that Go lacks.
 pub fn sum_terms(text: &str, units: &[(&str, i64)]) -> Option<i128> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let (mut total, mut rest) = (0_i128, text);

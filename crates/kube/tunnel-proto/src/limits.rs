@@ -4,9 +4,9 @@ use std::time::Duration;
 
 /// The bounds of one session. Both ends use [`Limits::default`]; tests use smaller limits.
 ///
-/// A peer can make this end buffer at most `session_unread_hard_limit` plus one frame of received bytes (up to four
-/// times that if frames share the I/O layer's read buffer), and `session_unsent_limit` plus 16 KiB per stream of
-/// unsent bytes.
+/// A peer can make this end buffer only a bounded amount of data. Received bytes are limited to
+/// `session_unread_hard_limit` plus one frame. They may take up to four times that much memory if frames share the I/O
+/// layer's read buffer. Unsent bytes are limited to `session_unsent_limit` plus 16 KiB per stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
     /// The longest message accepted, in bytes. Default 4 MiB. The I/O layer rejects longer ones before it allocates.

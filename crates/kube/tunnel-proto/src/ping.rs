@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// The prefix of the interval in milliseconds in a ping's payload (at most 125 bytes, RFC 6455 section 5.5).
+/// A ping's payload is this prefix followed by the interval in milliseconds. A payload may have at most 125 bytes (RFC
+/// 6455 section 5.5).
 const PREFIX: &[u8] = b"every-ms=";
 
 /// Encodes a ping payload that announces `interval`.

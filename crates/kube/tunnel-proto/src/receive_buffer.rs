@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Shorter payloads are coalesced by copying, so that tiny frames have no per-frame overhead and a short slice does not
-/// keep a large read buffer alive.
+/// Payloads shorter than this are copied into one shared chunk. That avoids a per-frame overhead for tiny frames, and
+/// prevents a short slice from keeping a large read buffer alive.
 const COPY_BELOW: usize = 16 << 10;
 
 /// A queue of chunks.

@@ -134,13 +134,15 @@ impl State {
     }
 }
 
-/// Returns a tunnel's WebSocket settings. An oversized frame is rejected by its header, before memory is allocated.
+/// Returns a tunnel's WebSocket settings. A frame whose header declares an oversized length is rejected before memory
+/// is allocated for it.
 pub(crate) fn web_socket_config(limits: &Limits) -> WebSocketConfig {
     WebSocketConfig::default()
         // The size of one TLS record. A hub has one such buffer per cluster.
         .read_buffer_size(16 << 10)
-        // Small messages are coalesced. A large one is written immediately and alone, because bytes left after a
-        // partial write are moved to the front of the buffer.
+        // Keep the write buffer small, so that it coalesces only small messages and a large one is written
+        // immediately. A large buffer would be costly: after each partial write, the remaining bytes are moved to its
+        // front.
         .write_buffer_size(16 << 10)
         .max_write_buffer_size(1 << 20)
         .max_message_size(Some(limits.max_message))
@@ -285,7 +287,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 Poll::Ready(Some(Ok(Message::Pong(_) | Message::Frame(_)))) => Incoming::Pong,
                 Poll::Ready(Some(Ok(Message::Close(_)))) => Incoming::Close,
             };
-            // Otherwise the bytes of a pong would count as the start of a frame, and be answered with a ping.
+            // Clear the flag, because the received bytes belong to this complete message. Otherwise the bytes of a
+            // pong would later count as the start of a frame, and the agent would answer them with a ping.
             self.socket.get_mut().received = false;
             let now = self.link.now();
             let mut state = self.link.lock();

@@ -1,4 +1,5 @@
-//! Socket I/O that tracks progress. A message takes long on a slow link, so each byte shows that the peer is alive.
+//! Socket I/O that tracks progress. On a slow link one message can take a long time, so every transferred byte counts
+//! as a sign that the peer is alive.
 
 use std::io;
 use std::pin::Pin;
@@ -30,8 +31,9 @@ impl<S> ProgressIo<S> {
     }
 }
 
-/// Limits each write to about one second of recent throughput, because the peer cannot read a TLS record until it
-/// is complete. It uses the slowest of the last few windows, because network buffers absorb an initial burst.
+/// Limits each write to the number of bytes that the link recently carried in one second. The peer cannot read a TLS
+/// record until it is complete, so a large record on a slow link would look like silence. The rate is that of the
+/// slowest recent time window, because network buffers make an initial burst look fast.
 #[derive(Debug)]
 struct WriteSizer {
     window_start: Instant,

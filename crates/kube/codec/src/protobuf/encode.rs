@@ -41,7 +41,7 @@ pub(super) fn encode_message(
     Ok(())
 }
 
-/// Encodes `null`, which is an empty message for a non-pointer time.
+/// Encodes a field whose value is `null`. A time that is not a pointer is written as an empty message.
 fn encode_null(table: &MessageTable, field: &Field, out: &mut Vec<u8>) {
     let FieldType::Message(message_index) = field.field_type else {
         return;

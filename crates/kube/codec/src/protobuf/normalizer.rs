@@ -1,5 +1,6 @@
-//! Normalizes an object to the form that Kubernetes stores and returns: the result of a round trip through Go's types,
-//! which distinguish zero from absent only where the table says so.
+//! Normalizes an object to the form that Kubernetes stores and returns. That form is the result of a round trip
+//! through Go's types. Most fields lose the difference between zero and absent in that round trip; the message table
+//! says which ones keep it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -62,7 +63,8 @@ impl Normalizer {
         depth: usize,
     ) -> Result<(), Error> {
         let depth = depth.checked_sub(1).ok_or(Error::TooDeep)?;
-        // Most fields are absent. A bitmask of the present keys' lengths detects that without a lookup.
+        // Skip the map lookup for most absent fields. The mask has one bit for each key length that occurs in the
+        // object, so a field is absent if the bit for its name's length is not set.
         let length_bit = |name: &str| 1_u64 << (name.len() % 64);
         let key_length_mask = object
             .keys()

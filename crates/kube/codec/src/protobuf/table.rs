@@ -97,9 +97,9 @@ pub(super) enum ZeroHandling {
     NullablePointer,
     /// Required: always serialized.
     AlwaysSerialized,
-    /// Omitted, except for empty messages.
+    /// A zero value is omitted, but an empty message is serialized.
     OmitEmpty,
-    /// Omitted, including empty messages.
+    /// A zero value is omitted, and so is an empty message.
     OmitZero,
 }
 

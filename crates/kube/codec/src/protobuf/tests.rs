@@ -21,7 +21,8 @@ fn cases() -> impl Iterator<Item = (String, Vec<u8>, Value)> {
     })
 }
 
-/// Removes empty values: Go prints `null` for a required list that is empty, which is not on the wire.
+/// Removes empty values before a comparison. Go prints `null` for an empty required list, but the protobuf form has no
+/// trace of that list.
 fn without_empty_values(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {

@@ -4,8 +4,8 @@ use super::table::{Cardinality, FieldType, JsonForm, MessageTable};
 use super::{Error, MAX_DEPTH, envelope};
 use crate::wire;
 
-/// Returns whether [`decode`](super::decode()) would drop a value from a body. Go also encodes the fields that are not
-/// set, so a zero value does not count.
+/// Returns whether [`decode`](super::decode()) would drop a value from a body. An unknown field with a zero value does
+/// not count, because Go also encodes fields that are not set.
 pub fn has_unknown_fields(body: &[u8]) -> bool {
     envelope(body).is_ok_and(|envelope| {
         let message = MessageTable::get().message_index_for_kind(envelope.api_version, envelope.kind);
@@ -15,7 +15,8 @@ pub fn has_unknown_fields(body: &[u8]) -> bool {
     })
 }
 
-/// `message` is `None` inside an unknown field.
+/// Returns whether an encoded message has an unknown field with a non-zero value. `message` is the message's index in
+/// the table, or `None` when inspecting the content of an unknown field.
 fn has_unknown(message: Option<usize>, mut bytes: &[u8], depth: usize) -> Result<bool, Error> {
     let (table, depth) = (MessageTable::get(), depth.checked_sub(1).ok_or(Error::TooDeep)?);
     while let Some((number, wire_type)) = wire::read_tag(&mut bytes)? {
@@ -31,7 +32,8 @@ fn has_unknown(message: Option<usize>, mut bytes: &[u8], depth: usize) -> Result
             }
             (Some(_), _) => wire::skip(&mut bytes, wire_type, number, depth).map(|()| false)?,
             (None, wire::VARINT) => wire::read_varint(&mut bytes)? != 0,
-            // Bytes that do not parse as a message are a string.
+            // The content may be a message with only zero values. If it does not parse as a message, it is a non-empty
+            // string.
             (None, wire::BYTES) => has_unknown(None, wire::read_bytes(&mut bytes)?, depth).unwrap_or(true),
             (None, _) => true,
         };

@@ -2,8 +2,9 @@
 
 use granit_parser::{Event, Parser, Span};
 
-/// Returns the line and column, from 1, of a path such as `.spec.ports[0]`, or of its closest ancestor that is written
-/// out. `document` counts the documents that are collections, from 0.
+/// Returns the 1-based line and column of a path such as `.spec.ports[0]`. If the source does not contain the path,
+/// returns the position of its closest ancestor. `document` is a 0-based index that counts only the documents that are
+/// mappings or lists.
 pub fn locate(text: &str, document: usize, path: &str) -> Option<(usize, usize)> {
     let mut options = granit_parser::Options::default();
     options.set_emit_comments(false);
@@ -18,7 +19,8 @@ pub fn locate(text: &str, document: usize, path: &str) -> Option<(usize, usize)>
     location.map(|span| (span.start.line(), span.start.col() + 1))
 }
 
-/// Consumes a node. `path` is relative to it, and `None` if the field is elsewhere.
+/// Consumes a node's events and returns the position of `path` in it. `path` is relative to the node, or `None` if the
+/// field is not in this node.
 fn locate_in_node<'a>(
     events: &mut dyn Iterator<Item = (Event<'a>, Span)>,
     (start, span): (Event<'a>, Span),

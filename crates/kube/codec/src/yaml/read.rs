@@ -306,7 +306,7 @@ fn scalar_value(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Val
         };
     };
     let tag_mismatch = |resolved: Scalar, expected: &str| {
-        // Unlike Go's message, without the value: it may be a credential.
+        // Go's message includes the value. This one omits it, because it may be a credential.
         Err(format!(
             "cannot decode !!{} as a !!{expected}",
             tag_name(resolved)

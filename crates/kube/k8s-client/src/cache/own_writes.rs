@@ -20,7 +20,8 @@ use crate::{Client, Error};
 const TABLE_WATCH_THRESHOLD: usize = 16;
 /// How long to wait for in-flight writes to return before deciding whether an event is an echo.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Full objects are watched at least this often, because an edge proxy evicts cached data that is not read.
+/// The longest time to watch only Table rows. After it, the reflector watches full objects again, because an edge
+/// proxy evicts cached data that is not read.
 const REFRESH_PERIOD: Duration = Duration::from_hours(24);
 
 #[derive(Default)]
@@ -64,7 +65,7 @@ impl OwnStatusWrites {
     }
 
     /// Returns whether the event with this resource version is an echo. An echo can arrive before the response to its
-    /// write.
+    /// write, so this waits up to `RESPONSE_TIMEOUT` for the writes in flight.
     pub(super) async fn take_own_event(&self, resource_version: &str) -> bool {
         let Ok(version) = resource_version.parse() else {
             return false;
@@ -91,7 +92,9 @@ impl OwnStatusWrites {
 
 impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
     /// Merges `status` into the status of `object`, on the server and in this cache, without downloading the result.
-    /// Use it for frequently updated values that the server stores unchanged and an edge proxy's mirror does not need.
+    ///
+    /// Use it for values that are updated often. The server must store them unchanged, because the cache applies the
+    /// patch locally. An edge proxy's mirror may not receive them, so do not use it for values that the mirror needs.
     ///
     /// # Errors
     /// [`Error::is_conflict`] if `object` is outdated.
@@ -102,7 +105,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         status: &Value,
     ) -> Result<(), Error> {
         let _in_flight = self.store.own_writes.begin_write();
-        // With this precondition, the new resource version contains only this change.
+        // Send the resource version as a precondition. The new version then differs from `object` only by this patch.
         let old_version = meta::resource_version(object);
         let mut patch = json!({"metadata": {"resourceVersion": old_version}, "status": status});
         let new_version = client
@@ -112,7 +115,8 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
             && !self.builder.has_size_limit
             && let Ok(version) = new_version.parse()
         {
-            // Register before the put, so that a relist which overwrites the object also resets the echo.
+            // Record the expected echo before the `put`. If a relist then overwrites the object, it also clears the
+            // echo.
             self.store.own_writes.expect_echo(version);
             patch["metadata"]["resourceVersion"] = new_version.into();
             let mut patched = object.clone();

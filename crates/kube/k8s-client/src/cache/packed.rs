@@ -56,7 +56,8 @@ impl<T> Packer<T> {
         let bytes = self.strings.locked().encode((self.as_json)(tree), &mut tokens);
         self.keep_decoded(tree, bytes);
         StoredObject::Packed(Arc::new(Packed {
-            // Copied, because an allocator may not shrink in place.
+            // Copy the tokens into an allocation of the exact size, because an allocator may not shrink the `Vec` in
+            // place.
             tokens: tokens.as_slice().into(),
             bytes,
             tree: Mutex::new(Arc::downgrade(tree)),

@@ -84,8 +84,8 @@ enum Step {
     Verify { resource_version: String },
 }
 
-/// The failures since the last successful watch. A list does not reset them, or a failing watch would cause immediate
-/// relists.
+/// The failures since the last successful watch. A successful list does not reset them. If it did, a watch that keeps
+/// failing would cause relists without any backoff.
 struct Failures {
     started_at: Instant,
     /// When the cache was last known to be current.
@@ -180,9 +180,11 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         }
     }
 
-    /// Lists the objects' metadata, and returns whether a watch from `resource_version` will deliver every difference.
+    /// Returns whether a watch from `resource_version` would bring the cache fully up to date, so that no relist is
+    /// needed. To find out, it lists the objects' metadata and compares their resource versions with the cached ones.
     async fn can_resume(&self, resource_version: &str) -> Result<bool, Error> {
-        // A server restored from a snapshot reuses resource versions, including those recorded for own writes.
+        // Forget the resource versions of this cache's own writes. A server that was restored from a snapshot may
+        // reuse them for other changes.
         self.store.own_writes.reset();
         let (namespace, options) = (self.options.namespace.as_deref(), self.list_options());
         let entry = |object: Value| (ObjectKey::from_object(&object), parse_revision(&object));
@@ -261,7 +263,8 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
                 && !matches!(event, WatchEvent::Bookmark(_))
                 && !Box::pin(own_writes.take_own_event(version)).await
             {
-                // The event is not from a tracked write, so watch full objects again, from before it.
+                // Someone else may have changed the object, and a Table row does not carry it. Restart the watch with
+                // full objects, from the resource version before this event.
                 own_writes.reset();
                 break Ok(());
             }
@@ -296,8 +299,9 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
         }
     }
 
-    /// Ignores events older than a write response stored by [`Cache::put`](super::Cache::put). Otherwise the writer
-    /// would see an older state after a newer one and assume that its write was undone.
+    /// Applies a watch event to the cache. An event that is older than the cached object is ignored. That happens
+    /// after [`Cache::put`](super::Cache::put) has stored the response to a write. Applying the event would make the
+    /// caller of `put` see an older state and assume that its write was undone.
     fn apply_event(&self, event: WatchEvent) -> Result<(), Error> {
         match event {
             WatchEvent::Added(object) | WatchEvent::Modified(object) => {
@@ -346,7 +350,8 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
     }
 }
 
-/// Any watch error causes a relist, unless it only means that the server is down or throttling.
+/// Chooses the next step after a watch error, which is normally a relist. After a 429, the watch is resumed. After a
+/// refused connection, the resource version is verified first.
 fn step_after_error(error: &Error, resource_version: String) -> Step {
     let first: &dyn std::error::Error = error;
     let is_connection_refused = iter::successors(Some(first), |cause| cause.source())

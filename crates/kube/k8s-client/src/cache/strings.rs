@@ -29,7 +29,8 @@ fn unpack_token(token: Token) -> (Token, usize) {
     (token & ((1 << TAG_BITS) - 1), (token >> TAG_BITS) as usize)
 }
 
-/// Reference-counted strings. Two trees that have not been released are equal if their tokens are equal.
+/// A table of reference-counted strings. Two encoded trees are equal if their tokens are equal, as long as neither has
+/// been released.
 #[derive(Default)]
 pub(super) struct StringInterner {
     indexes: HashMap<Arc<str>, usize, ahash::RandomState>,

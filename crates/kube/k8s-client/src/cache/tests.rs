@@ -348,7 +348,7 @@ async fn bounded_cache_ignores_put() {
     let mut large = object("a", "x", "8");
     large["data"] = json!("x".repeat(2 << 10));
     cache.put(large);
-    // The size of the ignored put must not be subtracted.
+    // The cache ignored the `put`, so this event must not subtract the large object's size from the memory usage.
     watch.event("MODIFIED", &object("a", "x", "9"));
     assert_eq!(changes.next().await.object()["metadata"]["resourceVersion"], "9");
     watch.event("ADDED", &object("a", "y", "10"));

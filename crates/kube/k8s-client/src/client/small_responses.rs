@@ -9,8 +9,11 @@ use super::{Client, path, request};
 use crate::{Error, Patch, ResponseFormat, WatchOptions, WatchStream};
 
 impl Client {
-    /// Repeats a read without its field selector if the server rejects it, so the caller must filter too. A list is
-    /// also repeated after a 503: an offline edge proxy has cached only the requests that the server accepted.
+    /// Returns a client that retries a GET without its field selector if the server rejects the selector with a 400.
+    /// The caller must therefore also filter the results itself.
+    ///
+    /// A list is retried in the same way after a 503. An offline edge proxy has cached only the requests that the
+    /// server accepted, so it may have the list without the selector.
     #[must_use]
     pub fn with_optional_field_selectors(self) -> Self {
         let inner = self.transport();

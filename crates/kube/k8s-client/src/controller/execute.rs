@@ -24,7 +24,8 @@ pub fn is_stale(error: &Error) -> bool {
     error.is_conflict() || error.is_already_exists() || error.is_not_found()
 }
 
-/// For each object that a plan has patched, the resource version it was planned from and its current one.
+/// Maps each object that a plan has patched to two resource versions: the one that the plan was based on, and the one
+/// after the latest patch.
 type PatchedVersions = BTreeMap<Target, (String, String)>;
 
 impl Context {

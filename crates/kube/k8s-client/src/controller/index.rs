@@ -11,7 +11,8 @@ use super::REPLAY_BATCH;
 use crate::cache::StoredObject;
 use crate::{Cache, Changes, ObjectKey};
 
-/// The objects of an informer by their index keys. It catches up at each lookup, so it never lags behind the informer.
+/// An index of an informer's objects. Each lookup first applies the informer's pending changes, so the index never
+/// lags behind the informer.
 pub struct Index<K, V = Arc<Value>> {
     informer: Cache,
     /// Returns the index keys of an object.
@@ -37,7 +38,8 @@ enum IndexedValue<V> {
     Packed(StoredObject<Value>),
 }
 
-/// Most keys have one object, for which a map would allocate a whole node.
+/// The objects under one index key. Most keys have a single object, which is stored without a map because a `BTreeMap`
+/// would allocate a whole node for it.
 enum Bucket<V> {
     One(Arc<ObjectKey>, V),
     Many(BTreeMap<Arc<ObjectKey>, V>),
@@ -105,14 +107,16 @@ impl<K: Ord, V: Clone> Index<K, V> {
         }
     }
 
-    /// Indexes the cached objects in batches. Otherwise the first lookup blocks its task until all are indexed.
+    /// Indexes the cached objects in batches, yielding between them. Without this call, the first lookup blocks its
+    /// task until all objects are indexed.
     pub async fn fill(&self) {
         while self.apply_changes(&mut self.state.locked(), REPLAY_BATCH) {
             tokio::task::yield_now().await;
         }
     }
 
-    /// Releases the old states of changed objects, which an index holds until its next lookup.
+    /// Applies the pending changes now. This frees the old states of changed objects, which the index would otherwise
+    /// hold until its next lookup.
     pub fn catch_up(&self) {
         drop(self.synced_state());
     }

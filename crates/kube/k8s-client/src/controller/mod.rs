@@ -80,7 +80,8 @@ pub(crate) use metrics::QueueMetrics;
 use crate::queue::{WorkFn, box_work};
 use crate::{Cache, Change, Changes, Client, Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 
-/// How many cached objects are replayed at startup before yielding, so that the same task can renew the leader's Lease.
+/// How many cached objects are replayed at startup before the task yields. The same task renews the leader's Lease, so
+/// it must not be blocked for long.
 const REPLAY_BATCH: usize = 256;
 
 type OnError<'a, K> = Arc<dyn Fn(&K, &Error) + Send + Sync + 'a>;
@@ -131,7 +132,8 @@ impl<E> Controller<'_, ObjectKey, E> {
 }
 
 impl<K: Ord + Clone + Send + Sync + 'static> Controller<'_, K, ()> {
-    /// A controller without plans. Its reconciler can keep a clone of `queue`, to requeue keys and to count failures.
+    /// Creates a controller whose reconciler makes its own writes instead of returning plans. The reconciler can keep
+    /// a clone of `queue`, to requeue keys and to count failures.
     pub fn for_queue(queue: &Queue<K>, workers: usize) -> Self {
         Self::with_executor((), queue.clone()).workers(workers)
     }
@@ -155,8 +157,8 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
         Self { workers, ..self }
     }
 
-    /// Polls the workers before the handlers and tasks, so that those start no new work once an idle controller is
-    /// stopped.
+    /// Polls the workers before the event handlers and background tasks. When an idle controller is stopped, it then
+    /// returns before a handler or task can start new work.
     pub fn workers_first(mut self) -> Self {
         self.workers_first = true;
         self
@@ -178,7 +180,8 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
         self.waits_for(informer).on_event(changes(informer), enqueue)
     }
 
-    /// Like [`Controller::watches_changes`] for a `map` that needs only keys, so a packed informer decodes no objects.
+    /// Like [`Controller::watches_changes`], but `map` receives only the key of each change and not the objects. A
+    /// packed informer then does not have to decode them.
     pub fn watches_keys(self, informer: &Cache, map: impl Fn(&Change<()>) -> Vec<K> + Send + 'a) -> Self {
         let (queue, state) = (self.queue.clone(), (informer.subscribe(), informer.clone()));
         let next = |mut state: (Changes, Cache)| async move {
@@ -203,7 +206,8 @@ impl<'a, K: Ord + Clone + Send + Sync + 'static, E> Controller<'a, K, E> {
         self.on_event(changes(informer), move |change| handler(&change))
     }
 
-    /// Like [`Controller::on_change`], without the replay of the cached objects, which the caller enqueues itself.
+    /// Like [`Controller::on_change`], but does not call `handler` for the objects that are already cached. The caller
+    /// must enqueue those itself.
     pub fn on_later_change(self, informer: &Cache, mut handler: impl FnMut(&Change) + Send + 'a) -> Self {
         let mut later_changes = informer.subscribe();
         while later_changes.pop().is_some() {}
@@ -404,9 +408,9 @@ impl<K: Ord + Clone + Send + Sync + 'static> Handle<K> {
         self.queue.add(key);
     }
 
-    /// Watches an informer like [`Controller::watches`], until the result is dropped. The controller does not wait for
-    /// it to sync, because its CRD may be created or deleted later. `owner` is reconciled whenever [`Cache::is_ready`]
-    /// changes.
+    /// Watches an informer like [`Controller::watches`], until the returned `Watch` is dropped. The controller does
+    /// not wait for the informer to sync, because the resource's CRD may be created or deleted later. The key `owner`
+    /// is reconciled whenever the informer's [`Cache::is_ready`] changes.
     pub fn watch(&self, owner: K, informer: Cache, map: impl Fn(&Value) -> Vec<K> + Send + 'static) -> Watch {
         let (queue, stop) = (self.queue.clone(), CancellationToken::new());
         let handle = self.clone();

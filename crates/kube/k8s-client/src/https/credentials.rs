@@ -79,7 +79,8 @@ impl Credentials {
         })
     }
 
-    /// The credential for a request. Concurrent requests share one renewal, which outlives a cancelled request.
+    /// Returns the credential for a request, renewing it first if it is stale. Concurrent requests share one renewal,
+    /// which continues even if the request that started it is cancelled.
     pub(super) async fn current(&self) -> Result<Arc<Credential>, BoxError> {
         let mut current = Arc::clone(&self.current).lock_owned().await;
         let Some(source) = self.source.clone().filter(|_| current.is_stale()) else {

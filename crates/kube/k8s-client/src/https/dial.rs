@@ -94,7 +94,7 @@ impl Dialer {
     /// Returns a copy with a client certificate. `self` must have none.
     pub(super) fn with_certificate(&self, certificate: Option<Arc<CertifiedKey>>) -> Self {
         let mut dialer = self.clone();
-        // A resumed session would keep the identity of an earlier certificate.
+        // Start with an empty TLS session cache. A resumed session would keep the identity of an earlier certificate.
         dialer.tls.resumption = Resumption::default();
         if let Some(certificate) = certificate {
             dialer.tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certificate));

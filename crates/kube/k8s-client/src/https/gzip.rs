@@ -49,8 +49,8 @@ struct Decoding {
 }
 
 impl Decoding {
-    /// One `write` fills the decoder's buffer at most once, so the reader's size limit applies before a large
-    /// allocation.
+    /// Decompresses the next chunk. Each call produces at most one decoder buffer of output, so the reader can enforce
+    /// its size limit before much memory is allocated.
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, BoxError> {
         while self.input.is_empty() {
             let Some(frame) = self.body.frame().await else {

@@ -38,7 +38,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(90);
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
-/// A request extension: use an HTTP/1.1 connection that no other request shares meanwhile.
+/// A request extension that asks for an HTTP/1.1 connection, which no other request uses until this one ends.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DedicatedConnection;
 
@@ -47,7 +47,7 @@ pub(crate) struct DedicatedConnection;
 #[error("the connection closed before the request was sent")]
 pub(crate) struct NotSent;
 
-/// The failure of one dial, for every request that waited for it.
+/// The error of a failed dial. It is cloned for every request that waited for that dial.
 #[derive(Debug, Clone)]
 struct DialError(Arc<BoxError>);
 
@@ -77,7 +77,7 @@ pub(super) struct Pool {
 #[derive(Default)]
 struct State {
     open: Vec<Http2Connection>,
-    /// One dial at a time, however many requests wait.
+    /// The dial in progress. All waiting requests share it, so there is only one at a time.
     dialing: Option<Dialing>,
     http1_only: bool,
 }
@@ -85,9 +85,10 @@ struct State {
 #[derive(Clone)]
 struct Http2Connection {
     sender: http2::SendRequest<Full<Bytes>>,
-    /// Owned by the connection's task, and dropped once it accepts no more requests.
+    /// The connection's task owns the driver, and drops it once the connection accepts no more requests.
     driver: Weak<Mutex<Driver>>,
-    /// Whether it was used in this idle period. Each open stream holds a strong reference, as does the task.
+    /// Whether the connection was used in the current idle period. The reference count also tells how many streams are
+    /// open: the connection's task holds one strong reference, and each open stream holds another.
     recently_used: Weak<AtomicBool>,
 }
 
@@ -207,7 +208,8 @@ impl Http2Connection {
                     tokio::time::sleep(IDLE_PERIOD).await;
                 }
             };
-            // A connection error is reported to its requests, so it is ignored here. Open streams outlive the driver.
+            // A connection error is ignored here, because the affected requests receive it. Dropping the driver does
+            // not end the streams that are still open.
             tokio::select! {
                 biased;
                 _ = std::future::poll_fn(|context| driver.locked().poll_unpin(context)) => {}
@@ -217,7 +219,8 @@ impl Http2Connection {
         Ok(Some(connection))
     }
 
-    /// Returns the server's stream limit, assumed to be 100 until it sends one, or 0 once the connection is closed.
+    /// Returns the server's limit of concurrent streams, which is assumed to be 100 until the server announces it.
+    /// Returns 0 once the connection is closed.
     fn stream_limit(&self) -> usize {
         let driver = self.driver.upgrade();
         driver.map_or(0, |driver| driver.locked().current_max_send_streams())

@@ -49,7 +49,8 @@ fn root_store(cas: &[Vec<u8>]) -> RootCertStore {
 pub(super) fn for_server(config: &kube::Config) -> Result<ClientConfig, BoxError> {
     let mut without_credentials = config.clone();
     without_credentials.auth_info = kube::config::AuthInfo::default();
-    // These two cases verify no certificate, and must work on a system without CAs.
+    // With verification disabled or with plain HTTP, no CA is needed. Use an empty bundle, so that these cases work on
+    // a system that has no CA certificates.
     if config.accept_invalid_certs || config.cluster_url.scheme_str() == Some("http") {
         without_credentials.root_cert = Some(Vec::new());
     }
@@ -95,8 +96,9 @@ pub(super) fn client_certificate(chain: &[u8], key: &[u8]) -> Result<Arc<Certifi
     Ok(Arc::new(CertifiedKey::new(chain, key)))
 }
 
-/// Verifies a server against a CA bundle. It also accepts a server certificate that is itself in the bundle: those from
-/// `openssl req -x509` are marked as CAs, which Web PKI rules reject.
+/// Verifies a server's certificate against a CA bundle. A server certificate that is itself in the bundle is also
+/// accepted. This is needed for certificates from `openssl req -x509`: they are marked as CAs, and Web PKI rules
+/// reject a CA as a server certificate.
 #[derive(Debug)]
 pub struct BundleVerifier {
     cas: Vec<Vec<u8>>,

@@ -15,7 +15,7 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 const METRIC: &str = "tombolo_client_bytes_total";
-/// Further servers are counted together, as `other`.
+/// The maximum number of servers with their own counters. Further servers are counted together as `other`.
 const MAX_SERVERS: usize = 64;
 
 static SERVERS: Mutex<BTreeMap<String, Arc<Counters>>> = Mutex::new(BTreeMap::new());

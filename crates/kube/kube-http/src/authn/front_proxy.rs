@@ -37,7 +37,7 @@ impl FrontProxyHeaders {
     /// Removes the identity headers from a request, trusted or not, and returns the user that they name.
     ///
     /// # Errors
-    /// A header is not UTF-8. Skipping it would yield a different user.
+    /// Fails if an identity header is not UTF-8. The header is not skipped, because that would yield a different user.
     pub fn take(&self, headers: &mut HeaderMap) -> Result<Option<UserInfo>, AuthnError> {
         let is_identity = |name: &&HeaderName| {
             let mut configured = self.user.iter().chain(&self.uid).chain(&self.group);

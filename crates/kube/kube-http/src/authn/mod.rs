@@ -11,10 +11,11 @@ use machinery::{ApiError, Reason};
 pub use certificate::CertificateVerifier;
 pub use front_proxy::{FrontProxy, FrontProxyHeaders};
 
-/// Longer tokens are not service account tokens (about 1 KiB) and are never cached.
+/// The maximum size of a service account token (typically about 1 KiB), and of any token whose review is cached.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
-/// Longer tokens exceed the header limit and are rejected unparsed. ID tokens grow with their groups.
+/// The maximum size of any bearer token, equal to the header limit. Longer tokens are rejected without being parsed.
+/// The limit is high because an ID token grows with the number of the user's groups.
 pub const MAX_BEARER_BYTES: usize = 64 * 1024;
 
 /// The reason why a connection's credential was rejected.
@@ -34,8 +35,8 @@ pub fn unauthorized() -> ApiError {
 /// The subprotocol prefix that carries a token for browsers, which cannot set WebSocket headers.
 pub const WEBSOCKET_TOKEN_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Removes and returns a request's bearer token. Other schemes count as anonymous, as in kube-apiserver: kubeconfigs
-/// with `username: system:anonymous` send `Basic`.
+/// Removes and returns a request's bearer token. A request with another authorization scheme counts as anonymous, as
+/// in kube-apiserver. This matters for kubeconfigs with `username: system:anonymous`, which send `Basic`.
 pub fn take_token(headers: &mut HeaderMap) -> Option<String> {
     let authorization = headers.remove(AUTHORIZATION);
     let from_protocols = take_websocket_token(headers);

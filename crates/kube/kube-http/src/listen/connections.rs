@@ -109,8 +109,9 @@ struct Connections {
 }
 
 impl Connections {
-    /// Counts a new connection if the limits allow it. A new `descriptor` has the lowest free number, so it shows how
-    /// many files are open, including tunnels and other listeners' connections.
+    /// Counts a new connection and returns `true` if the limits allow it. `descriptor` is the connection's file
+    /// descriptor. The kernel assigns the lowest free number, so it shows how many files the process has open,
+    /// including tunnels and other listeners' connections.
     fn admit(&mut self, address: IpAddr, descriptor: usize, limits: &Limits) -> bool {
         let count = self.by_address.get(&address).copied().unwrap_or(0);
         let cap = |limit: usize| {

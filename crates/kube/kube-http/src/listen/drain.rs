@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 /// The maximum number of bytes drained to keep a connection, as in Go's server.
 const MAX_DRAIN_BYTES: u64 = 256 * 1_024;
 
-/// A body that is lent to the handler, and returned if the handler drops it before its end.
+/// A request body that is lent to the handler. If the handler drops it before reading it to the end, the rest is sent
+/// to the `Remainder`.
 pub(super) struct LentBody<B: HttpBody> {
     body: Option<B>,
     return_to: Option<oneshot::Sender<B>>,
@@ -32,8 +33,8 @@ pub(super) fn lend<B: HttpBody>(body: B) -> (LentBody<B>, Remainder<B>) {
 }
 
 impl<B: HttpBody<Data = Bytes> + Unpin> Remainder<B> {
-    /// Returns `false` if the connection cannot be reused: the remainder is too large or too slow, or the client waits
-    /// for `100 Continue`.
+    /// Reads and discards the rest of the body. Returns `false` if the connection cannot be reused, because the rest
+    /// is too large, arrives too slowly, or will not be sent until the client gets `100 Continue`.
     pub(super) async fn drain(mut self, expects_continue: bool, timeout: Duration) -> bool {
         let Ok(mut body) = self.0.try_recv() else {
             return true;

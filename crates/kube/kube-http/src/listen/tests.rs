@@ -68,7 +68,7 @@ impl TestServer {
         let mut config = client_config(self.pki.ca.certificate_pem(), identity).unwrap();
         config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
         let stream = TcpStream::connect(self.address).await.unwrap();
-        // Without Nagle's delay, no deadline expires while the kernel holds written data back.
+        // Disable Nagle's algorithm, so that a server deadline cannot expire while the kernel holds written data back.
         stream.set_nodelay(true).unwrap();
         let name = ServerName::try_from("localhost").unwrap();
         TlsConnector::from(Arc::new(config))
@@ -217,7 +217,7 @@ async fn shutdown_aborts_requests_after_the_drain_period() {
         .write_all(b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\n")
         .await
         .unwrap();
-    // Once a later request is served, the first two are being handled.
+    // Send a third request. Once it has been served, the two slow requests are being handled.
     while server.handler.handled.load(Ordering::SeqCst) < 1 {
         assert_eq!(server.get(None, "/a").await, "/a 0");
     }
@@ -245,7 +245,7 @@ async fn an_unread_body_is_drained_or_closes_the_connection() {
             true,
         ),
         ("Content-Length: 262144", Some(&long[1..]), true),
-        // Too large, waiting for `100 Continue`, or never sent.
+        // The connection is closed if the body is too large, waits for `100 Continue`, or is never sent.
         ("Content-Length: 262145", None, false),
         ("Content-Length: 5\r\nExpect: 100-continue", None, false),
         ("Content-Length: 5", None, false),

@@ -72,7 +72,7 @@ struct Watch {
     body: Body,
 }
 
-/// Holds a watch until HTTP releases its connection.
+/// Holds a watch response until the HTTP server hands over the upgraded connection.
 #[derive(Clone, Default)]
 pub(super) struct PendingWatch(Arc<Mutex<Option<Watch>>>);
 

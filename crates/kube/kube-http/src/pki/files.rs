@@ -61,8 +61,8 @@ fn write(disk: &dyn Disk, file: &str, text: &str) -> Result<(), PkiError> {
     saved.map_err(file_error(file))
 }
 
-/// Writes a certificate. If the disk is full, a renewed certificate is used from memory: its key is already
-/// stored, so the next load issues a certificate for that key again.
+/// Writes a certificate. A full disk is not an error when the certificate is a renewal: the process uses it from
+/// memory. This is safe because its key is already stored, so the next load issues a certificate for the same key.
 fn write_certificate(disk: &dyn Disk, file: &str, pem: &str) -> Result<(), PkiError> {
     match write(disk, file, pem) {
         Err(PkiError::File { source, .. }) if is_full(&source) && disk.read(file).is_ok() => {
@@ -88,7 +88,8 @@ fn load_key(disk: &dyn Disk, file: &str) -> Result<Option<KeyPair>, PkiError> {
 
 pub(super) fn load_or_create_key(disk: &dyn Disk, file: &str) -> Result<Secret, PkiError> {
     if let Some(pem) = read(disk, file)? {
-        // The user of the key checks its format: an operator may have supplied an RSA key in PKCS #8.
+        // Leave the format check to the code that uses the key, because an operator may have supplied an RSA key in
+        // PKCS #8.
         return Ok(Secret::new(pem));
     }
     let pem = new_key()?.serialize_pem();
@@ -152,8 +153,9 @@ pub(super) fn trust_bundle(disk: &dyn Disk, ca: &CertificateAuthority) -> Result
     Ok((current.to_owned(), Phase::Single { expires }))
 }
 
-/// Replaces the signing CA and its key with the next CA. Each of the three steps is durable before the next;
-/// after a crash [`finish_promotion`] performs the last.
+/// Replaces the signing CA with the next CA in three steps: saves the current certificate as the previous one, renames
+/// the next CA's key, and renames its certificate. Each step is durable before the next one starts. After a crash,
+/// [`finish_promotion`] performs the last step.
 pub(super) fn promote_next(disk: &dyn Disk, ca: &CertificateAuthority) -> Result<(), PkiError> {
     write(disk, PREVIOUS_CA_FILE, ca.certificate_pem())?;
     let key = format!("{NEXT_CA_NAME}.key");

@@ -22,13 +22,14 @@ pub use tls::{certificates, client_config_with_roots, roots};
 
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 pub const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
-/// A leaf is reissued when less than this remains.
+/// A leaf certificate is reissued when its remaining validity is less than this.
 pub const LEAF_RENEWAL: SignedDuration = SignedDuration::from_hours(60 * 24);
-/// A CA is rotated when less than this remains ([`rotation`]).
+/// A CA is rotated when its remaining validity is less than this ([`rotation`]).
 pub const CA_RENEWAL: SignedDuration = SignedDuration::from_hours(2 * 365 * 24);
 
-/// With less than this remaining, it is too late to rotate. The CA is then reissued with the same key and name, so the
-/// certificates it signed stay valid. The front proxy CA is always renewed that way.
+/// A CA is reissued when its remaining validity is less than this, because it is then too late for a rotation. It
+/// keeps its key and name, so the certificates that it signed stay valid. The front proxy CA is always renewed that
+/// way.
 pub const CA_REISSUE: SignedDuration = SignedDuration::from_hours(90 * 24);
 
 /// The common name of the front proxy's client certificate.

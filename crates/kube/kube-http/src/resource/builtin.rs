@@ -90,7 +90,7 @@ fn descriptor(resource: &'static machinery::builtin::Resource) -> Descriptor {
         singular: SmolStr::new_static(resource.singular),
         kind: SmolStr::new_static(kind),
         list_kind: smol_str::format_smolstr!("{kind}List"),
-        // kubectl would warn about a short name that both Event kinds have.
+        // Only core Events get short names. kubectl would print a warning if both Event kinds had the same one.
         short_names: if group == "events.k8s.io" {
             Vec::new()
         } else {

@@ -57,7 +57,8 @@ pub struct Custom {
     pub openapi: Option<Arc<Value>>,
     pub served: bool,
     pub uid: SmolStr,
-    /// The CRD's generation; `None` if it has never had another schema.
+    /// The CRD's generation. `None` if the CRD is at generation 1 and has a single version, so that no object can have
+    /// been stored under another schema.
     pub generation: Option<i64>,
     /// Whether the CRD is being deleted, which forbids creates.
     pub terminating: bool,

@@ -66,8 +66,8 @@ pub fn validate(descriptor: &Descriptor, part: Part, metadata: Field<'_>) {
     }
 }
 
-/// Returns whether a kind has no metadata rules of its own, so that on create its metadata is checked only once the
-/// rest is valid.
+/// Returns whether, on create, a kind's metadata is checked only after the rest of the object is valid. This applies
+/// to the kinds that have no metadata rules of their own.
 pub fn is_checked_last(descriptor: &Descriptor) -> bool {
     matches!(
         (&*descriptor.group, &*descriptor.plural),

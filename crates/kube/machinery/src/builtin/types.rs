@@ -30,8 +30,9 @@ const STATUS_TYPES: [&str; 9] = [
 
 /// The schema of a built-in kind.
 ///
-/// Every field is nullable, as in Go. A field is required only if Kubernetes' validation rejects its zero value
-/// (strings, objects and a pod's containers). The published OpenAPI also requires fields that merely lack `omitempty`.
+/// Every field is nullable, as in Go. A field is required only if Kubernetes' validation rejects its zero value, which
+/// applies to strings, objects and a pod's containers. This is less strict than the published OpenAPI, which also
+/// marks a field as required if it merely lacks `omitempty`.
 #[must_use]
 pub fn schema(gvk: &Gvk) -> Option<&'static Schema> {
     let builtin_types = BuiltinTypes::get();
@@ -406,7 +407,8 @@ fn field_type_schema(field_type: &FieldType, enum_values: &[String]) -> Schema {
 fn field_link(field: &Field) -> Link {
     // `claimRef` is the only field that is granular although its type is atomic.
     let is_granular = field.name == "claimRef";
-    // A field without `omitempty` defaults to its zero value, which an applied list item uses for a missing key.
+    // A string or `int32` field without `omitempty` defaults to its zero value. Server-side apply uses that default
+    // when a list item omits one of its key fields.
     let zero = [(Primitive::Text, ""), (Primitive::Int32, "0")]
         .into_iter()
         .find_map(|(primitive, zero)| {

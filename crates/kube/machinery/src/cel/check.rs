@@ -86,8 +86,8 @@ impl<'a> Checker<'a> {
         expr_type
     }
 
-    /// Returns the `NAME` of `cel.bind(NAME, VALUE, BODY)` if `cel` is declared. Only device selectors declare it; they
-    /// are checked here and evaluated elsewhere.
+    /// If `expr` is `cel.bind(NAME, VALUE, BODY)`, returns `NAME`. The macro is available only where `cel` is
+    /// declared, which is only in device selectors. This crate type-checks those selectors but does not evaluate them.
     fn bind_name(&self, expr: &'a Expr) -> Option<&'a str> {
         let [receiver, name, _, _] = &expr.children[..] else {
             return None;
@@ -188,7 +188,8 @@ impl<'a> Checker<'a> {
             .extend(variables.iter().map(String::as_str).zip(types));
     }
 
-    /// Returns a macro's result type. A non-boolean condition is reported against the `?:` that the macro expands to.
+    /// Returns a macro's result type. If the macro's condition is not a boolean, the error names the `?:` operator,
+    /// because that is what the macro expands to.
     fn macro_type(
         &mut self,
         expr: &Expr,

@@ -24,8 +24,9 @@ pub enum Declared<'a> {
     Authorizer,
 }
 
-/// Returns `{allowed, reason, error}` for an authorization check, or `None` if the decision is not available yet. A
-/// check holds the arguments of each call that built it: `{"group": [""], "resource": ["pods"], "check": ["get"]}`.
+/// The callback that decides an authorization check. It returns `{allowed, reason, error}`, or `None` if the decision
+/// is not available yet. Its argument maps each method that the expression called to that method's arguments, for
+/// example `{"group": [""], "resource": ["pods"], "check": ["get"]}`.
 pub type Authorize<'a> = &'a dyn Fn(&Value) -> Option<&'a Value>;
 
 /// The bindings available to expressions. It caches computed variables.
@@ -54,8 +55,8 @@ impl<'a> Environment<'a> {
         }
     }
 
-    /// Evaluates an expression. If it needs an uncomputed variable, it restarts once that is computed, so that a chain
-    /// of variables does not recurse.
+    /// Evaluates an expression. When the expression needs a variable that is not computed yet, the evaluation stops,
+    /// the variable is computed, and the evaluation starts again. This avoids recursion for a long chain of variables.
     ///
     /// # Errors
     /// Those of [`Program::evaluate`], and [`CelError::Pending`] if the authorizer's decision is not available yet.

@@ -58,7 +58,7 @@ pub(super) fn run<'a>(
     };
     let output = evaluator.eval(&program.root)?;
     evaluator.meter.charge_traversal(&output)?;
-    // The result may become a variable, which the next expression wraps again.
+    // Limit the depth of the result. It may be stored in a variable, and each later expression could nest it deeper.
     if output.is_deeper_than(MAX_DEPTH) {
         return fail(format!("a value may not nest deeper than {MAX_DEPTH} levels"));
     }

@@ -1,5 +1,5 @@
-//! Limits for CEL evaluation. It counts the cost in Kubernetes' units (see `costs`) and the actual work, which bounds
-//! time and memory where the cost does not, as for lists that contain each other many times.
+//! Limits for CEL evaluation. Two quantities are counted: the cost in Kubernetes' units (see `costs`), and the actual
+//! work. The cost alone does not bound time and memory, for example when a list contains another list many times.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -100,13 +100,15 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Returns whether the budget is exhausted. An evaluation that exceeds its own limit exhausts it.
+    /// Returns whether the budget is exhausted. This also happens as soon as one evaluation exceeds the per-expression
+    /// limit.
     pub fn is_spent(&self) -> bool {
         self.remaining == CostAndWork::ZERO
     }
 
-    /// Runs an evaluation that is charged at most the per-expression limit, so that later ones can still run. A pending
-    /// evaluation is charged only its work; its cost is charged when it restarts.
+    /// Runs an evaluation and charges the budget at most the per-expression limit, so that later expressions can still
+    /// run after one that is too expensive. If the evaluation ends as `Pending`, only its work is charged. Its cost is
+    /// charged when it is run again.
     pub(super) fn with_expression_limit<T>(
         &mut self,
         evaluation: impl FnOnce(&mut Self) -> Result<T, CelError>,
@@ -153,7 +155,8 @@ impl<'b> Meter<'b> {
         self.deduct(0, (steps as u64).saturating_mul(WORK_PER_STEP))
     }
 
-    /// Charges the work of producing a value or error. Bytes are decoded on each access.
+    /// Charges the work of producing a value or an error. A bytes value is also charged for its length, because it is
+    /// decoded from base64 on each access.
     pub(super) fn charge_result(&mut self, value: Option<&Val<'_>>) -> Result<(), CelError> {
         let decoded = if let Some(Val::Bytes(bytes)) = value {
             bytes.len() / 8
@@ -236,15 +239,16 @@ impl<'b> Meter<'b> {
         compiled.map_err(|problem| CelError::Evaluate(format!("bad pattern: {problem}")))
     }
 
-    /// Compiles a pattern, charges for it and caches it: with the expression if it is a literal, otherwise for this
-    /// object.
+    /// Compiles a pattern, charges for it and caches it. A literal pattern is cached with the expression if the
+    /// process-wide cache has capacity. Any other pattern is cached only for the current object.
     fn compile(&mut self, text: &str) -> Result<CompileResult, CelError> {
         self.charge_steps(COMPILE_STEPS)?;
         let cache_slot = self.literal_patterns.get(text);
         let limit = cache_slot.map_or(MAX_PATTERN_BYTES, |_| Pattern::SIZE_LIMIT);
         let compiled = Pattern::with_size_limit(text, limit).map(Arc::new);
         let work = (compiled.as_deref().map_or(limit, Pattern::bytes) / 16) as u64 * WORK_PER_STEP;
-        // Exempt this evaluation from the charge, because one pattern can exceed its whole limit.
+        // Charge the compiled size to the object's budget only. One pattern can exceed the whole limit of an
+        // evaluation, so this evaluation is credited the same amount first.
         self.remaining.work += work;
         self.deduct(0, work)?;
         if let (Some(slot), Ok(pattern)) = (cache_slot, &compiled)

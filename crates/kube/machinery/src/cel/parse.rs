@@ -44,7 +44,8 @@ pub(super) fn parse_program(text: &str) -> Result<Expr, Issue> {
 struct Tree {
     expr: Expr,
     depth: usize,
-    /// The maximum number of nesting levels that the expression adds to its variables' values.
+    /// The maximum number of nesting levels that the expression can add to the values of its variables. For example,
+    /// `[x]` nests deeper than `x`.
     value_depth: usize,
 }
 
@@ -53,7 +54,8 @@ type Parsed = Result<Tree, Issue>;
 fn build_tree(offset: usize, kind: ExprKind, children: Vec<Tree>) -> Parsed {
     let depth = 1 + children.iter().map(|child| child.depth).max().unwrap_or(0);
     let value_depth = if let (ExprKind::Macro(..), [range, rest @ ..]) = (&kind, children.as_slice()) {
-        // A macro's body wraps the range's elements, so their depths add up although they are siblings in the tree.
+        // A macro's body can wrap each element of the range in further levels. The depths of range and body therefore
+        // add up, although the two are siblings in the syntax tree.
         range.value_depth.max(1) + rest.iter().map(|child| child.value_depth).max().unwrap_or(0)
     } else {
         children
@@ -411,8 +413,8 @@ fn is_reserved(name: &str) -> bool {
     RESERVED.split(' ').any(|word| word == name)
 }
 
-/// Field names that are not identifiers are escaped with `__dot__`, `__dash__`, `__slash__`, `__underscores__`, and
-/// reserved words as `__namespace__`.
+/// Converts an escaped CEL identifier back to the field name. Special characters are escaped as `__dot__`, `__dash__`,
+/// `__slash__` and `__underscores__`. A reserved word is enclosed in double underscores, as in `__namespace__`.
 fn unescape(name: &str) -> String {
     let inner = name.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"));
     if let Some(word) = inner.filter(|inner| is_reserved(inner)) {

@@ -25,7 +25,8 @@ pub(super) enum Type<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SchemaNode<'a> {
     pub(super) schema: &'a Schema,
-    /// Whether it has `apiVersion`, `kind` and a name, whatever its schema says.
+    /// Whether the node is a whole resource. If so, expressions can access its `apiVersion`, `kind` and name even if
+    /// the schema does not declare them.
     pub(super) is_resource: bool,
     /// Whether undeclared fields are inaccessible, as in CRD rules. Otherwise they are `dyn`.
     pub(super) hides_undeclared_fields: bool,
@@ -183,7 +184,8 @@ impl<'a> Type<'a> {
         }
     }
 
-    /// Returns whether two types may share a list literal, where `dyn` is not a wildcard.
+    /// Returns whether values of these two types may appear in the same list literal. Unlike in `unify`, `dyn` does
+    /// not match other types here.
     pub(super) fn is_homogeneous_with(&self, other: &Self) -> bool {
         let ((name, left), (other_name, right)) = (self.name_and_parameters(), other.name_and_parameters());
         let is_unbound = matches!(self, Self::Unbound) || matches!(other, Self::Unbound);

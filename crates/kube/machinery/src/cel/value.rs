@@ -319,8 +319,8 @@ impl<'a> Val<'a> {
         }
     }
 
-    /// Counts this value and its descendants; long strings count as several. It stops soon after `limit`, because
-    /// shared values can make the count exponential.
+    /// Counts this value and its descendants. A long string counts as several values. Counting stops soon after
+    /// `limit`, because a value that is shared many times can make the total exponential.
     pub(super) fn traversal_size(&self, limit: usize) -> usize {
         let mut total = 0;
         self.add_traversal_size(&mut total, limit);
@@ -517,7 +517,8 @@ fn add_json_traversal_size(value: &Value, total: &mut usize, limit: usize) {
 
 /// Converts a string to the typed value that its schema `format` specifies.
 fn parse_formatted<'a>(text: &str, format: &str) -> Option<Val<'a>> {
-    /// Longer strings are not parsed as times, because they are reparsed on each use without being charged.
+    /// The maximum length of a string that is parsed as a time. The string is parsed again on each use, and that work
+    /// is not charged to the budget.
     const MAX_TIME_LENGTH: usize = 128;
     match format {
         "byte" => BASE64_STANDARD

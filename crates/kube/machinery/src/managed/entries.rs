@@ -20,14 +20,15 @@ pub(super) enum Operation {
     Update,
 }
 
-/// A field manager's identity, which for an applier excludes the API version. Messages list managers in this order.
+/// The identity of a field manager. The API version is part of an updater's identity, but not of an applier's. The
+/// derived ordering is the order in which messages list managers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Manager {
     pub(super) name: String,
     pub(super) operation: Operation,
     /// Empty for an applier.
     version: String,
-    /// Whether it wrote the main resource. Subresources sort first.
+    /// Whether the manager wrote the main resource. This field makes the managers of subresources sort first.
     is_main_resource: bool,
     subresource: String,
 }

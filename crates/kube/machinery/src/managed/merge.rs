@@ -69,8 +69,8 @@ fn merge_maps(
     Ok((!out.is_empty()).then_some(Value::Object(out)))
 }
 
-/// Merges two lists. The configuration orders its own items, and the object's other items keep their relative
-/// positions.
+/// Merges two lists. Items that are in the configuration follow the configuration's order. Items that are only in the
+/// object keep their relative positions.
 fn merge_lists(left: &[Value], right: &[Value], shape: &ListShape<'_>) -> Result<Option<Value>, String> {
     let mut right_items = BTreeMap::new();
     let mut right_elements = Vec::with_capacity(right.len());

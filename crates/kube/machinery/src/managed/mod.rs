@@ -310,8 +310,8 @@ fn record_update(live: &Value, new: &Value, managers: &mut Managers, writer: &Wr
     );
 }
 
-/// Compares two objects and removes the changed fields from all managers but `except`. Conflicts are an error unless
-/// forced.
+/// Compares two objects and removes the changed fields from all managers but `except`. Changing a field that another
+/// manager owns is a conflict, which is an error unless `force` is set.
 fn transfer_ownership(
     live: &Value,
     new: &Value,
@@ -429,7 +429,8 @@ fn apply_once(
             join_problems(&problems)
         )));
     }
-    // An object with duplicate list items cannot be converted for the managers of another version.
+    // If the kind has other versions, the live object must be valid too. An object with duplicate list items cannot be
+    // converted to the versions that other managers use.
     if !writer.others.is_empty() {
         walk::validate(live, root_type, "", &mut problems);
         if !problems.is_empty() {

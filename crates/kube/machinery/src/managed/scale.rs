@@ -27,7 +27,8 @@ fn object_replicas_field(replicas_path: ReplicasPathLookup<'_>, api_version: &st
     fields
 }
 
-/// Maps the managers of `field` in `from`, whose path depends on their version, to managers of `set` in `to`.
+/// Finds the managers of `from` that own the replicas field, and returns them as the owners of `fields` in the API
+/// version of `to`. `field` returns the path of the replicas field in a manager's API version.
 fn map_managers(from: &Value, field: impl Fn(&str) -> FieldSet, to: &Value, fields: &FieldSet) -> Managers {
     let mut managers = entries::decode_stored(from);
     managers.retain(|_, ownership| {
@@ -58,7 +59,7 @@ pub fn copy_to_scale(object: &Value, replicas_path: ReplicasPathLookup<'_>, scal
 }
 
 /// Copies ownership of the replicas field from a `Scale` back to its object. As in Kubernetes, new entries have no
-/// timestamp, and an updater that keeps the field gets a separate entry.
+/// timestamp. Also as in Kubernetes, an `Update` manager that still owns the field gets a separate entry for it.
 pub fn copy_from_scale(object: &mut Value, replicas_path: ReplicasPathLookup<'_>, scale: &Value) {
     let field = object_replicas_field(replicas_path, meta::api_version(object));
     let mut owners = map_managers(scale, |_| scale_replicas_field(), object, &field);

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::path::PathElement;
 
-/// A set of paths. A path that is a member may have longer paths below it that are members too.
+/// A set of field paths. A path and its descendants are independent members: the set may hold both `a` and `a.b`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSet {
     pub(super) members: BTreeSet<PathElement>,

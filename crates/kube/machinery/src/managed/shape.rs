@@ -10,8 +10,8 @@ use crate::schema::{self, Additional, Kind, Link, ListType, Schema};
 /// The merge type of a value.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum MergeType<'a> {
-    /// Declared by a schema. `preserves_unknown`: an ancestor preserves unknown fields. `is_resource`: the
-    /// value is a complete resource.
+    /// The type is declared by a schema. `preserves_unknown` is set if an ancestor preserves unknown fields, and
+    /// `is_resource` is set if the value is a complete resource.
     Declared {
         node: &'a Schema,
         preserves_unknown: bool,
@@ -96,7 +96,8 @@ impl<'a> AllowedForms<'a> {
         }
     }
 
-    /// Whether the forms of one type were narrowed to the same one.
+    /// Returns whether `self` and `other` allow the same forms. Both must come from the same type, narrowed by
+    /// `for_value`.
     pub(super) fn has_same_form(&self, other: &Self) -> bool {
         (self.map.is_some(), self.scalar.is_some(), self.list.is_some())
             == (other.map.is_some(), other.scalar.is_some(), other.list.is_some())

@@ -312,7 +312,8 @@ impl Comparer {
     }
 }
 
-/// Adds each member's declared ancestors, so that owning `a.b` implies owning `a`, unless `a` is a map key.
+/// Returns the set with the ancestors of its members added, so that owning `a.b` implies owning `a`. Only ancestors
+/// that the schema declares as properties are added, and map keys are not.
 pub(super) fn with_declared_ancestors(set: &FieldSet, ty: Option<MergeType<'_>>) -> FieldSet {
     let forms = ty.map(MergeType::allowed_forms);
     let mut result = FieldSet {

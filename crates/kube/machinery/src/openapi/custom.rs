@@ -35,7 +35,8 @@ pub(super) fn add_schemas(
         ]),
     };
     if openapi_version == OpenApiVersion::V2 && is_true(&schema, PRESERVE_UNKNOWN_FIELDS) {
-        // OpenAPI v2 clients reject unknown fields once any property is declared.
+        // Publish no properties for a schema that preserves unknown fields. Once any property is declared, OpenAPI v2
+        // clients reject unknown fields.
         schema.retain(|keyword, _| keyword == "x-kubernetes-selectable-fields");
         schema.insert("type".to_owned(), json!("object"));
     } else {

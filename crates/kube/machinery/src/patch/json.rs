@@ -12,7 +12,8 @@ pub const MAX_OPERATIONS: usize = 10_000;
 const MAX_COPIED_JSON_BYTES: usize = 3 * 1024 * 1024;
 /// The memory limit for all copied or moved values, in bytes. Small values take many times their JSON size.
 const MAX_COPY_AND_MOVE_MEMORY: usize = 64 << 20;
-/// The maximum depth of a path, and of a value copied or moved there, because values are traversed recursively.
+/// The maximum nesting depth that a patch may create, through a path or by copying or moving a value. The limit is
+/// needed because values are traversed recursively.
 const MAX_DEPTH: usize = 256;
 
 /// The running totals for [`MAX_COPIED_JSON_BYTES`] and [`MAX_COPY_AND_MOVE_MEMORY`].

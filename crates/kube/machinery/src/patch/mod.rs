@@ -46,7 +46,7 @@ pub enum PatchError {
     TestFailed { path: String },
 }
 
-/// Omits `details`, because kubectl prints those of a 422 instead of its message.
+/// The resulting error has no `details`. If a 422 has details, kubectl prints them instead of the message.
 impl From<PatchError> for ApiError {
     fn from(error: PatchError) -> Self {
         let reason = match error {

@@ -1,5 +1,5 @@
-//! Orders a merged list: patch items keep the patch's order, server-only items keep the server's, and the two are
-//! interleaved as on the server.
+//! Orders a list after a merge. Items that are in the patch keep the patch's order, and items that exist only on the
+//! server keep the server's order. The two groups are interleaved according to their positions in the server's list.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -55,7 +55,8 @@ impl<'a> IndexByIdentity<'a> {
     }
 
     pub(super) fn find(&self, item: &Value) -> Option<usize> {
-        // Merging removes a null merge key, so a missing key counts as null.
+        // Look up an item without a merge key as if its key were null, because merging removes a key whose value is
+        // null.
         let identity = identity(item, self.merge_key).unwrap_or(&Value::Null);
         self.indexes.get(&identity.to_string()).copied()
     }

@@ -139,7 +139,8 @@ fn format_map(map: &Map<String, Value>) -> String {
     text.chars().take(256).collect()
 }
 
-/// Applies `$retainKeys`: other keys are an error in the patch, and are removed from the object.
+/// Applies `$retainKeys` by removing the keys that it does not list from the object. It is an error if the patch
+/// itself sets an unlisted key.
 fn retain_keys(
     original: &mut Map<String, Value>,
     patch: &Map<String, Value>,

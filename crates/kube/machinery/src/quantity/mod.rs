@@ -45,7 +45,7 @@ pub enum Format {
 /// An exact quantity with its notation. Equality compares only the values.
 #[derive(Debug, Clone, Default)]
 pub struct Quantity {
-    /// Not a multiple of 10 unless zero.
+    /// The significant digits, without trailing zeros.
     mantissa: i128,
     /// A power of 10.
     exponent: i32,

@@ -160,7 +160,8 @@ fn scale_binary(mantissa: i128, decimal_exponent: i32, power: i32) -> Result<(i1
             Ok((product, decimal_exponent))
         }
         Some(_) => Ok((BINARY_LIMIT, 0)),
-        // Far above the cap, or a fraction too long to be exact.
+        // The product overflowed. If the value is above the cap, return the cap. Otherwise the fraction has too many
+        // digits to be represented exactly, which is an error.
         None if (mantissa / factor) >> (63 - power) > 0 => Ok((BINARY_LIMIT, 0)),
         None => Err(QuantityError::Numeric),
     }

@@ -19,10 +19,12 @@ impl Schema {
         self.validate_with(object, None)
     }
 
-    /// Validates an update, including transition rules (`oldSelf`). It ratchets as Kubernetes does, so that a stricter
-    /// schema does not block unrelated changes: unchanged values stay valid, and lists that had duplicates may gain
-    /// more. List items are correlated only in map lists. Embedded resources, transition rules and evaluation errors
-    /// are never ratcheted.
+    /// Validates an update, including transition rules (`oldSelf`).
+    ///
+    /// Errors are ratcheted as in Kubernetes, so that a stricter schema does not block unrelated changes. An invalid
+    /// value is accepted if it is unchanged, and duplicate list items are accepted if the old object already had some.
+    /// A list item is compared with its old value only in a map list. Errors in embedded resources, violations of
+    /// transition rules and evaluation errors are never ratcheted.
     pub fn validate_update(&self, object: &Value, old: &Value) -> Vec<Cause> {
         self.validate_with(object, Some(old))
     }
@@ -33,8 +35,11 @@ impl Schema {
         causes
     }
 
-    /// The second phase of validation: appends CEL rule violations to `causes`, unless those already invalidate the
-    /// rules' type and cost assumptions. Returns the ratcheted violations of unchanged values.
+    /// The second phase of validation: evaluates the CEL rules and appends their violations to `causes`. Violations by
+    /// unchanged values are ratcheted: they are returned instead of appended.
+    ///
+    /// The rules are skipped if `causes` already has a type, enum, size or required-field error, because their type
+    /// checks and cost estimates assume that the object meets those constraints.
     pub fn validate_rules(&self, object: &Value, old: Option<&Value>, causes: &mut Vec<Cause>) -> Vec<Cause> {
         let blocks_cel_rules = |cause: &Cause| {
             matches!(
@@ -472,8 +477,9 @@ fn check_alternatives(
     }
 }
 
-/// Returns the report of the first valid alternative, or else of the one that passed the most checks, and the number of
-/// valid alternatives.
+/// Validates a value against each alternative subschema. Returns the best report and the number of valid alternatives.
+/// The best report is that of the first valid alternative or, if none is valid, of the one that passed the most
+/// checks.
 fn best_alternative(value: &Value, links: &[Link], path: &FieldPath<'_>) -> (ValidationReport, usize) {
     let mut best: Option<ValidationReport> = None;
     let mut valid_count = 0;

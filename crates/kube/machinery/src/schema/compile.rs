@@ -23,7 +23,8 @@ struct CostTracker {
     expensive: Vec<(u64, String)>,
 }
 
-/// Returns the errors of the rules at `nodes_with_rules` in the schema `root`, which is at `path`.
+/// Compiles the CEL rules of `nodes_with_rules` and returns their errors. `root` is the schema that contains those
+/// nodes, and `path` is the field path of `root`.
 pub(super) fn compile_rules(nodes_with_rules: &[NodeContext<'_>], root: &Schema, path: &str) -> Vec<Cause> {
     let mut tracker = CostTracker::default();
     for (context, schema) in nodes_with_rules

@@ -16,8 +16,8 @@ pub(super) enum FieldPath<'a> {
 }
 
 impl FieldPath<'_> {
-    /// Whether the value here is a complete resource, which is never ratcheted because no schema describes its
-    /// metadata.
+    /// Returns whether this is the root path and `value` is a complete resource. Errors at this level are never
+    /// ratcheted, because no schema describes the resource's metadata.
     pub(super) fn is_resource(&self, value: &serde_json::Value) -> bool {
         matches!(self, Self::Root) && value.get("metadata").is_some()
     }

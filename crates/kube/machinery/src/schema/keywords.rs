@@ -22,7 +22,7 @@ pub(super) struct NodeContext<'a> {
     /// The parsed node, if the schema parses and the node describes a value.
     pub(super) parsed: Option<&'a Schema>,
     pub(super) path: String,
-    /// The maximum number of values of this node in one object, if all enclosing lists and maps are bounded.
+    /// How many times this node's value can occur in one object. `None` if an enclosing list or map has no size limit.
     pub(super) cardinality: Option<u64>,
     /// The outermost enclosing list whose items cannot be correlated on update.
     pub(super) uncorrelatable_list: Option<String>,

@@ -36,8 +36,8 @@ impl Schema {
         Reader::default().read_node(value)
     }
 
-    /// Like [`Self::from_openapi`] for a schema that is not accepted yet. Its patterns' memory is added to
-    /// `used_bytes`, which must stay within the limit.
+    /// Like [`Self::from_openapi`], for a schema that is being validated and is not stored yet. Adds the memory of the
+    /// compiled patterns to `used_bytes`, and fails if the total exceeds `MAX_PATTERNS_MIB`.
     pub(super) fn from_new_openapi(value: &Value, used_bytes: &mut usize) -> Result<Self, SchemaError> {
         let mut reader = Reader {
             pattern_bytes: Some(*used_bytes),

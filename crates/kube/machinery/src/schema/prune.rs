@@ -155,7 +155,8 @@ impl Pruner {
         }
     }
 
-    /// Handles `apiVersion`, `kind` and `metadata` of a whole object; true if the key is one of them.
+    /// Handles a top-level field of a resource: keeps `apiVersion` and `kind`, and prunes inside `metadata`. Returns
+    /// `false` for any other key.
     fn handle_meta_field(&mut self, key: &str, value: &mut Value, schema: &Schema) -> bool {
         match key {
             "apiVersion" | "kind" => true,

@@ -177,7 +177,8 @@ struct CorrelatedValue<'a> {
     value: &'a Value,
     /// The old value, if it can be correlated and was not null.
     old: Option<&'a Value>,
-    /// Whether the value, or else its nearest correlated ancestor, is unchanged.
+    /// Whether the value equals its old value. If there is no old value to compare with, this is inherited from the
+    /// parent.
     is_unchanged: bool,
 }
 

@@ -360,7 +360,8 @@ fn check_branch_declared(
     }
 }
 
-/// Validates defaults. Their CEL rules share one budget, because they run before their cost is estimated.
+/// Validates the default values in a schema. All CEL rules that run on them share one budget, because the cost of
+/// those rules has not been estimated yet.
 fn check_defaults(node: &Schema, raw: &Value, path: &str, budget: &mut Budget, causes: &mut Vec<Cause>) {
     if let Some(default) = node.default.as_deref().filter(|default| !default.is_null()) {
         let path = format!("{path}.default");

@@ -555,7 +555,8 @@ fn the_rules_of_all_defaults_share_one_budget() {
     assert!(causes[0].message.contains("running out of cost budget"));
 }
 
-/// Comparing the list for each of its items would take minutes.
+/// Ratcheting must compare a list with its old value only once. Repeating the comparison for each item would take
+/// minutes.
 #[test]
 fn a_long_ratcheted_list_is_compared_once() {
     let node = schema(json!({"items": {"x-kubernetes-validations": [{"rule": "false"}]}}));
@@ -570,7 +571,7 @@ fn truncates_long_keys_in_unknown_field_paths() {
     assert_eq!(unknown, ["k".repeat(512) + ".a"]);
 }
 
-/// Scanning the old inner list for each duplicate would take a minute.
+/// The old inner list must be indexed only once. Scanning it again for each duplicate outer item would take a minute.
 #[test]
 fn duplicate_items_index_their_old_item_once() {
     let keyed = |item: Value| json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": item});

@@ -1,8 +1,11 @@
 //! Compares CEL rules with results recorded from kube-apiserver 1.34 (`tests/realkube/record-cel.py`).
 //!
-//! Each rule of `data/cel.jsonl` is added to the schema of `data/cel-subject.json`. A record has either `refused` (the
-//! CRD was rejected), or the `answer` for the subject's value and an `estimate`: how far a million evaluations exceed
-//! the budget, which reveals the exact cost. `self.show[TEXT]` fails with a message that contains the text.
+//! Each rule of `data/cel.jsonl` is added to the schema of `data/cel-subject.json`. If kube-apiserver rejected the
+//! CRD, the record has the error in `refused`. Otherwise it has an `answer` and an `estimate`. The `answer` is the
+//! rule's result for the subject's value. The `estimate` is the factor by which a million evaluations exceed the cost
+//! budget, which reveals the rule's exact cost.
+//!
+//! Rules use `self.show[TEXT]` to expose a computed value: the lookup fails with a message that contains the text.
 
 use machinery::cel::Budget;
 use machinery::schema::{Schema, structural_problems};
@@ -59,7 +62,7 @@ fn rejections_costs_and_results_match_kube_apiserver() {
     for line in include_str!("../data/cel.jsonl").lines() {
         let recorded: Value = serde_json::from_str(line).unwrap();
         let actual = evaluate(&subject, recorded["rule"].as_str().unwrap());
-        // Rejected here too, but with another message, because `reverse` is declared for lists (see
+        // Both servers reject this rule, but our message differs because we declare `reverse` for lists (see
         // docs/reference/kube-apiserver.md).
         if recorded["rule"] == "self.show[self.s.reverse()]" && actual["refused"].is_string() {
             continue;

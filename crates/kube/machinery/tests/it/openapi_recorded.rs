@@ -84,7 +84,8 @@ fn summarize_operations(path: &Value) -> BTreeMap<String, String> {
             .collect();
         parameters.sort();
         if operation["x-kubernetes-action"] == "connect" || path.to_string().contains("PodLog") {
-            // Kubernetes lists the fields of these operations' options as parameters.
+            // Do not compare the parameters of connect and log operations. Kubernetes lists the fields of their
+            // options types as parameters.
             parameters.clear();
         }
         let mut types: Vec<&String> = entries(&operation["responses"]["200"]["content"])
@@ -152,6 +153,6 @@ fn v2_definitions_are_as_recorded() {
             None => missing.push(name),
         }
     }
-    // Types of discovery and of the server's version, which no resource refers to.
+    // Only the types for discovery and for the server's version may be missing, because no resource refers to them.
     assert!(missing.len() < 12, "{missing:?}");
 }

@@ -60,8 +60,9 @@ fn strip_directives(value: &Value) -> Value {
     }
 }
 
-/// Sorts lists whose order differs from Kubernetes'. Kubernetes ignores a pure reordering of scalars. After a deletion
-/// it also orders objects by an array that it has already overwritten; `include_object_lists` covers that case.
+/// Sorts lists, so that a comparison ignores the two cases in which our order differs from Kubernetes'. Lists of
+/// scalars are always sorted, because Kubernetes ignores a pure reordering of them. Lists of objects are sorted only
+/// with `include_object_lists`: after a deletion, Kubernetes orders them by an array that it has already overwritten.
 fn sort_lists(value: &Value, include_object_lists: bool) -> Value {
     match value {
         Value::Object(map) => map

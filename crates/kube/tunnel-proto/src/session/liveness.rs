@@ -1,8 +1,10 @@
 //! When one end of a tunnel pings, and when it declares its peer dead.
 //!
-//! The agent pings at its interval, and the hub only when that ping is overdue. After sending a frame, the hub expects
-//! traffic from the agent within [`GRACE_PERIOD`], so an agent with no data to send back sends an early ping.
-//! Clusternet's agent and earlier releases meet that deadline because they ping every few seconds.
+//! The agent pings at a fixed interval. The hub pings only when the agent's ping is overdue.
+//!
+//! After sending a frame, the hub expects traffic from the agent within [`GRACE_PERIOD`]. An agent that has no data to
+//! send back therefore sends an early ping. Clusternet's agent and earlier releases meet that deadline because they
+//! ping every few seconds.
 
 use std::time::Duration;
 
@@ -10,7 +12,8 @@ use super::Role;
 
 /// How long expected traffic may be overdue before the peer counts as dead.
 const GRACE_PERIOD: Duration = Duration::from_secs(9);
-/// How long an agent waits for reply data before it pings instead, and how long a hub waits for an overdue ping.
+/// A delay with two uses. An agent that has received a frame pings after this long if it has sent nothing back. A hub
+/// pings when the agent's ping is overdue by this long.
 const PING_DELAY: Duration = Duration::from_secs(2);
 /// The longest interval that a hub accepts from its agent.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
@@ -21,7 +24,8 @@ pub(super) struct Liveness {
     interval: Duration,
     next_ping: Duration,
     last_activity: Duration,
-    /// When the hub's oldest unanswered frame was sent (on the hub) or received (on the agent).
+    /// The time of the oldest frame from the hub that the agent has not answered yet. The hub records when it sent
+    /// that frame, and the agent records when it received it.
     unanswered_since: Option<Duration>,
 }
 

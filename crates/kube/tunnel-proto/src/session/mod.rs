@@ -22,8 +22,8 @@ use crate::frame::{Frame, Kind, MAX_TEXT, StreamId};
 use crate::payload::Payload;
 use crate::ping;
 
-/// The maximum number of queued errors for unknown streams. More are dropped; the peer's next Data frame triggers
-/// another.
+/// The maximum number of queued Error frames for unknown streams. Further errors are dropped. That is safe, because
+/// the peer's next Data frame on such a stream triggers a new error.
 const MAX_QUEUED_ERRORS: usize = 1_024;
 
 /// The maximum number of queued control frames. A peer that triggers more without reading them is disconnected.
@@ -347,8 +347,8 @@ impl Session {
         }
     }
 
-    /// Releases a stream: shuts it down if it is open, and removes it once it is flushed. If the peer has paused it, it
-    /// is kept until other streams need its capacity.
+    /// Releases a stream: shuts it down if it is open, and removes it once its queued bytes are sent. A stream that
+    /// the peer has paused cannot send them, so it stays until the peer resumes it or other streams need its capacity.
     pub fn release(&mut self, id: StreamId, now: Duration) {
         self.shutdown(id);
         self.drop_unread(id);
@@ -366,7 +366,8 @@ impl Session {
         }
     }
 
-    /// Closes the oldest released stream that the peer still pauses, if any.
+    /// Frees capacity by aborting one stream that has been released but is still paused by the peer. It picks the one
+    /// that was released first, and does nothing if there is none.
     fn evict_released(&mut self) {
         let oldest = self
             .streams

@@ -67,8 +67,9 @@ async fn start_echo_target() -> String {
 /// A transfer size that exceeds both ends' buffers.
 const BULK: usize = 16 << 20;
 
-/// Starts a target for bulk uploads (`u`) or downloads (`d`). Both at once would deadlock remotedialer, whose single
-/// flag for "paused" and "pausing" blocks a writer when its own reader has paused the peer.
+/// Starts a target for bulk uploads (`u`) or downloads (`d`). The tests never do both at once, because that would
+/// deadlock remotedialer. It uses one flag for "paused" and "pausing", so its writer blocks when its own reader has
+/// paused the peer.
 async fn start_bulk_target() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("the listener is bound").to_string();
