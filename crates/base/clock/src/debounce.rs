@@ -33,8 +33,10 @@ struct OpenWindow {
     first_edit: Duration,
     /// When the key is due.
     due: Duration,
-    /// Until this time, further edits are not delayed. It is later than `due` only if continuous edits hit the maximum
-    /// delay; otherwise, consumers that act in sequence would each find a new window open.
+    /// When the window closes. An edit between `due` and this time is not delayed.
+    ///
+    /// This is normally equal to `due`. If continuous edits hit the maximum delay, it is one quiet period later.
+    /// Without that extra period, the next edit would open a new window and delay consumers that have not acted yet.
     closes_at: Duration,
     /// The key's time in [`Debouncer::due_queue`], unless it has been popped.
     queued_for: Duration,
@@ -44,7 +46,8 @@ struct OpenWindow {
 #[derive(Debug)]
 pub struct Debouncer<K> {
     open_windows: BTreeMap<K, OpenWindow>,
-    /// The due times. Each key appears once, because callers that use only [`Self::remaining`] never pop.
+    /// The keys in order of due time. An edit replaces the key's entry instead of adding another one. Callers that use
+    /// only [`Self::remaining`] never pop, so extra entries would pile up.
     due_queue: BTreeSet<(Duration, K)>,
 }
 
@@ -226,7 +229,7 @@ mod tests {
         assert!(debouncer.open_windows.is_empty() && debouncer.due_queue.is_empty());
     }
 
-    /// All consumers that act at the end of a window find it closed, although edits continue.
+    /// Once the maximum delay is reached, no consumer of the key is delayed any further, even if edits continue.
     #[test]
     fn all_consumers_find_the_window_closed_during_continuous_edits() {
         let mut debouncer = Debouncer::default();

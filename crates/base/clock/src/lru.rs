@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Keeps the entries used in the current or the previous generation. A generation ends when it fills half the capacity.
+/// A cache with two generations of entries. New and recently read entries go into the current generation. When that
+/// generation fills half the capacity, it becomes the previous one, and the old previous generation is dropped.
 #[derive(Debug)]
 pub struct LruCache<K, V> {
     capacity: usize,

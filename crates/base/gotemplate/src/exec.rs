@@ -77,7 +77,8 @@ pub(crate) fn evaluate_strictly(
     Ok(scalar.flatten().unwrap_or(output.into()))
 }
 
-/// Returns the output and [`Executor::printed_scalar`]. Without inputs the execution is [`strict`].
+/// Executes the main template, and returns the output and [`Executor::printed_scalar`]. If `inputs` is `None`, the
+/// template runs in [`strict`] mode.
 fn execute(
     templates: &Templates,
     data: &serde_json::Value,
@@ -416,7 +417,8 @@ impl Executor<'_> {
     }
 }
 
-/// A literal takes the type of its parameter where it can, as an untyped constant does in Go.
+/// Converts a literal argument to the parameter's type, as Go does with an untyped constant. Returns `None` if no
+/// conversion applies.
 fn coerce_literal(term: &Term, parameter: Parameter) -> Option<Value> {
     match (term, parameter) {
         (&Term::Float(value), Parameter::Int) if value as i64 as f64 == value => {

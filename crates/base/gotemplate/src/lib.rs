@@ -108,11 +108,12 @@ impl Template {
         exec::render(&self.templates, data, inputs).map_err(|error| error.with_line_and_column(&self.source))
     }
 
-    /// Renders the template without time or randomness, and with a missing key as an error, also in `index`. The result
-    /// is a string, unless the template is a single action whose value is a number or a boolean.
+    /// Renders the template in strict mode: functions that use time or randomness fail, and so does reading a missing
+    /// key, including through `index`. If the template is a single action that yields a number or a boolean, the
+    /// result has that type. Otherwise the result is a string.
     ///
     /// # Errors
-    /// As [`Template::render`], and for those cases.
+    /// As [`Template::render`], and also if the template uses time, randomness or a missing key.
     pub fn evaluate_strictly(&self, data: &serde_json::Value) -> Result<serde_json::Value, Error> {
         exec::evaluate_strictly(&self.templates, data)
             .map_err(|error| error.with_line_and_column(&self.source))

@@ -21,7 +21,7 @@ fn split_radix(text: &str) -> Option<(u32, &str)> {
     Some((radix, rest.strip_prefix('_').unwrap_or(rest)))
 }
 
-/// The text without its underscores, if each stands between two digits.
+/// Removes the underscores from a number. Returns `None` unless each underscore is between two digits.
 fn without_underscores(text: &str, radix: u32) -> Option<String> {
     let is_digit = |c: char| c.is_digit(radix);
     text.match_indices('_')
@@ -126,7 +126,7 @@ pub(crate) fn format_float(magnitude: f64, verb: char, precision: Option<usize>)
     }
 }
 
-/// The integer and the power of two whose product is the magnitude.
+/// Returns `(mantissa, exponent)` such that `magnitude` equals `mantissa * 2^exponent`.
 fn binary_parts(magnitude: f64) -> (u64, i64) {
     let (fraction, biased) = (magnitude.to_bits() & ((1 << 52) - 1), magnitude.to_bits() >> 52);
     (

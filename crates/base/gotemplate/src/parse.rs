@@ -13,7 +13,8 @@ struct Parser<'a> {
     tokens: Vec<Token<'a>>,
     position: usize,
     templates: Templates,
-    /// The templates that have more than white space, which no later definition may replace.
+    /// The names of the templates that contain more than white space. A later definition may not replace these
+    /// templates.
     non_blank_templates: BTreeSet<Vec<u8>>,
     variable_ids: BTreeMap<&'a str, Variable>,
     /// The variables in scope, besides `$`.
@@ -157,7 +158,8 @@ impl<'a> Parser<'a> {
 
     fn parse_block(&mut self, keyword: Token<'a>) -> Result<Block> {
         let scope = self.scope.len();
-        // A range opens one loop, and may declare a second variable.
+        // This is 1 for a `range` and 0 otherwise. A `range` adds one level of loop nesting, and may declare one more
+        // variable than `if` or `with`.
         let range_count = usize::from(keyword.text == "range");
         let mut block = Block::default();
         let end = loop {

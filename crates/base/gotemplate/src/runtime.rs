@@ -51,7 +51,8 @@ impl Drop for Runtime<'_> {
         for dict in self.dicts.get_mut() {
             dict.entries.borrow_mut().clear();
         }
-        // A list can only hold lists that are older than itself.
+        // Drop the newest list first. A list can only contain older lists, so dropping one never recurses into
+        // another.
         while self.lists.get_mut().pop().is_some() {}
     }
 }

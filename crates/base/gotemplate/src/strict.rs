@@ -12,7 +12,8 @@ pub(crate) fn missing_key_message(key: &[u8]) -> String {
     format!("the key {:?} is missing", text::to_string_lossy(key))
 }
 
-/// Rejects a call whose result is nondeterministic, or would be a zero value in place of an error.
+/// Rejects a call that depends on time or randomness. Also rejects a call that would hide a mistake by returning a
+/// zero value, such as `index` with a missing key or `int` with a non-numeric string.
 pub(crate) fn check_call(function: &str, arguments: &[Value]) -> Result<(), EvalError> {
     match (function, arguments) {
         ("index", [Value::Dict(dict), Value::String(key), rest @ ..]) => {

@@ -14,7 +14,7 @@ pub(crate) type Str = Rc<[u8]>;
 pub(crate) enum Value {
     /// No value at all: an absent key, or a null that has passed through a pipeline. Its fields are missing too.
     Missing,
-    /// A null in a list or a dict; it has no fields. Functions see this for `Missing` too.
+    /// A null in a list or a dict. It has no fields. A `Missing` value is also passed to functions as `Nil`.
     Nil,
     Bool(bool),
     Int(i64),
@@ -108,7 +108,7 @@ impl Value {
         matches!(self, Self::Missing | Self::Nil)
     }
 
-    /// The bytes of text that the value holds itself, outside any elements.
+    /// Returns the length in bytes of the value's own text. The elements of a list or a dict are not counted.
     pub(crate) fn text_length(&self) -> usize {
         match self {
             Self::String(text) => text.len(),

@@ -34,7 +34,7 @@ const INHERITED_VARIABLES: [&str; 9] = [
     "no_proxy",
 ];
 
-/// Why a process did not succeed. The text follows the program's name.
+/// Why a process did not succeed. Each message is worded to be printed after the program's name.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot be started: {0}")]
@@ -68,7 +68,8 @@ pub struct Limits {
     pub size: Option<u64>,
 }
 
-/// The home and working directory of some processes, and their secrets. Dropping it removes everything.
+/// A private folder in which child processes run, and the secret files passed to them. The folder is both their home
+/// and their working directory. Dropping the workspace removes the folder and the secrets.
 #[derive(Debug)]
 pub struct Workspace {
     folder: TempDir,

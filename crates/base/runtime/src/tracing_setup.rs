@@ -39,8 +39,9 @@ const RENAMED_LOG_TARGETS: [(&str, &[&str]); 17] = [
     ("twin", &["iot_plan"]),
 ];
 
-/// Copies each directive that names a former target, once for each current name. The given directive is kept too,
-/// because targets match by prefix: `api` also selects `apiserver`.
+/// Makes a log filter that uses old target names keep working. For each directive that names a renamed target, this
+/// adds a copy for each of the target's current names. The original directive is kept too, because targets match by
+/// prefix: `api` also selects `apiserver`.
 fn expand_renamed_targets(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
@@ -92,8 +93,9 @@ pub fn init_tracing(filter: &str, format: LogFormat) -> Result<(), super::BoxErr
     reason = "this function is the wrapper that replaces set_default"
 )]
 pub fn trace_thread(subscriber: impl Subscriber + Send + Sync + 'static) -> DefaultGuard {
-    // With a single subscriber, `tracing` caches a callsite's interest from the first thread that reaches it, and a
-    // thread without a subscriber disables the callsite. With two subscribers, it consults both.
+    // Keep a second, disabled subscriber alive. With only one subscriber, `tracing` asks the first thread that reaches
+    // a log statement whether it is enabled, and caches the answer. If that thread has no subscriber, the statement is
+    // disabled for all threads. With two subscribers, `tracing` asks both of them instead.
     static DISABLED_SUBSCRIBER: LazyLock<Dispatch> =
         LazyLock::new(|| Dispatch::new(tracing_subscriber::registry().with(LevelFilter::OFF)));
     LazyLock::force(&DISABLED_SUBSCRIBER);

@@ -33,8 +33,8 @@ pub trait ObjectSource: Send + Sync + fmt::Debug {
     /// Watches every change of one resource after a revision, in revision order.
     fn watch<'a>(&'a self, request: &'a WatchRequest<'a>) -> BoxFuture<'a, Result<Box<dyn Watch>, Error>>;
 
-    /// Applies one write. It is durable when the future is ready; the result is the new version, or the last one of a
-    /// deleted object (carrying the deletion's revision).
+    /// Applies one write, which is durable once the future completes. Returns the object's new version. For a delete,
+    /// returns the object's last version with the revision of the deletion.
     fn write(&self, write: Write) -> BoxFuture<'_, Result<Arc<Object>, Error>>;
 }
 
@@ -42,8 +42,8 @@ pub struct ListRequest<'a> {
     pub resource: &'a Resource,
     /// Only this namespace; `None` for all (and for cluster-scoped resources).
     pub namespace: Option<&'a str>,
-    /// Objects that the filter rejects are omitted and do not count towards `limit`. It must not call the source. For a
-    /// compressed resource, it may receive objects without their JSON.
+    /// Objects that the filter rejects are omitted and do not count towards `limit`. The filter must not call back
+    /// into the source. If the source keeps an object compressed, the filter may see it with an empty `json` field.
     pub filter: &'a (dyn Fn(&Object) -> bool + Send + Sync),
     /// The state at exactly this revision; `None` for the newest.
     pub at: Option<Revision>,

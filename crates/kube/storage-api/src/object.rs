@@ -121,7 +121,8 @@ pub struct Object {
     pub splice: usize,
     /// The metadata that is available without parsing the JSON.
     pub head: PackedHead,
-    /// Lazily computed encodings that all readers share, in slots that the readers assign.
+    /// A cache of the object's encodings, computed on first use and shared by all readers. The readers decide which
+    /// encoding goes in which slot.
     pub encodings: EncodingCache,
 }
 
@@ -158,8 +159,8 @@ impl Object {
         )
     }
 
-    /// Builds a version in one exactly sized allocation, from valid encoded metadata (`head`) and three JSON parts, of
-    /// which the middle one is the revision.
+    /// Builds an object version in a single allocation of exactly the right size. `json` has three parts: the text
+    /// before the revision, the revision's digits, and the text after it. `head` must be valid encoded metadata.
     pub fn from_parts(key: Key, revision: Revision, json: [&[u8]; 3], head: &[u8]) -> Self {
         let [before_revision, digits, after_revision] = json;
         let length = before_revision.len() + digits.len() + after_revision.len();

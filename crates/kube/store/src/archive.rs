@@ -220,8 +220,8 @@ pub struct Contents {
 /// Returns the disk for a folder name.
 pub type OpenFolder<'a> = &'a mut dyn FnMut(&str) -> io::Result<Option<Arc<dyn Disk>>>;
 
-/// Reads an archive and writes each folder to the disk that `open` returns; `None` skips a folder. The disks are valid
-/// only once this succeeds, because the checksum comes last.
+/// Reads an archive and writes each folder to the disk that `open` returns for it. If `open` returns `None`, the
+/// folder is skipped. Do not use the disks unless this function succeeds, because the checksum is verified last.
 pub fn unpack(from: &mut dyn Read, open: OpenFolder<'_>) -> Result<Contents, ArchiveError> {
     let mut input = HashingReader {
         from,

@@ -11,8 +11,8 @@ use crate::error::KeyError;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
-/// Like [`PUT`], but the object's key is followed by an encryption key's name and the ciphertext, which authenticates
-/// all preceding bytes.
+/// An encrypted [`PUT`]. The object's storage key is followed by the name of the encryption key, and then by the
+/// ciphertext. The ciphertext also authenticates all preceding bytes of the record.
 const ENCRYPTED: u8 = 3;
 
 #[derive(Debug)]
@@ -99,7 +99,8 @@ fn encode_prefix(out: &mut Vec<u8>, kind: u8, key: &Key, revision: Revision) {
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     encryption: Encryption,
-    /// The number of decoded records that were written with a provider other than their resource's first.
+    /// The number of decoded records that must be rewritten. A record counts if it was not written with the first
+    /// encryption provider of its resource.
     pub(crate) records_to_reencrypt: u64,
 }
 

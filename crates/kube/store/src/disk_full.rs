@@ -52,7 +52,8 @@ impl Writer {
         let length = self.buffer.len() as u64;
         let reserve = self.required_reserve(length);
         let minimum_reserve = reserve.minimum_after(class);
-        // Trying for the full reserve on every write would be slow while the disk is full.
+        // While the disk is full, deletes and small updates ask only for the minimum reserve. Trying to allocate the
+        // full reserve on each of them would be slow.
         let preferred_reserve = match class {
             WriteClass::Delete | WriteClass::Finalizing | WriteClass::SmallUpdate
                 if self.disk_full.is_read_only() =>
@@ -93,7 +94,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Leaves the read-only state only once the write that caused it would fit, to avoid flapping.
+    /// Leaves the read-only state if there is now room for the write that originally failed. Leaving as soon as any
+    /// smaller write succeeds would make the state flap.
     fn try_leave_read_only(&mut self, length: u64, reserve: Reserve) -> Result<(), WriteFailure> {
         let Some(failed_write_bytes) = self.disk_full.failed_write_bytes else {
             return Ok(());
@@ -109,7 +111,7 @@ impl Writer {
     /// Compacts the log if that frees enough space. Returns whether to retry the write.
     fn reclaim_space(&mut self) -> Result<bool, WriteFailure> {
         let waited_for_snapshot = self.is_snapshotting();
-        // A running snapshot may be about to delete the files that it replaces.
+        // Wait for a running snapshot first. It frees space when it finishes, by deleting the files that it replaces.
         self.join_snapshot()?;
         let estimate = self.estimated_snapshot_bytes();
         let replaced_bytes = self.log_bytes + self.last_snapshot_bytes;

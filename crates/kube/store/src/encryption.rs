@@ -1,9 +1,9 @@
 //! Encryption at rest: the key for each resource, and the cipher. Keys come from the caller and are never written to
 //! the store's disk. The entry type is [`Encryption`].
 //!
-//! The cipher is AES-256-GCM-SIV (RFC 8452) with the revision as nonce, so keys have no usage limit as with random
-//! nonces. A revision can repeat (after a crash, or in two stores with one key); this mode then reveals only whether
-//! the two records are equal.
+//! The cipher is AES-256-GCM-SIV (RFC 8452), and the nonce is the revision. Random nonces would limit how many records
+//! one key may encrypt; revisions do not. A revision can repeat after a crash, or in two stores that share a key. With
+//! this cipher, a repeated nonce reveals only whether the two records are equal.
 
 use std::fmt;
 use std::sync::Arc;

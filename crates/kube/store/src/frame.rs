@@ -1,8 +1,9 @@
 //! File headers and checksummed frames.
 //!
-//! A file is a header followed by frames. A frame is `magic, length, checksum, payload`. Its checksum is salted with
-//! the header's, so that a frame from another file or inside an object is never accepted. Frames are public because the
-//! edge proxy's mirror uses them for its own log.
+//! A file is a header followed by frames. A frame is `magic, length, checksum, payload`. Each frame's checksum is
+//! salted with the checksum of the file header. This prevents accepting a frame from another file, or bytes inside an
+//! object that look like a frame. The frame functions are public because the edge proxy's mirror uses them for its own
+//! log.
 
 /// The format that this program writes, and the newest that it reads.
 pub(crate) const VERSION: u32 = 1;

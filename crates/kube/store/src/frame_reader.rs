@@ -52,8 +52,8 @@ impl<'a> FrameReader<'a> {
         Ok(Some(&self.last_frame[PREFIX_BYTES..]))
     }
 
-    /// Returns the data after the last frame as a count of skipped zeros and the remaining bytes. No bytes remain if
-    /// only preallocated space follows.
+    /// Reads everything after the last valid frame, and returns `(zeros, rest)`. `zeros` is the number of leading zero
+    /// bytes that were skipped, and `rest` is the data after them. `rest` is empty if only preallocated space follows.
     pub(crate) fn read_trailing_bytes(&mut self) -> Result<(usize, &[u8]), OpenError> {
         let (mut zeros, zero_block) = (0, vec![0; BLOCK_BYTES]);
         while zero_block.starts_with(&self.pending) {

@@ -26,7 +26,8 @@ pub(crate) struct History {
     all_namespaces: EventQueue,
     /// The namespaces that have events or watchers.
     namespaces: BTreeMap<SmolStr, EventQueue>,
-    /// Namespaces that are not in the map had no event after this revision.
+    /// The eviction point for namespaces that have no queue in `namespaces`. None of them has had an event after this
+    /// revision.
     removed_queues_evicted_through: Revision,
 }
 
@@ -60,7 +61,8 @@ impl EventQueue {
         self.bytes -= event_bytes(event);
     }
 
-    /// Returns the oldest event's revision if there are several events and they exceed `bytes`.
+    /// Returns the revision of the oldest event, but only if the queue holds more than one event and its total size
+    /// exceeds `bytes`.
     pub(crate) fn oldest_revision_if_larger_than(&self, bytes: usize) -> Option<Revision> {
         (self.bytes > bytes && self.events.len() > 1).then(|| self.events[0].revision())
     }

@@ -20,12 +20,13 @@ pub struct Options {
     pub compression_threshold_bytes: u64,
     /// A log segment is closed once it has this many bytes. Default 64 MiB.
     pub segment_bytes: u64,
-    /// A snapshot is taken when the log since the last one exceeds both this and the objects' size. On open, one is
-    /// also taken if the log has at least 4 MiB and is four times the objects' size. Default 64 MiB.
+    /// The log size that triggers a snapshot. A snapshot is taken when the log written since the last snapshot is
+    /// larger than both this value and the total size of the objects. Opening the store also takes a snapshot if the
+    /// log is at least 4 MiB and four times the size of the objects. Default 64 MiB.
     pub snapshot_bytes: u64,
-    /// Disk space reserved for deletes, half of it also for updates of up to 16 KiB. These still succeed when other
-    /// writes fail with [`storage_api::Error::Full`]. Space for a snapshot (at most 32 times this) is reserved too, so
-    /// that compaction can free space. Default 512 KiB.
+    /// Disk space that is reserved so that deletes still succeed when other writes fail with
+    /// [`storage_api::Error::Full`]. Updates of up to 16 KiB may use half of it. The store also reserves room for a
+    /// snapshot, up to 32 times this value, so that compaction can free space. Default 512 KiB.
     pub reserve_bytes: u64,
     /// The capacity of the write queue. Default 4,096, at least 1.
     pub write_queue_capacity: usize,

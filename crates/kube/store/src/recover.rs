@@ -180,7 +180,8 @@ fn is_unfinished_segment(mut file: FrameReader<'_>) -> Result<bool, OpenError> {
     )
 }
 
-/// The newest valid snapshot, and the error of the newest one if that is corrupt.
+/// The snapshot that recovery starts from, which is the newest valid one. If a newer snapshot was skipped because it
+/// is corrupt, `corruption` holds that snapshot's revision and error.
 struct BaseSnapshot {
     loaded: Option<(FileHeader, State)>,
     bytes: u64,
@@ -262,7 +263,8 @@ pub(crate) struct Replay {
     segments_to_truncate: Vec<(u64, u64)>,
     log_bytes: u64,
     base_snapshot: Option<FileHeader>,
-    /// The revision and error of a corrupt newest snapshot. Reported instead of the errors that it causes.
+    /// The revision and error of the newest snapshot, if it is corrupt. If replay then finds a gap in the log, this
+    /// error is reported instead, because it is the root cause.
     corruption: Option<(u64, OpenError)>,
     /// The last segment's name and the offset at which its frames end.
     last_segment_end: Option<(String, usize)>,
@@ -292,7 +294,7 @@ impl Replay {
         }
     }
 
-    /// Starts a replay without objects at a segment.
+    /// Starts a replay at the segment with this header, with no objects in the state.
     pub(crate) fn starting_at(header: &FileHeader, limits: MemoryLimits) -> Self {
         let state = State::new(Revision(header.revision), limits);
         let base_snapshot = BaseSnapshot {

@@ -20,7 +20,8 @@ const SMALL_UPDATE_BYTES: usize = 16 << 10;
 /// A log of this size may be compacted when the store opens.
 const COMPACT_ON_OPEN_BYTES: u64 = 4 << 20;
 
-/// How much of the reserve a write may use. A batch has the greatest class of its writes.
+/// How much of the reserve a write may use. A batch is treated like its most restricted write, which is the one with
+/// the greatest class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WriteClass {
     /// May use all of it.
@@ -78,8 +79,8 @@ impl Reserve {
     }
 }
 
-/// Returns whether a snapshot of `stored_bytes` bytes frees enough by replacing `replaced_bytes` bytes of log and
-/// snapshot.
+/// Returns whether compaction would free enough space to be worth doing. `stored_bytes` is the size of the new
+/// snapshot, and `replaced_bytes` is the size of the log and the old snapshot that it would replace.
 pub(crate) fn is_worth_compacting(reserve_bytes: u64, stored_bytes: u64, replaced_bytes: u64) -> bool {
     replaced_bytes.saturating_sub(stored_bytes) > (stored_bytes / 4).max(reserve_bytes / 8)
 }

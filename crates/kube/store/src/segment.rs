@@ -78,7 +78,8 @@ impl Segment {
         let mut file = match created {
             Ok(file) => file,
             Err(error) if is_full(&error) || is_out_of_descriptors(&error) => {
-                // A partial segment must not reappear after more frames go to the previous one.
+                // Remove the partial segment durably. Writes continue in the previous segment, so this file must not
+                // reappear after a crash.
                 match disk.remove(&name) {
                     Ok(()) => {}
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -106,8 +107,8 @@ impl Segment {
         })
     }
 
-    /// Reopens a segment whose valid part ends at `end`. Its last frame is rewritten and synced, because it may have
-    /// been read from a page cache that a failed sync left behind.
+    /// Reopens a segment whose valid part ends at `end`, and rewrites and syncs its last frame. After a failed sync,
+    /// that frame may exist only in the page cache, so recovery may have read data that is not on disk.
     pub(crate) fn resume(
         disk: &dyn Disk,
         number: u64,
@@ -159,8 +160,8 @@ impl Segment {
         self.allocated_bytes > self.offset
     }
 
-    /// Writes and syncs a frame. `preferred_reserve` bytes stay reserved after it, or `minimum_reserve` if space is
-    /// short. On [`WriteFailure::DiskFull`] nothing of the frame remains.
+    /// Writes and syncs a frame. It tries to keep `preferred_reserve` bytes reserved after the frame, and settles for
+    /// `minimum_reserve` if space is short. On [`WriteFailure::DiskFull`], no part of the frame remains in the file.
     pub(crate) fn append(
         &mut self,
         frame: &[u8],
@@ -173,7 +174,8 @@ impl Segment {
             if !is_full(&error) {
                 return Err(fatal_failure("write to", &self.name, &error));
             }
-            // Some file systems need space even to overwrite. A rejected frame must never reappear.
+            // A write can fail even in reserved space, because some file systems need free space to overwrite.
+            // Truncate whatever was written, so that the rejected frame cannot reappear after a restart.
             self.file
                 .truncate(self.offset)
                 .and_then(|()| self.file.sync())

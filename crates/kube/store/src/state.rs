@@ -20,7 +20,8 @@ pub(crate) struct State {
     /// The events of all resources, oldest first.
     retained_events: VecDeque<Arc<Event>>,
     retained_bytes: usize,
-    /// The last key that was written while its resource's events filled most of the watch history.
+    /// Identifies the resource and namespace whose events are evicted first. It is set to the written key whenever
+    /// that key's resource fills most of the watch history; see `oldest_dominant_event`.
     dominant_key: Option<Key>,
     limits: MemoryLimits,
     revision: Revision,
@@ -342,9 +343,11 @@ impl State {
         }
     }
 
-    /// Returns the oldest event of a key's resource, in its namespace or overall, if those events fill most of the
-    /// watch history. They are evicted first, even by writes to other resources, so that a flood of writes cannot
-    /// expire other lists and watches.
+    /// Checks whether the key's resource fills most of the watch history, and if so returns the revision of its oldest
+    /// event. The resource's events in the key's namespace are checked first, then its events in all namespaces.
+    ///
+    /// These events are evicted before any others, even when the write that needs room is for another resource. This
+    /// keeps a flood of writes to one resource from expiring unrelated lists and watches.
     fn oldest_dominant_event(&self, key: &Key) -> Option<Revision> {
         let history = self.history(&key.resource)?;
         let oldest_if_larger_than = |namespace, eighths| {
@@ -383,7 +386,8 @@ impl State {
             && self.limits.compressed_resources.contains(&key.resource.as_str())
     }
 
-    /// Replaces the in-memory form of an object's version, if it is still the newest.
+    /// Swaps in a different in-memory form, such as the compressed one, of an object version. Does nothing if the
+    /// object has been changed since.
     pub(crate) fn replace_in_memory_form(&mut self, in_memory: InMemoryObject) {
         let Object { key, revision, .. } = &**in_memory.metadata_view();
         let resource_state = self.resources.get_mut(&key.resource);
@@ -435,8 +439,8 @@ impl State {
         Ok(())
     }
 
-    /// Appends the objects visible at `at` among the next `max_entries` entries after `after`, unfiltered. Returns the
-    /// last visited key if there may be more.
+    /// Visits up to `max_entries` keys after `after`, and appends to `objects` each object that exists at revision
+    /// `at`. The request's filter is not applied. Returns the last visited key if more keys may follow.
     pub(crate) fn scan(
         &self,
         request: &ListRequest<'_>,
@@ -484,7 +488,8 @@ pub(crate) struct EvictedData {
 }
 
 impl EvictedData {
-    /// Frees the data, and returns the objects for [`State::replace_in_memory_form`].
+    /// Frees the evicted data, and compresses the objects in `to_compress`. Pass the results to
+    /// [`State::replace_in_memory_form`].
     pub(crate) fn compress(self) -> impl Iterator<Item = InMemoryObject> {
         self.to_compress
             .into_iter()

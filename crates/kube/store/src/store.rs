@@ -323,7 +323,8 @@ impl Store {
         load: fn(&InMemoryObject) -> Arc<Object>,
     ) -> Result<Page, Error> {
         match self.list_page(request, SCAN_CHUNK_ENTRIES, load).await {
-            // The newest revision expired between two chunks: retry under a single lock.
+            // The list asked for the newest revision, but that revision expired while the lock was released between
+            // two chunks. Retry, and hold the lock for the whole scan.
             Err(Error::Expired { .. }) if request.at.is_none() => {
                 self.list_page(request, usize::MAX, load).await
             }
@@ -439,7 +440,8 @@ fn begin_incarnation(
     recovered: &mut Recovered,
 ) -> Result<u128, OpenError> {
     let incarnation = random_incarnation(options);
-    // This backup or an older one may have been restored before. Only the clock prevents reusing revisions.
+    // Derive the new revision from the clock, not only from the backup. This backup or an older one may have been
+    // restored before, and the backup does not record which revisions were handed out after that restore.
     let now = options.env.now().as_microsecond().unsigned_abs();
     let revision =
         Revision(now.max(recovered.state.revision().0 + MIN_REVISION_JUMP + now % MIN_REVISION_JUMP));

@@ -433,7 +433,8 @@ pub(crate) fn write_snapshot(
     objects: &[InMemoryObject],
     encryption: &Encryption,
 ) -> Result<u64, WriteFailure> {
-    // List first: that needs a file descriptor, and a snapshot that replaces nothing only wastes space.
+    // List the old files before writing the snapshot, because listing can fail for lack of file descriptors. If it
+    // failed afterwards, the old files would stay and the new snapshot would only waste space.
     let files = recover::list_files(disk)
         .map_err(|error| classify_failure("list", "the files that a snapshot replaces", &error))?;
     let bytes = snapshot::write(disk, header, objects, encryption)?;
@@ -460,7 +461,8 @@ pub(crate) fn clean_up(
     for (number, end) in segments_to_truncate {
         disk.open(&segment::file_name(*number))?.truncate(*end)?;
     }
-    // Deleted files may hold data that has since been encrypted, and must not reappear.
+    // Make the removals durable. The removed files may hold unencrypted copies of data that is now encrypted, so they
+    // must not reappear after a crash.
     base.map_or(Ok(()), |_| disk.sync_directory())
 }
 

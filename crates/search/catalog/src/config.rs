@@ -117,7 +117,8 @@ impl StorageConfig {
                 .chain(CONNECTION_KEYS.map(|(name, ..)| name));
             match known_keys.find(|name| name.eq_ignore_ascii_case(key)) {
                 Some(spelling) if spelling == key => {}
-                // Ignoring `sslmode` would connect without TLS.
+                // Reject a known key in the wrong case instead of ignoring it. For example, ignoring `sslmode` (for
+                // `sslMode`) would connect without TLS.
                 Some(spelling) => return Err(format!("key {key:?} is unknown: write {spelling}")),
                 None => tracing::warn!(key, "unknown key in the storage configuration"),
             }
@@ -136,7 +137,8 @@ impl StorageConfig {
                 fields
                     .extend(parse_scalar(value, &format!("params.{key}"))?.map(|value| (key.clone(), value)));
             }
-            // A DSN replaces the address and the account, but may leave the password and TLS to the other keys.
+            // With a DSN, the separate keys for the address and the account are ignored. The keys for the password and
+            // TLS still apply.
             let applies = |name: &str| dsn.is_none() || name == "password" || name.starts_with("ssl");
             for (key, variable, name) in CONNECTION_KEYS.into_iter().filter(|(.., name)| applies(name)) {
                 fields.extend(get(key, variable)?.map(|value| (name.to_owned(), value)));

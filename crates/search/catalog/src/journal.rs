@@ -1,6 +1,8 @@
-//! Reconstructs change events from stored object versions. The version that change N wrote is the `search_objects` row
-//! with `sequence = N` or, once replaced, the `search_journal` row with `previous = N`. The version that change N
-//! replaced is the `search_journal` row with `sequence = N`.
+//! Reconstructs change events from stored object versions.
+//!
+//! For the change with sequence number N, the new version is the `search_objects` row with `sequence = N`. If the
+//! object has changed again since, that version is in the `search_journal` row with `previous = N` instead. The old
+//! version is the `search_journal` row with `sequence = N`.
 
 use bytes::Bytes;
 use query::ResourceFilter;
@@ -61,7 +63,7 @@ impl<'a> EventsBuilder<'a> {
             sql.bind(Param::Integer(self.after)),
             sql.bind(Param::Integer(self.until)),
         );
-        // The addition stops the query planner from using the index on the type.
+        // `+ 0` stops the query planner from using the index on `type`.
         let types = sql.integer_in(
             "type + 0",
             self.snapshot

@@ -34,7 +34,8 @@ pub use record::ObjectRecord;
 use config::Database;
 use remote::{Pool, ServerCatalog};
 
-/// The newest schema: the number of migrations of each database. Each sets `search_state.version` to its own number.
+/// The newest schema version, which equals the number of migrations for each database. Each migration sets
+/// `search_state.version` to its own number.
 ///
 /// The values that [`query::status`], [`query::is_unhealthy`] and [`query::images`] return are stored, so a change to
 /// them needs a migration that starts the backfill again, as `schema-2.sql` does.
@@ -164,8 +165,9 @@ pub trait Catalog: Send + Sync + Debug {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<(String, String)>, Error>>;
 
-    /// Deletes a stream and, with journal entries and in bounded transactions, its objects. The first transaction
-    /// resets the cursor, so an interrupted removal is never taken for a complete stream.
+    /// Deletes a stream and its objects. The objects are deleted in transactions of bounded size, and each deletion is
+    /// journaled. The first transaction resets the cursor, so that a partly removed stream is never mistaken for a
+    /// complete one.
     fn remove_stream(&self, stream: &ResourceStream) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Returns one object.
@@ -176,7 +178,8 @@ pub trait Catalog: Send + Sync + Debug {
         name: &str,
     ) -> BoxFuture<'_, Result<Option<ObjectRow>, Error>>;
 
-    /// One page from one snapshot. Whatever the limit, a page ends at 10,000 objects or about 16 MiB, with a token.
+    /// Returns one page of results, read from a single snapshot. Regardless of the query's limit, a page ends at
+    /// 10,000 objects or about 16 MiB, and then has a continue token.
     fn list(&self, query: &Query) -> BoxFuture<'_, Result<Page, Error>>;
 
     /// Counts a query's objects by [`Query::count_by`], ignoring its limit. Fails with [`Error::Query`] if there are
@@ -196,8 +199,8 @@ pub trait Catalog: Send + Sync + Debug {
     /// Drops all but the newest `keep` changes from the journal.
     fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// One page of the changes in a period to objects that the query matched before or after. Its order, position,
-    /// owner search and `whereSQL` are ignored.
+    /// Returns one page of the changes made during `period`. A change is included if the query matches the object
+    /// before or after the change. The query's order, position, owner search and `whereSQL` are ignored.
     fn history(&self, query: &Query, period: &Period) -> BoxFuture<'_, Result<History, Error>>;
 
     /// Deletes history that is no longer kept, in one bounded transaction. True if it should be called again at once.
@@ -300,8 +303,11 @@ fn initial_sequence_sql(env: &clock::Env) -> String {
     format!("UPDATE search_state SET sequence = {first}, compacted = {first}")
 }
 
-/// The sequence number after a batch has [diverged](Error::Diverged) or the writer's last commit is gone. A restored
-/// database would reuse numbers that watches have seen, so the journal restarts above them, as in a new database.
+/// Returns the sequence number at which the journal restarts after the database was restored. A writer detects a
+/// restore when a batch has [diverged](Error::Diverged) or its own last commit is missing.
+///
+/// A restored database would otherwise reuse numbers that watches have already seen. The sequence therefore jumps to
+/// the current time, as in a new database.
 fn restart_sequence(sequence: i64, now: i64) -> i64 {
     now.max(sequence + 1)
 }

@@ -135,7 +135,8 @@ impl<'a> PageBuilder<'a> {
         self.query.with_remaining_count && (self.has_more || self.rows.is_empty())
     }
 
-    /// `count` is the number of rows after the position's key, before any offset.
+    /// Builds the page. `count` is the number of matching rows after the previous page's last key, including the rows
+    /// that `OFFSET` skips.
     pub(crate) fn finish(self, count: Option<i64>) -> Page {
         let query = self.query;
         let sequence = query

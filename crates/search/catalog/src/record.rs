@@ -34,7 +34,7 @@ pub(crate) struct ObjectColumns {
     pub(crate) unhealthy: bool,
     pub(crate) digest: i64,
     pub(crate) json: String,
-    /// A copy of `json` for searching, with NULs replaced; `None` if it has none.
+    /// A copy of `json` for searching, with NULs replaced; `None` if `json` contains no NUL.
     pub(crate) searchable: Option<String>,
 }
 
@@ -94,8 +94,8 @@ impl ObjectColumns {
         Some(*ObjectRecord::new(&serde_json::from_str(json).ok()?).ok()?.columns)
     }
 
-    /// The terms that a database server indexes in `labels`: the labels' terms, and the [`status_term`] of each word of
-    /// the status.
+    /// Returns the index terms that PostgreSQL and MySQL store in the `labels` column. There is one term for each
+    /// label, and one [`status_term`] for each word of the status.
     pub(crate) fn terms(&self) -> Vec<i64> {
         let words = self.status.iter().flat_map(|status| query::status_words(status));
         let mut terms: Vec<i64> = words
@@ -170,7 +170,7 @@ fn check_key(object: &str, field: &str, text: &str) -> Result<(), Error> {
     )))
 }
 
-/// Returns a copy of `json` for searching, with NULs replaced; `None` if it has none.
+/// Returns a copy of `json` for searching, with NULs replaced; `None` if `json` contains no NUL.
 pub(crate) fn searchable_copy(json: &str) -> Option<String> {
     json.contains("\\u0000").then(|| replace_nul(json))
 }
@@ -190,7 +190,8 @@ pub(crate) fn hash(text: &str) -> i64 {
     i64::from_be_bytes(*sum.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
-/// The index term of a label. The length separates the key from the value.
+/// Returns the index term of a label. The hashed text includes the key's length, so that the boundary between key and
+/// value is unambiguous.
 pub(crate) fn label_term(key: &str, value: &str) -> i64 {
     hash(&format!("\0{}:{key}={value}", key.len()))
 }

@@ -63,8 +63,8 @@ pub(crate) fn renew_at(cluster: &Value) -> Option<Timestamp> {
     meta::annotation(cluster, RENEW_AT_ANNOTATION)?.parse().ok()
 }
 
-/// Reduces a PediaCluster's status to the member's authentication and authorization errors, and removes it if there are
-/// none. The informer then ignores all other status updates.
+/// Reduces a PediaCluster's status to the member's authentication and authorization errors. If there are no such
+/// errors, the status is removed. The informer then ignores all other status updates.
 pub(crate) fn keep_only_auth_errors(cluster: &mut Value) {
     let status = cluster
         .as_object_mut()
@@ -84,8 +84,9 @@ pub(crate) fn keep_only_auth_errors(cluster: &mut Value) {
     }
 }
 
-/// Whether the member reported an auth error, so that the account may have been deleted or may lack permission for a
-/// new resource. `cluster` must have passed through [`keep_only_auth_errors`].
+/// Returns whether the member reported an authentication or authorization error. Such an error suggests that the
+/// account was deleted, or lacks permission for a new resource. `cluster` must have passed through
+/// [`keep_only_auth_errors`].
 pub(crate) fn has_auth_errors(cluster: &Value) -> bool {
     cluster["status"]["refusals"].is_array()
 }
@@ -199,8 +200,8 @@ impl AccountRequest {
         })
     }
 
-    /// The patch that gives a PediaCluster a token. It is a kubeconfig, as the other fields cannot hold all TLS
-    /// settings.
+    /// Returns the patch that stores a token in a PediaCluster. The token is wrapped in a kubeconfig, because the
+    /// PediaCluster's other fields cannot express all TLS settings.
     pub(crate) fn credential_patch(&self, token: &Token) -> Value {
         let kubeconfig = STANDARD.encode(self.account_kubeconfig(token).to_string());
         let annotations = json!({
@@ -210,7 +211,8 @@ impl AccountRequest {
         json!({"metadata": {"annotations": annotations}, "spec": {"kubeconfig": kubeconfig}})
     }
 
-    /// The token that a PediaCluster has, unless it is due for renewal, was edited, or was made for another request.
+    /// Returns the token stored in a PediaCluster, if it can still be used. Returns `None` if the token is due for
+    /// renewal, the kubeconfig was edited, or the endpoint or the requested resources have changed.
     pub(crate) fn current_token(&self, cluster: &Value, now: Timestamp) -> Option<Token> {
         let renew_at = renew_at(cluster).filter(|due| now < *due)?;
         let encoded = Some(PediaCluster::view(cluster).spec().kubeconfig());

@@ -33,8 +33,8 @@ pub(crate) fn first_document(text: &str) -> Result<Value, String> {
     Ok(documents.into_iter().next().unwrap_or_default())
 }
 
-/// The labels, annotations and spec of a rendered PediaCluster as a merge patch. Unknown fields are dropped, and empty
-/// optional ones become null: what the API server stores then equals what was sent.
+/// Converts a rendered PediaCluster to a merge patch of its labels, annotations and spec. Unknown fields are dropped,
+/// and empty optional fields become null. This makes the object that the API server stores equal to what was sent.
 pub(crate) fn cluster_patch(path: &str, text: &str) -> Result<Value, String> {
     let decode = || {
         let document = first_document(text)?;
@@ -111,8 +111,8 @@ fn validate_and_prune(value: &Value, schema: &Value, path: &str) -> Result<Value
         ("array", Value::Array(items)) => {
             let item = |(index, item): (usize, &Value)| {
                 let mut item = validate_and_prune(item, &schema["items"], &format!("{path}[{index}]"))?;
-                // A list is replaced whole, so its items are not patches. An item without a group refers to the core
-                // group.
+                // A merge patch replaces a list whole, so nulls inside an item must be removed here. A missing `group`
+                // defaults to the core group.
                 if item.is_object() {
                     item = with_merge_patch(&json!({"group": ""}), &item);
                 }

@@ -20,7 +20,8 @@ use crate::problem::{Problem, status_patch};
 use crate::render::{TemplateData, is_true, render, why_not_true};
 use crate::template_updates;
 
-/// The fields of a PediaCluster's spec that hold credentials. With `apiserver`, they are kept applied by default.
+/// The fields of a PediaCluster's spec that hold credentials. By default, every reconcile reapplies these fields and
+/// `apiserver` from the template.
 pub(crate) const CREDENTIAL_FIELDS: [&str; 5] = ["kubeconfig", "caData", "tokenData", "certData", "keyData"];
 
 const WAIT_CREATION_CONDITION: &str = "WaitCreationCondition";
@@ -181,7 +182,8 @@ fn resolve<'a>(
                 name: render_name("nameTemplate", &target.name_template)?,
             })
         });
-        // `lookups` is read by position, so it has no gaps.
+        // An entry of `lookups` must have the same index as its reference. Once one reference could not be rendered,
+        // later ones are therefore not recorded.
         if lookups.len() == index {
             lookups.extend(object.clone());
         }
@@ -218,7 +220,8 @@ fn render_patch(path: &str, text: &str, template_data: &TemplateData) -> Result<
         .map_err(Problem::with_reason(FAILED_DECODE))
 }
 
-/// `template` as a patch that also removes the endpoint and credentials that it leaves out.
+/// Renders `template` as a merge patch. Endpoint and credential fields that the template omits are set to null, so
+/// that the patch removes them.
 fn render_template(rules: &ClusterRules, template_data: &TemplateData) -> Result<Value, Problem> {
     let mut patch = render_patch("template", &rules.template, template_data)?;
     let Some(spec) = patch.get_mut("spec").and_then(Value::as_object_mut) else {

@@ -134,8 +134,8 @@ pub(crate) enum SourceOutcome {
 pub(crate) struct PolicyPlan {
     /// The result for each source object, oldest first.
     pub(crate) outcomes: Vec<(ObjectKey, SourceOutcome)>,
-    /// The actions for one source object are in one list, so a lifecycle is deleted only after its replacement exists.
-    /// The lists do not depend on each other.
+    /// The writes, as one ordered list per source object. The order ensures that a lifecycle is deleted only after its
+    /// replacement exists. The lists do not depend on each other.
     pub(crate) writes: Vec<Vec<Action>>,
 }
 
@@ -179,7 +179,8 @@ pub(crate) fn plan(
             .push(lifecycle);
     }
     let owned_by = |key: &ObjectKey| owned.get(&Some(key.clone())).into_iter().flatten().copied();
-    // The source that owns each name. Failed sources keep their names.
+    // Maps each lifecycle name to the source object that owns it. A source whose evaluation failed keeps the names of
+    // its existing lifecycles.
     let mut name_owners: BTreeMap<String, ObjectKey> = BTreeMap::new();
     for (key, _) in outcomes
         .iter()

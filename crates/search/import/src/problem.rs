@@ -45,7 +45,7 @@ impl Problem {
     }
 }
 
-/// A condition's type, and its reason if it is true or its problem if it is false.
+/// A condition's type and state. `Ok` holds the reason of a `True` condition, and `Err` the problem of a `False` one.
 pub(crate) type Condition = (&'static str, Result<&'static str, Problem>);
 
 /// Returns the status patch that sets exactly these conditions and fields, unless the status already matches.

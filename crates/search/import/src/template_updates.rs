@@ -1,5 +1,5 @@
-//! Propagates `template` changes to a PediaCluster: a field is applied when its rendering changes, so hand edits of
-//! other fields survive. The lifecycle's status records a hash of each rendering. Pure.
+//! Propagates `template` changes to a PediaCluster. A field is applied only when its rendered value changes, so manual
+//! edits of other fields survive. The lifecycle's status records a hash of each rendered value. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +44,9 @@ pub(crate) fn field_hashes(template: &Value) -> Vec<RenderedField> {
     fields(template).into_iter().map(hash).collect()
 }
 
-/// Returns the PediaCluster with every field whose rendering changed set or removed. Changes nothing if the lifecycle
-/// has no recorded hashes, as after an upgrade.
+/// Returns the PediaCluster with the template's changes applied. Each field whose rendered value has changed is set,
+/// or removed if the template no longer renders it. Nothing changes if the lifecycle has no recorded hashes, as after
+/// an upgrade.
 pub(crate) fn apply_changes(lifecycle: &Value, cluster: &Value, template: &Value) -> Value {
     let mut cluster = cluster.clone();
     let rendered = PediaClusterLifecycle::view(lifecycle).status().rendered_fields();

@@ -39,8 +39,8 @@ pub struct SuspectTerm {
 }
 
 impl Query {
-    /// Returns the fields and values that the schemas of the query's kinds lack. `None` stands for a kind without a
-    /// known schema.
+    /// Returns the fields and values in the query that do not fit the schemas. `schemas` has one entry for each
+    /// searched kind, which is `None` if the kind's schema is unknown.
     pub fn suspect_terms(&self, schemas: &[Option<&Schema>]) -> Vec<SuspectTerm> {
         let mut suspect_terms = Vec::new();
         for Clause { path, condition, .. } in &self.fields_to_check {
@@ -54,7 +54,8 @@ impl Query {
             let path =
                 FieldPath::root().prefixed_with(&path.steps().iter().map(any_element).collect::<Vec<_>>());
             let keys = path_keys(&path);
-            // Every kind has the same metadata, which a CRD does not describe.
+            // Check `metadata` paths against the ConfigMap schema. Every kind has the same metadata, and a CRD's
+            // schema does not describe it.
             let metadata_schemas = [machinery::builtin::schema(&Gvk::new("v1", "ConfigMap"))];
             let schemas = if keys.first() == Some(&"metadata") {
                 &metadata_schemas[..]
@@ -160,7 +161,7 @@ fn element_schema(schema: &Schema) -> &Schema {
     schema.item().map_or(schema, element_schema)
 }
 
-/// The schema of a field, or of the free-form object that it is in.
+/// Returns the schema of the field at `keys`. If the path leads into a free-form object, returns that object's schema.
 fn field_schema<'a>(schema: &'a Schema, keys: &[&str]) -> Option<&'a Schema> {
     let schema = element_schema(schema);
     let Some((key, rest)) = keys.split_first() else {
@@ -220,8 +221,8 @@ fn type_problem(field_schemas: &[&Schema], condition: &Condition) -> Option<Stri
     }
 }
 
-/// Checks a value against the field's schemas. `is_fully_described` is true if they describe the field in every
-/// searched kind that has it.
+/// Checks a value against the field's schemas. `is_fully_described` is true if every searched kind that has the field
+/// also has a schema for it.
 fn value_problem(
     keys: &[&str],
     field_schemas: &[&Schema],
@@ -318,8 +319,8 @@ fn object_paths<'a>(value: &'a Value, path: &mut Vec<&'a str>, paths: &mut BTree
     }
 }
 
-/// Suggests the known path that ends like the written one and lacks the fewest of its keys. Ties go to the shortest
-/// path.
+/// Suggests a known path for a mistyped one. A candidate must end in a key similar to the last written key. The best
+/// candidate is the one that contains the most of the other written keys. Ties go to the shortest path.
 fn suggest_path(written_keys: &[&str], known_paths: &BTreeSet<Vec<&str>>) -> Option<FieldPath> {
     let candidates = known_paths.iter().filter_map(|path| {
         let (last, parents) = path.split_last()?;
@@ -354,7 +355,8 @@ fn suggest_path(written_keys: &[&str], known_paths: &BTreeSet<Vec<&str>>) -> Opt
     Some(FieldPath::root().prefixed_with(&candidates.min_by_key(|(rank, _)| *rank)?.1))
 }
 
-/// Whether two words differ, apart from case, by at most one added, missing or wrong letter, or by two swapped ones.
+/// Returns whether two words are at most one typo apart, ignoring case. A typo is an added, missing or wrong letter,
+/// or two swapped letters.
 pub(crate) fn is_similar(a: &str, b: &str) -> bool {
     let (a, b) = (a.to_lowercase(), b.to_lowercase());
     let common_prefix_len = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count();

@@ -17,7 +17,8 @@ pub const VERSION: &str = "^(?:[a-z-]+://)?v?(?:([0-9]{1,9}(?:[.][0-9]{1,9}){1,3
 pub const TIMESTAMP: &str = "^((?:[1-9][0-9]{3}|0001)-(?:0[1-9]|1[0-2]))-([0-3][0-9])\
     (T(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:[.][0-9]{1,6})?)[0-9]{0,3}(Z|[-+](?:0[0-9]|1[0-4]):[0-5][0-9])$";
 
-/// An operator and a bound, parsed as every type that fits. A value is compared as the first type that both parse as.
+/// An operator and a bound. The bound is parsed as each type that it can represent: quantity, version and time. A
+/// value is compared using the first type that both the value and the bound can be parsed as.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Comparison {
     /// `<`, `<=`, `=`, `>=` or `>`.
@@ -48,7 +49,8 @@ impl Comparison {
 
     /// `None` if the bound is not a quantity, a version or a timestamp.
     pub(crate) fn new(operator: &'static str, bound: &str) -> Option<Self> {
-        // A version bound must have no suffix, which would be silently ignored.
+        // Treat the bound as a version only if it has no suffix such as `-alpine`. The comparison would silently
+        // ignore the suffix.
         let is_bare = bound
             .trim_start_matches('v')
             .chars()
@@ -87,8 +89,9 @@ impl Comparison {
     }
 }
 
-/// Rejects a bound that a float cannot distinguish from the next integer. Integers of any size compare exactly with an
-/// accepted bound, because rounding preserves their order.
+/// Rejects a bound whose magnitude is 2^53 or more, because a float cannot distinguish such a bound from the next
+/// integer. The values that are compared with an accepted bound may be integers of any size. Rounding them to floats
+/// does not change which side of the bound they are on.
 pub(crate) fn check_exact_bound(bound: f64) -> Result<f64, String> {
     if bound.abs() < 2_f64.powi(53) {
         return Ok(bound);
@@ -120,8 +123,9 @@ pub(crate) fn parse_version(text: &str) -> Option<Vec<i64>> {
     numbers.split('.').map(|number| number.parse().ok()).collect()
 }
 
-/// Parses a timestamp into microseconds. Like the SQL version, it adds the days to the first of the month, because
-/// casting a nonexistent date would fail the whole SQL query.
+/// Parses a timestamp into microseconds since the epoch. It starts from the first of the month and adds the days, so a
+/// nonexistent date such as February 30 rolls over. This matches the SQL implementation, where casting a nonexistent
+/// date would fail the whole query.
 pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
     static REGEX: LazyLock<Regex> = LazyLock::new(|| compile_regex(TIMESTAMP));
     let (_, [month, day, clock, offset]) = REGEX.captures(text)?.extract();

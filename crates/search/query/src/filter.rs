@@ -95,17 +95,17 @@ impl Pattern {
 pub enum Condition {
     /// Present and not null.
     Exists,
-    /// A scalar, or a list with a scalar, whose [`text_of`] matches a pattern.
+    /// A scalar, or any element of a list, matches one of the patterns. Values are compared as their [`text_of`].
     OneOf(Vec<Pattern>),
-    /// A scalar or list element whose text is a greater [`parse_number`].
+    /// A scalar, or any element of a list, is greater than this bound when read with [`parse_number`].
     Greater(f64),
-    /// A scalar or list element whose text is a smaller [`parse_number`].
+    /// A scalar, or any element of a list, is less than this bound when read with [`parse_number`].
     Less(f64),
     /// A scalar or list element whose text matches none of the patterns.
     NoneOf(Vec<Pattern>),
     /// A scalar or list element whose text passes one of the comparisons.
     Compare(Vec<Comparison>),
-    /// A value, or a list with an element, for which all of these hold.
+    /// All of these clauses hold for the value or, if it is a list, for one and the same element.
     Element(Vec<Clause>),
 }
 
@@ -198,7 +198,7 @@ pub enum Test {
     Since(i64),
     /// Created before this many microseconds since the epoch.
     Before(i64),
-    /// The label of this key has one of these values. Other tests of labels are tests of fields.
+    /// The label with this key has one of these values. Any other condition on a label is expressed as a `Field` test.
     Label(String, Vec<String>),
     /// One of the object's [`images`].
     Image(ImageFilter),
@@ -318,7 +318,7 @@ impl Filter {
         (!self.negated).then_some(&self.test)
     }
 
-    /// The tests nested under an even number of negations.
+    /// Returns the leaf tests that are not negated. Two nested negations cancel out.
     pub(crate) fn positive_leaves(&self, is_negated: bool) -> Vec<&Test> {
         let is_negated = is_negated != self.negated;
         if let Test::Any(filters) | Test::All(filters) = &self.test {
@@ -330,7 +330,8 @@ impl Filter {
         Vec::from_iter((!is_negated).then_some(&self.test))
     }
 
-    /// Evaluates the filter from the test results that `known_result` provides; `None` if they do not determine it.
+    /// Evaluates the filter when only some test results are known. `known_result` returns `None` for an unknown
+    /// result. Returns `None` if the known results are not enough to decide.
     pub(crate) fn evaluate_partially(&self, known_result: &dyn Fn(&Test) -> Option<bool>) -> Option<bool> {
         let holds = if let Test::Any(filters) | Test::All(filters) = &self.test {
             let short_circuit_value = matches!(self.test, Test::Any(_));

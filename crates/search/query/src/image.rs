@@ -23,8 +23,9 @@ pub struct ImageFilter {
 pub struct ImagePattern {
     /// Alternative patterns for the image; one must match.
     pub name_patterns: Vec<Pattern>,
-    /// Whether the patterns are matched against the [`normalized_image`]. True only if they spell out a default such
-    /// as `docker.io` or `:latest`; otherwise `*test*` would match every image without a tag.
+    /// Whether the patterns are matched against the [`normalized_image`]. This is true only if they spell out a
+    /// default such as `docker.io` or `:latest`. If images were always normalized, `*test*` would match the `:latest`
+    /// that is added to every untagged image.
     pub is_normalized: bool,
     /// A version constraint on the tag.
     pub tag: Option<Comparison>,
@@ -33,8 +34,9 @@ pub struct ImagePattern {
 }
 
 impl Query {
-    /// Returns a query for one object that this query skips only because an image tag is not a version. Returns `None`
-    /// if no object can be skipped that way, or if this is not the first page.
+    /// Builds a query that finds an example for the warning about unversioned image tags. It selects one object that
+    /// this query leaves out only because an image tag is not a version. Returns `None` if no object can be left out
+    /// that way, or if this is not the first page.
     pub fn unversioned_tag_query(&self) -> Option<Self> {
         let mut filters = self.filters.clone();
         admit_unversioned(&mut filters, false);
@@ -58,7 +60,8 @@ impl Query {
     }
 }
 
-/// Lets unversioned images pass each comparison where that selects more objects.
+/// Widens the filters to also select images whose tag is not a version. Such images are made to pass each tag
+/// comparison, except under a negation, where passing would exclude them.
 fn admit_unversioned(filters: &mut [Filter], is_negated: bool) {
     for filter in filters {
         let is_negated = is_negated != filter.negated;
@@ -79,7 +82,8 @@ impl ImageFilter {
 }
 
 impl ImagePattern {
-    /// Matches the written image with any tag, digest or registry that it does not specify.
+    /// Builds a pattern from an image as the user wrote it. If the user left out the tag, digest or registry, any
+    /// value of that part matches.
     pub(crate) fn new(written: &Pattern, tag: Option<Comparison>) -> Self {
         let mut name = written.clone();
         let mut names = Vec::new();

@@ -62,8 +62,8 @@ pub struct Query {
     pub limit: Option<usize>,
     /// The filters, combined with AND.
     pub filters: Vec<Filter>,
-    /// The fields that `q`, `countBy` and `uses` name, for [`Query::suspect_terms`]; empty where a request continues an
-    /// earlier one.
+    /// The fields named in `q`, `countBy` and `uses`, which [`Query::suspect_terms`] checks for mistakes. Empty if the
+    /// request continues an earlier list or resumes a watch.
     pub fields_to_check: Vec<Clause>,
     /// The response is the number of objects for each combination of these attributes.
     pub count_by: Vec<Attribute>,
@@ -146,7 +146,7 @@ impl Query {
         }))
     }
 
-    /// The namespaces and globs that the request asks for, also as one of several alternatives.
+    /// Returns the namespace names and globs that the request asks for, including those inside an OR.
     pub fn requested_namespaces(&self) -> Vec<&Pattern> {
         let patterns = self.positive_tests().flat_map(|test| {
             if let Test::Namespace(patterns) = test {
@@ -218,7 +218,7 @@ impl Query {
         self.filters.iter().filter_map(Filter::required_test)
     }
 
-    /// The tests that select objects, at any depth, without those that exclude objects.
+    /// Returns the leaf tests of all filters, at any depth, except for negated ones.
     fn positive_tests(&self) -> impl Iterator<Item = &Test> {
         self.filters
             .iter()
@@ -241,7 +241,7 @@ impl Query {
     }
 }
 
-/// The names that are in every list without globs; `None` if there is no such list.
+/// Intersects lists of exact names. Lists that contain a glob are ignored. Returns `None` if no list remains.
 fn intersection<'a>(lists: impl Iterator<Item = &'a [Pattern]>) -> Option<Vec<&'a str>> {
     let sets = lists
         .filter_map(Pattern::exact_texts)

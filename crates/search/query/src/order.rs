@@ -63,8 +63,9 @@ pub(crate) fn parse(entries: &[(&str, bool)]) -> Result<Vec<Order>, String> {
     Ok(order)
 }
 
-/// Returns the text unchanged, unless it is an integer of 16 to 30 digits. Such an integer is rewritten to sort
-/// bytewise among integers of the same sign, which orders those that round to the same 64-bit float.
+/// Returns a tie-breaking sort key for large integers, which may round to the same 64-bit float. An integer of 16 to
+/// 30 digits is rewritten so that byte order equals numeric order among integers of the same sign. Any other text is
+/// returned unchanged.
 pub fn sort_text(text: &str) -> String {
     let digits = text.strip_prefix('-').unwrap_or(text);
     if !(16..=30).contains(&digits.len()) || !digits.bytes().all(|it| it.is_ascii_digit()) {

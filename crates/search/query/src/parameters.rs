@@ -281,7 +281,8 @@ impl<'a> Options<'a> {
         Ok(filters)
     }
 
-    /// The filters on clusters, namespaces or names. Exclusions by label always apply.
+    /// Builds the filters on clusters, namespaces or names. The URL path overrides the parameter, and both override
+    /// the search label. A negated search label is the exception: it always applies.
     fn name_filters(
         &self,
         name: &'a str,

@@ -11,7 +11,8 @@ impl Query {
         self.fields_including(&status_fields(kind), &health_fields(kind))
     }
 
-    /// The [`Query::fields_read_in`] that do not come from `status:` and `is:`, which read every version of a kind.
+    /// Like [`Query::fields_read_in`], but without the fields that `status:` and `is:` read. Those two terms work on
+    /// every version of a kind.
     pub fn explicit_fields(&self) -> Vec<Vec<String>> {
         self.fields_including(&[], &[])
     }
@@ -68,7 +69,8 @@ impl Query {
 }
 
 impl FieldPath {
-    /// Whether this path is `field`, one of [`Query::fields_read_in`], or an ancestor of it.
+    /// Returns whether this path equals `field` or is an ancestor of it. `field` is a key path from
+    /// [`Query::fields_read_in`].
     pub fn contains(&self, field: &[String]) -> bool {
         field.starts_with(&join_path(&[], self))
     }

@@ -3,7 +3,7 @@
 
 use crate::{Condition, FieldPath, Filter, Pattern, Test};
 
-/// The selectable fields by their zero values.
+/// Pairs of a zero value and the space-separated selectable fields that have this value when they are absent.
 const ZERO_VALUES: [(&str, &str); 3] = [
     ("false", "spec.hostNetwork spec.unschedulable"),
     ("0", "status.replicas status.successful"),

@@ -14,15 +14,18 @@ pub struct SortKey {
 
 type KeyParser = fn(&str) -> Option<Vec<i64>>;
 
-/// The key of each row of a column: the key of its greatest value, or `None`, which sorts first. Values are parsed as
-/// the column's most common type: quantities, versions or timestamps, else text. The column's name decides whether
-/// `1.30` is a number or a version.
+/// Returns a sort key for each row of a column. A row with several values sorts by its greatest one. A row without
+/// values gets `None`, which sorts first.
+///
+/// Values are parsed as the column's most common type: quantity, version or timestamp. If no type fits at least half
+/// of them, they sort as text. The column's `name` decides whether `1.30` is a number or a version.
 pub fn sort_keys(name: &str, column: &[Vec<String>]) -> Vec<Option<SortKey>> {
     let mut parsers: [KeyParser; 3] = [
         |text| Some(vec![parse_timestamp(text)?]),
         parse_version,
         |text| {
-            // The bits of floats of one sign are in the order of their magnitudes.
+            // Use the float's bits as an integer key. For non-negative floats, the bits sort in the same order as the
+            // values.
             let amount = parse_quantity(text)?;
             let magnitude = amount.abs().to_bits().cast_signed();
             let rounded_off = text.parse::<i128>().map_or(0, |exact| exact - amount as i128);

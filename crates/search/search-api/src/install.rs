@@ -197,7 +197,8 @@ fn workload(image: &str, options: &Options) -> Vec<Value> {
     if !options.openshift {
         pod["securityContext"]["fsGroup"] = json!(65_532);
     }
-    // Set explicitly, so that a later apply of `Recreate` removes the parameters.
+    // Set the `rollingUpdate` parameters explicitly instead of leaving them to defaulting. A later apply that switches
+    // the strategy to `Recreate` then removes them.
     let rolling = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
     let strategy = size.map_or(rolling, |_| json!({"type": "Recreate"}));
     let deployment = json!({

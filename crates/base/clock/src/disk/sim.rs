@@ -1,8 +1,10 @@
 //! A simulated disk that gives only the durability guarantees of the `Disk` trait.
 //!
-//! Until a file is synced its writes are only buffered; a crash keeps any of them, in any order, each whole, torn at
-//! any byte or with any of its sectors missing. The same holds for directory entries until the directory is synced. A
-//! run is deterministic for a given seed. Every mutating operation is a *step*; a crash can be injected at any step.
+//! Writes to a file are only buffered until the file is synced. A crash keeps an arbitrary subset of the buffered
+//! writes, in any order. Each write that survives may be whole, torn at any byte, or missing some of its sectors.
+//! Directory entries are buffered in the same way until the directory is synced.
+//!
+//! A run is deterministic for a given seed. Every mutating operation is a *step*; a crash can be injected at any step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -115,8 +117,8 @@ impl SimDisk {
         self.state().fail_sync_at = Some(step);
     }
 
-    /// Fails the first write at or after `step` with a full disk even if its space was reserved, as on copy-on-write
-    /// file systems. The write may still be partially or fully applied.
+    /// Makes the first write at or after `step` fail with a disk-full error, even if its space was reserved.
+    /// Copy-on-write file systems can fail this way. The write may still be partially or fully applied.
     pub fn fail_with_disk_full_at(&self, step: u64) {
         self.state().fail_with_disk_full_at = Some(step);
     }

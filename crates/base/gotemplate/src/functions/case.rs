@@ -170,8 +170,8 @@ fn first_word(text: &str) -> Option<(CharClass, &str, &str)> {
     Some((classify(first), &text[..end], &text[end..]))
 }
 
-/// Lower case with `connector` between words. A number joins the word before it, unless lowercase letters follow it:
-/// `Bld4Floor3rd` is `bld4_floor_3rd`.
+/// Converts text to lower case, with `connector` between words. A number is attached to the preceding word, unless
+/// lowercase letters follow the number: `Bld4Floor3rd` becomes `bld4_floor_3rd`.
 fn to_delimited_case(text: &str, connector: char) -> String {
     use CharClass::{Connector, Lower, Number, Punctuation};
 

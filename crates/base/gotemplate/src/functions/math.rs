@@ -142,8 +142,8 @@ fn divide(call: &Call<'_>, combine: fn(i64, i64) -> i64) -> Result<Value> {
     fold_integers(call, combine)
 }
 
-/// Returns the maximum or minimum argument, depending on `sign`. An infinity of that sign wins over NaN, which wins
-/// over the rest.
+/// Returns the maximum argument if `sign` is 1, and the minimum if it is -1. If an argument is NaN, the result is NaN,
+/// unless another argument is the infinity with that sign.
 fn min_or_max(call: &Call<'_>, sign: f64) -> Result<Value> {
     let rank = |value: &f64| (*value == f64::INFINITY, value.is_nan());
     let values = call.args.iter().map(|value| sign * to_float(value));
@@ -179,7 +179,8 @@ fn seq(call: &Call<'_>) -> Result<Value> {
     Ok(out.into())
 }
 
-/// `digits` times ten to the `exponent`. Sprig's float arithmetic is decimal, so that 0.1 + 0.2 is 0.3.
+/// A decimal number whose value is `digits * 10^exponent`. Sprig does float arithmetic in decimal, so that 0.1 + 0.2
+/// is 0.3.
 struct Decimal {
     digits: BigInt,
     exponent: i32,

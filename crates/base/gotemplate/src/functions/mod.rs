@@ -273,7 +273,8 @@ fn boolean(value: bool) -> Result<Value> {
     Ok(Value::Bool(value))
 }
 
-/// Replaces an error with a default, for the functions whose `must` forms fail instead. Limit errors still propagate.
+/// Replaces an error with `default`. Some sprig functions ignore errors this way, and have a `must` variant that fails
+/// instead. An error from a resource limit is never ignored.
 fn or_default(result: Result<Value>, default: Value) -> Result<Value> {
     match result {
         Err(EvalError::Invalid(_)) => Ok(default),

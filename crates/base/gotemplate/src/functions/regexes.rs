@@ -113,7 +113,8 @@ fn compile(call: &Call<'_>) -> Result<Rc<CompiledPattern>> {
                     .last()
                     .unwrap_or_default()
                     .trim_start_matches("error: ");
-                // Only the message distinguishes this from a syntax error, which regexMatch ignores.
+                // Report excessive nesting as a limit error, because `regexMatch` ignores ordinary syntax errors. The
+                // `regex` crate reports both as syntax errors, so only the message tells them apart.
                 if reason.contains("maximum number of nested") {
                     return Err(EvalError::Limit(format!(
                         "the pattern is nested deeper than the limit of {MAX_PATTERN_NESTING}"
@@ -320,7 +321,8 @@ fn to_rust_syntax(mut rest: &str) -> Result<String> {
     Ok(out)
 }
 
-/// Whether `2}`, `2,}` or `2,5}` follows a brace. Any other brace is a literal.
+/// Returns whether the text after a `{` is a repeat count, such as `2}`, `2,}` or `2,5}`. If it is not, the brace is a
+/// literal character.
 fn is_repetition(text: &str) -> Result<bool> {
     let (bounds, after) = text.split_at(
         text.find(|c: char| !c.is_ascii_digit() && c != ',')

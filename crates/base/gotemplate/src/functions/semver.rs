@@ -81,7 +81,8 @@ fn version_argument<'a>(call: &Call<'a>, index: usize) -> &'a Version {
     }
 }
 
-/// The next major (`part` 0), minor (1) or patch (2) version. After a prerelease, the next patch is its release.
+/// Increments the major (`part` 0), minor (1) or patch (2) number. Incrementing the patch of a prerelease only drops
+/// the prerelease suffix: `1.2.3-rc1` becomes `1.2.3`.
 fn increment(version: &Version, part: usize) -> Result<Value> {
     let mut numbers = version.numbers;
     numbers[part] = numbers[part].wrapping_add(u64::from(part < 2 || version.prerelease.is_empty()));
@@ -175,7 +176,8 @@ const OPERATOR: &str = "(?:!=|>=|=>|<=|=<|~>|[=><~^])?";
 
 /// Returns the name that is the highest version in `range`, or `None` if no name matches or the range is invalid.
 pub fn highest_version<'a>(range: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    // A build number or a commit ID of only digits would outrank every version.
+    // Skip names without a dot. A build number or an all-digit commit ID would parse as a huge major version and
+    // outrank every real version.
     let versions = names.filter(|name| {
         name.split(['-', '+'])
             .next()

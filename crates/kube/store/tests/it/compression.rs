@@ -6,7 +6,7 @@ use store::{Mode, Options, Store};
 
 use crate::common::{ObjectsByName, key, list_objects, open, put};
 
-/// Returns the number of objects that are held without their JSON.
+/// Returns the number of objects that are compressed in memory. `list_heads` returns these with an empty `json` field.
 async fn count_compressed(store: &Store) -> usize {
     let request = ListRequest {
         resource: &Resource::new("", "pods"),

@@ -78,7 +78,8 @@ async fn detects_a_missing_file() {
     };
     let (files, _) = files_after_workload(&options).await;
     assert!(files.len() > 4);
-    // Only the next segment reveals a missing one, so the loss of the newest is undetectable.
+    // Remove each file except the newest. A missing segment is detected from the segment that follows it, so the loss
+    // of the newest one cannot be detected.
     for missing in 0..files.len() - 1 {
         let mut files = files.clone();
         let (name, _) = files.remove(missing);

@@ -135,7 +135,8 @@ async fn sync_fails_at(step: u64, mode: Mode) {
     let mut tracker = WriteTracker::default();
     if let Ok(store) = open(&disk, small_options(), mode) {
         run_ops(&store, &workload(), &mut tracker).await;
-        // Otherwise no sync followed this step, or only a background snapshot's.
+        // The workload sees no error if no sync followed this step, or if the failed sync belonged to a background
+        // snapshot.
         if tracker.error.is_some() {
             assert!(store.closed().is_some(), "{context}");
             let before = disk.steps();

@@ -9,7 +9,8 @@ use clock::disk::SimDisk;
 use storage_api::Error;
 use store::{Mode, Options};
 
-/// Allows a number of descriptors, then fails with `ENFILE` and `EMFILE` in turn.
+/// Lets the first `allowed` operations that need a file descriptor succeed. Later ones fail, alternating between
+/// `ENFILE` and `EMFILE`.
 #[derive(Debug)]
 struct DescriptorLimit {
     allowed: AtomicU64,

@@ -1,9 +1,9 @@
 //! The history of object changes. The writer copies changes from the journal in the transaction that makes them. The
 //! code is shared by all databases; each only supplies a [`Session`].
 //!
-//! A stream's history is a [`Recording`]. It starts once the stream is complete, and ends when the stream is removed or
-//! its rules change: the entries of an ended recording are never read, since they may contain data that is now filtered
-//! out.
+//! A stream's history is a [`Recording`]. A recording starts once the stream has been fully listed. It ends when the
+//! stream is removed or its sync rules change. The entries of an ended recording are never read, because they may
+//! contain data that the new rules filter out.
 
 mod read;
 mod record;
@@ -78,20 +78,22 @@ pub struct HistoryEntry {
 /// A page of history. Times are microseconds since the epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
-    /// Oldest first. A page may have fewer than the limit, or none, and still a continue token.
+    /// The changes, oldest first. A page may hold fewer entries than the limit, or none at all, even when it has a
+    /// continue token.
     pub entries: Vec<HistoryEntry>,
     /// Set if more changes may follow.
     pub continue_token: Option<String>,
     /// When the history of each stream in the query's scope starts. A stream that is absent has none.
     pub started_at: BTreeMap<ResourceStream, i64>,
-    /// The streams in the query's scope whose history was dropped during or after the period, and when.
+    /// The time at which each stream's history was dropped. Only streams in the query's scope are listed, and only if
+    /// the drop happened during or after the requested period.
     pub dropped_at: BTreeMap<ResourceStream, i64>,
-    /// Retention has removed changes of the requested classes from before this time; 0 if it has removed none.
+    /// The time before which retention has removed changes of the requested classes, or 0 if it has removed none.
     pub trimmed_at: i64,
 }
 
-/// The retention class of a change. Each has its own size quota, so that none evicts another. The discriminants are
-/// stored.
+/// The retention class of a change. Each class has its own size quota, so that changes of one class cannot evict those
+/// of another. The discriminants are stored in the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RetentionClass {
     Content = 0,

@@ -153,8 +153,8 @@ fn select_changes(
         format!("noticed_at >= {time} AND (noticed_at > {time} OR sequence > {sequence})"),
         format!("earliest_at < {}", period.before),
         format!("stream IN ({})", join_numbers(streams.keys().copied())),
-        // The class index is in time order only within one class, so with several classes `+ 0` stops the planner from
-        // using it.
+        // With several classes, `+ 0` stops the planner from using the index on `class`. That index returns rows in
+        // time order only within a single class.
         format!(
             "class {} ({})",
             if classes.len() == 1 { "=" } else { "+ 0 IN" },

@@ -111,7 +111,8 @@ pub(crate) async fn record<S: Session>(
     copy_from_journal(session, snapshot, &ranges, now).await
 }
 
-/// The recording of the same objects in another version, as after an upgrade of their cluster.
+/// Finds the recording that can take over from `ended`. It must cover the same cluster and resource with the same
+/// rules, but in another API version. Such a recording exists after a cluster upgrade changes the version.
 fn recording_in_other_version<'a>(
     recordings: &'a BTreeMap<ResourceStream, Recording>,
     stream: &ResourceStream,
@@ -238,7 +239,8 @@ async fn copy_from_journal<S: Session>(
     Ok(())
 }
 
-/// The class of a change, with its action, namespace, name and two versions; `None` for a heartbeat.
+/// Returns a change's retention class and the columns `[action, namespace, name, old JSON, new JSON]`. Returns `None`
+/// for a change that is only a heartbeat, which is not recorded.
 fn classify_change(event: &Event, is_partial: bool) -> Option<(RetentionClass, [String; 5])> {
     let versions = [&event.old, &event.new];
     let [old, new] = versions.map(|json| serde_json::from_slice::<Value>(json.as_ref()?).ok());
@@ -265,7 +267,8 @@ fn classify_change(event: &Event, is_partial: bool) -> Option<(RetentionClass, [
 }
 
 fn class_of_update(mut old: Value, mut new: Value) -> Option<RetentionClass> {
-    // A Secret's values and pruned fields are not stored, so their change may leave no other trace.
+    // Secret values and pruned fields are not stored, so the stored versions may look equal after a real change.
+    // Assume such a hidden change for every update of a Secret, and whenever the generation changed.
     let is_secret = meta::kind(&new) == "Secret" && meta::api_version(&new) == "v1";
     let has_hidden_change = is_secret || meta::generation(&old) != meta::generation(&new);
     let [old_status, new_status] = [&mut old, &mut new].map(|object| {
@@ -275,7 +278,8 @@ fn class_of_update(mut old: Value, mut new: Value) -> Option<RetentionClass> {
     if old != new {
         Some(RetentionClass::Content)
     } else if old_status != new_status {
-        // Without a status subresource this also raises the generation.
+        // Count this as a status change even if the generation changed too. In a resource without a status
+        // subresource, a status update also raises the generation.
         Some(RetentionClass::Status)
     } else {
         has_hidden_change.then_some(RetentionClass::Content)

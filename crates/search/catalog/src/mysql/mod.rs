@@ -18,14 +18,17 @@ pub(crate) use session::{Client, Pool};
 use crate::sql::Param;
 use crate::{Batch, Change, Error, ResourceStream, SCHEMA_VERSION, to_signed};
 
-/// MySQL starts at version 2. DDL commits implicitly, so each statement must be idempotent: creating an existing table
-/// is skipped.
+/// The migrations, one per schema version. The first is empty, because MySQL support starts at version 2. MySQL
+/// commits DDL implicitly, so each statement must be safe to run again. A statement that fails because its table
+/// already exists is skipped.
 const MIGRATIONS: [&str; SCHEMA_VERSION] = ["", include_str!("schema-2.sql")];
-/// The smallest `max_allowed_packet` that is accepted, and MariaDB's default.
+/// The maximum size of an object. It equals MariaDB's default `max_allowed_packet`, which is also the smallest value
+/// of that setting that the catalog accepts.
 pub(crate) const MAX_OBJECT_BYTES: usize = 16 << 20;
 /// Lock names are server-wide and limited to 64 characters.
 const MIGRATION_LOCK: &str = "left(concat('tombolo.', database()), 64)";
-/// An administrator's account can write to a read-only replica, so the writers check this themselves.
+/// An SQL expression that is true on a read-only server. Writers check it explicitly, because the server lets an
+/// administrator's account write even to a read-only replica.
 const IS_READ_ONLY: &str = "(concat(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only)";
 const TABLE_EXISTS: u16 = 1050;
 const NO_SUCH_TABLE: u16 = 1146;

@@ -127,7 +127,8 @@ impl Client {
 
     pub(super) async fn end_read(&mut self) -> Result<(), Error> {
         self.read_timeout = None;
-        // The only way to cancel a result set is to close the connection.
+        // Read the rest of the result set before committing. If too much remains, skip the commit and let the
+        // connection be closed, which is the only way to cancel a result set.
         if self.connection.drain_result(STATEMENT_BYTES).await? {
             self.run("COMMIT", &[]).await?;
             self.holds_transaction_or_lock = false;
@@ -135,8 +136,8 @@ impl Client {
         Ok(())
     }
 
-    /// Starts a transaction in which each statement sees all earlier commits. A process that hangs in it loses its
-    /// locks.
+    /// Starts a transaction in which each statement sees all earlier commits. If this process hangs during the
+    /// transaction, the server closes the connection after 30 seconds, which releases its locks.
     pub(super) async fn begin_write(&mut self) -> Result<(), Error> {
         self.begin("READ COMMITTED").await?;
         self.run("SET wait_timeout = 30", &[]).await.map(drop)

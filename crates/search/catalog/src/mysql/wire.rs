@@ -247,7 +247,8 @@ impl Connection {
         self.is_busy.then(|| Row::parse(&self.packet)).transpose()
     }
 
-    /// Reads the rest of a result, up to `bytes`. A longer result leaves the connection unusable.
+    /// Discards the rest of a result, reading about `bytes` at most. Returns `false` if the result was longer, in
+    /// which case the connection cannot be used again.
     pub(super) async fn drain_result(&mut self, mut bytes: usize) -> Result<bool, Error> {
         while bytes > 0 && self.next_row().await?.is_some() {
             bytes = bytes.saturating_sub(self.packet.len());
@@ -306,7 +307,7 @@ fn server_error(number: u16, message: &str) -> Error {
         1044 | 1045 | 1049 | 1130 | 1142 | 1193 | 1227..=1232 | 1238 | 1698 | 3159 => {
             Error::Config(format!("MySQL error: {message}"))
         }
-        // A syntax error quotes the statement, which may hold an object.
+        // Cut off the part of a syntax error that quotes the statement, because it may contain object data.
         _ => Error::Unavailable(message.split(" near '").next().unwrap_or_default().to_owned()),
     }
 }

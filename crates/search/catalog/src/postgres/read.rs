@@ -100,8 +100,9 @@ pub(crate) async fn get(
 }
 
 pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -> Result<Page, Error> {
-    // Unless the query filters by label, status or owner, an index already provides the default order. Sorting is then
-    // disabled: right after a first sync the planner has no statistics, and would sort a whole resource for each page.
+    // Disable sorting when an index already provides the default order, which is the case unless the query filters by
+    // label, status or owner. Right after a first sync the planner has no statistics, and would otherwise sort a whole
+    // resource for each page.
     let has_label = query
         .filters
         .iter()

@@ -189,7 +189,8 @@ fn translate_parameters(fields: &mut ConnectionParams) -> Result<(), String> {
             fields.entry(to.into()).or_insert(value);
         }
     }
-    // In libpq, 0 means the system's default, and the kernel refuses it.
+    // Drop keepalive settings whose value is 0. In libpq, 0 selects the system default, but the kernel would reject it
+    // as an actual value.
     for key in ["keepalives_retries", "keepalives_idle", "keepalives_interval"] {
         fields.retain(|name, value| name != key || value != "0");
     }
@@ -217,7 +218,8 @@ fn translate_parameters(fields: &mut ConnectionParams) -> Result<(), String> {
     Ok(())
 }
 
-/// The password of the first line `host:port:database:user:password` that matches the first host.
+/// Looks up the password in a password file, whose lines are `host:port:database:user:password`. The first matching
+/// line wins. If several hosts are configured, only the first is looked up.
 fn password_from_file(passfile: &str, fields: &ConnectionParams) -> Option<String> {
     let get = |key: &str| fields.get(key).map(String::as_str);
     let first = |key: &str| get(key)?.split(',').next();

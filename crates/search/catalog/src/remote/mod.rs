@@ -167,7 +167,8 @@ async fn with_client<T>(
     let result = result
         .unwrap_or_else(|_| Err(unresponsive_error(timeout)))
         .map_err(as_outage);
-    // After a switchover the address may lead to another server.
+    // Close the connection if the server was unavailable or read-only. After a switchover, a new connection to the
+    // same address may reach the new primary.
     client.finish(!matches!(result, Err(Error::Unavailable(_) | Error::ReadOnly)));
     result
 }
@@ -224,8 +225,8 @@ async fn poll(
         let before = *sequence.borrow();
         match with_client(&background_pool, SERVER_TIMEOUT, dispatch!(poll_state())).await {
             Ok((newest, is_read_only)) => {
-                // A decrease of the sequence number since before the poll means that the database was restored from a
-                // backup.
+                // Accept a lower sequence number only if it is below the one known before this poll began. That means
+                // that the database was restored from a backup.
                 sequence.send_if_modified(|current| {
                     (newest > *current || newest < before) && std::mem::replace(current, newest) != newest
                 });

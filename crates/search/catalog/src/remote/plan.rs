@@ -10,7 +10,8 @@ use crate::{Batch, Change, Cursor, Error, ResourceStream, SCHEMA_VERSION, WriteC
 /// A row's type, cluster, namespace and name.
 pub(crate) type RowKey<'a> = (i64, &'a str, &'a str, &'a str);
 
-/// A writer stops once another release has migrated the schema.
+/// Fails unless the database has this release's schema version. This stops a writer once another release has migrated
+/// the schema.
 pub(crate) fn check_schema_version(found: i64) -> Result<(), Error> {
     if found == to_signed(SCHEMA_VERSION) {
         return Ok(());
@@ -26,8 +27,8 @@ pub(crate) fn clusters(batches: &[Batch]) -> Vec<String> {
     clusters.into_iter().cloned().collect()
 }
 
-/// Drops the batches that do not continue from their stream's cursor, taking earlier batches into account. Also returns
-/// whether each input batch was kept.
+/// Drops each batch whose expected cursor differs from its stream's current cursor. The current cursor includes the
+/// effect of earlier batches in the list. Also returns whether each input batch was kept.
 pub(crate) fn drop_diverged(
     mut cursors: BTreeMap<ResourceStream, Cursor>,
     mut batches: Vec<Batch>,
@@ -102,7 +103,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Adds the output of [`drop_diverged`], given the batches' type IDs. The result of a diverged batch is `None`.
+    /// Adds the batches that [`drop_diverged`] kept; `types` holds their type IDs. Returns one result for each entry
+    /// of `is_kept`, with `None` for a batch that was dropped.
     pub(crate) fn add_all(
         &mut self,
         batches: &'a [Batch],

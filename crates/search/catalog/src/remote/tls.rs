@@ -101,8 +101,8 @@ fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>,
     Ok(parsed.1)
 }
 
-/// Explains why a certificate that OpenSSL accepts cannot be verified, such as one created by following PostgreSQL's
-/// manual.
+/// Returns why rustls cannot verify a certificate that OpenSSL would accept, if the reason is a known one. Following
+/// PostgreSQL's manual can produce such a certificate.
 fn explain_unverifiable(certificate: &X509Certificate<'_>, verify: TlsVerification) -> Option<&'static str> {
     if certificate.version() == X509Version::V1 {
         Some("is X.509 version 1")

@@ -21,7 +21,8 @@ pub(super) fn reads_only_key(test: &Test) -> bool {
     )
 }
 
-/// Whether a test reads only columns that SQLite's `search_summaries` has, and more than the type.
+/// Returns whether SQLite can evaluate a test from `search_summaries` alone. The test must check images, status or
+/// health. It may also check the resource, but nothing else.
 pub(crate) fn reads_only_summary(test: &Test) -> bool {
     let mut leaves = test.leaves();
     leaves.retain(|test| !matches!(test, Test::Resource(_)));
@@ -33,7 +34,8 @@ impl Builder<'_> {
     /// `key_alias` is the table alias for the key columns; other columns come from `o`.
     pub(crate) fn filter(&mut self, filter: &Filter, key_alias: &str) -> String {
         match self.dialect {
-            // An inexact condition matches a superset, so its negation would drop matches.
+            // On MySQL, the SQL for this filter only matches a superset of the right rows, so negating it would drop
+            // real matches. Let every row through, and leave the filter to the scan in Rust.
             Dialect::Mysql if filter.negated && !super::mysql::is_exact_in_sql(filter) => {
                 return "true".into();
             }
@@ -245,9 +247,11 @@ fn like_pattern(pattern: &Pattern) -> String {
     pattern.parts().iter().map(escape).collect::<Vec<_>>().join("%")
 }
 
-/// Returns substrings of which every matching object's JSON contains at least one; empty if unknown.
+/// Returns substrings for a cheap prefilter. The JSON of every matching object contains at least one of them. The
+/// result is empty if no such substrings are known.
 fn required_substrings(path: &FieldPath, condition: &Condition) -> Vec<String> {
-    // A number with an exponent may be written with different digits.
+    // Skip pattern parts that look like numbers. The JSON may write the same number with an exponent, and so with
+    // different digits.
     let substring = |pattern: &Pattern| {
         let parts = pattern
             .parts()

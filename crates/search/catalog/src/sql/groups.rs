@@ -45,7 +45,8 @@ pub(crate) fn groups(
     let columns: String = expressions.iter().map(|it| format!(", {it}")).collect();
     let from_and_where = sql.build_from_and_where(query, lookup, true);
     sql.finish(match dialect {
-        // SQLite groups by sorting, and would write every object to a temporary file for that.
+        // On SQLite, select one row per object and group them in Rust. SQLite implements `GROUP BY` by sorting, which
+        // would write every object to a temporary file.
         Dialect::Sqlite => format!("SELECT 1{columns} {from_and_where}"),
         Dialect::Postgres => {
             let positions: String = (0..attributes.len()).map(|at| format!(", {}", at + 2)).collect();

@@ -72,7 +72,8 @@ impl Builder<'_> {
                 .iter()
                 .flat_map(|pattern| pattern.name_patterns.clone()),
         );
-        // The column stores images as written, not normalized.
+        // Do not search for words that normalization may have added, such as `docker.io`. The column stores images as
+        // they were written, so it may not contain those words.
         let appears_as_written = |word: &str| {
             ["docker.io", "library", "latest"]
                 .iter()
@@ -81,7 +82,8 @@ impl Builder<'_> {
         self.contains_substring("o.images", &name_patterns, appears_as_written)
     }
 
-    /// Whether a column holds the longest usable word of one of the patterns.
+    /// Builds a prefilter for `patterns`. From each pattern it takes the longest word that `is_usable` accepts. The
+    /// condition is true if `column` contains any of those words.
     pub(super) fn contains_substring(
         &mut self,
         column: &str,

@@ -34,8 +34,8 @@ pub(crate) fn summaries(snapshot: &Snapshot, query: &Query, filters: &[usize]) -
     ))
 }
 
-/// Selects a page and one more row: [`page::OBJECT_COLUMNS`] on a server; on SQLite only row ids, so that no sort holds
-/// JSON.
+/// Selects one page of rows, plus one extra row that shows whether another page follows. PostgreSQL and MySQL select
+/// [`page::OBJECT_COLUMNS`]. SQLite selects only row IDs, so that it never has to sort rows that contain JSON.
 pub(crate) fn select(
     dialect: Dialect,
     snapshot: &Snapshot,
@@ -60,7 +60,8 @@ pub(crate) fn select(
     let limit = sql.bind(Param::Integer(to_signed(page::rows_to_select(query))));
     let offset = sql.bind(Param::Integer(page::sql_offset(query)));
     let default_order = format!("{key_alias}.cluster, {key_alias}.namespace, {key_alias}.name");
-    // With one type the key is unique without the type, and SQLite then sees that the index has this order.
+    // If the query covers only one type, leave `type` out of the `ORDER BY`. The order is the same, and SQLite then
+    // recognizes that the index already provides it.
     let has_one_type = lookup.is_none() && snapshot.type_ids(|gvr| query.includes_resource(gvr)).len() == 1;
     let type_order = if has_one_type {
         String::new()

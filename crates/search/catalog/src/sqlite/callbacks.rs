@@ -57,7 +57,8 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
     })
 }
 
-/// Follows a path through objects without building their other members; returns the value reached and the steps left.
+/// Follows the leading keys of `path` through nested JSON objects, without deserializing their other fields. Returns
+/// the value that it reached and the remaining steps of the path.
 fn descend<'a>(mut json: &str, path: &'a FieldPath) -> Option<(Value, &'a [Step])> {
     let mut steps = path.steps();
     while let [Step::Key(key), rest @ ..] = steps

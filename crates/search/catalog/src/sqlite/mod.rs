@@ -182,8 +182,8 @@ fn open_and_migrate(path: &Path, initial_sequence_sql: &str) -> Result<(Connecti
     Ok((connection, sequence.cast_unsigned()))
 }
 
-/// Creates a missing file with owner-only permissions; SQLite gives its other files the same mode. An existing one is
-/// not opened, because closing it would drop the locks that this process holds on it.
+/// Creates the database file with owner-only permissions if it is missing. SQLite gives its other files the same mode.
+/// An existing file is never opened here, because closing it would release the locks that this process holds on it.
 fn create_private_file(path: &Path) -> std::io::Result<()> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     let mut options = std::fs::OpenOptions::new();

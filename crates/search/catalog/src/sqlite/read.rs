@@ -178,8 +178,8 @@ pub(super) fn count(connection: &Connection, query: &Query) -> Result<Counts, Er
     Ok(counts.finish())
 }
 
-/// Chooses the most selective filter to drive the query: one label filter, or all summary filters. Owner searches have
-/// none.
+/// Chooses the most selective index lookup to drive the query. A candidate is either a single label filter, or all
+/// summary filters together. Returns `None` if there is no candidate, and always for an owner search.
 fn choose_index_lookup(
     connection: &Connection,
     snapshot: &Snapshot,

@@ -85,7 +85,7 @@ async fn changes(catalog: &dyn Catalog, url: &str, period: Period) -> String {
     describe(&read(catalog, &query(url), period).await)
 }
 
-/// The clusters with dropped history, when no other history is left.
+/// Returns the clusters whose history was dropped, and asserts that no history is left.
 async fn dropped_clusters(catalog: &dyn Catalog) -> Vec<String> {
     let history = read(catalog, &query(""), ALL_TIME).await;
     assert!(

@@ -102,7 +102,7 @@ async fn sqlite_recovers_from_an_interrupted_migration() {
     assert_eq!(number(COUNT_INTERRUPTED_BACKFILLS), 1);
     run("DROP TRIGGER stop");
     assert_migrated(&*open(&config).await, sequence.cast_unsigned()).await;
-    // One posting for each object and the label of `web`; no summary without an object.
+    // Expect one posting per object, plus one for the label of `web`. No unused summary may remain.
     assert_eq!(number("SELECT count(*) FROM search_postings"), 2_104 + 1);
     assert_eq!(number("SELECT count(*) FROM search_summaries"), 4);
 }

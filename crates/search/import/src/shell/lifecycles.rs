@@ -39,8 +39,9 @@ struct Dependency {
     key: ObjectKey,
 }
 
-/// Returns the objects that a lifecycle reads: its source and its references. If a reference appears before the status
-/// lists it, the reconcile triggered by the status write picks it up.
+/// Returns the objects that a lifecycle reads: its source, and the references listed in its status. A referenced
+/// object may be created before the status lists it. That is not missed, because writing the status triggers another
+/// reconcile.
 fn dependencies(lifecycle: &Value) -> Vec<Dependency> {
     let lifecycle = PediaClusterLifecycle::view(lifecycle);
     let references = lifecycle.status().references().iter();
@@ -256,7 +257,8 @@ impl LifecycleController<'_> {
             .state
             .context
             .informer(resource.clone(), CacheOptions::default());
-        // The watch has no single owner: each lifecycle that waits for it requeues itself.
+        // Register the watch under an empty key, because it is shared and has no single owner. A lifecycle that waits
+        // for the watch to sync requeues itself.
         let watch = self.handle.watch(ObjectKey::new("", ""), informer, map);
         let shared = Arc::new(SharedWatch {
             watch,

@@ -59,8 +59,8 @@ pub(crate) async fn run(config: Config, context: Context) {
     futures::future::join3(policies::run(&state), lifecycles::run(&state), members).await;
 }
 
-/// Waits for the CRD of ManagedClusters; `false` on shutdown. Search runs without a fleet too, and an informer would
-/// warn about the missing resource.
+/// Waits until the ManagedCluster CRD is installed, and returns `false` on shutdown. Search can run without a fleet,
+/// so this polls quietly. An informer would log warnings about the missing resource.
 async fn fleet_is_installed(context: &Context) -> bool {
     let first_page = k8s_client::ListOptions {
         limit: 1,

@@ -18,8 +18,8 @@ use crate::policy::{self, FAILED_RECONCILE, Policy, qualified_name};
 use crate::problem::{Condition, Problem, status_patch};
 
 const FINALIZER: &str = "clusterpedia.io/cluster-import-policy-controller";
-/// A reconcile renders every source object, so the next one waits this long per source. Busy sources then cost bounded
-/// CPU time.
+/// The pause between two evaluations of a policy, per source object. Each evaluation renders every source object, so
+/// this bounds the CPU time spent on sources that change often.
 const PAUSE_PER_SOURCE: Duration = Duration::from_millis(1);
 
 struct PolicyController<'a> {
@@ -314,7 +314,8 @@ async fn probe_access(client: &Client, resource: &ApiResource) -> Result<(), Err
     client.watch(resource, None, &watch_options).await.map(drop)
 }
 
-/// Formats the error for a missing permission, with the commands that grant it to the user in the API server's error.
+/// Formats the error for a missing permission, and includes the commands that grant it. The user name in those
+/// commands is taken from the API server's error message.
 fn missing_permission_message(resource: &ApiResource, error: &Error) -> String {
     let name = qualified_name(&resource.group, &resource.plural);
     let Some(api_error) = error.api().filter(|_| error.is_forbidden()) else {

@@ -17,8 +17,9 @@ const MAX_RESPONSE_BYTES: usize = 16 << 20;
 /// The minimum time until a token is renewed, whatever expiry the member reports.
 const MIN_RENEWAL_SECONDS: i64 = 60;
 
-/// Applies the account. `current` is kept if the member still accepts it, so that repeated repairs are idempotent. The
-/// error is safe to put in a condition: it quotes neither the kubeconfig nor the member's responses.
+/// Applies the account in the member, and returns a token for it. If the member still accepts the `current` token,
+/// that token is returned, so that repeated repairs are idempotent. The error is safe to put in a condition: it quotes
+/// neither the kubeconfig nor the member's responses.
 pub(super) async fn provision_token(
     request: &AccountRequest,
     current: Option<&Token>,

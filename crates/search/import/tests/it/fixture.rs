@@ -246,7 +246,8 @@ pub(crate) fn secret(name: &str, string_data: Value) -> Value {
 
 pub(crate) const TEMPLATE: &str = "spec:\n  apiserver: https://a\n  tokenData: \"{{ .source.data.token }}\"\n  syncResources: [{resources: [pods]}]\n";
 
-/// A policy that imports each Secret with a token as `NAME-SECRET`, with changes to its spec.
+/// Builds a policy that imports each Secret that has a `token` key. The clusters are named
+/// `<policy name>-<Secret name>`. `changes` is a merge patch for the policy's spec.
 pub(crate) fn policy(name: &str, changes: Value) -> Value {
     let mut spec = json!({
         "source": {"group": "", "resource": "secrets", "selectorTemplate": "{{ if .source.data.token }}true{{ end }}"},

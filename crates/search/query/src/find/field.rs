@@ -182,7 +182,8 @@ fn parse_selector(text: &[Symbol]) -> Result<Clause, String> {
     })
 }
 
-/// Equality by value instead of by text, where the path shows that a field is a quantity, a version or a time.
+/// Makes an equality condition compare by value instead of by text, if the path shows that the field is a quantity, a
+/// version or a time. For example, a CPU request of `1000m` then equals `1`.
 fn typed_equality(path: &FieldPath, condition: Condition) -> Result<Condition, String> {
     let ([.., Step::Key(parent), Step::Key(key)], Condition::OneOf(patterns)) = (path.steps(), &condition)
     else {
@@ -243,8 +244,11 @@ pub(super) fn filters(fields: Vec<Field>) -> Result<Vec<Filter>, String> {
         .collect())
 }
 
-/// Groups terms with a common path prefix, so that they apply to the same element of each list in that prefix, unless
-/// the path has `[]`. This needs no schema, because a non-list value counts as a list of one. `maps` are keys that are
+/// Groups terms that share a path prefix, so that they must all match the same list element. For example,
+/// `spec.containers.name:web spec.containers.image:nginx` must match a single container. A path with `[]` opts out of
+/// this grouping.
+///
+/// No schema is needed, because a value that is not a list counts as a list of one. `maps` names the keys that are
 /// known not to hold a list.
 fn group_by_element(fields: Vec<Field>, maps: &[&str]) -> Result<Vec<Clause>, String> {
     let mut groups: Vec<(Vec<PathPart>, Vec<Field>)> = Vec::new();
@@ -298,8 +302,8 @@ fn group_by_element(fields: Vec<Field>, maps: &[&str]) -> Result<Vec<Clause>, St
     Ok(clauses)
 }
 
-/// Converts a clause to a filter. A status counter that Kubernetes omits at zero counts as 0 in the kinds that have
-/// it.
+/// Converts a clause to a filter. Kubernetes omits some status counters when they are zero. In the kinds that have
+/// such a counter, the filter treats a missing counter as 0.
 fn filter(Clause { path, condition, .. }: Clause) -> Filter {
     let mut resources = Vec::new();
     if let [Step::Key(section), Step::Key(key)] = path.steps()

@@ -31,7 +31,8 @@ pub(crate) fn lookalike_warnings(text: &str) -> Vec<String> {
     warnings.into_iter().flatten().collect()
 }
 
-/// The term's values and those in the brackets of its path, with `_` for each quoted character.
+/// Returns the term's values, including those of selectors in its path such as `[type=Ready]`. Each quoted character
+/// is replaced by `_`, so that it is not mistaken for special syntax.
 fn values(term: &Term<'_>) -> Vec<String> {
     let masked = |(c, is_quoted): Symbol| if is_quoted { '_' } else { c };
     let key: String = symbols(term.key.unwrap_or_default())

@@ -122,8 +122,8 @@ impl Parser<'_> {
     }
 }
 
-/// Search engines bind OR tighter than AND and SQL does the opposite, so a mix of them needs parentheses. Only a
-/// leading `kind:` is clearly meant for all alternatives.
+/// Combines the alternatives of an OR. Mixing OR with AND without parentheses is an error, because search engines and
+/// SQL give them opposite precedence. The one exception is a leading `kind:` term, which applies to all alternatives.
 fn combine_or(mut alternatives: Vec<Vec<AndOperand>>) -> Result<Vec<Filter>, String> {
     let mut shared = alternatives.remove(0);
     if alternatives.is_empty() {

@@ -213,8 +213,8 @@ fn test_or_any_field(test: Test, paths: &[&str], pattern: &Pattern) -> Result<Fi
     Ok(Test::Any(any).into())
 }
 
-/// A term without a key: matches a substring of the name. Few names have capitals, so a word that starts with one also
-/// matches a STATUS.
+/// Builds the filter for a term without a key, which matches a substring of the object's name. A word that starts with
+/// a capital letter also matches the STATUS, because few names contain capitals.
 fn bare_word_filter(value: &[Symbol]) -> Result<Filter, String> {
     if value
         .iter()
@@ -317,7 +317,8 @@ fn clusters_by_label(value: &[Symbol], negated: bool, context: &Context<'_>) -> 
     })
 }
 
-/// Whether `sha256:...` has the first digits of a digest, so that it is more than a glob for any pinned image.
+/// Returns whether `sha256:...` contains the first digits of a digest. Without them, the text is only a glob that
+/// matches any pinned image.
 fn is_digest(text: &str) -> bool {
     let digits = text
         .trim_end_matches('*')

@@ -80,8 +80,8 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<Token<'_>>, String> {
     Ok(tokens)
 }
 
-/// The characters of a text with their offsets, without the quotes and backslashes that make them literal. The last
-/// item is an error if one of those is incomplete.
+/// Iterates over the characters of a text with their offsets. Quotes and backslashes are not returned; they mark the
+/// characters that they protect as quoted. An unclosed quote or a trailing backslash yields an error as the last item.
 pub(super) fn symbols(text: &str) -> impl Iterator<Item = Result<(usize, Symbol), String>> {
     let (mut chars, mut quote) = (text.char_indices(), None);
     std::iter::from_fn(move || {
@@ -105,7 +105,8 @@ pub(super) fn symbols_to_string(value: &[Symbol]) -> String {
 }
 
 impl<'a> Term<'a> {
-    /// The term at the start of the text. Inside `depth` groups, a `)` that the term did not open ends it.
+    /// Parses the term at the start of the text. `depth` is the number of open parentheses around the term. If it is
+    /// above zero, an unmatched `)` ends the term.
     fn parse_term(text: &'a str, depth: usize) -> Result<Self, String> {
         let mut term = Self {
             text,

@@ -30,7 +30,8 @@ pub(crate) fn disabled_gate_warning(parameters: &[(String, String)]) -> Option<S
     Some(format!("{name} is ignored: it needs the feature gate {gate}"))
 }
 
-/// The warning for a comparison of two stored numbers, whose size is not known in advance.
+/// Returns a warning if the predicate compares two numbers that both come from stored objects. Such a comparison is
+/// exact only below 2^53, and the size of the numbers cannot be checked in advance.
 pub(crate) fn rounding_warning(predicate: &Predicate) -> Option<String> {
     let is_stored_number = |it: &Operand| {
         matches!(it, Operand::ToNumber(text) if !matches!(**text, Operand::Text(_) | Operand::Null))

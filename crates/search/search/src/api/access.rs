@@ -1,8 +1,10 @@
 //! Authorizes searches, in addition to the RBAC check on `clusterpedia.io`.
 //!
-//! Searching a fleet member requires `get` on its `sockets/proxy`. With `--authorize-objects` a query also needs `list`
-//! on `RESOURCE.GROUP` in the API group `search.tombolo.io`, where the resource name is the cluster. A caller
-//! authorized only by the Team role sees its Teams' namespaces in their clusters instead.
+//! Searching a fleet member requires `get` on its `sockets/proxy`. With `--authorize-objects`, a query also needs
+//! `list` on `RESOURCE.GROUP` in the API group `search.tombolo.io`, with the cluster's name in `resourceNames`.
+//!
+//! These checks do not apply to a caller who is authorized only by the Team role. Such a caller sees the namespaces of
+//! their Teams, in the clusters that those Teams select.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -93,8 +95,8 @@ fn matches_any_subject(user: &UserInfo, team: &Value, subjects: &str) -> bool {
     })
 }
 
-/// Returns a ManagedCluster's label. A member can edit its own identity labels, so their values are taken from
-/// `spec.clusterId` and the name instead.
+/// Returns the value of a ManagedCluster's label. The cluster ID and cluster name labels are not trusted, because a
+/// member can edit them. Their values are taken from `spec.clusterId` and `metadata.name` instead.
 fn cluster_label<'a>(cluster: &'a Value, key: &str) -> Option<&'a str> {
     match key {
         "clusters.clusternet.io/cluster-id" => cluster["spec"]["clusterId"].as_str(),
@@ -128,10 +130,11 @@ fn team_grant(
             .into_keys()
             .filter(|it| qualified_name(&it.resource, &it.group) != "secrets");
         resources.extend(readable.map(ResourceFilter::from));
-        // An empty list would allow every resource.
+        // Grant nothing if no resource is readable, because an empty list in a grant would allow every resource.
         resources.first()?;
     }
-    // The status omits namespaces that belong to another Team, and has none if the Team is invalid.
+    // Grant only the namespaces that the Team's status also lists. The status omits namespaces that belong to another
+    // Team, and lists none if the Team is invalid.
     let is_owned = |name: &&Value| items(&team["status"]["namespaces"]).any(|it| it == *name);
     let namespaces = items(&team["spec"]["namespaces"])
         .filter(is_owned)
@@ -220,8 +223,9 @@ impl Authorizer {
             }
             attributes
         });
-        // The request is reviewed again, because a Team's binding may have been removed since it authorized the
-        // request.
+        // Another rule applies if the request is allowed without a resource name, or if it is allowed although the
+        // user lacks the Team rule. The second case reviews the original request again, because it may have been
+        // authorized by a Team binding that has since been removed.
         let has_other_rule = async {
             Ok(self.review(&user, &without_name).await?
                 || !self.review(&user, &with_team_marker).await? && self.review(&user, &requested).await?)
@@ -254,7 +258,8 @@ impl Authorizer {
         Ok(allowed)
     }
 
-    /// Filters clusters by the user's access. A cluster whose attributes are `None` needs no permission.
+    /// Returns the clusters that the user may access. A cluster needs no permission if there are no attributes to
+    /// review for it (`None`).
     async fn filter_allowed_clusters(
         &self,
         user: &UserInfo,

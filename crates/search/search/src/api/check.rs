@@ -16,7 +16,8 @@ use super::{SearchRequest, Server, item, storage_error};
 
 /// How many objects are read to suggest a path.
 const SAMPLE_SIZE: usize = 50;
-/// Beyond this many CRDs, a check reads each from only one cluster.
+/// The number of CRD reads after which a check stops comparing clusters. Each remaining kind is then read from only
+/// one cluster.
 const MAX_CRD_READS: usize = 64;
 
 impl Server {
@@ -128,7 +129,8 @@ impl SearchRequest {
             return Ok(None);
         };
         let mut example = String::new();
-        // History may contain objects that are no longer stored.
+        // Warn only if a stored object is actually left out. A history query is always warned, because history may
+        // contain objects that are no longer stored.
         if history.is_none() {
             let page = self.api.catalog.list(&skipped).await.map_err(storage_error)?;
             let Some(row) = page.rows.first() else {

@@ -224,8 +224,9 @@ impl VisibleClusters {
         matching.map(|synced| ResourceFilter::from(&synced.gvr)).collect()
     }
 
-    /// Returns the stored version from which a cluster's objects are served as `gvr`. If any cluster has a conversion
-    /// webhook for a custom resource, its versions are assumed to have different schemas.
+    /// Chooses which of a cluster's stored versions serves a request for `gvr`. The exact version is preferred.
+    /// Another version is used only if its objects can be converted. If any cluster has a conversion webhook for a
+    /// custom resource, the versions of that resource are assumed to have different schemas.
     pub(super) fn source_version<'a>(&self, cluster: &'a Cluster, gvr: &Gvr) -> Option<&'a SyncedResource> {
         let converts = |stored: &&SyncedResource| {
             let mut all_versions = self.iter().flat_map(|it| it.versions(gvr));
@@ -243,9 +244,11 @@ impl VisibleClusters {
         })
     }
 
-    /// Excludes all but the newest stored version of each resource in each cluster, so that each object is tested and
-    /// counted once. Returns a warning if the query reads fields that may differ between those versions: even without a
-    /// conversion webhook, each version is pruned by its own schema.
+    /// Restricts the query to the newest stored version of each resource in each cluster, so that each object is
+    /// tested and counted once.
+    ///
+    /// Returns a warning if the query reads fields that may differ between the stored versions. They can differ even
+    /// without a conversion webhook, because each version is pruned by its own schema.
     pub(super) fn exclude_duplicate_versions(&self, query: &mut Query) -> Option<String> {
         let (mut duplicates, mut searched_versions) = (BTreeMap::<&Gvr, Vec<&str>>::new(), BTreeSet::new());
         for cluster in self.iter().filter(|it| query.includes_cluster(&it.name)) {
@@ -295,7 +298,7 @@ impl VisibleClusters {
         })
     }
 
-    /// Makes a query for `gvr` read one [source](Self::source_version) in each of its clusters.
+    /// Restricts a query for `gvr` to one stored version per cluster: its [source version](Self::source_version).
     pub(super) fn select_source_versions(&self, query: &mut Query, gvr: &Gvr) {
         let clusters: Vec<_> = self
             .iter()

@@ -103,7 +103,8 @@ fn owner_resources(query: &Query) -> Vec<Gvr> {
         if start.is_none_or(|start| start.matches(&chain[0]))
             && query.includes_resource(&chain[chain.len() - 1])
         {
-            // Children are found by their owner's UID alone.
+            // A search for the dependents of a UID does not read the owner itself, so the owner's resource is not
+            // needed.
             let skipped = usize::from(start.is_none() && owner.direction == OwnerDirection::ToDependents);
             resources.extend(chain.into_iter().skip(skipped));
         }
@@ -150,7 +151,8 @@ pub(super) fn compute(
         .iter()
         .flat_map(|filter| filter.test.leaves())
         .collect();
-    // Pods are required, and so is any resource requested by name: with `kind:`, or as the only match in its group.
+    // Pods are always required. So is any resource that the query requests by name, either with `kind:` or through a
+    // resource filter that does not cover its whole group.
     let is_required = |candidate: &&Gvr| {
         tests.iter().any(
             |test| matches!(test, Test::Resource(kinds) if ResourceFilter::any_matches(kinds, candidate)),
@@ -338,13 +340,15 @@ impl Requirements<'_> {
                 "does not store the values of secrets: see syncSecretValues of its PediaCluster".into(),
             );
         }
-        // Conditions apply to objects as they are stored.
+        // Filters run against the stored form of an object. They can miss objects if that form has pruned fields, or
+        // uses a schema that differs between versions.
         let changed_schema = schema_change(&synced.gvr);
         if changed_schema.is_none() && details.prune_fields.is_empty() {
             return None;
         }
         let fields = self.query.fields_read_in(&synced.kind);
-        // The first request of a comparison reads only metadata, to identify the object.
+        // A comparison reads every field outside `status`, so pruning any of them affects it. Its first request is
+        // exempt, because that request reads only metadata to identify the object.
         let is_compared = |path: &FieldPath| {
             let is_status = matches!(path.steps(), [Step::Key(key), ..] if key == "status");
             self.query.is_comparison && !self.query.only_metadata && !is_status

@@ -74,7 +74,8 @@ pub(super) async fn handle(
 async fn openapi_document(api: &Server, visible_clusters: &VisibleClusters, path: &str) -> Option<Value> {
     let mut resources = visible_clusters.resources();
     if path.is_empty() {
-        // No response is marked immutable, so clients revalidate by ETag whatever the hash is.
+        // The hash in each URL can be a constant. These documents are never marked immutable, so clients always
+        // revalidate them by ETag.
         let paths = resources
             .keys()
             .map(|gvr| (path_of(&gvr.group, &gvr.version), "0".to_owned()));

@@ -89,7 +89,8 @@ pub(super) async fn read_all(request: &SearchRequest) -> Result<Page, ApiError> 
 /// Converts rows to list items.
 #[derive(Clone, Copy)]
 pub(super) struct ItemConverter {
-    /// A list of one cluster keeps that cluster's resourceVersions.
+    /// Whether the list may span several clusters. If so, each item's resourceVersion is replaced by the fleet's
+    /// sequence number. A list of a single cluster keeps that cluster's resourceVersions.
     spans_clusters: bool,
     only_metadata: bool,
 }

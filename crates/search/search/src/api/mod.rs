@@ -51,7 +51,8 @@ const VERSION: &str = "v1beta1";
 const API_VERSION: &str = "clusterpedia.io/v1beta1";
 const COLLECTIONS: ApiResource =
     ApiResource::cluster(GROUP, VERSION, "collectionresources", "CollectionResource");
-/// The cause is only logged: any user of search may see this message.
+/// The message for a database failure. It omits the cause, which is only logged, because any user of search may see
+/// this message.
 const STORAGE_FAILED: &str = "the search database is not responding";
 const RESTORE_WARNING: &str = "the search database may have been restored or replaced, so recent changes may be missing; try again shortly";
 /// How long a request waits for the first list of PediaClusters.
@@ -537,7 +538,9 @@ impl SearchRequest {
         let mut coverage = coverage::compute(&self.visible_clusters, &self.query, self.served_gvr.as_ref());
         coverage.in_scope_count += unknown_clusters.len();
         coverage.incomplete.extend(unknown_clusters);
-        // The sync controller checks its cursors once per period, and then reports any relists itself.
+        // Report all clusters as incomplete for three health periods after a database restore. The sync controller
+        // checks its cursors once per health period, and from then on reports the relists in the PediaCluster
+        // statuses.
         let period = 3 * self.api.config.health_period;
         if self
             .api

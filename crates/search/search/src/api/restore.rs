@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::storage_error;
 
-/// A larger jump in the sequence number means that a writer detected a restore first and restarted the journal.
+/// The largest increase of the sequence number that counts as normal. A larger jump means that a writer has already
+/// detected a restore and restarted the journal.
 const MAX_SEQUENCE_JUMP: u64 = 100_000;
 
 pub(super) struct RestoreDetector {
@@ -52,7 +53,8 @@ impl RestoreDetector {
         *last_observed
     }
 
-    /// Whether a restore happened within `period`. Queries the database, because the last poll may predate it.
+    /// Returns whether the database was restored within the last `period`. This queries the database, because a
+    /// restore may have happened since the last poll.
     pub(super) async fn restored_within(
         &self,
         catalog: &dyn Catalog,

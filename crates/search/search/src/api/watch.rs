@@ -73,8 +73,8 @@ pub(super) async fn watch(
     if send_initial_events.unwrap_or(after.is_none()) {
         let (page, rest) = pages(&watch.request).await?;
         let (sequence, framer) = (page.sequence, watch.clone());
-        // Initial events are not in sequence order. With resourceVersion "0", a client that disconnects midway receives
-        // them all again.
+        // Send the initial events with resourceVersion "0". They are not in sequence order, so a watch cannot resume
+        // from one of them. With "0", a client that disconnects midway receives them all again.
         let added = move |rows: Vec<ObjectRow>| {
             Bytes::from(
                 rows.iter()

@@ -22,8 +22,8 @@ use super::select::{ResolvedSelection, Selection, gvr, is_built_in_group, qualif
 use super::stream::Syncer;
 use super::{SharedState, error_message, member};
 
-/// The discovery interval in health checks: short while new resources could be selected or one is failing, long
-/// otherwise.
+/// The number of health checks between two discoveries, as `(short, long)`. The short interval applies while new
+/// resources could be selected or a resource is failing.
 const CHECKS_PER_DISCOVERY: (u32, u32) = (5, 100);
 /// The maximum number of concurrent lists per cluster.
 const MAX_CONCURRENT_LISTS: usize = 2;
@@ -126,8 +126,8 @@ struct Session {
 }
 
 impl Session {
-    /// The versions of a resource that can be served from one stored version. For a custom resource, that is every
-    /// version if its CRD can be read and has no conversion webhook.
+    /// Returns the versions of a resource that search can serve from one stored version. For a custom resource, these
+    /// are all versions that the cluster serves, provided that the CRD can be read and has no conversion webhook.
     async fn served_versions(&mut self, client: &Client, discovery: &Discovery, gvr: &Gvr) -> Vec<String> {
         let served = discovery.resources.iter().map(|discovered| &discovered.resource);
         let versions = served
@@ -358,8 +358,8 @@ impl Cluster {
             || session.has_pending_changes()
     }
 
-    /// Whether `old` is being replaced by another version that has not been listed yet. The new version can inherit
-    /// the history only after its first list.
+    /// Returns whether `old` is being replaced by another version of the same resource that has not been listed yet.
+    /// Purging `old` must wait until then, because the new version can inherit the history only after its first list.
     fn awaits_successor(&self, old: &Gvr, selected: &ResolvedSelection) -> bool {
         let report = self.reporter.sender.borrow();
         let is_watching = |gvr| {
@@ -438,8 +438,8 @@ impl Cluster {
             .collect()
     }
 
-    /// Reports the selected resources. `retained` are deselected resources that are not purged yet and stay in the
-    /// report.
+    /// Updates the report with the selected resources. `retained` holds the resources that are no longer selected but
+    /// have not been purged yet. They stay in the report.
     async fn report(
         &self,
         session: &mut Session,

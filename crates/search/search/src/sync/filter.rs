@@ -67,9 +67,11 @@ impl ObjectFilter {
         })
     }
 
-    /// Returns a hash of these rules and the cluster's identity. It is stored with each cursor, and a change causes a
-    /// relist. The hashed text is therefore a stored format: a new rule may extend the text only when the rule is in
-    /// use.
+    /// Returns a hash of these rules and the cluster's identity. The hash is stored with each cursor, and a different
+    /// hash causes a relist.
+    ///
+    /// The hashed text must therefore stay the same across releases. When adding a rule, add it to the text only if
+    /// the rule is in use, so that existing hashes do not change.
     pub(super) fn fingerprint(&self, cluster: &str) -> String {
         let list = |items: Vec<String>| format!("[{}]", items.join(", "));
         let names = |names: &[String]| {
@@ -140,7 +142,8 @@ impl ObjectFilter {
         }
         let annotations = meta::ensure_annotations(&mut object);
         if hides_values {
-            // Tools such as kubectl and kapp keep a copy of the whole object in an annotation.
+            // Drop annotations that hold a JSON object. Tools such as kubectl and kapp keep a copy of the whole object
+            // in an annotation, which would expose the Secret's values.
             annotations.retain(|_, text| !text.as_str().is_some_and(|text| text.starts_with('{')));
         }
         if self.prune_last_applied {

@@ -1,8 +1,11 @@
 //! Connects to a fleet member, through the hub's proxy if the member has a tunnel.
 //!
-//! The token that the member's agent publishes has write access, so it is exchanged for a token of the read-only
-//! ServiceAccount that `join` creates. The published token is still used if the member lacks that account. It is also
-//! used for a fleet-wide resource that the account may not read, because the hub cannot change a member's RBAC.
+//! The token that the member's agent publishes has write access. Search therefore exchanges it for a token of the
+//! read-only ServiceAccount that `join` creates.
+//!
+//! The published token is still used in two cases. One is a member that lacks the read-only account. The other is a
+//! resource that is selected for the whole fleet but that the account may not read, because the hub cannot change a
+//! member's RBAC.
 
 use std::time::Duration;
 
@@ -24,12 +27,13 @@ const CLUSTER_ID_LABEL: &str = "clusters.clusternet.io/cluster-id";
 const PUBLISHED_SECRET: &str = "child-cluster-deployer";
 const READER_NAMESPACE: &str = "clusternet-system";
 const READER_ACCOUNT: &str = "tombolo-search-reader";
-/// The requested token lifetime. Renewal restarts all watches, and the published read-write token lasts just as long.
+/// The requested token lifetime. It is long because each renewal restarts all watches. The read-write token that the
+/// agent publishes has the same lifetime.
 const TOKEN_SECONDS: u64 = 24 * 3_600;
-/// kube-apiserver cannot be configured to issue shorter tokens.
+/// The shortest token lifetime that is assumed. kube-apiserver cannot be configured to cap tokens below one hour.
 const MIN_TOKEN_LIFETIME: Duration = Duration::from_hours(1);
-/// The reconnect interval when using the published token: the agent replaces its published token, and the read-only
-/// account may be added.
+/// How often to reconnect while using the published token. Reconnecting picks up the agent's newest token, and
+/// switches to the read-only account if that has been created since.
 const PUBLISHED_TOKEN_RECONNECT: Duration = Duration::from_mins(10);
 
 /// Connects to a member, using `token` if given. An empty token connects anonymously.

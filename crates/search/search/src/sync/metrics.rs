@@ -48,7 +48,8 @@ impl Metrics {
         self.commit_durations.observe(elapsed.as_secs_f64());
     }
 
-    /// Exports when the credentials in a PediaCluster's kubeconfig expire. Null removes them.
+    /// Exports the expiry times of the credentials in a PediaCluster's kubeconfig. A null `kubeconfig` removes the
+    /// cluster's metrics.
     pub(super) fn set_credential_expiry(&self, cluster: &str, kubeconfig: &Value) {
         let entry = |list: &str, name: &Value| {
             items(&kubeconfig[list])

@@ -65,7 +65,8 @@ impl SyncState {
     }
 }
 
-/// The result of validating a spec: a warning that may be empty, or a reason and a message.
+/// The result of validating a spec. `Ok` holds a warning, which is empty if there is none. `Err` holds the reason and
+/// the message of the failure.
 pub(super) type Validation = Result<String, (&'static str, String)>;
 
 /// Builds a PediaCluster's status. There is no report if no task is running.
@@ -174,8 +175,8 @@ fn condition_states(
         ),
     };
     let synced = match report.filter(|_| matches!(ready, (_, "True", ..))) {
-        // Other resources are synchronized, but clients that wait for this condition must see that the sync is
-        // incomplete.
+        // A validation warning makes `ResourcesSynced` false, even though the other resources are synchronized.
+        // Clients that wait for this condition must see that the sync is incomplete.
         Some(_) if !validation_message.is_empty() => (
             "ResourcesSynced",
             "False",

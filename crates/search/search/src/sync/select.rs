@@ -17,7 +17,8 @@ const DEFAULT_VERSION_COUNT: usize = 3;
 /// The group that held Ingresses and workloads until Kubernetes 1.22.
 const LEGACY_GROUP: &str = "extensions";
 
-/// The group and resource under which an object is counted. Some built-in objects are served in two groups.
+/// Returns the canonical group and resource of a GVR. Some built-in objects are served in two groups, such as
+/// Ingresses in `extensions` and `networking.k8s.io`. Both map to one name, so that each object is counted once.
 pub(crate) fn canonical_resource(gvr: &Gvr) -> (&str, &str) {
     let group = match (&*gvr.group, &*gvr.resource) {
         ("events.k8s.io", "events") => "",
@@ -165,7 +166,8 @@ impl Selection {
                 resources.entry(key).or_default().push(&discovered.resource);
             }
         }
-        // An old cluster also serves these objects in their current group, and would otherwise have each twice.
+        // Detect resources in `extensions` that the cluster also serves in their current group. Synchronizing both
+        // would store each object twice.
         let is_legacy_duplicate = |resource: &ApiResource| {
             resource.group == LEGACY_GROUP
                 && resources
@@ -261,8 +263,9 @@ pub(crate) fn qualified_name(resource: &str, group: &str) -> String {
     }
 }
 
-/// Whether no cluster could serve this [`qualified_name`]: it is not a built-in resource, although its group is built
-/// in, is the literal `core`, or includes a version.
+/// Returns whether this [`qualified_name`] must be a typo, because no cluster could serve it. That is the case if its
+/// group is built in but has no such resource. It is also the case if the group is written as `core`, or includes a
+/// version as in `apps/v1`.
 pub(super) fn is_mistyped(name: &str) -> bool {
     let (name, group) = name.split_once('.').unwrap_or((name, ""));
     let mut built_in = builtin::all().iter().filter(|built_in| built_in.group == group);
@@ -282,8 +285,9 @@ pub(crate) fn is_built_in_group(group: &str) -> bool {
     builtin::all().iter().any(|descriptor| descriptor.group == group)
 }
 
-/// Chooses the versions to synchronize. For a built-in kind, this is the first served version that is a known stable
-/// version or its beta. For other kinds, these are the requested versions.
+/// Chooses the versions of a resource to synchronize. A built-in kind gets one version: the first served version that
+/// is either a known stable version or a beta of one. Other kinds get the requested versions, or the first
+/// `DEFAULT_VERSION_COUNT` served versions if none are requested.
 fn versions_to_sync<'a>(served: &[&'a ApiResource], requested: &[String]) -> Vec<&'a ApiResource> {
     let first = served[0];
     let built_in = || {

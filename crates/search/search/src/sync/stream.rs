@@ -34,8 +34,8 @@ const MAX_BATCH_EVENTS: usize = 500;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 /// Keys read at once in a sweep.
 const SWEEP_PAGE_SIZE: usize = 2_000;
-/// After this many broken watches in a row, bookmarks are used: a load balancer in the member may close idle
-/// connections.
+/// After this many consecutive broken watches, the syncer asks for bookmarks again. A load balancer in the member may
+/// be closing idle connections, and bookmarks keep the connection busy.
 const MAX_BROKEN_WATCHES: u32 = 2;
 /// The minimum interval between cursor writes caused only by bookmarks.
 const BOOKMARK_PERIOD: Duration = Duration::from_mins(5);
@@ -66,14 +66,15 @@ pub(super) struct Syncer {
     pub(super) target: SyncTarget,
     /// The filter's fingerprint.
     pub(super) fingerprint: String,
-    /// For each of [`SyncTarget::namespaces`], the resourceVersion that the stored objects are complete up to. Missing
-    /// versions force a relist.
+    /// One resourceVersion for each of [`SyncTarget::namespaces`]. The stored objects include every change up to that
+    /// resourceVersion. If any is missing, the resource is relisted.
     pub(super) resource_versions: Vec<String>,
     /// The cursor that the next write continues from.
     pub(super) stored_cursor: Option<Cursor>,
     /// Whether this syncer has committed a batch.
     pub(super) has_written: bool,
-    /// Whether `resource_versions` come from a watch that ran until this syncer started.
+    /// Whether the stored objects can be trusted without comparing them with the member's. This is true if a watch
+    /// kept them up to date until this syncer started.
     pub(super) is_verified: bool,
     /// Set when an object has another kind than discovery reported, because its CRD was recreated.
     pub(super) needs_discovery: Arc<AtomicBool>,
@@ -87,7 +88,8 @@ pub(super) struct Syncer {
     pub(super) page_size: u32,
     /// Limits the cluster's concurrent lists.
     pub(super) list_permits: Arc<Semaphore>,
-    /// Never interrupts a write, so nothing is committed after [`Syncer::run`] has returned.
+    /// Stops the syncer. A write in progress is allowed to finish, so nothing is committed after [`Syncer::run`] has
+    /// returned.
     pub(super) stop: CancellationToken,
 }
 
@@ -169,7 +171,8 @@ impl Syncer {
             && (self.has_written || self.is_verified || self.verify(&namespaces).await?)
         {
             if !self.has_written {
-                // Starts the history of a stream that was stored without one.
+                // Write an empty batch first. This starts the stream's history if its objects were stored without
+                // history.
                 self.write(Vec::new(), self.resource_versions.clone(), SyncPhase::Replaying)
                     .await?;
             }
@@ -179,8 +182,11 @@ impl Syncer {
         self.watch(&namespaces, 0).await
     }
 
-    /// The member's newest resourceVersion, or 0 if it is not numeric; `None` if it is behind the stored ones.
-    /// kube-apiserver accepts a watch from a resourceVersion that it has not reached, and skips the changes before it.
+    /// Checks that a watch can resume from the stored resourceVersions. Returns the member's newest resourceVersion,
+    /// or 0 if that is not numeric. Returns `None` if the member is behind the stored resourceVersions.
+    ///
+    /// The check is needed because kube-apiserver accepts a watch from a resourceVersion that it has not reached yet,
+    /// and silently skips all changes up to that resourceVersion.
     async fn check_resumable(&self, namespace: Option<&str>) -> Result<Option<u64>, Failure> {
         let options = ListOptions {
             limit: 1,
@@ -346,7 +352,9 @@ impl Syncer {
                 event = events.next() => event,
                 _ = cursors.changed() => None,
             };
-            // The polled cursor may predate the last write, so only a write can confirm a mismatch.
+            // If the polled cursor differs from this syncer's, the database may have been restored. The poll may also
+            // just be older than the last write. Force a write to find out: it fails if the stored cursor really
+            // differs.
             let may_have_diverged =
                 next.is_none() && cursors.borrow().get(&self.stream) != self.stored_cursor.as_ref();
             let (mut changes, mut bytes, mut resource_versions) =
@@ -372,7 +380,8 @@ impl Syncer {
                     next = events.next().now_or_never().flatten();
                 }
             }
-            // A write also records in history that the stream is up to date.
+            // Write periodically even without changes. This advances the cursor, and records in history that the
+            // stream is still up to date.
             let is_due = (skips_bookmarks || resource_versions != self.resource_versions)
                 && last_write.elapsed() > BOOKMARK_PERIOD;
             if !changes.is_empty() || may_have_diverged || is_due {
@@ -455,8 +464,10 @@ impl Syncer {
         resource_versions: Vec<String>,
         phase: SyncPhase,
     ) -> Result<(), Failure> {
-        // A cursor is resumable only with the filter's own fingerprint. A list in progress has no resourceVersion that
-        // would distinguish its writes, and only a relist rediscovers the objects that cannot be stored.
+        // After a restart, a cursor is resumed only if it has the filter's fingerprint. Two cases store a different
+        // fingerprint, and so force a relist. During a list it is random, because there is no resourceVersion yet to
+        // tell one write from another. While some objects cannot be stored it is `INCOMPLETE_FINGERPRINT`, because
+        // only a relist finds those objects again.
         let fingerprint = if resource_versions.is_empty() {
             format!("listing {}", self.shared.env.random_u64())
         } else if self.unstored.is_empty() {
@@ -496,7 +507,8 @@ impl Syncer {
     }
 }
 
-/// Truncates a key for the status: its length may be why the object cannot be stored.
+/// Truncates an object key for display in the status. The object may be unstorable precisely because its key is too
+/// long.
 fn truncate_key(key: &ObjectKey) -> ObjectKey {
     let truncate = |text: &str| text[..text.floor_char_boundary(253)].to_owned();
     ObjectKey::new(truncate(&key.namespace), truncate(&key.name))

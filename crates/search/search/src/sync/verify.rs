@@ -13,9 +13,11 @@ const PAGE_SIZE: usize = 500;
 const METADATA_ONLY: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1, application/json";
 
-/// Returns whether the stored objects match the member's. False if the member cannot list that resourceVersion, as
-/// after a compaction. The cursor of a watch without bookmarks is often that old, so in that case the current objects
-/// are compared too.
+/// Returns whether the stored objects match the member's objects at the stored resourceVersions. That comparison fails
+/// if the member can no longer list those resourceVersions, as after a compaction.
+///
+/// On a monitored link, a failed comparison is repeated against the member's current objects. Watches on such a link
+/// may run without bookmarks, so their cursor is often older than the last compaction.
 pub(super) async fn matches_member(
     syncer: &Syncer,
     namespaces: &[Option<String>],
@@ -41,7 +43,7 @@ async fn matches_member_at(
             fields.map(|field| metadata[field].as_str().unwrap_or_default()),
         ))
     };
-    // Equal objects cancel out, in any order.
+    // XOR the hashes of the objects on both sides. Equal objects cancel out in any order, so zero means a match.
     let mut difference = 0;
     for (namespace, version) in namespaces.iter().zip(versions) {
         let add = |metadata: &Value| difference ^= hash(&syncer.target.resource.kind, metadata);

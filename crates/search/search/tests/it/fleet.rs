@@ -301,7 +301,7 @@ async fn storage(folder: &Path) -> (StorageConfig, String) {
     (config, database)
 }
 
-/// Runs every other test again, in a process of its own.
+/// Runs all the other tests of this binary again, in a child process that uses `engine` as the database.
 fn run_all_on(engine: Engine) {
     if std::env::var_os(DATABASE_ENV_VAR).is_some() || !engine.is_installed() {
         return;

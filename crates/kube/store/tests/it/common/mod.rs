@@ -15,8 +15,9 @@ use store::{Mode, OpenError, Options, Store};
 
 use hooks::SyncGate;
 
-/// Held by each test that spawns a process or reopens a real directory. Until `exec`, a child process shares all open
-/// files, and so keeps the lock of a directory that was just closed.
+/// Serializes the tests that spawn a process or reopen a real directory. A child process shares all of its parent's
+/// open files until it calls `exec`. It could therefore keep holding the lock on a directory that another test has
+/// just closed.
 pub(crate) static REAL_DIRECTORY_MUTEX: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Small files, so that a short workload rotates segments and takes snapshots.
@@ -193,8 +194,9 @@ pub(crate) async fn run_ops(store: &Store, ops: &[Op], tracker: &mut WriteTracke
     }
 }
 
-/// Forms each batch by blocking the sync of its first write while the others queue. Stops when the disk fails; a full
-/// disk is only recorded in `error`.
+/// Writes the batches in order. To make the store group writes, this blocks the sync of each batch's first write until
+/// the other writes are queued. Stops when the disk fails. A full disk does not stop it, and is only recorded in the
+/// tracker's `error`.
 pub(crate) async fn run_batches(
     store: &Store,
     gate: &SyncGate,
