@@ -82,7 +82,7 @@ fn validate(object: Field) {
     );
 }
 
-/// The requester must hold the key that is to be certified.
+/// Verifies the signature of a PEM certificate request. The signature proves that the requester holds the private key.
 fn verify_signature(block: Option<&Pem>) -> Result<(), String> {
     let block = block.filter(|block| block.label == "CERTIFICATE REQUEST");
     let block = block.ok_or("PEM block type must be CERTIFICATE REQUEST")?;

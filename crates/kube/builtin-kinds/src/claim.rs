@@ -45,8 +45,11 @@ pub(crate) fn default_phase(object: &mut Value) {
     }
 }
 
-/// Keeps `dataSource` and `dataSourceRef` in sync. `dataSource` alone can only name a claim or a snapshot, and sources
-/// in other namespaces are behind a feature gate.
+/// Keeps `dataSource` and `dataSourceRef` in sync: if only one is set, it is copied to the other.
+///
+/// Two values are dropped, unless the stored claim already sets that field. One is a `dataSourceRef` with a namespace,
+/// which is behind a feature gate. The other is a lone `dataSource` that names neither a PersistentVolumeClaim nor a
+/// VolumeSnapshot.
 fn sync_data_sources(spec: &mut Value, old: &Value) {
     if old["dataSourceRef"].is_null() && is_cross_namespace(&spec["dataSourceRef"]) {
         set_field(spec, "dataSourceRef", Value::Null);
@@ -139,8 +142,8 @@ fn validate_data_source(source: Field) {
     source.at("namespace").optional().is(dns_label);
 }
 
-/// Validates an update. The spec is immutable, except for setting the volume and class, and for a bound claim's size
-/// and attributes class.
+/// Validates an update. The spec is immutable, with two exceptions: `volumeName` and `storageClassName` may be set
+/// once, and a bound claim may change its storage request and its `volumeAttributesClassName`.
 fn validate_update(claim: Field) {
     let (spec, annotations) = (claim.at("spec"), claim.at("metadata.annotations"));
     let (class, class_annotation) = (

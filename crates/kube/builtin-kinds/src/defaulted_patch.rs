@@ -4,7 +4,8 @@ use machinery::json::list;
 use machinery::patch::{PatchError, json_patch};
 use serde_json::{Value, json};
 
-/// Applies a JSON patch as if the object had its defaults; the result holds only those that the patch itself sets.
+/// Applies a JSON patch as if the object had its defaults. The defaults are not added to the result, except for those
+/// that the patch itself sets.
 ///
 /// `defaulted` returns the object with its defaults. It is called only if the patch does not apply without them.
 ///
@@ -24,7 +25,8 @@ pub fn json_patch_with_defaults(
         outcome => return outcome,
     }
     let (mut object, mut with_defaults) = (object.clone(), defaulted());
-    // Apply the whole patch first, because its limits cover all operations together.
+    // Try the whole patch once before applying it one operation at a time. The limits on a patch apply to all of its
+    // operations together, so single operations would not trigger them.
     json_patch(&with_defaults, operations)?;
     for operation in list(operations) {
         let single_operation = json!([operation]);
@@ -50,8 +52,8 @@ pub fn json_patch_with_defaults(
     Ok(object)
 }
 
-/// Restores what defaulting dropped from an object: empty values, unknown fields, and the fields and named list items
-/// of features that are disabled in this version of Kubernetes.
+/// Copies back into `defaulted` what defaulting dropped from `object`. Defaulting drops empty values and unknown
+/// fields. It also drops the fields and named list items of features that are disabled in this version of Kubernetes.
 pub fn restore_dropped(defaulted: &mut Value, object: &Value) {
     match (defaulted, object) {
         (Value::Object(defaulted), Value::Object(fields)) => {
@@ -75,8 +77,8 @@ pub fn restore_dropped(defaulted: &mut Value, object: &Value) {
     }
 }
 
-/// Returns whether an operation's `from` field is missing in the object. In Kubernetes, copying a missing field does
-/// not fail but writes null.
+/// Returns whether an operation's `from` path is missing in the object. This needs its own check because, as in
+/// Kubernetes, copying a missing field succeeds and writes null.
 fn lacks_source(object: &Value, operation: &Value) -> bool {
     operation["from"]
         .as_str()

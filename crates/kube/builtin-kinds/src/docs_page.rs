@@ -11,7 +11,8 @@ struct Column {
     is_implemented: fn(&Strategy) -> bool,
     /// The resources for which Kubernetes 1.34 has such rules.
     in_kubernetes: ResourceSet,
-    /// The resources whose rules `is_implemented` cannot detect, because they are in another hook or in the server.
+    /// The resources that have these rules although `is_implemented` returns false. Their rules are implemented in
+    /// another hook or in the server.
     implemented_elsewhere: &'static str,
 }
 

@@ -38,7 +38,8 @@ pub(crate) static ENDPOINT_SLICE: Strategy = Strategy {
     }),
     create: Some(drop_deprecated_topology),
     update: Some(|new, old| {
-        // Compare before dropping the topology, because a change to it increments the generation.
+        // Compare before dropping `deprecatedTopology`. A change to that field increments the generation, even though
+        // the field is then dropped.
         if content_differs(new, old)
             && let Some(metadata) = new.get_mut("metadata")
         {

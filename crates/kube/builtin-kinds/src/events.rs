@@ -1,5 +1,5 @@
-//! Events of the core group and of `events.k8s.io`. The latter is stricter, and its errors use the core group's field
-//! names.
+//! Events of the core group and of `events.k8s.io`. Validation is stricter for `events.k8s.io`, but its errors still
+//! use the core group's field names.
 
 use serde_json::{Value, json};
 
@@ -92,8 +92,9 @@ fn validate(event: Field) {
     }
 }
 
-/// Checks that an event is in its involved object's namespace, or in `default` for a cluster-scoped object. The rule is
-/// looser for events with `eventTime`.
+/// Checks that an event is in the namespace of its involved object, or in `default` if that object is cluster-scoped.
+/// An event with `eventTime` may be in any namespace if the object is namespaced, and in `kube-system` too if it is
+/// not.
 fn validate_namespace(event: Field) {
     let (event_namespace, involved_object) = (
         event.text_at("metadata.namespace"),

@@ -152,7 +152,8 @@ fn validate_subject(subject: Field) {
     }
 }
 
-/// Validates a list that is either `*` alone or explicit names, and returns it in the latter case.
+/// Checks that a list with `*` has no other item. Returns the list if it has no `*`, so that the caller can validate
+/// its items.
 fn validate_wildcard_list<'a>(list: Field<'a>, noun: &str) -> Option<Field<'a>> {
     let has_wildcard = list.list().iter().any(|item| item == "*");
     list.must(
@@ -307,7 +308,8 @@ fn validate_queuing(queuing: Field) {
     let Ok(hand_size) = u32::try_from(hand) else {
         return;
     };
-    // Shuffle sharding picks a hand of queues from 60 bits of a hash.
+    // The number of queues to the power of the hand size must fit in 60 bits, because shuffle sharding picks a hand of
+    // queues from 60 bits of a hash.
     let fits_hash = queues
         .checked_pow(hand_size)
         .is_some_and(|hands| hands <= 1 << 60);

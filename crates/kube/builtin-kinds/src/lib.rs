@@ -120,13 +120,15 @@ pub struct Strategy {
     pub name: formats::Format,
     /// Applies defaults on every write.
     pub default: Option<fn(&mut Value)>,
-    /// Lists that get no default if they are sent empty: a JSON pointer to the parent, and the name.
+    /// List fields that are defaulted only if they are absent, not if the client sends `[]`. Each entry is a JSON
+    /// pointer to the parent object and the name of the list.
     pub empty_lists: &'static [(&'static str, &'static str)],
     /// Prepares a new object, which already has its name, UID and creation time: clears the fields that clients may not
     /// set, and sets server-owned ones.
     pub create: Option<fn(&mut Value)>,
-    /// Returns whether Kubernetes would store this new, unprepared object without a default that it adds on read. If
-    /// so, even a no-op first update gets a new resource version.
+    /// Returns whether Kubernetes would store a new object without one of its defaults, and add that default only when
+    /// the object is read. The first update of such an object gets a new resource version even if it changes nothing.
+    /// The function receives the object before `create` has prepared it.
     pub adds_default_on_read: Option<fn(&Value) -> bool>,
     /// Fields that are stored but hidden from responses.
     pub hidden: Option<HiddenFields>,
@@ -146,8 +148,8 @@ pub struct Strategy {
     pub warn_status: Option<Rule>,
     /// Whether a new object keeps the status that it is sent with.
     pub create_keeps_status: bool,
-    /// The fields that a write to the main resource neither changes nor takes ownership of, if there is a `status`
-    /// subresource.
+    /// The fields that a write to the main resource ignores: their values do not change, and the field manager does
+    /// not take ownership of them. This applies only if the resource has a `status` subresource.
     pub resets: &'static [&'static str],
     /// The `metadata` fields that a write to `status` leaves unchanged.
     pub status_preserves: Preserved,
@@ -167,7 +169,8 @@ pub struct Strategy {
     pub unconditional_update: bool,
     /// Whether an update may create a missing object.
     pub create_on_update: bool,
-    /// Whether a write to `status` creates a missing object if a write to the main resource would.
+    /// Whether a write to `status` may create a missing object too. This applies only if a write to the main resource
+    /// may create one.
     pub create_on_status_update: bool,
     /// Whether a delete returns the object instead of a `Status`.
     pub returns_deleted: bool,

@@ -122,7 +122,7 @@ pub(crate) fn default_at(value: &mut Value, path: &str, defaults: &Value) {
     });
 }
 
-/// Removes fields of the objects at a path; their names may have dots.
+/// Removes the named fields from every object that matches `path`. The names are not paths, so they may contain dots.
 pub(crate) fn remove_fields_at(value: &mut Value, path: &str, names: &[&str]) {
     edit(value, path, |object| {
         for name in names {

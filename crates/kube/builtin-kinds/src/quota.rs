@@ -268,7 +268,8 @@ fn validate_scope_expression(expression: Field) {
     expression
         .at("scopeName")
         .must(is_known_scope(scope), "unsupported scope");
-    // Only class scopes have values to compare.
+    // Only the scopes that select a class, such as `PriorityClass`, have values to compare. All other scopes must use
+    // `Exists`.
     operator.must(
         operator.text() == "Exists" || scope.ends_with("Class") || !is_known_scope(scope),
         format_args!("must be 'Exists' when scope is {scope}"),

@@ -72,7 +72,8 @@ pub(crate) fn all_conditions_match<'a>(
     }
 }
 
-/// The CEL `authorizer` variable. It reads decisions that were looked up, and records the first missing one.
+/// The CEL `authorizer` variable. It answers authorization checks from the lookup results. If a check has not been
+/// looked up yet, it records the first such check, so that the caller can look it up and evaluate again.
 pub(crate) struct Authorizer<'a> {
     lookups: &'a LookupResults,
     value: Value,

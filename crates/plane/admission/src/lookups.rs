@@ -35,7 +35,8 @@ pub enum ObjectFilter {
     Name(SmolStr),
     /// Objects that match a label selector string.
     LabelSelector(String),
-    /// At least the objects whose JSON contains this substring. The others need not be parsed.
+    /// Objects whose JSON contains this substring. This is only an optimization that saves parsing, so the result may
+    /// include other objects too.
     JsonSubstring(&'static str),
 }
 

@@ -48,8 +48,8 @@ impl Matcher {
         }
     }
 
-    /// Whether the request may match, ignoring its objects. Admission configuration never matches, so that a broken one
-    /// can be repaired.
+    /// Returns whether the rules may match the request, without looking at its objects. Requests for the admission
+    /// configuration kinds never match, so that a broken webhook or policy can always be repaired.
     pub fn may_match(&self, request: &Request<'_>) -> bool {
         request.group != crate::GROUP
             && self
@@ -58,15 +58,17 @@ impl Matcher {
                 .is_none_or(|rules| rules.iter().any(|rule| rule_matches(rule, request)))
     }
 
-    /// Returns whether [`Self::may_match`] is the same for both matchers, for every request.
+    /// Returns whether both matchers have the same rules. If so, [`Self::may_match`] gives the same answer for both.
     pub fn has_same_rules(&self, other: &Self) -> bool {
         self.rules == other.rules
     }
 
-    /// Returns the index of the equivalent resource that matches, if any.
+    /// Matches a request against the rules and selectors. Returns the index of the matching entry in
+    /// `attributes.equivalent_resources`, or `None` if the request does not match.
     ///
     /// # Errors
-    /// Exits early to look up the Namespace if there is a namespace selector. Denies the request if it does not exist.
+    /// Exits early to look up the Namespace if there is a namespace selector. Denies the request if that Namespace
+    /// does not exist.
     pub fn matches(
         &self,
         attributes: &Attributes<'_>,
@@ -74,7 +76,8 @@ impl Matcher {
         lookups: &LookupResults,
     ) -> Result<Option<usize>, EarlyExit> {
         let request = &attributes.request;
-        // The namespace selector is cheaper than the rules. Its error is reported only if everything else matches.
+        // Check the namespace selector first, because it is cheaper than the rules. If that check fails with an error,
+        // the error is returned only if everything else matches.
         let selects_namespace = self.selects_namespace(request, object, lookups);
         if matches!(selects_namespace, Ok(false)) {
             return Ok(None);
@@ -145,7 +148,8 @@ pub(crate) fn request_namespace<'a>(
     Ok(object.ok_or_else(|| ApiError::not_found("", "namespaces", request.namespace))?)
 }
 
-/// An object that cannot have labels matches only the empty selector.
+/// Returns whether an object's labels match the selector. An object without `metadata` cannot have labels, and matches
+/// only the empty selector.
 fn matches_object_selector(selector: &LabelSelector, object: &Value) -> bool {
     selector.is_everything()
         || object

@@ -61,7 +61,8 @@ pub struct Evaluation {
     pub denial: Option<ApiError>,
     /// Warnings and audit annotations.
     pub diagnostics: Diagnostics,
-    /// For each failed validation and each action taken on it: the binding's name, and `deny`, `warn` or `audit`.
+    /// The actions taken on failed validations, as (binding name, action) pairs. The action is `deny`, `warn` or
+    /// `audit`, and there is one pair for each action on each failure.
     pub enforced: Vec<(String, &'static str)>,
 }
 
@@ -69,10 +70,10 @@ pub struct Evaluation {
 enum Finding<'a> {
     /// The validation at this index failed. The binding's actions determine the effect.
     Violation(usize, Reason, String),
-    /// The validation at this index, or a match condition, cannot be evaluated: a violation, if the policy fails
-    /// closed.
+    /// The validation at this index, or a match condition, could not be evaluated. This counts as a violation unless
+    /// `failurePolicy` is `Ignore`.
     Error(usize, String),
-    /// The policy or binding is misconfigured: a denial, if the policy fails closed.
+    /// The policy or its binding is misconfigured. This denies the request unless `failurePolicy` is `Ignore`.
     Misconfigured(String),
     /// An audit annotation's key and value.
     Annotation(&'a str, String),
@@ -105,7 +106,8 @@ impl Policy {
         }
     }
 
-    /// Whether a request is exempt from policies, so that a bad policy cannot block authentication and authorization.
+    /// Returns whether a request is exempt from policies. The authentication and authorization API groups are exempt,
+    /// so that a bad policy cannot block them.
     pub fn is_exempt(request: &Request<'_>) -> bool {
         matches!(request.group, "authentication.k8s.io" | "authorization.k8s.io")
     }

@@ -1,9 +1,10 @@
 //! Allocates unique cluster IPs and node ports to Services.
 //!
-//! Stored Services are the source of truth. The [`AllocationCache`] is a superset of the addresses and ports that they
-//! and in-flight writes hold.
-//! Entries are never removed individually, so a failed or cancelled request has nothing to undo. It is reloaded before
-//! a conflict is reported, and when it has doubled in size.
+//! Stored Services are the source of truth. The [`AllocationCache`] contains every address and port that a stored
+//! Service or an in-flight write holds, and may also contain some that have since been released.
+//!
+//! Entries are never removed one by one, so a failed or cancelled request has nothing to undo. Instead, the whole
+//! cache is reloaded before a conflict is reported, and whenever it has doubled in size.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -25,7 +26,8 @@ pub(crate) const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
 pub(crate) const SERVICES: &str = "services";
 pub(crate) const SERVICE_CIDRS: &str = "networking.k8s.io/servicecidrs";
 pub(crate) const IP_ADDRESSES: &str = "networking.k8s.io/ipaddresses";
-/// The label, and its value, of the IPAddresses that mirror Services. Any other IPAddress reserves its address.
+/// The label and label value that mark an IPAddress as the mirror of a Service's cluster IP. An IPAddress without them
+/// reserves its address, so that no Service gets it.
 pub(crate) const MANAGED_BY_LABEL: &str = "ipaddress.kubernetes.io/managed-by";
 pub(crate) const MANAGED_BY_ALLOCATOR: &str = "ipallocator.k8s.io";
 /// The cache may grow to this size, however few Services there are.
@@ -144,7 +146,8 @@ impl AllocationCache {
 
     async fn reload(&mut self, source: &dyn ObjectSource) -> Result<(), storage_api::Error> {
         let mut taken = BTreeSet::new();
-        // Read in-flight allocations first: a write that has completed by now either failed or is in the list below.
+        // Read the in-flight allocations before listing the Services, so that none is missed. A write that is no
+        // longer in flight has either failed, or stored its Service in time for the list.
         for allocation in self.in_flight.iter().filter_map(Weak::upgrade) {
             taken.extend(allocation.iter().copied());
         }

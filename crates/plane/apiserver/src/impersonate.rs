@@ -1,5 +1,5 @@
-//! Handles the `Impersonate-*` headers. The caller needs the `impersonate` verb for each value. Extra keys are
-//! percent-decoded, because proxies' credentials arrive in them.
+//! Handles the `Impersonate-*` headers. The caller needs the `impersonate` verb for each value. The keys of
+//! `Impersonate-Extra-*` headers are percent-decoded, which proxies rely on to pass credentials as extras.
 
 use std::collections::BTreeMap;
 

@@ -11,9 +11,8 @@ use storage_api::{Draft, Head, Object};
 
 use crate::registry::ServedResource;
 
-/// Writes an object for storage: `apiVersion` and `kind` first, so that the `apiVersion` can be replaced
-/// without parsing, and an empty `metadata.resourceVersion` at a known offset. The object's own
-/// resourceVersion is ignored.
+/// Serializes an object for storage. `apiVersion` and `kind` come first, so that `apiVersion` can be replaced without
+/// parsing. `metadata.resourceVersion` is written empty at a known offset, whatever value the object has.
 pub(crate) fn draft(served: &ServedResource, object: &Value) -> Draft {
     // A custom resource's view converts it to the storage version later.
     let version = if served.custom.is_some() {

@@ -52,7 +52,9 @@ pub(crate) async fn handle(
                 None => serve_v3(server, &snapshot, group, version, headers)?,
             };
             let query = Query::parse(request.uri.query().unwrap_or_default());
-            // Reverting a CRD restores an earlier hash, so this document must not be cached under that hash.
+            // Mark the response as immutable only if the `hash` query parameter equals the document's ETag. A client
+            // with an outdated hash must not cache the current document under it: if the CRD is later reverted, that
+            // hash becomes current again and the client would use the wrong document.
             let tags = query.get("hash").zip(response.headers().get(http::header::ETAG));
             if tags.is_some_and(|(hash, tag)| *tag == format!("\"{hash}\"")) {
                 response.headers_mut().insert(
@@ -72,7 +74,7 @@ pub(crate) struct DocumentCache {
     entries: Mutex<BTreeMap<String, CacheEntry>>,
 }
 
-/// A document, and a version string for its inputs other than the served resources.
+/// A cached document. `version` identifies the inputs that it was built from, apart from the served resources.
 #[derive(Debug, Default)]
 struct CacheEntry {
     version: String,
@@ -84,7 +86,8 @@ impl DocumentCache {
         self.get_versioned(name, "", build)
     }
 
-    /// Only the most recently requested version is cached.
+    /// Returns the cached document, or builds it. Only one version of each document is cached, so a different
+    /// `version` replaces the entry.
     fn get_versioned(&self, name: &str, version: &str, build: impl FnOnce() -> Bytes) -> Bytes {
         let mut documents = self.entries.locked();
         let cached = documents.entry(name.to_owned()).or_default();

@@ -133,8 +133,8 @@ pub(crate) struct HttpsClient {
 }
 
 impl HttpsClient {
-    /// Creates a client that resolves Services in `source`. It uses HTTP/1.1: it can be upgraded, and spreads calls
-    /// over endpoints.
+    /// Creates a client that resolves Services in `source`. The client uses HTTP/1.1, which supports connection
+    /// upgrades and spreads calls over a Service's endpoints.
     pub(crate) fn new(
         source: Arc<dyn ObjectSource>,
         address: Address,

@@ -92,7 +92,8 @@ fn only_value(requirement: &Value) -> Option<&str> {
     values[0].as_str().filter(|_| values.get(1).is_none())
 }
 
-/// Reports a selector that is only partly understood. Ignoring requirements only broadens the access being checked.
+/// Returns a message if all or part of a review's selector is not understood, and is therefore ignored. Ignoring it is
+/// safe, because the review then checks broader access than was asked for.
 fn selector_problem(
     spec: &Value,
     name: &str,
@@ -199,7 +200,8 @@ async fn review_token(auth: &AuthFilter, spec: &Value, request_status: &Value) -
         Ok(identity) => {
             Ok(json!({"authenticated": true, "user": identity.user, "audiences": identity.audiences}))
         }
-        // A negative result would make the caller reject a token that may be valid.
+        // If the lookup failed, return 503 instead of `authenticated: false`, which would make the caller reject a
+        // token that may be valid.
         Err(rejection) if rejection.is_inconclusive() => Err(authn::unavailable()),
         Err(rejection) => {
             // As in Kubernetes, other status fields from the request are echoed.

@@ -24,7 +24,8 @@ const EVENT_FIELD_ALIASES: &[(&str, &str)] = &[
     ("type", "type"),
 ];
 
-/// Additional selectable fields of pods. The second is not stored: in Kubernetes too it is empty for every pod.
+/// Additional selectable fields of pods, each with its stored name. `status.podIPs` is accepted but never stored, so
+/// it is empty for every pod, as it is in Kubernetes.
 const POD_FIELD_ALIASES: &[(&str, &str)] =
     &[("spec.host", "spec.nodeName"), ("status.podIPs", "status.podIPs")];
 

@@ -351,7 +351,7 @@ impl ApiServer {
             .admit(limits, matched_schema.as_deref(), info, &user)
             .await?;
         let name = user.name.clone();
-        // Boxed, so that requests that wait in a queue are small.
+        // Box the handler's future, so that a request uses little memory while it waits in a queue.
         let handler = match backend {
             Some(backend) => backend.forward(user, client_ip, request).boxed(),
             None => self.route(info, query, user, request).boxed(),
@@ -464,7 +464,8 @@ fn set_requester(user: &UserInfo, request: &mut Value) {
     }
 }
 
-/// Truncates the input echoed in an error, since the client may be unauthenticated and may never read it.
+/// Truncates the fields of an error that may echo client input. A response stays in memory until the client reads it,
+/// and even an unauthenticated client could otherwise cause large ones and never read them.
 fn shorten_error(mut error: ApiError) -> ApiError {
     for text in [
         &mut error.message,

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 
 use crate::level::Limits;
 
-/// A flow gets no more seats once its running requests weigh this much: enough writes to share an fsync.
+/// A flow gets no more seats once the weights of its running requests add up to this. The value allows enough
+/// concurrent writes to share an fsync.
 const MAX_FLOW_LOAD: u64 = 64;
 
 /// How much a request counts against its flow. It takes one seat either way.
@@ -91,8 +92,9 @@ impl<F: Ord + Clone, W> Queues<F, W> {
         self.waiting
     }
 
-    /// Admits a request. It gets a seat at once unless `waiter` is called; then it is queued until
-    /// [`Queues::dispatch_next`] returns that waiter.
+    /// Admits a request. If a seat is available for its flow, the request gets it at once. Otherwise the request is
+    /// queued with the value that `waiter` returns, and [`Queues::dispatch_next`] returns that value when the request
+    /// gets its seat.
     ///
     /// # Errors
     /// [`Rejection`]; a rejected request leaves no state.
@@ -143,7 +145,8 @@ impl<F: Ord + Clone, W> Queues<F, W> {
         }
     }
 
-    /// Gives a waiting request its seat. Drain until `None` after [`Queues::release`] and after a change of limits.
+    /// Gives a seat to the next queued request and returns its waiter, or `None` if no request can run. Call this
+    /// until it returns `None` after every [`Queues::release`] and after changing the limits.
     pub fn dispatch_next(&mut self) -> Option<W> {
         let ((load, _), flow) = self.waiting_flows.first_key_value()?;
         let flow = self.has_seat_for(*load).then(|| flow.clone())?;

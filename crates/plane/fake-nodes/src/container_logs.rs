@@ -29,7 +29,8 @@ pub(crate) fn banner(pod: &Value, container: &Value) -> String {
     )
 }
 
-/// The output of the container's command, if it is supported. Other commands keep running.
+/// Returns the output of the container's command, or `None` if the simulation does not support the command. A
+/// container with an unsupported command keeps running.
 pub(crate) fn command_output(pod: &Value, container: &Value) -> Option<String> {
     commands::container_output(pod, container).map(|output| output.stdout + &output.stderr)
 }

@@ -132,7 +132,8 @@ fn plan_rollout(
     actions: &mut Vec<Action>,
 ) {
     let replicas = |set: &Value| number(set, "/spec/replicas").unwrap_or(1);
-    // A set that was just scaled down still reports the pods that are about to be deleted.
+    // Cap the available count at the desired replicas. A ReplicaSet that was just scaled down still reports the pods
+    // that are about to be deleted.
     let available = |set: &Value| {
         number(set, "/status/availableReplicas")
             .unwrap_or(0)
@@ -164,7 +165,8 @@ fn plan_rollout(
     if new_replicas != replicas(current) {
         actions.push(scale(current, new_replicas));
     }
-    // The number of old pods to remove: available ones above the minimum, plus unavailable ones.
+    // The number of available old pods that may be removed. In a rolling update, these are the pods above
+    // `min_available`. Unavailable old pods are always removed, and do not count against this number.
     let mut removable = if recreate {
         old_desired_replicas
     } else {

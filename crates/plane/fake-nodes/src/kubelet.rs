@@ -15,8 +15,8 @@ pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<A
     for pod in &snapshot.pods {
         let node = text(pod, "/spec/nodeName");
         if is_terminating(pod) {
-            // Simulated containers stop immediately, and none runs on a deleted node. Finalizers may still block
-            // removal.
+            // End the grace period at once: simulated containers stop immediately, and a deleted node has no running
+            // containers. Finalizers may still keep the pod from being removed.
             if pod["metadata"]["deletionGracePeriodSeconds"] != 0 {
                 actions.push(Action::force_delete_pod(pod));
             }

@@ -1,9 +1,11 @@
 //! Simulated clusters: nodes and workloads that start, fail and stop in an embedded control plane as a spec says. Each
 //! node's version and operating system identify it as simulated.
 //!
-//! Every controller is a pure function from a [`snapshot::Snapshot`] to [`action::Action`]s; [`run`] watches, plans and
-//! applies. New pod names derive from a random seed that is kept while a write may be unobserved, so replanning creates
-//! no extra pods. There is no container runtime, network or storage.
+//! Every controller is a pure function from a [`snapshot::Snapshot`] to [`action::Action`]s; [`run`] watches, plans
+//! and applies. There is no container runtime, network or storage.
+//!
+//! The names of new pods derive from a random seed. The seed stays the same while created pods are missing from the
+//! snapshot, so planning again produces the same names instead of extra pods.
 
 pub mod action;
 mod backend;

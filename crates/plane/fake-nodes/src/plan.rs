@@ -55,8 +55,10 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    /// Whether `duration` has elapsed; if not, schedules a wakeup at its end. A start more than a second in the future,
-    /// beyond any rounding, counts as elapsed: the clock was set back by an unknown amount.
+    /// Returns whether `duration` has elapsed since `since`. If not, schedules a wakeup for when it will have.
+    ///
+    /// It also returns true if `since` is more than a second in the future. Rounding cannot explain that, so the clock
+    /// was set back, and the real elapsed time is unknown.
     pub(crate) fn has_elapsed(&mut self, since: Timestamp, duration: Duration) -> bool {
         let due = since.checked_add(duration).unwrap_or(Timestamp::MAX);
         if due <= self.now || since.duration_since(self.now) > SignedDuration::from_secs(1) {

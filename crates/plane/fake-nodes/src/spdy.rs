@@ -414,7 +414,8 @@ pub(crate) mod tests {
         let mut session = Session::new();
         let mut bytes = [0, 0, 0, 1, 0, 0, 0, 0].repeat(1 << 18);
         bytes.extend([0, 0, 0, 1, FIN, 0, 0, 0]);
-        // Shifting the buffer after every frame would take most of a minute.
+        // This guards against shifting the input buffer after every frame, which would make the test take most of a
+        // minute.
         session.receive(&bytes);
         assert_eq!(events(&mut session), [Event::HalfClosed { stream: 1 }]);
     }

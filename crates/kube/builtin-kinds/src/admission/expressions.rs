@@ -74,7 +74,8 @@ fn object_schema<const N: usize>(fields: [(&str, Schema); N]) -> Schema {
 
 /// Returns the schema of a CEL type, or an untyped schema if it has none.
 fn schema_of_type(name: &str) -> Schema {
-    /// Types with longer names count as untyped, because each variable could nest deeper than the previous one.
+    /// A type with a longer name is treated as untyped. Each variable can nest the type of the previous variable, so
+    /// without this limit the schemas could become very deep.
     const MAX_TYPE_NAME: usize = 256;
     let element_schema = |opening| {
         let inner = name.strip_prefix(opening)?.strip_suffix(')')?;

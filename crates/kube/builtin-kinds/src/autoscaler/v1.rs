@@ -220,7 +220,8 @@ impl FieldType {
         }
     }
 
-    /// Decodes an annotation's value. Returns `None` if it is malformed, because v2 clients could not read it.
+    /// Decodes an annotation's value into its v2 form. Returns `None` for a malformed value, which must not reach the
+    /// v2 object because v2 clients could not read it.
     fn decode(self, value: &Value) -> Option<Value> {
         match self {
             Text => value.as_str().map(Value::from),
@@ -295,7 +296,8 @@ pub(super) fn edit_as_v2(autoscaler: &mut Value, change: fn(&mut Value)) {
     drop_annotations(autoscaler);
     change(autoscaler);
     convert(autoscaler, version);
-    // The round trip would add an average value of 0 that the client did not send.
+    // Keep the current metrics annotation only if the client sent it. The conversion to v2 and back would otherwise
+    // add it, with an average value of 0.
     if !has_current_metrics {
         remove_fields_at(autoscaler, "metadata.annotations", &[CURRENT_METRICS_ANNOTATION]);
     }

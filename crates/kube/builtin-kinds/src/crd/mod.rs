@@ -182,7 +182,8 @@ fn validate_conversion(conversion: Field<'_>) {
     client_config
         .required_as("required when strategy is set to Webhook")
         .then(crate::admission::validate_client_config);
-    // A new CRD may hold a placeholder until a certificate is injected; it is not established meanwhile.
+    // Validate `caBundle` only if the stored CRD is established and its bundle is usable. A new CRD may hold a
+    // placeholder until a certificate is injected, and does not become established until then.
     let crd = conversion.root();
     if is_condition_true(crd.old(), "Established") && has_usable_ca_bundle(crd.old()) {
         let why = "unable to load root certificates: unable to parse bytes as PEM block";

@@ -68,8 +68,9 @@ pub(super) fn validate(spec: Field<'_>) {
     validate_per_version_field(spec, "selectableFields", validate_selectable_fields);
 }
 
-/// Applies `rule` to the field `field_name` of each version, and passes it the versions that have that value. If all
-/// versions agree, it runs once and reports under `spec`.
+/// Validates the field `field_name` of every version with `rule`, which receives the field and the versions that it
+/// applies to. If the field is equal in all versions, `rule` runs only once, and its errors are reported under `spec`
+/// instead of `spec.versions[i]`.
 fn validate_per_version_field(spec: Field<'_>, field_name: &str, mut rule: impl FnMut(Field<'_>, &[Value])) {
     let versions = spec.at("versions");
     let all_versions = versions.list();
@@ -121,7 +122,8 @@ fn validate_schema(validation: Field<'_>, versions: &[Value], budget: &mut Budge
     {
         validate_root_with_status(schema);
     }
-    // A stored value is not revalidated, so that a stricter release still accepts it.
+    // Check only a schema that the stored CRD does not have yet. That way, a CRD can still be updated after a new
+    // release makes the checks stricter.
     let mut stored = list(&validation.root().old()["spec"]["versions"]).iter();
     if !stored.any(|old| old["schema"] == *validation.value) {
         schema.report(|problems| {
@@ -130,8 +132,8 @@ fn validate_schema(validation: Field<'_>, versions: &[Value], budget: &mut Budge
     }
 }
 
-/// `status` is written and validated by itself, so the root schema may have no keyword that ties it to the other
-/// fields.
+/// Checks that the root schema uses only the keywords that are allowed with the `status` subresource. `status` is
+/// written and validated separately, so no keyword may make its validity depend on other fields.
 fn validate_root_with_status(schema: Field<'_>) {
     const ALLOWED_KEYWORDS: &str = "Description Type Format Title Maximum ExclusiveMaximum Minimum \
         ExclusiveMinimum MaxLength MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items \
@@ -198,7 +200,8 @@ fn validate_columns(columns: Field<'_>, _: &[Value]) {
 }
 
 fn validate_selectable_fields(fields: Field<'_>, versions: &[Value]) {
-    // Kubernetes finds the schema only if it and the selectable fields are both shared or both per-version.
+    // The schema and the selectable fields must either both be equal in all versions, or both differ between versions.
+    // Otherwise Kubernetes does not find the schema, and reports it as missing.
     let all_versions = list(&fields.root().value["spec"]["versions"]);
     let is_shared = versions.len() == all_versions.len();
     let schema = &versions[0]["schema"]["openAPIV3Schema"];
@@ -253,7 +256,8 @@ fn schema_at_path<'a>(schema: &'a Value, path: &str) -> Result<&'a Value, String
     })
 }
 
-/// Prunes unknown keywords, including those under union-typed keywords, which the built-in CRD schema cannot describe.
+/// Removes unknown keywords from the schemas of a CRD's versions. Ordinary pruning misses those under union-typed
+/// keywords such as `items`, because the built-in schema of CRDs cannot describe a union.
 pub(super) fn prune_schemas(spec: &mut Value) {
     fn prune_subschemas(node: &mut Value, keyword_schema: &Schema) {
         for (keyword, inner) in node.as_object_mut().into_iter().flatten() {

@@ -77,7 +77,8 @@ fn drop_disabled_fields(claim: &mut Value) {
     }
 }
 
-/// A claim with a `distinctAttribute` counts as using the consumable capacity feature.
+/// Drops feature-gated fields on update, unless the stored claim has a `distinctAttribute` constraint. Such a claim
+/// counts as already using the consumable capacity feature, so it keeps its fields.
 fn drop_disabled_fields_on_update(claim: &mut Value, old: &Value) {
     let mut constraints = machinery::json::items(&old["spec"]["devices"]["constraints"]);
     if constraints.all(|constraint| constraint["distinctAttribute"].is_null()) {

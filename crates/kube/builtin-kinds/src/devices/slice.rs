@@ -13,7 +13,8 @@ use crate::{Field, Generation, Strategy, set_field};
 pub(crate) static SLICE: Strategy = Strategy {
     create: Some(drop_disabled_fields),
     update: Some(|slice, old| {
-        // A spec change increments the generation even if all changed fields are dropped.
+        // Compare before dropping feature-gated fields: a change to the spec increments the generation even if the
+        // changed fields are then dropped.
         if slice["spec"] != old["spec"] {
             let next_generation = old["metadata"]["generation"].as_i64().map(|old| old + 1);
             edit(slice, "metadata", |metadata| {

@@ -128,12 +128,14 @@ impl<'a> Field<'a> {
         self
     }
 
-    /// Returns this path with another value, for errors that Kubernetes reports at a different field.
+    /// Returns a field with this path but another value. Use it when Kubernetes reports an error about one value at
+    /// the path of another field.
     pub fn with_value(self, value: &'a Value) -> Self {
         Self { value, ..self }
     }
 
-    /// Returns this value at a sibling path, for errors that Kubernetes reports under a different name.
+    /// Returns a field with this value but with `name` as the end of its path. Use it when Kubernetes reports the
+    /// error under a different field name.
     pub fn reported_as(self, name: &'a str) -> Self {
         Self {
             segment: PathSegment::Fields(name),

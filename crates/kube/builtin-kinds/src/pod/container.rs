@@ -165,7 +165,8 @@ impl PodContext<'_> {
     }
 }
 
-/// Returns the names of volume mounts or devices, and the last path for each name.
+/// Returns the set of names and the set of paths in a list of volume mounts or volume devices. If a name appears more
+/// than once, only its last path is included.
 fn names_and_paths<'a>(list: Field<'a>, path: &str) -> (BTreeSet<&'a str>, BTreeSet<&'a str>) {
     let items = list.list().iter().map(|item| list.with_value(item));
     let by_name: BTreeMap<_, _> = items

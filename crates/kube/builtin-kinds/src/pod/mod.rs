@@ -103,7 +103,8 @@ fn validate(pod: Field) {
     }
 }
 
-/// Runs the checks that apply to pods but not to templates, which may leave fields to admission.
+/// Runs the checks that apply only to pods. Pod templates skip them, because admission may still fill in fields when a
+/// pod is created from the template.
 fn validate_pod_only_fields(spec: Field, pod_name: &str) {
     each_container(spec, |container| {
         let image = container.at("image");
@@ -118,7 +119,8 @@ fn validate_pod_only_fields(spec: Field, pod_name: &str) {
         .items()
         .filter(|volume| volume.has("ephemeral") && !volume.at("name").is_empty())
     {
-        // A longer name is rejected anyway, and need not be copied for each volume.
+        // Truncate the pod name to 254 characters, so that a huge name is not copied for each volume. A name of that
+        // length is invalid anyway.
         let claim = format!("{pod_name:.254}-{}", volume.text_at("name"));
         for problem in dns_subdomain(&claim).iter().filter(|_| !pod_name.is_empty()) {
             volume

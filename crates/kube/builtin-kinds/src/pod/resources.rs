@@ -157,7 +157,8 @@ fn validate_requirements(resources: Field, validate_name: fn(&str, Field)) {
     }
 }
 
-/// Validates claim references. A claim is referenced either whole or per request.
+/// Validates `resources.claims`. An entry names either a whole claim or one of its requests, and the list may not use
+/// both forms for one claim.
 fn validate_claims(claims: Field, pod_claims: &BTreeSet<&str>) {
     let mut requests_by_claim: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for claim in claims.items() {
@@ -231,7 +232,8 @@ pub(super) fn validate_pod_level_resources(spec: Field, pod_claims: &BTreeSet<&s
     }
 }
 
-/// Returns the peak total of the requests or limits of a pod's concurrently running containers.
+/// Returns, for each resource, the highest total that a pod's containers need at any one time. `list` is `requests` or
+/// `limits`. Init containers run one at a time, while sidecars and regular containers keep running and add up.
 fn peak_total(spec: &Value, list: &str) -> ResourceList {
     let (mut running_total, mut peak) = (ResourceList::new(), ResourceList::new());
     let init = items(&spec["initContainers"]).map(|container| (container, is_sidecar(container)));

@@ -14,7 +14,8 @@ pub(super) const PREFERRED_TERMS: &str = "preferredDuringSchedulingIgnoredDuring
 const POD_AFFINITIES: [&str; 2] = ["affinity.podAffinity", "affinity.podAntiAffinity"];
 /// The label key lists, each with the selector operator that its keys are merged with.
 const LABEL_KEY_FIELDS: [(&str, &str); 2] = [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")];
-/// The maximum number of label keys merged per pod. Each requirement takes a hundred times its key's size in memory.
+/// The maximum number of label keys that are merged into one pod's selectors. It bounds memory use: each key becomes a
+/// selector requirement, which is a hundred times as large as the key.
 const MAX_MERGED_LABEL_KEYS: usize = 10_000;
 
 pub(super) fn validate(spec: Field) {
@@ -129,7 +130,8 @@ fn validate_selector_with_keys(term: Field) {
             keys.forbid_if_set("must not be specified when labelSelector is not set");
         }
     }
-    // Merging adds each key to the selector once, so only a second occurrence comes from the client.
+    // A key of `matchLabelKeys` may appear in the selector only once. `merge_label_keys` has already added it once, so
+    // a second occurrence means that the client put it in the selector too.
     let mut occurrences: BTreeMap<&str, usize> = BTreeMap::new();
     let (labels, expressions) = (selector.at("matchLabels"), selector.at("matchExpressions"));
     for key in labels
@@ -159,7 +161,7 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
     let mut remaining = MAX_MERGED_LABEL_KEYS;
     let mut merge = |term: &mut Value| {
         for (list, operator) in LABEL_KEY_FIELDS {
-            // A longer value fails label validation anyway.
+            // Skip very long label values instead of copying them. Label validation rejects the pod anyway.
             let value = |key| labels.get(key)?.as_str().filter(|value| value.len() < 300);
             let mut added: Vec<Value> = items(&term[list])
                 .filter_map(Value::as_str)

@@ -54,8 +54,8 @@ fn is_static_pod(pod: Field) -> bool {
     pod.at("metadata.annotations").key(MIRROR_POD_ANNOTATION).is_set()
 }
 
-/// Returns the stored pod with the container resources of `new`. If the container lists do not match, it takes those of
-/// `new`, so that validation rejects them.
+/// Returns the stored pod with the container resources of `new`. If `new` adds, removes or renames containers, the
+/// result has the containers of `new`, so that validation sees the change and rejects it.
 pub fn with_resources(new: &Value, old: &Value) -> Value {
     let has_count_changed = RESIZABLE_CONTAINER_LISTS
         .iter()
@@ -105,7 +105,8 @@ pub fn validate_resize(pod: Field) {
         qos_class_field.text() == resources::qos_class(spec.value),
         "Pod QOS Class may not change as a result of resizing",
     );
-    // A kubelet that supports resizing reports the resources of running containers.
+    // Reject the resize if the kubelet does not support it. A kubelet with support reports `resources` in the status
+    // of each running container.
     let statuses = old.at("status.containerStatuses");
     if statuses
         .items()

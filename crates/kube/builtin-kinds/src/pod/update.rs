@@ -117,7 +117,8 @@ fn check_node_selection_narrows(spec: Field) {
         let only_appends = lists
             .iter()
             .all(|list| list.list().starts_with(items(list.old()).as_slice()));
-        // An empty term matches no node, so adding a requirement would widen it.
+        // An empty term may not change. It matches no node, so adding a requirement to it would select more nodes, not
+        // fewer.
         let widens = term.changed() && term.with_value(term.old()).is_empty();
         term.must(
             only_appends && !widens,

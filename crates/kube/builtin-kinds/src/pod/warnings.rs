@@ -218,7 +218,8 @@ fn warn_annotations(annotations: Field, spec: Field) {
         warn_replaced(key, since, field);
     }
     warn_seccomp(spec, POD_SECCOMP_ANNOTATION);
-    // A pod's field may have been filled from the annotation by now.
+    // In a template, a container with `appArmorProfile` gets no warning about the AppArmor annotation. In a pod it
+    // does, because the server may have filled in that field from the annotation.
     let is_pod = spec.root().text_at("kind") == "Pod";
     each_container(spec, |container| {
         const APP_ARMOR_FIELD: &str = "securityContext.appArmorProfile";

@@ -83,7 +83,8 @@ pub struct Pool<'a> {
     pub taken: &'a BTreeSet<Claim>,
     /// The random offset at which the search for a free value starts.
     pub random: u32,
-    /// Whether to assign placeholders: the network address, and the port after the highest so far.
+    /// Whether this is a dry run, which assigns placeholders instead of free values. The cluster IP is then the
+    /// network's own address, and a node port is the one after the highest assigned so far.
     pub dry_run: bool,
 }
 
@@ -131,7 +132,8 @@ impl Allocation<'_> {
         !self.pool.taken.contains(&claim) && self.allocated.insert(claim)
     }
 
-    /// Allocates a number from a range, using the lowest `reserved` only if no other is free.
+    /// Allocates a free number from `range`. The first `reserved` numbers of the range are used only if all others are
+    /// taken.
     fn allocate_from_range(
         &mut self,
         range: Range<u32>,

@@ -40,8 +40,8 @@ pub(crate) static SERVICE: Strategy = Strategy {
     ..Strategy::PLAIN
 };
 
-/// Replaces allocation when a defaulted Service is validated without a cluster. Addresses and node ports must be well
-/// formed, but ranges and conflicts are not checked.
+/// Stands in for allocation when a defaulted Service is validated without a cluster. It checks that addresses and node
+/// ports are well formed, but not that they are in range or free.
 pub fn assume_allocated(service: &mut Value, problems: &mut Problems) {
     let Some(spec) = service.get_mut("spec") else {
         return;
@@ -65,8 +65,8 @@ pub fn assume_allocated(service: &mut Value, problems: &mut Problems) {
 /// A predicate on a Service spec.
 type SpecPredicate = fn(&Value) -> bool;
 
-/// Fields that apply only while a predicate holds. They are cleared when it stops holding, unless the same update
-/// changes them.
+/// Fields that apply only to some Services, each with a predicate that says whether they apply. If an update makes the
+/// predicate false, the fields are cleared, unless the same update also changes them.
 const DEPENDENT_FIELDS: [(SpecPredicate, &[&str]); 7] = [
     (has_cluster_ip, &["clusterIP", "clusterIPs"]),
     (has_cluster_ip, &["ipFamilies"]),
@@ -77,7 +77,8 @@ const DEPENDENT_FIELDS: [(SpecPredicate, &[&str]); 7] = [
     (is_externally_accessible, &["externalTrafficPolicy"]),
 ];
 
-/// Server-allocated fields. An update that omits one keeps its value while the predicate holds.
+/// Fields that the server allocates, each with a predicate that says whether the Service needs the field. If an update
+/// omits a field that is still needed, the stored value is kept.
 const ALLOCATED_FIELDS: [(SpecPredicate, &str); 4] = [
     (has_cluster_ip, "clusterIP"),
     (has_cluster_ip, "clusterIPs"),

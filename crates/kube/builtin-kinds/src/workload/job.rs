@@ -43,7 +43,8 @@ const IMMUTABLE_SPEC_FIELDS: [&str; 6] = [
     "managedBy",
     "successPolicy",
 ];
-/// The number of completion indexes that always fits the index lists in a status.
+/// The maximum number of completion indexes that a Job's status may have to list. Lists of this many indexes always
+/// fit in the status.
 const MAX_LISTED_INDEXES: i64 = 100_000;
 const MAX_POLICY_RULES: usize = 20;
 
@@ -103,8 +104,9 @@ fn create(job: &mut Value) {
     if job["spec"]["manualSelector"] == true {
         return;
     }
-    // If an explicitly named Job inherited its template's labels, it gets the generated labels too. After defaulting,
-    // inheritance can only be detected by comparing the two.
+    // If the Job inherited its labels from its template and its name was not generated, the Job itself gets the
+    // generated labels too. Defaulting has already copied the labels, so the only sign of inheritance is that the
+    // Job's labels equal the template's.
     let labels = &job["metadata"]["labels"];
     let prefix = job["metadata"]["generateName"].as_str();
     let inherits_labels = labels.is_null()
@@ -137,7 +139,7 @@ fn validate(job: Field) {
     if selector.is_set() && !spec.at("manualSelector").is_true() {
         let mut generated = generated_labels(job.value);
         let labels = spec.at("template.metadata.labels");
-        // The prefixed labels are not required of a stored Job that lacks them.
+        // If the stored Job lacks the generated labels with a domain prefix, an update does not have to add them.
         if job.is_update()
             && labels.key(UID_LABEL).old().is_null()
             && let Some(generated) = generated.as_object_mut()

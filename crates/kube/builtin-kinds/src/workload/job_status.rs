@@ -129,7 +129,8 @@ fn validate_finished(status: Field, spec: Field) {
     }
 }
 
-/// Validates the completed and failed indexes. Unchanged lists may include indexes that a scale-down removed.
+/// Validates `completedIndexes` and `failedIndexes`. A list that the write leaves unchanged may contain indexes beyond
+/// `completions`, because the Job may have been scaled down since.
 fn validate_finished_indexes(status: Field, spec: Field) {
     let (completed, failed) = (status.at("completedIndexes"), status.at("failedIndexes"));
     completed.must(
@@ -161,7 +162,7 @@ fn validate_finished_indexes(status: Field, spec: Field) {
     }
 }
 
-/// Parses a field such as `1,3-5` into inclusive ranges. Returns none if it is invalid.
+/// Parses a field such as `1,3-5` into inclusive ranges. If it is invalid, reports an error and returns no ranges.
 pub(super) fn parse_indexes(parent: Field, name: &str, completions: i64) -> Vec<(i64, i64)> {
     parse_ranges(parent.text_at(name), completions)
         .inspect_err(|why| {

@@ -29,8 +29,10 @@ pub(super) fn check_subject(
     Err(request.forbidden(object, &why).into())
 }
 
-/// The organizations of a CSR's subject; `None` unless all of them can be read. A second PEM block is not allowed,
-/// because a signer would skip a damaged first block that this parser accepts, and sign the unchecked second one.
+/// Returns the organizations in a CSR's subject, or `None` if any of them cannot be read.
+///
+/// It also returns `None` if there is more than one PEM block. This parser could accept a damaged first block that a
+/// signer skips. The signer would then sign the second block, which was never checked.
 fn organizations(encoded: &str) -> Option<Vec<String>> {
     let bytes = STANDARD.decode(encoded).ok()?;
     if String::from_utf8_lossy(&bytes).matches(PEM_HEADER).count() > 1 {
@@ -64,7 +66,8 @@ pub(super) fn check_signer(
     check_permission(request, object, lookups, "sign")
 }
 
-/// The permission is granted for one signer, or as `DOMAIN/*` for all signers of a domain.
+/// Checks that the user has a permission for the CSR's signer. RBAC can grant it for the exact signer name, or for all
+/// signers of a domain as `DOMAIN/*`.
 fn check_permission(
     request: &Request<'_>,
     object: &Value,

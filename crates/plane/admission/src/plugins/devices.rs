@@ -1,4 +1,5 @@
-//! Allows admin access to DRA devices only in namespaces with the admin-access label: it exposes devices in use.
+//! Allows admin access to DRA devices only in namespaces that have the admin-access label. Admin access is restricted
+//! because it exposes devices that others are using.
 
 use builtin_kinds::{Problems, lookup};
 use machinery::{ApiError, meta};

@@ -15,7 +15,8 @@ pub enum Phase {
     Terminating,
 }
 
-/// Whether a request is subject to [`check_create`]. An access review is not: it would reveal which namespaces exist.
+/// Returns whether [`check_create`] applies to a request. Access reviews are exempt, because the check would reveal
+/// which namespaces exist.
 pub fn is_namespaced_create(request: &Request<'_>) -> bool {
     request.operation == Operation::Create
         && !request.namespace.is_empty()

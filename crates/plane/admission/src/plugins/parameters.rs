@@ -1,4 +1,5 @@
-//! A policy can leak its parameters, so its author must be allowed to read the objects that it references.
+//! Checks that the author of a policy or binding may read the parameter objects that it references. A policy can leak
+//! the content of its parameters.
 
 use machinery::resource::split_api_version;
 use machinery::{ApiError, Cause, meta};
@@ -58,7 +59,8 @@ pub(super) fn check_binding(
     Err(invalid_error(request, binding, "spec.paramRef", &why))
 }
 
-/// Whether the user may get the parameters. A kind that cannot be resolved yet is checked as a wildcard.
+/// Returns whether the user may get the parameter objects. If their kind is not served yet, the user needs that
+/// permission for all resources (`*`) of the group.
 fn can_get_params(
     kind: &Value,
     namespace: &str,

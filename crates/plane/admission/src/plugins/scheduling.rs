@@ -63,7 +63,8 @@ pub(super) fn resolve_priority(
     Ok(())
 }
 
-/// Preserves the priority fields that an update omits, since the client never set them.
+/// Copies `priority` and `preemptionPolicy` from the stored pod if an update omits them. Admission set these fields on
+/// create, so the client's manifest does not have them.
 pub(super) fn keep_priority(
     request: &Request<'_>,
     pod: &mut Value,

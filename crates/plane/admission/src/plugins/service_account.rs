@@ -142,7 +142,8 @@ fn is_mirror(pod: &Value) -> bool {
     meta::annotation(pod, "kubernetes.io/config.mirror").is_some()
 }
 
-/// Returns a forbidden reference in a mirror pod, which would give its node access to credentials.
+/// Returns which forbidden reference a mirror pod has, if any. A mirror pod may not reference credentials such as
+/// Secrets, because that would give its node access to them.
 fn mirror_violation(spec: &Value) -> Option<&'static str> {
     const SECRET_FIELDS: [&str; 3] = ["secretName", "secretRef", "nodePublishSecretRef"];
     let has_projected_source = |kind: &str| {
@@ -206,7 +207,8 @@ fn env_secrets(spec: &Value, lists: ContainerFields) -> impl Iterator<Item = Sec
     })
 }
 
-/// Returns the first Secret reference that the ServiceAccount does not list, if it enforces mountable secrets.
+/// Returns an error message for the first Secret that the pod uses and the ServiceAccount does not list. This check
+/// applies only if the ServiceAccount has the `kubernetes.io/enforce-mountable-secrets` annotation set to true.
 fn first_unmountable_secret<'a>(
     account: &Value,
     list: &str,

@@ -1,5 +1,7 @@
-//! Caches the active webhooks and policies. A change stored before a request arrives applies to it. There is no
-//! background task: while nothing changes, the freshness check is one comparison.
+//! Caches the compiled admission webhooks and policies.
+//!
+//! A request always sees every configuration change that was stored before the request arrived. There is no background
+//! task: each request compares a write counter with the cache's, and reloads the cache if they differ.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,8 +43,8 @@ pub(super) struct Configuration {
     validating: CompiledObjects<Vec<WebhookClient>>,
     policies: CompiledObjects<Policy>,
     bindings: CompiledObjects<Binding>,
-    /// Bound policies, grouped by their match rules. An unrelated request then needs one check per group,
-    /// even if hundreds of policies in it differ only in a selector.
+    /// The policies that have bindings, grouped by their match rules. A request is checked against the rules once per
+    /// group, which matters when hundreds of policies differ only in a selector.
     policy_groups: Vec<Vec<BoundPolicy>>,
 }
 
@@ -123,8 +125,11 @@ pub(crate) struct ConfigurationCache {
 }
 
 impl ConfigurationCache {
-    /// Performs a write, and counts it if it changes admission configuration. Such a write must not be cancelled: until
-    /// it completes, every request checks for changes.
+    /// Performs a write. A write to admission configuration is counted when it begins and when it ends, which
+    /// invalidates the cache.
+    ///
+    /// The caller must not cancel such a write. Its end would never be counted, and every later request would reload
+    /// the configuration.
     pub(crate) async fn write(
         &self,
         source: &dyn ObjectSource,

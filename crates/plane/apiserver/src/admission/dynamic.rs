@@ -17,23 +17,25 @@ use crate::handlers::{ApiCall, admit};
 use crate::registry::{RegistrySnapshot, ServedResource};
 use crate::{audit, error};
 
-/// Some clients accept at most 100 headers.
+/// The maximum number of warnings per request. Each is a response header, and some clients accept at most 100 headers.
 const WARNINGS_LIMIT: usize = 50;
 
-/// The request's review for each equivalent resource matched so far, so that it is converted once for each.
+/// The reviews built so far for one request, keyed by the index of the equivalent resource. They are cached so that
+/// the request's objects are converted to each version only once.
 type ReviewsByVersion<'a> = BTreeMap<usize, Review<'a>>;
 
 /// Runs the mutating or the validating phase of one request.
 pub(super) struct DynamicAdmission<'a, 'c> {
     call: &'a mut ApiCall<'c>,
     attributes: Attributes<'a>,
-    /// The served version behind each equivalent resource of the attributes.
+    /// The served resource for each entry of `attributes.equivalent_resources`, in the same order.
     versions: Vec<&'a ServedResource>,
     evaluator: Evaluator<'a>,
 }
 
 impl<'a, 'c> DynamicAdmission<'a, 'c> {
-    /// `served` is the requested resource version; the snapshot supplies the other versions.
+    /// Creates the admission run for a request. `served` is the resource in the requested API version, and the
+    /// registry snapshot supplies its other versions.
     pub(super) fn new(
         call: &'a mut ApiCall<'c>,
         served: &'a ServedResource,
@@ -62,8 +64,9 @@ impl<'a, 'c> DynamicAdmission<'a, 'c> {
         }
     }
 
-    /// Calls mutating webhooks one after the other. If any changes the object, the built-in plugins run again, and so
-    /// do the webhooks that request reinvocation and have not seen every change.
+    /// Calls the mutating webhooks one after the other. If any of them changes the object, a second round follows. The
+    /// built-in plugins run again first. Then each webhook that requests reinvocation is called again if the object
+    /// has changed since its first call.
     pub(super) async fn mutate(
         mut self,
         configuration: &Configuration,
@@ -200,7 +203,8 @@ impl<'a, 'c> DynamicAdmission<'a, 'c> {
         outcome
     }
 
-    /// Returns the index of the matching equivalent resource, if any, and ensures that `reviews` has its review.
+    /// Matches the request, and returns the index of the matching equivalent resource, if any. On a match, it also
+    /// adds the review for that index to `reviews` if it is missing.
     async fn match_resource<'o>(
         &mut self,
         matcher: &Matcher,
@@ -252,7 +256,7 @@ impl<'a, 'c> DynamicAdmission<'a, 'c> {
 
     fn record_diagnostics(&mut self, diagnostics: Diagnostics) {
         for warning in diagnostics.warnings {
-            // A retried write would repeat its warnings.
+            // Skip duplicate warnings, because admission runs again when a write is retried.
             if self.call.warnings.len() < WARNINGS_LIMIT && !self.call.warnings.contains(&warning) {
                 self.call.warnings.push(warning);
             }

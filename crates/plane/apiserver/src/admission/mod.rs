@@ -29,8 +29,8 @@ tokio::task_local! {
     static IS_STARTING: ();
 }
 
-/// Runs startup work whose in-process requests bypass webhooks and policies, because a webhook or policy that
-/// blocked startup could never be deleted. Requests from tasks that `work` spawns do not bypass them.
+/// Runs `work` so that its in-process requests bypass webhooks and policies. Startup needs this: if a webhook or
+/// policy could block startup, nobody could delete it. The bypass does not extend to tasks that `work` spawns.
 pub fn during_startup<F: Future>(work: F) -> impl Future<Output = F::Output> {
     IS_STARTING.scope((), work)
 }
@@ -68,8 +68,8 @@ pub(crate) async fn check_namespace(
     namespace_lifecycle::check_create(request, object, phase)
 }
 
-/// A request's admission chain: the plugins, plus webhooks and policies if any may match. Request options are built
-/// only for webhooks and policies.
+/// The admission steps for one request: the built-in plugins, plus the webhooks and policies if any of them may match.
+/// The request's options object, such as `CreateOptions`, is built only if a webhook or policy needs it.
 pub(crate) struct AdmissionChain {
     dynamic_config: Option<Arc<Configuration>>,
 }

@@ -23,7 +23,8 @@ pub(super) struct WebhookClient {
     client: OnceLock<Result<(HttpsClient, String), outbound::Error>>,
 }
 
-/// A JSON patch (null for none) or a denial, with the warnings and audit annotations.
+/// The result of a webhook call. The first element is the JSON patch (null if there is none) or the denial. The second
+/// holds the webhook's warnings and audit annotations.
 type CallResult = (Result<Value, ApiError>, Diagnostics);
 
 impl WebhookClient {

@@ -18,7 +18,8 @@ pub(super) struct RequestLimiter {
 }
 
 impl RequestLimiter {
-    /// Returns a permit if the user holds fewer permits than are still free, so that no user can take them all.
+    /// Returns a permit, or `None` if the user is at their limit. A user may hold only as many permits as are still
+    /// free, so that no single user can take them all.
     pub(super) fn try_acquire(&self, user: &str) -> Option<Permit> {
         let mut users = self.permits_by_user.locked();
         users.retain(|_, permits| permits.strong_count() > 0);

@@ -50,7 +50,7 @@ impl Backend {
                 let message = format!("error trying to reach service: {}", error.with_causes());
                 ApiError::new(Reason::ServiceUnavailable, message)
             })?;
-        // A client that followed the redirect would send its credentials to a URL that the backend chose.
+        // Reject redirects. A client that followed one would send its credentials to a URL that the backend chose.
         if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
             return Err(bad_gateway(
                 "the backend attempted to redirect this request, which is not permitted",
@@ -113,7 +113,8 @@ fn backend_request(
     if let Some(headers) = request.headers_mut() {
         *headers = parts.headers;
     }
-    // HTTP strips whitespace around a value: " system:masters" would arrive as another group.
+    // Reject user and group names with leading or trailing whitespace. HTTP strips it from header values, so the
+    // backend would see " system:masters" as the group "system:masters".
     let has_no_padding = user
         .groups
         .iter()

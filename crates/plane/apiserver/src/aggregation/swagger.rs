@@ -1,5 +1,7 @@
-//! A backend's part of the merged OpenAPI v2 document. Clients reject the whole document over one unreadable schema, so
-//! a backend may add only valid entries for its own version, and replaces nothing.
+//! A backend's part of the merged OpenAPI v2 document.
+//!
+//! A backend may add only valid entries for its own group version, and may not replace existing entries. Clients
+//! reject the whole document if a single schema in it is unreadable.
 
 use kube_http::document::etag;
 use serde_json::{Map, Value, json};

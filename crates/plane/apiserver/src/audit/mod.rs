@@ -30,8 +30,8 @@ pub(crate) use policy::Level;
 pub use policy::{Policy, PolicyError};
 use record::AuditRecord;
 
-/// The limit on buffered event bytes. Request and response objects may use only half, so that they cannot displace
-/// events.
+/// The maximum size of the events that wait to be written. Request and response objects are included in events only up
+/// to half of this limit, so that large objects do not cause whole events to be dropped.
 const BACKLOG_BYTES: usize = 16 << 20;
 const AUDIT_ID: &str = "audit-id";
 /// The maximum length of a client-supplied audit ID.

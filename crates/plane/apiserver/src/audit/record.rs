@@ -99,7 +99,8 @@ pub(super) struct AuditRecord {
     auditor: Arc<Auditor>,
     action: Attributes,
     is_long_running: bool,
-    /// The audit settings. Until authentication, they are evaluated for an empty user.
+    /// The settings that the audit policy selects for this request. Until the request is authenticated, the policy is
+    /// evaluated for an empty user.
     config: AuditConfig,
     event: Event,
     request_format: BodyFormat,
@@ -246,7 +247,8 @@ impl AuditRecord {
             return self.annotate(Level::RequestResponse, TRUNCATED_ANNOTATION, "true");
         };
         if object["kind"] == "Status" {
-            // The error echoes the rejected impersonation extra, which may be a credential.
+            // Redact this error. It contains the impersonated extra value that was rejected, which may be a
+            // credential.
             if object["details"]["kind"] == "userextras" {
                 object["message"] = "an extra value may not be impersonated".into();
                 object["details"]["name"] = "".into();

@@ -21,8 +21,8 @@ use crate::tokens::{BoundObject, Claims, ObjectRef, TokenError, unverified_issue
 pub(crate) const LAST_USED_LABEL: &str = "kubernetes.io/legacy-token-last-used";
 /// The label that marks a Secret's token as suspended.
 const INVALID_SINCE_LABEL: &str = "kubernetes.io/legacy-token-invalid-since";
-/// How long a token remains valid after the `deletionTimestamp` of an object whose deletion is blocked by
-/// finalizers.
+/// How long a token stays valid after the `deletionTimestamp` of its ServiceAccount or bound object. This matters when
+/// finalizers keep that object from being removed.
 const DELETION_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
 pub(crate) fn utc_date(time: Timestamp) -> String {
@@ -113,7 +113,8 @@ impl Authenticator {
             .map_err(|error| AuthError::Source(error.to_string()))
     }
 
-    /// Whether an object exists, with the uid if one is given. Reads no JSON unless it is being deleted.
+    /// Returns whether an object exists and has the expected UID, if one is given. An object counts as gone once its
+    /// `deletionTimestamp` is more than `DELETION_GRACE` in the past. Only a terminating object's JSON is parsed.
     async fn object_exists(
         &self,
         resource: &str,
@@ -188,8 +189,8 @@ impl Authenticator {
         Ok(user)
     }
 
-    /// A Secret's token is invalid as soon as the Secret has a different type or account, holds a different
-    /// token, is being deleted, or is suspended.
+    /// Returns whether a legacy token is still backed by its Secret. The token becomes invalid as soon as the Secret
+    /// changes its type, its account or its token, is being deleted, or is marked as suspended.
     async fn is_legacy_secret_valid(
         &self,
         token: &str,

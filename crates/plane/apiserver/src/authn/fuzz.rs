@@ -64,7 +64,7 @@ pub fn fuzz_token(bytes: &[u8]) {
         "an unsigned token was accepted"
     );
     if let Some(token) = BootstrapToken::parse(&text) {
-        // Valid in every way, except that it holds another token secret.
+        // Build a Secret that matches the token in everything except `token-secret`.
         let id = text.split('.').next().unwrap_or_default();
         let secret = json!({"type": "bootstrap.kubernetes.io/token", "data": {
             "token-id": STANDARD.encode(id),

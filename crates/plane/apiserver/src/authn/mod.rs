@@ -49,8 +49,8 @@ pub enum Anonymous {
     Rejected,
 }
 
-/// Why a credential was not accepted. For logs and TokenReviews: the client gets only 401, or 503 if
-/// the lookup failed.
+/// Why a credential was not accepted. The reason appears only in logs and TokenReviews. The client gets a plain 401,
+/// or a 503 if the credential could not be looked up.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AuthError {
     #[error(transparent)]
@@ -140,8 +140,8 @@ impl Authenticator {
         self.oidc = Some(oidc);
     }
 
-    /// Reports Secrets whose token is used while their last-used label is outdated. Reports are dropped if the channel
-    /// is full.
+    /// Sets the channel for reporting token use. When a Secret's token is used and the Secret's last-used label is
+    /// outdated, its key is sent to `sender`. Reports are dropped while the channel is full.
     pub(crate) fn report_token_uses(&self, sender: mpsc::Sender<Key>) {
         *self.token_use_sender.write_locked() = Some(sender);
     }
@@ -167,8 +167,8 @@ impl Authenticator {
     /// Returns a request's user. Strips the credential headers, so that later handlers cannot leak them.
     ///
     /// # Errors
-    /// 401 for any invalid credential; 503 if the source could not be read, since clients discard a credential after a
-    /// 401.
+    /// 401 for any invalid credential. 503 if the source could not be read: a 401 would make clients discard a
+    /// credential that may be valid.
     pub async fn authenticate(&self, peer: &Peer, headers: &mut HeaderMap) -> Result<UserInfo, ApiError> {
         match self.identify(peer, headers).await {
             Ok(user) => Ok(user),

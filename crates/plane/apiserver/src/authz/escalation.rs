@@ -11,10 +11,11 @@ use super::{Attributes, Authorizer, RoleRef, forbidden};
 /// The size limit of expanded rules: about 50,000 individual permissions. `admin` has 500.
 const MAX_EXPANDED_BYTES: usize = 16 << 20;
 
-/// Whether a user may write a Role or ClusterRole: it must hold every permission of the new version (in the role's
-/// namespace, or cluster-wide), or have the verb `escalate`. This also applies to label changes, because labels
-/// aggregate rules into other roles. `escalate` is checked for the name in the request's path, which a POST
-/// lacks.
+/// Checks that a user may write a Role or ClusterRole. The user must either have the `escalate` verb, or hold every
+/// permission in the new role (in the role's namespace, or cluster-wide for a ClusterRole).
+///
+/// The check also applies if only labels change, because labels can aggregate the role's rules into other roles.
+/// `escalate` is authorized for the name in the request path, which is empty for a POST.
 ///
 /// # Errors
 /// 403 with Kubernetes' message; the authorizer's own errors.
@@ -36,7 +37,8 @@ pub async fn check_role(
     }
     let user_rules = authorizer.rules(user, namespace).await?;
     require_permissions_held(user, plural, name, &user_rules, &Rule::from_role(new))?;
-    // An aggregated role's future rules are unknown.
+    // Only a user with all permissions may write a role with an `aggregationRule`, because such a role can gain any
+    // rule later.
     let aggregates = |role: &Value| !role["aggregationRule"].is_null();
     if (aggregates(new) || old.is_some_and(aggregates))
         && !uncovered_rules(&user_rules, &Rule::everything()).is_empty()
@@ -47,8 +49,8 @@ pub async fn check_role(
     Ok(())
 }
 
-/// Whether a user may write a RoleBinding or ClusterRoleBinding: it must hold every permission of the role that is
-/// bound, or have the verb `bind` on it.
+/// Checks that a user may write a RoleBinding or ClusterRoleBinding. The user must either have the `bind` verb on the
+/// referenced role, or hold every permission in that role.
 ///
 /// # Errors
 /// 403 with Kubernetes' message, 404 for a missing role; the authorizer's own errors.

@@ -1,5 +1,6 @@
-//! Follows one resource on demand, with no background task: a caller sees every change that was visible when it called.
-//! Relists if the source has compacted its history.
+//! Watches one resource without a background task: the caller polls the watch when it needs current data. Each poll
+//! delivers every change that was visible when the poll began. If the source has compacted its history, the poll lists
+//! the resource again.
 
 use std::sync::Arc;
 
@@ -45,7 +46,8 @@ impl PolledWatch {
         source: &dyn ObjectSource,
         on_update: &mut (dyn FnMut(Update<'_>) + Send),
     ) -> Result<(), Error> {
-        // One relist is enough unless the source compacts faster than we list; the next call then continues.
+        // One relist is normally enough. If the source compacts faster than we can list, give up after three attempts
+        // and let the next call continue.
         for _ in 0..3 {
             match self.drain(on_update) {
                 Ok(true) => return Ok(()),

@@ -1,5 +1,5 @@
-//! The RBAC authorizer. Its index catches up before each decision, with no background task, so a role created before a
-//! request arrives applies to that request.
+//! The RBAC authorizer. There is no background task: the index of roles and bindings is brought up to date before each
+//! decision. A request therefore sees every role and binding that was stored before it arrived.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};

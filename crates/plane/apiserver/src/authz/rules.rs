@@ -108,8 +108,8 @@ impl Rule {
         }
     }
 
-    /// The approximate size of the expanded rule in bytes: the product of its lists, which a small role can make
-    /// enormous.
+    /// Returns the approximate size in bytes of the rule after `expand`. The size grows with the product of the
+    /// lengths of the rule's lists, so even a small role can expand to an enormous size.
     pub(super) fn expanded_size(&self) -> usize {
         const BYTES_PER_PERMISSION: usize = 256;
         let Self {
@@ -126,7 +126,8 @@ impl Rule {
         })
     }
 
-    /// Expands the rule into single permissions: one verb on one resource (of one name) or path each.
+    /// Expands the rule into single permissions. Each has one verb, and either one path or one resource with at most
+    /// one resource name.
     fn expand(&self) -> Vec<Self> {
         let mut permissions = Vec::new();
         for verb in &self.verbs {
@@ -211,7 +212,8 @@ impl Rule {
     }
 }
 
-/// Returns the single permissions of `requested` that `granted` does not cover, merging those that differ only in verb.
+/// Returns the permissions in `requested` that `granted` does not cover. Permissions that differ only in their verb
+/// are merged into one rule.
 pub(crate) fn uncovered_rules(granted: &[Rule], requested: &[Rule]) -> Vec<Rule> {
     let mut missing: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
     for mut permission in requested.iter().flat_map(Rule::expand) {
@@ -247,7 +249,7 @@ fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
 
 pub(crate) fn path_matches(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
-        // A pattern covers a narrower pattern too, when grants are compared.
+        // In an escalation check, `path` may itself be a pattern. It is covered by any wider pattern.
         Some(prefix) => path.starts_with(prefix),
         None => pattern == path,
     }

@@ -146,7 +146,8 @@ enum Repair {
     Recreate,
 }
 
-/// Plans how to restore a default object's missing content, such as removed or newly added RBAC rules, or a new CA.
+/// Plans how to bring a stored default object up to date. For example, it may lack RBAC rules that a user removed or
+/// that a new release added, or it may lack a new CA.
 fn plan_repair(desired: &Value, existing: &Value) -> Repair {
     match desired["kind"].as_str() {
         Some("ConfigMap")
@@ -187,7 +188,8 @@ pub(crate) async fn ensure_object(api: &Loopback, desired: DefaultObject) -> Res
             Repair::Nothing => Ok(()),
             Repair::Replace(repaired) => api.replace(&path, &repaired).await.map(drop),
             Repair::Recreate => {
-                // A finalizer would keep the outdated object and block startup.
+                // Remove the finalizers first. They would keep the outdated object from being deleted, and so block
+                // startup.
                 api.merge(&path, &json!({"metadata": {"finalizers": null}}))
                     .await?;
                 api.delete(&path, &json!({})).await?;

@@ -177,7 +177,8 @@ impl Controller for ApiServiceController {
             }
             WatchEvent::Deleted(object) => dirty.push(object.key.name.clone()),
             WatchEvent::Put(object) => {
-                // Ignore our own status update: a backend whose error keeps changing would cause a hot loop.
+                // Do not reconcile in response to this controller's own status update. If a backend's error message
+                // differs on every probe, that would cause a hot loop.
                 let registered = server.aggregator.get(&object.key.name);
                 let stored_value = stored::parse(object);
                 if registered.is_none_or(|registered| {

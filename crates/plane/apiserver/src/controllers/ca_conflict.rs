@@ -1,5 +1,7 @@
-//! Avoids a write loop with kube-controller-manager, which also publishes the CA bundle, but keeps the one
-//! that it loaded at startup. After a CA change, each would otherwise undo the other's writes forever.
+//! Avoids a write loop with kube-controller-manager over the published CA bundle.
+//!
+//! Both this server and kube-controller-manager publish the bundle, but kube-controller-manager keeps using the one
+//! that it loaded at startup. After a CA change, the two would overwrite each other forever.
 
 use std::time::Duration;
 
@@ -26,7 +28,8 @@ impl CaConflict {
         }
     }
 
-    /// Returns when to requeue an object with different CAs, or `None` to repair it now.
+    /// Decides when to repair an object that has the wrong CA bundle. If kube-controller-manager wrote the bundle less
+    /// than `REPAIR_DELAY` ago, returns a requeue for the rest of that delay. Otherwise returns `None`: repair it now.
     pub(super) fn defer_repair(&self, object: &Value) -> Option<Requeue> {
         let entries = object["metadata"]["managedFields"].as_array()?;
         let entry = entries.iter().find(|entry| {

@@ -79,7 +79,7 @@ impl IpAddressController {
                         )
                         .await?;
                 }
-                // The IPAddress of the Service that had this address before has not been deleted yet.
+                // The IPAddress still mirrors the Service that had this address before. Retry until it is deleted.
                 (false, true) => return Ok(Requeue::Backoff),
                 (true, true) | (false, false) => {}
             },

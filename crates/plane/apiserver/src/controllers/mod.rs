@@ -73,7 +73,8 @@ pub async fn start_all(
     }
     probes::register_health_checks(server);
     start_object_controllers(server, bootstrap.clone(), &tasks, shutdown);
-    // Token use is tracked only if kube-controller-manager, whose cleaner needs it, may connect.
+    // Track token use only if kube-controller-manager may connect, because its legacy token cleaner is what needs that
+    // information.
     if let (Components::Expected, Some(authenticator)) = (bootstrap.components, server.auth().authenticator())
     {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);

@@ -38,8 +38,9 @@ struct DeletionFailures {
 }
 
 impl DeletionFailures {
-    /// Records a failure. Its message is only logged: it may differ each time, and every condition change triggers
-    /// another reconcile.
+    /// Records that a resource's objects could not be deleted. Only the status code goes into the namespace's
+    /// condition, and the error message is logged. The message may differ on each attempt, and every change to the
+    /// condition would trigger another reconcile.
     fn record(&mut self, namespace: &str, resource: &str, rejection: &ApiError) {
         let error = format!("{:.1024}", rejection.message);
         tracing::warn!(namespace, resource, %error, "the content of a namespace could not be deleted");
@@ -124,8 +125,8 @@ impl NamespaceController {
         Ok(remaining)
     }
 
-    /// Deletes a namespace's objects in aggregated API servers. Skips backends that are never called, or have no
-    /// deletable resources.
+    /// Deletes a namespace's objects in aggregated API servers. Skips a backend if no client could be created for it,
+    /// or if it has no deletable resources.
     async fn delete_aggregated(
         &self,
         name: &str,
@@ -177,8 +178,8 @@ impl NamespaceController {
         }
     }
 
-    /// Deletes one page of objects individually, which every server supports, and returns its counts. The next
-    /// reconcile continues.
+    /// Deletes the first page of a collection, and returns the counts of that page's objects. The next reconcile
+    /// handles the next page. Objects are deleted one by one, because not every server supports `deletecollection`.
     async fn delete_page(&self, collection: &str) -> Result<RemainingObjects, ApiError> {
         let list = self.api.get(&format!("{collection}?limit=500")).await?;
         let objects = list["items"].as_array().map_or(&[][..], Vec::as_slice);

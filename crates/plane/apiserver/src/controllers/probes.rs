@@ -1,7 +1,8 @@
 //! Health checks under the names that kube-apiserver's probes and scripts expect.
 //!
-//! `etcd` queries the store. The other checks represent startup steps (this server has only one) or
-//! components that have no real check. They are registered once startup is complete, and always pass.
+//! Only the `etcd` check does any work: it queries the store. The other checks are registered once startup is
+//! complete, and always pass. They stand for kube-apiserver's startup steps, which are a single step in this server,
+//! or for components that have nothing to check.
 
 use kube_http::health::Kind;
 use storage_api::{Key, Resource};

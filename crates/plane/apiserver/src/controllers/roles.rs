@@ -1,5 +1,7 @@
-//! Fills aggregated ClusterRoles with the rules of the roles that they select, ordered by selector and then by name.
-//! With any other order, kube-controller-manager would rewrite them forever.
+//! Fills each aggregated ClusterRole with the rules of the roles that it selects.
+//!
+//! The rules are ordered by selector and then by role name, as kube-controller-manager orders them. With any other
+//! order, the two controllers would overwrite each other forever.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

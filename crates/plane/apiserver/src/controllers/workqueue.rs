@@ -107,8 +107,8 @@ impl<K: Ord + Clone> WorkQueue<K> {
         }
         let (_, key) = self.ready.pop_first()?;
         self.positions.remove(&key);
-        // Cancel the delayed requeue, or every event would start its own series of timers. This reconcile sets the next
-        // one.
+        // Cancel the key's delayed requeue, because the reconcile that starts now schedules its own. Otherwise every
+        // event would start another series of timers for the same key.
         if let Some(at) = self.due.remove(&key) {
             self.delayed.remove(&(at, key.clone()));
         }

@@ -24,8 +24,8 @@ pub(super) struct EventCache {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Conversions in progress. Any waiter polls them, so a stalled watcher blocks no other. Each is dropped with its
-    /// last waiter.
+    /// The conversions in progress, by event revision. Each is a shared future that any waiting watcher can drive, so
+    /// a stalled watcher does not block the others. A conversion is dropped when no watcher waits for it any longer.
     in_flight: BTreeMap<Revision, WeakShared<ConversionFuture>>,
     cached: BTreeMap<Revision, Arc<Event>>,
     cached_bytes: usize,

@@ -1,5 +1,7 @@
-//! Lets synchronous field management use asynchronous webhook conversion. Field management runs against the
-//! memoized conversions; the caller then fetches the first missing one and reruns it, until none is missing.
+//! Lets field management, which is synchronous, use conversion webhooks, which are asynchronous.
+//!
+//! Field management reads conversions from a memo, which records the first one that it lacks. The caller fetches that
+//! conversion and runs field management again, until the memo has every conversion that is needed.
 
 use std::sync::OnceLock;
 
@@ -9,7 +11,8 @@ use storage_api::Error;
 
 use super::VersionView;
 
-/// One apply takes about three conversions for each version that has managers.
+/// The maximum number of conversions for one write. An apply needs about three for each API version in
+/// `managedFields`.
 const MAX_CONVERSIONS: usize = 48;
 
 /// An object and its target version.
@@ -39,8 +42,8 @@ impl Convert for ConversionMemo {
 }
 
 impl ConversionMemo {
-    /// Fetches the missed conversion, and returns whether there was one. Clears the memo if there was none, or on
-    /// failure.
+    /// Fetches the conversion that the last run lacked. Returns true if there was one, in which case the caller must
+    /// run field management again. The memo is cleared if nothing was missing or if the fetch fails.
     pub(crate) async fn fetch_missed(&mut self, view: Option<&VersionView>) -> Result<bool, Error> {
         let Self { mut cached, missed } = std::mem::take(self);
         let (Some(key), Some(view)) = (missed.into_inner(), view) else {

@@ -106,7 +106,8 @@ async fn refresh_crd(
         if is_status_current && previous.is_some_and(|state| state.revision == stored.revision) {
             return Ok(());
         }
-        // Serve the CRD before `Established` is visible, and keep reconciling until that status is written.
+        // Register the versions before writing the status, so that a client that sees `Established` can use them.
+        // Revision 0 marks the CRD as not yet reconciled until that write succeeds.
         let mut state = register_versions(server, &crd, Revision::default(), previous);
         let written = if is_status_current {
             Ok(stored)

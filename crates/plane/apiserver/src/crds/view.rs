@@ -1,8 +1,9 @@
-//! [`VersionView`] presents a custom resource in one version. It is an [`ObjectSource`] over the store, so handlers
-//! never see another version, or an object pruned and defaulted by an earlier schema.
+//! [`VersionView`] presents a custom resource in one version. It is an [`ObjectSource`] that wraps the store. Handlers
+//! therefore see every object in the requested version, pruned and defaulted by the current schema.
 //!
-//! A stored object's head (its indexed metadata) records the CRD generation at its write ([`generation_field`]). If
-//! that is current, the storage version serves its bytes unchanged.
+//! When an object is written, the CRD's generation is recorded in the object's head, which is its indexed metadata
+//! (see [`generation_field`]). While the CRD still has that generation, the view of the storage version returns the
+//! stored bytes unchanged.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -42,8 +43,8 @@ pub(crate) fn generation_field(served: &ServedResource) -> Option<(SmolStr, Smol
     ))
 }
 
-/// Whether even a no-op update must rewrite a converted object: that is how objects are migrated to another storage
-/// version.
+/// Returns whether a converted object is marked as outdated. An update must rewrite such an object even if it changes
+/// nothing, because no-op updates are how clients migrate objects to a new storage version.
 pub(crate) fn is_outdated(converted: &Object) -> bool {
     converted.head.field(GENERATION_FIELD) == Some(OUTDATED_MARKER)
 }
@@ -91,7 +92,8 @@ struct SharedCrdState {
     conversion: Conversion,
     store: Arc<dyn ObjectSource>,
     superseded: Arc<WatchEndSignal>,
-    /// Objects from earlier CRD generations that the current schema is known not to change.
+    /// The revisions of objects that were written under an earlier CRD generation, but that the current schema is
+    /// known to leave unchanged.
     known_current: Mutex<BTreeSet<Revision>>,
 }
 
@@ -256,7 +258,8 @@ impl VersionView {
                 .collect::<Result<_, _>>()?;
             let values = match Box::pin(self.convert(values, &self.version().api_version)).await {
                 Ok(values) => values,
-                // The batch may exceed the webhook's request limit or our response limit.
+                // Retry with half the batch. It may have exceeded the webhook's request size limit or our response
+                // size limit.
                 Err(_) if count > 1 && !webhook.is_none_or(ConversionWebhook::is_stalled) => {
                     max_batch = count / 2;
                     continue;
@@ -411,13 +414,14 @@ struct ViewWatch {
     view: VersionView,
     stored: Box<dyn Watch>,
 
-    /// Events being converted, and the revision seen before them. They are kept here because the caller may cancel its
-    /// wait to send a bookmark.
+    /// The conversion in progress, with the revision that the watch had reached before those events. It is stored here
+    /// so that no events are lost if the caller cancels `next` to send a bookmark.
     converting: Option<(Revision, NextEvents<'static>)>,
 }
 
 impl ViewWatch {
-    /// The next events of the store that belong to this `spec` of the CRD.
+    /// Returns the store's next events. Once the CRD's `spec` has changed, it returns the events from before the
+    /// change, and then fails with `Error::Closed`.
     async fn stored_events(&mut self) -> Result<Vec<Arc<Event>>, Error> {
         let end_signal = &self.view.shared.superseded;
         let mut events = tokio::select! {

@@ -1,5 +1,6 @@
-//! Counts each user's unsent response bytes. A connection buffers every chunk until its client reads it, so
-//! no new data is sent to a user over the limit.
+//! Counts the response bytes that each user has not read yet, and stops sending to a user who is over the limit.
+//! Without the limit, memory use would be unbounded, because a connection buffers every chunk until its client reads
+//! it.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -117,7 +118,8 @@ impl http_body::Body for CountedBody {
             account,
             below_limit,
         } = self.get_mut();
-        // A body of known size is already in memory: pausing would only leave it uncounted.
+        // Pause only streaming bodies. A body of known size is already in memory, so pausing it would save nothing and
+        // would keep its bytes from being counted.
         while body.size_hint().exact().is_none() && account.is_over_limit() {
             // Register before rechecking the limit, to avoid a lost wakeup.
             let next = || Box::pin(account.backlog.below_limit.clone().notified_owned());

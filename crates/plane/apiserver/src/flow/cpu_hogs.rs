@@ -1,6 +1,8 @@
-//! Isolates users with CPU-heavy requests. Request size does not predict cost: 1 kB of CEL can take a second. The
-//! runtime does not preempt tasks, so each poll of a request is timed. After a long one, that user's requests are
-//! polled for a while on separate threads, a few at a time, where the OS preempts them.
+//! Keeps users with CPU-heavy requests from blocking the runtime's worker threads.
+//!
+//! The size of a request does not predict its cost: 1 kB of CEL can take a second. The runtime cannot preempt a task,
+//! so this module measures each poll of a request. After a long poll, the user is isolated for a while. An isolated
+//! user's requests are polled a few at a time on separate threads, which the OS can preempt.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -19,7 +21,8 @@ use tokio::time::Instant;
 
 /// A poll that uses at least this much CPU time counts as long.
 const LONG_POLL: Duration = Duration::from_millis(10);
-/// A user is isolated for this multiple of a long poll's duration, so long polls block a worker at most 2% of the time.
+/// After a long poll, the user is isolated for this many times the poll's duration. One user's long polls then block a
+/// worker at most 2% of the time.
 const PENALTY_FACTOR: u32 = 50;
 
 /// The users with a recent long poll.
@@ -31,7 +34,8 @@ pub(crate) struct CpuHeavyUsers {
 #[derive(Debug)]
 struct Isolation {
     until: Instant,
-    /// One permit per worker. It is held during a poll, never while a request waits.
+    /// Limits how many of the user's requests are polled at once, to the number of runtime workers. A permit is held
+    /// only during a poll, not while a request waits.
     permits: Arc<Semaphore>,
 }
 
@@ -87,7 +91,8 @@ impl CpuHeavyUsers {
     }
 }
 
-/// This thread's CPU time. By the wall clock, any poll can be long on a busy machine.
+/// Returns this thread's CPU time. Polls are not measured by the wall clock, because on a busy machine any poll can
+/// take long.
 fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

@@ -90,7 +90,8 @@ impl PriorityLevel {
         let mut queues = self.queues.locked();
         update(&mut queues);
         while let Some(waiter) = queues.dispatch_next() {
-            // A waiter that was just cancelled is about to drop its `Seat`.
+            // The send fails if the waiter was just cancelled. That is harmless: the waiter then drops its `Seat`,
+            // which releases it.
             waiter.send(()).ok();
         }
     }

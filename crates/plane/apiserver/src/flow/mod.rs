@@ -52,7 +52,8 @@ pub(crate) struct RequestLimits {
 }
 
 impl RequestLimits {
-    /// In-process callers get only a deadline: they run inside other requests, and could deadlock on their seats.
+    /// Returns the limits for a request. An in-process request gets a deadline but takes no seat. It may run inside
+    /// another request that holds a seat, so waiting for a second seat could deadlock.
     ///
     /// # Errors
     /// 400 for an invalid timeout.
@@ -86,8 +87,8 @@ impl RequestLimits {
         })
     }
 
-    /// The limits for a proxied request. It counts as long-running and takes no seat, or a hung backend would exhaust
-    /// the seats.
+    /// Returns the limits for a proxied request, which counts as long-running and takes no seat. If such requests took
+    /// seats, a hung backend could use them all up.
     pub(crate) fn for_proxy(self) -> Self {
         Self {
             weight: None,
@@ -188,8 +189,9 @@ impl FlowControl {
             .cloned()
     }
 
-    /// Returns the account that unread response bytes are charged to; `None` for unlimited requests. Anonymous users
-    /// share one name, so they are distinguished by the address `client_ip`.
+    /// Returns the account that the request's unread response bytes are charged to, or `None` if flow control does not
+    /// limit the request. Each user has one account. Anonymous users all have the same name, so they get one account
+    /// per `client_ip`.
     ///
     /// # Errors
     /// 429 if the user has too many unread bytes.
@@ -253,8 +255,9 @@ impl FlowControl {
                 .map_or(queue_deadline, |deadline| deadline.min(queue_deadline));
             permit.seat = Some(level.acquire(flow, weight, wait_deadline).await?);
             if info.verb != "get" {
-                // Without a yield, a request that never blocks would finish before the next is classified, and a flood
-                // would wait in the runtime's queue, which has no per-user fairness.
+                // Yield, so that other requests are classified before this one runs. Otherwise a request that never
+                // blocks would finish first, and a flood of requests would wait in the runtime's queue instead of
+                // ours. The runtime's queue is not fair between users.
                 tokio::task::yield_now().await;
             }
         }

@@ -1,5 +1,7 @@
-//! The flow control resources that a running request holds: a seat until its response starts (for a long list, until it
-//! is sent), and a slot among its user's long-running requests until the response ends.
+//! The flow control resources that a running request holds.
+//!
+//! A request holds its seat until the response starts, except that a large list holds it until the response is sent. A
+//! long-running request also counts against its user's limit until the response ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -24,7 +26,8 @@ use super::too_many_requests;
 
 /// How many watches and other long-running requests one user may have open.
 const MAX_LONG_RUNNING: u32 = 12_000;
-/// The chunk size of a list response. A connection buffers every chunk that it gets, whether or not its client reads.
+/// The chunk size of a list response. Large bodies are split because a connection buffers each chunk in full, even if
+/// its client does not read.
 const CHUNK_BYTES: usize = 4 * LARGE_BODY_BYTES;
 
 /// A request's permission to run.
@@ -100,8 +103,8 @@ impl UnsentBody {
     }
 }
 
-/// A body that keeps a seat. It is not polled while its client does not read, so a task frees the seat and the memory
-/// at the deadline.
+/// Wraps a body so that it holds `seat` until it is sent. If the client stops reading, the body is no longer polled
+/// and cannot notice the deadline. A separate task therefore releases the seat and the unsent data at the deadline.
 fn body_with_seat(body: Body, seat: Seat, deadline: Instant) -> Body {
     let unsent = Arc::new(Mutex::new(Some(UnsentBody {
         chunk: Bytes::new(),

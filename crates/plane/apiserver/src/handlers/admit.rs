@@ -85,13 +85,15 @@ pub(super) async fn validate(
         chain
             .validate(call, Request { old, ..request }, write_options, new)
             .await?;
-        // The namespace may have been deleted during a webhook call, and a recreated one would inherit the object.
+        // Check the namespace again, because it may have been deleted during a webhook call. The object would then be
+        // left behind, and reappear in a later namespace of the same name.
         crate::admission::check_namespace(call.server, &request, new).await
     })
     .await
 }
 
-/// Extends a validation error with the causes from the device plugins, which implement part of a kind's validation.
+/// Adds the errors of the DRA admission plugins to a validation error. For `resource.k8s.io` kinds, these plugins
+/// implement part of the validation, so the client should get both sets of errors in one response.
 pub(super) async fn with_plugin_causes(
     call: &mut ApiCall<'_>,
     old: Option<&Value>,
@@ -119,8 +121,8 @@ pub(super) async fn unstored_create(call: &mut ApiCall<'_>, body: &mut Value) ->
     validate(call, None, body).await
 }
 
-/// Runs mutating and validating admission for the delete of an object. An eviction's delete is admitted only as the
-/// eviction.
+/// Runs mutating and validating admission for the deletion of an object. A deletion caused by an eviction is skipped
+/// here, because the eviction itself has already passed admission.
 pub(super) async fn delete(
     call: &mut ApiCall<'_>,
     stored: &Object,
@@ -176,7 +178,8 @@ pub(super) async fn connect(call: &mut ApiCall<'_>) -> Result<(), ApiError> {
     chain
         .mutate(call, request, |_, _| Value::Null, &mut mutated)
         .await?;
-    // The pod backend reads the original query, so it would ignore mutated options.
+    // Reject changes to the options. The pod backend reads them from the original query, so it would silently ignore
+    // the changes.
     if mutated != options {
         return Err(ApiError::internal(
             "an admission webhook may not change the options of a connect",

@@ -85,7 +85,7 @@ pub(super) async fn create_object(
             }
         }
         prepare_create(&served, call.now(), call.server.env().uuid(), &mut object);
-        // The configuration lists resources whose new objects get the label `UID=KIND`.
+        // New objects of a `self_labelled` resource get a label with their UID as the key and their kind as the value.
         if call
             .server
             .config
@@ -145,8 +145,9 @@ pub(super) async fn create_object(
     Err(ApiError::internal("cannot generate a name"))
 }
 
-/// Rejects a create if the CRD is terminating, or was deleted while awaiting the body or a webhook. A recreated CRD
-/// would inherit the object.
+/// Rejects the create of a custom resource if its CRD is terminating or gone. The CRD may have been deleted while the
+/// request waited for its body or for a webhook. The object would then be left behind, and reappear under a later CRD
+/// of the same name.
 fn check_crd_active(call: &ApiCall<'_>, object: &Value) -> Result<(), ApiError> {
     let served = &call.served;
     let Some(custom) = &served.custom else {

@@ -106,7 +106,7 @@ pub(super) async fn delete_object(
         admit::delete(call, &stored, options).await?;
         let (mut marked, mut stays_terminating) = (None, false);
         let is_graceful = served.strategy.grace_period.is_some();
-        // A namespace is Terminating first, with or without finalizers.
+        // The first delete of a namespace only marks it as terminating, even if it has no finalizers.
         let is_first_namespace_delete = served.storage.as_str() == "namespaces" && !stored.head.deleting;
         if served.storage.as_str() == crate::crds::CRDS && !stored.head.deleting {
             let crd = marked.insert(object::parse(served, &stored.json)?);
@@ -127,7 +127,8 @@ pub(super) async fn delete_object(
             stays_terminating = is_first_namespace_delete
                 || deadline.seconds > 0
                 || metadata::is_deletion_blocked(served, &terminating);
-            // Watchers of pods see each one terminating before it is gone.
+            // Mark a pod as terminating even if it can be removed at once, so that watchers see that state before the
+            // deletion.
             let emit_terminating = is_graceful
                 && (!stored.head.deleting
                     || object["metadata"]["deletionGracePeriodSeconds"].as_i64() > Some(0));
@@ -167,8 +168,9 @@ pub(super) async fn delete_object(
     }
 }
 
-/// Removes a just-marked object with no finalizers or grace period. Any concurrent write has removed it already. If
-/// this step never runs, the garbage collector completes it.
+/// Removes an object that was just marked as terminating and has no finalizers or grace period. A conflict counts as
+/// success, because any concurrent write to such an object removes it. If the request is interrupted before this step,
+/// the garbage collector removes the object.
 async fn finish_deletion(call: &ApiCall<'_>, marked: Arc<Object>) -> Result<DeleteOutcome, ApiError> {
     let write = Write {
         key: marked.key.clone(),
@@ -315,7 +317,8 @@ struct GraceDeadline {
 }
 
 impl GraceDeadline {
-    /// The deadline after a delete that requests a grace period; `None` if it does not shorten the current one.
+    /// Computes the deletion deadline for a delete with the `requested` grace period. Returns `None` if the object is
+    /// already within a grace period and the request does not shorten it.
     fn for_delete(
         strategy: &Strategy,
         object: &Value,

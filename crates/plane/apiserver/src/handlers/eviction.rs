@@ -21,8 +21,8 @@ use crate::{error, object};
 
 /// The maximum number of evictions that the disruption controller has not yet observed.
 const MAX_DISRUPTED_PODS: usize = 2_000;
-/// `Retry-After` in seconds for a budget with an outdated status. An exhausted budget sends none, or clients would
-/// wait.
+/// The `Retry-After` value, in seconds, when an eviction is refused because the budget's status is outdated. A refusal
+/// for an exhausted budget has no `Retry-After`, because clients would wait and retry instead of reporting it.
 const RETRY_AFTER: u32 = 10;
 
 /// Evicts a pod: deletes it with the eviction's `deleteOptions`, if its budget allows it.
@@ -49,7 +49,8 @@ pub(super) async fn evict(call: &mut ApiCall<'_>, body: Bytes) -> Result<Respons
             "name in URL does not match name in Eviction object",
         ));
     }
-    // Only the delete itself treats an empty UID as a precondition.
+    // An empty UID precondition is ignored by the eviction's own checks, but applies to the final delete. Set it aside
+    // until then.
     let empty_uid = options.uid.take_if(|uid| uid.is_empty());
     let stored = call.read_existing().await?;
     check_preconditions(call, &name, &stored, &options)?;
@@ -124,7 +125,8 @@ async fn decrement_budget(
     }
 }
 
-/// Returns the pod's budget, updated for the eviction; `None` if no budget is decremented.
+/// Checks whether the budgets allow the pod's eviction. Returns the index of the pod's budget and a copy of that
+/// budget with one disruption used, or `None` if the eviction does not count against any budget.
 fn check_budgets(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<(usize, Value)>, ApiError> {
     let phase = pod["status"]["phase"].as_str().unwrap_or_default();
     let is_terminating = !pod["metadata"]["deletionTimestamp"].is_null();

@@ -12,8 +12,11 @@ use super::{Part, metadata, update};
 use crate::object;
 use crate::registry::{Registry, RegistrySnapshot, ServedResource};
 
-/// The input is an object in line format (see [`apply_edits`]), then `---` and edits of it. The object is validated as a
-/// create, and the edits as an update of each part, both as its own kind and as one other.
+/// Fuzzes the validation of creates and updates. The input is an object in line format (see [`apply_edits`]), then
+/// `---`, then edits to that object.
+///
+/// The object is validated as a create. The edited object is validated as an update of the main resource and of each
+/// subresource. Both steps run twice: for the object's own kind, and for another kind that the input selects.
 ///
 /// # Panics
 /// If resubmitting an accepted object changes it or fails; if a table row's cell count differs from the column count;

@@ -14,7 +14,8 @@ use super::present::{self, ListMeta};
 use crate::error;
 use crate::selection::Selection;
 
-/// How long after the first page a continue token may read an old revision: Kubernetes' compaction interval.
+/// How long a continue token can keep reading at the revision of its first page. The value is Kubernetes' compaction
+/// interval.
 const TOKEN_TTL_SECONDS: i64 = 300;
 
 /// The position where a list continues: after an object, at a revision (0 for the newest).
@@ -102,7 +103,8 @@ pub(super) enum PageResult {
 pub(super) async fn list(call: &mut ApiCall<'_>) -> Result<Response<Body>, ApiError> {
     let mut options = ListOptions::from_query(false, call.query)?;
     if options.revision == "0" {
-        // Kubernetes never pages such lists, so clients may not look for a next page.
+        // Ignore the limit for `resourceVersion=0`. Kubernetes never paginates such a list, so a client might not ask
+        // for the next page.
         options.limit = 0;
     }
     let selection = Selection::new(&call.served, &options)?;

@@ -53,7 +53,8 @@ pub(super) fn apply(
     let live = old.unwrap_or(empty);
     with_writer(call, part, live, |writer| {
         let applied = managed::apply(live, config, call.options.force, &Writer { empty, ..writer });
-        // Conflicts with another version's managers are detected only if the object converts to that version.
+        // If the configuration is malformed, report that instead of the conflict. Kubernetes converts it to the other
+        // managers' API versions before it looks for conflicts, and that conversion would fail first.
         if matches!(applied, Err(ApplyError::Conflict(_)))
             && served.custom.is_none()
             && !writer.others.is_empty()
@@ -180,8 +181,8 @@ fn equal_ignoring_times(new: &Value, old: &Value) -> bool {
             .all(|(now, before)| equal_except(now, before, "time"))
 }
 
-/// Whether a write is a no-op: its changes were reverted, and no manager was reordered by gaining or losing a
-/// timestamp.
+/// Returns whether a write is a no-op. The objects must be equal except for the timestamps in `managedFields`. A write
+/// still counts as a change if an entry gained or lost its timestamp and the order of the entries changed.
 pub(super) fn is_unchanged(new: &Value, old: &Value) -> bool {
     let timestamp_count = |object| {
         managed_fields(object)

@@ -29,7 +29,8 @@ pub(super) fn check_identity(
     let Some(metadata) = metadata.as_object_mut() else {
         return Err(ApiError::bad_request("metadata must be an object"));
     };
-    // Both `[]` and `[{}]` reset `managedFields`, but normalization would drop an empty list.
+    // Replace `managedFields: []` with `[{}]`. Both ask to reset `managedFields`, but normalization would drop the
+    // empty list and lose that request.
     if let Some(managers) = metadata
         .get_mut("managedFields")
         .filter(|managers| **managers == json!([]))
@@ -142,8 +143,10 @@ pub(super) fn drop_self_link(call: &ApiCall<'_>, object: &mut Value) {
     }
 }
 
-/// Copies the server-owned fields from the old version. A changed UID or deletion field is rejected instead, and left
-/// for the kind's validation to see.
+/// Copies the server-owned metadata fields from the old object to the new one.
+///
+/// An attempt to change `uid` or `deletionGracePeriodSeconds`, or to add a `deletionTimestamp`, is reported as an
+/// error instead. The requested value then stays in `new`, so that the kind's validation sees it too.
 pub(super) fn keep_system_fields(new: &mut Value, old: &Value, problems: &mut Problems) {
     let Some(metadata) = new["metadata"].as_object_mut() else {
         return;

@@ -108,9 +108,11 @@ impl ApiCall<'_> {
         self.write_allocated(write, None).await
     }
 
-    /// Like [`Self::write`], with an optional Service allocation. A started write completes even if the request is
-    /// cancelled, so a separate task holds the allocation until then. Writes to admission configuration also run in a
-    /// task, so that their completion is recorded.
+    /// Like [`Self::write`], but holds a Service's `allocation` until the write completes.
+    ///
+    /// The store completes a started write even if the request is cancelled. The write therefore runs in a separate
+    /// task, which keeps the allocation. Writes to admission configuration also run in a task, because the
+    /// configuration cache must see them end.
     async fn write_allocated(
         &self,
         write: storage_api::Write,
@@ -266,7 +268,8 @@ pub(crate) async fn dispatch(
             error::no_such_path()
         });
     }
-    // The request was authorized for a namespace, which covers no cluster-scoped object except that Namespace.
+    // A path with a namespace may not reach a cluster-scoped object, because the request was authorized only for that
+    // namespace. The one exception is the Namespace object itself.
     let is_own_namespace = served.storage.as_str() == "namespaces" && info.name == info.namespace;
     if !served.namespaced && !info.namespace.is_empty() && !is_own_namespace {
         return Err(error::no_such_path());
@@ -353,7 +356,8 @@ pub(crate) async fn dispatch(
     Ok(response)
 }
 
-/// The size of the stored object that a request changes: the cost of even a small patch depends on it.
+/// Returns the size of the stored object that a request updates, patches or deletes, and 0 for other verbs. Even a
+/// small patch is expensive if the stored object is large.
 async fn stored_size(call: &ApiCall<'_>) -> usize {
     if !matches!(call.info.verb.as_str(), "update" | "patch" | "delete") {
         return 0;

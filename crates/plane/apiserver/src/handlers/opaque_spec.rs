@@ -10,8 +10,9 @@ use super::{ApiCall, Part, admit};
 use crate::object;
 use crate::registry::ServedResource;
 
-/// Returns whether a merge patch may leave the spec unparsed: no admission, rule, selector or response needs it.
-/// The resource must be `untracked`: configured to have no `managedFields` until its first server-side apply.
+/// Returns whether a merge patch of `status` can be applied without parsing the stored spec. That is the case if no
+/// admission step, schema rule, field selector or dry-run response needs the spec. The resource must also be
+/// configured as `untracked`, which means that it has no `managedFields` until its first server-side apply.
 pub(super) async fn can_skip_parsing(
     call: &ApiCall<'_>,
     part: Part,
@@ -39,8 +40,8 @@ pub(super) async fn can_skip_parsing(
         && !admit::applies_to_update(call).await?)
 }
 
-/// Returns a stored object without its spec, and the spec's text. Returns `None` if it has field managers or is
-/// terminating.
+/// Splits a stored object into its parsed fields other than `spec`, and the unparsed text of `spec`. Returns `None` if
+/// the object has field managers or is terminating.
 pub(super) fn split(stored: &Object) -> Option<(Value, &str)> {
     let mut fields = Fields::from_json(&stored.json)
         .ok()

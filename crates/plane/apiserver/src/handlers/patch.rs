@@ -150,7 +150,8 @@ fn apply_merge_patch(old: &Value, patch: &Value) -> Value {
     new
 }
 
-/// Beyond RFC 7386, Kubernetes treats a null as a removal in the items of a patch's lists too.
+/// Removes the fields that a merge patch sets to null, including those inside list items. RFC 7386 keeps nulls inside
+/// lists, but Kubernetes removes them.
 fn drop_nulls(merged: &mut Value, patch: &Value) {
     if let Some((items, sent)) = merged.as_array_mut().zip(patch.as_array()) {
         for (item, sent) in items.iter_mut().zip(sent) {
@@ -191,7 +192,7 @@ fn check_patched(call: &mut ApiCall<'_>, patch_type: PatchType, new: &mut Value)
     }
     let warnings = call.warnings.len();
     let checked = update::check_schema(call, new);
-    // A retried write would repeat its warnings.
+    // Skip duplicate warnings, because this check runs again when a write is retried.
     let mut new_warnings = call.warnings.split_off(warnings);
     new_warnings.retain(|warning| !call.warnings.contains(warning));
     call.warnings.extend(new_warnings);

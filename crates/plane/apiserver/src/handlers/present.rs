@@ -54,7 +54,8 @@ pub(super) fn unstored_response(
     status: StatusCode,
     mut value: Value,
 ) -> Result<Response<Body>, ApiError> {
-    // A delete that only marks an object also returns its hidden fields.
+    // Remove the hidden fields, except in responses from a subresource, and in the response to a delete that leaves
+    // the object terminating.
     if let Some(hidden) = call.served.strategy.hidden
         && call.info.subresource.is_empty()
         && !(call.info.verb == "delete" && machinery::meta::is_deleting(&value))
@@ -187,7 +188,8 @@ fn join_items(
     respond::parts(Encoding::Json.content_type(), parts, call.headers)
 }
 
-/// A stored object as an item of a list, after its opening brace. Items of built-in kinds omit their kind.
+/// Returns a stored object's JSON for use as a list item, without the opening brace. For built-in kinds, `apiVersion`
+/// and `kind` are omitted too.
 fn item_fields(served: &ServedResource, object: &Object) -> Bytes {
     let json = json_of(served, object);
     let start = served

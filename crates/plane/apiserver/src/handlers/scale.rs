@@ -109,8 +109,8 @@ fn requested_scale(
     })
 }
 
-/// Applies a configuration to a `Scale`. For a custom resource, Kubernetes 1.34 can only share ownership of replicas
-/// that already have a manager.
+/// Performs a server-side apply on a `Scale`. For a custom resource, Kubernetes 1.34 supports only one case: the apply
+/// leaves `replicas` unchanged and shares its ownership with an existing manager. Any other apply is rejected.
 fn apply_to_scale(
     call: &ApiCall<'_>,
     live: &Value,

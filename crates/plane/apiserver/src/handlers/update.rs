@@ -46,7 +46,8 @@ pub(super) async fn replace(
                 !has_revision,
                 FieldTracking::ByDifference,
                 |call, _| {
-                    // An update with a resourceVersion runs only once, unless conversions have to be fetched.
+                    // Avoid the clone if this closure runs only once. That is the case for an update with a
+                    // resourceVersion, which is not retried, unless webhook conversions have to be fetched.
                     Ok(if has_revision && !call.served.converts_by_webhook() {
                         requested.take()
                     } else {
@@ -62,8 +63,11 @@ pub(super) async fn replace(
     }
 }
 
-/// Whether a write expected to return `status` failed because its object was concurrently created or deleted. The error
-/// alone is ambiguous: a binding to a missing role gets the same message.
+/// Returns whether a write failed because another client created or deleted the object at the same time. `status` is
+/// the code that the write would have returned on success, which tells a create from an update.
+///
+/// The object is read again because the error alone is ambiguous. For example, a binding to a missing role fails with
+/// the same 404 as a missing object.
 pub(super) async fn lost_race(
     call: &ApiCall<'_>,
     status: StatusCode,
@@ -108,7 +112,8 @@ pub(super) async fn update_object(
             }
             match (call.conversions.fetch_missed(served.view()).await, tracking) {
                 (Ok(true), _) => {}
-                // Only an apply depends on field ownership: a finalizer can be removed while a webhook is down.
+                // A failed conversion is an error only for an apply, which depends on field ownership. Other writes go
+                // ahead, so that a finalizer can be removed while the conversion webhook is down.
                 (Ok(false), _) | (Err(_), FieldTracking::ByDifference | FieldTracking::WithoutSpec) => {
                     break updated?;
                 }
@@ -128,7 +133,8 @@ pub(super) async fn update_object(
             .check_write_privileges(&served, call.user, &call.info.name, Some(&old), &mut new)
             .await?;
         let allocation = allocator::allocate(call, &mut new, Some(&old)).await?;
-        // A no-op apply does not round-trip the object through the request's version.
+        // Choose the fields to copy from the stored object, so that a lossy conversion cannot change them. A no-op
+        // apply keeps both `spec` and `status`.
         let preserved: &[&str] =
             if is_noop && tracking == FieldTracking::AlreadyTracked && managers::is_unchanged(&new, &old) {
                 &["spec", "status"]
@@ -209,13 +215,14 @@ async fn store_or_remove(
     })
 }
 
-/// Whether this is an older version, which carries parts of spec and status in annotations, and converts lossily.
+/// Returns whether converting to and from this API version can lose data. That is true of an older version that keeps
+/// parts of the spec and status in annotations, such as `autoscaling/v1`.
 pub(super) fn is_lossy(served: &ServedResource) -> bool {
     served.strategy.convert.is_some() && served.has_status && served.api_version != served.storage_version
 }
 
-/// For a write in a lossy version, returns the object in the storage version with the unwritten parts preserved
-/// exactly.
+/// Converts `new` to the storage version, and copies the `preserved` fields into it from the stored object, so that a
+/// lossy conversion cannot change them. Returns `None` if the request's version is not lossy.
 pub(super) fn merge_with_stored(
     served: &ServedResource,
     new: &Value,

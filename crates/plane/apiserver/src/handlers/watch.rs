@@ -184,7 +184,8 @@ impl WatchStream {
         loop {
             let watch = self.watch.as_mut()?;
             if !self.selection.is_everything() {
-                // Filtered events cause no backpressure, so yield: scanning a long history would block a worker.
+                // Yield to other tasks. Events that the selector filters out are never sent, so nothing else would
+                // pause this loop, and scanning a long history would block a worker thread.
                 tokio::task::yield_now().await;
             }
             let bookmark = async {
@@ -253,7 +254,8 @@ impl WatchStream {
         }
     }
 
-    /// An event as this client sees it: an object that enters or leaves the selection is added or deleted.
+    /// Returns the frame for an event, or `None` if the client's selector excludes it. An object that starts to match
+    /// the selector is sent as `ADDED`, and one that stops matching as `DELETED`.
     fn frame(&self, event: &Event) -> Option<Bytes> {
         if self.selection.is_everything() {
             return Some(self.encoder.event_frame(event));

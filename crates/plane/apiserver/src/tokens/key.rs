@@ -17,7 +17,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Claims, LEGACY_ISSUER};
 
-/// How many verified tokens are cached in each of two generations: every cluster of a fleet has its own token.
+/// The number of verified tokens in each of the cache's two generations. It is large because every cluster of a fleet
+/// has its own token.
 const CACHE_SIZE: usize = 6_000;
 
 const DER_INTEGER: u8 = 0x02;
@@ -247,7 +248,8 @@ impl TokenKeys {
     }
 
     fn verify_signature(&self, token: &str) -> Result<Claims, TokenError> {
-        // Read the unverified issuer first: a token of another issuer is not an attack.
+        // Check the issuer before the signature. A token from another issuer is normal, and must not be reported as
+        // having a bad signature.
         let claimed_issuer =
             unverified_issuer(token).ok_or(TokenError::Malformed("it is not a JSON Web Token"))?;
         if claimed_issuer != self.issuer && claimed_issuer != LEGACY_ISSUER {
@@ -378,7 +380,8 @@ fn pkcs1_from_pkcs8(der: &[u8]) -> Option<&[u8]> {
     Some(read_der(rest, DER_OCTET_STRING)?.0)
 }
 
-/// A P-256 key in a PKCS #8 envelope, as the signer requires: openssl writes the bare SEC 1 form.
+/// Wraps a P-256 key in the PKCS #8 envelope that the signer requires. openssl writes such keys in the bare SEC 1
+/// form.
 fn pkcs8_from_sec1(der: &[u8]) -> Cow<'_, [u8]> {
     let is_sec1 = || {
         let (sequence, _) = read_der(der, DER_SEQUENCE)?;

@@ -138,8 +138,8 @@ impl KeySet {
         candidates.find_map(|key| signed_claims(token, &key.public, header.alg))
     }
 
-    /// Returns a fetch that started less than `age` ago, or starts one. It runs as a task, so a client disconnect does
-    /// not cancel it.
+    /// Starts a fetch of the keys, unless the latest fetch started less than `age` ago. Returns the latest fetch in
+    /// either case. The fetch runs as its own task, so a client disconnect does not cancel it.
     fn fetch_if_older_than(&self, age: Duration) -> Fetch {
         let mut latest_fetch = self.latest_fetch.locked();
         latest_fetch.take_if(|(started, _)| started.elapsed() >= age);

@@ -27,8 +27,9 @@ pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
         .filter(|_| user.is_in_group("system:nodes"))
 }
 
-/// Rejects writes that would escalate a node's privileges: a pod that it creates could reference any Secret or
-/// ServiceAccount.
+/// Rejects writes by which a node could gain privileges. A node may write only its own Node, may create only mirror
+/// pods, and may not change a pod's mirror status or `resourceClaimStatuses`. Otherwise it could make one of its pods
+/// reference any Secret or ServiceAccount, and so gain access to it.
 pub(crate) fn check_node_write(
     user: &UserInfo,
     resource: &str,
@@ -113,7 +114,8 @@ impl<A: Authorizer> NodeAuthorizer<A> {
             pod.key.namespace == key.namespace && pod.head.field("spec.nodeName") == Some(node)
         };
         let pods = self.list("pods", Some(&key.namespace), &is_on_node).await?;
-        // Only an ephemeral volume's PVC name does not appear literally in its pod.
+        // Parse only the pods whose JSON contains the object's name. This shortcut does not work for PVCs, because the
+        // PVC name of an ephemeral volume is derived and does not appear in the pod.
         let name_finder = Finder::new(if key.resource.as_str() == PVCS {
             ""
         } else {

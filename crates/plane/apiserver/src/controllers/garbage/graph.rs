@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use smol_str::SmolStr;
 use storage_api::{Key, Object, Resource};
 
-/// The number of deleted UIDs to remember. They identify deleted owners whose kind is no longer served.
+/// How many UIDs of deleted objects to remember. If an owner's kind is no longer served, its UID is the only way to
+/// tell that the owner was deleted.
 const MAX_DELETED_UIDS: usize = 4_096;
 
 /// Dependents by owner, and terminating owners that wait for their dependents.

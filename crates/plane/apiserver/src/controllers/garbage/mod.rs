@@ -1,6 +1,8 @@
 //! Garbage collection by owner references: background, foreground (`foregroundDeletion`, `blockOwnerDeletion`) and
-//! orphan. The graph selects what to reconcile; whether an owner exists, and that no dependent remains, is always
-//! checked against the source.
+//! orphan.
+//!
+//! The ownership graph only selects which objects to reconcile. The collector always reads the source to confirm that
+//! an owner is gone, or that an owner has no dependents left.
 
 mod graph;
 mod plan;
@@ -77,9 +79,11 @@ impl GarbageCollector {
             .map_err(|error| ApiError::internal(format!("{key} is damaged: {error}")))
     }
 
-    /// Completes the deletion of a pod with no finalizers or grace period left. Pod deletion takes two writes, so that
-    /// watchers see it terminating, and a crash or client disconnect can come between them. Admission already
-    /// ran before the first write.
+    /// Removes a terminating pod that has no finalizers and no grace period left.
+    ///
+    /// Deleting a pod takes two writes: the first marks it as terminating for watchers, and the second removes it.
+    /// This function makes the second write if a crash or a client disconnect prevented it. It skips admission, which
+    /// already ran before the first write.
     async fn finish_pod_deletion(&self, key: &Key, object: &Value) -> Result<(), ApiError> {
         if object["metadata"]["deletionGracePeriodSeconds"] != 0 || meta::finalizers(object).next().is_some()
         {
@@ -112,7 +116,8 @@ impl GarbageCollector {
             return Ok(OwnerState::Unknown);
         };
         if owner.namespaced && !served.namespaced {
-            // Kubernetes skips such objects too: the owner's namespace is unknown.
+            // A cluster-scoped object cannot have a namespaced owner, because the reference names no namespace.
+            // Kubernetes skips such objects too.
             return Ok(OwnerState::Unknown);
         }
         let namespace = if owner.namespaced {
@@ -224,7 +229,8 @@ impl GarbageCollector {
         dependents: Vec<Key>,
         dirty: &mut Vec<Key>,
     ) -> Result<bool, ApiError> {
-        // An ownership cycle would deadlock.
+        // Ignore dependents that are also terminating ancestors of this owner. In such an ownership cycle, the objects
+        // would wait for each other forever.
         let ancestors = self.with_graph(|graph| graph.deleting_ancestors(owner));
         let blocks = |json: &[u8]| {
             let dependent: Value = serde_json::from_slice(json).unwrap_or_default();

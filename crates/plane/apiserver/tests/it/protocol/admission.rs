@@ -21,8 +21,9 @@ use super::harness::Harness;
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const CORE: &str = "/api/v1/namespaces/default";
 
-/// A webhook that responds according to its name, and records requests. `barrier…` waits for another such call,
-/// `paused` waits until the test has reached the barrier twice, and `hang` never responds.
+/// A webhook that records its requests. Its behaviour depends on the name that it is called by. A name that starts
+/// with `barrier` waits for a second such call. `paused` waits until the test has waited on the barrier twice. `hang`
+/// never responds.
 struct FakeWebhook {
     respond: fn(&str) -> Value,
     calls: Mutex<Vec<(String, Value)>>,

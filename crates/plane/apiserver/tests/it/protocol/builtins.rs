@@ -495,7 +495,7 @@ async fn responses_have_the_fields_that_kubectl_prints() {
         .collect();
     assert_eq!(names, ["Name", "Desired", "Available", "Age"]);
 
-    // A short name for two resources makes kubectl warn.
+    // Only one resource may have the short name `ev`. kubectl warns if a short name is ambiguous.
     let groups = [
         api.get("/api/v1").await.expect(200),
         api.get("/apis/events.k8s.io/v1").await.expect(200),
@@ -870,7 +870,8 @@ async fn admin_access_to_devices_needs_a_labelled_namespace() {
     assert_eq!(table.expect(200)["rows"][0]["cells"][1], "pending");
 }
 
-/// If a namespaced path reached cluster-scoped objects, namespaced RBAC permissions would apply to them.
+/// A path with a namespace must not reach cluster-scoped objects. Otherwise RBAC permissions in that namespace would
+/// grant access to them.
 #[tokio::test]
 async fn cluster_scoped_objects_are_not_reached_through_a_namespace() {
     let api = Harness::new().await;

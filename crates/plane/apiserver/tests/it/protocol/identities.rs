@@ -77,8 +77,8 @@ const WRONG_NAMESPACE: &str =
     "the namespace of the provided object does not match the namespace sent on the request";
 const INVALID_TYPE: &str = "invalid object type: ";
 
-/// kube-apiserver's response, except that it returns 422 or 500 for some undecodable bodies: `None` for 200, the start
-/// of the message of a 400 otherwise.
+/// Returns the start of the expected 400 message, or `None` if the request should succeed with 200. These are
+/// kube-apiserver's responses, except that kube-apiserver returns 422 or 500 for some bodies that it cannot decode.
 fn expected_error(verb: &str, is_custom: bool, namespaced: bool, defect: &str) -> Option<&'static str> {
     let is_untyped = matches!(
         defect,

@@ -318,7 +318,7 @@ async fn lists_are_selected_and_paged() {
 
 #[tokio::test]
 async fn remaining_item_count_uses_the_lists_revision() {
-    // More objects than the store scans at once, on the second page too.
+    // Use enough objects that even the second page has more of them than the store scans at once.
     const COUNT: usize = 2_700;
     let api = Harness::new().await;
     for index in 0..COUNT {

@@ -29,8 +29,8 @@ fn push(pod: &mut Value, list: &str, item: Value) {
     pod["spec"][list].as_array_mut().unwrap().push(item);
 }
 
-/// Updates a subresource with a pod whose other fields are changed as well. Returns the pod before and after, or the
-/// invalid fields.
+/// Sends a PUT to a subresource with `change` applied to the pod. The body also changes unrelated fields, which the
+/// server must ignore. Returns the pod before and after the write, or the status code and causes of the rejection.
 async fn put_subresource(subresource: &str, change: PodMutation) -> Result<(Value, Value), String> {
     let (api, before) = with_pod().await;
     let mut sent = before.clone();

@@ -337,7 +337,7 @@ async fn lists_objects_whose_total_size_exceeds_the_body_limit() {
     let (api, webhook) = start().await;
     let any_schema = json!({"x-kubernetes-preserve-unknown-fields": true});
     update_crd(&api, &[("0/schema/openAPIV3Schema/properties/spec", any_schema)]).await;
-    // Over half of the body limit, so that `b` grows beyond that limit.
+    // This value is over half of the body limit. `b` gets two copies of it, and so grows beyond the limit.
     let large_value = json!(vec![json!({"a": {"a": {"a": 1}}}); 18_000]);
     for name in ["b", "c"] {
         apply(&api, "first", "v1", name, json!({"spec": {"one": large_value}}))

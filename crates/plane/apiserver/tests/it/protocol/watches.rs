@@ -86,7 +86,7 @@ async fn sends_bookmarks_after_initial_events_and_while_idle() {
         "true"
     );
     assert_eq!(events.next().await.unwrap()["type"], "BOOKMARK");
-    // This is also the default without `sendInitialEvents` and a resourceVersion.
+    // A watch with neither `sendInitialEvents` nor a resourceVersion also starts with the initial events.
     let uri = format!("{CONFIG_MAPS}?watch=1&allowWatchBookmarks=true");
     let mut events = api.watch(&uri, "application/json").await;
     assert_eq!(events.next_summary().await, "ADDED a");
