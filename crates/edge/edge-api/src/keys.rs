@@ -56,7 +56,8 @@ pub const ORIGINAL_NOT_READY_TOLERATION_ANNOTATION: &str =
 /// On a Pod: its original `tolerationSeconds` for an unreachable node.
 pub const ORIGINAL_UNREACHABLE_TOLERATION_ANNOTATION: &str =
     "apps.openyurt.io/original-unreachable-toleration-duration";
-/// On a Pod: when its tolerations were made unlimited to make Kubernetes cancel an eviction scheduled too early.
+/// On a Pod: the time at which its tolerations were temporarily made unlimited. That makes Kubernetes cancel an
+/// eviction that it had scheduled too early.
 pub const EVICTION_RESET_ANNOTATION: &str = "edge.tombolo.io/eviction-reset";
 /// On a Service: `kubernetes.io/hostname`, `kubernetes.io/zone` or `openyurt.io/nodepool`.
 pub const TOPOLOGY_KEYS_ANNOTATION: &str = "openyurt.io/topologyKeys";

@@ -19,8 +19,8 @@ use crate::validity::Validity;
 pub const UNTRUSTED_CERTIFICATE_MESSAGE: &str = "is not signed by the cluster CA";
 /// The type of the Node condition that holds the verdict.
 pub const OFFLINE_READY_CONDITION: &str = edge_api::keys::OFFLINE_READY_CONDITION;
-/// How long certificates must last on a node whose autonomy is unlimited, in seconds. A kubelet renews a one-year
-/// certificate at least 36 days before it expires.
+/// The remaining lifetime, in seconds, that the check requires of certificates on a node with unlimited autonomy. A
+/// kubelet renews a one-year certificate at least 36 days before it expires, so a healthy kubelet passes.
 const UNLIMITED_AUTONOMY_LIFETIME: i64 = 30 * 86_400;
 /// The kubelet's default `nodeStatusMaxImages`. A list of this length may be truncated.
 const MAX_IMAGES: usize = 50;
@@ -386,8 +386,8 @@ mod tests {
         }
     }
 
-    /// Checks a healthy node after a merge patch of `{node, pod}` and a change of the input. Returns
-    /// `VERDICT CHECK: MESSAGE` for each finding that is not OK.
+    /// Runs the check on a healthy node, and returns a line `VERDICT CHECK: MESSAGE` for each finding that is not OK.
+    /// Before the check, `patch` is merged into the fixture `{node, pod}`, and `change` edits the input.
     fn failed_findings(patch: &Value, change: fn(&mut CheckInput<'_>)) -> String {
         let metadata = json!({"labels": {EDGE_WORKER_LABEL: "true"}, "annotations": {AUTONOMY_DURATION_ANNOTATION: "168h"}});
         let mut objects = json!({

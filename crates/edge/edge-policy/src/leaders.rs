@@ -58,7 +58,8 @@ impl Leadership {
         if is_leader {
             leaders.clear();
         }
-        // Followers spread over the leaders, and each always prefers the same one.
+        // Rotate the list by a hash of the node name. This spreads the followers over the leaders, and a given
+        // follower always tries the same leader first.
         let offset = node.bytes().map(usize::from).sum::<usize>() % leaders.len().max(1);
         leaders.rotate_left(offset);
         Self {

@@ -15,16 +15,16 @@ use crate::filter::{PodStates, PodsByNode, is_endpoint_address};
 pub const REPORT_PERIOD: Duration = Duration::from_secs(2);
 /// The time after which a report expires, and a peer without reports or responses becomes [`PeerState::Silent`].
 pub const PEER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long reports still apply after the cloud has received all pod statuses. The cloud needs this time to rewrite
-/// the EndpointSlices, and the proxies to resume their watches.
+/// How long reports still apply after the cloud has received all pod statuses. During this time the cloud rewrites the
+/// EndpointSlices, and the proxies resume their watches.
 pub const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// The pod report that one proxy sends to another. An empty report only establishes contact.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// Whether the sender is offline or has not caught up with the cloud yet. The cloud's endpoints may then be out of
-    /// date for the sender, so it requests reports in return.
+    /// Whether the sender is offline or has not caught up with the cloud yet. Such a sender may have outdated
+    /// endpoints, so this flag also asks the receiver to send its own reports.
     #[serde(rename = "detached")]
     pub is_out_of_sync: bool,
     /// All the sender's pods, if known.
@@ -87,7 +87,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Replaces the set of peers. The flag is whether the peer has been reached before.
+    /// Replaces the set of peers. Each item of `members` is a node name and whether that node has been reached before.
     pub fn set_members<'a>(&mut self, members: impl Iterator<Item = (&'a String, bool)>, now: Duration) {
         let mut old = std::mem::take(&mut self.peers);
         for (name, was_reached) in members {
@@ -110,7 +110,8 @@ impl Peers {
         }
     }
 
-    /// Records any response from a peer. An older proxy rejects reports, which still shows that its node is up.
+    /// Records that a peer has responded, whatever the status code. An older proxy rejects reports, but the rejection
+    /// still shows that its node is up.
     pub fn record_response(&mut self, node: &str, now: Duration) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.last_seen = Some(now);

@@ -39,8 +39,10 @@ impl Kind {
         }
     }
 
-    /// Whether a pod cannot start unless the kubelet can read this kind. The node authorizer denies the other kinds
-    /// when the kubelet does not need them: VolumeAttachments if the CSI driver does not attach volumes, and
+    /// Whether the kubelet must be able to read this kind to start a pod.
+    ///
+    /// VolumeAttachments and ServiceAccounts are not required, because the node authorizer denies them when the
+    /// kubelet does not need them. It denies VolumeAttachments if the CSI driver does not attach volumes, and
     /// ServiceAccounts if Kubernetes does not use service account tokens for image pulls.
     #[must_use]
     pub fn is_required(self) -> bool {
@@ -101,7 +103,8 @@ const POD_REFERENCE_PATHS: [(Kind, &str); 12] = [
     (Kind::ServiceAccount, "spec.serviceAccountName"),
 ];
 
-/// The Secrets of a PersistentVolume's source that the kubelet reads. The CSI controller's Secrets are excluded.
+/// The fields of a PersistentVolume's source that name a Secret for the kubelet. Fields that name a Secret for the CSI
+/// controller are excluded.
 const VOLUME_SECRET_FIELDS: [&str; 4] = [
     "secretRef",
     "nodePublishSecretRef",
@@ -165,7 +168,7 @@ pub fn referenced_objects(
     references.items
 }
 
-/// Returns the required objects and keys of a pod that do not exist in the cloud.
+/// Returns the objects, and the keys within objects, that a pod requires but that do not exist in the cloud.
 ///
 /// `lookup_object` returns null for an object that is known not to exist, and `None` for an unknown one.
 pub fn nonexistent_dependencies(
@@ -218,7 +221,8 @@ struct ReferenceSet {
 }
 
 impl ReferenceSet {
-    /// Adds a reference, unless the name is not a valid path segment. Some of these fields are not validated.
+    /// Adds a reference, unless its name or namespace is not a valid URL path segment. The API server does not
+    /// validate all of the fields that the names come from.
     fn add(&mut self, kind: Kind, namespace: &str, name: &str) {
         let is_segment = |part| machinery::names::path_segment_problems(part).is_empty();
         if !name.is_empty() && is_segment(name) && is_segment(namespace) {

@@ -1,6 +1,7 @@
 //! How the proxy serves a request, decided from its verb, path and parameters. The entry point is [`Request::route`].
 
-/// The read query parameters that the proxy supports. An unknown parameter could change the response.
+/// The query parameters that the proxy understands in a read. A read with any other parameter is only forwarded,
+/// because that parameter could change the response.
 const READ_PARAMETERS: [&str; 13] = [
     "allowWatchBookmarks",
     "continue",

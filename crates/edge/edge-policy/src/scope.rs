@@ -35,7 +35,8 @@ impl Scope {
             && is_subset(self.labels.requirements(), other.labels.requirements())
     }
 
-    /// Whether [`Self::matches`] reads every field of the selector as kube-apiserver does for this resource.
+    /// Whether the proxy can evaluate the field selector itself. That is the case if [`Self::matches`] treats every
+    /// selected field of this resource as kube-apiserver does.
     #[must_use]
     pub fn can_match_locally(&self, group: &str, resource: &str) -> bool {
         let supported_fields = selectable_fields(group, resource);
@@ -78,7 +79,8 @@ impl Scope {
     }
 }
 
-/// The part of an object's JSON that [`Scope::matches`] reads for a selector that passes [`Scope::can_match_locally`].
+/// Reduces an object's JSON to its labels and selectable fields. [`Scope::matches`] needs nothing more, provided that
+/// the scope passes [`Scope::can_match_locally`].
 #[must_use]
 pub fn selectable_subset(group: &str, resource: &str, json: &[u8]) -> Box<[u8]> {
     let (object, mut subset) = (Fields::from_json(json).unwrap_or_default(), json!({}));

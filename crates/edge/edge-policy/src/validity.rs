@@ -30,8 +30,10 @@ impl Validity {
         }
     }
 
-    /// When to renew, in seconds since the epoch: at 70 to 90 % of the lifetime, or earlier if the remaining lifetime
-    /// would not cover the autonomy duration, but not in the first tenth. `random` adds jitter.
+    /// Returns the time at which to renew the certificate, in seconds since the epoch.
+    ///
+    /// The default is at 70 to 90 % of the lifetime, and `random` picks the point. The renewal is earlier if the
+    /// remaining lifetime would not cover the autonomy duration, but never in the first tenth of the lifetime.
     pub fn renewal_time(self, autonomy: Autonomy, random: u64) -> i64 {
         let (start, end) = (self.not_before.as_second(), self.not_after.as_second());
         let per_mille = 700 + i64::from(random as u16 % 200);

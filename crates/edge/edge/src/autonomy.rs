@@ -67,8 +67,8 @@ impl Daemon {
     }
 }
 
-/// Builds the `OfflineReady` condition. Each verdict has a unique reason, because a search query cannot match a
-/// condition's type and status together.
+/// Builds the `OfflineReady` condition. Each verdict has its own reason, so that users can search for nodes by the
+/// reason alone. A search query cannot match a condition's type and status together.
 fn offline_ready_condition(node: &Value, report: &Report, queued_writes: usize, now: &str) -> Option<Value> {
     let (status, reason) = match report.verdict {
         Verdict::Ok => ("True", "OfflineCheckPassed"),

@@ -21,8 +21,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct CheckResults {
     report: watch::Sender<Option<Report>>,
-    /// The direct API server connections at the last online check. Offline, a client that bypasses the proxy has no
-    /// connection to find.
+    /// The direct connections to the API server that the last online check found. Offline checks reuse them, because a
+    /// client that bypasses the proxy has no open connection during an outage.
     connections: watch::Sender<Option<Result<Vec<Connection>, String>>>,
 }
 
@@ -49,7 +49,8 @@ impl Daemon {
                 .connections
                 .send_replace(Some(self.direct_connections().await));
         }
-        // Unlike a list, a get shows the status that the kubelet has queued.
+        // Read the Node with a get through the proxy. A get includes the status update that the kubelet has queued
+        // offline, and a list does not.
         let path = format!("/api/v1/nodes/{}?resourceVersion=0", self.config.node_name);
         let (node, pods) = (
             self.local_client().get_path(&path).await.ok(),

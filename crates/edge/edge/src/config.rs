@@ -302,7 +302,7 @@ impl Dummy {
                 self.name
             ));
         }
-        // Calico's gateway is 169.254.1.1.
+        // The address 169.254.1.1 is excluded because Calico uses it as its gateway.
         if let IpAddr::V4(ip) = self.ip
             && (!ip.is_link_local() || matches!(ip.octets(), [_, _, 31, _] | [_, _, 1, 1]))
         {

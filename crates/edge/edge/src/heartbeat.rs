@@ -128,8 +128,8 @@ impl Heartbeat {
     pub(crate) async fn run(&self, env: &Env) {
         let (client, mut kubelet_write) = (self.cloud.client(), self.kubelet_write.subscribe());
         let (throttled_log, mut node_uid) = (kube_http::throttled_log::ThrottledLog::default(), None);
-        // The last Lease that was written in full. It is reset after a failure or an outage, during which another
-        // client may have changed the Lease.
+        // The fields of the last full write of the Lease. While they are unchanged, only `renewTime` is patched. A
+        // failure or an outage forces another full write, because another client may have changed the Lease meanwhile.
         let mut last_written_fields = None;
         loop {
             self.cloud.wait_until_online().await;

@@ -26,8 +26,8 @@ pub enum Listener {
     Pool,
 }
 
-/// The limits of a listener exposed to pods or other hosts. Each listener gets only a share of the file descriptors, so
-/// that the kubelet can always connect.
+/// The limits for a listener that is exposed to pods or other hosts. Each such listener may use only a share of the
+/// file descriptors, so that the kubelet can always connect.
 pub(crate) fn shared_limits() -> Limits {
     let defaults = Limits::default();
     Limits {

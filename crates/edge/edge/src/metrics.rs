@@ -62,8 +62,8 @@ impl Metrics {
         text
     }
 
-    /// Renders the metrics. `pool_scope` lists the resources (plural names) whose lists and watches YurtHub calls
-    /// aggregated.
+    /// Renders the metrics. `pool_scope` lists the pool-scope resources by plural name. Their lists and watches are
+    /// also counted in YurtHub's `aggregated_*` metrics.
     pub(crate) fn to_text(
         &self,
         servers: &[ServerStatus],

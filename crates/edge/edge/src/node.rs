@@ -270,8 +270,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Serves the pool listener once the node has an address. After an offline boot the address may come late, and the
-    /// kubelet must be served meanwhile.
+    /// Serves the pool listener once the node has an address. Startup does not wait for this, because after an offline
+    /// boot the address may come late, and the kubelet must be served meanwhile.
     async fn serve_pool(self: Arc<Self>, shutdown: CancellationToken) -> Result<(), BoxError> {
         let binding = async {
             let (address, throttled_log) = (self.wait_for_address().await, ThrottledLog::default());

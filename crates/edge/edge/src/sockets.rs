@@ -77,7 +77,8 @@ pub(crate) fn connections(
         return Err(format!("{} has no readable TCP table", proc.display()));
     }
     own_sockets.extend(sockets_of(&own_directory));
-    // kube-proxy routes new connections to the Service into the proxy.
+    // Ignore connections that end at this proxy. They look like connections to the `kubernetes` Service, but
+    // kube-proxy has redirected them here.
     let clients: BTreeSet<_> = own_sockets
         .iter()
         .filter_map(|socket| remotes.get(socket))

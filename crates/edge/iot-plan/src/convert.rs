@@ -1,5 +1,6 @@
-//! Converts between specs and EdgeX objects. A spec has strings where EdgeX has any JSON, and lacks some of EdgeX's
-//! fields; [`to_edgex`] therefore edits the object that EdgeX has, and keeps its types and those fields.
+//! Converts between specs and EdgeX objects. A spec holds only strings where EdgeX allows any JSON value, and it lacks
+//! some of EdgeX's fields. [`to_edgex`] therefore edits the existing EdgeX object, which preserves its JSON types and
+//! its extra fields.
 
 use edge_api::device::{AutoEvent, CommonSpec, Resource};
 use machinery::json::list;
@@ -204,8 +205,10 @@ fn merge_items(
     list(in_spec).iter().enumerate().map(edit).collect()
 }
 
-/// Converts protocol settings or resource attributes. YurtIoTDock imports only strings and numbers, so a managed spec
-/// that lacks a value of another type does not remove it.
+/// Converts protocol settings or resource attributes for EdgeX.
+///
+/// For a managed object, an EdgeX value that is neither a string nor a number is kept even if the spec lacks it.
+/// YurtIoTDock imports only strings and numbers, so the user has not deliberately removed such a value.
 fn convert_settings(in_spec: &Value, in_edgex: &Value, is_managed: bool) -> Value {
     let preserved =
         entries(in_edgex).filter(|(_, value)| is_managed && !value.is_string() && !value.is_number());
@@ -224,12 +227,12 @@ fn coerce_to_edgex_type(in_spec: &str, in_edgex: &Value) -> Value {
         return in_edgex.clone();
     }
     match serde_json::from_str::<Value>(in_spec) {
-        // YurtIoTDock imports 300 as `300.000000`.
+        // Keep EdgeX's value if it is numerically equal. YurtIoTDock imports 300 as `300.000000`.
         Ok(parsed) if parsed.is_f64() && parsed.as_f64() == in_edgex.as_f64() => in_edgex.clone(),
         Ok(parsed) if in_edgex.is_f64() && parsed.is_number() && parsed.as_f64() == in_edgex.as_f64() => {
             in_edgex.clone()
         }
-        // EdgeX would return 301.0 as 301.
+        // Send a whole number as an integer, because EdgeX would return 301.0 as 301.
         Ok(parsed) if parsed.is_f64() && in_edgex.is_number() => {
             let integer = parsed.as_f64().and_then(|it| it.to_string().parse::<i64>().ok());
             integer.map_or(parsed, Value::from)

@@ -40,7 +40,8 @@ pub fn annotation(kind: Kind, object: &Value, edgex_object: &Value) -> Option<St
         .filter(|(field, _)| !GENERATED_FIELDS.contains(&field.as_str()))
         .filter_map(|(field, in_edgex)| {
             let unrepresented = unrepresented_fields(&from_spec[field], in_edgex)?;
-            // Only these lists are merged. A later spec may omit any other field, so that is stored in full.
+            // For these two lists, store only the part that the spec cannot represent, because they are merged with
+            // the spec item by item. Store any other field in full, because a later spec may omit it.
             let is_merged = ["deviceResources", "deviceCommands"].contains(&field.as_str());
             Some((
                 field.clone(),
@@ -63,7 +64,8 @@ pub fn annotation(kind: Kind, object: &Value, edgex_object: &Value) -> Option<St
     })
 }
 
-/// The part of `in_edgex` that `from_spec` lacks or has in another type. An item of a list keeps its name.
+/// Returns the part of `in_edgex` that is missing from `from_spec` or has a different JSON type there. A list item in
+/// the result also keeps its `name`, which identifies it.
 fn unrepresented_fields(from_spec: &Value, in_edgex: &Value) -> Option<Value> {
     let part: Value = match (from_spec, in_edgex) {
         (Value::Object(_), Value::Object(_)) => entries(in_edgex)

@@ -29,7 +29,8 @@ pub(crate) fn set_edgex_name(object: &mut Value, name: &str) {
     }
 }
 
-/// The Kubernetes name for an import. It is YurtIoTDock's, unless that is invalid or taken: then it ends in a hash.
+/// Returns the Kubernetes name for an imported object. It is the name that YurtIoTDock would choose. If that name is
+/// invalid or taken, it is sanitized and a hash is appended.
 pub fn object_name(pool: &str, name: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let base_name = format!("{pool}-{name}").to_ascii_lowercase().replace('_', "-");
     if names::is_dns1123_subdomain(&base_name).is_ok() && !is_taken(&base_name) {

@@ -30,7 +30,8 @@ pub struct Snapshot<'a> {
     pub owner: Option<&'a str>,
     /// The object's state in EdgeX.
     pub remote: &'a EdgeXLookup,
-    /// Whether a managed Device refers to the object, and so could not be created again without it.
+    /// Whether a managed Device refers to this profile or service. Such an object is kept if EdgeX loses it, because
+    /// the Device could not be recreated without it.
     pub is_referenced: bool,
 }
 

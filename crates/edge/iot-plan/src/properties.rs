@@ -1,7 +1,8 @@
 //! Decides which device properties are read, which desired values are written, and what the status reports.
 //!
-//! A desired value is written when the reading differs from it, and then remembered as `writtenValue` until a reading
-//! shows it. So a device that is slow, rounds the value or cannot be read gets one write, and drift is corrected.
+//! A desired value is written when the reading differs from it. The status then records it as `writtenValue`, and it
+//! is not written again until a reading has shown it. A device that is slow, rounds the value or cannot be read
+//! therefore gets only one write. If the reading matches and later drifts, the value is written again.
 
 use edge_api::device::{ActualProperty, DesiredProperty, DesiredPropertyView, Device, common_spec};
 use machinery::json::list;
@@ -51,7 +52,8 @@ pub fn lists_properties(object: &Value) -> bool {
     spec_properties(object).next().is_some()
 }
 
-/// Whether a reconcile must synchronize the properties: the spec names some, or did so before its last edit.
+/// Whether a reconcile must synchronize the device's properties. That is the case if the spec lists properties, or if
+/// the spec was just edited and the status still has some.
 pub fn needs_sync(object: &Value) -> bool {
     lists_properties(object)
         || (crate::status::is_spec_edited(object)
@@ -233,7 +235,8 @@ impl PropertyReport {
         problem.message += &format!("{separator}property {:?}: {why}", property.name);
     }
 
-    /// Records a reading, or `None` for a property that cannot be read. Returns the write that is due.
+    /// Records a reading; `actual` is `None` if the property cannot be read. Returns the command that writes the
+    /// desired value, if a write is needed.
     pub fn record_reading<'a>(
         &mut self,
         property: &Property<'a>,

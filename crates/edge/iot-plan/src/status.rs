@@ -67,8 +67,8 @@ pub fn has_property_problem(object: &Value) -> bool {
     properties_condition(object).is_some_and(|it| it.status() != Some("True"))
 }
 
-/// Whether a status [`patch`] changes only the values of readings. No decision depends on readings, so it is safe for
-/// the dock to restart with stale values.
+/// Whether a status [`patch`] changes only the values of readings. The dock writes such a patch without downloading
+/// the updated object. No decision depends on stored readings, so the dock can safely restart with stale ones.
 pub fn has_only_readings(patch: &Value) -> bool {
     let has_only = |value: &Value, field: &str| entries(value).map(|(key, _)| key).eq([field]);
     has_only(patch, "deviceProperties")

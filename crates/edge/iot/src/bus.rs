@@ -92,7 +92,8 @@ impl LeaderState<'_> {
             self.last_list(kind).listing.digests.remove(&name);
         }
         let key = (kind, name);
-        // The dock's own failing write may have caused the event, which must not cut the back-off short.
+        // Do not queue a name that is in backoff. The dock's own failing write may have caused this event, and queuing
+        // the name would cut the backoff short.
         if self.queue.failures(&key) == 0 {
             self.queue.add(key);
         }

@@ -67,13 +67,15 @@ pub(crate) struct LeaderState<'a> {
     /// Whether the next poll must relist even though the event subscription is active.
     pub(crate) needs_list: AtomicBool,
     pub(crate) is_subscribed: AtomicBool,
-    /// By kind, whether an import has been compared with the objects of other pools.
+    /// For each kind, whether the dock has checked an imported object for a duplicate in another pool. Only the first
+    /// import of a kind is checked.
     pub(crate) has_checked_import: [AtomicBool; 3],
     /// The number of reconciles in flight.
     pub(crate) in_flight: AtomicUsize,
     /// The devices whose properties the next reconcile reads.
     pub(crate) devices_to_poll: Mutex<BTreeSet<Box<str>>>,
-    /// Written properties that no status records yet, by UID. The API server may be unreachable for a long time.
+    /// The property statuses after a write to a device, by Device UID, until they are saved in the Device. They are
+    /// kept here because the API server may be unreachable for a long time.
     pub(crate) unsaved_properties: Mutex<BTreeMap<String, Map<String, Value>>>,
 }
 

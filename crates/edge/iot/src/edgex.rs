@@ -83,8 +83,8 @@ struct Service {
     client: Client,
 }
 
-/// Percent-encodes a path segment. EdgeX decodes a path twice if it matches Go's encoding, so a name with a `%` is
-/// fully encoded.
+/// Percent-encodes a path segment. If the name contains a `%`, every byte is encoded. EdgeX decodes a path twice if it
+/// is encoded exactly as Go would encode it, and that would corrupt such a name.
 fn encode_segment(name: &str) -> String {
     if name.contains('%') {
         return name.bytes().map(percent_encode_byte).collect();

@@ -62,7 +62,8 @@ impl LeaderState<'_> {
         common_spec(object).node_pool() != Some(&self.dock.config.pool)
     }
 
-    /// Whether an object of another pool or EdgeX name has the name of this import.
+    /// Whether the Kubernetes name of `import` is already in use. An existing object with that name counts only if it
+    /// belongs to another pool or represents a different EdgeX name.
     pub(crate) async fn is_name_taken(&self, kind: Kind, import: &Value) -> Result<bool, k8s_client::Error> {
         let same_name = self
             .list_by_field(kind, "metadata.name", meta::name(import))
@@ -72,7 +73,7 @@ impl LeaderState<'_> {
             .any(|it| self.is_in_other_pool(it) || names::edgex_name(it) != names::edgex_name(import)))
     }
 
-    /// The name of an object of another pool that represents `edgex_object`.
+    /// Looks for a Kubernetes object in another pool that represents `edgex_object`, and returns its name.
     async fn name_in_other_pool(
         &self,
         kind: Kind,
@@ -82,7 +83,8 @@ impl LeaderState<'_> {
             .list_by_field(kind, id_field(&kind.resource()), text(&edgex_object["id"]))
             .await
         {
-            // Without selectable fields, the cache has the objects of all pools.
+            // A 400 means that the API server does not support selectable fields. In that case the cache holds the
+            // objects of all pools, so search the cache instead.
             Err(error) if error.api().is_some_and(|it| it.code == 400) => {
                 Ok(self.objects(kind).name_in_other_pool(edgex_object))
             }
@@ -93,7 +95,8 @@ impl LeaderState<'_> {
         }
     }
 
-    /// Warns if the first import of a kind already has an object in another pool.
+    /// Warns if another pool already has a Kubernetes object for `edgex_object`, which means that two docks sync one
+    /// EdgeX instance. Only the first import of each kind is checked.
     pub(crate) async fn warn_of_second_dock(&self, kind: Kind, edgex_object: &Value) {
         if !self.has_checked_import[kind as usize].swap(true, Relaxed)
             && let Ok(Some(object)) = self.name_in_other_pool(kind, edgex_object).await

@@ -37,8 +37,8 @@ struct CachedObject {
 #[derive(Debug, PartialEq)]
 enum CacheEntry {
     OwnPool(CachedObject),
-    /// An object of another pool, with the digest of its EdgeX name and id if it represents an EdgeX object. The watch
-    /// delivers these only if the API server cannot select by pool.
+    /// An object that belongs to another pool. If it represents an EdgeX object, this holds the digest of the EdgeX
+    /// name and id. The watch delivers such objects only if the API server cannot select by pool.
     OtherPool(Option<u64>),
 }
 
@@ -250,8 +250,10 @@ impl ObjectCache {
         self.index().names.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// Whether the cache has an object of this name for another pool or EdgeX name. The import of `edgex_name` itself
-    /// may arrive at any moment, and must not cause a duplicate import.
+    /// Whether a cached object named `name` belongs to another pool or represents a different EdgeX name.
+    ///
+    /// This pool's own object for `edgex_name` does not count. It may reach the cache at any moment, and treating its
+    /// name as taken would cause a duplicate import.
     pub(crate) fn is_name_taken(&self, name: &str, edgex_name: &str) -> bool {
         let entry = self.cache.get(Some(&self.namespace), name);
         entry.is_some_and(|entry| entry.in_own_pool().is_none_or(|it| *it.edgex_name != *edgex_name))

@@ -95,7 +95,8 @@ impl LeaderState<'_> {
         }
     }
 
-    /// Executes steps until the plan ends. A step that is planned twice had no effect.
+    /// Plans and executes steps until none is left. If the same step is planned twice, its first execution had no
+    /// effect, and the status reports `NotApplied`.
     async fn converge(
         &self,
         kind: Kind,
@@ -198,7 +199,8 @@ impl LeaderState<'_> {
         problem: Option<&Problem>,
         is_poll_due: bool,
     ) -> Result<Outcome, k8s_client::Error> {
-        // Polling skips a device that lists no property, and so would never clear its condition.
+        // Synchronize the properties here if the status reports a problem with them. Polling skips a device whose spec
+        // lists no property, so it would never clear that condition.
         let has_stale_condition =
             self.dock.config.properties == Scope::Listed && status::has_property_problem(object);
         let mut report = None;
@@ -302,8 +304,8 @@ impl LeaderState<'_> {
         mut patch: Value,
     ) -> Result<Value, k8s_client::Error> {
         patch["metadata"]["uid"] = json!(meta::uid(object));
-        // Only the dock writes the status and its annotation, so those patches cannot overwrite another client's
-        // change.
+        // Require the resourceVersion, except in patches of the status or of the dock's annotation. Only the dock
+        // writes those, so they cannot overwrite another client's change.
         if subresource.is_none() && patch["metadata"]["annotations"].is_null() {
             patch["metadata"]["resourceVersion"] = json!(meta::resource_version(object));
         }
@@ -351,7 +353,8 @@ impl LeaderState<'_> {
         Ok(patched)
     }
 
-    /// Removes the finalizer first, so that the deletion cannot reach an object that EdgeX has created since.
+    /// Deletes a Kubernetes object without deleting anything in EdgeX. The finalizer is removed first; otherwise the
+    /// dock would propagate the deletion to an object that EdgeX may have created under the same name meanwhile.
     async fn remove_finalizer_and_delete(
         &self,
         kind: Kind,
@@ -398,8 +401,8 @@ impl LeaderState<'_> {
         Ok(())
     }
 
-    /// Writes a status patch by the low-traffic path, which requires that the patch has only readings and that
-    /// `object` is current. Returns whether the patch was written.
+    /// Tries to write a status patch without downloading the updated object, and returns whether it was written. This
+    /// works only if the patch changes nothing but readings and `object` is current.
     async fn write_readings(&self, object: &Value, patch: &Value) -> Result<bool, k8s_client::Error> {
         if !status::has_only_readings(patch) {
             return Ok(false);

@@ -42,7 +42,7 @@ pub(crate) struct Commit {
     /// The commit that this one builds on; 0 if it replaces the whole table.
     pub(crate) previous_id: u64,
     pub(crate) metadata: TableMetadata,
-    /// The offset of each name's blob; 0 deletes the name.
+    /// Each changed name with the offset of its blob. An offset of 0 means that the name is deleted.
     pub(crate) entries: Vec<(Key, u64)>,
 }
 

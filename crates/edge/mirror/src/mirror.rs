@@ -241,7 +241,8 @@ impl Mirror {
     }
 
     /// Imports the objects that YurtHub cached with the node's identity, as one [`Integrity::Imported`] stream per
-    /// resource. Returns `None` unless this mirror has never been written. YurtHub's files are left as they are.
+    /// resource. YurtHub's files are left as they are. If this mirror has been written before, imports nothing and
+    /// returns `None`.
     ///
     /// # Errors
     /// If a directory cannot be listed. Unreadable files are skipped and counted.
@@ -260,13 +261,16 @@ impl Mirror {
                 );
             }
         });
-        // A failure is logged and retried. Until then there is no log, so a restart imports again.
+        // A failed flush is logged and retried later. No log file exists until a flush succeeds, so a restart before
+        // then repeats the import.
         drop(self.flush());
         Ok(Some(imported))
     }
 
-    /// The clock of [`StreamInfo::last_used`], in whole minutes. It resumes from the last stored use and advances only
-    /// while the mirror is open, so a jump of the wall clock does not age a stream.
+    /// Returns the current time on the clock that [`StreamInfo::last_used`] is measured with.
+    ///
+    /// This clock advances in whole minutes, and only while the mirror is open. After a restart it resumes from the
+    /// latest stored use. A jump of the wall clock therefore does not age a stream.
     pub fn running_time(&self) -> Timestamp {
         let (opened_at, time_at_open) = self.0.opened_at;
         let elapsed = Duration::from_mins(opened_at.elapsed().as_secs() / 60);

@@ -144,14 +144,14 @@ pub(crate) fn recover(file: &[u8], cipher: &NamedKey) -> Result<Recovered, OpenE
     {
         let is_stream = matches!(id, TableId::Stream(_));
         if has_missing_commit && id == TableId::Cache {
-            // The missing commit may have revoked an authorization decision.
+            // Drop the whole cache, because the missing commit may have revoked an authorization decision.
             blob_offsets.clear();
         }
         let (mut stale_count, mut missing_count) = (0, usize::from(has_missing_commit));
         let mut objects = Vec::with_capacity(blob_offsets.len());
         for (key, offsets) in blob_offsets {
-            // Fall back to an earlier version only for objects. A stale authorization decision or queued write is
-            // unsafe.
+            // If the latest version is damaged, a stream's object falls back to an earlier version. Cache entries and
+            // queued writes do not, because a stale authorization decision or write is unsafe.
             let offset = if is_stream { offsets.intact } else { offsets.latest };
             let object = loaded.get(&offset).cloned().or_else(|| {
                 let payload = blobs.get(&offset)?;

@@ -159,7 +159,7 @@ impl Table {
 pub(crate) struct ObjectInterner {
     /// The stored versions, by the hash of UID and resourceVersion. A collision only costs a second copy.
     by_hash: HashMap<u64, Weak<Object>>,
-    /// The size of `by_hash` at which its dropped objects are next removed.
+    /// When `by_hash` reaches this size, the entries of objects that have been dropped are removed from it.
     prune_at_len: usize,
     last_serial: u64,
 }
@@ -338,7 +338,8 @@ impl State {
         Ok(self.last_sequence)
     }
 
-    /// Takes the unwritten changes. They count as written unless they are passed to [`Self::mark_unwritten`].
+    /// Returns the unwritten changes and marks them as written. If the write then fails, the caller must pass them to
+    /// [`Self::mark_unwritten`].
     pub(crate) fn take_changes(&mut self) -> Batch {
         let updates = self.collect_updates(|table| mem::take(&mut table.dirty));
         Batch {

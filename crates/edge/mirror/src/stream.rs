@@ -54,8 +54,8 @@ pub struct StreamInfo {
     pub objects: usize,
     /// When the last list, event or bookmark arrived.
     pub last_updated: Timestamp,
-    /// When the stream was created or last touched, measured by [`crate::Mirror::running_time`]. Up to an hour too
-    /// early after a restart.
+    /// When the stream was created or last touched, measured by [`crate::Mirror::running_time`]. It is saved only once
+    /// an hour, so after a restart it can be up to an hour too early.
     pub last_used: Timestamp,
 }
 

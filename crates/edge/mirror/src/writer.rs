@@ -14,7 +14,7 @@ use crate::format::{self, BlobLocation, Commit, LOG_FILE, NEW_LOG_FILE};
 use crate::key_file;
 use crate::state::{Batch, TableId};
 
-/// Growth in bytes that never causes a compaction.
+/// The log is compacted when it exceeds twice the size of its live data plus this many bytes.
 const COMPACTION_SLACK_BYTES: u64 = 256 << 10;
 /// Frames are written in chunks of about this many bytes.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -154,8 +154,8 @@ impl Writer {
         }
     }
 
-    /// Recreates the key file if it was deleted, and schedules a rewrite if the log was deleted, because appending to
-    /// an unlinked file would silently succeed.
+    /// Recreates the key file if it was deleted, and schedules a rewrite of the log if the log was deleted. The
+    /// deletion must be checked for, because appending to an unlinked file would silently succeed.
     pub(crate) fn restore_files(&mut self) -> io::Result<()> {
         let Some(files) = &self.files else { return Ok(()) };
         if fs::read(&files.key_file).ok().as_ref() != Some(&files.secret) {
@@ -167,7 +167,8 @@ impl Writer {
                 tracing::warn!(path = ?files.directory, "the mirror's log was removed, and is being recreated");
             }
             self.file = None;
-            // Opening fails if the directory was not recreated, because this process still holds its lock.
+            // Reopen the directory in case it was deleted too. If it is still the same directory, opening fails
+            // because this process holds its lock, and the existing handle stays in use.
             if let Ok(disk) = SystemDisk::open(&files.directory) {
                 self.disk = Arc::new(disk);
             }
@@ -185,7 +186,8 @@ impl Writer {
             .is_none_or(|layout| layout.end > layout.compact_at)
     }
 
-    /// Makes `changes` durable: by a new log if `full_batch` is given and fits on the disk, else by appending.
+    /// Makes `changes` durable. If `full_batch` is given, the log is rewritten from it. If it is not given, or the
+    /// rewrite fails (as on a full disk), `changes` are appended to the existing log.
     pub(crate) fn write(&mut self, changes: &Batch, full_batch: Option<Batch>) -> io::Result<()> {
         if let Some(full_batch) = full_batch {
             match (self.rewrite(&full_batch), &mut self.layout) {
@@ -220,7 +222,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Replaces the log. The new name is not durable before the next append.
+    /// Writes a new log and renames it over the old one. The rename becomes durable only with the next append, which
+    /// syncs the directory.
     fn rewrite(&mut self, full_batch: &Batch) -> io::Result<()> {
         let salt = self.env.random_u64() as u32;
         let written = self.disk.create(NEW_LOG_FILE).and_then(|mut file| {
@@ -245,7 +248,8 @@ impl Writer {
     }
 }
 
-/// Opens the log, removes the temporary file and trailing bytes of a crash or failed write, and syncs.
+/// Opens the log for appending, and syncs it. First removes what a crash or a failed write may have left behind: the
+/// temporary file, and any bytes after the valid end of the log.
 fn reopen(disk: &dyn Disk, layout: &mut LogLayout) -> io::Result<Box<dyn DiskFile>> {
     if disk.list()?.iter().any(|name| name == NEW_LOG_FILE) {
         disk.remove(NEW_LOG_FILE)?;

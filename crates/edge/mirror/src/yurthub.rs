@@ -29,7 +29,8 @@ pub(crate) fn revision(object: &Object) -> u64 {
     object.resource_version.parse().unwrap_or(0)
 }
 
-/// Reads the components that used the node's identity. The others used tokens whose access cannot be checked offline.
+/// Reads the caches of the components that used the node's identity. Other components are skipped, because they used
+/// tokens whose permissions cannot be checked offline.
 pub(crate) fn read(folder: &Path) -> Result<(BTreeMap<StreamKey, Vec<Object>>, ImportCounts), ImportError> {
     let (mut node_resources, mut multiplexer_resources) = (ObjectsByStream::new(), ObjectsByStream::new());
     let mut skipped = 0;
@@ -83,7 +84,7 @@ fn read_resource(
     };
     // An empty directory is an empty list, which the kubelet needs to sync its informers.
     let list_key = match (resource, parts.next(), parts.next()) {
-        // An empty list of pods would make the kubelet stop them all.
+        // Never import an empty list of pods, because the kubelet would stop all running pods.
         ("pods", ..) => None,
         (_, Some(version), Some("core")) => Some(key("", version)),
         (_, Some(version), Some(group)) => Some(key(group, version)),
@@ -155,8 +156,10 @@ enum Entry {
     Directory(PathBuf),
 }
 
-/// A directory's files and directories by name, without symbolic links. YurtHub renames `x` to `tmp_x` while it writes
-/// a new `x`, so after a crash `tmp_x` is the complete one and takes the place of `x`.
+/// Lists the files and subdirectories of a directory by name. Symbolic links are skipped.
+///
+/// If `tmp_x` exists, it is returned in place of `x`. YurtHub renames `x` to `tmp_x` while it writes a new `x`, so
+/// after a crash `tmp_x` is the complete file.
 fn entries(path: &Path) -> Result<BTreeMap<String, Entry>, ImportError> {
     let list = || {
         let (mut current, mut backups) = (BTreeMap::new(), BTreeMap::new());

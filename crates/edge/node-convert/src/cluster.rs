@@ -24,7 +24,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Reads the Node. A kubelet must not be restarted while the API server is unreachable: it would lose its pods.
+    /// Connects to the API server and reads the Node. This also proves that the API server is reachable, which is
+    /// required because a kubelet that restarts without it would lose its pods.
     pub(crate) async fn connect(kubeconfig: &str, node_name: Option<&str>) -> Result<Self, Error> {
         let target = async {
             Kubeconfig::read(&[kubeconfig.into()])?
@@ -59,8 +60,8 @@ impl Cluster {
             .map_err(Error::api(format!("label Node {:?}", self.name())))
     }
 
-    /// Sets or removes the pool label and the edge worker label in one write, so that the conversion controller has
-    /// nothing to do.
+    /// Sets or removes both the pool label and the edge worker label. They change in one write, so that the conversion
+    /// controller never sees them disagree and starts a Job of its own.
     pub(crate) async fn set_pool(&self, pool: Option<&str>) -> Result<(), Error> {
         let patch = labels(pool);
         let patched = self
@@ -72,8 +73,8 @@ impl Cluster {
             .map_err(Error::api(format!("label Node {:?}", self.name())))
     }
 
-    /// Returns the UIDs of the pods with `restartPolicy: Always`. The containers of a static pod never match, because
-    /// it has a different UID from its mirror pod.
+    /// Returns the UIDs of the node's pods with `restartPolicy: Always`. The containers of a static pod never match
+    /// these UIDs, because the API server lists only the mirror pod, which has a different UID.
     pub(crate) async fn restartable_pods(&self) -> Result<BTreeSet<String>, Error> {
         let options = ListOptions {
             field_selector: format!("spec.nodeName={}", self.name()),

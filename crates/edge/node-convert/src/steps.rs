@@ -30,8 +30,8 @@ const PROXY_DATA: &str = "/var/lib/yurthub";
 const PROXY_CACHE: &str = "/etc/kubernetes/cache";
 const REDIRECT_DIRECTORY: &str = "/var/lib/openyurt";
 const REDIRECT_KUBECONFIG: &str = "/var/lib/openyurt/kubelet.conf";
-/// The paths that a conversion creates. The unit is removed last, because its presence shows that a revert is still
-/// needed.
+/// The paths that a conversion creates, in the order of their removal. The systemd unit comes last, because its
+/// presence shows that an interrupted revert must be run again.
 const CREATED_PATHS: [&str; 5] = [
     REDIRECT_KUBECONFIG,
     PROXY_CACHE,
@@ -132,8 +132,8 @@ impl<'a> Converter<'a> {
                 host.path(missing)
             )));
         }
-        // With a manually installed proxy, the kubelet is redirected in some other way, and would be left without a
-        // proxy.
+        // Refuse to touch a proxy that was installed by hand. Its kubelet was redirected in some unknown way, and
+        // would be left pointing at a proxy that no longer exists.
         let unit = host.read(PROXY_UNIT)?;
         if unit.is_some_and(|unit| !unit.contains(files::UNIT_HEADER)) {
             return Err(Error::PreconditionFailed(format!(

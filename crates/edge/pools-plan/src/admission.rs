@@ -136,12 +136,12 @@ impl Webhook {
         )
     }
 
-    /// Returns the webhook's entry in a webhook configuration. The defaults are spelled out, so that it equals the
-    /// stored entry.
+    /// Returns the webhook's entry for a webhook configuration. All defaults are spelled out, so that the result
+    /// compares equal to the entry that the API server stores.
     pub fn configuration_entry(&self, client_config: Value) -> Value {
         let (policy, timeout) = match self.failure_policy {
             FailurePolicy::Fail => ("Fail", 10),
-            // Every matching write waits this long for a server that hangs.
+            // The timeout is short, because every matching write waits this long if the webhook server hangs.
             FailurePolicy::Ignore => ("Ignore", 3),
         };
         let operations: Vec<&str> = self.operations.iter().map(|it| it.as_str()).collect();

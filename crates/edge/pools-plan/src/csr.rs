@@ -218,8 +218,9 @@ fn check_node_server(
             )
     };
     let mut unknown = request.addresses.iter().filter(|ip| !is_known(ip));
-    // A kubelet behind the proxy cannot register before the proxy has its certificate. So until then the node may claim
-    // one address. Sites reuse private ranges, so an address shared with another edge node is not a conflict.
+    // A Node without addresses may claim one unknown address. Its kubelet is behind the proxy, and cannot register
+    // until the proxy has this certificate. The address must not belong to a cloud node. It may belong to another edge
+    // node, because sites reuse private ranges.
     if node_addresses.is_empty()
         && let Some(ip) = unknown.next()
     {
@@ -236,7 +237,8 @@ fn check_node_server(
     })
 }
 
-/// Checks a Raven request. No Node lists a gateway's public addresses, so any name but the API server's is allowed.
+/// Checks a request from Raven. Any DNS name or address is allowed unless it could impersonate the API server. A
+/// stricter check is impossible, because no Node lists a gateway's public addresses.
 fn check_raven(csr: &Value, request: &CertificateRequest, snapshot: &Snapshot<'_>) -> Result<(), String> {
     let (user, raven) = (
         &csr["spec"]["username"],
@@ -269,8 +271,8 @@ fn check_raven(csr: &Value, request: &CertificateRequest, snapshot: &Snapshot<'_
     })
 }
 
-/// An agent may request certificates only for its own node, and only a proxy server gets the kubelet client
-/// certificate.
+/// Checks that a Raven agent's node is entitled to the requested certificate. The agent certificate may name only that
+/// node. Any other certificate, such as the client certificate for kubelets, is approved only for a proxy server.
 fn check_raven_node(node: &str, request: &CertificateRequest, snapshot: &Snapshot<'_>) -> Result<(), String> {
     if request.common_name == raven::AGENT_USER {
         let other = request.dns_names.iter().find(|name| *name != node);

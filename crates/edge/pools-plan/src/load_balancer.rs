@@ -45,7 +45,8 @@ pub fn project(service: Value) -> Value {
     projected
 }
 
-/// The names of the Services that could own a PoolService of this name, which is `SERVICE-POOL`.
+/// Returns the names of all Services that could own a PoolService. Its name is `SERVICE-POOL` and both parts may
+/// contain hyphens, so every prefix that ends before a hyphen is a candidate.
 pub fn possible_owner_services(pool_service: &Value) -> impl Iterator<Item = &str> {
     let name = meta::name(pool_service);
     name.match_indices('-').map(|(at, _)| &name[..at])
@@ -241,7 +242,8 @@ fn aggregate_statuses(service: &Value, pool_services: &[&Value]) -> Vec<Action> 
     actions
 }
 
-/// For each key of a map in the statuses: the distinct values, sorted and joined by commas.
+/// Merges the label or annotation maps from the PoolServices' statuses. Each key gets the aggregation prefix, and its
+/// distinct values are sorted and joined by commas.
 fn join_values_by_key<'a>(maps: impl Iterator<Item = view::Map<'a, String>>) -> BTreeMap<String, String> {
     let mut values: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for (key, value) in maps.flat_map(view::Map::iter) {

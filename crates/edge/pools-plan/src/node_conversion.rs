@@ -28,7 +28,8 @@ const RUNNING_MESSAGE: &str = "waiting for the conversion Job";
 /// The inputs for planning a node's conversion.
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot<'a> {
-    /// The Node. It must include all its conditions if the plan's writes are executed.
+    /// The Node. The informer's copy lacks most conditions, so pass the full Node if the plan's writes will be
+    /// executed.
     pub node: Option<&'a Value>,
     /// The Node's conversion Job.
     pub job: Option<&'a Value>,
@@ -197,8 +198,8 @@ impl Conversion<'_> {
         plan
     }
 
-    /// Cordons the node. For crash safety, the writes are ordered: record an administrator's cordon, set the condition,
-    /// then cordon.
+    /// Cordons the node. The writes are ordered so that a crash between them is safe. The first records whether an
+    /// administrator had already cordoned the node, the second sets the condition, and the third cordons the node.
     fn cordon(&self, direction: Direction, stage: Stage, message: &str) -> Plan {
         let is_cordoned = self.node["spec"]["unschedulable"] == true;
         let cordon_annotation =

@@ -1,5 +1,6 @@
-//! Service topology. YurtHub filters an Endpoints or EndpointSlice object when that object changes, so a change of its
-//! Service's topology must cause a write to it. The object records the topology that it was last written for.
+//! Triggers an update of a Service's Endpoints and EndpointSlices when the Service's topology changes. This is needed
+//! because YurtHub filters such an object again only when the object itself changes. An annotation on each object
+//! records the topology for which it was last updated.
 
 use edge_api::keys::{APPLIED_TOPOLOGY_ANNOTATION, TOPOLOGY_KEYS_ANNOTATION, UPDATE_TRIGGER_ANNOTATION};
 use jiff::Timestamp;
@@ -17,8 +18,8 @@ pub fn project_endpoints(endpoints: Value) -> Value {
     project(&endpoints, Some(meta::name(&endpoints)))
 }
 
-/// Like [`project_endpoints`], for an EndpointSlice. A mirrored one has no `service`: it gets its annotations from the
-/// Endpoints object.
+/// Like [`project_endpoints`], for an EndpointSlice. A slice that Kubernetes mirrors from an Endpoints object gets no
+/// `service` and is not written, because it inherits the annotations of that object.
 pub fn project_slice(slice: Value) -> Value {
     let manager = meta::label(&slice, "endpointslice.kubernetes.io/managed-by");
     let service = meta::label(&slice, "kubernetes.io/service-name");

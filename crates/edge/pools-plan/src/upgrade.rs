@@ -25,8 +25,8 @@ impl Strategy {
     }
 }
 
-/// How many of `total` may be unavailable, rounded up. Absent or zero is 10%. `None` if it is not a number or
-/// percentage.
+/// Resolves `maxUnavailable` to a count. A percentage of `total` is rounded up, and an absent or zero value means 10%.
+/// Returns `None` if `amount` is neither a number nor a percentage.
 pub(crate) fn max_unavailable(amount: &Value, total: usize) -> Option<usize> {
     let text = amount
         .as_str()

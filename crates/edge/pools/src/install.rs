@@ -29,7 +29,8 @@ pub const METRICS_PORT: u16 = 10_271;
 pub const HEALTH_PORT: u16 = 10_272;
 /// The default port of the webhooks.
 pub const WEBHOOK_PORT: u16 = 10_273;
-/// The Lease in OpenYurt's chart: while Yurt-Manager holds it, Tombolo's controllers do not run.
+/// The leader election Lease. It has the same name as in OpenYurt's chart, so Tombolo's controllers do not run while
+/// Yurt-Manager holds it.
 const LEADER_ELECTION_LEASE: &str = "cloud-yurt-manager";
 /// `--controllers` in OpenYurt's chart, which leaves the node lifecycle to kube-controller-manager.
 pub const DEFAULT_CONTROLLERS: [&str; 2] = ["-nodelifecycle", "*"];
@@ -92,8 +93,8 @@ pub fn manifests(image: Option<&str>) -> Vec<Value> {
             ],
         },
     }));
-    // The configurations are empty, so they block nothing before the server runs. They are listed so that uninstalling
-    // deletes them.
+    // The webhook configurations start empty, so they block no requests before the server runs. They are included in
+    // the manifests so that uninstalling deletes them.
     for (kind, name) in [
         ("Mutating", MUTATING_CONFIGURATION),
         ("Validating", VALIDATING_CONFIGURATION),

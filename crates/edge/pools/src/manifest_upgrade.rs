@@ -87,7 +87,8 @@ impl ManifestUpgrade {
             });
         }
         let backup = self.hidden_path("previous");
-        // A worker that was killed halfway has left its backup.
+        // Keep an existing backup if the target already has the new hash. In that case an earlier worker was killed
+        // halfway, and only its backup still holds the old manifest.
         if !has_hash(&old) || !backup.exists() {
             self.write_atomically(&backup, &old)?;
         }

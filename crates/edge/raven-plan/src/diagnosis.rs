@@ -1,6 +1,7 @@
 //! Checks one node's report against the reports of the other endpoints.
 //!
-//! An agent observes only the first hop of a path, and a dead agent's last report still shows its paths as up.
+//! One report alone is not reliable. An agent observes only the first hop of a path, and a dead agent's last report
+//! still shows its paths as up.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,8 @@ impl EndpointReports {
             }
         }
         report.paths = paths;
-        // Another region may refuse to route a local subnet that this node accepts.
+        // Add the problems that other regions report about this Gateway. Another region may refuse to route a subnet
+        // that this node accepts.
         for other in self.reports.values().flatten().filter(|it| !self.is_stale(it)) {
             for problem in &other.problems {
                 if report.gateway.as_ref() == Some(&problem.gateway) && !report.problems.contains(problem) {
@@ -94,7 +96,7 @@ impl EndpointReports {
             .paths
             .iter()
             .find(|it| it.node.as_ref() == Some(&report.node));
-        // An older report may not have seen the path come up.
+        // Ignore a remote report that is older than this one, because it may predate the path coming up.
         let Some(return_path) = return_path.filter(|_| remote_report.time >= report.time) else {
             return Ok(());
         };

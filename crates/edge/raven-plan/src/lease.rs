@@ -1,8 +1,11 @@
 //! A node's two Leases: what they hold, and how often they are written.
 //!
-//! The API server's write responses include the object's annotations, and a report has a row for every region. So the
-//! report has its own Lease, which is written when it changes. The heartbeat Lease has the node's name. Its renewals
-//! confirm the report, and carry the counters of the open paths.
+//! The report Lease holds the node's report, and is written only when the report changes. The heartbeat Lease has the
+//! node's name and is renewed periodically. Each renewal confirms the report, and carries the counters of the open
+//! paths.
+//!
+//! The Leases are separate to save traffic. A report has a row for every region, and the API server returns an
+//! object's annotations in the response to every write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -92,7 +95,8 @@ impl Report {
                 continue;
             }
             self.is_contested = true;
-            // `AgentDown` is not reported while another replica runs, or if a candidate without a Lease takes over.
+            // A standby cannot rely on `AgentDown` in two cases, and must then renew continuously. The Gateway does
+            // not report it while another replica is active, or when a candidate without a Lease takes over.
             must_renew |= gateway.active(endpoint_type).count() > 1
                 || (others.len() > 1 && others.iter().any(|it| !status.agents.contains_key(*it)));
         }
@@ -110,8 +114,9 @@ impl Report {
 
     /// Returns the time between two renewals of the heartbeat Lease, and its duration.
     ///
-    /// A Lease that an election depends on is renewed before half of its duration has passed. So when a whole region
-    /// loses the API server, its standbys are late before its endpoint is down, and the endpoint stays elected.
+    /// If an election depends on the Lease, it is renewed before half of its duration has passed. This matters when a
+    /// whole region loses the API server. The election then sees the standbys as late before it sees the endpoint as
+    /// down, so the endpoint stays elected.
     pub fn lease_timing(&self) -> (Duration, Duration) {
         let renewal = if self.is_contested && !self.is_passive_standby {
             10

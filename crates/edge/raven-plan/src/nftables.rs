@@ -16,8 +16,9 @@ const FIRST_NAT_PRIORITY: i32 = -199;
 
 /// Renders the table body. `source` is a local address that other regions can route replies to.
 ///
-/// `accept` would not stop the CNI's masquerading, which is in another table. But only the first source NAT of a
-/// connection counts, so this chain runs first and translates the source to itself.
+/// The table keeps the CNI from masquerading cross-region traffic. An `accept` rule cannot do that, because the CNI's
+/// rules are in another table. Instead, this chain runs first and translates each source address to itself. Only the
+/// first source NAT of a connection takes effect.
 pub(crate) fn table(local: &[Ipv4Net], remote: &[Ipv4Net], source: Option<Ipv4Addr>) -> String {
     let keep_source = format!("meta mark & {MASQUERADE_MARK} == 0 snat to ip saddr");
     let mut rules = Vec::new();
@@ -26,7 +27,8 @@ pub(crate) fn table(local: &[Ipv4Net], remote: &[Ipv4Net], source: Option<Ipv4Ad
             rules.push(format!("ip saddr {local} ip daddr {remote} {keep_source}"));
             rules.push(format!("ip saddr {remote} ip daddr {local} {keep_source}"));
         }
-        // A client of a NodePort, for example, has an address that the other region does not route back.
+        // Translate any other source address to `source`, because the other region could not route replies back to it.
+        // The client of a NodePort is an example.
         rules.extend(source.map(|source| format!("ip daddr {remote} snat to {source}")));
     }
     let rules = rules.join("\n  ");

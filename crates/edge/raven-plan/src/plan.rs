@@ -11,8 +11,8 @@ use crate::network::{MEMBER_TABLE, MTU_RANGE, Network, REMOTE_TABLE, Route, Rule
 use crate::region::{Endpoint, Problem, Region, parse_regions};
 use crate::{NatType, PublicKey, nftables};
 
-/// The overhead in bytes that WireGuard's tools reserve: an IPv6 header, UDP and its own 32 bytes. Over IPv4 the rest
-/// covers its padding.
+/// The tunnel overhead in bytes, as WireGuard's tools calculate it: an IPv6 header, a UDP header and WireGuard's own
+/// 32 bytes. An IPv4 header is smaller, and the difference covers WireGuard's padding.
 const WIREGUARD_OVERHEAD: u32 = 80;
 const VXLAN_OVERHEAD: u32 = 50;
 
@@ -41,7 +41,8 @@ pub struct Host {
     pub lan_mtu: u32,
     /// The MTU of the link with the default route.
     pub uplink_mtu: u32,
-    /// The probed tunnel MTUs of the peers whose paths drop packets of [`Peer::mtu`].
+    /// The tunnel MTUs found by probing, by peer. A peer has an entry only if its path drops packets of the planned
+    /// size, [`Peer::mtu`].
     pub path_mtus: BTreeMap<PublicKey, u32>,
 }
 
@@ -74,7 +75,7 @@ pub struct Plan {
     pub problems: BTreeSet<Problem>,
 }
 
-/// The inputs with which a candidate endpoint publishes its key and address before it is elected.
+/// The settings that a candidate endpoint needs to publish its key and address, which it does before it is elected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CandidateEndpoint {
     pub under_nat: bool,
@@ -109,7 +110,8 @@ pub struct Peer {
     pub public: Vec<SocketAddrV4>,
     /// The tunnel MTU to probe for; `None` if the peer has no agent to echo probes.
     pub mtu: Option<u32>,
-    /// Whether the direct path may close without traffic. A public peer without an agent accepts no relayed packet.
+    /// Whether the direct path may be closed while it has no traffic. It is false for a public peer without an agent,
+    /// because such a peer does not accept relayed packets.
     pub on_demand: bool,
 }
 
@@ -296,7 +298,8 @@ impl Planner<'_> {
         let lan = remote.private.filter(|private| {
             let mut addresses = self.host.addresses.iter();
             let on_link = addresses.clone().any(|subnet| subnet.contains(private.ip()));
-            // Without a public address, or without a relay, the private address is the only option.
+            // The private address is the only option if the peer has no public address, unless the peer is behind NAT
+            // and a relay can reach it.
             let last_resort =
                 remote.public.is_empty() && (!remote.under_nat || self.relay_endpoint.is_none());
             (on_link || last_resort || remote.public.iter().any(behind_one_nat))

@@ -83,7 +83,8 @@ pub(crate) struct Endpoint<'a> {
     pub(crate) mtu: Option<u32>,
 }
 
-/// A node's claim to a subnet. If two overlap, the one that sorts first wins: the fields are in precedence order.
+/// A node's claim to a subnet. If two claims overlap, the one that sorts first wins. The fields are therefore declared
+/// in order of precedence.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SubnetClaim {
     is_extra_cidr: bool,
@@ -104,7 +105,8 @@ fn take_claims(regions: &mut [Region<'_>], own: &str) -> Vec<SubnetClaim> {
             continue;
         };
         for (index, node) in region.nodes.iter_mut().enumerate() {
-            // Iterate in reverse, because the annotation may repeat a pod CIDR.
+            // Iterate in reverse, because the extra CIDRs come last in the list. If the annotation repeats a pod CIDR,
+            // only the last occurrence then counts as an extra CIDR.
             for subnet in std::mem::take(&mut node.subnets).into_iter().rev() {
                 let extra = region
                     .extra
@@ -161,7 +163,8 @@ pub(crate) fn parse_regions<'a>(
         .map(|gateway| parse_region(gateway, &mut |message| report_problem(gateway.name(), message)))
         .collect();
 
-    // Routing these into the tunnel would cut off the tunnel itself, or the API server beside a public gateway.
+    // Collect the endpoints' public addresses, which are never routed into the tunnel. Routing them would cut off the
+    // tunnel itself, or an API server that runs beside a public gateway.
     let endpoints = regions.iter().filter_map(|region| region.endpoint.as_ref());
     let public = endpoints.flat_map(|endpoint| {
         let in_place_of_public = endpoint
@@ -194,8 +197,8 @@ pub(crate) fn parse_regions<'a>(
         }
         if forward_node_ip {
             for node in &mut region.nodes {
-                // An on-link neighbor is reached directly. With a route into the tunnel, a strict reverse path filter
-                // would drop its ARP requests.
+                // Do not route the address of an on-link neighbor into the tunnel, because it is reached directly.
+                // With such a route, a strict reverse path filter would drop the neighbor's ARP requests.
                 let is_neighbor =
                     |ip: &Ipv4Addr| name != own && host.addresses.iter().any(|it| it.contains(ip));
                 let ip = node.ip.filter(|ip| !public.contains(ip) && !is_neighbor(ip));

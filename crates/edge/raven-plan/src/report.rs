@@ -193,8 +193,8 @@ impl Report {
     }
 }
 
-/// Warns of peers seen at an unconfigured address. Agents remember each peer's last address, which hides a wrong one in
-/// the Gateway until a new region joins.
+/// Warns of public peers whose packets come from an address that is not configured in their Gateway. Such a mistake
+/// would otherwise go unnoticed until a new region joins, because agents remember each peer's last address.
 fn unexpected_address_warnings(
     plan: &Plan,
     peers: &BTreeMap<PublicKey, PeerState>,

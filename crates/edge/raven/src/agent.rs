@@ -202,7 +202,8 @@ impl Agent {
         self.save_snapshot().await;
     }
 
-    /// Plans and applies. Returns the steps that failed, or none if the plan is the same and no resync is due.
+    /// Computes the plan and applies it, and returns the errors of the steps that failed. Returns `None` without
+    /// applying anything if the plan is unchanged and no resync is due.
     async fn reconcile(&mut self, is_resync_due: bool) -> Result<Option<Vec<Error>>, Error> {
         let mut host = kernel::read_host(self.config.node_ip).await?;
         host.path_mtus.clone_from(&self.path_mtus);
@@ -248,8 +249,8 @@ impl Agent {
         tunnel
             .device
             .set_serves_stun(settings.nat_traversal && !candidate.under_nat);
-        // A standby sends no STUN requests: behind the same NAT it would compete with the endpoint for their shared
-        // port.
+        // A standby behind NAT sends no STUN requests. It may share the NAT with the elected endpoint, and the two
+        // would compete for the same public port.
         let is_nat_standby = candidate.under_nat && plan.role != Role::Endpoint;
         let needs_hole_punching = settings.nat_traversal && candidate.under_nat;
         let servers = if is_nat_standby {

@@ -102,8 +102,10 @@ pub fn watch_gateways(client: Client) -> GatewayCache {
     )
 }
 
-/// Runs until `shutdown`. Whatever fails is reported and retried. Links, routes and rules outlive it, so that during a
-/// restart traffic is dropped instead of taking the default route unencrypted; [`cleanup`] removes them.
+/// Runs the agent until `shutdown`. Failures are reported and retried.
+///
+/// Links, routes and rules stay in place when the agent stops, and only [`cleanup`] removes them. During a restart,
+/// traffic is therefore dropped instead of taking the default route unencrypted.
 pub fn run(
     config: Config,
     client: Client,

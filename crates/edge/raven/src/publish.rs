@@ -111,13 +111,15 @@ impl LeaseWriter {
         let stored = self.upsert(&name, json!({"metadata": metadata})).await;
         match &stored {
             Ok(lease) => {
-                // The heartbeat is deleted with the report, so that the next renewal restores both.
+                // Make the report Lease own the heartbeat Lease. If the report is deleted, the heartbeat is deleted
+                // too, and the next renewal notices that and recreates both.
                 heartbeat["metadata"]["ownerReferences"] = json!([{
                     "apiVersion": LEASES.api_version(), "kind": "Lease", "name": name, "uid": lease["metadata"]["uid"],
                 }]);
                 heartbeat["metadata"]["annotations"][ANNOTATION] = Value::Null;
             }
-            // The admission policy of an older release allows only the heartbeat Lease.
+            // Fall back to storing the report in the heartbeat Lease. The admission policy of an older release allows
+            // only that Lease.
             Err(error) => {
                 tracing::debug!(name, error = %Chain(error), "cannot write the report Lease; using the heartbeat Lease");
                 heartbeat["metadata"] = metadata;

@@ -156,7 +156,8 @@ impl FilterSet {
             .filter(move |filter| self.contains(*filter))
     }
 
-    /// Filters one object of the resource that the set was selected for. JSON that is not such an object is unchanged.
+    /// Runs the filters on one object. The object should belong to the resource for which this set was selected; any
+    /// other JSON is left unchanged.
     pub fn apply(
         self,
         node: &Node,

@@ -58,8 +58,8 @@ pub(super) fn mentions_any_node<'a>(json: &[u8], mut nodes: impl Iterator<Item =
     nodes.any(|node| memmem::find(json, format!("\"{node}\"").as_bytes()).is_some())
 }
 
-/// Sets the addresses and readiness in an EndpointSlice or Endpoints object. Returns whether it changed.
-/// `publishes_not_ready` is its Service's `publishNotReadyAddresses`.
+/// Overwrites the addresses and readiness in an EndpointSlice or Endpoints object with the reported values. Returns
+/// whether the object changed. `publishes_not_ready` is the Service's `publishNotReadyAddresses`.
 pub(super) fn apply(reported: &PodsByNode, publishes_not_ready: bool, object: &mut Value) -> bool {
     let mut changed = false;
     for endpoint in elements(object, "/endpoints") {
@@ -92,9 +92,11 @@ pub(super) fn apply(reported: &PodsByNode, publishes_not_ready: bool, object: &m
     changed
 }
 
-/// Gives an endpoint the address that its node reports, and returns whether the pod is ready: `Some(None)` if it has no
-/// address, and `None` if no report applies. Only the report of the endpoint's own node is used.
-/// `pointer` is the JSON pointer of the address within the endpoint.
+/// Sets an endpoint's address to the pod IP that the endpoint's own node has reported. `pointer` is the JSON pointer
+/// of the address within the endpoint.
+///
+/// Returns `Some(Some(ready))` with the pod's readiness, or `Some(None)` if the report has no address for the pod.
+/// Returns `None` if no report applies to the endpoint.
 fn apply_to_endpoint(reported: &PodsByNode, endpoint: &mut Value, pointer: &str) -> Option<Option<bool>> {
     let pods = reported.get(endpoint["nodeName"].as_str()?)?;
     let target = &endpoint["targetRef"];

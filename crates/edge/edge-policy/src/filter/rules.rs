@@ -28,7 +28,7 @@ pub(super) fn may_match(
     name: &str,
     json: &[u8],
 ) -> bool {
-    // Search only up to the slash, which an encoder may escape.
+    // Search only for the part of the key before the slash, because a JSON encoder may escape the slash.
     let mentions = |key: &str| memmem::find(json, key.split('/').next().unwrap_or(key).as_bytes()).is_some();
     match filter {
         Filter::ServiceTopology => {

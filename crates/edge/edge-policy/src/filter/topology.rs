@@ -30,7 +30,8 @@ pub struct Topology {
     publishing_not_ready: BTreeSet<(String, String)>,
     /// The nodes' pod reports, which apply while the cloud's endpoints may be out of date.
     pub reported: PodsByNode,
-    /// The nodes for which a resuming client may have missed a report. Set only in that client's copy.
+    /// The nodes whose pod reports a client may have missed before it resumed its watch. This is set only in that
+    /// client's own copy of the topology.
     pub stale_nodes: BTreeSet<String>,
 }
 
@@ -102,7 +103,8 @@ impl Topology {
         self.services.get(namespace)?.get(name).copied()
     }
 
-    /// Whether a client's copy of an object may differ from the result of filtering it with this topology.
+    /// Whether an object mentions one of the `stale_nodes`. If so, the client's copy of the object may differ from
+    /// what filtering with this topology produces.
     pub fn may_be_stale(&self, json: &[u8]) -> bool {
         reported::mentions_any_node(json, self.stale_nodes.iter())
     }
@@ -125,7 +127,8 @@ impl Topology {
                 ))
     }
 
-    /// Removes the endpoints that are out of scope or on no known node. Returns whether there were any.
+    /// Removes the endpoints that are outside the Service's topology scope or have no node name. Returns whether any
+    /// were removed.
     fn remove_out_of_scope(&self, node: &Node, partial_object: &PartialObject, object: &mut Value) -> bool {
         let pool = match (
             self.scope(&partial_object.metadata.namespace, service_name(partial_object)),

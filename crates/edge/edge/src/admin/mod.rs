@@ -184,7 +184,8 @@ impl AdminHandler {
         });
         let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
         let postponed_users = result.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
-        // Only the kubelet requests these tokens.
+        // Report a conflict if a pod's token is still missing. A resync cannot fetch it, because only the kubelet
+        // requests these tokens.
         if let Some((pod, token)) = self.daemon.proxy.missing_tokens().first() {
             let why = format!("the objects were read again, but pod {pod} still needs {token}");
             return Err((StatusCode::CONFLICT, why));

@@ -124,7 +124,8 @@ fn revision(condition: &Value) -> &str {
     message.strip_prefix(REVISION_PREFIX).unwrap_or(message)
 }
 
-/// Replaces a static pod manifest, with a backup under the root directory. The ConfigMap's only key is the file stem.
+/// Replaces a static pod manifest with the one in a ConfigMap, and saves a backup under the root directory. The
+/// ConfigMap must have exactly one key: the manifest's file name without `.yaml`.
 fn replace_manifest(config: &Config, config_map: &Value) -> Result<(), HttpError> {
     let entries: Vec<_> = config_map["data"].as_object().into_iter().flatten().collect();
     let (stem, manifest) = match entries[..] {

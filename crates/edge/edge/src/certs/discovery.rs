@@ -12,8 +12,9 @@ use tracing::subscriber::NoSubscriber;
 
 /// Fetches and verifies the CA from a server's `cluster-info` ConfigMap.
 pub(super) async fn discover(server: &str, token: &str) -> Result<String, BoxError> {
-    // The TLS library warns that it skips verification, though the signature and the CA hash take its place. It logs
-    // from a client task, so a dedicated thread without logging is the only way to suppress just that warning.
+    // Send the request from a dedicated thread with logging disabled. The TLS library would otherwise warn that it
+    // skips verification, although the token's signature and the CA hash verify the server instead. The warning comes
+    // from a client task, so only a separate thread can suppress it without hiding other messages.
     let (server, (sender, info)) = (server.to_owned(), tokio::sync::oneshot::channel());
     std::thread::Builder::new().spawn(move || {
         let _logging_disabled = runtime::trace_thread(NoSubscriber::default());
@@ -62,7 +63,7 @@ fn verified_ca(info: &Value, token: &str) -> Result<String, BoxError> {
     )?)
 }
 
-/// The CAs of a bundle whose public key has one of the hashes; all of them if there are no hashes.
+/// Returns the CAs of a bundle whose public key hash is in `hashes`. If `hashes` is empty, returns all of them.
 pub(super) fn filter_pinned_cas(bundle: &str, hashes: &[String]) -> Result<String, BoxError> {
     let (mut pinned_pem, mut bundle_hashes) = (String::new(), Vec::new());
     for der in CertificateDer::pem_slice_iter(bundle.as_bytes()) {

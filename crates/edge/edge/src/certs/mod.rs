@@ -131,8 +131,9 @@ impl CredentialManager {
         }
     }
 
-    /// Falls back to the proxy's own certificate once `external_config` has expired, and keeps rotating it. The kubelet
-    /// cannot renew its certificate before that, because its request goes through the proxy.
+    /// Switches to the proxy's own certificate once `external_config` has expired, and keeps rotating that
+    /// certificate. The kubelet sends its renewal request through the proxy, so it cannot replace an expired
+    /// certificate until the proxy has switched.
     async fn run_fallback(
         &self,
         external_config: &ClientConfig,

@@ -77,8 +77,10 @@ impl ServingCertManager {
         self.state.borrow().is_untrusted
     }
 
-    /// Waits until the cluster's CA bundle changes to a bundle without the signer of `current`. `ca_at_issuance` is the
-    /// CA bundle at the time of issue, which need not include the signer.
+    /// Waits until the cluster's CA bundle changes and no longer includes the signer of `current`.
+    ///
+    /// `ca_at_issuance` is the bundle at the time when `current` was issued. That bundle does not end the wait, even
+    /// if it lacks the signer.
     pub(super) async fn wait_for_ca_change(
         &self,
         current: &Certificate,

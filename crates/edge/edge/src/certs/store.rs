@@ -21,7 +21,8 @@ use x509_parser::prelude::GeneralName;
 
 use crate::files;
 
-/// The cap on the pause after a renewal, which applies regardless of the wall clock.
+/// The longest forced pause between two renewals. After a renewal, the next one waits for a twentieth of the
+/// certificate's lifetime, up to this limit, even if the wall clock says that it is due.
 const MAX_PAUSE: Duration = Duration::from_hours(6);
 
 /// A usable certificate with its key.
@@ -91,7 +92,7 @@ impl Certificate {
         addresses.iter().all(|address| self.addresses.contains(address))
     }
 
-    /// Whether a bundle has CAs, and none of them has signed this certificate or its chain.
+    /// Whether no CA in the bundle has signed this certificate or its chain. Returns false for an empty bundle.
     pub(super) fn is_untrusted_by(&self, ca_pem: &str) -> bool {
         let parse_all = |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
         let (cas, chain) = (parse_all(ca_pem), parse_all(self.pem.expose()));

@@ -69,7 +69,8 @@ impl ClientCertManager {
         }
     }
 
-    /// Waits until a token is posted while the cloud rejects the node's credential, regardless of the node's clock.
+    /// Waits until a bootstrap token is posted at a time when the cloud rejects the node's credential. The node's
+    /// clock is not consulted, so this works even if the credential does not look expired locally.
     pub(super) async fn wait_for_recovery_token(&self, cloud: &Cloud) {
         loop {
             self.new_token.notified().await;

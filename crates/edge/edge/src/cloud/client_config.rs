@@ -121,8 +121,8 @@ impl ClientConfig {
         }
     }
 
-    /// Returns a copy for connections to other nodes. It has only the certificate, because the receiver of a token
-    /// could reuse it.
+    /// Returns a copy for connections to other nodes, with the client certificate as its only credential. A token is
+    /// left out, because the receiving node could reuse it.
     pub(super) fn for_peer(&self) -> Self {
         let fields = CERTIFICATE_FIELDS.map(|field| format!("{field}-data"));
         let fields = fields.map(|field| (field.clone(), self.user[&field].clone()));

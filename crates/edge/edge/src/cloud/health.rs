@@ -1,4 +1,5 @@
-//! Probes each API server by reading the node's Lease, unless its renewals already show that the server is healthy.
+//! Probes each API server by reading the node's Lease. A probe is skipped while successful Lease renewals already show
+//! that the server is healthy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::config::Probing;
 const RECOVERY_PERIOD: Duration = Duration::from_secs(2);
 /// The minimum pause between two attempts, however many requests fail meanwhile.
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(200);
-/// How much later than the interval the response to a renewal may arrive before a probe is sent.
+/// After a successful Lease renewal, the next probe is postponed by the probe interval plus this slack. The slack
+/// gives the response to the next renewal time to arrive first.
 const RENEWAL_SLACK: Duration = Duration::from_secs(1);
 const UNAUTHORIZED: &str = "the server rejects the node's credential (401)";
 
@@ -105,7 +107,8 @@ async fn probe_once(server: &Arc<Server>, path: &str, limit: Duration) -> Result
         Ok(Ok(status)) if status.is_server_error() => Err(format!("the server returned {status}")),
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(Chain(&*error).to_string()),
-        // A large list can saturate a slow link. Aborting it would only make it start again.
+        // A probe that times out still succeeds if the server sent other data meanwhile. A large list can saturate a
+        // slow link, and marking the server unhealthy would only abort that list and make it start again.
         Err(_) if server.frames_received() != frames_received => Ok(()),
         Err(_) => Err(format!("no response within {limit:?}")),
     }

@@ -143,8 +143,10 @@ impl Cloud {
         }))
     }
 
-    /// Sends a request, whose URI is a path and a query, to a healthy server. A `GET` that fails is tried on the other
-    /// healthy ones. The call, and the body of the response, fail when that server turns unhealthy.
+    /// Sends a request to a healthy server. The request's URI must consist of only a path and a query.
+    ///
+    /// A failed `GET` is retried on the other healthy servers. If the chosen server turns unhealthy, the call fails,
+    /// and so does reading the response body.
     ///
     /// # Errors
     /// See [`CloudError`]. Any HTTP status is a response.
@@ -375,7 +377,8 @@ impl PeerClient {
     }
 }
 
-/// Builds two connection pools, because a client certificate would override a caller's token.
+/// Builds the transport to a server, with one connection pool for the node's identity and one for callers' tokens. The
+/// pools are separate because the node's client certificate would override a caller's token.
 fn connect(client_config: &ClientConfig, url: &str) -> Result<Transport, BoxError> {
     let clients = Arc::new((client_config.client(url)?, client_config.anonymous().client(url)?));
     Ok(Arc::new(move |identity, mut request| {

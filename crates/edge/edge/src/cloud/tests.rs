@@ -186,7 +186,7 @@ async fn one_good_probe_is_not_enough_to_go_online() {
     let (cloud, states) = cloud_with_probes(&[REFUSES_CONNECTIONS]).await;
     let connectivity = cloud.connectivity();
     states[0].store(200, Ordering::Relaxed);
-    // The next probe is due at 4 s, and the one that would confirm it at 4.2 s.
+    // The next probe is due at 4 s and succeeds. The server fails again before the confirming probe at 4.2 s.
     sleep(Duration::from_millis(1_100)).await;
     states[0].store(REFUSES_CONNECTIONS, Ordering::Relaxed);
     sleep(Duration::from_secs(30)).await;

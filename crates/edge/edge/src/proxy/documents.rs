@@ -26,8 +26,10 @@ const VARIANTS: [&str; 3] = ["v=v2;as=APIGroupDiscoveryList", "protobuf", "json"
 /// The index in [`VARIANTS`] of the variant that every client accepts.
 const PLAIN_JSON: usize = 2;
 
-/// Returns a document's cache key. The value is the content type, a newline and the body, deflated; or empty after a
-/// 404.
+/// Returns the cache key of a document.
+///
+/// The value under that key is deflated, and consists of the content type, a newline and the body. An empty value
+/// records that the cloud returned 404.
 fn cache_key(path: &str, variant: usize) -> String {
     format!("document/{variant}{}", path.trim_end_matches('/'))
 }

@@ -216,7 +216,8 @@ impl Proxy {
         let headers = request.headers_mut();
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         headers.remove(IF_NONE_MATCH);
-        // Only requests that can be retried as a streamed response count against the budget.
+        // Only an unfiltered `GET` counts against the buffer budget. If the budget runs out, such a request can be
+        // sent again with a streamed response, and other requests cannot.
         let budget = (call.method == Method::GET && call.filters.is_empty()).then_some(&self.buffer_budget);
         let round_trip = async {
             wire::read_within_budget(self.send(&call.credential, request).await?, limit, budget).await
@@ -277,7 +278,7 @@ impl Proxy {
             return;
         };
         let (key, namespace) = (&call.collection, call.namespace());
-        // The items of a collection are as they were before the deletion.
+        // A deletecollection response lists the items as they were before the deletion.
         let single_object = (!call.info.name.is_empty()).then_some((call.info.name.as_str(), &decoded));
         for (name, object) in single_object
             .into_iter()

@@ -19,7 +19,8 @@ const MAX_GAPS: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Change {
-    /// A watch from a lower resourceVersion receives this change. It never decreases along the history.
+    /// A watch receives this change if it starts from a resourceVersion below this value. The value never decreases
+    /// from one change in the history to the next.
     pub effective_version: u64,
     /// The new state, or the last state of a deleted object.
     pub object: Arc<Object>,
@@ -45,7 +46,8 @@ pub(super) struct WatchHistory {
     first_sequence: u64,
     /// The lowest resourceVersion from which a watch can resume.
     min_resume_version: u64,
-    /// The resourceVersions before and after each relist. The resourceVersions of deletions in such a gap are unknown.
+    /// The stream's resourceVersions before and after each relist. A watch cannot resume from inside such a gap,
+    /// because a relist does not reveal at which resourceVersion an object was deleted.
     relist_gaps: VecDeque<(u64, u64)>,
     bytes: usize,
 }
@@ -100,7 +102,8 @@ impl WatchHistory {
         self.first_sequence + self.changes.len() as u64
     }
 
-    /// Where a watch from a resourceVersion starts; `None` if it could miss a change.
+    /// Returns the sequence number at which a watch from `version` starts. Returns `None` if such a watch could miss a
+    /// change.
     pub(super) fn position(&self, version: u64) -> Option<u64> {
         let index = self
             .changes

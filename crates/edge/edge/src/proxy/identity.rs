@@ -85,7 +85,8 @@ pub(super) struct AuthCache {
 }
 
 impl AuthCache {
-    /// The credential that a principal's streams use.
+    /// Returns the credential for a principal's streams: its most recently presented token that has not expired, or
+    /// the node's own credential.
     pub(super) fn newest_credential(&self, principal: &str, now: Timestamp) -> Option<Credential> {
         if principal == NODE_PRINCIPAL {
             return Some(Credential::Node);

@@ -231,7 +231,8 @@ impl Proxy {
     async fn watch_config_maps(self: &Arc<Self>, pool: &str) {
         let (config, inputs) = (&self.config, &self.inputs);
         let leader_map = format!("leader-hub-{pool}");
-        // A label value has at most 63 characters; a pool with a longer name has no such ConfigMap.
+        // The ConfigMaps are selected by a label with their name, and a label value has at most 63 characters. If the
+        // name of the leader ConfigMap is longer, leave it out of the selector.
         let names = if leader_map.len() > 63 {
             FILTER_CONFIG_MAP.to_owned()
         } else {

@@ -1,6 +1,7 @@
 //! The Leases of `--offline-leases`: a leader-elected client on this node keeps its Lease through an outage.
 //!
-//! Offline, a Lease has no new resourceVersions, so `leaseTransitions` decides between the candidates on this node.
+//! A Lease gets no new resourceVersions offline. Conflicts between the candidates on this node are therefore detected
+//! by `leaseTransitions`.
 
 use std::time::Duration;
 
@@ -10,11 +11,12 @@ use serde_json::Value;
 use super::wire::unavailable;
 use super::{ApiCall, Proxy};
 
-/// The cloud timeout for requests on an offline Lease. It is needed because a leader's renew deadline passes before a
-/// dead link is detected.
+/// The timeout for cloud requests on a Lease in `--offline-leases`. It is short, because the leader's renew deadline
+/// would otherwise pass before the proxy detects a dead link.
 pub(super) const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the cache key for the Lease holder that the caller's principal last wrote to the cloud.
+/// Returns the cache key that records which `holderIdentity` the caller's principal last wrote to this Lease in the
+/// cloud.
 fn holder_key(call: &ApiCall, name: &str) -> String {
     format!("holder/{}/{name}/{}", call.namespace(), call.collection.principal)
 }
@@ -23,7 +25,8 @@ fn holder(lease: &Value) -> &str {
     lease["spec"]["holderIdentity"].as_str().unwrap_or_default()
 }
 
-/// Whether an update renews or releases the current term, or begins the next.
+/// Whether an update has the right `leaseTransitions`. The count must stay the same if the holder renews or releases
+/// the Lease, and must grow by one if a new holder takes over.
 fn is_valid_transition(current: &Value, updated_lease: &Value) -> bool {
     let term = |lease: &Value| lease["spec"]["leaseTransitions"].as_i64().unwrap_or(0);
     let is_same_term = ["", holder(current)].contains(&holder(updated_lease));

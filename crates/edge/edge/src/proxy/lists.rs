@@ -83,7 +83,8 @@ impl Proxy {
         let mut failure = None;
         if self.cloud.is_online() {
             let cursor_before = stream.cursor();
-            // A response that is too large to buffer is streamed, which filters cannot be applied to.
+            // An unfiltered list that exceeds the buffer limit is streamed instead. Filters cannot be applied to a
+            // streamed response, so a filtered list gets a higher limit.
             let limit = if call.filters.is_empty() {
                 BUFFER_LIMIT
             } else {
@@ -137,8 +138,11 @@ impl Proxy {
             .unwrap_or_else(|| Err(self.cached_error_or_miss(call, failure)))
     }
 
-    /// Stores a forwarded page. The contents are replaced when the last page has arrived, if the list has the stream's
-    /// scope and no watch keeps the stream current. `cursor_before` is the cursor before the request.
+    /// Stores one page of a list that was forwarded to the cloud.
+    ///
+    /// When the last page has arrived, the list replaces the stream's contents. This happens only if the list has the
+    /// same scope as the stream, and no watch keeps the stream current. `cursor_before` is the stream's cursor before
+    /// the request was sent.
     fn store_page(
         &self,
         stream: &Stream,

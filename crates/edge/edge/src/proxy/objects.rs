@@ -44,7 +44,7 @@ impl StoredObject {
 }
 
 fn cache_key_prefix(key: &StreamKey) -> String {
-    // Of these parts only the principal can hold a slash.
+    // The principal is quoted, because it is the only one of these parts that can contain a slash.
     format!(
         "object/{}/{}/{}/{:?}/",
         key.group, key.version, key.resource, key.principal
@@ -142,7 +142,8 @@ impl Proxy {
         }
     }
 
-    /// Stores the cloud's 403 to a read, or its 404 to a list: some clients proceed after those, but not after 503.
+    /// Stores a 403 response to a get or list, or a 404 response to a list, so that it can be repeated offline. Some
+    /// clients carry on after those errors, but not after a 503.
     pub(super) fn cache_api_error(&self, call: &ApiCall, response: &Response<Bytes>) {
         let (key, code) = (cached_error_key(call), response.status().as_u16());
         if code == 403 || (code == 404 && call.info.name.is_empty()) {
@@ -153,7 +154,8 @@ impl Proxy {
         }
     }
 
-    /// Returns the error for a read without stored data: the cloud's cached error, if any.
+    /// Returns the error for a read that has no stored data. This is the cloud's last error for the same read if one
+    /// is cached, and a cache miss otherwise.
     pub(super) fn cached_error_or_miss(&self, call: &ApiCall, failure: Option<UpstreamError>) -> ApiError {
         let cached_error = self.mirror.cache_get(&cached_error_key(call)).and_then(|status| {
             let code = serde_json::from_slice::<serde_json::Value>(&status).ok()?["code"].as_u64()?;
@@ -179,7 +181,8 @@ impl Proxy {
             Some(stored) if stored.is_live && !stored.json.is_empty() => return,
             // An object that a pod references is already stored and pinned.
             Some(stored) if stored.json == object.bytes && is_pinned() => return,
-            // This is the current state even if its resourceVersion says otherwise, as after a restore.
+            // The cloud has just returned this object, so store it as the newest state even if its resourceVersion is
+            // not higher. That happens after the cloud is restored from a backup.
             Some(stored) if !stored.is_live => {
                 version = stored.observed_version + u64::from(stored.json != object.bytes)
             }
@@ -239,7 +242,8 @@ impl Proxy {
             .collect()
     }
 
-    /// Overlays a stream's contents with the newer objects that its principal has read or written.
+    /// Overlays a stream's contents with newer versions from the object cache. The cache holds the objects that the
+    /// stream's principal has read or written individually.
     pub(super) fn with_newer_cached_objects(
         &self,
         stream: &Stream,

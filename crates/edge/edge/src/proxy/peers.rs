@@ -36,7 +36,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 const EXPIRY_CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long a replayed status may take to come back on a live stream.
 const REPLAY_LAG: Duration = Duration::from_secs(5);
-/// How long a client may need to resume a watch.
+/// How long after a change of the reports a client may still resume a watch that missed the change.
 const RESUME_TIME: Duration = Duration::from_secs(600);
 
 pub(super) struct PodReportExchange {
@@ -233,7 +233,8 @@ impl Proxy {
         }
     }
 
-    /// This node's pods as its kubelet last reported them, if they are known. `cache` avoids parsing them again.
+    /// Returns this node's pods as the kubelet last reported them, or `None` if they are unknown. `cache` keeps the
+    /// results between calls, so that unchanged pods are not parsed again.
     fn own_pods(&self, cache: &mut BTreeMap<String, OwnPod>) -> Option<PodStates> {
         let stream = self.pod_stream();
         let (mut old, is_live) = (std::mem::take(cache), stream.phase() == Phase::Live);
@@ -246,7 +247,8 @@ impl Proxy {
             let confirmed_at = Instant::now();
             let current = match old.remove(pod.uid.as_str()) {
                 Some(old) if old.source == source => OwnPod { confirmed_at, ..old },
-                // The status has been replayed, and the stored pod may not show it yet.
+                // Keep the previous state for a while after the queued status was replayed, because the stored pod may
+                // not show that status yet.
                 Some(old)
                     if old.source.queued_sequence.is_some()
                         && write.is_none()

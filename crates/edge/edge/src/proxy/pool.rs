@@ -75,7 +75,8 @@ impl Proxy {
             let subscription = self.subscribe(&self.stream(&node_stream_key(key), &Scope::default()), start);
             let phase = subscription.wait_for_sync().await;
             let usable = match phase {
-                // A follower should use another leader or the cloud rather than possibly stale data.
+                // Serve a follower only from a live stream that reads from the cloud. Otherwise the data may be stale,
+                // and the follower should use another leader or the cloud.
                 _ if call.is_follower => subscription.serves_followers(),
                 Phase::Refused(_) => false,
                 Phase::Dormant | Phase::Starting | Phase::Live | Phase::Disconnected => {
@@ -156,8 +157,8 @@ impl Proxy {
         }
     }
 
-    /// The keys of the stored authorization decisions that let a principal read all of a collection in a
-    /// namespace.
+    /// Returns the cache keys of the stored decisions that allow the principal to list or watch the whole collection,
+    /// either in `namespace` or in all namespaces.
     fn allowing_decision_keys(&self, collection: &StreamKey, namespace: &str) -> Vec<String> {
         let keys = [
             ("list", ""),

@@ -22,7 +22,7 @@ use super::streams::collection_key;
 use super::{ApiCall, Proxy, ProxyResult, wire};
 
 const META_API_VERSION: &str = "meta.k8s.io/v1";
-/// Converting more objects than this would hold up other clients' watches.
+/// A list with more objects than this is encoded as blocking work, so that it does not hold up other clients' watches.
 const MAX_INLINE_OBJECTS: usize = 100;
 
 /// The filters and the response format for one client's request.
@@ -98,8 +98,8 @@ impl Proxy {
             )
         });
         let mut topology = self.inputs.topology.borrow().clone();
-        // Peer reports have no resourceVersion, so a watch that resumes may have missed a report. The affected
-        // endpoints are sent to it again.
+        // Pod reports from peers have no resourceVersion, so a client that resumes a watch may have missed one. Mark
+        // the pool's nodes as stale for this client, so that their endpoints are sent again.
         if call.filters.contains(Filter::ServiceTopology)
             && (!topology.reported.is_empty() || self.pod_reports.reports_changed_recently())
             && call.info.verb == "watch"
@@ -183,7 +183,8 @@ impl ResponseRenderer {
         self.apply_filters(&self.topology, object)
     }
 
-    /// Filters an object under an earlier topology. Returns `None` if it was hidden or the result is unknown.
+    /// Filters an object with an earlier topology, to find out what the client last received. Returns `None` if the
+    /// object was hidden, or if the client's copy may be stale.
     pub(super) fn filter_with(&self, topology: &Topology, object: &Object) -> Option<Bytes> {
         (!topology.may_be_stale(&object.bytes)).then(|| self.apply_filters(topology, object))?
     }

@@ -1,7 +1,10 @@
 //! Keeps the objects that the node's pods reference stored and current, whether or not a client reads them.
 //!
-//! Each such object is pinned in the node's stream for its name, which also serves the kubelet's list and watch of
-//! that object. A watch costs memory at both ends, so the proxy opens only a few itself, and otherwise polls metadata.
+//! Each referenced object has its own single-object stream under the node's identity. That stream is pinned, which
+//! exempts it from garbage collection. It also serves the kubelet's list and watch of the object.
+//!
+//! A watch costs memory in both the proxy and the API server. The proxy therefore opens only a few watches itself, and
+//! polls the metadata of the other objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,11 +30,13 @@ use crate::config::Mode;
 
 /// Secrets and ConfigMaps are watched if the pods reference at most this many.
 const WATCH_LIMIT: usize = 16;
-/// The minimum poll interval per object. It grows to one second per reference.
+/// The minimum interval between two polls of the same object, in seconds. With more references than this, the interval
+/// is as many seconds as there are references, so that the proxy polls about one object per second.
 const POLL_SECONDS: u64 = 60;
-/// The poll interval for a stored ServiceAccount or CSINode, whose edits do not decide whether a pod starts offline.
+/// The poll interval for a ServiceAccount or CSINode that is already stored. These are polled rarely, because a pod
+/// can start offline even if the stored copy is outdated.
 const SLOW_POLL_PERIOD: Duration = Duration::from_mins(15);
-/// How long changes of the pods are collected before their references are read again.
+/// After a pod changes, the proxy waits this long for further changes before it recomputes the references.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// Exempts a stream from garbage collection for as long as it is held.
@@ -71,8 +76,8 @@ impl Proxy {
         Some(self.pod_stream().snapshot()?.objects)
     }
 
-    /// Returns each pod, as `NAMESPACE/NAME`, with a referenced object that could not be served offline. An object that
-    /// is known not to exist is not missing.
+    /// Returns (pod, reference) pairs: the objects that a pod requires and that could not be served offline. The pod
+    /// is given as `NAMESPACE/NAME`. An object that is known not to exist in the cloud is not reported here.
     pub fn missing_references(&self) -> Vec<(String, Reference)> {
         let is_missing = |reference: &Reference| {
             let stored = || {
@@ -92,7 +97,8 @@ impl Proxy {
         self.node_pods().iter().flatten().flat_map(find_for_pod).collect()
     }
 
-    /// `NAMESPACE/POD`, and each object or key that it needs to start and that is known not to exist.
+    /// Returns (pod, missing object) pairs: the objects and keys that a pod needs to start, but that do not exist in
+    /// the cloud. The pod is given as `NAMESPACE/POD`.
     pub fn nonexistent_references(&self) -> Vec<(String, String)> {
         let stored = |reference: &Reference| {
             let stored = self.last_known_state(
@@ -191,7 +197,8 @@ impl Proxy {
                     Ok(()) => pin.backoff.reset(),
                     Err(error) => {
                         tracing::debug!(%reference, %error, "cannot read an object that a pod references");
-                        // The node authorizer denies an object until it has seen the pod.
+                        // Retry with backoff. A failure is normal for a new pod, because the node authorizer denies
+                        // access to an object until it has seen the pod that references it.
                         let delay = pin.backoff.next_delay(self.env.random_u64());
                         let is_urgent = reference.kind.is_required();
                         pin.next_poll = Instant::now() + if is_urgent { delay.min(period) } else { delay };
@@ -240,14 +247,16 @@ impl Proxy {
             let stream = self.stream(&self.collection_of(reference.kind), &scope);
             pins.entry(reference).or_insert_with_key(|reference| {
                 match old_pins.get(reference) {
-                    // The API version of a kind can change with the cloud's Kubernetes version.
+                    // Keep the old pin only if it is for the same stream. The stream changes if an upgrade of the
+                    // cloud changes the kind's API version.
                     Some(pin) if Arc::ptr_eq(&pin.stream, &stream) => old_pins.remove(reference),
                     Some(_) | None => None,
                 }
                 .unwrap_or_else(|| PinnedStream::new(stream))
             });
         }
-        // The objects that a new pod references may have been recreated with it, as a StatefulSet's claim is.
+        // Poll the references of new pods immediately. An object may have been recreated together with its pod, as
+        // happens to a StatefulSet's PersistentVolumeClaim.
         let new_pods = pods.iter().filter(|pod| !pod_uids.contains(pod.uid.as_str()));
         for reference in new_pods.flat_map(|pod| self.references(pod)) {
             if let Some(pin) = pins.get_mut(&reference) {
@@ -267,7 +276,8 @@ impl Proxy {
         if stream.phase() == Phase::Live {
             return Ok(());
         }
-        // The fetched object has not changed since this version, so a watch can start there.
+        // Read the pod stream's cursor before the get. The get returns a state at least that recent, so a watch of the
+        // object can later start from this cursor.
         let pods_cursor = self.pod_stream().verified_cursor().unwrap_or(INEXACT_CURSOR + 1);
         let (cursor_before, cached) = (stream.cursor(), self.mirror.get(key, &key.namespace, name));
         let is_exact = cursor_before > Some(INEXACT_CURSOR);
@@ -292,7 +302,8 @@ impl Proxy {
         let is_served = self.stored_object(key, &key.namespace, name).is_some();
         if !is_exact || object.as_ref() != cached.as_deref() || is_served != object.is_some() {
             let version = object_version.or(cursor_before).unwrap_or(0).max(pods_cursor);
-            // A changed object is newer than the cursor, unless the cloud was restored.
+            // Passing `cursor_before` lets `store_list` detect a restore of the cloud. A changed object is always
+            // newer than the cursor, unless the cloud was restored.
             self.store_list(stream, object.into_iter().collect(), version, cursor_before);
             self.remove_cached_object(key, &key.namespace, name);
         }

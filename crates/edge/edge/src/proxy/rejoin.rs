@@ -33,8 +33,9 @@ fn ca_fingerprints(pem: &str) -> Vec<String> {
 }
 
 impl Proxy {
-    /// Compares the CA bundle with the stored one, but only while the pod stream is live: a wrong CA file must not
-    /// make an offline node drop its data.
+    /// Compares the CA bundle with the stored one, and purges the former cluster's data if they share no key. The
+    /// comparison runs only while the pod stream is live, so that a wrong CA file cannot make an offline node drop its
+    /// data.
     pub(super) async fn detect_cluster_change(&self) {
         let pods = self.pod_stream();
         let mut changes = pods.changes();

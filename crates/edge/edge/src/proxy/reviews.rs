@@ -81,7 +81,8 @@ impl Proxy {
         let local_claims = token
             .as_ref()
             .and_then(|header| tokens::verify(&self.token_key, header.to_str().ok()?));
-        // The cloud rejects a local token, but its response still shows whether the caller may create reviews.
+        // Forward the review even for a locally issued token. The cloud rejects such a token, but its response still
+        // shows whether the caller may create reviews.
         let failure = match self
             .forward_buffered(call, call.outgoing_for_objects(body, Form::Object), BUFFER_LIMIT)
             .await
@@ -152,7 +153,7 @@ impl Proxy {
         }
         if self.mirror.cache_get(&key).is_none() {
             let stored = self.mirror.cache_entries(REVIEW_KEY_PREFIX);
-            // Evict the oldest entry first, and within one day a denial first.
+            // Evict the oldest entry first. Among entries from the same day, evict a denial first.
             let eviction_rank = |bytes: &[u8]| {
                 let CachedReview { status, day } = serde_json::from_slice(bytes).ok()?;
                 Some((day, status["allowed"] == true, status["authenticated"] == true))

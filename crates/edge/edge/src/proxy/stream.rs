@@ -18,8 +18,9 @@ use super::objects::cache_key;
 use super::verify::Verification;
 use super::wire::{self, WatchEvent};
 
-/// The cursor of contents that match no state of the cloud exactly: imported from YurtHub, damaged on disk, or older
-/// than a restore of the cloud. They are served, but a watch on the cloud cannot resume from them.
+/// The placeholder cursor for contents that may not match any state of the cloud exactly. Such contents were imported
+/// from YurtHub, were damaged on disk, or predate a restore of the cloud. They are served to clients, but a watch on
+/// the cloud cannot resume from this cursor.
 pub(super) const INEXACT_CURSOR: u64 = 1;
 /// How long an unfinished paged list can be continued.
 const PAGED_LIST_TTL: Duration = Duration::from_secs(120);
@@ -204,7 +205,8 @@ impl Stream {
         }
     }
 
-    /// Whether the stream is current and read from the cloud itself, which rules out cycles among leaders.
+    /// Whether followers may read from this stream. It must be live and read directly from the cloud, so that leaders
+    /// cannot form a cycle by reading from each other.
     pub(super) fn serves_followers(&self) -> bool {
         let state = self.state();
         state.phase == Phase::Live && state.leader.is_none()
@@ -291,7 +293,8 @@ impl Stream {
                 }
                 state.cursor = Some(version);
             }
-            // A deletion that a leader found by relisting carries the cursor from before the relist.
+            // Accept a deletion at the cursor itself, not only after it. When a leader finds a deletion by relisting,
+            // it sends the event with its cursor from before the relist.
             WatchEvent::Delete(object) if wire::parse_version(&object.resource_version) >= cursor => {
                 let version = wire::parse_version(&object.resource_version);
                 let (namespace, name) = (object.namespace.clone(), object.name.clone());
@@ -306,7 +309,8 @@ impl Stream {
         self.changed.send_replace(());
     }
 
-    /// Replaces the contents with a part of another stream or a cached object, unless that is older.
+    /// Replaces the contents with objects that were taken from a wider stream or from the object cache. Does nothing
+    /// if `version` is older than the cursor.
     pub(super) fn replace(&self, objects: Vec<Object>, version: u64) {
         let mut state = self.state();
         if state.cursor <= Some(version) {
@@ -315,8 +319,11 @@ impl Stream {
         }
     }
 
-    /// Replaces the contents with a list from the source, unless the list is older. Returns whether a cloud restore was
-    /// detected: the list is older than `before`, or contradicts the history up to the cursor.
+    /// Replaces the contents with a list from the source, and returns whether the list reveals a restore of the cloud.
+    ///
+    /// `before` is the cursor before the list was requested. The list reveals a restore if it is older than `before`,
+    /// or if it contradicts the changes received up to the cursor. A list that is older only because the stream
+    /// advanced during the request is ignored.
     pub(super) fn store(&self, objects: Vec<Object>, version: u64, before: Option<u64>) -> bool {
         let version = version.max(INEXACT_CURSOR);
         let mut state = self.state();
@@ -328,8 +335,8 @@ impl Stream {
         self.set_contents(&mut state, objects, version)
     }
 
-    /// Sets the contents, and sends watchers the diff, or 410 if the history was rewritten. Returns true in the latter
-    /// case.
+    /// Sets the contents, and sends the differences to the watchers. If the new contents show that the cloud's history
+    /// was rewritten, ends the watches with 410 instead and returns true.
     fn set_contents(&self, state: &mut State, objects: Vec<Object>, version: u64) -> bool {
         let events = self.mirror.replace(&self.key, objects, &version.to_string());
         let cursor = state.cursor.unwrap_or(0);
@@ -380,8 +387,8 @@ impl Stream {
         }
     }
 
-    /// Drops contents that the cloud no longer lets the principal read. Pinned objects stay: the node
-    /// authorizer of an API server that has just started denies everything for a moment.
+    /// Drops the contents after the cloud has denied the principal access to them. A pinned stream keeps its contents,
+    /// because the node authorizer of an API server that has just started denies everything for a moment.
     pub(super) fn clear_unless_pinned(&self) {
         if !self.state().is_pinned {
             self.clear();
@@ -398,8 +405,9 @@ impl Stream {
         self.changed.send_replace(());
     }
 
-    /// Adds changes that happened after `cursor`. Deletions come first and carry `cursor`, and the rest are in order of
-    /// resourceVersion, so that a client's resourceVersion never goes back.
+    /// Appends changes that happened after `cursor` to the history. Deletions come first, with `cursor` as their
+    /// resourceVersion. The other changes follow in order of resourceVersion, so that a client never sees the
+    /// resourceVersion decrease.
     fn record_changes(&self, history: &mut WatchHistory, events: Vec<Event>, cursor: u64) {
         let mut upserts = Vec::new();
         let mut delete = |old: &Object| {

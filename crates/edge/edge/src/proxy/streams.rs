@@ -21,12 +21,13 @@ use crate::status::StreamStatus;
 const SWEEP_PERIOD: Duration = Duration::from_secs(10);
 /// A stream that was listed this recently is not compared with the cloud again when it starts.
 const SKIP_AUDIT_WINDOW: Duration = Duration::from_secs(10);
-/// A dormant stream that no pod references is removed when it has not been used for this much running time.
+/// How long an unused dormant stream is kept, unless a pod references it. Only the time during which the proxy runs is
+/// counted.
 const RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// The retention of a dormant stream that holds Secrets.
 const SECRET_RETENTION: SignedDuration = SignedDuration::from_hours(24);
-/// The limits on dormant streams and their objects. The least recently used are evicted first, and the streams of the
-/// node's identity last.
+/// The limits on the number of dormant streams and on the number of their objects. The least recently used streams are
+/// evicted first, except that streams of the node's identity are evicted last.
 const MAX_DORMANT_STREAMS: usize = 5_000;
 const MAX_DORMANT_OBJECTS: usize = 100_000;
 
@@ -95,8 +96,8 @@ impl Proxy {
             .collect()
     }
 
-    /// Starts a stream unless it is running. If it has no contents, it first lists at `start_version`, so that a watch
-    /// from there misses nothing.
+    /// Subscribes to a stream, and starts its sync task if that is not running. A stream without contents first lists
+    /// at `start_version`, so that a client watch from that version misses no change.
     pub(super) fn subscribe(
         self: &Arc<Self>,
         stream: &Arc<Stream>,
@@ -128,7 +129,8 @@ impl Proxy {
         Subscription::new(stream, &mut state)
     }
 
-    /// Fills a stream that cannot reach its source from a newer stream of the same principal that covers it.
+    /// Fills a stream that cannot reach its source with objects from a wider stream. The wider stream must have the
+    /// same principal, cover this stream's scope and have a newer cursor.
     pub(super) fn seed_from_wider_stream(&self, stream: &Stream) {
         let (key, scope) = (&stream.key, &stream.scope);
         let collection = collection_key(&key.principal, &key.group, &key.version, &key.resource);
@@ -144,7 +146,8 @@ impl Proxy {
                 .iter()
                 .filter(|object| scope.matches(&object.namespace, &object.name, &object.bytes));
             let objects: Vec<Object> = selected.map(|object| Object::clone(object)).collect();
-            // Inexact contents may lack objects, and the kubelet kills every pod that is missing from its list.
+            // Never derive an empty list from inexact contents. They may lack objects, and the kubelet kills every pod
+            // that is missing from its list.
             if !(objects.is_empty() && contents.version == INEXACT_CURSOR) {
                 stream.replace(objects, contents.version);
             }

@@ -37,7 +37,8 @@ const LEADER_LIST_TIMEOUT: Duration = Duration::from_secs(20);
 const LEADER_BEHIND_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a page of a list may take on a slow link.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(600);
-/// A stream up to this size is cheaper to list again than the bookmarks that would keep its cursor from expiring.
+/// A stream up to this size may watch without bookmarks. Its cursor can then expire, but relisting so little data
+/// costs less traffic than the bookmarks would.
 const SMALL_STREAM_BYTES: usize = 16 << 10;
 /// How often a watch without bookmarks records that it is current.
 const MARK_CURRENT_PERIOD: Duration = Duration::from_secs(60);
@@ -80,7 +81,7 @@ struct SyncTask {
     start_version: Option<u64>,
     /// Whether the cursor has expired in the cloud.
     cursor_expired: bool,
-    /// Since when the leaders' lists have been older than the cursor.
+    /// The time since which the leaders have returned only lists that are older than this stream's cursor.
     behind_since: Option<Instant>,
     backoff: Backoff,
     /// Leaders that failed, and when to try them again.
@@ -251,7 +252,8 @@ impl SyncTask {
             .entry(address)
             .or_insert((Instant::now(), backoff));
         let delay = backoff.next_delay(self.proxy.env.random_u64());
-        // While offline, retry sooner, because there is no cloud watch that a retry would interrupt.
+        // While offline, retry the leader after a short fixed delay. The longer backoff matters only online, where
+        // each retry interrupts the watch on the cloud.
         *until = Instant::now()
             + if self.proxy.cloud.is_online() {
                 delay
@@ -312,8 +314,8 @@ impl SyncTask {
         Ok(())
     }
 
-    /// Whether the watch can do without bookmarks. Followers resume from a leader's cursor, and watches of referenced
-    /// objects start at the pod stream's cursor, so both need bookmarks.
+    /// Whether the watch can do without bookmarks. Pool-scope streams always need them, because followers resume from
+    /// the leader's cursor. The pod stream needs them too, because watches of referenced objects start at its cursor.
     fn omits_bookmarks(&self, source: &Source) -> bool {
         let (proxy, key) = (&self.proxy, &self.stream.key);
         let size = |contents: StreamContents| {
@@ -361,7 +363,7 @@ impl SyncTask {
             .await?;
         let heartbeat = response.headers().get(HEARTBEAT_HEADER);
         let heartbeat = heartbeat.and_then(|value| value.to_str().ok()?.parse::<u8>().ok());
-        // YurtHub sends no heartbeats: only a new request shows whether such a leader is still there.
+        // A YurtHub leader sends no heartbeats, so the only way to check that it is still alive is a new request.
         let needs_polling = heartbeat.is_none() && matches!(source, Source::Leader { .. });
         let idle_timeout = match heartbeat {
             Some(period) => Duration::from_secs(3 * u64::from(period)),
@@ -578,7 +580,8 @@ impl Proxy {
                 Err(failure) => Err(failure),
             };
             match result {
-                // The node's certificate is being renewed: that must not end its clients' watches.
+                // Treat a 401 for the node's own identity as an outage. The node's certificate is being renewed, and
+                // the clients' watches must stay open meanwhile.
                 Err(UpstreamError::Status(error)) if error.code == 401 && principal == NODE_PRINCIPAL => {
                     return Err(UpstreamError::unreachable(error));
                 }

@@ -1,7 +1,7 @@
-//! Service account tokens. Offline, the proxy signs them with a local key that only it accepts, so that the kubelet can
-//! start pods. Online, it exchanges such a token for a real one until the kubelet has replaced it.
-//!
-//! No other service would accept a local token, so for another audience the cloud's last token is handed out again.
+//! Service account tokens. Offline, the proxy issues local tokens so that the kubelet can start pods. They are signed
+//! with a local key, and only this proxy accepts them. Back online, the proxy exchanges a local token for a real one
+//! until the kubelet has replaced the pod's token.
+//! other audience, the proxy returns the last token that the cloud issued.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,14 +34,16 @@ const JWT_HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 const ISSUER: &str = "openyurt";
 /// The cache key of the audiences that the API server accepts.
 const API_AUDIENCES_KEY: &str = "api-audiences";
-/// The key prefix of the stored TokenRequest responses for other audiences.
+/// The cache key prefix of stored TokenRequest responses for audiences other than the API server.
 const PROJECTED_KEY_PREFIX: &str = "projected-token/";
-/// The lifetime reported to the kubelet, so that it retries at its next pod sync and gets a real token early.
+/// The lifetime of a local token as reported to the kubelet, in seconds. It is short, so that the kubelet requests a
+/// new token at its next pod sync and gets a real one soon after the outage.
 const REPORTED_LIFETIME: i64 = 60;
-/// The shortest lifetime that kube-apiserver grants.
+/// The lifetime of the real token for which a local token is exchanged. It is the shortest that kube-apiserver grants.
 const EXCHANGE_LIFETIME: Duration = Duration::from_secs(600);
 
-/// The claims of a local token. It has no expiry: a client may read it only once, and the clock may jump.
+/// The claims of a local token. The token never expires, because a client may read its token file only once, and the
+/// node's clock may jump.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct LocalTokenClaims {
     iss: String,
@@ -53,7 +55,7 @@ pub(super) struct LocalTokenClaims {
     /// The pod that the token is bound to.
     pod: String,
     pod_uid: String,
-    /// The pod's own service account, if the pod and not the kubelet requested the token.
+    /// The pod's own service account, if the pod itself requested the token. `None` if the kubelet requested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     requester: Option<String>,
 }
@@ -78,7 +80,8 @@ pub(super) fn bearer(header: &str) -> &str {
     }
 }
 
-/// The claims of a JWT, to be trusted only if the cloud accepts the token. Null for any other token.
+/// Decodes the claims of a JWT without verifying its signature. Trust them only if the cloud accepts the token.
+/// Returns null if the token is not a JWT.
 pub(super) fn unverified_claims(header: &HeaderValue) -> Value {
     let payload = bearer(header.to_str().unwrap_or_default()).split('.').nth(1);
     let json = payload.and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
@@ -219,7 +222,9 @@ impl Proxy {
         items(audiences).all(|audience| api_audiences.contains(audience))
     }
 
-    /// `NAMESPACE/POD`, and each token for another audience that the pod mounts and the mirror lacks.
+    /// Returns (pod, missing token) pairs: the tokens that a pod mounts but the mirror has not stored. The pod is
+    /// given as `NAMESPACE/POD`. Tokens for the API server are never missing, because the proxy can issue them
+    /// offline.
     pub fn missing_tokens(&self) -> Vec<(String, String)> {
         let mut missing = Vec::new();
         for pod in self.node_pods().unwrap_or_default() {
@@ -310,7 +315,8 @@ impl Proxy {
         claims.aud.is_empty() && self.pod_uid(user, &claims.pod).as_ref() == Some(&claims.pod_uid)
     }
 
-    /// Exchanges a local token for a real one. The request uses the original requester, so the cloud's RBAC applies.
+    /// Exchanges a local token for a real one. The TokenRequest is sent with the identity that requested the local
+    /// token, so the cloud's RBAC rules still apply.
     pub(super) async fn exchange_local_token(
         &self,
         claims: &Arc<LocalTokenClaims>,

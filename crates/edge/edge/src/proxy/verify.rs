@@ -30,9 +30,10 @@ use super::wire::{self, EventDecoder, ListPage, UpstreamError, WatchEvent};
 const AUDIT_PERIOD: Duration = Duration::from_hours(1);
 /// The pause before a check, in which the other streams resume, so that one probe covers all streams.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// An audit waits for a stream to catch up until its cursor has not advanced for this long.
+/// An audit waits for the stream to catch up with the list. It gives up if the cursor does not advance for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of streams tried for a probe, because the cloud may have dropped an event from its watch cache.
+/// The maximum number of streams that one probe tries. Trying one is not enough, because the cloud may have dropped
+/// that stream's event from its watch cache.
 const PROBE_CANDIDATES: usize = 3;
 /// How long `resync` waits for a running stream's list.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(120);
@@ -48,8 +49,8 @@ pub(super) struct Verification {
     pub interruption: Option<(Instant, u64)>,
     /// When the watch was opened after the last interruption.
     pub resumed_at: Option<Instant>,
-    /// Whether the stream has read from a leader, which may mix pre- and post-restore events until it detects the
-    /// restore.
+    /// Whether the stream has read from a leader. Until a leader detects a restore, it may send a mix of events from
+    /// before and after the restore.
     pub is_from_leader: bool,
 }
 
@@ -81,7 +82,8 @@ impl Default for RestoreChecks {
     }
 }
 
-/// Whether two objects are the same version. Two histories can give one resourceVersion to different states.
+/// Whether two objects have equal metadata. Comparing resourceVersions is not enough, because after a restore the
+/// cloud can reuse a resourceVersion for a different state.
 pub(super) fn same_metadata(one: &Object, other: &Object) -> bool {
     let [one, other] = [one, other].map(|object| Fields::from_json(&object.bytes).unwrap_or_default());
     one.text("metadata") == other.text("metadata")
@@ -126,7 +128,8 @@ impl Proxy {
         let is_due = verification
             .audited_at
             .is_some_and(|last| last.elapsed() >= AUDIT_PERIOD);
-        // A leader of an older release, or a YurtHub, stays stale after a restore: only the cloud can show that.
+        // Run the periodic audit against the cloud, if it is reachable, rather than against the leader. A YurtHub or a
+        // leader of an older release stays stale after a restore, and only the cloud can reveal that.
         let source = match leader.filter(|_| !(is_due && self.cloud.is_online())) {
             Some(leader) => self.leader_source(&leader)?,
             None => Source::Cloud,
@@ -237,8 +240,10 @@ impl Proxy {
         }
     }
 
-    /// Stores a list from the source. `cursor_before` is the cursor before the request, if the list cannot be older
-    /// than that.
+    /// Stores a list from the source, and handles a restore of the cloud if the list reveals one.
+    ///
+    /// `cursor_before` is the stream's cursor before the request. Pass `None` if the list may legitimately be older
+    /// than that cursor.
     pub(super) fn store_list(
         &self,
         stream: &Stream,
@@ -281,7 +286,7 @@ impl Proxy {
     pub(super) async fn refresh_after_restores(&self) {
         loop {
             self.restore_checks.refresh_needed.notified().await;
-            // Several streams notice the same restore.
+            // Wait a moment, because several streams notice the same restore and one refresh covers them all.
             sleep(STALL_TIMEOUT).await;
             self.cloud.wait_until_online().await;
             if !self.refresh_stored().await.is_empty() && !self.cloud.is_online() {
@@ -333,8 +338,10 @@ impl Proxy {
         failures
     }
 
-    /// Reads the whole mirror from the cloud again, not from a leader. Stored data is served until it is replaced.
-    /// Returns the users whose data is read only when they next present a token.
+    /// Reads the whole mirror again, from the cloud rather than from a leader. Stored data is served until it is
+    /// replaced.
+    ///
+    /// Returns the users for whom the proxy has no valid token. Their data is read when they next present one.
     ///
     /// # Errors
     /// The cloud is unreachable, or some data could not be read.
@@ -363,7 +370,7 @@ impl Proxy {
                 self.describe_or_postpone(&stream.key, listed.await.map_err(UpstreamError::unreachable)),
             );
         }
-        // A stream may have noticed a restore meanwhile.
+        // Refresh once more, because a stream may have noticed a restore meanwhile and marked stored data as stale.
         if failures.is_empty() {
             failures = self.refresh_stored().await;
         }
@@ -373,7 +380,8 @@ impl Proxy {
         }
     }
 
-    /// Formats a failure for the user. A read that lacks a valid token is postponed instead.
+    /// Returns the error message for a failed read. If the read failed because its principal has no valid token,
+    /// postpones the read and returns `None`.
     fn describe_or_postpone(&self, key: &StreamKey, result: Result<(), UpstreamError>) -> Option<String> {
         let failure = result.err()?;
         if key.principal != NODE_PRINCIPAL
@@ -401,8 +409,10 @@ impl Proxy {
     }
 }
 
-/// Picks the object to probe with: the newest one in the history that the stream has followed since at least `moment`.
-/// Also returns when that history began.
+/// Picks the object for a probe: the stream's newest object from before any interruption. The stream must have been
+/// verified since `moment` or earlier.
+///
+/// Returns the stream's key, the object, and the time since which the stream has been verified.
 fn probe_candidate(stream: &Stream, moment: Instant) -> Option<(&StreamKey, Arc<Object>, Instant)> {
     let state = stream.state();
     let is_eligible = stream.key.principal == NODE_PRINCIPAL
@@ -424,7 +434,8 @@ fn probe_candidate(stream: &Stream, moment: Instant) -> Option<(&StreamKey, Arc<
     Some((&stream.key, newest, since))
 }
 
-/// Whether a stream differs from a list only by later changes. `cursor_before` is the cursor before the request.
+/// Whether a stream's contents match a list, apart from changes that happened after the list. `cursor_before` is the
+/// stream's cursor before the list was requested.
 fn is_consistent_with(stream: &Stream, list: &ListPage, cursor_before: u64) -> bool {
     let name = |object: &Object| (object.namespace.clone(), object.name.clone());
     let (cached, deleted): (_, BTreeSet<_>) = {

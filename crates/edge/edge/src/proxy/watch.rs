@@ -69,7 +69,8 @@ struct Watcher {
     changes: watch::Receiver<()>,
     /// The topology, if the client's filters depend on it.
     topology: Option<watch::Receiver<Arc<Topology>>>,
-    /// The node and its pool at the start, if the pool decides which objects the client sees.
+    /// A receiver for the node's current pool, and the pool when the watch started. Set only if the pool decides which
+    /// objects the client sees.
     pool: Option<(watch::Receiver<Node>, String)>,
     position: Position,
     is_follower: bool,
@@ -115,7 +116,8 @@ impl Proxy {
                     Phase::Disconnected => self.seed_from_wider_stream(&own_stream),
                     Phase::Dormant | Phase::Starting | Phase::Live => {}
                 }
-                // The client would wait for the end of the list without ever timing out.
+                // Fail a streaming list if there is no data to send. Otherwise the client would wait for the end of
+                // the initial events without ever timing out.
                 if is_streaming_list
                     && own_stream.cursor().is_none()
                     && own_stream.phase() == Phase::Disconnected
@@ -293,7 +295,8 @@ impl Watcher {
         let state = self.stream.state();
         let next_sequence = match (&mut self.position, &state.phase) {
             (Position::Ended, _) => return WatchAction::End(None),
-            // The client connects again with its current token, and resumes.
+            // On a 401, end the watch without an error event. The client then reconnects with its current token and
+            // resumes.
             (_, Phase::Refused(error)) => {
                 return WatchAction::End((error.code != 401).then(|| error.clone()));
             }

@@ -47,7 +47,8 @@ impl From<UpstreamError> for ApiError {
     }
 }
 
-/// A 503 without `Retry-After`: with it, client-go would block its caller for ten attempts.
+/// Builds a 503 error. It has no `Retry-After` header, because that header would make client-go retry ten times and
+/// block its caller meanwhile.
 pub(super) fn unavailable(message: &str) -> ApiError {
     ApiError::new(Reason::ServiceUnavailable, format!("edge proxy: {message}"))
 }

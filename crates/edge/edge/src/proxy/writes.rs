@@ -28,11 +28,13 @@ use crate::config::Mode;
 const STRATEGIC_MERGE: &str = "application/strategic-merge-patch+json";
 const MERGE: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
-/// The queue key prefix of a create, which must not replace the status of the same object.
+/// The prefix for the queue key of a create. It keeps a queued create and a queued status update of the same object
+/// from replacing each other.
 const CREATE_KEY_PREFIX: &str = "create/";
 /// The interval between replay attempts while writes remain queued.
 const REPLAY_PERIOD: Duration = Duration::from_secs(2);
-/// The number of attempts for a forbidden write: the node authorizer of a restarted API server needs a moment.
+/// How often a queued write that gets 403 is retried before it is dropped. The node authorizer of a restarted API
+/// server denies requests for a moment.
 const FORBIDDEN_ATTEMPTS: u32 = 10;
 /// The number of replay attempts (ten minutes online) after which a write without a credential is dropped.
 const UNAUTHORIZED_ATTEMPTS: u32 = 300;
@@ -244,7 +246,8 @@ impl Proxy {
             .and_then(parse_stored_write);
         let mut event = match queued.map(|entry| entry.change) {
             Some(PendingChange::Event(event)) => call.applied_to(&event, body)?,
-            // client-go's recorder then creates the Event again, with all its fields.
+            // Return 404 for a patch of an Event that is not queued. client-go's recorder then creates the Event
+            // again, with all its fields.
             _ if call.method == Method::PATCH => {
                 return Err(ApiError::not_found(&key.group, &key.resource, &info.name));
             }
@@ -310,7 +313,8 @@ impl Proxy {
                 desired["metadata"][field] = value.take();
             }
         }
-        // An object that does not encode now would fail every later get by a protobuf client.
+        // Reject an object that cannot be encoded as protobuf. If it were queued, every later get by a protobuf client
+        // would fail.
         codec::protobuf::encode(&desired).map_err(|error| ApiError::bad_request(error.to_string()))?;
         let mut patch = patch::strategic_diff(&current, &desired, &current, schema(&current)?)?;
         // The UID keeps the patch from applying to another object of the same name.
@@ -406,7 +410,7 @@ impl Proxy {
                     Err(UpstreamError::Status(error)) if error.code == 403 => {
                         rejection_counts.insert(write.key.to_string(), attempts + 1);
                     }
-                    // The other writes need not wait for this writer's token.
+                    // This writer has no valid token. Look for one, and continue with the other writes meanwhile.
                     Err(UpstreamError::Status(error)) if error.code == 401 => {
                         rejection_counts.insert(write.key.to_string(), attempts + 1);
                         self.find_writer_credential(&write, attempts);
@@ -420,9 +424,11 @@ impl Proxy {
         }
     }
 
-    /// Finds a credential for a queued write. Tokens are not stored, so after a restart a write needs the token of a
-    /// pod with its writer's service account, or the writer's next request. The write is dropped if no token arrives
-    /// soon, because a late replay would overwrite newer changes.
+    /// Finds a credential with which to replay a queued write.
+    ///
+    /// Tokens are not stored on disk. After a restart, the write therefore needs either a token for a pod that runs as
+    /// the writer's service account, or the token in the writer's next request. The write is dropped if no token turns
+    /// up soon, because a late replay would overwrite newer changes.
     fn find_writer_credential(&self, write: &QueuedWrite, attempts: u32) {
         let Some(StoredWrite {
             principal,
@@ -450,7 +456,8 @@ impl Proxy {
         }
     }
 
-    /// Sends one queued write and removes it, unless another attempt may succeed.
+    /// Sends one queued write to the cloud and removes it from the queue. The write stays queued if it failed and a
+    /// later attempt may succeed.
     async fn replay_one(&self, key: &str, is_last_attempt: bool) -> Result<(), UpstreamError> {
         let _guard = self.write_queue_lock.lock().await;
         let Some(write) = self.mirror.queued_write(key) else {

@@ -20,8 +20,8 @@ impl Drop for Mosquitto {
     }
 }
 
-/// Starts Mosquitto. Given only a port, it listens on loopback and requires no login. Debian puts it outside a user's
-/// `PATH`.
+/// Starts Mosquitto. With a port as its only setting, it listens on loopback and requires no login. The full path is
+/// tried too, because Debian installs the program outside a user's `PATH`.
 fn mosquitto(port: u16) -> Option<Mosquitto> {
     ["mosquitto", "/usr/sbin/mosquitto"]
         .into_iter()

@@ -20,7 +20,8 @@ use tokio::sync::{Mutex, MutexGuard};
 
 pub(crate) const KUBELET_FLAGS_FILE: &str = "var/lib/kubelet/kubeadm-flags.env";
 
-/// Serializes the tests: a file that was open for writing while another thread forked cannot be executed.
+/// Makes the tests run one at a time. A test cannot execute a script if another thread forked while that script was
+/// still open for writing.
 static SERIAL: Mutex<()> = Mutex::const_new(());
 
 #[derive(Parser)]

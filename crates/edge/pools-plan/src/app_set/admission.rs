@@ -86,8 +86,10 @@ fn validation_errors(set: &Value, old: &Value) -> Vec<Cause> {
     }
 }
 
-/// Returns the render errors. The template must be valid unless tweaks complete it. A tweak must be valid alone, or
-/// combined with the tweaks that may apply to the same pool.
+/// Renders the template and each tweak, and returns the errors.
+///
+/// The template must be valid by itself, unless the tweaks supply what it lacks. Each tweak must be valid either alone
+/// or together with the other tweaks that may apply to the same pool.
 fn render_errors(set: &Value, parsed: &ParsedSpec) -> Vec<Cause> {
     let render = |pool: &str, indexes: &[usize]| {
         let rendered = parsed
@@ -113,7 +115,8 @@ fn render_errors(set: &Value, parsed: &ParsedSpec) -> Vec<Cause> {
             *other_index == index || may_overlap(&tweaks[*other_index].target, &tweak.target)
         });
         let errors_combined = render(pool, &overlapping.collect::<Vec<_>>());
-        // An error that appears only in the combination belongs to another tweak.
+        // Report only the errors that occur both alone and in the combination. An error that occurs only in the
+        // combination is caused by another tweak.
         for cause in errors_alone
             .into_iter()
             .filter(|cause| errors_combined.iter().any(|it| it.field == cause.field))

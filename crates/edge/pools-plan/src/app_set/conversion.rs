@@ -29,7 +29,8 @@ pub(crate) fn convert(mut set: Value, version: &str) -> Result<Value, String> {
                 json!({"totalWorkloads": 0, "readyWorkloads": 0}),
             );
             let (alpha, beta) = (v1alpha1::Spec::view(&spec), to_beta(&spec, &stashed));
-            // `lendsSelector` records that the template had no selector, and so got the set's own selector.
+            // `lendsSelector` records that the template had no selector, and that the conversion gave it the set's
+            // selector.
             let to_stash = json!({
                 "selector": alpha.selector(), "topology": alpha.topology().json(),
                 "lendsSelector": template(alpha.workload_template().json())["spec"]["selector"].is_null(),
@@ -198,7 +199,8 @@ fn tweak_patches(pool: v1alpha1::PoolView<'_>, templates: &Value) -> Vec<Value> 
         return Vec::new();
     };
     let mut before = templates[field].clone();
-    // Rendering adds entries to these maps, which replacing a whole map would lose.
+    // Make sure that these maps exist, so that the patches add single entries rather than replace a whole map.
+    // Replacing a map would lose the entries that rendering adds to it.
     for path in [
         &["metadata", "labels"][..],
         &["metadata", "annotations"],
@@ -223,7 +225,8 @@ fn tweak_patches(pool: v1alpha1::PoolView<'_>, templates: &Value) -> Vec<Value> 
     ) {
         match patch::strategic_merge(&after, pool.patch(), schema) {
             Ok(merged) => after = merged,
-            // A conversion must not fail, or the set could not be read. Validation rejects the result.
+            // Fall back to a JSON merge patch. A conversion must not fail, or the set could not be read at all.
+            // Validation rejects the result later.
             Err(_) => patch::merge_patch(&mut after, pool.patch()),
         }
     }

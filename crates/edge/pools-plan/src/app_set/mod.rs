@@ -90,8 +90,8 @@ pub struct AppSetPlan<'a> {
     pub revision_actions: Vec<Action>,
     /// The workload writes.
     pub steps: Vec<WorkloadStep>,
-    /// Whether an object without a controller may be adopted. The caller must first make sure that the set is not being
-    /// deleted, or the garbage collector would delete objects that `--cascade=orphan` should keep.
+    /// Whether the plan may adopt an object that has no controller. If so, the caller must first check that the set is
+    /// not being deleted. Otherwise the garbage collector would delete objects that `--cascade=orphan` should keep.
     pub adopts_orphans: bool,
     snapshot: Snapshot<'a>,
     revision: String,
@@ -153,7 +153,7 @@ pub fn plan(snapshot: Snapshot<'_>) -> AppSetPlan<'_> {
             });
         }
     }
-    // A spec that cannot be rendered for one pool changes no running workload.
+    // Update or delete workloads only if the spec can be rendered for every pool.
     if desired.pools.iter().all(|pool| pool.digest.is_ok()) {
         set_plan.steps.extend(surplus);
         set_plan.plan_updates();
@@ -195,8 +195,8 @@ impl AppSetPlan<'_> {
             && YurtAppSet::view(set).status().common().current_revision() == self.revision
     }
 
-    /// Returns the earlier ControllerRevision, if any, from which missing workloads are created: a paused or stopped
-    /// rollout must not apply the new template to more pools.
+    /// Returns the last fully rolled out ControllerRevision, if the rollout is paused or has stopped. Missing
+    /// workloads are then created from that revision, so that the new template does not reach more pools.
     pub fn fallback_revision(&self) -> Option<&str> {
         let Snapshot {
             desired, revisions, ..
@@ -251,7 +251,8 @@ impl AppSetPlan<'_> {
         }
         let workloads_to_update = if let Some(policy) = &desired.rollout {
             let saved = condition(set, ROLLOUT_COMPLETE);
-            // The missing workload may be the one that failed, and deleting it must not count as success.
+            // Keep a failed rollout stopped while any pool has no workload. The missing workload may be the one that
+            // failed, and deleting it must not count as success.
             if self.has_rollout_failed() && rollout_pools.len() < desired.pools.len() {
                 return;
             }
@@ -292,9 +293,11 @@ impl AppSetPlan<'_> {
         self.snapshot.desired.rollout.is_some()
     }
 
-    /// Returns the write for a step. [`WorkloadOperation::Update`] and [`WorkloadOperation::Relabel`] need the whole
-    /// workload as `live`, and yield `None` if it now needs a different step. [`WorkloadOperation::Create`] needs the
-    /// whole [`AppSetPlan::fallback_revision`], if there is one.
+    /// Returns the write that executes a step.
+    ///
+    /// For [`WorkloadOperation::Update`] and [`WorkloadOperation::Relabel`], `live` must be the whole workload. The
+    /// result is `None` if that workload now needs a different step. For [`WorkloadOperation::Create`], `live` must be
+    /// the whole ControllerRevision named by [`AppSetPlan::fallback_revision`], if there is one.
     pub fn action(&self, step: &WorkloadStep, live: &Value) -> Option<Action> {
         let Snapshot {
             set, desired, now, ..

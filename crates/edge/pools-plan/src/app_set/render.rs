@@ -48,8 +48,11 @@ impl Template {
         &self.object
     }
 
-    /// Renders a pool's normalized workload, without name, owner and revision. Each tweak comes with its index in the
-    /// spec. Error paths refer to the workload, except that the path of a failed patch refers to the set.
+    /// Renders a pool's normalized workload, without its name, owner and revision. Each item of `tweaks` has its index
+    /// in the spec.
+    ///
+    /// The field path in an error is relative to the workload. For a patch that fails to apply, it is relative to the
+    /// set instead.
     pub(super) fn render(
         &self,
         set: &str,

@@ -46,7 +46,8 @@ pub fn project_revision(revision: Value) -> Value {
     })
 }
 
-/// Returns the name of the current revision, and the writes that save it and prune old revisions not `in_use`.
+/// Returns the name of the current revision, and the ControllerRevision writes. The writes save the current revision
+/// and prune old ones, except those in `in_use`.
 pub(super) fn plan(
     set: &Value,
     digest: &str,

@@ -27,9 +27,10 @@ pub(super) struct RolloutStep<'a> {
     pub(super) requeue_after: Option<Duration>,
 }
 
-/// Plans the next rollout step. `started` is when the stored `RolloutComplete` condition became false. No pool is
-/// updated until that condition is stored: the rollout waits only for pools updated after that time, so the time must
-/// survive a restart.
+/// Plans the next rollout step. `started` is the time at which the stored `RolloutComplete` condition became false.
+///
+/// No pool is updated until that condition has been stored. The rollout waits only for pools that were updated after
+/// `started`, so this time must survive a restart of the controller.
 pub(super) fn advance<'a>(
     policy: &PoolRollout,
     pools: &[RolloutPool<'a>],
@@ -66,7 +67,7 @@ pub(super) fn advance<'a>(
     let (mut pending, deferred): (Vec<&RolloutPool>, Vec<_>) = outdated
         .into_iter()
         .partition(|pool| pool.has_ready_node || seconds_left(pool).is_some());
-    // A fix or a rollback goes first to the pools that the last change broke.
+    // Update the pools that are still unavailable first, so that a fix or a rollback reaches the broken pools first.
     pending.sort_by_key(|pool| seconds_left(pool).is_none());
 
     let mut step = RolloutStep {

@@ -13,13 +13,13 @@ use super::render::ensure_object_at;
 use crate::template;
 use crate::upgrade::{condition, is_controlled_by, owner_references_with};
 
-/// The last-applied state of a workload, stored in an annotation. New fields need defaults, and existing ones must not
-/// change.
+/// The last-applied state of a workload, stored in an annotation. Annotations from older releases must stay readable,
+/// so new fields need defaults and existing fields must not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct LastApplied {
-    /// The applied revision. If the workload's label differs, Yurt-Manager has updated it since and the record is
-    /// invalid.
+    /// The applied revision. If the workload's revision label differs from it, Yurt-Manager has updated the workload
+    /// since, and this whole record is ignored.
     revision: String,
     /// The digest of the rendered workload.
     workload: String,
@@ -185,7 +185,7 @@ impl ObservedWorkload {
 
 /// The name of a new workload. It is derived from the set and the pool, so that a repeated create makes no duplicate.
 pub(super) fn name(set: &Value, pool: &str, kind: &str) -> String {
-    // A StatefulSet's name, with a hash of 11 characters, becomes a label value.
+    // A StatefulSet's name plus an 11-character hash suffix is used as a label value, which has at most 63 characters.
     let limit = if kind == "StatefulSet" { 52 } else { 63 };
     let stem = format!("{}-{pool}", meta::name(set)).replace('.', "-");
     template::truncated_name(

@@ -17,8 +17,8 @@ use super::lifecycle::is_eviction_taint;
 use super::{Autonomy, NOT_READY_TAINT, UNREACHABLE_TAINT};
 use crate::node::ready_condition;
 
-/// How long tolerations stay unlimited to cancel a scheduled eviction. kube-controller-manager reads only a Pod's latest
-/// state, so the unlimited tolerations must last long enough for it to observe them.
+/// How long a Pod's tolerations are kept unlimited in order to cancel a scheduled eviction. kube-controller-manager
+/// reads only a Pod's latest state, so it could miss a shorter change.
 const EVICTION_RESET_DELAY: Duration = Duration::from_secs(30);
 
 /// Each taint, and the annotation that saves the Pod's own `tolerationSeconds` for it.
@@ -59,8 +59,9 @@ pub fn project(mut pod: Value) -> Value {
 
 /// Sets the tolerations of a node's [projected](project) Pods according to its autonomy, or restores the original ones.
 ///
-/// Kubernetes never reschedules an eviction that it has scheduled, and cancels it only for an unlimited toleration. So
-/// while the node is down, a time limit is first removed and then set again, which restarts the timer.
+/// Kubernetes never moves an eviction that it has already scheduled, and cancels it only if the toleration becomes
+/// unlimited. To change `tolerationSeconds` while the node is down, the plan therefore first makes the toleration
+/// unlimited and later sets the new limit, which restarts the timer.
 pub fn plan<'a>(node: &Value, pods: impl IntoIterator<Item = &'a Value>, now: Timestamp) -> Plan {
     let (autonomy, ready) = (Autonomy::of(node), &ready_condition(node)["status"]);
     let is_down =
@@ -139,7 +140,8 @@ fn desired_tolerations(pod: &Value, autonomy: Autonomy) -> (Vec<Value>, Map<Stri
             (Autonomy::Unlimited | Autonomy::Invalid, _) => None,
         };
         if saved.is_none() {
-            // An added toleration cannot be removed later, but a 0-second toleration is equivalent to none.
+            // If the Pod has no such toleration, save 0 seconds as its original value. The API does not allow removing
+            // a toleration later, but a 0-second toleration is equivalent to none.
             let Some(original) = index.map_or(Some(0), |index| {
                 current_tolerations[index]["tolerationSeconds"].as_i64()
             }) else {

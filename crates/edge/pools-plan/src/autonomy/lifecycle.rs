@@ -133,8 +133,9 @@ fn desired_taints(node: &Value, eviction: Eviction, now: &str) -> Vec<Value> {
     taints
 }
 
-/// Returns an ID for the current outage if the node's Pods must be marked not ready. They are marked once per outage,
-/// because a kubelet that still runs would mark them ready again.
+/// Returns an ID for the node's current outage, or `None` if its Pods need not be marked not ready. The caller marks
+/// the Pods only once per ID. A kubelet that still runs would mark them ready again, and the two would keep
+/// overwriting each other.
 pub fn outage_id(node: &Value) -> Option<String> {
     let ready = ready_condition(node);
     let is_down = ready["status"] == "False" || ready["status"] == "Unknown";

@@ -116,7 +116,7 @@ impl Monitor {
         }
         let is_suspended =
             zones.values().all(|it| it.not_ready == it.size) && zones.values().any(|it| it.size > 0);
-        // When the first node recovers, restart the grace period of the other nodes.
+        // When the first node recovers after all nodes were down, restart the grace period of the other nodes.
         let is_resuming = std::mem::replace(&mut self.is_suspended, is_suspended) && !is_suspended;
         self.refill_tokens(settings, &zones);
 

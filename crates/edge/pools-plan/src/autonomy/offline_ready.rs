@@ -13,10 +13,12 @@ use super::condition;
 
 /// The proxy renews `OfflineReady` every 10 minutes.
 const GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(30);
-/// The grace period while the kubelet is not reporting either, as happens behind a dead proxy.
+/// The grace period if the kubelet has stopped reporting too. That happens when the proxy is dead, because the kubelet
+/// reports through it.
 const UNREACHABLE_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(15);
 
-/// Returns the write that a Node needs. An unreachable node keeps `Autonomy`, because it may only be offline.
+/// Plans the write that expires a Node's stale conditions. An unreachable node keeps its `Autonomy` condition, because
+/// it may merely be offline.
 pub fn plan(node: &Value, now: Timestamp) -> Plan {
     let heartbeat = |r#type| {
         condition(node, r#type)["lastHeartbeatTime"]

@@ -124,7 +124,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
         .map(Arc::as_ref)
         .filter(|pod| is_controlled_by(pod, set));
     let is_ota = strategy == Strategy::Ota;
-    // An OTA upgrade offer is withdrawn when the strategy changes.
+    // If the strategy is no longer OTA, visit only the pods that still have an upgrade offer, to withdraw it.
     let pods_to_mark = owned_pods.clone().filter(|pod| {
         !meta::is_deleting(pod) && (is_ota || is_condition_true(pod, POD_NEED_UPGRADE_CONDITION))
     });

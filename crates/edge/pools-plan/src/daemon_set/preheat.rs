@@ -82,7 +82,8 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     plan
 }
 
-/// Whether all images were pulled. A container that fails because its image lacks `true` still counts.
+/// Whether the preheat pod has pulled all its images. A container runs the command `true`, and fails if its image
+/// lacks that program, but the image still counts as pulled.
 fn has_all_images(pod: &Value) -> bool {
     let statuses = list(&pod["status"]["containerStatuses"]);
     !statuses.is_empty()
@@ -107,7 +108,7 @@ fn new_job(set: &Value, pod: &Value, name: &str) -> Value {
         json!({
             "name": format!("prepull-{index}"), "image": container["image"], "command": ["true"],
             "imagePullPolicy": container["imagePullPolicy"],
-            // With the DaemonSet's own settings the pod passes the same admission policies.
+            // Copy the DaemonSet's security context, so that this pod passes the same admission policies.
             "securityContext": container["securityContext"],
         })
     });

@@ -216,8 +216,8 @@ fn elect(
             (true, Liveness::Alive | Liveness::Late | Liveness::Unknown) => 0,
             (false, Liveness::Alive) => 1,
             (false, Liveness::Unknown) => 2,
-            // If the standbys have stopped renewing too, the region may only have lost the API server, and would not
-            // see a failover.
+            // An active endpoint that is down still ranks above standbys that are late or down. If they have all
+            // stopped renewing, the region has probably lost the API server and would not see a failover.
             (true, Liveness::Down) => 3,
             (false, Liveness::Late) => 4,
             (false, Liveness::Down) => 5,
@@ -235,7 +235,8 @@ fn elect(
     (eligible, Ok(("Elected", message)))
 }
 
-/// Merges an agent's report into an endpoint. The reported key wins; for other fields, the spec wins.
+/// Merges an agent's report into an endpoint. The reported public key overrides the spec. The other reported values
+/// only fill in fields that the spec leaves empty.
 fn merge_agent_report(endpoint: &mut Endpoint, report: &AgentReport) {
     if endpoint.public_ip.is_empty() {
         endpoint.public_ip.clone_from(&report.public_ip);
@@ -300,7 +301,8 @@ fn node_infos(
         let calico_blocks: Vec<&str> = match &blocks {
             _ if node["calico"] != true => Vec::new(),
             Some(blocks) => blocks.get(name).cloned().unwrap_or_default(),
-            // Until Calico's blocks have been listed, a restart of the controller must not change routes.
+            // Keep the stored subnets until Calico's blocks have been listed, so that a restart of the controller does
+            // not change any routes.
             None => {
                 let stored = gateway.nodes().iter().filter(|it| it.node_name == name);
                 let stored = stored

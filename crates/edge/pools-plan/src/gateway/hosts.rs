@@ -42,7 +42,8 @@ pub fn plan(stored: Option<&Value>, snapshot: &Snapshot<'_>) -> Plan {
         .and_then(|service| service["spec"]["clusterIP"].as_str());
     let proxy_ip =
         proxy_ip.filter(|ip| is_enabled(snapshot.raven_config, ENABLE_PROXY) && ip.parse::<IpAddr>().is_ok());
-    // A client that reaches a proxy server at its InternalIP reaches the other nodes of its region too.
+    // Nodes in the region of a proxy server resolve to their own addresses instead of the proxy. A client that can
+    // reach the server's InternalIP can reach those nodes directly too.
     let proxy_gateways = snapshot.gateways.iter();
     let proxy_gateways = proxy_gateways.filter(|it| it.is_exposed() && it.active(PROXY).next().is_some());
     let directly_reachable: BTreeSet<&str> = proxy_gateways

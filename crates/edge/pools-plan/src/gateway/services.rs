@@ -97,8 +97,9 @@ pub fn plan_internal(
     plan_services(vec![desired], snapshot)
 }
 
-/// Plans one load balancer per active endpoint of a Gateway that requests them, and none for a deleted Gateway. After
-/// a failover the Service is reassigned to the new endpoint, so that its address does not change.
+/// Plans one LoadBalancer Service for each active endpoint, if the Gateway's `exposeType` is `LoadBalancer`. A deleted
+/// Gateway gets none. After a failover, the existing Service is reassigned to the new endpoint, so that its address
+/// does not change.
 pub fn plan_public(gateway: Option<&Gateway>, snapshot: &Snapshot<'_>) -> Plan {
     let wants_load_balancer = |gateway: &&Gateway| {
         gateway
@@ -156,8 +157,10 @@ pub(super) fn load_balancer_address(service: &Value) -> Option<String> {
     Some(address.trim().to_owned())
 }
 
-/// Returns the Services of a type, keyed by their endpoint's node, and the unassigned Services. An endpoint keeps its
-/// Service, or else takes over a former endpoint's.
+/// Assigns the existing Services of one type to endpoints. An endpoint keeps the Service that it has, or else takes
+/// over the Service of a former endpoint.
+///
+/// Returns the assigned Services by node name, and the Services that are left over.
 pub(super) fn assign_services<'a>(
     services: &'a [Arc<Value>],
     r#type: &str,
@@ -185,7 +188,8 @@ fn public_service_name(gateway: &str, endpoint: &Endpoint, services: &[Arc<Value
     loop {
         let suffix = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
         let name = format!("{prefix:.54}-{suffix:08x}");
-        // The endpoint's earlier Service may have been reassigned to another endpoint.
+        // Try another name if this one is in use. The endpoint's earlier Service may have been reassigned to another
+        // endpoint.
         if services.iter().all(|it| meta::name(it) != name) {
             return name;
         }

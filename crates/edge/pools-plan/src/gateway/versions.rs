@@ -60,7 +60,8 @@ fn to_alpha(original: Value) -> Value {
 }
 
 fn to_beta(mut gateway: Value) -> Value {
-    // The API server does not check the result against the schema, and one field of a wrong type breaks every list.
+    // Ignore stashed data that does not match the schema. The API server does not validate the result of a conversion,
+    // and one field of the wrong type would break every list of Gateways.
     let stashed = take_stash(&mut gateway).filter(matches_schema);
     let mut fields = stashed.unwrap_or_else(|| {
         let spec = json!({"proxyConfig": {"Replicas": 1}, "tunnelConfig": {"Replicas": 1}});

@@ -22,8 +22,8 @@ pub fn pool_of(bucket: &Value) -> Option<String> {
         .or_else(|| meta::label(bucket, OWNING_POOL_LABEL).map(str::to_owned))
 }
 
-/// Distributes a pool's nodes over buckets of at most `capacity`. One spare bucket is tolerated, so that a flapping
-/// node causes no rebalancing.
+/// Distributes a pool's nodes over buckets of at most `capacity` nodes. The pool may keep one bucket more than it
+/// needs, so that a node that repeatedly joins and leaves causes no rebalancing.
 pub fn plan(pool: &Value, nodes: &[Arc<Value>], buckets: &[Arc<Value>], capacity: usize) -> Plan {
     if meta::is_deleting(pool) {
         return Plan::default();
@@ -82,8 +82,8 @@ fn node_names(bucket: &Value) -> impl Iterator<Item = &str> {
         .map(|node| node.name().unwrap_or_default())
 }
 
-/// Returns unused bucket names. They are derived from the pool's name, so a plan from a stale cache fails instead of
-/// creating a duplicate.
+/// Returns bucket names that are not in use. The names are deterministic, so a create that was planned from a stale
+/// cache fails with a name conflict instead of adding a duplicate bucket.
 fn unused_bucket_names<'a>(pool: &'a Value, buckets: &'a [Arc<Value>]) -> impl Iterator<Item = String> + 'a {
     let pool = meta::name(pool);
     (0_u32..)

@@ -20,7 +20,8 @@ use crate::node;
 pub const CONFIG_MAP_PREFIX: &str = "leader-hub-";
 /// The ClusterRole that lets leaders list and watch the pool-scope resources.
 pub const MULTIPLEXER_ROLE: &str = "yurt-hub-multiplexer";
-/// The members of a larger pool are not listed: offline, each member reports its pods to every other.
+/// The ConfigMap lists no members for a pool with more nodes than this. Offline, every listed member reports its pods
+/// to every other member, which does not scale to larger pools.
 const MAX_MEMBERS: usize = 100;
 
 /// Returns whether a Node update can change the ConfigMap.
@@ -28,7 +29,8 @@ pub fn is_relevant_node_update(old: &Value, new: &Value) -> bool {
     node::internal_ip(old) != node::internal_ip(new)
 }
 
-/// Keeps a pool's ConfigMap, which is `stored` in `namespace`, in sync with the pool and its nodes.
+/// Keeps a pool's ConfigMap in sync with the pool and its nodes. `stored` is the existing ConfigMap in `namespace`, if
+/// any.
 pub fn plan_config_map(pool: &Value, nodes: &[Arc<Value>], stored: Option<&Value>, namespace: &str) -> Plan {
     if meta::is_deleting(pool) {
         return Plan::default();

@@ -17,8 +17,9 @@ use super::stable_hash;
 use crate::node;
 
 const LEADER_READY_CONDITION: &str = "LeaderReady";
-/// How long a leader must be not ready, and another node ready, before the leader is replaced. The delay is needed
-/// because the nodes of a pool that loses or regains its link do not all change readiness at once.
+/// A leader is replaced only after it has been not ready for this long, and only by a node that has been ready for
+/// this long. The delay is needed because the nodes of a pool that loses or regains its link do not all change
+/// readiness at once.
 const STABILIZATION_WINDOW: SignedDuration = SignedDuration::from_secs(30);
 
 /// A node that may lead, ready or not.

@@ -36,7 +36,8 @@ pub fn plan_status(pool: &Value, nodes: &[Arc<Value>]) -> Plan {
     {
         return Plan::default();
     }
-    // These fields have no other writer, so the patch need not conflict with the leader election's patch.
+    // The patch has no resourceVersion, because no other controller writes these fields. It therefore cannot conflict
+    // with the leader election's patch of the same status.
     Plan::from_iter([Action::Patch {
         resource: NODE_POOLS,
         target: Target::from_object(pool),

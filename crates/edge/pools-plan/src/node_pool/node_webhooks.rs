@@ -67,8 +67,8 @@ pub(crate) const MUTATE_POD: Webhook = Webhook {
     handler: Handler::Mutate(avoid_host_network_pools),
 };
 
-/// Sets a node's pool labels at admission, because the controller may set them only after the scheduler has seen the
-/// node. A missing pool does not block the node's registration.
+/// Sets a node's pool labels at admission. The controller sets them too, but possibly only after the scheduler has
+/// already seen the node. A missing pool does not block the node's registration.
 fn join_pool(request: &Request, lookups: &Lookups, node: &mut Value) -> Result<(), ApiError> {
     let Some(name) = target_pool(&request.object) else {
         return Ok(());
@@ -94,7 +94,7 @@ fn validate_labels(request: &Request, _: &Lookups) -> Result<(), ApiError> {
     let mut causes = Vec::new();
     let mut forbid =
         |key: &str, why: &str| causes.push(Cause::forbidden(&format!("metadata.labels[{key}]"), why));
-    // The node's edge proxy is configured with the pool's name.
+    // Forbid a direct move between pools, because the node's edge proxy is configured with the pool's name.
     if let (Some(from), Some(to)) = (node::pool(old), node::pool(new))
         && from != to
     {

@@ -28,8 +28,8 @@ const VERSION_SPECIFIC_FIELDS: [(&str, &str, &[&str]); 12] = [
     ("status", "leaderNum", &[V1BETA2]),
 ];
 
-/// The stash key that records whether the host-network annotation was `added` by the conversion, or is `ignored` as it
-/// was in v1beta2.
+/// The stash key that records the origin of the host-network annotation in an older version. `added` means that the
+/// conversion added the annotation. `ignored` means that the v1beta2 object already had it, where it has no effect.
 const ANNOTATION_STATE_KEY: &str = "hostNetworkAnnotation";
 
 pub(crate) fn convert(mut pool: Value, to: &str) -> Result<Value, String> {
@@ -40,7 +40,8 @@ pub(crate) fn convert(mut pool: Value, to: &str) -> Result<Value, String> {
     {
         return Err(format!("unknown version {unknown:?}"));
     }
-    // The API server does not check the result against the schema, and one field of a wrong type breaks every list.
+    // Ignore stashed data that does not match the schema. The API server does not validate the result of a conversion,
+    // and one field of the wrong type would break every list of NodePools.
     let matches_schema =
         |data: &Value| NodePool::deserialize(data).is_ok() && NodePoolV1alpha1::deserialize(data).is_ok();
     let stashed = take_stash(&mut pool).filter(matches_schema).unwrap_or_default();

@@ -153,7 +153,7 @@ fn check_immutable_fields(new: &Value, old: &Value) -> Result<(), String> {
 }
 
 fn validate_delete(name: &str, lookups: &Lookups) -> Result<(), ApiError> {
-    // No node can have a label with a longer value.
+    // A pool whose name is not a valid label value cannot have nodes, so it can always be deleted.
     if names::validate_label_value(name).is_err() {
         return Ok(());
     }

@@ -55,8 +55,8 @@ pub(crate) const VALIDATE: Webhook = Webhook {
     }),
 };
 
-/// Returns the settings that the controller cannot deploy. Yurt-Manager's webhook is never called, so stored objects
-/// may have any of them.
+/// Returns an error for each setting that the controller cannot deploy. Stored objects may have any of these settings,
+/// because Yurt-Manager's own webhook for PlatformAdmins is never called.
 pub(super) fn unsupported_settings(spec: SpecView<'_>) -> Vec<Cause> {
     let mut causes = Vec::new();
     for (field, value, supported) in [
@@ -115,7 +115,8 @@ fn validation_errors(request: &Request, lookups: &Lookups) -> Vec<Cause> {
         if pools[..index].contains(pool) {
             causes.push(Cause::duplicate(&field, pool));
         } else if PlatformAdmin::view(old).spec().nodepools().contains(name) {
-            // An already listed pool may have been deleted since, which must not block other edits.
+            // Do not validate a pool that was already listed. It may have been deleted since, and that must not block
+            // other edits.
         } else if machinery::names::is_dns1123_subdomain(name).is_err()
             || lookups.get(&NODE_POOLS, "", name).is_none()
         {

@@ -156,8 +156,8 @@ impl StandardComponent {
             "name": self.name, "image": self.repository, "env": env.collect::<Value>(),
             "envFrom": [{"configMapRef": {"name": VARIABLES_CONFIG_MAP}}],
         });
-        // An EdgeX service listens on its SERVICE_HOST. Setting the hostname makes that resolve to the pod's own
-        // address.
+        // An EdgeX service listens on the host name in its `SERVICE_HOST`. Set the pod's hostname to that name, so
+        // that it resolves to the pod's own address.
         let (mut pod, mut entry) = (
             json!({"hostname": self.name, "automountServiceAccountToken": false}),
             json!({}),
@@ -181,8 +181,10 @@ impl StandardComponent {
         entry
     }
 
-    /// The image for an index of [`VERSIONS`], if `image` is this component's: our repository without a tag, or
-    /// OpenYurt's mirror with the tag of any version.
+    /// Returns `image` with the tag for `version`, which is an index of [`VERSIONS`].
+    ///
+    /// Returns `None` unless `image` is a standard image of this component. A standard image is either the component's
+    /// repository without a tag, or OpenYurt's mirror with the tag of any supported version.
     pub(super) fn versioned_image(&self, image: &str, version: usize) -> Option<String> {
         let (_, name) = self.repository.split_once('/')?;
         let mirror = format!("openyurt/{name}");

@@ -99,7 +99,8 @@ impl Framework {
         };
         let mut entry = match (listed, standard) {
             (Some(listed), _) if is_openyurts_dock(listed) => {
-                // The selector of a Deployment cannot change.
+                // Replace OpenYurt's dock with ours, but keep its selector and pod metadata, because the selector of a
+                // Deployment is immutable.
                 let (mut dock, stored_deployment) = (catalog::iot_dock_entry(), &listed["deployment"]);
                 dock["deployment"]["selector"] = stored_deployment["selector"].clone();
                 dock["deployment"]["template"]["metadata"] =
@@ -120,8 +121,8 @@ impl Framework {
             {
                 let separator = if images.registry.is_empty() { "" } else { "/" };
                 container["image"] = json!(format!("{}{separator}{image}", images.registry));
-                // Set this here rather than in the catalog, so that it also reaches the frameworks that are already
-                // stored.
+                // Default the bootstrapper's arguments here rather than in the catalog, so that frameworks that are
+                // already stored get them too.
                 if name == BOOTSTRAPPER && container["command"].is_null() {
                     default_field(container, "args", json!(BOOTSTRAPPER_ARGS));
                 }

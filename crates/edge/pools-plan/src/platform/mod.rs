@@ -61,7 +61,8 @@ pub struct Snapshot<'a> {
     pub now: Timestamp,
 }
 
-/// Projects an object for the informer cache. It keeps only its name unless a PlatformAdmin generated or reads it.
+/// Projects an object for the informer cache. Generated objects and the framework ConfigMap are kept whole. All other
+/// objects are reduced to their name and namespace.
 pub fn project(object: Value) -> Value {
     if meta::label(&object, GENERATED_LABEL).is_some() || meta::name(&object) == FRAMEWORK_CONFIG_MAP {
         return crate::project::strip_managed_fields(object);

@@ -70,8 +70,8 @@ impl OwnedObjects<'_> {
         fields
     }
 
-    /// The write that gives an object these top-level fields and this owner; an error if the object has an unrelated
-    /// owner.
+    /// Returns the write, if any is needed, that gives the named object these top-level fields and makes the
+    /// PlatformAdmin an owner. Fails if the object exists and belongs to something else.
     pub(super) fn ensure(&self, name: &str, fields: Value) -> Result<Option<Action>, String> {
         let Some(live) = self.get(name) else {
             return Ok(Some(Action::Create {

@@ -36,7 +36,8 @@ pub(super) fn plan(set: &Value, live: &RbacObjects, nodes: &[&str]) -> Vec<Actio
     let mut actions = Vec::new();
     for ((resource, live), mut object) in live.zip(desired) {
         match live {
-            // An object that the set does not control could grant the nodes any permission.
+            // Never bind nodes through a Role or RoleBinding that the set does not control, because it could grant
+            // them any permission.
             Some(live) if !is_controlled_by(live, set) => {
                 let note = format!(
                     "{} {name:?} does not belong to this YurtStaticSet; delete it, so that nodes can be allowed to read the manifest",

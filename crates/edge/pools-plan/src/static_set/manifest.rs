@@ -26,8 +26,10 @@ fn comparable_fields(pod: &Value) -> Value {
     template::canonical_pod(&fields)
 }
 
-/// Carries over the saved pull policies. Yurt-Manager's webhook defaults `imagePullPolicy` to `Always`; reapplying the
-/// same file drops that value, which must not count as a template change.
+/// Returns `template` with each missing `imagePullPolicy` copied from the `saved` manifest.
+///
+/// Yurt-Manager's webhook defaults that field to `Always`. Reapplying the same file without that webhook drops the
+/// value, and this must not count as a template change.
 fn with_pull_policies_of(saved: &Value, template: &Value) -> Value {
     let mut template = template.clone();
     for field in ["containers", "initContainers"] {
@@ -39,8 +41,10 @@ fn with_pull_policies_of(saved: &Value, template: &Value) -> Value {
     template
 }
 
-/// The hash of a set's template, and the write that its ConfigMap needs. A ConfigMap that already holds the same pod
-/// keeps its hash, even if Yurt-Manager computed it, so that a migration triggers no upgrade.
+/// Returns the hash of a set's template, and the write that brings the set's ConfigMap up to date, if any.
+///
+/// If the ConfigMap already holds the same pod, its hash is reused, even if Yurt-Manager computed it. A migration from
+/// Yurt-Manager therefore triggers no upgrade.
 pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<Action>) {
     let spec = YurtStaticSet::view(set).spec();
     let pod = spec.template();
@@ -102,7 +106,7 @@ pub(super) fn plan(set: &Value, config_map: Option<&Value>) -> (String, Option<A
 pub(super) fn is_current(mirror: &Value, set: &Value, hash: &str) -> bool {
     match meta::annotation(mirror, STATIC_POD_HASH_ANNOTATION) {
         Some(pod_hash) => pod_hash == hash,
-        // The informer projection keeps the comparable fields of a pod without a hash in `unhashed`.
+        // For a pod without a hash, the informer projection keeps the fields to compare under the key `unhashed`.
         None => is_subset(
             &comparable_fields(YurtStaticSet::view(set).spec().template()),
             &comparable_fields(&mirror["unhashed"]),

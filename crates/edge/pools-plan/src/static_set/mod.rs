@@ -249,8 +249,8 @@ fn reconcile_workers(by_node: &BTreeMap<&str, NodePods>, hash: &str, plan: &mut 
     failures
 }
 
-/// The nodes that get a worker now. A worker counts against the limit even on a node that is not ready, because the
-/// worker may have caused that.
+/// Returns the nodes on which to start an upgrade worker now. An existing worker counts against `limit` even if its
+/// node is not ready, because the upgrade may be what took the node down.
 fn next_nodes_to_upgrade<'a>(
     by_node: &BTreeMap<&'a str, NodePods>,
     limit: usize,
@@ -264,7 +264,7 @@ fn next_nodes_to_upgrade<'a>(
             waiting.push((pods.is_ready(), *node));
         }
     }
-    // Upgrading a pod that is already down does not reduce availability.
+    // Sort pods that are not ready first, because upgrading them does not reduce availability.
     waiting.sort_unstable();
     waiting
         .into_iter()

@@ -868,7 +868,7 @@ fn any_spec() -> impl Strategy<Value = Value> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..seeded_proptest_config() })]
 
-    /// `converge` fails unless replanning after the apply yields no writes.
+    /// This also tests that plans are idempotent: `converge` fails if a plan still has writes after it was applied.
     #[test]
     fn workloads_depend_on_the_last_spec_alone(specs in prop::collection::vec(any_spec(), 1..4)) {
         let mut edited = Cluster::new(json!({}));

@@ -97,8 +97,8 @@ struct Reconciler {
 }
 
 impl Reconciler {
-    /// Returns the sets to reconcile: all if a pool is created, deleted or relabelled, and those with a rollout if it
-    /// gains or loses its last ready node.
+    /// Returns the sets to reconcile after a NodePool has changed. Creating, deleting or relabelling a pool affects
+    /// all sets. A pool that gains its first ready node or loses its last one affects only the sets with a rollout.
     fn sets_affected_by(&self, pool: &Change) -> Vec<ObjectKey> {
         let affects_all = match (&pool.old, &pool.new) {
             (Some(old), Some(new)) if meta::labels(old) == meta::labels(new) => {

@@ -58,7 +58,8 @@ async fn expire_offline_ready(host: ControllerHost) {
         if !cached.has_writes() {
             return Ok(cached);
         }
-        // The informer lacks most conditions, and a patch replaces their whole list.
+        // Plan again with the full Node. The informer's copy lacks most conditions, and the patch replaces the whole
+        // list of conditions.
         let node = host.context.client().get_opt(&NODES, None, &key.name).await?;
         Ok(node.as_ref().map(plan).unwrap_or_default())
     };
@@ -174,7 +175,7 @@ impl LifecycleController {
     }
 
     fn observe(&self, started: Instant, queue: &Handle) {
-        // While the informers are not ready, missing heartbeats prove nothing.
+        // Reset the monitor while the informers are not ready, because heartbeats cannot be observed then.
         if !self.nodes.is_ready() || !self.leases.is_ready() {
             *self.monitor.locked() = Monitor::default();
             return;
@@ -206,7 +207,8 @@ impl LifecycleController {
         };
         let mut health = self.monitor.locked().health(name);
         if health.expired_heartbeat.is_some() {
-            // The health assessment is a few seconds old, and the informer may lag.
+            // Confirm the expiry with the Lease from the API server. The health assessment is a few seconds old, and
+            // the informer may lag.
             let lease = context
                 .client()
                 .get_opt(&LEASES, Some(NODE_LEASE_NAMESPACE), name)

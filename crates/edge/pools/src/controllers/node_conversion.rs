@@ -68,7 +68,8 @@ async fn run(host: ControllerHost) {
         if !plan.has_writes() {
             return Ok(plan);
         }
-        // The informer lacks most conditions, and a patch replaces their whole list.
+        // Plan again with the full Node. The informer's copy lacks most conditions, and the patch replaces the whole
+        // list of conditions.
         let node = host.context.client().get_opt(&NODES, None, &key.name).await?;
         Ok(node_conversion::plan(&Snapshot {
             node: node.as_ref(),

@@ -37,7 +37,7 @@ async fn run(host: ControllerHost) {
     let (sets, nodes) = (host.informer(YURT_STATIC_SETS), host.nodes());
     let controller = host.controller().reconciles(&sets);
     let watches = OwnerWatches::new(&host.context, controller.handle());
-    // Separate watches, so that missing RBAC rules for them affect only OTA upgrades.
+    // Roles and RoleBindings have separate watches. If the controller may not read them, only OTA upgrades fail.
     let rbac_watches = OwnerWatches::new(&host.context, controller.handle());
     let node_servant = host
         .config

@@ -86,8 +86,8 @@ impl Server {
             let handler = webhooks::Webhooks::new(self.config.clone(), self.manager.client.clone());
             let tls = server_config(certificate.clone(), &[])?;
             let controllers = async {
-                // The controllers' writes go through the webhooks, and the configurations may still name a server that
-                // is gone.
+                // Start the controllers only after the webhooks are registered. The controllers' writes go through the
+                // webhooks, and until then the configurations may still name a server that is gone.
                 shutdown
                     .run_until_cancelled(self.registered.subscribe().wait_for(|done| *done))
                     .await;

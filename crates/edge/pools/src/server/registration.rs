@@ -84,8 +84,9 @@ pub(super) async fn register(
         let webhooks: Vec<Value> = enabled
             .map(|it| it.configuration_entry(client_config(&it.path())))
             .collect();
-        // A merge patch replaces the whole list, including Yurt-Manager's entries. Under name-restricted RBAC, only an
-        // apply can create the object.
+        // Update an existing configuration with a merge patch, which replaces the whole list, including Yurt-Manager's
+        // entries. Create a missing one with server-side apply, because RBAC rules that are restricted to a name do
+        // not allow a plain create.
         let patch = match client.get_opt(&resource, None, name).await? {
             Some(stored) if list(&stored["webhooks"]) == webhooks => continue,
             Some(_) => Patch::Merge,

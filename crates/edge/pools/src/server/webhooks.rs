@@ -62,7 +62,8 @@ impl Webhooks {
         }
     }
 
-    /// An error is a failed call, to which the API server applies the failure policy. A rejection is not an error.
+    /// Handles an AdmissionReview or a ConversionReview. A rejected object yields `Ok` with a response that denies it.
+    /// `Err` means that the call itself failed, and the API server then applies the webhook's failure policy.
     async fn review(&self, request: Request<Body>) -> Result<Value, ApiError> {
         let path = request.uri().path();
         let webhook = self.by_path.get(path).copied();
@@ -121,8 +122,9 @@ impl Webhooks {
                 Err(error) => {
                     tracing::warn!(webhook = webhook.name, error = %Chain(&error), "a webhook cannot read the cluster");
                     let error = ApiError::internal(format!("cannot read the cluster: {}", Chain(&error)));
-                    // Reject the request: only a rejection shows the client the reason, and the failure policy cannot
-                    // override it.
+                    // With the policy `Fail`, respond with a rejection rather than an error. Only a rejection shows
+                    // the client the reason. With `Ignore`, return an error, because the failure policy cannot
+                    // override a rejection.
                     return match webhook.failure_policy {
                         FailurePolicy::Fail => Ok(admission::respond(&review["uid"], Err(&error))),
                         FailurePolicy::Ignore => Err(error),
@@ -139,7 +141,8 @@ impl Webhooks {
     async fn execute_lookup(&self, lookup: Lookup) -> Result<(Lookup, Vec<Value>), k8s_client::Error> {
         let namespace = Some(lookup.namespace.as_str()).filter(|it| !it.is_empty());
         let objects = match &lookup.by {
-            // A mutating webhook sees an object before it is validated.
+            // Treat an invalid name as not found. Names can be invalid here, because a mutating webhook sees an object
+            // before it is validated.
             LookupBy::Name(name) if name.is_empty() || names::is_path_segment_name(name).is_err() => {
                 Vec::new()
             }

@@ -264,7 +264,7 @@ fn a_probed_mtu_lowers_route_mtus_and_the_relay_mtu_is_published() {
             expected
         );
         assert_eq!(plan.candidate.unwrap().mtu, published);
-        // Otherwise the MTU could never rise again.
+        // The probes still aim for the planned MTU. Otherwise the MTU could never rise again.
         assert!(plan.tunnel.peers.iter().all(|it| it.mtu == Some(1420)));
     }
 }

@@ -96,7 +96,7 @@ impl AccessControl {
         Ok(user)
     }
 
-    /// Requires any one of the permissions. A denial reports the last permission.
+    /// Succeeds if the user has at least one of the permissions. Otherwise the error names the last permission.
     pub(super) async fn authorize(&self, user: &UserInfo, any_of: &[Attributes]) -> Result<(), ApiError> {
         let key = format!("{user:?} {any_of:?}");
         if self.allowed_requests.get(&key).is_some() {
@@ -115,9 +115,11 @@ impl AccessControl {
     }
 }
 
-/// Returns the permissions, any one of which authorizes a request
-/// (<https://kubernetes.io/docs/reference/access-authn-authz/kubelet-authn-authz/>). A path that could resolve to
-/// another needs `nodes/proxy`, and an upgrade is never a read.
+/// Returns the permissions that can authorize a request; the caller needs only one of them
+/// (<https://kubernetes.io/docs/reference/access-authn-authz/kubelet-authn-authz/>).
+///
+/// A path with `..` or `%` needs `nodes/proxy`, because it could resolve to a different path. A connection upgrade
+/// needs the verb `create`, even for a `GET`.
 pub(super) fn attributes<B>(request: &Request<B>, node: &str) -> Vec<Attributes> {
     let verb = match *request.method() {
         _ if kube_http::relay::requested_upgrade(request.headers()).is_some() => "create",

@@ -63,7 +63,8 @@ impl Server {
         }
         let node = self.find_node(target).await;
         if let Some(user) = &user {
-            // Only a caller authorized for all nodes learns why no node was found.
+            // If no node was found, authorize the caller for all nodes. Only such a caller may learn why the lookup
+            // failed.
             let attributes = attributes(&request, node.as_ref().map_or("", |node| &node.name));
             self.access.authorize(user, &attributes).await?;
         }

@@ -1,7 +1,7 @@
 //! The proxy server: its certificates, its four listeners, and the tunnels that end here.
 //!
-//! It calls kubelets and the API server as the user `tunnel-proxy-client`. So the ServiceAccount, which every edge node
-//! has, needs no access to Pods, Nodes or reviews.
+//! The server calls kubelets and the API server as the user `tunnel-proxy-client`. The agents' ServiceAccount, whose
+//! token is on every edge node, therefore needs no access to Pods, Nodes or reviews.
 
 mod access;
 mod forward;

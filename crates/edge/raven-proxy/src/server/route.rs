@@ -76,7 +76,8 @@ pub(super) fn target<B>(
     if let Some(node) = Query::parse(request.uri().query().unwrap_or_default()).get(NODE_PARAMETER) {
         return Ok((Target::Node(node.to_owned()), host_port));
     }
-    // For a Pod's streams and for `nodes/NAME/proxy`, kube-apiserver passes on the Host that its own client sent.
+    // The Host header is not reliable for a Pod's streams or for `nodes/NAME/proxy`. For those, kube-apiserver passes
+    // on the Host that its own client sent.
     let pod = pod_target(request.uri().path());
     if let Some(proxy_host) = proxy_host {
         return Ok((

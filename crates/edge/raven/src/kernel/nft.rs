@@ -1,7 +1,7 @@
 //! Our nftables table, through the `nft` program.
 //!
-//! nft 1.0.6 crashes when it reads a named set that 1.1.2 or later has written (kubernetes/kubernetes#136786). It reads the
-//! sets of all tables, unless the last command of its script lists one table or chain. So every script ends that way.
+//! Every script must end with a command that lists one table or chain. Otherwise `nft` reads the sets of all tables,
+//! and nft 1.0.6 crashes when it reads a named set that 1.1.2 or later has written (kubernetes/kubernetes#136786).
 
 use std::io::{self, Write as _};
 use std::process::{Command, Stdio};
@@ -56,7 +56,8 @@ impl Table {
     }
 }
 
-/// Deletes our table over netlink, because a script could not end by listing it.
+/// Deletes our table over netlink. The `nft` program is not used, because every script must end by listing the table
+/// (see the module comment), which is impossible after deleting it.
 fn delete_table() -> io::Result<()> {
     // From linux/netfilter/nfnetlink.h and nf_tables.h.
     const BATCH_BEGIN: u16 = 16;

@@ -143,9 +143,10 @@ async fn resolve(names: &[String]) -> Vec<SocketAddrV4> {
     servers
 }
 
-/// Runs the tests of RFC 5780, section 4, and also returns the server that responded. Detecting a symmetric NAT needs a
-/// second server address, and detecting a permissive filter needs a server with two addresses; otherwise the most
-/// common type is assumed.
+/// Detects the NAT type with the tests of RFC 5780, section 4. Returns the server that responded, and the result.
+///
+/// Detecting a symmetric NAT needs a second server address, and detecting a permissive filter needs one server with
+/// two addresses. If these are not available, the most common type is assumed: a port-restricted cone.
 async fn detect(
     client: &mut impl Binding,
     servers: &[SocketAddrV4],
@@ -170,8 +171,9 @@ async fn detect(
     if *first.mapped.ip() == node_ip {
         return result(NatType::None);
     }
-    // Test filtering before the mapping test, which opens the filter for the other address. A repeated detection may
-    // therefore mistake a restricted cone for a full one; hole punching works the same for both.
+    // Test filtering first, because the mapping test opens the NAT's filter for the server's other address. A repeated
+    // detection may still find that filter open and mistake a restricted cone for a full cone. That is harmless,
+    // because hole punching works the same for both.
     let mut cone = NatType::PortRestrictedCone;
     if first.other_address.is_some() {
         let response = client.binding(server, ChangeRequest::AddressAndPort).await;
@@ -185,7 +187,8 @@ async fn detect(
             cone = NatType::RestrictedCone;
         }
     }
-    // Avoid the other port, which must stay closed for the next detection.
+    // Send to the server's other IP address, but not to its other port. The NAT's filter must stay closed to that port
+    // for the next detection.
     let other = first
         .other_address
         .map(|other| SocketAddrV4::new(*other.ip(), server.port()));

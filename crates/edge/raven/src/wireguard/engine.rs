@@ -23,7 +23,8 @@ const HANDSHAKE_RATE: u64 = 100;
 /// The maximum handshakes per tick to unresponsive peers that have no traffic. Dialing hundreds at once would stall a
 /// slow machine until its live peers time out.
 const DIALS_PER_TICK: usize = 4;
-/// WireGuard's `Rekey-After-Time`. The end with the greater key waits a little longer, so that only one end rekeys.
+/// WireGuard's `Rekey-After-Time`. The end with the greater public key uses the second, longer value, so that only one
+/// end starts the rekeying.
 const REKEY_AFTER: [Duration; 2] = [Duration::from_secs(120), Duration::from_secs(135)];
 
 /// The sink for an engine's datagrams and packets.
@@ -58,7 +59,8 @@ pub(crate) struct Engine {
     relay: Option<usize>,
     /// The position after the last peer that counted towards [`DIALS_PER_TICK`].
     next_dial: usize,
-    /// Packets are split off this buffer and dropped before the next one, so it is reused.
+    /// The buffer for outbound packets. Each packet is split off it and dropped before the next one is written, so the
+    /// allocation is reused.
     scratch: BytesMut,
 }
 

@@ -1,8 +1,9 @@
 //! Finds the largest packet that reaches a peer and comes back, without relying on ICMP (after RFC 8899).
 //!
-//! Probes travel inside the session. They are not IP packets, so older agents drop them. Each is followed by a tiny
-//! control probe, and counts as too large only if the control probe is echoed, so an outage does not lower the MTU.
-//! Sizes are in WireGuard padding blocks.
+//! Probes travel inside the WireGuard session. They are not IP packets, so older agents drop them.
+//!
+//! Each probe is followed by a tiny control probe. A lost probe counts as too large only if its control probe is
+//! echoed, so an outage does not lower the MTU. Sizes are measured in WireGuard padding blocks.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +12,13 @@ use raven_plan::network::MTU_RANGE;
 const BLOCK_BYTES: usize = 16;
 /// The first bytes of a probe, which is padded with zeros.
 const REQUEST: [u8; 4] = *b"\0mt?";
-/// A probe from a peer whose MTU has stopped working. The receiver then rechecks its own.
+/// The first bytes of a probe whose sender has found that its current MTU no longer works. The receiver then rechecks
+/// its own MTU too.
 const RECHECK_REQUEST: [u8; 4] = *b"\0mt!";
 const ECHO: [u8; 4] = *b"\0mt=";
 
-/// How often a larger MTU is tried, and the current MTU is checked when no large packets are sent.
+/// How often a larger MTU is tried. The current MTU is also checked at this interval, even if no large packets are
+/// sent.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
 /// How often the MTU is checked while large packets are sent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -49,8 +52,8 @@ struct Search {
 }
 
 impl Search {
-    /// Returns the next size to probe: the current size, then the next larger one, which together confirm an unchanged
-    /// path.
+    /// Returns the next size to probe. The search tries the current size first and then the next larger one, because
+    /// these two probes are enough to confirm an unchanged path. Otherwise it bisects.
     fn next_size(&self, current_size: usize) -> usize {
         if (self.low..=self.high).contains(&current_size) {
             current_size.max(self.low + 1)
@@ -74,7 +77,8 @@ impl MtuProber {
             .filter(|_| self.current_size < self.planned_size)
     }
 
-    /// Records a packet sent to the peer. A large one may be lost, so it schedules a check.
+    /// Records a packet that was sent to the peer. A packet close to the MTU schedules a check, because it would be
+    /// lost if the path MTU has dropped.
     pub(super) fn record_packet(&mut self, bytes: usize) {
         self.needs_check |= bytes > self.current_size * BLOCK_BYTES * 3 / 4;
     }

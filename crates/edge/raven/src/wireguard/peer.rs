@@ -1,7 +1,8 @@
 //! One peer: its WireGuard sessions, whether it is alive, and when and where to send a handshake.
 //!
-//! While a path is in demand, both sides send handshakes, which is what punches holes. Keepalives go only to a peer
-//! whose packets arrive, so a path that works in one direction goes down at both ends.
+//! While a path is in demand, both sides send handshakes, which punches holes through their NATs. Keepalives are sent
+//! only to a peer whose packets arrive. A path that works in only one direction is therefore seen as down at both
+//! ends.
 
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
@@ -127,13 +128,15 @@ impl Peer {
         if *self.tunn.timer_params() != timers {
             self.tunn.dangerously_set_timer_params(timers);
         }
-        // An expired connection has no session, which is handled below.
+        // Ignore the error for an expired connection. Such a connection has no session, and that case is handled
+        // below.
         let mut message = self.tunn.update_timers().ok().flatten();
         let age = self.tunn.time_since_last_handshake();
         self.last_seen = self
             .last_seen
             .filter(|last_seen| now - *last_seen < keepalive.timeout && age.is_some());
-        // Other implementations do not send keepalives, but answer a handshake.
+        // Send a handshake to a peer that has been quiet for most of the timeout. Other WireGuard implementations do
+        // not send keepalives, but they do answer a handshake.
         let is_unresponsive = self
             .last_seen
             .is_none_or(|last_seen| now - last_seen >= keepalive.timeout * 2 / 3);

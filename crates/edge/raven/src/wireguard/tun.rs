@@ -67,7 +67,8 @@ pub(super) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     pub(super) fn new(device: &'a SyncDevice) -> Self {
-        // Only the first buffer of each flow grows, so most of this never becomes resident.
+        // Each buffer reserves room for a coalesced packet. Only the first buffer of each flow grows that large, so
+        // most of this memory never becomes resident.
         let packet = || Vec::with_capacity(COALESCED_BYTES);
         Self {
             device,
@@ -91,7 +92,7 @@ impl<'a> Writer<'a> {
     pub(super) fn flush(&mut self) {
         let packets = &mut self.packets[..std::mem::take(&mut self.buffered_packets)];
         if !packets.is_empty() {
-            // The reader reports a deleted device.
+            // Errors are ignored here. If the device was deleted, the next read reports that.
             let _dropped_on_error =
                 self.device
                     .send_multiple(&mut self.gro_table, packets, VIRTIO_NET_HDR_LEN);

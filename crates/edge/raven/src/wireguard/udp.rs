@@ -15,15 +15,16 @@ use rustix::net::sockopt;
 /// The kernel's `UDP_MAX_SEGMENTS` before Linux 6.9.
 const MAX_SEGMENTS: usize = 64;
 const MAX_PAYLOAD: usize = 65_507;
-/// A datagram up to this size never ends a batch of larger ones. A virtual link can drop a batch as a whole, and the tiny
-/// [MTU probe](super::mtu) must not be lost with the large one.
+/// A datagram up to this size is never added to a batch of larger ones. A virtual link can drop a batch as a whole,
+/// and the tiny control probe must not be lost together with the large [MTU probe](super::mtu) before it.
 const TINY_BYTES: usize = 48;
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 pub(super) fn bind(address: SocketAddrV4) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind(address)?;
     socket.set_nonblocking(true)?;
-    // Without "don't fragment", a path with a smaller MTU than expected is slow instead of a black hole.
+    // Clear the "don't fragment" bit. If a path has a smaller MTU than expected, packets are then fragmented, which is
+    // slow, rather than dropped.
     sockopt::set_ip_mtu_discover(&socket, sockopt::Ipv4PathMtuDiscovery::DONT)?;
     let _optional_tuning = (
         sockopt::set_socket_recv_buffer_size_force(&socket, SOCKET_BUFFER_BYTES),

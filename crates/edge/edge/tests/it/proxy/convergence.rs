@@ -6,8 +6,8 @@ use super::*;
 /// The documented convergence time.
 const CONVERGENCE_TIME: Duration = Duration::from_secs(30);
 const DEFAULT_NAMESPACE_SERVICES: &str = "/api/v1/namespaces/default/services";
-/// The query substrings that identify a full list and an audit, in which the proxy compares a list of metadata with its
-/// stored objects.
+/// The query substrings that identify a full list and an audit. In an audit, the proxy compares a list of metadata
+/// with its stored objects.
 const FULL_LIST_QUERY: &str = "limit=500";
 const AUDIT_QUERY: &str = "limit=2000";
 

@@ -311,7 +311,8 @@ async fn a_corrupt_byte_in_the_mirror_never_shortens_the_kubelets_pod_list() {
         let disk = disk.after_crash(0);
         for name in disk.list().unwrap() {
             let mut bytes = disk.read(&name).unwrap().to_vec();
-            // The order of the log's frames varies, but it always ends with the second copy of a commit.
+            // The first round corrupts the last byte. The order of the log's frames varies, but that byte always
+            // belongs to the second copy of a commit.
             let at = if round == 0 {
                 bytes.len() - 1
             } else {

@@ -69,7 +69,7 @@ async fn joining_another_cluster_purges_old_tokens_and_user_data() {
     assert_eq!(codes(&node, "old").await, [200; 2]);
     sleep(Duration::from_secs(1)).await;
 
-    // A CA that no server has confirmed changes nothing.
+    // Restart offline with another cluster's CA. No server has confirmed that CA, so the stored data must stay.
     let node = Node {
         cluster: other,
         ..node

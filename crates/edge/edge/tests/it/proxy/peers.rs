@@ -319,7 +319,7 @@ async fn a_node_without_peers_updates_local_endpoints_even_for_resumed_watches()
         assert_eq!(endpoints(&slice), format!("{state} 10.1.2.1 10.1.3.1"));
     }
 
-    // The stream of pods delivers an older state before the replayed one.
+    // On reconnect, the pod stream delivers an older state of the pod before the replayed status.
     edge1.send(pod_status_patch(1, "10.1.1.3")).await.ok();
     expect_endpoints(&[&edge1], 1, "10.1.1.3 10.1.2.1 10.1.3.1").await;
     let mut watch = edge1.watch(kube_proxy_request("watch=true")).await;

@@ -83,7 +83,7 @@ async fn a_cache_restarts_offline_with_every_change_except_its_own_readings() {
             req(format!("DELETE {DEVICES_PATH}/valve")),
         ] {
             write_readings(&node, &iot_client).await;
-            // In one of the runs, the cursor of the proxy's stream has expired.
+            // If `is_selectable` is set, also make the cursor of the proxy's stream expire.
             node.link.state().compacted_version =
                 u64::from(is_selectable) * version(&cluster.send(DEVICES_PATH).await.ok());
             cluster.send(change).await.ok();

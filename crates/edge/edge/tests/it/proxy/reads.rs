@@ -278,7 +278,7 @@ async fn custom_resources_and_discovery_are_served_offline() {
         let offline = node.send(request).await;
         assert_eq!(offline.headers["content-type"], online.headers["content-type"]);
         let mut online = online.ok();
-        // Lists of custom resources end with an empty token.
+        // The cloud's list of a custom resource has an empty `continue` token. Remove it before comparing.
         if let Some(Value::Object(metadata)) = online.get_mut("metadata") {
             metadata.remove("continue");
         }

@@ -36,7 +36,7 @@ async fn advance_days(days: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn references_are_kept_current_for_as_long_as_a_pod_needs_them_and_no_longer() {
-    // A few references are watched, including the cluster CA ConfigMap; a large number are polled.
+    // With few references, the proxy watches each of them, including the cluster CA ConfigMap. With many, it polls.
     for (count, delay, connections) in [(2, 1, 3), (20, 61, 0)] {
         let cluster = TestCluster::start().await;
         let node = cluster.start_node(1).await;

@@ -158,7 +158,8 @@ fn comparable_fields(mut object: Value) -> Value {
     object
 }
 
-/// Lists and watches as client-go's reflector does: it lists again only after a 410, at its last resourceVersion.
+/// A client that lists and watches as client-go's reflector does. It relists only after a 410, and then requests its
+/// last resourceVersion.
 pub(super) struct Reflector {
     /// A path that ends in `?` or `&`.
     pub target: String,

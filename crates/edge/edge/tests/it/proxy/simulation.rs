@@ -317,7 +317,7 @@ async fn a_pool_serves_pods_offline_and_converges_online_for_90_days() {
 async fn the_simulation_fails_if_proxies_cannot_read_references_or_list_metadata() {
     for (failing_target, symptom) in [
         ("/secrets/", "is not stored on this node"),
-        // The page size of the metadata lists with which a proxy verifies its stored objects.
+        // `limit=2000` identifies the metadata lists with which a proxy verifies its stored objects.
         ("limit=2000", "differs from the cloud"),
     ] {
         let mut simulation = Simulation::start(0).await;

@@ -127,7 +127,8 @@ async fn the_kubelet_authenticates_and_authorizes_a_scrape_after_an_offline_rebo
             .json(&review)
             .header("accept", PROTOBUF)
     };
-    // The status code of a scrape, with 503 for the kubelet's 401 or 500 on a failed review.
+    // Simulates how the kubelet authorizes a metrics scrape, and returns the status code. A failed review yields 503
+    // here, where a real kubelet would return 401 or 500.
     let scrape = async |node: &Node, token: &str, subresource: &str| {
         let review = node.send(authenticate(token)).await;
         let user = &review.value["status"]["user"];
