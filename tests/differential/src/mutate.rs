@@ -161,14 +161,14 @@ fn new_field(dice: &mut Dice, schema: Option<&Schema>, donor: Option<&Value>) ->
     )
 }
 
-/// A value of a schema's type, which may well break its rules.
+/// A value of a schema's type, which may well break its constraints.
 fn invent(dice: &mut Dice, schema: Option<&Schema>, depth: usize) -> Value {
     let Some(schema) = schema else {
         return dice.one_of(json!(["other", 1, {"a": "b"}, ["a"]]));
     };
-    let rules = schema.rules.as_deref();
-    if let Some(allowed) = rules
-        .and_then(|rules| rules.allowed.as_ref())
+    let constraints = schema.constraints.as_deref();
+    if let Some(allowed) = constraints
+        .and_then(|constraints| constraints.allowed.as_ref())
         .filter(|_| dice.percent(80))
     {
         return dice.pick(allowed).clone();
@@ -181,7 +181,7 @@ fn invent(dice: &mut Dice, schema: Option<&Schema>, depth: usize) -> Value {
         Kind::Any if schema.preserve_unknown => invent(dice, None, 0),
         Kind::Any => (*dice.pick(&QUANTITIES)).into(),
         Kind::String if schema.name.ends_with("MicroTime") => "2021-02-03T04:05:06.000007Z".into(),
-        Kind::String => match rules.map_or("", |rules| rules.format.as_str()) {
+        Kind::String => match constraints.map_or("", |constraints| constraints.format.as_str()) {
             "date-time" => dice.one_of(json!([
                 "2021-02-03T04:05:06Z",
                 "2021-02-03T04:05:06.5+01:00",
@@ -196,7 +196,7 @@ fn invent(dice: &mut Dice, schema: Option<&Schema>, depth: usize) -> Value {
         Kind::Object => {
             let mut map = Map::new();
             for (key, field) in &schema.properties {
-                let is_required = rules.is_some_and(|rules| rules.required.contains(key));
+                let is_required = constraints.is_some_and(|constraints| constraints.required.contains(key));
                 if dice.percent(if is_required {
                     90
                 } else {

@@ -223,7 +223,7 @@ impl Cluster {
         let server = ApiServer::start(apiserver::Config {
             authenticator: Some(Arc::new(authenticator)),
             pods: Some(Arc::new(SimulatedPods)),
-            untracked: standalone::PER_PAIR,
+            lazy_managed_fields: standalone::PER_PAIR,
             guard: Some(write_guard(vec![fleet_api::labels::NODE_PREFIX.to_owned()])),
             ..apiserver::Config::new(
                 source.clone(),

@@ -346,8 +346,8 @@ pub(crate) async fn start_api_server(
         pods,
         describe: Some(fleet_api::descriptions::describe),
         // Their managers would be two fifths of their size.
-        untracked: PER_PAIR,
-        self_labelled: &["apps.clusternet.io/bases"],
+        lazy_managed_fields: PER_PAIR,
+        uid_labelled_resources: &["apps.clusternet.io/bases"],
         guard: Some(write_guard(settings.member_label_prefixes.clone())),
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(authorizer))
     };

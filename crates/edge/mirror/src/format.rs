@@ -17,7 +17,7 @@ pub(crate) const NEW_LOG_FILE: &str = "mirror.new";
 pub(crate) const VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"tombolo\xfa";
 /// The size in bytes of the header frame: magic, version, salt. Every later format must begin the same way.
-pub(crate) const HEADER_BYTES: usize = frame::FRAME + 16;
+pub(crate) const HEADER_BYTES: usize = frame::PREFIX_BYTES + 16;
 
 /// The first byte of each kind of payload.
 const PLAIN_BLOB: u8 = 1;

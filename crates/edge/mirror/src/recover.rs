@@ -70,7 +70,7 @@ impl<'a> Scan<'a> {
             match format::decode_frame(payload) {
                 Some(Frame::Blob) => {
                     scan.blobs.insert(offset as u64, payload);
-                    scan.last_commits_start = offset + frame::FRAME + payload.len();
+                    scan.last_commits_start = offset + frame::PREFIX_BYTES + payload.len();
                 }
                 Some(Frame::Commit(commit)) => {
                     scan.last_commits_start = scan.last_commits_start.max(offset.min(commit.id as usize));
@@ -79,7 +79,7 @@ impl<'a> Scan<'a> {
                 Some(Frame::Removal(key)) => drop(scan.indexes.remove(&TableId::Stream(key))),
                 None => {}
             }
-            offset += frame::FRAME + payload.len();
+            offset += frame::PREFIX_BYTES + payload.len();
             scan.end = offset;
         }
     }
@@ -163,7 +163,7 @@ pub(crate) fn recover(file: &[u8], cipher: &NamedKey) -> Result<Recovered, OpenE
                 };
                 layout.blobs.insert(object.serial, offset);
                 loaded.insert(offset, object.clone());
-                live_bytes += frame::FRAME + payload.len();
+                live_bytes += frame::PREFIX_BYTES + payload.len();
                 Some(object)
             });
             let Some(object) = object else {

@@ -291,9 +291,9 @@ impl<'a> Appender<'a> {
 
     fn frame(&mut self, put_payload: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         let start = self.buffer.len();
-        self.buffer.resize(start + frame::FRAME, 0);
+        self.buffer.resize(start + frame::PREFIX_BYTES, 0);
         put_payload(&mut self.buffer);
-        frame::end(&mut self.buffer[start..], self.salt);
+        frame::write_prefix(&mut self.buffer[start..], self.salt);
         if self.buffer.len() >= CHUNK_BYTES {
             self.write()
         } else {

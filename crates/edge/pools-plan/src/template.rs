@@ -1,7 +1,7 @@
 //! Templates of built-in kinds embedded in custom resources: their canonical form, defaults, validation and digests.
 
 use builtin_kinds::Problems;
-use codec::protobuf::{self, Quantities, Stage};
+use codec::protobuf::{self, QuantityFormatters, Stage};
 use machinery::quantity::Quantity;
 use machinery::{ApiResource, Cause, Gvk};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 const POD_TEMPLATES: ApiResource = ApiResource::namespaced("", "v1", "podtemplates", "PodTemplate");
 
-const QUANTITIES: Quantities = Quantities {
+const QUANTITY_FORMATTERS: QuantityFormatters = QuantityFormatters {
     single: |value| Some(Quantity::from_json(value).ok()?.to_string()),
     in_resource_list: |value| Some(Quantity::from_json(value).ok()?.rounded_to_milli().to_string()),
 };
@@ -17,7 +17,7 @@ const QUANTITIES: Quantities = Quantities {
 /// Normalizes an object as a round trip through Go's types would, so that equal objects compare equal whoever wrote
 /// them. Unknown fields stay. Fails for a value of the wrong type.
 pub(crate) fn normalize(object: &mut Value) -> Result<(), Cause> {
-    protobuf::normalize(object, QUANTITIES, Stage::Stored).map_err(|error| {
+    protobuf::normalize(object, QUANTITY_FORMATTERS, Stage::Stored).map_err(|error| {
         if let protobuf::Error::Field { path, expected } = &error {
             let pointer = format!("/{}", path.replace(['.', '['], "/").replace(']', ""));
             match object.pointer(&pointer) {

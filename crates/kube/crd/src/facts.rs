@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 /// Returns a CRD's facts as sorted lines, with a final newline.
-pub fn derive(crd: &Value) -> String {
+pub fn from_crd(crd: &Value) -> String {
     let mut facts = Facts::default();
     let spec = &crd["spec"];
     facts.add("crd", "group", &spec["group"]);
@@ -57,7 +57,7 @@ pub fn derive(crd: &Value) -> String {
 
 /// Returns the incompatibilities of `candidate` with `reference`: facts that `candidate` lacks, and constraints
 /// (required fields, patterns, limits, enums) that it adds to fields of `reference`.
-pub fn missing(reference: &str, candidate: &str) -> Vec<String> {
+pub fn incompatibilities(reference: &str, candidate: &str) -> Vec<String> {
     let reference = parse(reference);
     let candidate = parse(candidate);
     let mut problems = Vec::new();
@@ -161,7 +161,7 @@ mod tests {
     use serde_json::json;
 
     fn crd(kind: Value, size: Value) -> String {
-        derive(
+        from_crd(
             &json!({"spec": {"group": "x.io", "names": {"shortNames": ["b", "a"]}, "versions": [
             {"name": "v1", "schema": {"openAPIV3Schema": {"type": "object", "description": "words", "properties": {
                 "kinds": {"type": "array", "items": kind}, "sizes": {"type": "object", "additionalProperties": size}}}}}]}}),
@@ -181,16 +181,16 @@ mod tests {
             "{lenient}"
         );
         assert!(!lenient.contains("words"));
-        assert_eq!(missing(&strict, &strict), Vec::<String>::new());
+        assert_eq!(incompatibilities(&strict, &strict), Vec::<String>::new());
         assert_eq!(
-            missing(&strict, &lenient),
+            incompatibilities(&strict, &lenient),
             [
                 "v1:kinds[] enum: want [\"A\",\"B\"], have nothing",
                 "v1:sizes{} minimum: want 0, have nothing"
             ]
         );
         assert_eq!(
-            missing(&lenient, &strict),
+            incompatibilities(&lenient, &strict),
             [
                 "v1:kinds[] enum: want nothing, have [\"A\",\"B\"]",
                 "v1:sizes{} minimum: want nothing, have 0"
@@ -201,7 +201,7 @@ mod tests {
             json!({"type": "integer"}),
         );
         assert_eq!(
-            missing(&lenient, &other),
+            incompatibilities(&lenient, &other),
             ["v1:kinds[] type: want \"string\", have \"object\""]
         );
     }

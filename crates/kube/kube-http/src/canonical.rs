@@ -1,10 +1,10 @@
 //! The canonical form in which objects are stored.
 
-use codec::protobuf::{self, Quantities, Stage};
+use codec::protobuf::{self, QuantityFormatters, Stage};
 use machinery::quantity::Quantity;
 use serde_json::Value;
 
-const QUANTITIES: Quantities = Quantities {
+const QUANTITY_FORMATTERS: QuantityFormatters = QuantityFormatters {
     single: |value| Some(parse_quantity(value)?.to_string()),
     in_resource_list: |value| Some(parse_quantity(value)?.rounded_to_milli().to_string()),
 };
@@ -15,12 +15,12 @@ const QUANTITIES: Quantities = Quantities {
 /// # Errors
 /// [`protobuf::Error::Field`] for a value that its field cannot hold.
 pub fn normalize(object: &mut Value) -> Result<(), protobuf::Error> {
-    protobuf::normalize(object, QUANTITIES, Stage::Read)
+    protobuf::normalize(object, QUANTITY_FORMATTERS, Stage::Decoded)
 }
 
 /// Like [`normalize`], for objects that the server created, changed or stored. Errors are only logged.
 pub fn normalize_stored(object: &mut Value) {
-    if let Err(error) = protobuf::normalize(object, QUANTITIES, Stage::Stored) {
+    if let Err(error) = protobuf::normalize(object, QUANTITY_FORMATTERS, Stage::Stored) {
         tracing::debug!(%error, "cannot normalize an object, leaving it unchanged");
     }
 }

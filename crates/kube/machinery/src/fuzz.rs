@@ -176,9 +176,9 @@ pub fn fuzz_apply(bytes: &[u8]) {
         manager: "fuzz",
         api_version: "v1",
         subresource: "",
-        reset: &reset,
-        others: &[],
-        empty: &Value::Null,
+        reset_fields: &reset,
+        other_versions: &[],
+        empty_object: &Value::Null,
         now: Timestamp::UNIX_EPOCH,
     };
     let updated = managed::update(&live, config.clone(), &writer);

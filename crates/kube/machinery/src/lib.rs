@@ -16,7 +16,6 @@ pub mod meta;
 pub mod names;
 pub mod openapi;
 pub mod patch;
-pub mod printed;
 pub mod quantity;
 pub mod raw;
 pub mod reconcile;
@@ -24,6 +23,7 @@ pub mod resource;
 pub mod schema;
 pub mod selector;
 pub mod status;
+pub mod status_column;
 pub mod workload;
 
 pub use resource::{ApiResource, Gvk};

@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{
-    Change, Draft, Error, Event, EventKind, Expect, Head, Key, ListRequest, Object, ObjectSource, Page,
-    Resource, Revision, Watch, WatchRequest, Write,
+    Change, Draft, Error, Event, EventKind, Expect, IndexedMetadata, Key, ListRequest, Object, ObjectSource,
+    Page, Resource, Revision, Watch, WatchRequest, Write,
 };
 
 /// The configuration of the source for one test case.
@@ -55,19 +55,19 @@ where
     watches::other_namespaces_neither_wake_nor_expire_a_watch(&*factory(short_history).await).await;
 }
 
-/// Builds an object to write, with a name, a label `n` and some content. `splice` is the offset in its JSON at which
-/// the source inserts the resource version, and `head` is its parsed metadata.
+/// Builds an object to write, with a name, a label `n` and some content. `revision_offset` is the offset in its JSON
+/// at which the source inserts the resource version, and `metadata` is its parsed metadata.
 pub fn draft(name: &str, label: &str, content: &str) -> Draft {
     let json_prefix = format!(r#"{{"metadata":{{"name":"{name}","resourceVersion":""#);
-    let splice = json_prefix.len();
+    let revision_offset = json_prefix.len();
     let json = format!(r#"{json_prefix}","labels":{{"n":"{label}"}}}},"content":"{content}"}}"#);
     Draft {
         json: Bytes::from(json),
-        splice,
-        head: Head {
+        revision_offset,
+        metadata: IndexedMetadata {
             uid: format!("uid-of-{name}").into(),
             labels: [("n".into(), label.into())].into(),
-            ..Head::default()
+            ..IndexedMetadata::default()
         },
     }
 }
@@ -184,12 +184,12 @@ fn describe_event(event: &Event) -> String {
     )
 }
 
-/// Asserts that the object's JSON is the draft's, with the revision inserted at `splice`.
+/// Asserts that the object's JSON is the draft's, with the revision inserted at `revision_offset`.
 fn assert_matches_draft(object: &Object, draft: &Draft) {
     let digits = object.revision.to_string();
     let mut expected = draft.json.to_vec();
-    expected.splice(draft.splice..draft.splice, digits.bytes());
-    assert_eq!(object.splice, draft.splice);
+    expected.splice(draft.revision_offset..draft.revision_offset, digits.bytes());
+    assert_eq!(object.revision_offset, draft.revision_offset);
     assert_eq!(object.json, expected);
-    assert_eq!(object.head.unpack(), draft.head);
+    assert_eq!(object.metadata.unpack(), draft.metadata);
 }

@@ -2,7 +2,7 @@
 //! `apiserver` serves any implementation to Kubernetes clients. It knows nothing of HTTP, users or schemas.
 
 pub mod conformance;
-mod head;
+mod metadata;
 mod object;
 pub mod packed;
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-pub use head::{Head, PackedHead};
+pub use metadata::{IndexedMetadata, PackedMetadata};
 pub use object::{Draft, EncodingCache, Event, EventKind, Key, Object, Resource, Revision};
 
 /// Objects with a revision: get, list at a revision, watch from a revision, write.
@@ -25,8 +25,8 @@ pub trait ObjectSource: Send + Sync + fmt::Debug {
     /// Objects of one resource in key order (namespace, then name).
     fn list<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>>;
 
-    /// Like [`Self::list`], for callers that need only keys and metadata ([`Object::head`]). The JSON may be empty.
-    fn list_heads<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
+    /// Like [`Self::list`], for callers that need only keys and metadata ([`Object::metadata`]). The JSON may be empty.
+    fn list_metadata<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
         self.list(request)
     }
 
@@ -83,7 +83,7 @@ pub trait Watch: Send {
     fn next(&mut self) -> BoxFuture<'_, Result<Vec<Arc<Event>>, Error>>;
 
     /// Returns the revision up to which all events were delivered, for bookmarks.
-    fn seen(&self) -> Revision;
+    fn delivered_revision(&self) -> Revision;
 }
 
 /// One change with its precondition.

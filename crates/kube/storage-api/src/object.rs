@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use smol_str::SmolStr;
 
-use crate::head::{Head, PackedHead};
+use crate::metadata::{IndexedMetadata, PackedMetadata};
 
 /// A resource in storage: `pods` for the core group, else `apps/deployments`. There is one per group and plural,
 /// shared by all served versions. Cheap to clone.
@@ -100,12 +100,12 @@ impl fmt::Display for Revision {
 /// An object version to be stored: its JSON without a revision, and the offset at which to insert the revision.
 #[derive(Debug, Clone)]
 pub struct Draft {
-    /// The object's JSON, which contains `"resourceVersion":""`. `splice` points between the two quotes.
+    /// The object's JSON, which contains `"resourceVersion":""`. `revision_offset` points between the two quotes.
     pub json: Bytes,
     /// Offset in `json` where the revision's digits go.
-    pub splice: usize,
+    pub revision_offset: usize,
     /// The object's parsed metadata.
-    pub head: Head,
+    pub metadata: IndexedMetadata,
 }
 
 /// One version of an object.
@@ -118,9 +118,9 @@ pub struct Object {
     /// Its JSON, `metadata.resourceVersion` included.
     pub json: Bytes,
     /// Offset in `json` of the first digit of `metadata.resourceVersion`.
-    pub splice: usize,
+    pub revision_offset: usize,
     /// The metadata that is available without parsing the JSON.
-    pub head: PackedHead,
+    pub metadata: PackedMetadata,
     /// A cache of the object's encodings, computed on first use and shared by all readers. The readers decide which
     /// encoding goes in which slot.
     pub encodings: EncodingCache,
@@ -131,12 +131,12 @@ impl Object {
     pub fn new(key: Key, revision: Revision, draft: &Draft) -> Self {
         let mut digits = [0; 20];
         let digits = revision.digits(&mut digits);
-        let (before_revision, after_revision) = draft.json.split_at(draft.splice);
+        let (before_revision, after_revision) = draft.json.split_at(draft.revision_offset);
         Self::from_parts(
             key,
             revision,
             [before_revision, digits, after_revision],
-            &draft.head.pack(),
+            &draft.metadata.pack(),
         )
     }
 
@@ -148,32 +148,32 @@ impl Object {
             revision.digits(&mut new_digits),
         );
         let (before_revision, after_revision) = (
-            &self.json[..self.splice],
-            &self.json[self.splice + old_digits.len()..],
+            &self.json[..self.revision_offset],
+            &self.json[self.revision_offset + old_digits.len()..],
         );
         Self::from_parts(
             self.key.clone(),
             revision,
             [before_revision, new_digits, after_revision],
-            self.head.as_bytes(),
+            self.metadata.as_bytes(),
         )
     }
 
     /// Builds an object version in a single allocation of exactly the right size. `json` has three parts: the text
-    /// before the revision, the revision's digits, and the text after it. `head` must be valid encoded metadata.
-    pub fn from_parts(key: Key, revision: Revision, json: [&[u8]; 3], head: &[u8]) -> Self {
+    /// before the revision, the revision's digits, and the text after it. `metadata` must be valid encoded metadata.
+    pub fn from_parts(key: Key, revision: Revision, json: [&[u8]; 3], metadata: &[u8]) -> Self {
         let [before_revision, digits, after_revision] = json;
         let length = before_revision.len() + digits.len() + after_revision.len();
-        let mut bytes = Vec::with_capacity(length + head.len());
-        for part in [before_revision, digits, after_revision, head] {
+        let mut bytes = Vec::with_capacity(length + metadata.len());
+        for part in [before_revision, digits, after_revision, metadata] {
             bytes.extend_from_slice(part);
         }
         let bytes = Bytes::from(bytes);
         Self {
             key,
             revision,
-            splice: before_revision.len(),
-            head: PackedHead::new(bytes.slice(length..)),
+            revision_offset: before_revision.len(),
+            metadata: PackedMetadata::new(bytes.slice(length..)),
             json: bytes.slice(..length),
             encodings: EncodingCache::default(),
         }

@@ -1,10 +1,10 @@
 //! Encodes and decodes records: one change or one object each. Knows nothing of frames, checksums or files.
 //!
-//! An object's content is its encoded metadata (`head`), the offset of the resource version in its JSON (`splice`), and
+//! An object's content is its encoded metadata, the offset of the resource version in its JSON, and
 //! the JSON.
 
 use storage_api::packed::{self, Malformed, Reader};
-use storage_api::{Key, Object, PackedHead, Resource, Revision};
+use storage_api::{Key, Object, PackedMetadata, Resource, Revision};
 
 use crate::encryption::{Encryption, NamedKey};
 use crate::error::KeyError;
@@ -55,12 +55,12 @@ fn encode_content(out: &mut Vec<u8>, object: &Object) {
         key: _,
         revision: _,
         json,
-        splice,
-        head,
+        revision_offset,
+        metadata,
         encodings: _,
     } = object;
-    out.extend_from_slice(head.as_bytes());
-    packed::write_varint(out, *splice as u64);
+    out.extend_from_slice(metadata.as_bytes());
+    packed::write_varint(out, *revision_offset as u64);
     packed::write_varint(out, json.len() as u64);
     out.extend_from_slice(json);
 }
@@ -69,19 +69,19 @@ fn encode_content(out: &mut Vec<u8>, object: &Object) {
 pub(crate) fn put_record_size(object: &Object) -> u64 {
     /// The length prefix of a string.
     const LENGTH_PREFIX_BYTES: usize = 2;
-    /// Revision, splice, the JSON's length and the record's kind.
+    /// The revision, its offset, the JSON's length and the record's kind.
     const FIXED_FIELD_BYTES: usize = 32;
     let Object {
         key,
         revision: _,
         json,
-        splice: _,
-        head,
+        revision_offset: _,
+        metadata,
         encodings: _,
     } = object;
     let encoded_len = |text: &str| text.len() + LENGTH_PREFIX_BYTES;
     let key_bytes = encoded_len(key.resource.as_str()) + encoded_len(&key.namespace) + encoded_len(&key.name);
-    (json.len() + head.as_bytes().len() + key_bytes + FIXED_FIELD_BYTES) as u64
+    (json.len() + metadata.as_bytes().len() + key_bytes + FIXED_FIELD_BYTES) as u64
 }
 
 pub(crate) fn encode_delete(out: &mut Vec<u8>, key: &Key, revision: Revision) {
@@ -157,12 +157,12 @@ impl Decoder {
 }
 
 fn decode_object(reader: &mut Reader<'_>, key: Key, revision: Revision) -> Result<Object, Malformed> {
-    let head = reader.read_bytes(PackedHead::encoded_len(reader.rest())?)?;
-    let splice = reader.read_usize()?;
+    let metadata = reader.read_bytes(PackedMetadata::encoded_len(reader.rest())?)?;
+    let revision_offset = reader.read_usize()?;
     let json = reader.read_prefixed_bytes()?;
     let mut digits = [0; 20];
     let digits = revision.digits(&mut digits);
-    let (before_revision, rest) = json.split_at_checked(splice).ok_or(Malformed)?;
+    let (before_revision, rest) = json.split_at_checked(revision_offset).ok_or(Malformed)?;
     let after_revision = rest.strip_prefix(digits).ok_or(Malformed)?;
     if after_revision.first() != Some(&b'"') {
         return Err(Malformed);
@@ -171,14 +171,14 @@ fn decode_object(reader: &mut Reader<'_>, key: Key, revision: Revision) -> Resul
         key,
         revision,
         [before_revision, digits, after_revision],
-        head,
+        metadata,
     ))
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use storage_api::{Draft, Head};
+    use storage_api::{Draft, IndexedMetadata};
 
     use super::*;
     use crate::encryption::{Provider, Resources, Rule};
@@ -194,8 +194,8 @@ mod tests {
     fn sample() -> Object {
         let draft = Draft {
             json: Bytes::from_static(br#"{"metadata":{"resourceVersion":""}}"#),
-            splice: 32,
-            head: Head {
+            revision_offset: 32,
+            metadata: IndexedMetadata {
                 uid: "u".into(),
                 labels: [("a".into(), "b".into())].into(),
                 fields: [("status.phase".into(), "Running".into())].into(),
@@ -228,8 +228,8 @@ mod tests {
                 assert_eq!(read.key, object.key);
                 assert_eq!(read.revision, object.revision);
                 assert_eq!(read.json, object.json);
-                assert_eq!(read.splice, object.splice);
-                assert_eq!(read.head.unpack(), object.head.unpack());
+                assert_eq!(read.revision_offset, object.revision_offset);
+                assert_eq!(read.metadata.unpack(), object.metadata.unpack());
             }
             Record::Delete(..) => panic!("expected a put record"),
         }

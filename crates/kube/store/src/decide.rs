@@ -48,7 +48,7 @@ fn check_precondition(key: &Key, expect: Expect, previous: Option<&Object>) -> R
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use storage_api::{Draft, Head, Resource};
+    use storage_api::{Draft, IndexedMetadata, Resource};
 
     use super::*;
 
@@ -60,8 +60,8 @@ mod tests {
         Change::Put(Draft {
             json: Bytes::from_static(br#"{"resourceVersion":""}"#),
             // The offset at which the resource version is inserted.
-            splice: 20,
-            head: Head::default(),
+            revision_offset: 20,
+            metadata: IndexedMetadata::default(),
         })
     }
 

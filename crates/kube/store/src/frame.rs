@@ -12,7 +12,7 @@ pub(crate) const VERSION: u32 = 1;
 const FRAME_MAGIC: [u8; 4] = [0xf8, b'f', b'r', 0xff];
 
 /// The size of a frame's magic, length and checksum.
-pub const FRAME: usize = 12;
+pub const PREFIX_BYTES: usize = 12;
 
 pub(crate) const HEADER_BYTES: usize = 64;
 
@@ -119,12 +119,12 @@ fn checksum(salt: u32, length: u32, payload: &[u8]) -> u32 {
 /// Clears the buffer and reserves a frame prefix. The payload is appended after it.
 pub(crate) fn begin(buffer: &mut Vec<u8>) {
     buffer.clear();
-    buffer.resize(FRAME, 0);
+    buffer.resize(PREFIX_BYTES, 0);
 }
 
-/// Fills in the first [`FRAME`] bytes of a frame whose payload is the rest of the buffer.
-pub fn end(buffer: &mut [u8], salt: u32) {
-    let (prefix, payload) = buffer.split_at_mut(FRAME);
+/// Fills in the first [`PREFIX_BYTES`] bytes of a frame whose payload is the rest of the buffer.
+pub fn write_prefix(buffer: &mut [u8], salt: u32) {
+    let (prefix, payload) = buffer.split_at_mut(PREFIX_BYTES);
     let length = u32::try_from(payload.len()).expect("batches and chunks are far below 4 GiB");
     prefix[..4].copy_from_slice(&FRAME_MAGIC);
     prefix[4..8].copy_from_slice(&length.to_le_bytes());
@@ -133,7 +133,7 @@ pub fn end(buffer: &mut [u8], salt: u32) {
 
 /// Returns the declared payload length if the bytes start with a frame prefix.
 pub(crate) fn payload_length(bytes: &[u8]) -> Option<u32> {
-    let prefix = bytes.get(..FRAME)?;
+    let prefix = bytes.get(..PREFIX_BYTES)?;
     (prefix[..4] == FRAME_MAGIC).then(|| u32_at(prefix, 4))
 }
 
@@ -141,7 +141,7 @@ pub(crate) fn payload_length(bytes: &[u8]) -> Option<u32> {
 pub fn read(file: &[u8], offset: usize, salt: u32) -> Option<&[u8]> {
     let bytes = file.get(offset..)?;
     let length = payload_length(bytes)?;
-    let payload = bytes[FRAME..].get(..usize::try_from(length).ok()?)?;
+    let payload = bytes[PREFIX_BYTES..].get(..usize::try_from(length).ok()?)?;
     (checksum(salt, length, payload) == u32_at(bytes, 8)).then_some(payload)
 }
 
@@ -205,7 +205,7 @@ mod tests {
         let mut frame = Vec::new();
         begin(&mut frame);
         frame.extend_from_slice(b"payload");
-        end(&mut frame, 5);
+        write_prefix(&mut frame, 5);
         assert_eq!(read(&frame, 0, 5), Some(&b"payload"[..]));
         assert_eq!(
             read(&frame, 0, 6),

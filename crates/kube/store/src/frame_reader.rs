@@ -5,7 +5,7 @@ use std::io::{BufReader, Read};
 use clock::disk::Disk;
 
 use crate::error::OpenError;
-use crate::frame::{self, FRAME as PREFIX_BYTES, HEADER_BYTES};
+use crate::frame::{self, HEADER_BYTES, PREFIX_BYTES};
 use crate::recover::disk_error;
 
 const BLOCK_BYTES: usize = 64 << 10;

@@ -38,7 +38,9 @@ impl WriteClass {
         let Some(previous) = previous.filter(|_| object.json.len() <= SMALL_UPDATE_BYTES) else {
             return Self::Ordinary;
         };
-        if object.head.deleting && (!previous.head.deleting || object.json.len() < previous.json.len()) {
+        if object.metadata.deleting
+            && (!previous.metadata.deleting || object.json.len() < previous.json.len())
+        {
             Self::Finalizing
         } else {
             Self::SmallUpdate
@@ -96,7 +98,7 @@ pub(crate) fn should_compact_on_open(
 
 #[cfg(test)]
 mod tests {
-    use storage_api::{Draft, Head, Key, Resource, Revision};
+    use storage_api::{Draft, IndexedMetadata, Key, Resource, Revision};
 
     use super::*;
 
@@ -138,10 +140,10 @@ mod tests {
         let version = |(size, deleting): (usize, bool)| {
             let draft = Draft {
                 json: vec![b' '; size - 1].into(),
-                splice: 0,
-                head: Head {
+                revision_offset: 0,
+                metadata: IndexedMetadata {
                     deleting,
-                    ..Head::default()
+                    ..IndexedMetadata::default()
                 },
             };
             Object::new(Key::new(&Resource::new("", "pods"), "", "a"), Revision(1), &draft)

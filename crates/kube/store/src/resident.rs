@@ -52,14 +52,14 @@ impl InMemoryObject {
             object.key.clone(),
             object.revision,
             [&[], &[], &[]],
-            object.head.as_bytes(),
+            object.metadata.as_bytes(),
         );
         Self::Compressed(Arc::new(Compressed {
             without_json: Arc::new(without_json),
             // Copied, because an allocator may not shrink in place.
             deflated: deflated.as_slice().into(),
             json_len,
-            revision_offset: object.splice,
+            revision_offset: object.revision_offset,
         }))
     }
 
@@ -93,7 +93,7 @@ impl InMemoryObject {
             without_json.key.clone(),
             without_json.revision,
             [before_revision, &[], from_revision],
-            without_json.head.as_bytes(),
+            without_json.metadata.as_bytes(),
         ))
     }
 }

@@ -85,12 +85,12 @@ fn write_temporary(
             codec::encode_put(&mut buffer, &object.to_object(), encryption);
             rest = tail;
         }
-        frame::end(&mut buffer, salt);
+        frame::write_prefix(&mut buffer, salt);
         append(&buffer)?;
     }
     frame::begin(&mut buffer);
     buffer.push(END_TAG);
-    frame::end(&mut buffer, salt);
+    frame::write_prefix(&mut buffer, salt);
     append(&buffer)?;
     file.sync()
         .map_err(|error| fatal_failure("sync", TEMPORARY_FILE, &error))?;

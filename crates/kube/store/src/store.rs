@@ -280,7 +280,7 @@ impl Store {
             return Ok(());
         };
         assert!(
-            has_empty_string_at(&draft.json, draft.splice),
+            has_empty_string_at(&draft.json, draft.revision_offset),
             "a draft must have an empty resource version at the offset where the revision is inserted"
         );
         let size = draft.json.len();
@@ -596,7 +596,7 @@ impl ObjectSource for Store {
         Box::pin(self.list_with_loader(request, InMemoryObject::to_object))
     }
 
-    fn list_heads<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
+    fn list_metadata<'a>(&'a self, request: &'a ListRequest<'a>) -> BoxFuture<'a, Result<Page, Error>> {
         Box::pin(self.list_with_loader(request, |in_memory| Arc::clone(in_memory.metadata_view())))
     }
 

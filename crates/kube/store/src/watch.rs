@@ -85,7 +85,7 @@ impl Watch for WatchCursor {
     }
 
     /// Returns the revision for a bookmark: all events up to it were delivered.
-    fn seen(&self) -> Revision {
+    fn delivered_revision(&self) -> Revision {
         let state = self.shared.read();
         if self.queue(&state).is_unchanged_since(self.delivered_through) {
             state.revision()

@@ -262,7 +262,7 @@ impl Writer {
         preferred_reserve: u64,
         minimum_reserve: u64,
     ) -> Result<(), WriteFailure> {
-        frame::end(&mut self.buffer, self.segment.salt());
+        frame::write_prefix(&mut self.buffer, self.segment.salt());
         self.segment
             .append(&self.buffer, preferred_reserve, minimum_reserve)?;
         self.log_bytes += self.buffer.len() as u64;

@@ -165,7 +165,7 @@ impl AllocationCache {
 
 /// Whether an IPAddress only mirrors a Service's cluster IP.
 pub(crate) fn mirrors_service(address: &Object) -> bool {
-    address.head.label(MANAGED_BY_LABEL) == Some(MANAGED_BY_ALLOCATOR)
+    address.metadata.label(MANAGED_BY_LABEL) == Some(MANAGED_BY_ALLOCATOR)
 }
 
 async fn is_reserved_by_ip_address(
@@ -196,7 +196,7 @@ async fn ready_networks(source: &dyn ObjectSource) -> Result<Vec<String>, storag
     }
     for service_cidr in service_cidrs
         .iter()
-        .filter(|service_cidr| !service_cidr.head.deleting)
+        .filter(|service_cidr| !service_cidr.metadata.deleting)
         .map(|service_cidr| parse(service_cidr))
     {
         let mut conditions = service_cidr["status"]["conditions"]

@@ -7,7 +7,7 @@ use machinery::ApiError;
 use machinery::json::{entries, items};
 use serde_json::{Map, Value};
 use smol_str::SmolStr;
-use storage_api::{Draft, Head, Object};
+use storage_api::{Draft, IndexedMetadata, Object};
 
 use crate::registry::ServedResource;
 
@@ -20,18 +20,23 @@ pub(crate) fn draft(served: &ServedResource, object: &Value) -> Draft {
     } else {
         &served.storage_version
     };
-    draft_as(version, &served.kind, object, head(served, object))
+    draft_as(version, &served.kind, object, indexed_metadata(served, object))
 }
 
 /// Like [`draft`], for callers without a [`ServedResource`].
-pub(crate) fn draft_as(api_version: &str, kind: &str, object: &Value, head: Head) -> Draft {
+pub(crate) fn draft_as(
+    api_version: &str,
+    kind: &str,
+    object: &Value,
+    indexed_metadata: IndexedMetadata,
+) -> Draft {
     let mut json = Vec::with_capacity(2_048);
     json.extend_from_slice(b"{\"apiVersion\":\"");
     json.extend_from_slice(api_version.as_bytes());
     json.extend_from_slice(b"\",\"kind\":\"");
     json.extend_from_slice(kind.as_bytes());
     json.extend_from_slice(b"\",\"metadata\":{\"resourceVersion\":\"");
-    let splice = json.len();
+    let revision_offset = json.len();
     json.push(b'"');
     let empty = Map::new();
     let object = object.as_object().unwrap_or(&empty);
@@ -58,8 +63,8 @@ pub(crate) fn draft_as(api_version: &str, kind: &str, object: &Value, head: Head
     json.push(b'}');
     Draft {
         json: Bytes::from(json),
-        splice,
-        head,
+        revision_offset,
+        metadata: indexed_metadata,
     }
 }
 
@@ -78,8 +83,8 @@ pub(crate) fn write_field(json: &mut Vec<u8>, key: &str, value: &Value) {
     serde_json::to_writer(&mut *json, value).expect("a JSON value can be written to memory");
 }
 
-/// Extracts an object's head: the indexed metadata that selectors and the garbage collector need.
-pub(crate) fn head(served: &ServedResource, object: &Value) -> Head {
+/// Extracts the indexed metadata that selectors and the garbage collector need.
+pub(crate) fn indexed_metadata(served: &ServedResource, object: &Value) -> IndexedMetadata {
     let metadata = &object["metadata"];
     let mut labels: Vec<(SmolStr, SmolStr)> = entries(&metadata["labels"])
         .map(|(key, value)| {
@@ -94,7 +99,7 @@ pub(crate) fn head(served: &ServedResource, object: &Value) -> Head {
         .filter_map(|owner| owner["uid"].as_str())
         .map(SmolStr::new)
         .collect();
-    Head {
+    IndexedMetadata {
         uid: SmolStr::new(metadata["uid"].as_str().unwrap_or_default()),
         labels: labels.into_boxed_slice(),
         fields: crate::crds::generation_field(served)
@@ -188,10 +193,25 @@ pub(crate) fn in_version<'a>(served: &ServedResource, object: &'a Object) -> Cow
     }
     match parse_visible(served, json) {
         Ok(value) => {
-            let Draft { json, splice, .. } =
-                draft_as(&served.api_version, &served.kind, &value, Head::default());
+            let Draft {
+                json,
+                revision_offset,
+                ..
+            } = draft_as(
+                &served.api_version,
+                &served.kind,
+                &value,
+                IndexedMetadata::default(),
+            );
             let revision = value["metadata"]["resourceVersion"].as_str().unwrap_or_default();
-            Cow::Owned([&json[..splice], revision.as_bytes(), &json[splice..]].concat())
+            Cow::Owned(
+                [
+                    &json[..revision_offset],
+                    revision.as_bytes(),
+                    &json[revision_offset..],
+                ]
+                .concat(),
+            )
         }
         Err(_) => Cow::Borrowed(json),
     }
@@ -225,13 +245,13 @@ mod tests {
             text.starts_with(r#"{"apiVersion":"v1","kind":"Pod","metadata":{"resourceVersion":"","#),
             "{text}"
         );
-        assert!(text[..draft.splice].ends_with(r#""resourceVersion":""#));
-        assert!(text[draft.splice..].starts_with('"'));
-        let head = storage_api::PackedHead::from(&draft.head);
-        assert_eq!(head.label("b"), Some("2"));
-        assert_eq!(head.field("spec.nodeName"), Some("n1"));
-        assert_eq!(head.field("spec.hostNetwork"), Some("false"));
-        assert_eq!(head.owners().count(), 1);
+        assert!(text[..draft.revision_offset].ends_with(r#""resourceVersion":""#));
+        assert!(text[draft.revision_offset..].starts_with('"'));
+        let metadata = storage_api::PackedMetadata::from(&draft.metadata);
+        assert_eq!(metadata.label("b"), Some("2"));
+        assert_eq!(metadata.field("spec.nodeName"), Some("n1"));
+        assert_eq!(metadata.field("spec.hostNetwork"), Some("false"));
+        assert_eq!(metadata.owners().count(), 1);
         let _: Value = serde_json::from_slice(&draft.json).unwrap();
     }
 }

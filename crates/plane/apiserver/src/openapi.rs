@@ -243,10 +243,11 @@ mod tests {
     #[test]
     fn schema_change_updates_the_tag_and_the_cache() {
         let registry = Registry::new();
-        let install_crd = |kind: &str| {
+        let install_crd = |schema_type: &str| {
             let crd = json!({
                 "spec": {"group": "example.com", "names": {"plural": "widgets", "kind": "Widget"}, "versions": [
-                    {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": kind}}}]},
+                    {"name": "v1", "served": true, "storage": true,
+                     "schema": {"openAPIV3Schema": {"type": schema_type}}}]},
                 "status": {"conditions": [{"type": "Established", "status": "True"}]},
             });
             let served = ServedResource::versions(&crd);

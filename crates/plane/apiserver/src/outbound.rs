@@ -267,7 +267,7 @@ impl HttpsClient {
         let service_port = service_port.ok_or_else(|| Error::NoPort(key.clone(), port))?;
         let resource = Resource::new("discovery.k8s.io", "endpointslices");
         let belongs_to_service =
-            |slice: &Object| slice.head.label(SERVICE_NAME_LABEL) == Some(key.name.as_str());
+            |slice: &Object| slice.metadata.label(SERVICE_NAME_LABEL) == Some(key.name.as_str());
         let namespace = Some(key.namespace.as_str());
         let slices = stored::list_matching(self.source.as_ref(), &resource, namespace, &belongs_to_service)
             .await?

@@ -1,4 +1,4 @@
-//! The selectors of a list, watch or deletecollection, evaluated on keys and heads (indexed metadata) only.
+//! The selectors of a list, watch or deletecollection, evaluated on keys and indexed metadata only.
 
 use std::cell::LazyCell;
 
@@ -114,8 +114,8 @@ impl Selection {
 
     pub(crate) fn matches(&self, object: &Object) -> bool {
         // Decode the fields lazily: they are stored after the labels, which may be many.
-        let fields = LazyCell::new(|| object.head.fields());
-        self.labels.matches_sorted(object.head.labels())
+        let fields = LazyCell::new(|| object.metadata.fields());
+        self.labels.matches_sorted(object.metadata.labels())
             && self.fields.matches(|path| match path {
                 "metadata.name" => Some(object.key.name.as_str()),
                 "metadata.namespace" => Some(object.key.namespace.as_str()),

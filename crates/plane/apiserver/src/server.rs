@@ -61,10 +61,10 @@ pub struct Config {
     pub guard: Option<Guard>,
     /// Resources, as `GROUP/PLURAL`, whose objects have no `managedFields` until their first server-side apply. Until
     /// then, a patch of their status does not parse their spec.
-    pub untracked: &'static [&'static str],
+    pub lazy_managed_fields: &'static [&'static str],
     /// Resources, as `GROUP/PLURAL`, whose new objects get a label with their UID as its key and their kind as its
     /// value. A client would need a second write to set that label.
-    pub self_labelled: &'static [&'static str],
+    pub uid_labelled_resources: &'static [&'static str],
 }
 
 /// Takes a user name, a kind as `GROUP/PLURAL` (core: `PLURAL`), the old object (null for a create) and the new one.
@@ -86,8 +86,8 @@ impl Config {
             namespaces_must_exist: true,
             describe: None,
             guard: None,
-            untracked: &[],
-            self_labelled: &[],
+            lazy_managed_fields: &[],
+            uid_labelled_resources: &[],
         }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) async fn list_all(source: &dyn ObjectSource, resource: &Resource) -> 
 }
 
 /// Like [`list_all`], but the objects' JSON may be empty.
-pub(crate) async fn list_heads(source: &dyn ObjectSource, resource: &Resource) -> Result<Page, Error> {
+pub(crate) async fn list_metadata(source: &dyn ObjectSource, resource: &Resource) -> Result<Page, Error> {
     let request = ListRequest {
         resource,
         namespace: None,
@@ -36,7 +36,7 @@ pub(crate) async fn list_heads(source: &dyn ObjectSource, resource: &Resource) -
         after: None,
         limit: 0,
     };
-    source.list_heads(&request).await
+    source.list_metadata(&request).await
 }
 
 /// Parses an object in its storage version; null if it is invalid JSON.

@@ -191,9 +191,9 @@ fn omitted_false_problem(keys: &[&str], condition: &Condition) -> Option<String>
 fn type_problem(field_schemas: &[&Schema], condition: &Condition) -> Option<String> {
     let is_time = |schema: &&Schema| {
         schema
-            .rules
+            .constraints
             .as_ref()
-            .is_some_and(|rules| rules.format == "date-time")
+            .is_some_and(|constraints| constraints.format == "date-time")
     };
     if *condition != Condition::Exists && field_schemas.iter().all(|schema| schema.is_object()) {
         let fields: Vec<&str> = field_schemas[0]
@@ -231,7 +231,10 @@ fn value_problem(
 ) -> Option<String> {
     let allowed = |schema: &&Schema| match (
         schema.kind,
-        schema.rules.as_ref().and_then(|rules| rules.allowed.as_ref()),
+        schema
+            .constraints
+            .as_ref()
+            .and_then(|constraints| constraints.allowed.as_ref()),
     ) {
         (Kind::Boolean, _) => Some(vec!["false".to_owned(), "true".to_owned()]),
         (_, values) => Some(

@@ -3,7 +3,7 @@
 
 use machinery::json::list;
 use machinery::meta;
-use machinery::printed::{condition, job_status, node_status, pod_status};
+use machinery::status_column::{condition, job_status, node_status, pod_status};
 use machinery::workload::{Counts, desired_replicas};
 use serde_json::Value;
 

@@ -19,8 +19,8 @@ fn crds_have_every_schema_property_of_the_openyurt_crds() {
     let crds = edge_api::crds();
     for crd in &crds {
         let openyurt_facts = std::fs::read_to_string(facts_file(crd)).unwrap();
-        let missing = crd::facts::missing(&openyurt_facts, &crd::facts::derive(crd));
-        assert_eq!(missing, Vec::<String>::new(), "{}", meta::name(crd));
+        let incompatibilities = crd::facts::incompatibilities(&openyurt_facts, &crd::facts::from_crd(crd));
+        assert_eq!(incompatibilities, Vec::<String>::new(), "{}", meta::name(crd));
     }
 }
 
@@ -38,7 +38,7 @@ fn tables_are_current() {
             let versions = openyurt_crd["spec"]["versions"].as_array_mut().unwrap();
             versions.retain(|version| version["served"] == true);
         }
-        let derived_facts = crd::facts::derive(&openyurt_crd);
+        let derived_facts = crd::facts::from_crd(&openyurt_crd);
         let path = facts_file(&crd);
         if std::env::var_os("UPDATE_FACTS").is_some() {
             std::fs::write(&path, &derived_facts).unwrap();

@@ -116,7 +116,8 @@ impl Proxy {
 
     /// Whether the cloud's objects may have fields that the protobuf schema lacks.
     pub(super) fn cloud_may_be_newer(&self) -> bool {
-        !(1..=machinery::builtin::MINOR).contains(&self.inputs.cloud_minor_version.load(Ordering::Relaxed))
+        !(1..=machinery::builtin::KUBERNETES_MINOR)
+            .contains(&self.inputs.cloud_minor_version.load(Ordering::Relaxed))
     }
 
     /// Reads the cloud's version whenever it comes online, and hourly.

@@ -280,9 +280,9 @@ impl Proxy {
         // object can later start from this cursor.
         let pods_cursor = self.pod_stream().verified_cursor().unwrap_or(INEXACT_CURSOR + 1);
         let (cursor_before, cached) = (stream.cursor(), self.mirror.get(key, &key.namespace, name));
-        let is_exact = cursor_before > Some(INEXACT_CURSOR);
+        let can_resume_watch = cursor_before > Some(INEXACT_CURSOR);
         let get = |detail| self.get_as_principal(key, &key.namespace, name, detail);
-        let is_same = match cached.as_ref().filter(|_| is_exact) {
+        let is_same = match cached.as_ref().filter(|_| can_resume_watch) {
             Some(cached) => get(ObjectDetail::Metadata)
                 .await?
                 .is_some_and(|metadata| same_metadata(&metadata, cached)),
@@ -300,7 +300,7 @@ impl Proxy {
             .as_ref()
             .map(|object| wire::parse_version(&object.resource_version));
         let is_served = self.stored_object(key, &key.namespace, name).is_some();
-        if !is_exact || object.as_ref() != cached.as_deref() || is_served != object.is_some() {
+        if !can_resume_watch || object.as_ref() != cached.as_deref() || is_served != object.is_some() {
             let version = object_version.or(cursor_before).unwrap_or(0).max(pods_cursor);
             // Passing `cursor_before` lets `store_list` detect a restore of the cloud. A changed object is always
             // newer than the cursor, unless the cloud was restored.

@@ -60,7 +60,7 @@ fn authenticated_status(user: &str, spec: &Value) -> Option<Value> {
 
 impl Proxy {
     /// Stores whether the cloud lets the caller's principal post to the request's path.
-    pub(super) fn store_permission(&self, call: &ApiCall, status: StatusCode) {
+    pub(super) fn cache_authorization_decision(&self, call: &ApiCall, status: StatusCode) {
         if status.is_success() {
             self.mirror.cache_put(&permission_key(call), b"allowed");
         } else if matches!(status, StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) {
@@ -88,7 +88,7 @@ impl Proxy {
             .await
         {
             Ok(response) => {
-                self.store_permission(call, response.status());
+                self.cache_authorization_decision(call, response.status());
                 if !response.status().is_success() {
                     return renderer.forwarded_object(response);
                 }

@@ -127,7 +127,7 @@ impl Proxy {
             .await
         {
             Ok(response) => {
-                self.store_permission(call, response.status());
+                self.cache_authorization_decision(call, response.status());
                 if response.status().is_success() {
                     self.store_issued_token(call, &spec, &subject, response.body());
                 }

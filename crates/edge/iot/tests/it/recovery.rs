@@ -220,9 +220,9 @@ async fn properties_are_unknown_during_an_outage_and_only_then() {
 #[tokio::test(start_paused = true)]
 async fn error_messages_are_actionable() {
     let world = World::start(Site::simulated(1)).await;
-    let expect_message = async |kind, name: &str, suffix: &str, text: &str| {
+    let expect_message = async |kind, name: &str, condition_type_suffix: &str, text: &str| {
         let has_text = |object: &Value| {
-            condition(object, suffix)["message"]
+            condition(object, condition_type_suffix)["message"]
                 .as_str()
                 .is_some_and(|message| message.contains(text))
         };

@@ -1,7 +1,7 @@
 //! What an object looks like once an API server has defaulted it. Templates are stored without defaults, but overrides
 //! may address defaulted fields such as `resources`.
 
-use codec::protobuf::{self, Quantities, Stage};
+use codec::protobuf::{self, QuantityFormatters, Stage};
 use machinery::{builtin, meta};
 use serde_json::{Value, json};
 
@@ -11,12 +11,12 @@ pub(crate) fn defaulted(object: &Value) -> Value {
         return object.clone();
     };
     let as_written = |value: &Value| Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned));
-    let quantities = Quantities {
+    let quantity_formatters = QuantityFormatters {
         single: as_written,
         in_resource_list: as_written,
     };
     let mut filled = object.clone();
-    if protobuf::normalize(&mut filled, quantities, Stage::Read).is_err() {
+    if protobuf::normalize(&mut filled, quantity_formatters, Stage::Decoded).is_err() {
         return object.clone();
     }
     let rules = builtin_kinds::for_resource(resource.group, resource.plural);

@@ -46,8 +46,8 @@ fn crds_are_compatible_with_clusternets() {
     for crd in crds.iter().filter(|crd| !is_tombolo_only(crd)) {
         let clusternet = std::fs::read_to_string(facts().join(format!("{}.tsv", name(crd))))
             .expect("a table for each kind");
-        let tombolo = crd::facts::derive(crd);
-        let found = crd::facts::missing(&clusternet, &tombolo);
+        let tombolo = crd::facts::from_crd(crd);
+        let found = crd::facts::incompatibilities(&clusternet, &tombolo);
         problems.extend(
             found
                 .into_iter()
@@ -86,7 +86,7 @@ fn tables_are_current() {
         let text =
             std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).expect("a CRD file");
         let clusternet = codec::yaml::parse(&text).expect("valid YAML");
-        let table = crd::facts::derive(&clusternet[0]);
+        let table = crd::facts::from_crd(&clusternet[0]);
         let path = facts().join(format!("{}.tsv", name(&crd)));
         if std::env::var_os("UPDATE_FACTS").is_some() {
             std::fs::write(&path, &table).expect("the table can be written");

@@ -93,7 +93,7 @@ impl Clusters {
     pub(crate) async fn await_newer(&self, known: &[u32]) {
         let mut changes = self.cache.subscribe();
         while minor_of(changes.next().await.object())
-            .is_none_or(|it| it <= builtin::MINOR || known.contains(&it))
+            .is_none_or(|it| it <= builtin::KUBERNETES_MINOR || known.contains(&it))
         {}
     }
 

@@ -36,7 +36,7 @@ pub(super) fn prepare(object: &mut Value, patch: &mut Value, schema: &Schema) {
 /// lists are unknown here, so the configuration is applied as that of a custom kind is.
 pub(super) fn apply_newer(object: &Value, patch: &Value) -> Option<Value> {
     let (mut applied, gvk) = (last_applied(patch)?, meta::gvk(object));
-    if !builtin::is_group(&gvk.group)
+    if !builtin::is_builtin_group(&gvk.group)
         || builtin::schema(&gvk).is_some_and(|it| it.unknown_fields(object).is_empty())
     {
         return None;

@@ -120,7 +120,7 @@ impl Findings {
     ) -> Result<Reply, ApiError> {
         let remedy = format!(
             "if it is valid in a Kubernetes newer than 1.{}, annotate it with {SKIP_VALIDATING}=true",
-            builtin::MINOR
+            builtin::KUBERNETES_MINOR
         );
         let (may_be_new, note) = match verdict {
             Verdict::Accepted { older: 0 } => return Ok(reply(template, &[])),
@@ -128,7 +128,7 @@ impl Findings {
                 let feed = Feed::from_object(&template);
                 let warning = format!(
                     "{feed} needs a Kubernetes newer than 1.{}, which {older} of its clusters do not run",
-                    builtin::MINOR
+                    builtin::KUBERNETES_MINOR
                 );
                 return Ok(reply(template, &[warning]));
             }

@@ -417,7 +417,7 @@ impl Shadow {
             _ => {}
         }
         if matches!(ctx.mirror.source, Source::Orphaned | Source::Unknown)
-            && !machinery::builtin::is_group(&ctx.resource().group)
+            && !machinery::builtin::is_builtin_group(&ctx.resource().group)
             && matches!(info.verb.as_str(), "create" | "update" | "patch")
         {
             let ApiResource { kind, group, .. } = ctx.resource();

@@ -50,7 +50,7 @@ impl Shadow {
         }
         let (gvk, validation) = (meta::gvk(&object), ctx.unknown_field_validation());
         let kind = self.mirrors.kind(&ctx.mirror, &gvk.version).await?;
-        let is_kubernetes = builtin::is_group(&gvk.group);
+        let is_kubernetes = builtin::is_builtin_group(&gvk.group);
         let findings = match (&ctx.mirror.source, &kind) {
             (Source::Template(_), Some(kind)) => return Findings::new(kind, &object).into_reply(validation),
             (Source::Template(_), None) => {

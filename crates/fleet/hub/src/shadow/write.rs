@@ -447,9 +447,9 @@ fn update_managed_fields(ctx: &Context<'_>, kind: Option<&Kind>, current: &Value
         manager: ctx.manager(),
         api_version: &api_version,
         subresource: &ctx.info.subresource,
-        reset: &unmanaged_fields(),
-        others: &[],
-        empty: &Value::Null,
+        reset_fields: &unmanaged_fields(),
+        other_versions: &[],
+        empty_object: &Value::Null,
         now: ctx.now,
     };
     managed::update(current, object, &writer)
@@ -470,9 +470,9 @@ fn apply_config(
         manager: ctx.manager(),
         api_version: meta::api_version(&config),
         subresource: "",
-        reset: &unmanaged_fields(),
-        others: &[],
-        empty: &Value::Null,
+        reset_fields: &unmanaged_fields(),
+        other_versions: &[],
+        empty_object: &Value::Null,
         now: ctx.now,
     };
     let ApiResource { group, plural, .. } = ctx.resource();

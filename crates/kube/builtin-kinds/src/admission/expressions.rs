@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use machinery::cel::{Declared, Program};
-use machinery::schema::{Additional, Kind, Link, Schema};
+use machinery::schema::{Additional, Kind, Schema, Subschema};
 
 use crate::Field;
 use crate::formats::qualified_name;
@@ -64,10 +64,10 @@ static NAMESPACE_SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 fn object_schema<const N: usize>(fields: [(&str, Schema); N]) -> Schema {
     let mut object = Schema::new(Kind::Object);
     for (names, field_schema) in fields {
-        let link = Link::inline(field_schema);
+        let subschema = Subschema::inline(field_schema);
         object
             .properties
-            .extend(names.split(' ').map(|name| (name.into(), link.clone())));
+            .extend(names.split(' ').map(|name| (name.into(), subschema.clone())));
     }
     object
 }
@@ -79,7 +79,7 @@ fn schema_of_type(name: &str) -> Schema {
     const MAX_TYPE_NAME: usize = 256;
     let element_schema = |opening| {
         let inner = name.strip_prefix(opening)?.strip_suffix(')')?;
-        (inner.len() <= MAX_TYPE_NAME).then(|| Link::inline(schema_of_type(inner)))
+        (inner.len() <= MAX_TYPE_NAME).then(|| Subschema::inline(schema_of_type(inner)))
     };
     let mut schema = Schema::default();
     match (name, element_schema("list("), element_schema("map(string, ")) {
@@ -91,7 +91,7 @@ fn schema_of_type(name: &str) -> Schema {
         ("string", ..) => schema.kind = Kind::String,
         ("duration" | "timestamp", ..) => {
             schema.kind = Kind::String;
-            schema.rules_mut().format = if name == "duration" { name } else { "date-time" }.into();
+            schema.constraints_mut().format = if name == "duration" { name } else { "date-time" }.into();
         }
         _ => {}
     }
@@ -147,7 +147,7 @@ impl CelScope {
         {
             variables
                 .properties
-                .insert(name.into(), Link::inline(schema_of_type(&result_type)));
+                .insert(name.into(), Subschema::inline(schema_of_type(&result_type)));
         }
     }
 
@@ -173,14 +173,14 @@ impl CelScope {
         let mut declarations = vec![
             ("object", Declared::Dyn),
             ("oldObject", Declared::Dyn),
-            ("request", Declared::Shaped(&REQUEST_SCHEMA)),
-            ("namespaceObject", Declared::Shaped(&NAMESPACE_SCHEMA)),
+            ("request", Declared::WithSchema(&REQUEST_SCHEMA)),
+            ("namespaceObject", Declared::WithSchema(&NAMESPACE_SCHEMA)),
         ];
         declarations.extend(self.has_params.then_some(("params", Declared::Dyn)));
         declarations.extend(
             self.variables
                 .as_ref()
-                .map(|variables| ("variables", Declared::Shaped(variables))),
+                .map(|variables| ("variables", Declared::WithSchema(variables))),
         );
         declarations.extend(
             (expression_kind != ExpressionKind::Message).then_some(("authorizer", Declared::Authorizer)),

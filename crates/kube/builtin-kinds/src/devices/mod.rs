@@ -62,7 +62,7 @@ static DEVICE_SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 fn selector_result_type(expression: &str) -> Result<String, String> {
     let program = Program::parse(expression).map_err(|error| error.to_string())?;
     program.result_type_in(&[
-        ("device", Declared::Shaped(&DEVICE_SCHEMA)),
+        ("device", Declared::WithSchema(&DEVICE_SCHEMA)),
         ("cel", Declared::Dyn),
     ])
 }

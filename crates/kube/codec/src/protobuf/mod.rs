@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 
 use crate::{MemoryBudget, TooLarge, wire};
 use normalizer::Normalizer;
-pub use normalizer::{Quantities, Stage};
+pub use normalizer::{QuantityFormatters, Stage};
 use table::MessageTable;
 pub use unknown::has_unknown_fields;
 
@@ -247,7 +247,11 @@ pub fn encode_list(object: &Value, items: impl IntoIterator<Item = Value>) -> Re
 ///
 /// # Errors
 /// [`Error::Field`] for a value that its field's type cannot hold, [`Error::TooDeep`].
-pub fn normalize(object: &mut Value, quantities: Quantities, stage: Stage) -> Result<(), Error> {
+pub fn normalize(
+    object: &mut Value,
+    quantity_formatters: QuantityFormatters,
+    stage: Stage,
+) -> Result<(), Error> {
     let text = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
     let table = MessageTable::get();
     let builtin_index = table.non_meta_message_index(text("apiVersion"), text("kind"));
@@ -256,7 +260,7 @@ pub fn normalize(object: &mut Value, quantities: Quantities, stage: Stage) -> Re
         object,
     ) {
         (Some(message_index), Value::Object(fields)) => {
-            Normalizer::new(quantities, stage).normalize_message(message_index, fields, MAX_DEPTH)
+            Normalizer::new(quantity_formatters, stage).normalize_message(message_index, fields, MAX_DEPTH)
         }
         _ => Ok(()),
     }

@@ -19,7 +19,7 @@ const MAX_EMPTY_ITEMS: usize = 1_000;
 
 /// The functions that canonicalize quantities. They return `None` for an invalid one.
 #[derive(Debug, Clone, Copy)]
-pub struct Quantities {
+pub struct QuantityFormatters {
     /// Formats a standalone quantity.
     pub single: fn(&Value) -> Option<String>,
     /// Formats a quantity in a `ResourceList`.
@@ -30,7 +30,7 @@ pub struct Quantities {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// Decoded from a request: a list or map without `omitempty` may be empty.
-    Read,
+    Decoded,
     /// Stored: an empty list or map without `omitempty` becomes null.
     Stored,
 }
@@ -38,17 +38,17 @@ pub enum Stage {
 /// The state for normalizing one object.
 pub(super) struct Normalizer {
     table: &'static MessageTable,
-    quantities: Quantities,
+    quantity_formatters: QuantityFormatters,
     stage: Stage,
     zero_values_left: usize,
     empty_items_left: usize,
 }
 
 impl Normalizer {
-    pub(super) fn new(quantities: Quantities, stage: Stage) -> Self {
+    pub(super) fn new(quantity_formatters: QuantityFormatters, stage: Stage) -> Self {
         Self {
             table: MessageTable::get(),
-            quantities,
+            quantity_formatters,
             stage,
             zero_values_left: MAX_ZERO_VALUES,
             empty_items_left: MAX_EMPTY_ITEMS,
@@ -184,10 +184,10 @@ impl Normalizer {
                 self.normalize_by_json_form(message_index, cardinality, value, depth)?;
             }
             (JsonForm::Quantity, _) => {
-                let Quantities {
+                let QuantityFormatters {
                     single,
                     in_resource_list,
-                } = self.quantities;
+                } = self.quantity_formatters;
                 let canonical = if cardinality == Cardinality::Map {
                     in_resource_list(value)
                 } else {

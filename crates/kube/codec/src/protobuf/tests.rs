@@ -114,7 +114,7 @@ fn keeps_explicit_zeros() {
 
 #[test]
 fn omits_the_same_fields_as_go() {
-    let quantities = Quantities {
+    let quantity_formatters = QuantityFormatters {
         single: |value| value.as_str().map(|text| format!("one {text}")),
         in_resource_list: |value| (!value.is_null()).then(|| format!("res {value}")),
     };
@@ -150,7 +150,7 @@ fn omits_the_same_fields_as_go() {
     ];
     for (kind, fields, pointer, want) in table {
         let mut normalized = object(kind, fields);
-        normalize(&mut normalized, quantities, Stage::Stored).unwrap();
+        normalize(&mut normalized, quantity_formatters, Stage::Stored).unwrap();
         assert_eq!(normalized.pointer(pointer), Some(&want), "{normalized}");
     }
     let pod = |spec: Value| object("v1/Pod", json!({"spec": spec}));
@@ -171,13 +171,13 @@ fn omits_the_same_fields_as_go() {
             "exceeds the limit on empty items",
         ),
     ] {
-        let error = normalize(&mut pod(spec), quantities, Stage::Stored)
+        let error = normalize(&mut pod(spec), quantity_formatters, Stage::Stored)
             .unwrap_err()
             .to_string();
         assert!(error.ends_with(suffix), "{error}");
     }
     let mut bad = pod(json!({"containers": [{"resources": {"limits": {"cpu": null}}}]}));
-    let error = normalize(&mut bad, quantities, Stage::Stored)
+    let error = normalize(&mut bad, quantity_formatters, Stage::Stored)
         .unwrap_err()
         .to_string();
     assert!(

@@ -109,9 +109,9 @@ fn is_compatible_with_openyurts_crd() {
     let text = std::fs::read_to_string(path).unwrap();
     let openyurt = &codec::yaml::parse(&text).unwrap()[0];
     let generated = NODE_POOLS.generate().unwrap();
-    let [expected, actual] = [openyurt, &generated].map(crd::facts::derive);
-    assert_eq!(crd::facts::missing(&expected, &actual), [""; 0]);
-    assert_eq!(crd::facts::missing(&actual, &expected), [""; 0]);
+    let [expected, actual] = [openyurt, &generated].map(crd::facts::from_crd);
+    assert_eq!(crd::facts::incompatibilities(&expected, &actual), [""; 0]);
+    assert_eq!(crd::facts::incompatibilities(&actual, &expected), [""; 0]);
     assert_eq!(generated["metadata"]["name"], openyurt["metadata"]["name"]);
     assert_eq!(generated["spec"]["conversion"], openyurt["spec"]["conversion"]);
 }

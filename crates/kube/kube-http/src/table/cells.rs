@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use machinery::age::human_duration;
 use machinery::json::{items, list, text};
-use machinery::printed::{condition, job_status, node_status, pod_status};
 use machinery::selector::LabelSelector;
+use machinery::status_column::{condition, job_status, node_status, pod_status};
 use serde_json::{Map, Value};
 
 use super::age::since;

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use machinery::json::{items, list, text};
-use machinery::printed::{condition, is_initializing, is_sidecar};
+use machinery::status_column::{condition, is_initializing, is_sidecar};
 use serde_json::Value;
 
 use super::age::since;
@@ -71,7 +71,7 @@ mod tests {
             let actual = format!(
                 "{} {} {}",
                 ready_cell(&pod),
-                machinery::printed::pod_status(&pod),
+                machinery::status_column::pod_status(&pod),
                 restarts_cell(&pod, Timestamp::UNIX_EPOCH)
             );
             assert_eq!(actual, expected);

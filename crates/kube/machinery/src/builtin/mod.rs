@@ -15,7 +15,7 @@ pub use types::schema;
 pub(crate) use types::{BuiltinTypes, Field, FieldType, Primitive, TypeBody, TypeDef, default_value};
 
 /// The minor version of Kubernetes that these tables describe.
-pub const MINOR: u32 = 34;
+pub const KUBERNETES_MINOR: u32 = 34;
 
 /// Returns the minor version of a `gitVersion` such as `v1.36.2-eks-1a2b`.
 pub fn minor_version(git_version: &str) -> Option<u32> {
@@ -23,6 +23,6 @@ pub fn minor_version(git_version: &str) -> Option<u32> {
 }
 
 /// Returns whether an API group is one of those in the tables.
-pub fn is_group(group: &str) -> bool {
+pub fn is_builtin_group(group: &str) -> bool {
     resources().iter().any(|it| it.group == group)
 }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::Gvk;
-use crate::schema::{Kind, Link, ListType, PatchStrategy, Schema};
+use crate::schema::{Kind, ListType, PatchStrategy, Schema, Subschema};
 
 fn schema_for(api_version: &str, kind: &str) -> &'static Schema {
     schema(&Gvk::new(api_version, kind)).unwrap_or_else(|| panic!("{api_version} {kind}"))
@@ -37,14 +37,14 @@ fn every_type_can_be_built() {
         assert_eq!(builtin_types.index_by_name(&name), Some(index), "{name}");
         let schema = super::types::resolve(index);
         assert_eq!(schema.name, name);
-        for (field, link) in &schema.properties {
-            // Every link must resolve.
-            let node: &Schema = link;
+        for (field, subschema) in &schema.properties {
+            // Every subschema must resolve.
+            let node: &Schema = subschema;
             assert!(
                 node.kind != Kind::Any || node.preserve_unknown || node.name.ends_with("Quantity"),
                 "{name}.{field}"
             );
-            if let Link::Named(..) = link {
+            if let Subschema::Named(..) = subschema {
                 assert!(!node.name.is_empty(), "{name}.{field}");
             }
         }
@@ -99,7 +99,7 @@ fn keeps_field_attributes() {
     let allowed = usages
         .item()
         .unwrap()
-        .rules
+        .constraints
         .as_ref()
         .unwrap()
         .allowed

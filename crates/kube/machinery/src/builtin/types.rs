@@ -8,7 +8,7 @@ use smol_str::SmolStr;
 
 use crate::Gvk;
 use crate::schema::formats;
-use crate::schema::{Additional, Kind, Link, ListType, PatchStrategy, Schema};
+use crate::schema::{Additional, Kind, ListType, PatchStrategy, Schema, Subschema};
 
 /// The output of `cargo xtask codegen types`. Its header documents the format.
 const TYPES_TABLE: &str = include_str!("types.txt");
@@ -298,11 +298,11 @@ impl BuiltinTypes {
                     .map(|field| field.name.into())
                     .collect();
                 if !required.is_empty() {
-                    node.rules_mut().required = required;
+                    node.constraints_mut().required = required;
                 }
                 node.properties = fields
                     .iter()
-                    .map(|field| (field.name.into(), field_link(field)))
+                    .map(|field| (field.name.into(), field_subschema(field)))
                     .collect();
                 node
             }
@@ -359,28 +359,28 @@ fn primitive_schema(primitive: Primitive) -> Schema {
         ..Schema::default()
     };
     if !format.is_empty() {
-        node.rules_mut().format = format.into();
+        node.constraints_mut().format = format.into();
     }
     node
 }
 
-fn field_type_link(field_type: &FieldType, enum_values: &[String]) -> Link {
+fn field_type_subschema(field_type: &FieldType, enum_values: &[String]) -> Subschema {
     match field_type {
-        FieldType::Named(index) => Link::named(resolve, *index),
+        FieldType::Named(index) => Subschema::named(resolve, *index),
         FieldType::Primitive(_) | FieldType::List(_) | FieldType::Map(_) => {
-            Link::inline(field_type_schema(field_type, enum_values))
+            Subschema::inline(field_type_schema(field_type, enum_values))
         }
     }
 }
 
 fn field_type_schema(field_type: &FieldType, enum_values: &[String]) -> Schema {
     match field_type {
-        // The clone is shallow: its fields remain links.
+        // The clone is shallow: its fields are shared.
         FieldType::Named(index) => resolve(*index).clone(),
         FieldType::Primitive(primitive) => {
             let mut node = primitive_schema(*primitive);
             if !enum_values.is_empty() {
-                node.rules_mut().allowed = Some(
+                node.constraints_mut().allowed = Some(
                     enum_values
                         .iter()
                         .map(|value| Value::from(value.as_str()))
@@ -392,19 +392,19 @@ fn field_type_schema(field_type: &FieldType, enum_values: &[String]) -> Schema {
         FieldType::List(inner) => Schema {
             kind: Kind::Array,
             nullable: true,
-            items: Some(field_type_link(inner, enum_values)),
+            items: Some(field_type_subschema(inner, enum_values)),
             ..Schema::default()
         },
         FieldType::Map(inner) => Schema {
             kind: Kind::Object,
             nullable: true,
-            additional: Additional::Values(field_type_link(inner, enum_values)),
+            additional: Additional::Values(field_type_subschema(inner, enum_values)),
             ..Schema::default()
         },
     }
 }
 
-fn field_link(field: &Field) -> Link {
+fn field_subschema(field: &Field) -> Subschema {
     // `claimRef` is the only field that is granular although its type is atomic.
     let is_granular = field.name == "claimRef";
     // A string or `int32` field without `omitempty` defaults to its zero value. Server-side apply uses that default
@@ -422,7 +422,7 @@ fn field_link(field: &Field) -> Link {
         || field.patch_strategy.is_some()
         || field.patch_merge_key.is_some();
     if !has_attributes {
-        return field_type_link(&field.field_type, &field.enum_values);
+        return field_type_subschema(&field.field_type, &field.enum_values);
     }
     let mut node = field_type_schema(&field.field_type, &field.enum_values);
     node.list_type = match field.list_type {
@@ -442,7 +442,7 @@ fn field_link(field: &Field) -> Link {
         .patch_strategy
         .map_or(PatchStrategy::Unset, PatchStrategy::parse);
     node.patch_merge_key = field.patch_merge_key.map(SmolStr::new_static);
-    Link::inline(node)
+    Subschema::inline(node)
 }
 
 /// Parses a default value according to the field's type.

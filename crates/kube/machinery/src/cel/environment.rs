@@ -19,7 +19,7 @@ const AUTHORIZATION_CHECK_COST: u64 = 350_000;
 pub enum Declared<'a> {
     Dyn,
     /// A value with this schema.
-    Shaped(&'a Schema),
+    WithSchema(&'a Schema),
     /// An authorizer, whose value is `{"requestResource": CHECK}`.
     Authorizer,
 }

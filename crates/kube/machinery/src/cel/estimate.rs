@@ -51,7 +51,11 @@ pub(super) fn min_bytes(node: SchemaNode<'_>) -> u64 {
         (Kind::String, "date-time") => 21,
         (Kind::String | Kind::Array, _) => 2,
         (Kind::Object, _) => *node.schema.derived.min_bytes.get_or_init(|| {
-            let required = node.schema.rules.iter().flat_map(|rules| &rules.required);
+            let required = node
+                .schema
+                .constraints
+                .iter()
+                .flat_map(|constraints| &constraints.required);
             let field_sizes = std::collections::BTreeSet::from_iter(required)
                 .into_iter()
                 .filter_map(|name| {
@@ -67,14 +71,14 @@ pub(super) fn min_bytes(node: SchemaNode<'_>) -> u64 {
 
 /// Returns a value's maximum length in bytes, items or entries.
 fn max_size(node: SchemaNode<'_>) -> u64 {
-    let (rules, available) = (node.schema.rules.as_deref(), MAX_REQUEST_BYTES - 2);
-    let length = rules.and_then(|rules| rules.max_length);
+    let (constraints, available) = (node.schema.constraints.as_deref(), MAX_REQUEST_BYTES - 2);
+    let length = constraints.and_then(|constraints| constraints.max_length);
     let max_per_request = |overhead: u64| {
         node.element()
             .map_or(0, |element| available / (min_bytes(element) + overhead))
     };
     let longest_allowed = || {
-        let allowed = rules?.allowed.iter().flatten();
+        let allowed = constraints?.allowed.iter().flatten();
         allowed
             .map(|value| value.as_str().map_or(0, |text| text.len() as u64))
             .max()
@@ -87,13 +91,13 @@ fn max_size(node: SchemaNode<'_>) -> u64 {
             .map(|length| length.saturating_mul(4))
             .or_else(longest_allowed)
             .unwrap_or(available),
-        (Kind::Array, _) => rules
-            .and_then(|rules| rules.max_items)
+        (Kind::Array, _) => constraints
+            .and_then(|constraints| constraints.max_items)
             .unwrap_or_else(|| max_per_request(1)),
         (Kind::Object, _) => node
             .element()
-            .and(rules)
-            .and_then(|rules| rules.max_properties)
+            .and(constraints)
+            .and_then(|constraints| constraints.max_properties)
             .unwrap_or_else(|| max_per_request(6)),
         (Kind::Any | Kind::Boolean | Kind::Integer | Kind::Number, _) => 0,
     }

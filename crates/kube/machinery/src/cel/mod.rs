@@ -167,7 +167,7 @@ impl Program {
     pub fn result_type_in(&self, variables: &[(&str, Declared<'_>)]) -> Result<String, String> {
         let declarations = variables.iter().map(|(name, declared)| match *declared {
             Declared::Dyn => (*name, Type::Dyn),
-            Declared::Shaped(schema) => {
+            Declared::WithSchema(schema) => {
                 let node = SchemaNode {
                     schema,
                     is_resource: false,

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::LazyLock;
 
-use crate::schema::{Additional, Kind, Link, Schema};
+use crate::schema::{Additional, Kind, Schema, Subschema};
 
 pub(super) const OPTIONAL: &str = "optional_type";
 pub(super) const BOOL: Type<'static> = Type::simple("bool");
@@ -36,7 +36,7 @@ pub(super) struct SchemaNode<'a> {
 static RESOURCE: LazyLock<Schema> = LazyLock::new(|| {
     let with_strings = |names: [&str; 2]| Schema {
         properties: names
-            .map(|name| (name.into(), Link::inline(Schema::new(Kind::String))))
+            .map(|name| (name.into(), Subschema::inline(Schema::new(Kind::String))))
             .into(),
         ..Schema::new(Kind::Object)
     };
@@ -80,9 +80,9 @@ impl<'a> SchemaNode<'a> {
 
     pub(super) fn format(self) -> &'a str {
         self.schema
-            .rules
+            .constraints
             .as_ref()
-            .map_or("", |rules| rules.format.as_str())
+            .map_or("", |constraints| constraints.format.as_str())
     }
 
     /// Returns the node's CEL type, or `None` if expressions cannot access it.

@@ -100,7 +100,7 @@ impl<'a> Val<'a> {
             Value::Number(number) => Self::number(number, kind),
             Value::String(text) => schema
                 .filter(|schema| schema.kind == Kind::String)
-                .and_then(|schema| parse_formatted(text, schema.rules.as_ref()?.format.as_str()))
+                .and_then(|schema| parse_formatted(text, schema.constraints.as_ref()?.format.as_str()))
                 .unwrap_or(Self::Text(Text::Borrowed(text))),
             Value::Array(_) | Value::Object(_) => Self::Json(value, schema),
         }

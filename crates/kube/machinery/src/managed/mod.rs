@@ -7,9 +7,9 @@
 //! - **apply**: [`apply`] with the stored (or empty) object and the client's configuration. It returns the object to
 //!   store.
 //!
-//! `reset` names the fields that the request cannot change (`status` on a resource with a status subresource, `spec` on
-//! `/status`); they are not tracked for its manager. Sets recorded under other versions are read in those versions if
-//! [`Writer::others`] lists them.
+//! `reset_fields` names the fields that the request cannot change (`status` on a resource with a status subresource,
+//! `spec` on `/status`); they are not tracked for its manager. Sets recorded under other versions are read in those
+//! versions if [`Writer::other_versions`] lists them.
 
 mod entries;
 mod last_applied;
@@ -51,11 +51,11 @@ pub struct Writer<'a> {
     /// `status`, `scale`…, empty for the main resource.
     pub subresource: &'a str,
     /// Fields that this request cannot change.
-    pub reset: &'a FieldSet,
+    pub reset_fields: &'a FieldSet,
     /// The kind's other versions. Field sets of an unlisted version are read in the request's version.
-    pub others: &'a [Version<'a>],
+    pub other_versions: &'a [Version<'a>],
     /// The kind's empty object, or null if that has no fields.
-    pub empty: &'a Value,
+    pub empty_object: &'a Value,
     pub now: Timestamp,
 }
 
@@ -68,7 +68,7 @@ pub struct Version<'a> {
     /// The version's schema.
     pub schema: Option<&'a Schema>,
     /// Fields that are not tracked for managers in this version.
-    pub reset: &'a FieldSet,
+    pub reset_fields: &'a FieldSet,
     /// The converter, if the versions differ in more than `apiVersion`.
     pub convert: Option<&'a dyn Convert>,
 }
@@ -114,10 +114,10 @@ impl<'a> Version<'a> {
             &self.convert_object(new),
             self.root_type(),
         );
-        if self.reset.is_empty() {
+        if self.reset_fields.is_empty() {
             diff
         } else {
-            diff.without(self.reset)
+            diff.without(self.reset_fields)
         }
     }
 }
@@ -125,13 +125,19 @@ impl<'a> Version<'a> {
 impl<'a> Writer<'a> {
     /// Returns the version in which to read field sets that were recorded under `api_version`.
     fn version(&self, api_version: &str) -> Version<'a> {
-        let other = self.others.iter().find(|other| other.api_version == api_version);
+        let other = self
+            .other_versions
+            .iter()
+            .find(|other| other.api_version == api_version);
         other.copied().unwrap_or(Version {
             api_version: self.api_version,
-            normalize: self.others.first().map_or(|_| {}, |other| other.normalize),
+            normalize: self
+                .other_versions
+                .first()
+                .map_or(|_| {}, |other| other.normalize),
             schema: self.schema,
-            reset: self.reset,
-            convert: self.others.iter().find_map(|other| other.convert),
+            reset_fields: self.reset_fields,
+            convert: self.other_versions.iter().find_map(|other| other.convert),
         })
     }
 
@@ -150,7 +156,7 @@ pub enum ApplyError {
     BadRequest(String),
     /// The configuration does not match the schema.
     #[error("{0}")]
-    Typed(String),
+    SchemaMismatch(String),
 }
 
 /// One field that another manager owns.
@@ -218,7 +224,7 @@ impl From<ApplyError> for ApiError {
                 api
             }
             ApplyError::BadRequest(_) => ApiError::bad_request(message),
-            ApplyError::Typed(_) => ApiError::new(Reason::Unknown, message),
+            ApplyError::SchemaMismatch(_) => ApiError::new(Reason::Unknown, message),
         }
     }
 }
@@ -363,7 +369,7 @@ fn transfer_ownership(
 /// # Errors
 /// [`ApplyError::Conflict`] if other managers own fields with different values (not with `force`, and not for a
 /// `kubectl` that takes over from its own client-side apply); [`ApplyError::BadRequest`] for another version or a
-/// configuration with `managedFields`; [`ApplyError::Typed`] for one that does not fit the schema.
+/// configuration with `managedFields`; [`ApplyError::SchemaMismatch`] for one that does not fit the schema.
 pub fn apply(live: &Value, config: &Value, force: bool, writer: &Writer<'_>) -> Result<Value, ApplyError> {
     if meta::api_version(config) != writer.api_version {
         return Err(ApplyError::BadRequest(format!(
@@ -416,12 +422,12 @@ fn apply_once(
             manager: "before-first-apply",
             ..*writer
         };
-        record_update(writer.empty, live, &mut managers, &initial_writer);
+        record_update(writer.empty_object, live, &mut managers, &initial_writer);
     }
     let mut problems = Vec::new();
     walk::validate(config, root_type, "", &mut problems);
     if !problems.is_empty() {
-        return Err(ApplyError::Typed(format!(
+        return Err(ApplyError::SchemaMismatch(format!(
             "failed to create typed patch object ({}/{}; {}): {}",
             meta::namespace(config),
             meta::name(config),
@@ -431,15 +437,15 @@ fn apply_once(
     }
     // If the kind has other versions, the live object must be valid too. An object with duplicate list items cannot be
     // converted to the versions that other managers use.
-    if !writer.others.is_empty() {
+    if !writer.other_versions.is_empty() {
         walk::validate(live, root_type, "", &mut problems);
         if !problems.is_empty() {
-            return Err(ApplyError::Typed(join_problems(&problems)));
+            return Err(ApplyError::SchemaMismatch(join_problems(&problems)));
         }
     }
     entries::adapt_to_schema(&mut managers, writer);
     let merged = merge::merge(live, config, root_type)
-        .map_err(|problem| ApplyError::Typed(format!("failed to merge config: {problem}")))?;
+        .map_err(|problem| ApplyError::SchemaMismatch(format!("failed to merge config: {problem}")))?;
     let manager = Manager::new(
         writer.manager,
         Operation::Apply,
@@ -447,7 +453,7 @@ fn apply_once(
         writer.subresource,
     );
     let last_applied_entry = managers.get(&manager).cloned();
-    let fields = walk::field_set(config, root_type).recursive_difference(writer.reset);
+    let fields = walk::field_set(config, root_type).recursive_difference(writer.reset_fields);
 
     managers.insert(
         manager.clone(),

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use smol_str::SmolStr;
 
 use super::path::{KeyValue, PathElement};
-use crate::schema::{self, Additional, Kind, Link, ListType, Schema};
+use crate::schema::{self, Additional, Kind, ListType, Schema, Subschema};
 
 /// The merge type of a value.
 #[derive(Debug, Clone, Copy)]
@@ -117,11 +117,11 @@ impl<'a> MergeType<'a> {
         }
     }
 
-    fn link(link: &'a Link, preserves_unknown: bool) -> Self {
-        let node: &Schema = link;
-        let preserves_unknown = match link {
-            Link::Inline(_) => preserves_unknown,
-            Link::Named(_, _) => false,
+    fn subschema(subschema: &'a Subschema, preserves_unknown: bool) -> Self {
+        let node: &Schema = subschema;
+        let preserves_unknown = match subschema {
+            Subschema::Inline(_) => preserves_unknown,
+            Subschema::Named(_, _) => false,
         };
         if node.name.ends_with("runtime.RawExtension") {
             return Self::Atomic;
@@ -160,7 +160,7 @@ impl<'a> MergeType<'a> {
         let list = ListShape {
             item_relationship: item_relationship(node),
             item: match &node.items {
-                Some(link) => Self::link(link, preserves_unknown),
+                Some(subschema) => Self::subschema(subschema, preserves_unknown),
                 None => Self::Atomic,
             },
         };
@@ -187,7 +187,12 @@ impl<'a> MergeType<'a> {
                 scalar: Some(Kind::Any),
                 ..none
             },
-            Kind::String if node.rules.as_ref().is_some_and(|rules| !rules.format.is_empty()) => {
+            Kind::String
+                if node
+                    .constraints
+                    .as_ref()
+                    .is_some_and(|constraints| !constraints.format.is_empty()) =>
+            {
                 AllowedForms {
                     scalar: Some(Kind::Any),
                     ..none
@@ -246,7 +251,7 @@ impl<'a> MapShape<'a> {
         let declared = node.properties.get(key);
         if is_resource
             && key == "metadata"
-            && declared.is_none_or(|link| node.name.is_empty() || link.properties.is_empty())
+            && declared.is_none_or(|subschema| node.name.is_empty() || subschema.properties.is_empty())
         {
             return Some(MergeType::Declared {
                 node: schema::object_meta(),
@@ -255,8 +260,8 @@ impl<'a> MapShape<'a> {
             });
         }
         match (declared, &node.additional) {
-            (Some(link), _) | (None, Additional::Values(link)) => {
-                Some(MergeType::link(link, preserves_unknown))
+            (Some(subschema), _) | (None, Additional::Values(subschema)) => {
+                Some(MergeType::subschema(subschema, preserves_unknown))
             }
             (None, Additional::Any) => Some(MergeType::Deduced),
             (None, Additional::Forbidden) => None,

@@ -59,9 +59,9 @@ impl Fixture {
             manager,
             api_version: "apps/v1",
             subresource,
-            reset: &reset,
-            others: &[],
-            empty: &Value::Null,
+            reset_fields: &reset,
+            other_versions: &[],
+            empty_object: &Value::Null,
             now: now(self.clock),
         };
         run(&self.object, &writer)
@@ -389,9 +389,9 @@ fn built_in_structs_have_no_owner() {
         manager: "kubectl-create",
         api_version: "apps/v1",
         subresource: "",
-        reset: &reset,
-        others: &[],
-        empty: &Value::Null,
+        reset_fields: &reset,
+        other_versions: &[],
+        empty_object: &Value::Null,
         now: now(0),
     };
     let object = update(&empty, new.clone(), &writer);

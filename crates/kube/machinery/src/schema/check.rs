@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::correlate::Correlator;
 use super::field_path::FieldPath;
-use super::{Additional, Constraints, Kind, Link, MAX_CAUSES, Schema, extensions, formats, rules};
+use super::{Additional, Constraints, Kind, MAX_CAUSES, Schema, Subschema, extensions, formats, rules};
 use crate::cel::Budget;
 use crate::{Cause, field};
 
@@ -177,7 +177,7 @@ fn check(
     } else {
         report.passed_checks += 1;
     }
-    let constraints = schema.rules.as_deref().unwrap_or(&NO_CONSTRAINTS);
+    let constraints = schema.constraints.as_deref().unwrap_or(&NO_CONSTRAINTS);
     if value.is_null() {
         check_enum(value, constraints, path, &mut report);
         return report;
@@ -396,12 +396,12 @@ fn check_object(
             break;
         }
         match (schema.properties.get(key.as_str()), &schema.additional) {
-            (Some(link), _) | (None, Additional::Values(link)) => {
+            (Some(subschema), _) | (None, Additional::Values(subschema)) => {
                 let child_path = FieldPath::Field(path, key);
                 let old = old
                     .filter(|_| !child_path.is_type_meta())
                     .and_then(|old| old.get(key));
-                report.merge(check(value, old, correlator, link, &child_path));
+                report.merge(check(value, old, correlator, subschema, &child_path));
             }
             (None, Additional::Forbidden) => {
                 let detail = format!("{path}.{key} in body is a forbidden property");
@@ -457,8 +457,8 @@ fn check_alternatives(
     }
     if !constraints.all_of.is_empty() {
         let mut valid_count = 0;
-        for link in &constraints.all_of {
-            let result = check_without_old_value(value, link, path);
+        for subschema in &constraints.all_of {
+            let result = check_without_old_value(value, subschema, path);
             valid_count += usize::from(result.is_valid());
             report.merge(result);
         }
@@ -470,8 +470,8 @@ fn check_alternatives(
             );
         }
     }
-    if let Some(link) = &constraints.not
-        && check_without_old_value(value, link, path).is_valid()
+    if let Some(subschema) = &constraints.not
+        && check_without_old_value(value, subschema, path).is_valid()
     {
         report_at_root(report, format!("\"{path}\" must not validate the schema (not)"));
     }
@@ -480,11 +480,15 @@ fn check_alternatives(
 /// Validates a value against each alternative subschema. Returns the best report and the number of valid alternatives.
 /// The best report is that of the first valid alternative or, if none is valid, of the one that passed the most
 /// checks.
-fn best_alternative(value: &Value, links: &[Link], path: &FieldPath<'_>) -> (ValidationReport, usize) {
+fn best_alternative(
+    value: &Value,
+    subschemas: &[Subschema],
+    path: &FieldPath<'_>,
+) -> (ValidationReport, usize) {
     let mut best: Option<ValidationReport> = None;
     let mut valid_count = 0;
-    for link in links {
-        let result = check_without_old_value(value, link, path);
+    for subschema in subschemas {
+        let result = check_without_old_value(value, subschema, path);
         let better = match &best {
             None => true,
             Some(best) => match (best.is_valid(), result.is_valid()) {

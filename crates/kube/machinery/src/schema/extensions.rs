@@ -19,8 +19,10 @@ fn for_each_child(
         Value::Object(map) => {
             for (key, value) in map {
                 match (schema.properties.get(key.as_str()), &schema.additional) {
-                    (Some(link), _) => run(value, link, &FieldPath::Field(path, key)),
-                    (None, Additional::Values(link)) => run(value, link, &FieldPath::Key(path, key)),
+                    (Some(subschema), _) => run(value, subschema, &FieldPath::Field(path, key)),
+                    (None, Additional::Values(subschema)) => {
+                        run(value, subschema, &FieldPath::Key(path, key))
+                    }
                     (None, Additional::Unset | Additional::Any | Additional::Forbidden) => {}
                 }
             }

@@ -1,12 +1,12 @@
 //! Structural schemas: an object's fields, defaults and constraints. They come from a CRD's `openAPIV3Schema`
 //! ([`Schema::from_openapi`]) or from the table of built-in types.
 //!
-//! A schema is a tree whose edges are [`Link`]s. A link either holds its node (`Link::inline`) or refers by index to a
-//! lazily built library (`Link::named`), so that 1,500 shared and partly recursive types cost nothing until they are
-//! used:
+//! A schema is a tree whose child nodes are [`Subschema`]s. A subschema either holds its node (`Subschema::inline`) or
+//! refers by index to a lazily built library (`Subschema::named`), so that 1,500 shared and partly recursive types
+//! cost nothing until they are used:
 //! ```
 //! use std::sync::OnceLock;
-//! use machinery::schema::{Kind, Link, Schema};
+//! use machinery::schema::{Kind, Subschema, Schema};
 //!
 //! static CELLS: [OnceLock<Schema>; 1] = [const { OnceLock::new() }; 1];
 //!
@@ -17,17 +17,17 @@
 //!         _ => {
 //!             let mut node = Schema::new(Kind::Object);
 //!             node.name = "io.example.JSONSchemaProps".into();
-//!             node.properties.insert("type".into(), Link::inline(Schema::new(Kind::String)));
-//!             node.properties.insert("not".into(), Link::named(resolve, 0));
+//!             node.properties.insert("type".into(), Subschema::inline(Schema::new(Kind::String)));
+//!             node.properties.insert("not".into(), Subschema::named(resolve, 0));
 //!             node
 //!         }
 //!     })
 //! }
 //! assert_eq!(resolve(0).property("not").unwrap().property("not").unwrap().kind, Kind::Object);
 //! ```
-//! Building a node must not resolve a link that may lead back to it. If a field of a named type has its own extensions
-//! (`x-kubernetes-patch-strategy: retainKeys` on `spec.strategy`), clone the non-recursive node, modify the clone and
-//! link it with [`Link::inline`]. Clones are shallow and keep `name`, for `$ref`s.
+//! Building a node must not resolve a subschema that may lead back to it. If a field of a named type has its own
+//! extensions (`x-kubernetes-patch-strategy: retainKeys` on `spec.strategy`), clone the non-recursive node, modify the
+//! clone and wrap it with [`Subschema::inline`]. Clones are shallow and keep `name`, for `$ref`s.
 
 mod check;
 mod compile;
@@ -108,7 +108,7 @@ pub enum Additional {
     /// `additionalProperties: false`.
     Forbidden,
     /// Any key, with values of this schema.
-    Values(Link),
+    Values(Subschema),
 }
 
 /// `x-kubernetes-list-type`
@@ -178,11 +178,11 @@ pub struct Schema {
     pub description: SmolStr,
     pub nullable: bool,
     /// The known fields of an object.
-    pub properties: BTreeMap<SmolStr, Link>,
+    pub properties: BTreeMap<SmolStr, Subschema>,
     /// `additionalProperties`.
     pub additional: Additional,
     /// The schema of a list's items.
-    pub items: Option<Link>,
+    pub items: Option<Subschema>,
     /// The default for a missing value.
     pub default: Option<Arc<Value>>,
     /// Unknown fields stay (`x-kubernetes-preserve-unknown-fields`).
@@ -200,7 +200,7 @@ pub struct Schema {
     /// The key by which a strategic merge patch finds a list's items.
     pub patch_merge_key: Option<SmolStr>,
     /// Value constraints, absent for most nodes.
-    pub rules: Option<Box<Constraints>>,
+    pub constraints: Option<Box<Constraints>>,
     /// Lazily computed properties of this subtree.
     pub(crate) derived: DerivedCache,
 }
@@ -257,13 +257,13 @@ pub struct Constraints {
     /// Whether list items must be unique.
     pub unique_items: bool,
     /// Subschemas that must all match.
-    pub all_of: Vec<Link>,
+    pub all_of: Vec<Subschema>,
     /// Subschemas of which at least one must match.
-    pub any_of: Vec<Link>,
+    pub any_of: Vec<Subschema>,
     /// Subschemas of which exactly one must match.
-    pub one_of: Vec<Link>,
+    pub one_of: Vec<Subschema>,
     /// A subschema that must not match.
-    pub not: Option<Link>,
+    pub not: Option<Subschema>,
     pub validations: Vec<Rule>,
 }
 
@@ -279,8 +279,8 @@ impl Schema {
     /// Returns a property's schema, falling back to `additionalProperties`.
     pub fn property(&self, key: &str) -> Option<&Schema> {
         match (self.properties.get(key), &self.additional) {
-            (Some(link), _) => Some(link),
-            (None, Additional::Values(link)) => Some(link),
+            (Some(subschema), _) => Some(subschema),
+            (None, Additional::Values(subschema)) => Some(subschema),
             (None, Additional::Unset | Additional::Any | Additional::Forbidden) => None,
         }
     }
@@ -290,8 +290,8 @@ impl Schema {
     }
 
     /// Returns the mutable constraints, creating them if needed.
-    pub fn rules_mut(&mut self) -> &mut Constraints {
-        self.rules.get_or_insert_default()
+    pub fn constraints_mut(&mut self) -> &mut Constraints {
+        self.constraints.get_or_insert_default()
     }
 
     /// The node at the end of a path of fields (not through lists).
@@ -313,24 +313,24 @@ impl Schema {
         features.embedded |= self.embedded_resource;
         features.list_types |= matches!(self.list_type, Some(ListType::Set | ListType::Map));
         features.rules |= self
-            .rules
+            .constraints
             .as_ref()
-            .is_some_and(|rules| !rules.validations.is_empty());
+            .is_some_and(|constraints| !constraints.validations.is_empty());
         let additional_schema = match &self.additional {
-            Additional::Values(link) => Some(link),
+            Additional::Values(subschema) => Some(subschema),
             Additional::Unset | Additional::Any | Additional::Forbidden => None,
         };
-        for link in self
+        for subschema in self
             .properties
             .values()
             .chain(additional_schema)
             .chain(&self.items)
         {
-            match link {
-                Link::Inline(node) => node.collect_features(features, seen),
-                Link::Named(resolve, index) => {
+            match subschema {
+                Subschema::Inline(node) => node.collect_features(features, seen),
+                Subschema::Named(resolve, index) => {
                     if seen.insert((*resolve as usize, *index)) {
-                        link.collect_features(features, seen);
+                        subschema.collect_features(features, seen);
                     }
                 }
             }
@@ -348,28 +348,28 @@ impl Schema {
 /// Resolves a library index, always to the same node.
 pub type Resolve = fn(u32) -> &'static Schema;
 
-/// An edge of the tree. It dereferences to the node at its end.
+/// A child of a schema node. It dereferences to its [`Schema`].
 #[derive(Clone)]
-pub enum Link {
+pub enum Subschema {
     /// The node itself.
     Inline(Arc<Schema>),
     /// A node in a library, built on first use.
     Named(Resolve, u32),
 }
 
-impl Link {
-    /// An edge to this node.
+impl Subschema {
+    /// A subschema that holds this node.
     pub fn inline(node: Schema) -> Self {
         Self::Inline(Arc::new(node))
     }
 
-    /// An edge to a library's node.
+    /// A subschema that refers to a library's node.
     pub fn named(resolve: Resolve, index: u32) -> Self {
         Self::Named(resolve, index)
     }
 }
 
-impl Deref for Link {
+impl Deref for Subschema {
     type Target = Schema;
 
     fn deref(&self) -> &Schema {
@@ -380,13 +380,13 @@ impl Deref for Link {
     }
 }
 
-impl From<Schema> for Link {
+impl From<Schema> for Subschema {
     fn from(node: Schema) -> Self {
         Self::inline(node)
     }
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for Subschema {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Inline(node) => node.fmt(f),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 use smol_str::SmolStr;
 
-use super::{Additional, Constraints, Kind, Link, ListType, PatchStrategy, Pattern, Rule, Schema};
+use super::{Additional, Constraints, Kind, ListType, PatchStrategy, Pattern, Rule, Schema, Subschema};
 
 /// How deep a schema may nest.
 pub const MAX_DEPTH: usize = 128;
@@ -80,14 +80,14 @@ impl Reader {
         )
     }
 
-    fn read_link(&mut self, value: &Value, step: String) -> Result<Link, SchemaError> {
+    fn read_subschema(&mut self, value: &Value, step: String) -> Result<Subschema, SchemaError> {
         self.path.push(step);
         if value["$ref"].is_string() {
             return self.error("$ref", "Forbidden: $ref is not supported");
         }
-        let link = Link::inline(self.read_node(value)?);
+        let subschema = Subschema::inline(self.read_node(value)?);
         self.path.pop();
-        Ok(link)
+        Ok(subschema)
     }
 
     fn read_node(&mut self, value: &Value) -> Result<Schema, SchemaError> {
@@ -130,21 +130,21 @@ impl Reader {
         node.atomic_map = self.read_text(map, "x-kubernetes-map-type")? == "atomic";
         if let Some(properties) = self.read_object(map, "properties")? {
             for (key, value) in properties {
-                let link = self.read_link(value, format!("properties[{key}]"))?;
-                node.properties.insert(key.into(), link);
+                let subschema = self.read_subschema(value, format!("properties[{key}]"))?;
+                node.properties.insert(key.into(), subschema);
             }
         }
         node.additional = match map.get("additionalProperties") {
             None | Some(Value::Null) => Additional::Unset,
             Some(Value::Bool(true)) => Additional::Any,
             Some(Value::Bool(false)) => Additional::Forbidden,
-            Some(value) => Additional::Values(self.read_link(value, "additionalProperties".to_owned())?),
+            Some(value) => Additional::Values(self.read_subschema(value, "additionalProperties".to_owned())?),
         };
         node.items = match map.get("items") {
             None | Some(Value::Null) => None,
-            Some(value) => Some(self.read_link(value, "items".to_owned())?),
+            Some(value) => Some(self.read_subschema(value, "items".to_owned())?),
         };
-        node.rules = self.read_rules(map, &node)?;
+        node.constraints = self.read_constraints(map, &node)?;
         Ok(node)
     }
 
@@ -167,7 +167,7 @@ impl Reader {
         })
     }
 
-    fn read_rules(
+    fn read_constraints(
         &mut self,
         map: &Map<String, Value>,
         node: &Schema,
@@ -198,7 +198,7 @@ impl Reader {
         if !KEYWORDS.iter().any(|keyword| map.contains_key(*keyword)) {
             return Ok(None);
         }
-        let mut rules = Constraints {
+        let mut constraints = Constraints {
             format: self.read_text(map, "format")?.into(),
             required: self.read_texts(map, "required")?,
             allowed: self.read_list(map, "enum")?.map(<[Value]>::to_vec),
@@ -224,28 +224,28 @@ impl Reader {
         };
         let pattern = self.read_text(map, "pattern")?;
         if !pattern.is_empty() {
-            rules.pattern = Some(self.read_pattern(pattern)?);
+            constraints.pattern = Some(self.read_pattern(pattern)?);
         }
         for (keyword, index) in [("allOf", 0), ("anyOf", 1), ("oneOf", 2)] {
-            let mut links = Vec::new();
+            let mut subschemas = Vec::new();
             for (at, value) in self
                 .read_list(map, keyword)?
                 .unwrap_or_default()
                 .iter()
                 .enumerate()
             {
-                links.push(self.read_link(value, format!("{keyword}[{at}]"))?);
+                subschemas.push(self.read_subschema(value, format!("{keyword}[{at}]"))?);
             }
             match index {
-                0 => rules.all_of = links,
-                1 => rules.any_of = links,
-                _ => rules.one_of = links,
+                0 => constraints.all_of = subschemas,
+                1 => constraints.any_of = subschemas,
+                _ => constraints.one_of = subschemas,
             }
         }
         if let Some(value) = map.get("not").filter(|value| !value.is_null()) {
-            rules.not = Some(self.read_link(value, "not".to_owned())?);
+            constraints.not = Some(self.read_subschema(value, "not".to_owned())?);
         }
-        Ok(Some(Box::new(rules)))
+        Ok(Some(Box::new(constraints)))
     }
 
     fn read_pattern(&mut self, text: &str) -> Result<Pattern, SchemaError> {

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use serde_json::Value;
 
 use super::field_path::truncate;
-use super::{Additional, Kind, Link, ListType, PatchStrategy, Schema};
+use super::{Additional, Kind, ListType, PatchStrategy, Schema, Subschema};
 
 /// The fields of `metadata`, used wherever a schema says no more than `type: object` about it.
 pub fn object_meta() -> &'static Schema {
@@ -13,12 +13,12 @@ pub fn object_meta() -> &'static Schema {
     NODE.get_or_init(|| {
         let string_map = || {
             let mut map = Schema::new(Kind::Object);
-            map.additional = Additional::Values(Link::inline(Schema::new(Kind::String)));
-            Link::inline(map)
+            map.additional = Additional::Values(Subschema::inline(Schema::new(Kind::String)));
+            Subschema::inline(map)
         };
         let list = |item: Schema| {
             let mut list = Schema::new(Kind::Array);
-            list.items = Some(Link::inline(item));
+            list.items = Some(Subschema::inline(item));
             list
         };
         let mut owner = Schema::new(Kind::Object);
@@ -33,7 +33,7 @@ pub fn object_meta() -> &'static Schema {
         ] {
             owner
                 .properties
-                .insert(field.into(), Link::inline(Schema::new(kind)));
+                .insert(field.into(), Subschema::inline(Schema::new(kind)));
         }
         let mut fields = Schema::new(Kind::Object);
         fields.preserve_unknown = true;
@@ -48,11 +48,11 @@ pub fn object_meta() -> &'static Schema {
         ] {
             managed_fields_entry
                 .properties
-                .insert(field.into(), Link::inline(Schema::new(Kind::String)));
+                .insert(field.into(), Subschema::inline(Schema::new(Kind::String)));
         }
         managed_fields_entry
             .properties
-            .insert("fieldsV1".into(), Link::inline(fields));
+            .insert("fieldsV1".into(), Subschema::inline(fields));
         let mut meta = Schema::new(Kind::Object);
         for field in [
             "creationTimestamp",
@@ -65,11 +65,11 @@ pub fn object_meta() -> &'static Schema {
             "uid",
         ] {
             meta.properties
-                .insert(field.into(), Link::inline(Schema::new(Kind::String)));
+                .insert(field.into(), Subschema::inline(Schema::new(Kind::String)));
         }
         for field in ["deletionGracePeriodSeconds", "generation"] {
             meta.properties
-                .insert(field.into(), Link::inline(Schema::new(Kind::Integer)));
+                .insert(field.into(), Subschema::inline(Schema::new(Kind::Integer)));
         }
         meta.properties.insert("annotations".into(), string_map());
         meta.properties.insert("labels".into(), string_map());
@@ -77,16 +77,18 @@ pub fn object_meta() -> &'static Schema {
         finalizers.list_type = Some(ListType::Set);
         finalizers.patch_strategy = PatchStrategy::Merge;
         meta.properties
-            .insert("finalizers".into(), Link::inline(finalizers));
+            .insert("finalizers".into(), Subschema::inline(finalizers));
         let mut owners = list(owner);
         owners.list_type = Some(ListType::Map);
         owners.list_map_keys = vec!["uid".into()];
         owners.patch_strategy = PatchStrategy::Merge;
         owners.patch_merge_key = Some("uid".into());
         meta.properties
-            .insert("ownerReferences".into(), Link::inline(owners));
-        meta.properties
-            .insert("managedFields".into(), Link::inline(list(managed_fields_entry)));
+            .insert("ownerReferences".into(), Subschema::inline(owners));
+        meta.properties.insert(
+            "managedFields".into(),
+            Subschema::inline(list(managed_fields_entry)),
+        );
         meta
     })
 }
@@ -191,8 +193,8 @@ impl Pruner {
                         return true;
                     }
                     match (schema.properties.get(key.as_str()), &schema.additional) {
-                        (Some(link), _) | (None, Additional::Values(link)) => {
-                            self.with_key(key, |pruner| pruner.visit(value, Some(link), false));
+                        (Some(subschema), _) | (None, Additional::Values(subschema)) => {
+                            self.with_key(key, |pruner| pruner.visit(value, Some(subschema), false));
                             true
                         }
                         (None, Additional::Any) => {

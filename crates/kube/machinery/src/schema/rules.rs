@@ -227,24 +227,24 @@ fn check_subtree(
     if current.value.is_null() || !schema.features().rules {
         return;
     }
-    if let Some(rules) = &schema.rules {
-        for rule in &rules.validations {
+    if let Some(constraints) = &schema.constraints {
+        for rule in &constraints.validations {
             rule.check(current, schema, location, state);
         }
     }
     match current.value {
         Value::Object(map) => {
             for (key, value) in map {
-                let (link, location) = match (schema.properties.get(key.as_str()), &schema.additional) {
-                    (Some(link), _) => (link, FieldPath::Field(location, key)),
-                    (None, Additional::Values(link)) => (link, FieldPath::Key(location, key)),
+                let (subschema, location) = match (schema.properties.get(key.as_str()), &schema.additional) {
+                    (Some(subschema), _) => (subschema, FieldPath::Field(location, key)),
+                    (None, Additional::Values(subschema)) => (subschema, FieldPath::Key(location, key)),
                     (None, Additional::Unset | Additional::Any | Additional::Forbidden) => continue,
                 };
                 let mut child_value = current.child(value, current.old.and_then(|old| old.get(key)));
                 if location.is_type_meta() {
                     child_value.is_unchanged = false;
                 }
-                check_subtree(&child_value, link, &location, state);
+                check_subtree(&child_value, subschema, &location, state);
             }
         }
         Value::Array(items) => {

@@ -210,9 +210,9 @@ fn named_types_may_be_recursive() {
         static NODE: std::sync::OnceLock<Schema> = std::sync::OnceLock::new();
         NODE.get_or_init(|| {
             let mut node = Schema::new(Kind::Object);
-            node.properties.insert("not".into(), Link::named(resolve, 0));
+            node.properties.insert("not".into(), Subschema::named(resolve, 0));
             node.properties
-                .insert("type".into(), Link::inline(Schema::new(Kind::String)));
+                .insert("type".into(), Subschema::inline(Schema::new(Kind::String)));
             node
         })
     }
@@ -463,11 +463,11 @@ fn detects_features_of_subtrees() {
         NODES[index as usize].get_or_init(|| {
             let mut node = Schema::new(Kind::Object);
             node.properties
-                .insert("other".into(), Link::named(resolve, 1 - index));
+                .insert("other".into(), Subschema::named(resolve, 1 - index));
             if index == 1 {
                 let mut list = Schema::new(Kind::Array);
                 list.list_type = Some(ListType::Set);
-                node.properties.insert("list".into(), Link::inline(list));
+                node.properties.insert("list".into(), Subschema::inline(list));
             }
             node
         })

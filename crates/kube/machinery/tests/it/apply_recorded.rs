@@ -69,9 +69,9 @@ fn matches_the_recording() {
                 manager: step["manager"].as_str().expect("a name"),
                 api_version: "x.io/v1",
                 subresource,
-                reset: &reset,
-                others: &[],
-                empty: &Value::Null,
+                reset_fields: &reset,
+                other_versions: &[],
+                empty_object: &Value::Null,
                 now: Timestamp::from_second(1_700_000_000).expect("a time"),
             };
             let input = &step["in"];

@@ -1,6 +1,6 @@
 //! Writes, revisions, lists and pages.
 //!
-//! The helpers store an object's content in its label `n` too, and `object.head` is its parsed metadata.
+//! The helpers store an object's content in its label `n` too, and `object.metadata` is its parsed metadata.
 
 use super::*;
 
@@ -114,7 +114,7 @@ pub(super) async fn lists_are_ordered_filtered_and_scoped(source: &dyn ObjectSou
         ..unfiltered_request(&resource)
     };
     assert_eq!(object_names(&list(source, empty_namespace).await), [""; 0]);
-    let filter = |object: &Object| object.head.label("n") == Some("2");
+    let filter = |object: &Object| object.metadata.label("n") == Some("2");
     let limited = ListRequest {
         filter: &filter,
         limit: 2,
@@ -175,7 +175,7 @@ pub(super) async fn pages_read_at_the_first_pages_revision(source: &dyn ObjectSo
         assert_eq!(page.revision, first.revision);
         for object in &page.objects {
             assert!(object.revision <= first.revision);
-            assert_eq!(object.head.label("n"), Some("old"));
+            assert_eq!(object.metadata.label("n"), Some("old"));
         }
         listed.extend(object_names(&page));
         if !page.more {
@@ -229,7 +229,7 @@ pub(super) async fn concurrent_writers_lose_no_updates(source: Arc<dyn ObjectSou
             while increments < 10 {
                 let object = get(&*source, &key).await.expect("the object exists");
                 let count: u64 = object
-                    .head
+                    .metadata
                     .label("n")
                     .and_then(|n| n.parse().ok())
                     .expect("the label is a number");
@@ -246,5 +246,5 @@ pub(super) async fn concurrent_writers_lose_no_updates(source: Arc<dyn ObjectSou
         writer.await.expect("the writer task does not panic");
     }
     let object = get(&*source, &key).await.expect("the object exists");
-    assert_eq!(object.head.label("n"), Some("80"), "no update is lost");
+    assert_eq!(object.metadata.label("n"), Some("80"), "no update is lost");
 }

@@ -1,6 +1,6 @@
 //! Tests that watches are complete, ordered and resumable, or else expire.
 //!
-//! `Watch::seen` is the revision up to which a watch has delivered all events, which bookmarks report.
+//! `Watch::delivered_revision` is the revision up to which a watch has delivered all events, which bookmarks report.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,7 +47,7 @@ pub(super) async fn watches_deliver_every_change_once_in_order(source: &dyn Obje
         .map(|event| describe_event(event))
         .collect();
     assert_eq!(described, [&*expected[1], &*expected[3]]);
-    assert_eq!(all.seen(), source.revision());
+    assert_eq!(all.delivered_revision(), source.revision());
 }
 
 pub(super) async fn watches_resume_from_any_revision(source: &dyn ObjectSource) {
@@ -105,17 +105,17 @@ pub(super) async fn bookmarks_advance_for_idle_resources(source: &dyn ObjectSour
         create(source, &Key::new(&nodes, "", &format!("n{index}")), "1").await;
     }
     assert_eq!(
-        idle.seen(),
+        idle.delivered_revision(),
         source.revision(),
         "an idle watch advances to the current revision"
     );
     let object = create(source, &pod("a", "x"), "1").await;
     assert!(
-        idle.seen() < object.revision,
+        idle.delivered_revision() < object.revision,
         "the event has not been delivered yet"
     );
     next_events(&mut idle, 1).await;
-    assert_eq!(idle.seen(), object.revision);
+    assert_eq!(idle.delivered_revision(), object.revision);
 }
 
 pub(super) async fn a_list_then_a_watch_misses_nothing(source: Arc<dyn ObjectSource>) {
@@ -148,7 +148,7 @@ pub(super) async fn a_list_then_a_watch_misses_nothing(source: Arc<dyn ObjectSou
             .await
             .expect("a watch can start at the list's revision");
         let target_revision = source.revision();
-        while watch.seen() < target_revision {
+        while watch.delivered_revision() < target_revision {
             for event in next_batch(&mut watch).await {
                 assert!(event.revision() > page.revision);
                 let key = event.object.key.clone();
@@ -242,9 +242,9 @@ pub(super) async fn other_namespaces_neither_wake_nor_expire_a_watch(source: &dy
     }
     assert!(!woken.0.load(Ordering::SeqCst));
     drop(pending_next);
-    assert_eq!(idle.seen(), source.revision());
+    assert_eq!(idle.delivered_revision(), source.revision());
     let idle_pod = create(source, &pod("idle", "p"), "").await;
-    assert!(idle.seen() < idle_pod.revision);
+    assert!(idle.delivered_revision() < idle_pod.revision);
     assert_eq!(next_events(&mut idle, 1).await[0].revision(), idle_pod.revision);
     assert!(matches!(busy.next().await, Err(Error::Expired { .. })));
 }

@@ -6,17 +6,18 @@ use store::{Mode, Options, Store};
 
 use crate::common::{ObjectsByName, key, list_objects, open, put};
 
-/// Returns the number of objects that are compressed in memory. `list_heads` returns these with an empty `json` field.
+/// Returns the number of objects that are compressed in memory. `list_metadata` returns these with an empty `json`
+/// field.
 async fn count_compressed(store: &Store) -> usize {
     let request = ListRequest {
         resource: &Resource::new("", "pods"),
         namespace: None,
-        filter: &|object| object.head.label("n").is_some(),
+        filter: &|object| object.metadata.label("n").is_some(),
         at: None,
         after: None,
         limit: 0,
     };
-    let metadata_only = store.list_heads(&request).await.unwrap().objects;
+    let metadata_only = store.list_metadata(&request).await.unwrap().objects;
     metadata_only
         .iter()
         .filter(|object| object.json.is_empty())
@@ -67,8 +68,7 @@ async fn compression_is_transparent_to_readers() {
         "the small object and the two in the watch history stay uncompressed"
     );
     let object = store.get(&key("pod-1")).await.unwrap().unwrap();
-    // `splice` is the offset of the resource version in the JSON.
-    assert!(object.json[object.splice..].starts_with(format!("{}\"", object.revision).as_bytes()));
+    assert!(object.json[object.revision_offset..].starts_with(format!("{}\"", object.revision).as_bytes()));
     drop(store);
     let store = open(&disk, options(), Mode::Inline).unwrap();
     assert!(count_compressed(&store).await >= 4);

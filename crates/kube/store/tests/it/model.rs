@@ -210,8 +210,7 @@ fn error_name(error: &Error) -> &'static str {
 fn to_model_object(object: &Object) -> (Key, ModelObject) {
     let json = std::str::from_utf8(&object.json).unwrap();
     let digits = object.revision.to_string();
-    // `splice` is the offset of the resource version in the JSON.
-    assert!(json[object.splice..].starts_with(&format!("{digits}\"")));
+    assert!(json[object.revision_offset..].starts_with(&format!("{digits}\"")));
     let content = json
         .split_once(r#""content":""#)
         .unwrap()
@@ -405,7 +404,7 @@ impl Harness {
             }
         }
         if namespace.is_none() {
-            assert_eq!(watch.seen(), newest);
+            assert_eq!(watch.delivered_revision(), newest);
         }
     }
 }

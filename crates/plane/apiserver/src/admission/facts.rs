@@ -117,7 +117,7 @@ impl<'a> Evaluator<'a> {
         let selector =
             LabelSelector::parse(selector).map_err(|error| ApiError::internal(error.to_string()))?;
         let is_selected = |object: &Object| {
-            selector.matches(|key| object.head.label(key))
+            selector.matches(|key| object.metadata.label(key))
                 && memchr::memmem::find(&object.json, substring.as_bytes()).is_some()
         };
         let namespace = served.namespaced.then_some(namespace);

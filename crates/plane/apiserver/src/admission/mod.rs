@@ -62,7 +62,7 @@ pub(crate) async fn check_namespace(
     let key = Key::new(&Resource::new("", "namespaces"), "", request.namespace);
     let phase = match server.source().get(&key).await.map_err(error::from_source)? {
         None => Phase::Missing,
-        Some(namespace) if namespace.head.deleting => Phase::Terminating,
+        Some(namespace) if namespace.metadata.deleting => Phase::Terminating,
         Some(_) => Phase::Active,
     };
     namespace_lifecycle::check_create(request, object, phase)

@@ -31,7 +31,7 @@ pub(crate) fn utc_date(time: Timestamp) -> String {
 
 fn deleted_at(object: &Object) -> Option<Timestamp> {
     let object: Value = object
-        .head
+        .metadata
         .deleting
         .then(|| serde_json::from_slice(&object.json))?
         .ok()?;
@@ -127,7 +127,7 @@ impl Authenticator {
             .get(&key)
             .await
             .map_err(|error| AuthError::Source(error.to_string()))?;
-        let matching = found.filter(|found| object.uid.is_empty() || found.head.uid() == object.uid);
+        let matching = found.filter(|found| object.uid.is_empty() || found.metadata.uid() == object.uid);
         let is_recent = |deletion| self.env.now().duration_since(deletion) <= DELETION_GRACE;
         Ok(matching.is_some_and(|matching| deleted_at(&matching).is_none_or(is_recent)))
     }

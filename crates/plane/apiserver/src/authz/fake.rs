@@ -9,7 +9,7 @@ use machinery::json::items;
 use serde_json::Value;
 use smol_str::SmolStr;
 use storage_api::{
-    Change, Draft, EncodingCache, Error, Event, EventKind, Expect, Head, Key, ListRequest, Object,
+    Change, Draft, EncodingCache, Error, Event, EventKind, Expect, IndexedMetadata, Key, ListRequest, Object,
     ObjectSource, Page, Resource, Revision, Watch, WatchRequest, Write,
 };
 use tokio::sync::Notify;
@@ -38,19 +38,19 @@ impl FakeSource {
         let text = |key: &str| metadata[key].as_str().unwrap_or_default();
         let key = Key::new(&Resource::from(resource), text("namespace"), text("name"));
         let json = value.to_string();
-        let splice = json.find("\"resourceVersion\":\"\"").unwrap() + "\"resourceVersion\":\"".len();
-        let head = Head {
+        let revision_offset = json.find("\"resourceVersion\":\"\"").unwrap() + "\"resourceVersion\":\"".len();
+        let indexed_metadata = IndexedMetadata {
             uid: SmolStr::new(text("uid")),
             owners: items(&metadata["ownerReferences"])
                 .map(|owner| SmolStr::new(owner["uid"].as_str().unwrap_or_default()))
                 .collect(),
             deleting: !metadata["deletionTimestamp"].is_null(),
-            ..Head::default()
+            ..IndexedMetadata::default()
         };
         let draft = Draft {
             json: Bytes::from(json),
-            splice,
-            head,
+            revision_offset,
+            metadata: indexed_metadata,
         };
         self.apply(key, Expect::Any, Change::Put(draft)).unwrap();
     }
@@ -108,11 +108,15 @@ impl FakeSource {
             (Change::Delete, None) => return Err(Error::NotFound(key)),
             (Change::Delete, Some(last)) => {
                 let digits = last.revision.to_string().len();
-                let json = [&last.json[..last.splice], &last.json[last.splice + digits..]].concat();
+                let json = [
+                    &last.json[..last.revision_offset],
+                    &last.json[last.revision_offset + digits..],
+                ]
+                .concat();
                 let draft = Draft {
                     json: Bytes::from(json),
-                    splice: last.splice,
-                    head: last.head.unpack(),
+                    revision_offset: last.revision_offset,
+                    metadata: last.metadata.unpack(),
                 };
                 (draft, EventKind::Deleted)
             }
@@ -231,7 +235,7 @@ impl Watch for FakeWatch {
         })
     }
 
-    fn seen(&self) -> Revision {
+    fn delivered_revision(&self) -> Revision {
         Revision(self.position as u64)
     }
 }

@@ -56,7 +56,7 @@ impl Controller for AccountController {
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
         match event {
             WatchEvent::Put(object) => match object.key.resource.as_str() {
-                "namespaces" if !object.head.deleting => dirty.push(object.key.name.clone()),
+                "namespaces" if !object.metadata.deleting => dirty.push(object.key.name.clone()),
                 "configmaps" if object.key.name == ROOT_CA_CONFIG_MAP => {
                     dirty.push(object.key.namespace.clone())
                 }
@@ -78,7 +78,7 @@ impl Controller for AccountController {
             self.source.get(&key).await.map_err(error::from_source)
         };
         let stored = get("namespaces", "", namespace).await?;
-        if stored.is_none_or(|stored| stored.head.deleting) {
+        if stored.is_none_or(|stored| stored.metadata.deleting) {
             return Ok(Requeue::No);
         }
         if get("serviceaccounts", namespace, DEFAULT_ACCOUNT)

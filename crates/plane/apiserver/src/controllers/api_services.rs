@@ -161,7 +161,10 @@ impl Controller for ApiServiceController {
             WatchEvent::Put(object) | WatchEvent::Deleted(object)
                 if object.key.resource.as_str() != API_SERVICES =>
             {
-                let service = object.head.label(SERVICE_NAME_LABEL).unwrap_or(&object.key.name);
+                let service = object
+                    .metadata
+                    .label(SERVICE_NAME_LABEL)
+                    .unwrap_or(&object.key.name);
                 let uses_service = |registration: &&Arc<Registration>| {
                     let reference = &registration.spec["service"];
                     reference["name"] == service && reference["namespace"] == object.key.namespace.as_str()

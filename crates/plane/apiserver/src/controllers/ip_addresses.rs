@@ -28,7 +28,7 @@ pub(super) struct IpAddressController {
 }
 
 fn cluster_ip(service: &Object) -> Option<IpAddr> {
-    parse_ip(service.head.field("spec.clusterIP")?)
+    parse_ip(service.metadata.field("spec.clusterIP")?)
 }
 
 /// The Service that an IPAddress mirrors.
@@ -75,7 +75,7 @@ impl IpAddressController {
                     self.api
                         .delete(
                             &format!("{COLLECTION}/{name}"),
-                            &delete_options(ip_object.head.uid(), None),
+                            &delete_options(ip_object.metadata.uid(), None),
                         )
                         .await?;
                 }

@@ -71,7 +71,7 @@ impl AutoRegisterController {
         for object in self.list_in_group(API_SERVICES, group).await? {
             let (version, _) = object.key.name.split_once('.').unwrap_or_default();
             let served = missing.remove(version);
-            if object.head.label(AUTOMANAGED_LABEL) != Some("true") || object.head.deleting {
+            if object.metadata.label(AUTOMANAGED_LABEL) != Some("true") || object.metadata.deleting {
                 continue;
             }
             let path = format!("{API_SERVICES_PATH}/{}", object.key.name);

@@ -105,7 +105,7 @@ impl NamespaceController {
             else {
                 continue;
             };
-            if content.iter().any(|object| !object.head.deleting) {
+            if content.iter().any(|object| !object.metadata.deleting) {
                 let collection = resource_path(served, name, "");
                 if let Err(error) = self.api.delete(&collection, &background_options()).await {
                     failures.record(name, &served.qualified_name(), &error);
@@ -328,7 +328,7 @@ impl Controller for NamespaceController {
 
     fn observe(&self, event: &WatchEvent, dirty: &mut Vec<SmolStr>) {
         if let WatchEvent::Put(object) = event
-            && object.head.deleting
+            && object.metadata.deleting
         {
             dirty.push(object.key.name.clone());
         }

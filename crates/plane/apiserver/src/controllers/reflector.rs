@@ -98,7 +98,7 @@ async fn list_and_watch<C: Controller>(
     let page = if C::OBSERVES_JSON {
         stored::list_all(source, resource).await?
     } else {
-        stored::list_heads(source, resource).await?
+        stored::list_metadata(source, resource).await?
     };
     let after = page.revision;
     let initial_events = page.objects.into_iter().map(WatchEvent::Put);

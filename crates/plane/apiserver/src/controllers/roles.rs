@@ -95,7 +95,7 @@ impl Controller for RoleAggregator {
         };
         let first_matching_selector = |object: &Object| {
             let mut selectors = selectors.iter();
-            selectors.position(|selector| selector.matches(|label| object.head.label(label)))
+            selectors.position(|selector| selector.matches(|label| object.metadata.label(label)))
         };
         let selected =
             |object: &Object| object.key.name != *name && first_matching_selector(object).is_some();

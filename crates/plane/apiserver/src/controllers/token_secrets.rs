@@ -140,7 +140,11 @@ impl Controller for TokenController {
                         !secrets.is_empty()
                     });
                 });
-            } else if object.head.field("type").is_none_or(|kind| kind == SECRET_TYPE) {
+            } else if object
+                .metadata
+                .field("type")
+                .is_none_or(|kind| kind == SECRET_TYPE)
+            {
                 // If the source does not index the Secret's type, `reconcile` checks it.
                 dirty.push(name);
             }

@@ -37,7 +37,7 @@ pub(super) trait Controller: Send + Sync + 'static {
 
     /// The controller's name in logs.
     const NAME: &'static str;
-    /// Whether [`Self::observe`] reads more than keys and heads (the indexed metadata).
+    /// Whether [`Self::observe`] reads more than keys and indexed metadata.
     const OBSERVES_JSON: bool = true;
 
     /// Handles a watch event, and appends the keys to reconcile to `dirty`.

@@ -17,7 +17,7 @@ pub(super) async fn finalize(server: &ApiServer, name: &str) -> Result<bool, Err
         return Ok(false);
     };
     let mut crd = parse(&stored);
-    if !stored.head.deleting || !meta::has_finalizer(&crd, CLEANUP) {
+    if !stored.metadata.deleting || !meta::has_finalizer(&crd, CLEANUP) {
         return Ok(false);
     }
     let (plural, group) = name.split_once('.').unwrap_or_default();
@@ -50,7 +50,7 @@ fn is_conflict<T>(written: Result<T, Error>) -> Result<bool, Error> {
 async fn delete_objects(server: &ApiServer, resource: &Resource, now: &str) -> Result<bool, Error> {
     let mut any_remain = false;
     for stored in list_all(server.source().as_ref(), resource).await?.objects {
-        if stored.head.deleting {
+        if stored.metadata.deleting {
             any_remain = true;
             continue;
         }
@@ -75,8 +75,8 @@ fn mark_deleted(stored: &Object, mut value: Value, now: &str) -> Change {
         meta::api_version(&value),
         meta::kind(&value),
         &value,
-        stored.head.unpack(),
+        stored.metadata.unpack(),
     );
-    draft.head.deleting = true;
+    draft.metadata.deleting = true;
     Change::Put(draft)
 }

@@ -184,9 +184,9 @@ async fn write_status(server: &ApiServer, stored: &Object, crd: Value) -> Result
         manager: "kube-apiserver",
         api_version: &served.api_version,
         subresource: "status",
-        reset: &FieldSet::default(),
-        others: &[],
-        empty: &Value::Null,
+        reset_fields: &FieldSet::default(),
+        other_versions: &[],
+        empty_object: &Value::Null,
         now: server.env().now(),
     };
     let draft = object::draft(served, &managed::update(&parse(stored), crd, &writer));

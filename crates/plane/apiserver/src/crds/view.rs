@@ -1,7 +1,7 @@
 //! [`VersionView`] presents a custom resource in one version. It is an [`ObjectSource`] that wraps the store. Handlers
 //! therefore see every object in the requested version, pruned and defaulted by the current schema.
 //!
-//! When an object is written, the CRD's generation is recorded in the object's head, which is its indexed metadata
+//! When an object is written, the CRD's generation is recorded in the object's indexed metadata
 //! (see [`generation_field`]). While the CRD still has that generation, the view of the storage version returns the
 //! stored bytes unchanged.
 
@@ -26,7 +26,7 @@ use crate::object;
 use crate::registry::ServedResource;
 use crate::stored::parse;
 
-/// The head field that holds the generation. It sorts first, and no selector can name it.
+/// The indexed field that holds the generation. It sorts first, and no selector can name it.
 const GENERATION_FIELD: &str = "";
 /// The generation marker of an object whose stored form is outdated.
 const OUTDATED_MARKER: &str = "0";
@@ -35,7 +35,7 @@ const BATCH_SIZE: usize = 64;
 /// The size limit of a multi-object batch. Parsed objects may use 128 times as much memory.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Returns the generation field for a newly written object's head.
+/// Returns the generation field for a newly written object's indexed metadata.
 pub(crate) fn generation_field(served: &ServedResource) -> Option<(SmolStr, SmolStr)> {
     Some((
         GENERATION_FIELD.into(),
@@ -46,18 +46,18 @@ pub(crate) fn generation_field(served: &ServedResource) -> Option<(SmolStr, Smol
 /// Returns whether a converted object is marked as outdated. An update must rewrite such an object even if it changes
 /// nothing, because no-op updates are how clients migrate objects to a new storage version.
 pub(crate) fn is_outdated(converted: &Object) -> bool {
-    converted.head.field(GENERATION_FIELD) == Some(OUTDATED_MARKER)
+    converted.metadata.field(GENERATION_FIELD) == Some(OUTDATED_MARKER)
 }
 
 /// Forces the next update to rewrite the object.
 pub(crate) fn mark_outdated(draft: &mut Draft) {
     let others = draft
-        .head
+        .metadata
         .fields
         .iter()
         .filter(|(path, _)| path != GENERATION_FIELD)
         .cloned();
-    draft.head.fields = std::iter::once((GENERATION_FIELD.into(), OUTDATED_MARKER.into()))
+    draft.metadata.fields = std::iter::once((GENERATION_FIELD.into(), OUTDATED_MARKER.into()))
         .chain(others)
         .collect();
 }
@@ -212,7 +212,7 @@ impl VersionView {
     /// Whether an object's stored form is known to be up to date.
     fn is_current(&self, stored: &Object) -> bool {
         generation_field(self.version()).is_none_or(|(field, generation)| {
-            stored.head.field(&field) == Some(&generation)
+            stored.metadata.field(&field) == Some(&generation)
                 || self.shared.known_current.locked().contains(&stored.revision)
         })
     }
@@ -233,7 +233,7 @@ impl VersionView {
         let is_indexed = version
             .selectable
             .iter()
-            .all(|path| stored.head.field(path).is_some());
+            .all(|path| stored.metadata.field(path).is_some());
         if version.api_version == version.storage_version
             && is_indexed
             && !is_outdated(stored)
@@ -477,11 +477,11 @@ impl Watch for ViewWatch {
         })
     }
 
-    fn seen(&self) -> Revision {
+    fn delivered_revision(&self) -> Revision {
         let pending_revision = self.converting.iter().map(|(before, _)| before);
         pending_revision
             .chain(self.view.shared.superseded.last_revision.get())
             .copied()
-            .fold(self.stored.seen(), Ord::min)
+            .fold(self.stored.delivered_revision(), Ord::min)
     }
 }

@@ -85,11 +85,11 @@ pub(super) async fn create_object(
             }
         }
         prepare_create(&served, call.now(), call.server.env().uuid(), &mut object);
-        // New objects of a `self_labelled` resource get a label with their UID as the key and their kind as the value.
+        // New objects of `uid_labelled_resources` get a label with their UID as the key and their kind as the value.
         if call
             .server
             .config
-            .self_labelled
+            .uid_labelled_resources
             .contains(&served.storage.as_str())
         {
             let uid = text(&object, "uid");

@@ -56,7 +56,7 @@ pub(super) async fn delete(call: &mut ApiCall<'_>, body: Bytes) -> Result<Respon
         DeleteOutcome::Removed(object) if call.served.strategy.returns_deleted => {
             present::stored_response(call, StatusCode::OK, &object)
         }
-        DeleteOutcome::Removed(object) => present::deleted_response(call, &name, object.head.uid()),
+        DeleteOutcome::Removed(object) => present::deleted_response(call, &name, object.metadata.uid()),
         DeleteOutcome::Terminating(object) => present::stored_response(call, terminating_status, &object),
         DeleteOutcome::DryRun(object) => present::unstored_response(call, StatusCode::OK, object),
     }
@@ -107,8 +107,8 @@ pub(super) async fn delete_object(
         let (mut marked, mut stays_terminating) = (None, false);
         let is_graceful = served.strategy.grace_period.is_some();
         // The first delete of a namespace only marks it as terminating, even if it has no finalizers.
-        let is_first_namespace_delete = served.storage.as_str() == "namespaces" && !stored.head.deleting;
-        if served.storage.as_str() == crate::crds::CRDS && !stored.head.deleting {
+        let is_first_namespace_delete = served.storage.as_str() == "namespaces" && !stored.metadata.deleting;
+        if served.storage.as_str() == crate::crds::CRDS && !stored.metadata.deleting {
             let crd = marked.insert(object::parse(served, &stored.json)?);
             builtin_kinds::crd::begin_deletion(crd, &call.now());
             stays_terminating = true;
@@ -130,7 +130,7 @@ pub(super) async fn delete_object(
             // Mark a pod as terminating even if it can be removed at once, so that watchers see that state before the
             // deletion.
             let emit_terminating = is_graceful
-                && (!stored.head.deleting
+                && (!stored.metadata.deleting
                     || object["metadata"]["deletionGracePeriodSeconds"].as_i64() > Some(0));
             marked = Some(terminating)
                 .filter(|terminating| (stays_terminating || emit_terminating) && *terminating != object);
@@ -210,12 +210,12 @@ pub(super) fn check_preconditions(
         ))
     };
     if let Some(uid) = &options.uid
-        && *uid != stored.head.uid()
+        && *uid != stored.metadata.uid()
     {
         return conflict(format!(
             "the UID in the precondition ({uid}) does not match the UID in record ({}). The object might have been \
              deleted and then recreated",
-            stored.head.uid()
+            stored.metadata.uid()
         ));
     }
     if let Some(revision) = &options.revision

@@ -15,11 +15,11 @@ use crate::registry::ServedResource;
 
 /// Assigns the changed fields to the request's field manager.
 pub(super) fn track_fields(call: &ApiCall<'_>, part: Part, old: Option<&Value>, new: &mut Value) {
-    // An `untracked` resource has no `managedFields` until its first server-side apply.
+    // A resource in `lazy_managed_fields` has no `managedFields` until its first server-side apply.
     if call
         .server
         .config
-        .untracked
+        .lazy_managed_fields
         .contains(&call.served.storage.as_str())
         && old
             .into_iter()
@@ -49,18 +49,26 @@ pub(super) fn apply(
     config: &Value,
 ) -> Result<Value, ApiError> {
     let served = &call.served;
-    let empty = zero_value_of(served);
-    let live = old.unwrap_or(empty);
+    let empty_object = zero_value_of(served);
+    let live = old.unwrap_or(empty_object);
     with_writer(call, part, live, |writer| {
-        let applied = managed::apply(live, config, call.options.force, &Writer { empty, ..writer });
+        let applied = managed::apply(
+            live,
+            config,
+            call.options.force,
+            &Writer {
+                empty_object,
+                ..writer
+            },
+        );
         // If the configuration is malformed, report that instead of the conflict. Kubernetes converts it to the other
         // managers' API versions before it looks for conflicts, and that conversion would fail first.
         if matches!(applied, Err(ApplyError::Conflict(_)))
             && served.custom.is_none()
-            && !writer.others.is_empty()
+            && !writer.other_versions.is_empty()
         {
             canonical::normalize(&mut config.clone())
-                .map_err(|error| ApplyError::Typed(error.to_string()))?;
+                .map_err(|error| ApplyError::SchemaMismatch(error.to_string()))?;
         }
         applied
     })
@@ -102,7 +110,7 @@ fn with_writer<T>(call: &ApiCall<'_>, part: Part, live: &Value, write: impl FnOn
         normalize: canonical::normalize_stored,
         schema: other.schema.as_ref().map(SchemaRef::get),
         // For a custom resource, Kubernetes applies reset fields only in the request's version.
-        reset: if served.custom.is_some() {
+        reset_fields: if served.custom.is_some() {
             &empty_set
         } else {
             &reset
@@ -123,9 +131,9 @@ fn with_writer<T>(call: &ApiCall<'_>, part: Part, live: &Value, write: impl FnOn
         manager: &call.field_manager(),
         api_version: &served.api_version,
         subresource: &call.info.subresource,
-        reset: &reset,
-        others: &others.collect::<Vec<_>>(),
-        empty: &Value::Null,
+        reset_fields: &reset,
+        other_versions: &others.collect::<Vec<_>>(),
+        empty_object: &Value::Null,
         now: call.server.env().now(),
     })
 }

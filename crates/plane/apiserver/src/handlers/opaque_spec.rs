@@ -12,26 +12,30 @@ use crate::registry::ServedResource;
 
 /// Returns whether a merge patch of `status` can be applied without parsing the stored spec. That is the case if no
 /// admission step, schema rule, field selector or dry-run response needs the spec. The resource must also be
-/// configured as `untracked`, which means that it has no `managedFields` until its first server-side apply.
+/// listed in `lazy_managed_fields`, which means that it has no `managedFields` until its first server-side apply.
 pub(super) async fn can_skip_parsing(
     call: &ApiCall<'_>,
     part: Part,
     patch: &Value,
 ) -> Result<bool, ApiError> {
     let served = &call.served;
-    let rules = served
+    let constraints = served
         .schema
         .as_ref()
-        .and_then(|schema| schema.get().rules.as_deref());
-    let has_root_rules = rules.is_some_and(|rules| {
-        !(rules.validations.is_empty()
-            && rules.all_of.is_empty()
-            && rules.any_of.is_empty()
-            && rules.one_of.is_empty()
-            && rules.not.is_none())
+        .and_then(|schema| schema.get().constraints.as_deref());
+    let has_root_rules = constraints.is_some_and(|constraints| {
+        !(constraints.validations.is_empty()
+            && constraints.all_of.is_empty()
+            && constraints.any_of.is_empty()
+            && constraints.one_of.is_empty()
+            && constraints.not.is_none())
     });
     Ok(part == Part::Status
-        && call.server.config.untracked.contains(&served.storage.as_str())
+        && call
+            .server
+            .config
+            .lazy_managed_fields
+            .contains(&served.storage.as_str())
         && served.api_version == served.storage_version
         && served.selectable.is_empty()
         && !has_root_rules
@@ -45,7 +49,7 @@ pub(super) async fn can_skip_parsing(
 pub(super) fn split(stored: &Object) -> Option<(Value, &str)> {
     let mut fields = Fields::from_json(&stored.json)
         .ok()
-        .filter(|_| !stored.head.deleting)?;
+        .filter(|_| !stored.metadata.deleting)?;
     let spec = fields.0.remove("spec")?;
     let parsed = fields
         .0

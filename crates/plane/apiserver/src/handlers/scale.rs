@@ -79,9 +79,9 @@ fn requested_scale(
         manager: &call.field_manager(),
         api_version: VERSION,
         subresource: "scale",
-        reset: &FieldSet::default(),
-        others: &[],
-        empty: &managers::zero_value(VERSION, KIND),
+        reset_fields: &FieldSet::default(),
+        other_versions: &[],
+        empty_object: &managers::zero_value(VERSION, KIND),
         now: call.server.env().now(),
     };
     let mut scale = match patch_type {

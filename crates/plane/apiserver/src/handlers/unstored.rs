@@ -105,9 +105,9 @@ fn token_request(call: &mut ApiCall<'_>, strategy: &Strategy, body: &Bytes) -> R
         manager: &call.field_manager(),
         api_version: API_VERSION,
         subresource: &call.info.subresource,
-        reset: &FieldSet::default(),
-        others: &[],
-        empty: &empty,
+        reset_fields: &FieldSet::default(),
+        other_versions: &[],
+        empty_object: &empty,
         now: call.server.env().now(),
     };
     Ok(managed::update(&empty, request, &writer))

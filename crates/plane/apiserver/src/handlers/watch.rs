@@ -213,19 +213,19 @@ impl WatchStream {
                     }
                 },
                 () = &mut self.deadline => {
-                    let seen_revision = watch.seen();
+                    let delivered_revision = watch.delivered_revision();
                     self.watch = None;
-                    if self.bookmark_timer.is_some() && seen_revision > self.sent_revision {
-                        return Some(self.encoder.bookmark(seen_revision, false));
+                    if self.bookmark_timer.is_some() && delivered_revision > self.sent_revision {
+                        return Some(self.encoder.bookmark(delivered_revision, false));
                     }
                     return None;
                 }
                 () = bookmark => {
-                    let seen_revision = watch.seen();
+                    let delivered_revision = watch.delivered_revision();
                     if let Some(sleep) = &mut self.bookmark_timer {
                         sleep.as_mut().reset(Instant::now() + BOOKMARK_PERIOD);
                     }
-                    self.sent_revision = self.sent_revision.max(seen_revision);
+                    self.sent_revision = self.sent_revision.max(delivered_revision);
                     return Some(self.encoder.bookmark(self.sent_revision, false));
                 }
             }

@@ -20,8 +20,8 @@ fn crds_are_compatible_with_clusterpedia() {
     assert_eq!(crds.len(), 4);
     for crd in &crds {
         let clusterpedia = std::fs::read_to_string(facts_file(crd)).unwrap();
-        let missing = crd::facts::missing(&clusterpedia, &crd::facts::derive(crd));
-        assert_eq!(missing, Vec::<String>::new(), "{}", meta::name(crd));
+        let incompatibilities = crd::facts::incompatibilities(&clusterpedia, &crd::facts::from_crd(crd));
+        assert_eq!(incompatibilities, Vec::<String>::new(), "{}", meta::name(crd));
     }
 }
 
@@ -33,7 +33,7 @@ fn tables_are_current() {
     for crd in search_api::crds() {
         let (plural, group) = meta::name(&crd).split_once('.').unwrap();
         let text = std::fs::read_to_string(folder.join(format!("{group}_{plural}.yaml"))).unwrap();
-        let table = crd::facts::derive(&codec::yaml::parse(&text).unwrap()[0]);
+        let table = crd::facts::from_crd(&codec::yaml::parse(&text).unwrap()[0]);
         let path = facts_file(&crd);
         if std::env::var_os("UPDATE_FACTS").is_some() {
             std::fs::write(&path, &table).unwrap();

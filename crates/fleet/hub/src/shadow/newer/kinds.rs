@@ -31,7 +31,7 @@ pub(crate) async fn watch(members: &Arc<Members>, publish: impl Fn(Vec<Mirror>))
             .by_version()
             .await
             .unwrap_or_default()
-            .split_off(&(builtin::MINOR + 1));
+            .split_off(&(builtin::KUBERNETES_MINOR + 1));
         known.retain(|minor, _| newer.contains_key(minor));
         for (minor, mut clusters) in newer {
             clusters.retain(|it| is_ready(it));
@@ -62,7 +62,7 @@ fn new_kinds(mut resources: Vec<DiscoveredResource>) -> Vec<Mirror> {
         // A member must not give a known kind another plural, or a known plural another kind.
         let is_consistent =
             |it: &builtin::Resource| it.group != group || (it.kind == kind) == (it.plural == plural);
-        builtin::is_group(group)
+        builtin::is_builtin_group(group)
             && builtin::resource(group, version, plural).is_none()
             && builtin::resources().iter().all(is_consistent)
             && [version, plural, &*kind.to_lowercase()]

@@ -39,7 +39,7 @@ impl Shadow {
         feed: &Feed,
     ) -> Result<Vec<Recipients>, ApiError> {
         let (all, mut found) = (self.members.clusters.by_version().await?, Vec::new());
-        if all.keys().all(|it| *it <= builtin::MINOR) {
+        if all.keys().all(|it| *it <= builtin::KUBERNETES_MINOR) {
             return Ok(found);
         }
         let tenancy = self.client.tenancy().await?;

@@ -89,7 +89,7 @@ impl Shadow {
             .recipients(ctx, &feed)
             .await?
             .into_iter()
-            .partition(|it| it.minor > builtin::MINOR);
+            .partition(|it| it.minor > builtin::KUBERNETES_MINOR);
         for recipients in newer {
             verdict = verdict.max(self.ask(recipients, &resource, &object, deadline).await);
             if matches!(verdict, Verdict::Accepted { .. }) {

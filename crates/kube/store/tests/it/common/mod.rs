@@ -96,7 +96,10 @@ impl Op {
             Self::Put(index, length) => {
                 let draft = draft(&object_name(*index), "l", &"x".repeat(*length));
                 let mut json = draft.json.to_vec();
-                json.splice(draft.splice..draft.splice, revision.to_string().bytes());
+                json.splice(
+                    draft.revision_offset..draft.revision_offset,
+                    revision.to_string().bytes(),
+                );
                 objects.insert(object_name(*index), (revision, json));
                 true
             }

@@ -111,7 +111,7 @@ impl<A: Authorizer> NodeAuthorizer<A> {
 
     async fn is_used_by_pod(&self, node: &str, key: &Key) -> Result<bool, storage_api::Error> {
         let is_on_node = |pod: &Object| {
-            pod.key.namespace == key.namespace && pod.head.field("spec.nodeName") == Some(node)
+            pod.key.namespace == key.namespace && pod.metadata.field("spec.nodeName") == Some(node)
         };
         let pods = self.list("pods", Some(&key.namespace), &is_on_node).await?;
         // Parse only the pods whose JSON contains the object's name. This shortcut does not work for PVCs, because the

@@ -25,7 +25,7 @@ impl OwnerGraph {
     /// Records an added or modified object, and appends the affected keys to `dirty`.
     pub(super) fn put(&mut self, object: &Object, dirty: &mut Vec<Key>) {
         let key = &object.key;
-        let owners: Box<[SmolStr]> = object.head.owners().map(SmolStr::new).collect();
+        let owners: Box<[SmolStr]> = object.metadata.owners().map(SmolStr::new).collect();
         let old_owners = self.owners.get(key).cloned().unwrap_or_default();
         if owners != old_owners {
             self.remove_owner_edges(key);
@@ -43,16 +43,16 @@ impl OwnerGraph {
                 .iter()
                 .filter_map(|owner| self.terminating_by_uid.get(owner).cloned()),
         );
-        if object.head.deleting {
+        if object.metadata.deleting {
             self.terminating_by_uid
-                .insert(object.head.uid().into(), key.clone());
+                .insert(object.metadata.uid().into(), key.clone());
             dirty.push(key.clone());
         }
     }
 
     /// Records a deletion, and appends the affected keys to `dirty`.
     pub(super) fn remove(&mut self, object: &Object, dirty: &mut Vec<Key>) {
-        let uid = object.head.uid();
+        let uid = object.metadata.uid();
         self.terminating_by_uid.remove(uid);
         if let Some(owners) = self.owners.get(&object.key) {
             dirty.extend(

@@ -127,11 +127,12 @@ impl GarbageCollector {
         };
         let owner_key = Key::new(&owner.storage, namespace, &reference.name);
         let stored_owner = self.source.get(&owner_key).await.map_err(error::from_source)?;
-        let Some(stored_owner) = stored_owner.filter(|stored_owner| stored_owner.head.uid() == reference.uid)
+        let Some(stored_owner) =
+            stored_owner.filter(|stored_owner| stored_owner.metadata.uid() == reference.uid)
         else {
             return Ok(OwnerState::Deleted);
         };
-        if !stored_owner.head.deleting {
+        if !stored_owner.metadata.deleting {
             return Ok(OwnerState::Exists);
         }
         let value: Value = serde_json::from_slice(&stored_owner.json).unwrap_or(Value::Null);
@@ -151,7 +152,7 @@ impl GarbageCollector {
             .map(|served| &served.storage)
             .collect();
         let namespace = Some(owner.namespace.as_str()).filter(|namespace| !namespace.is_empty());
-        let is_dependent = |object: &Object| object.head.owners().any(|owner_uid| owner_uid == uid);
+        let is_dependent = |object: &Object| object.metadata.owners().any(|owner_uid| owner_uid == uid);
         let mut dependents = Vec::new();
         for resource in resources {
             let page = stored::list_matching(self.source.as_ref(), resource, namespace, &is_dependent)
@@ -241,7 +242,7 @@ impl GarbageCollector {
         for key in dependents.into_iter().filter(|key| !ancestors.contains(key)) {
             if let Some(dependent) = self.source.get(&key).await.map_err(error::from_source)? {
                 blocked = blocked || blocks(&dependent.json);
-                dirty.extend((!dependent.head.deleting).then_some(key));
+                dirty.extend((!dependent.metadata.deleting).then_some(key));
             }
         }
         Ok(blocked)

@@ -1,5 +1,5 @@
-//! An object's head: the metadata that is available without parsing its JSON. [`Head`] has it as fields, and
-//! [`PackedHead`] in the binary encoding in which it is stored.
+//! An object's indexed metadata, which is available without parsing its JSON. [`IndexedMetadata`] has it as fields, and
+//! [`PackedMetadata`] in the binary encoding in which it is stored.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::packed::{self, Malformed, Reader};
 
 /// The metadata that a writer supplies with an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Head {
+pub struct IndexedMetadata {
     pub uid: SmolStr,
     /// `metadata.labels`, sorted by key.
     pub labels: Box<[(SmolStr, SmolStr)]>,
@@ -22,8 +22,8 @@ pub struct Head {
     pub deleting: bool,
 }
 
-impl Head {
-    /// Encodes the metadata for [`PackedHead`].
+impl IndexedMetadata {
+    /// Encodes the metadata for [`PackedMetadata`].
     pub fn pack(&self) -> Vec<u8> {
         // Destructured so that a new field cannot be forgotten.
         let Self {
@@ -51,17 +51,17 @@ impl Head {
     }
 }
 
-/// The encoded [`Head`] of a stored version, in the same allocation as its JSON. It is optimized for size, because it
-/// is rarely read.
+/// The encoded [`IndexedMetadata`] of a stored version, in the same allocation as its JSON. It is optimized for size,
+/// because it is rarely read.
 #[derive(Clone)]
-pub struct PackedHead {
+pub struct PackedMetadata {
     bytes: Bytes,
     /// Whether `metadata.deletionTimestamp` is set.
     pub deleting: bool,
 }
 
-impl PackedHead {
-    /// Returns the length of the packed head at the start of `bytes`.
+impl PackedMetadata {
+    /// Returns the length of the packed metadata at the start of `bytes`.
     ///
     /// # Errors
     /// [`Malformed`] if it is invalid or truncated.
@@ -81,12 +81,12 @@ impl PackedHead {
         Ok(bytes.len() - reader.rest().len())
     }
 
-    /// Wraps bytes that [`Head::pack`] produced or [`Self::encoded_len`] validated.
+    /// Wraps bytes that [`IndexedMetadata::pack`] produced or [`Self::encoded_len`] validated.
     pub fn new(bytes: Bytes) -> Self {
         debug_assert_eq!(
             Self::encoded_len(&bytes),
             Ok(bytes.len()),
-            "the bytes are exactly one packed head"
+            "the bytes are exactly one packed metadata record"
         );
         Self {
             deleting: bytes.last().is_some_and(|flag| *flag != 0),
@@ -133,9 +133,9 @@ impl PackedHead {
     }
 
     /// Decodes all fields.
-    pub fn unpack(&self) -> Head {
+    pub fn unpack(&self) -> IndexedMetadata {
         let pair = |(key, value): (&str, &str)| (SmolStr::new(key), SmolStr::new(value));
-        Head {
+        IndexedMetadata {
             uid: SmolStr::new(self.uid()),
             labels: self.labels().map(pair).collect(),
             fields: self.fields().map(pair).collect(),
@@ -152,13 +152,13 @@ impl PackedHead {
     }
 }
 
-impl From<&Head> for PackedHead {
-    fn from(head: &Head) -> Self {
-        Self::new(Bytes::from(head.pack()))
+impl From<&IndexedMetadata> for PackedMetadata {
+    fn from(metadata: &IndexedMetadata) -> Self {
+        Self::new(Bytes::from(metadata.pack()))
     }
 }
 
-impl fmt::Debug for PackedHead {
+impl fmt::Debug for PackedMetadata {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.unpack().fmt(f)
     }
@@ -198,8 +198,8 @@ impl<'a> Iterator for StringPairs<'a> {
 mod tests {
     use super::*;
 
-    fn sample() -> Head {
-        Head {
+    fn sample() -> IndexedMetadata {
+        IndexedMetadata {
             uid: "u".into(),
             labels: [("a".into(), "b".into()), ("c".into(), "".into())].into(),
             fields: [("status.phase".into(), "Running".into())].into(),
@@ -209,36 +209,36 @@ mod tests {
     }
 
     #[test]
-    fn heads_round_trip() {
-        for head in [sample(), Head::default()] {
-            assert_eq!(PackedHead::from(&head).unpack(), head);
+    fn metadata_round_trips() {
+        for metadata in [sample(), IndexedMetadata::default()] {
+            assert_eq!(PackedMetadata::from(&metadata).unpack(), metadata);
         }
     }
 
     #[test]
     fn reads_fields_without_unpacking() {
-        let head = PackedHead::from(&sample());
-        assert_eq!(head.uid(), "u");
+        let metadata = PackedMetadata::from(&sample());
+        assert_eq!(metadata.uid(), "u");
         assert_eq!(
-            (head.label("a"), head.label("c"), head.label("x")),
+            (metadata.label("a"), metadata.label("c"), metadata.label("x")),
             (Some("b"), Some(""), None)
         );
         assert_eq!(
-            (head.field("status.phase"), head.field("a")),
+            (metadata.field("status.phase"), metadata.field("a")),
             (Some("Running"), None)
         );
-        assert_eq!(head.owners().collect::<Vec<_>>(), ["o1", "o2"]);
+        assert_eq!(metadata.owners().collect::<Vec<_>>(), ["o1", "o2"]);
     }
 
     #[test]
-    fn measures_a_head_and_rejects_a_truncated_one() {
+    fn measures_packed_metadata_and_rejects_truncated_bytes() {
         let mut bytes = sample().pack();
         let size = bytes.len();
         bytes.extend_from_slice(b"trailing");
-        assert_eq!(PackedHead::encoded_len(&bytes), Ok(size));
+        assert_eq!(PackedMetadata::encoded_len(&bytes), Ok(size));
         for truncated_len in 0..size {
             assert_eq!(
-                PackedHead::encoded_len(&bytes[..truncated_len]),
+                PackedMetadata::encoded_len(&bytes[..truncated_len]),
                 Err(Malformed),
                 "cut at {truncated_len}"
             );
