@@ -85,3 +85,8 @@ pub const AUTONOMY_CONDITION: &str = "Autonomy";
 pub const APPLIED_TOPOLOGY_ANNOTATION: &str = "edge.tombolo.io/topology-keys";
 /// On a Node during its conversion: the Node was already cordoned, and stays cordoned afterwards.
 pub const WAS_CORDONED_ANNOTATION: &str = "edge.tombolo.io/cordoned-before-conversion";
+
+/// Returns the value of [`CONFIG_MAP_NAME_LABEL`] for a ConfigMap: its name, truncated to a valid label value.
+pub fn config_map_name_label(name: &str) -> &str {
+    name[..name.floor_char_boundary(63)].trim_end_matches(['-', '.'])
+}

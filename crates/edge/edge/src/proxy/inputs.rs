@@ -9,7 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clock::MutexExt as _;
-use edge_api::keys::NODE_POOL_LABEL;
+use edge_api::keys::{CONFIG_MAP_NAME_LABEL, NODE_POOL_LABEL, config_map_name_label};
 use edge_policy::filter::{self, Filter, FilterSelector, FilterSet, Topology};
 use edge_policy::leaders::{self, Leadership};
 use edge_policy::scope::Scope;
@@ -231,14 +231,8 @@ impl Proxy {
     async fn watch_config_maps(self: &Arc<Self>, pool: &str) {
         let (config, inputs) = (&self.config, &self.inputs);
         let leader_map = format!("leader-hub-{pool}");
-        // The ConfigMaps are selected by a label with their name, and a label value has at most 63 characters. If the
-        // name of the leader ConfigMap is longer, leave it out of the selector.
-        let names = if leader_map.len() > 63 {
-            FILTER_CONFIG_MAP.to_owned()
-        } else {
-            format!("{leader_map},{FILTER_CONFIG_MAP}")
-        };
-        let labels = format!("openyurt.io/configmap-name in ({names})");
+        let leader_label = config_map_name_label(&leader_map);
+        let labels = format!("{CONFIG_MAP_NAME_LABEL} in ({leader_label},{FILTER_CONFIG_MAP})");
         let stream = self.input_stream(
             ["", "v1", "configmaps"],
             &config.namespace,

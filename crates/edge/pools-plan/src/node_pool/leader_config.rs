@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use edge_api::builtin::{CLUSTER_ROLES, CONFIG_MAPS};
-use edge_api::keys::CONFIG_MAP_NAME_LABEL;
+use edge_api::keys::{CONFIG_MAP_NAME_LABEL, config_map_name_label};
 use edge_api::node_pool::NodePool;
 use machinery::json::{items, list, text};
 use machinery::meta;
@@ -37,7 +37,7 @@ pub fn plan_config_map(pool: &Value, nodes: &[Arc<Value>], stored: Option<&Value
     }
     let (spec, status) = (NodePool::view(pool).spec(), NodePool::view(pool).status());
     let name = format!("{CONFIG_MAP_PREFIX}{}", meta::name(pool));
-    let label = name[..name.floor_char_boundary(63)].trim_end_matches(['-', '.']);
+    let label = config_map_name_label(&name);
     let members = nodes.iter().filter(|_| nodes.len() <= MAX_MEMBERS);
     let members = members.filter_map(|it| Some([meta::name(it), node::internal_ip(it)?]));
     let leaders = status.leader_endpoints().iter();

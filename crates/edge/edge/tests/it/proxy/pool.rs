@@ -51,6 +51,22 @@ async fn followers_read_pool_scope_resources_only_from_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn followers_find_the_leader_of_a_pool_with_a_long_name() {
+    for length in [52, 53, 63] {
+        let (cluster, pool) = (TestCluster::start().await, "p".repeat(length));
+        let name = format!("leader-hub-{pool}");
+        let metadata = json!({"name": name, "labels": {"openyurt.io/configmap-name": &name[..63]}});
+        let data = json!({"leaders": "edge-1/10.0.0.1", "pool-scoped-metadata": "/v1/services", "enable-leader-election": "true"});
+        cluster.create_system_config_map(metadata, data).await;
+        cluster.create_service("first", json!({})).await;
+        let _leader = cluster.start_node_with(Config::for_node("edge-1", &pool)).await;
+        let follower = cluster.start_node_with(Config::for_node("edge-2", &pool)).await;
+        watch_services(&follower).await;
+        assert_eq!(follower.link.count_requests(&[SERVICES]), 0, "{length}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_leader_serves_only_authorized_callers() {
     let cluster = cluster_with_leaders(1).await;
     let leader = cluster.start_node(1).await;
