@@ -11,7 +11,7 @@ use crate::plan::EdgeXLookup;
 use crate::properties::PropertyReport;
 use crate::{Kind, entries, names, text};
 
-/// The reason while EdgeX gives no usable response. The condition is `Unknown` then.
+/// The condition reason while EdgeX gives no usable response. The condition is `Unknown` then.
 pub const UNAVAILABLE: &str = "EdgeXUnavailable";
 /// The condition reason when another object owns the same EdgeX name.
 pub const DUPLICATE: &str = "DuplicateName";
@@ -67,8 +67,8 @@ pub fn has_property_problem(object: &Value) -> bool {
     properties_condition(object).is_some_and(|it| it.status() != Some("True"))
 }
 
-/// Whether a status [`patch`] changes only the values of readings. The dock writes such a patch without downloading
-/// the updated object. No decision depends on stored readings, so the dock can safely restart with stale ones.
+/// Whether a status [`patch`] changes only the values of readings. `tombolo iot` writes it without downloading
+/// the updated object. No decision depends on stored readings, so a restart with stale ones is safe.
 pub fn has_only_readings(patch: &Value) -> bool {
     let has_only = |value: &Value, field: &str| entries(value).map(|(key, _)| key).eq([field]);
     has_only(patch, "deviceProperties")

@@ -32,7 +32,7 @@ const APPROVAL_TIMEOUT: Duration = Duration::from_mins(15);
 /// The current certificate with its key, once there is one.
 pub(crate) type CurrentIdentity = watch::Sender<Option<Identity>>;
 
-/// The desired subject, signer and names of a certificate.
+/// The desired common name and subject alternative names of a certificate.
 #[derive(Debug)]
 pub(crate) struct CertificateSpec {
     pub(crate) common_name: &'static str,

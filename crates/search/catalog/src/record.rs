@@ -196,7 +196,7 @@ pub(crate) fn label_term(key: &str, value: &str) -> i64 {
     hash(&format!("\0{}:{key}={value}", key.len()))
 }
 
-/// The term in a database server's label index for one of the [`query::status_words`].
+/// The term in the label index of PostgreSQL and MySQL for one of the [`query::status_words`].
 pub(crate) fn status_term(word: &str) -> i64 {
     hash(&format!("\0status:{word}"))
 }

@@ -191,7 +191,7 @@ async fn the_pool_is_the_union_of_its_own_node_buckets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_config_map_adds_clients_and_a_hidden_object_is_deleted() {
+async fn yurt_hub_cfg_filters_more_user_agents_and_a_filtered_object_yields_a_deleted_event() {
     let cluster = TestCluster::start().await;
     cluster
         .create_service("a", json!({"svc.openyurt.io/discard": "true"}))
@@ -231,7 +231,7 @@ async fn the_config_map_adds_clients_and_a_hidden_object_is_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_kubelets_pods_point_at_the_proxy_in_gets_and_patches() {
+async fn pod_env_is_rewritten_to_the_proxy_address_in_kubelet_gets_and_patches() {
     let cluster = TestCluster::start().await;
     cluster.create_pod("p", "edge-1").await;
     let node = cluster.start_node(1).await;
