@@ -127,14 +127,14 @@ impl<'a> Union<'a> {
             .filter(|it| is_setting(it));
         let settings = BTreeMap::from_iter(settings.map(|it| (Feed::from_object(it), it)));
         let (first, expected) = self.settings.get_or_insert_with(|| (path, settings.clone()));
-        if let Some(feed) = settings
-            .keys()
-            .chain(expected.keys())
-            .find(|it| settings.get(it) != expected.get(it))
-        {
-            return Err(format!(
-                "{feed} is not the same in {first}; all directories need the same Overrides and Rollout, so put it in their base"
-            ));
+        for feed in settings.keys().chain(expected.keys()) {
+            if let Some(difference) =
+                setting_difference(settings.get(feed).copied(), expected.get(feed).copied(), first)
+            {
+                return Err(format!(
+                    "{feed} {difference}; all directories need the same Overrides and Rollout, so put it in their base, and do not change it in an overlay"
+                ));
+            }
         }
         for (identity, (_, desired)) in &objects {
             let other = self
@@ -156,6 +156,19 @@ impl<'a> Union<'a> {
             }
         }
         Ok(())
+    }
+}
+
+/// Describes how an Override or Rollout differs from that of the directory `first`. Labels do not count, because an overlay
+/// puts its labels on every object of its base.
+fn setting_difference(own: Option<&Value>, expected: Option<&Value>, first: &str) -> Option<String> {
+    match (own, expected) {
+        (Some(own), Some(expected)) => {
+            let paths = machinery::patch::changed_paths(own, expected, &["/metadata/labels"]);
+            Some(format!("differs from that of {first} in {}", paths.first()?))
+        }
+        (Some(_), None) => Some(format!("is missing in {first}")),
+        (None, _) => Some(format!("is missing, but is in {first}")),
     }
 }
 
@@ -430,4 +443,36 @@ impl Application<'_> {
 pub struct Feeds {
     pub anywhere: Vec<Feed>,
     pub everywhere: Vec<Feed>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_may_differ_only_in_their_labels() {
+        let rollout = |metadata: Value, count: u8| json!({"metadata": metadata, "spec": {"count": count}});
+        let base = rollout(json!({}), 1);
+        for (own, expected) in [
+            (Some(rollout(json!({"labels": {"env": "staging"}}), 1)), None),
+            (
+                Some(rollout(json!({}), 2)),
+                Some("differs from that of prod in /spec/count"),
+            ),
+            (
+                Some(rollout(json!({"annotations": {"a": "b"}}), 1)),
+                Some("differs from that of prod in /metadata/annotations"),
+            ),
+            (None, Some("is missing, but is in prod")),
+        ] {
+            assert_eq!(
+                setting_difference(own.as_ref(), Some(&base), "prod").as_deref(),
+                expected
+            );
+        }
+        assert_eq!(
+            setting_difference(Some(&base), None, "prod").as_deref(),
+            Some("is missing in prod")
+        );
+    }
 }
