@@ -103,7 +103,11 @@ fn charts_render_what_the_commands_print() {
     }
     adoption_leaves_no_field_to_kubectl(terminal);
     every_alert_is_tested_and_documented(terminal);
-    terminal.follow("docs/operate/monitoring.md", "# Monitoring", &[]);
+    terminal.follow(
+        "docs/operate/monitoring.md",
+        "## Scrape a hub without Kubernetes",
+        &[],
+    );
     let url = "$(kubectl config view --minify -o jsonpath={..server})/metrics";
     terminal.until(
         &format!("curl -fs --cacert .tombolo/pki/ca.crt --oauth2-bearer $(cat token) {url} | grep tombolo_ | tee metrics"),
