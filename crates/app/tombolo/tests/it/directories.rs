@@ -283,7 +283,7 @@ fn a_commit_goes_from_staging_to_production_and_rolls_back() {
         &up,
         "source sync shop",
         1,
-        &["Rollout default/shop is not the same"],
+        &["Rollout default/shop is missing in overlays/prod"],
     );
 
     // A wave without a directory has tested nothing, and holds the next one.

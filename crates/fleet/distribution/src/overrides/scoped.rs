@@ -462,7 +462,7 @@ mod tests {
                 r#"{{ index .cluster "labels" "a.io/region" }}"#,
                 r#"the key "a.io/region" is missing"#,
             ),
-            ("{{ .cluster.name | int }}", "is not a number"),
+            ("{{ .cluster.name | int }}", "is not an integer"),
             ("{{ now }}", "time or randomness"),
             (r#"{{ date "2006" "" }}"#, "time or randomness"),
             ("{{ randAlpha 5 }}", "time or randomness"),
