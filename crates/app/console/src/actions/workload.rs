@@ -60,7 +60,7 @@ async fn connect(hub: &Hub, cluster: &Value, plan: &mut Plan<'_>) -> Result<Clie
         .await
         .map_err(|error| api_error(&error))?;
     if can(&other, &plan.permission).await? {
-        plan.warn("This cluster does not grant it to your own name, so it is done with the deployer's credential, which you may use.");
+        plan.warn("Your user lacks this permission in the cluster. The action uses the deployer's credential, which you are allowed to use.");
     }
     Ok(other)
 }

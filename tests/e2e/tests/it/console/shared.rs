@@ -196,6 +196,7 @@ fn two_teams_share_a_console_in_the_browser() {
     }
     browser.press("footer button", ENTER);
     browser.await_text("h1", "Log in");
+    check_page(&browser, "sign-in");
     await_images(&up, ["nginx:1.28", "nginx:1.29"]);
 
     sign_in(WEB, STORE_USER);
@@ -225,6 +226,7 @@ fn two_teams_share_a_console_in_the_browser() {
     let revoked = Instant::now();
     browser.await_text("main", "you have no role");
     assert!(revoked.elapsed() < Duration::from_secs(60));
+    check_page(&browser, "no-role");
 
     // The one-time login stays.
     browser.open(up.ours(&["console"]).trim());
