@@ -98,6 +98,8 @@ pub const OVERRIDES: &str = "apps.tombolo.io/overrides";
 pub const DROPPED_OVERRIDES: &str = "apps.tombolo.io/dropped-overrides";
 /// On a Description: the objects that overrides have moved or renamed, one per line.
 pub const MOVED_OBJECTS: &str = "apps.tombolo.io/moved-objects";
+/// On a Base: the number of the wave in which its cluster got the Base's version, starting at 1.
+pub const WAVE: &str = "apps.tombolo.io/updated-in-wave";
 /// On a Base: when the Rollout started waiting for the cluster to become available with the Base's version.
 pub const WAITING_SINCE: &str = "apps.tombolo.io/waiting-since";
 /// On a Base: its cluster's last heartbeat at the end of the wave's `successTime`. The wave waits for a newer one.

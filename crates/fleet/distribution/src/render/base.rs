@@ -133,6 +133,7 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
     if matches!(view.content, Content::Current) {
         for key in [
             annotations::VERSION,
+            annotations::WAVE,
             annotations::WAITING_SINCE,
             annotations::LAST_HEARTBEAT,
             annotations::WAITING_FOR,

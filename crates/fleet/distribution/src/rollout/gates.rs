@@ -141,11 +141,10 @@ impl Reconciler<'_> {
         if self.members[member].version.is_none() || self.members[member].descriptions.is_empty() {
             return false;
         }
-        let wave = self
-            .waves
-            .iter()
-            .position(|(_, members)| members.contains(&member));
-        let Some(wave) = wave.filter(|it| !self.spec.waves[*it].windows.is_empty()) else {
+        let Some(wave) = self
+            .wave_of(member)
+            .filter(|it| !self.spec.waves[*it].windows.is_empty())
+        else {
             return false;
         };
         self.members[member].gate = self.closed_window(wave, member);

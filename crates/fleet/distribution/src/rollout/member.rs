@@ -24,6 +24,8 @@ pub(super) struct Member {
     pub(super) descriptions: Vec<Arc<DescriptionRow>>,
     /// The version in the Base's annotation.
     pub(super) version: Option<String>,
+    /// The number of the wave in which it got that version, starting at 1.
+    pub(super) wave: Option<usize>,
     /// When the Rollout started waiting for the cluster to become available.
     pub(super) waiting_since: Option<Timestamp>,
     /// The cluster's last heartbeat at the end of its wave's success time.
@@ -97,6 +99,7 @@ impl Member {
                     failed_check: progress(annotations::FAILED_CHECK).map(str::to_owned),
                     descriptions: descriptions.get(namespace).cloned().unwrap_or_default(),
                     version: annotation(annotations::VERSION).map(str::to_owned),
+                    wave: annotation(annotations::WAVE).and_then(|it| it.parse().ok()),
                     waiting_since: progress(annotations::WAITING_SINCE).and_then(|it| it.parse().ok()),
                     last_heartbeat: annotation(annotations::LAST_HEARTBEAT).map(str::to_owned),
                     gate: None,
@@ -220,9 +223,11 @@ impl Member {
         let base = self.base.as_deref()?;
         let waiting_since = self.waiting_since.map(machinery::conditions::time);
         let updated_at = self.updated_at.map(machinery::conditions::time);
+        let wave = self.wave.map(|it| it.to_string());
         let mut changed = serde_json::Map::new();
         for (key, value) in [
             (annotations::VERSION, self.version.as_deref()),
+            (annotations::WAVE, wave.as_deref()),
             (annotations::WAITING_SINCE, waiting_since.as_deref()),
             (annotations::UPDATED_AT, updated_at.as_deref()),
             (annotations::FAILED_CHECK, self.failed_check.as_deref()),

@@ -350,7 +350,7 @@ impl Reconciler<'_> {
             let it = &self.members[member];
             let mut is_exempt = !it.is_reachable && it.waiting_since.is_none() && !it.has_observed();
             if moves_all && !it.is_at(&stable) && !(phase == Complete && self.hold_latecomer(member)) {
-                self.move_to(member, &stable);
+                self.move_to(member, &stable, self.wave_of(member).filter(|_| stable == target));
             } else {
                 is_exempt = self.is_available(member, &stable);
             }

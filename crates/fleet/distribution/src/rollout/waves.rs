@@ -20,7 +20,8 @@ const UNREACHABLE_MESSAGE: &str = "the cluster stopped being ready after it got 
 /// Returns each wave's name and member indexes. The implicit last wave is omitted if it is empty.
 pub(super) fn memberships(waves: &[Wave], members: &[Member], target: &str) -> Vec<(String, Vec<usize>)> {
     // A cluster without replicas does not test the version, so it sorts last. Among the rest, clusters that already
-    // have the target come first, so that a new cluster cannot displace them, and then those that can be updated.
+    // have the target come first, in the order of the waves that updated them. Otherwise a cluster that joins or
+    // returns could take a place in a completed wave, where nothing waits for it. Then come those that can be updated.
     let mut remaining: Vec<usize> = (0..members.len()).collect();
     remaining.sort_by_key(|index| {
         let member = &members[*index];
@@ -28,6 +29,7 @@ pub(super) fn memberships(waves: &[Wave], members: &[Member], target: &str) -> V
         (
             member.idle_feeds,
             !is_updated,
+            member.wave.filter(|_| is_updated),
             !is_updated && (!member.is_reachable || member.is_paused || member.disconnected_since.is_some()),
         )
     });
@@ -57,6 +59,13 @@ impl Reconciler<'_> {
         memberships(&self.spec.waves, &self.members, target)
     }
 
+    /// Returns the index of a member's wave.
+    pub(super) fn wave_of(&self, member: usize) -> Option<usize> {
+        self.waves
+            .iter()
+            .position(|(_, members)| members.binary_search(&member).is_ok())
+    }
+
     /// Returns a member's progress with a version.
     pub(super) fn stage(&self, member: usize, version: &str) -> Stage {
         if !self.members[member].is_at(version) {
@@ -81,8 +90,9 @@ impl Reconciler<'_> {
             .ok()
     }
 
-    /// Assigns a version to a member in memory. Its Base is patched when the plan is finished.
-    pub(super) fn move_to(&mut self, member: usize, version: &str) {
+    /// Assigns a version to a member in memory. Its Base is patched when the plan is finished. `wave` is an index.
+    pub(super) fn move_to(&mut self, member: usize, version: &str, wave: Option<usize>) {
+        self.members[member].wave = wave.map(|index| index + 1);
         self.members[member].version = Some(version.to_owned());
         self.members[member].waiting_since = None;
         self.members[member].last_heartbeat = None;
@@ -206,7 +216,7 @@ impl Reconciler<'_> {
                 let note = format!("wave {name}: {} cluster(s)", members.len());
                 self.emit(reasons::WAVE_STARTED, note);
             }
-            self.move_wave(members, target, failed);
+            self.move_wave(index, members, target, failed);
             if self.state.waves[index].completed.is_some() {
                 continue;
             }
@@ -239,7 +249,7 @@ impl Reconciler<'_> {
     }
 
     /// Updates a wave's members, up to `maxConcurrent` at a time.
-    fn move_wave(&mut self, members: &[usize], target: &str, failed: &BTreeMap<usize, String>) {
+    fn move_wave(&mut self, index: usize, members: &[usize], target: &str, failed: &BTreeMap<usize, String>) {
         let limit = self
             .spec
             .max_concurrent
@@ -264,7 +274,7 @@ impl Reconciler<'_> {
             if is_held || self.hold_disconnected(*member) || is_full {
                 continue;
             }
-            self.move_to(*member, target);
+            self.move_to(*member, target, Some(index));
             if self.stage(*member, target) != Stage::Available {
                 in_flight += 1;
             }

@@ -40,3 +40,29 @@ fn a_count_takes_clusters_that_run_replicas_first() {
         fleet.check(&format!("Progressing 1/2 1/3 {expected}"));
     }
 }
+
+#[test]
+fn a_cluster_that_joins_or_returns_is_verified_in_the_wave_that_updates_it() {
+    let changes: [fn(&mut Fleet, bool); 2] = [
+        |fleet, is_present| fleet.bind(if is_present { "ab" } else { "b" }),
+        |fleet, is_present| fleet.set_ready('a', is_present),
+    ];
+    for set_present in changes {
+        let mut fleet = stable("ab", &json!({}));
+        fleet.set_rollout(
+            "ro",
+            &json!({"waves": [{"count": 1}], "successTime": "1m", "progressDeadline": "5m"}),
+        );
+        set_present(&mut fleet, false);
+        fleet.set_image("bad-a");
+        fleet.converge();
+        set_present(&mut fleet, true);
+        for _ in 0..3 {
+            fleet.pass_time(60);
+            fleet.check("Progressing 2/2 2/2 a=bad-a b=bad-a");
+        }
+        fleet.pass_time(300);
+        fleet.converge();
+        assert_eq!(fleet.rollout()["status"]["phase"], "RolledBack");
+    }
+}

@@ -130,7 +130,9 @@ proptest! {
         spec["maxConcurrent"] = json!(1);
         spec["failureThreshold"] = json!(1);
         // A wave whose only cluster has failed would hold.
-        for wave in spec["waves"].as_array_mut().unwrap() {
+        let waves = spec["waves"].as_array_mut().unwrap();
+        waves.push(json!({"name": "last", "count": "100%"}));
+        for wave in waves {
             wave["optional"] = json!(true);
         }
         let mut fleet = stable("abcd", &json!({}));
