@@ -5,7 +5,6 @@ use iot_plan::{Kind, event, extras, value};
 use machinery::patch::merge_patch;
 use machinery::{meta, names};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 fn plan_step(kind: Kind, object: &Value, remote: &Value) -> Step {
@@ -300,7 +299,7 @@ fn any_device() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn both_sides_converge_after_one_write(old in any_device(), mut remote in any_device(), is_managed: bool) {

@@ -18,7 +18,7 @@ use pools_plan::conversion::convert;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::seeded_proptest_config;
+use crate::node_pools::property_config;
 use crate::objects::Objects;
 
 const ALPHA: &str = "apps.openyurt.io/v1alpha1";
@@ -866,7 +866,7 @@ fn any_spec() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, ..seeded_proptest_config() })]
+    #![proptest_config(ProptestConfig { cases: 32, ..property_config() })]
 
     /// This also tests that plans are idempotent: `converge` fails if a plan still has writes after it was applied.
     #[test]

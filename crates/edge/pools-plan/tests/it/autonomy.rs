@@ -17,7 +17,7 @@ use pools_plan::autonomy::{Autonomy, binding, lifecycle};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::{apply_plan, seeded_proptest_config};
+use crate::node_pools::{apply_plan, property_config};
 use crate::objects::merged;
 
 const TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
@@ -290,7 +290,7 @@ fn any_toleration() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 512, ..seeded_proptest_config() })]
+    #![proptest_config(ProptestConfig { cases: 512, ..property_config() })]
 
     #[test]
     fn binding_converges_and_is_undone_when_autonomy_ends(

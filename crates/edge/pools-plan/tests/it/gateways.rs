@@ -656,7 +656,7 @@ fn v1alpha1_shows_and_edits_the_tunnel_endpoints() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
     fn a_gateway_round_trips_through_v1alpha1(candidates in "([1-3][tp] ){0,5}", removed in "proxyConfig|endpoints|none") {

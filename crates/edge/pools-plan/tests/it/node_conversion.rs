@@ -11,7 +11,7 @@ use pools_plan::node_conversion::{self, Snapshot};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::seeded_proptest_config;
+use crate::node_pools::property_config;
 use crate::objects::Objects;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -220,7 +220,7 @@ fn a_long_node_name_gives_a_valid_job() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 256, ..seeded_proptest_config() })]
+    #![proptest_config(ProptestConfig { cases: 256, ..property_config() })]
 
     /// Applies only a random prefix of each plan, to simulate crashes, while labels change and Jobs finish.
     #[test]

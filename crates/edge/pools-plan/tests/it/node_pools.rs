@@ -13,15 +13,13 @@ use machinery::meta;
 use machinery::reconcile::{Action, Plan};
 use pools_plan::node_pool::{self, attributes, buckets};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use crate::objects::Objects;
 
-pub(crate) fn seeded_proptest_config() -> ProptestConfig {
+pub(crate) fn property_config() -> ProptestConfig {
     ProptestConfig {
         cases: 64,
-        rng_seed: RngSeed::Fixed(1),
         failure_persistence: None,
         ..ProptestConfig::default()
     }
@@ -242,7 +240,7 @@ fn any_spec() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(seeded_proptest_config())]
+    #![proptest_config(property_config())]
 
     #[test]
     fn leaving_a_pool_restores_the_original_node(specs in prop::collection::vec(any_spec(), 1..5)) {

@@ -13,7 +13,7 @@ use pools_plan::node_pool::{leader_config, leaders};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::{apply_plan, pool, seeded_proptest_config};
+use crate::node_pools::{apply_plan, pool, property_config};
 use crate::objects::Objects;
 
 const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
@@ -249,7 +249,7 @@ fn the_cluster_role_has_one_rule_for_each_group_and_no_wildcard() {
 }
 
 proptest! {
-    #![proptest_config(seeded_proptest_config())]
+    #![proptest_config(property_config())]
 
     #[test]
     fn a_ready_leader_is_never_replaced(

@@ -13,7 +13,7 @@ use pools_plan::conversion::{self, convert};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::{pool, seeded_proptest_config};
+use crate::node_pools::{pool, property_config};
 
 const MUTATE_POOL: &str = "/mutate-apps-openyurt-io-v1beta2-nodepool";
 const VALIDATE_POOL: &str = "/validate-apps-openyurt-io-v1beta2-nodepool";
@@ -403,7 +403,7 @@ fn a_review_of_an_unknown_version_or_kind_fails_with_the_reason() {
 }
 
 proptest! {
-    #![proptest_config(seeded_proptest_config())]
+    #![proptest_config(property_config())]
 
     #[test]
     fn a_pool_round_trips_through_any_sequence_of_versions(

@@ -16,7 +16,7 @@ use pools_plan::{load_balancer, topology};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::node_pools::{apply_plan, seeded_proptest_config};
+use crate::node_pools::{apply_plan, property_config};
 use crate::objects::Objects;
 
 #[test]
@@ -251,7 +251,7 @@ fn edits_of_a_pool_service_are_undone() {
 }
 
 proptest! {
-    #![proptest_config(seeded_proptest_config())]
+    #![proptest_config(property_config())]
 
     #[test]
     fn the_service_lists_the_addresses_of_the_selected_pools(

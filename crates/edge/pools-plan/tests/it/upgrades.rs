@@ -21,7 +21,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use crate::app_sets::{admit, warnings};
-use crate::node_pools::seeded_proptest_config;
+use crate::node_pools::property_config;
 use crate::objects::{Objects, merged};
 
 const NAMESPACE: &str = "kube-system";
@@ -599,7 +599,7 @@ fn any_nodes() -> impl Strategy<Value = Vec<(String, bool, bool)>> {
 }
 
 proptest! {
-    #![proptest_config(seeded_proptest_config())]
+    #![proptest_config(property_config())]
 
     #[test]
     fn a_rolling_update_stays_within_its_limit_and_converges(nodes in any_nodes(), limit in 1..4_usize) {

@@ -10,7 +10,6 @@ use edge_api::gateway::Gateway;
 use edge_api::raven::EXTRA_CIDRS_ANNOTATION;
 use ipnet::Ipv4Net;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use raven_plan::network::{Network, REMOTE_TABLE, Route, Rule, diff};
 use raven_plan::report::{PathKind, PeerState, Report};
 use raven_plan::{Host, NatType, Plan, PublicKey, Role, Settings, read_gateway};
@@ -579,7 +578,7 @@ fn a_report_lists_each_path_and_the_cause_of_indirect_paths() {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 128, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
+        cases: 128, failure_persistence: None, ..ProptestConfig::default()
     })]
 
     /// nftables rejects a set whose elements overlap, and WireGuard could not choose a peer.

@@ -1,7 +1,6 @@
 //! Checks that status from shared rows, which are derived only when an object changes, equals a full computation.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::rows::Rows;
@@ -95,7 +94,7 @@ fn plans(rows: &[Arc<DescriptionRow>], descriptions: &[Arc<Value>], offline: usi
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn incremental_status_equals_a_full_computation(
