@@ -183,6 +183,7 @@ impl Cluster {
         let options = Options {
             history_events: 300,
             compressed: standalone::PER_PAIR,
+            similarity_label: fleet_api::labels::SUBSCRIPTION_UID,
             compression_threshold_bytes: 0,
             segment_bytes: 128 << 10,
             snapshot_bytes: 256 << 10,

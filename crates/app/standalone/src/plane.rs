@@ -87,6 +87,7 @@ impl ControlPlane {
         let pki = Pki::load_or_create(&*keys, &names, env)?;
         let options = Options {
             compressed: PER_PAIR,
+            similarity_label: fleet_api::labels::SUBSCRIPTION_UID,
             encryption: encryption::read(settings.encryption_config.as_deref(), data_dir)?,
             ..Options::new(env.clone())
         };

@@ -7,6 +7,7 @@
 pub mod archive;
 mod codec;
 mod decide;
+mod deflate;
 mod disk_full;
 pub mod encryption;
 mod error;

@@ -16,6 +16,8 @@ pub struct Options {
     pub history_bytes: usize,
     /// The resources whose objects are compressed in memory once they have left the watch history. Default none.
     pub compressed: &'static [&'static str],
+    /// Objects with the same value of this label are nearly equal, and are compressed against each other. Default none.
+    pub similarity_label: &'static str,
     /// Nothing is compressed while all objects together are smaller than this. Default 128 MiB.
     pub compression_threshold_bytes: u64,
     /// A log segment is closed once it has this many bytes. Default 64 MiB.
@@ -46,6 +48,7 @@ impl Options {
             history_events: 100_000,
             history_bytes: 64 << 20,
             compressed: &[],
+            similarity_label: "",
             compression_threshold_bytes: 128 << 20,
             segment_bytes: 64 << 20,
             snapshot_bytes: 64 << 20,

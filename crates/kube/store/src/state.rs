@@ -43,6 +43,7 @@ pub(crate) struct MemoryLimits {
     pub(crate) history_bytes: usize,
     /// See [`Options`](crate::Options).
     pub(crate) compressed_resources: &'static [&'static str],
+    pub(crate) similarity_label: &'static str,
     pub(crate) compression_threshold_bytes: u64,
 }
 
@@ -52,6 +53,7 @@ impl MemoryLimits {
             history_events,
             history_bytes,
             compressed_resources: &[],
+            similarity_label: "",
             compression_threshold_bytes: 0,
         }
     }
@@ -273,7 +275,7 @@ impl State {
         let version = Version {
             revision: object.revision,
             object: Some(if self.should_compress(&object.key) {
-                InMemoryObject::compress(&object)
+                InMemoryObject::compress(&object, self.limits.similarity_label)
             } else {
                 InMemoryObject::Plain(object.clone())
             }),
@@ -376,7 +378,9 @@ impl State {
                 .get(key)
                 .is_some_and(|newest| newest.metadata_view().revision == revision)
         {
-            evicted_data.to_compress.push(Arc::clone(&event.object));
+            evicted_data
+                .to_compress
+                .push((Arc::clone(&event.object), self.limits.similarity_label));
         }
         evicted_data.events.push(event);
     }
@@ -483,8 +487,8 @@ impl State {
 pub(crate) struct EvictedData {
     events: Vec<Arc<Event>>,
     objects: Vec<InMemoryObject>,
-    /// Newest versions that have left the watch history.
-    to_compress: Vec<Arc<Object>>,
+    /// Newest versions that have left the watch history, each with the label that similar objects share.
+    to_compress: Vec<(Arc<Object>, &'static str)>,
 }
 
 impl EvictedData {
@@ -493,6 +497,6 @@ impl EvictedData {
     pub(crate) fn compress(self) -> impl Iterator<Item = InMemoryObject> {
         self.to_compress
             .into_iter()
-            .map(|object| InMemoryObject::compress(&object))
+            .map(|(object, label)| InMemoryObject::compress(&object, label))
     }
 }

@@ -82,6 +82,7 @@ impl Store {
             history_events: options.history_events,
             history_bytes: options.history_bytes,
             compressed_resources: options.compressed,
+            similarity_label: options.similarity_label,
             compression_threshold_bytes: options.compression_threshold_bytes,
         };
         let mut decoder = Decoder::new(options.encryption.clone());
