@@ -18,7 +18,12 @@ pub(crate) struct HubDemand {
 impl Source for HubDemand {
     fn demand<'a>(&'a self, _namespace: &'a str) -> BoxFuture<'a, Result<Option<Demand>, String>> {
         Box::pin(async move {
-            let path = format!("{}/sockets/{}/demand", payloads::api_root(), self.cluster_id);
+            let path = format!(
+                "{}/sockets/{}/demand?{}=true",
+                payloads::api_root(),
+                self.cluster_id,
+                fleet_api::pause::FEATURE
+            );
             match self.client.get_path(&path).await {
                 Ok(response) => serde_json::from_value(response)
                     .map(Some)

@@ -158,6 +158,10 @@ impl Fleet {
         self.hub
             .kubectl()
             .run(&format!("delete subscription {name} {name}-chart --timeout=3m"));
+        self.await_deletion(name);
+    }
+
+    fn await_deletion(&self, name: &str) {
         wait_for("the objects are deleted", LIMIT, || {
             let left = self
                 .member
@@ -452,4 +456,27 @@ fn an_old_agent_keeps_every_object_of_a_description_with_payloads() {
     fleet.restart_hub_with(&[]);
     fleet.apply_large("second");
     assert_eq!(fleet.unchanged_objects(), before);
+}
+
+#[test]
+fn an_old_agent_deletes_nothing_that_a_pause_holds() {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("pause", &new, &new, "Pull");
+    fleet.deliver("shop", "first");
+    let (admin, before) = (fleet.hub.kubectl(), fleet.uids());
+    fleet.hub.ours(&["clusters", "pause", "real", "--timeout=2m"]);
+    admin.run("delete subscription shop shop-chart --wait=false");
+
+    fleet.run_agent(&old);
+    until(
+        &admin,
+        "get descriptions -A -l apps.clusternet.io/subs.name=shop -o json",
+        "does not support pauses",
+    );
+    assert_eq!(fleet.uids(), before);
+
+    fleet
+        .hub
+        .ours(&["clusters", "resume", "real", "--yes", "--timeout=1s"]);
+    fleet.await_deletion("shop");
 }

@@ -75,8 +75,7 @@ fn ignored(snapshot: &Snapshot, members: &Members<'_>) -> Option<Problem> {
     for cluster in members.values() {
         let is_paused = Pause::of_cluster(cluster).is_some() || namespaces.contains(meta::namespace(cluster));
         if is_paused && !ManagedCluster::view(cluster).has_feature(pause::FEATURE) {
-            let cause =
-                "its agent does not support pauses, and still updates, repairs and deletes; upgrade it";
+            let cause = "its agent does not support pauses, and still updates and repairs, and may delete; upgrade it";
             group.add(cluster, meta::name(cluster), cause, None);
         }
     }

@@ -44,6 +44,20 @@ impl Reader {
         }
     }
 
+    /// Checks that an agent which does not know pauses may have the demand of its ManagedCluster.
+    ///
+    /// # Errors
+    /// If a pause must keep it from deleting, or the hub cannot tell.
+    pub async fn ensure_unpaused(&self, cluster: &Value) -> Result<(), String> {
+        let descriptions = self
+            .list(&apps::DESCRIPTIONS, Some(meta::namespace(cluster)))
+            .await?;
+        if super::paused::holds_deletions(cluster, &descriptions) {
+            return Err("the cluster is paused, and its agent does not support pauses; resume it or upgrade the agent".to_owned());
+        }
+        Ok(())
+    }
+
     async fn list(&self, resource: &ApiResource, namespace: Option<&str>) -> Result<Vec<Value>, String> {
         let options = ListOptions {
             omit: apps::available_details(resource),

@@ -113,7 +113,7 @@ impl Proxy {
             if request.method() != Method::GET {
                 return Err(kube_http::error::no_such_verb());
             }
-            return self.demand(&info.name).await;
+            return self.demand(&info.name, request.uri()).await;
         }
         if !self.config.socket_connection {
             let text = "tunnels are disabled on this hub (feature gate SocketConnection)";
@@ -159,10 +159,13 @@ impl Proxy {
     }
 
     /// Fails only with 503, because after a 403 or 404 an agent would delete objects without this check.
-    async fn demand(&self, id: &str) -> Result<Response<Body>, ApiError> {
+    async fn demand(&self, id: &str, uri: &http::Uri) -> Result<Response<Body>, ApiError> {
         let unavailable = |message: String| ApiError::new(Reason::ServiceUnavailable, message);
         let cluster = self.members.clusters.find(id).await?;
         let cluster = cluster.ok_or_else(|| unavailable(format!("cluster {id:?} has no ManagedCluster")))?;
+        if !kube_http::query::Query::parse(uri.query().unwrap_or_default()).is_on(fleet_api::pause::FEATURE) {
+            self.demand.ensure_unpaused(&cluster).await.map_err(unavailable)?;
+        }
         let demand = self
             .demand
             .demand(machinery::meta::namespace(&cluster))
