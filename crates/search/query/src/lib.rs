@@ -158,6 +158,17 @@ impl Query {
         patterns.collect()
     }
 
+    /// Returns the resources of each `kind:` term that the request asks for, including those inside an OR.
+    pub fn requested_kinds(&self) -> impl Iterator<Item = &ResourceFilter> {
+        self.positive_tests().flat_map(|test| {
+            if let Test::Resource(resources) = test {
+                &resources[..]
+            } else {
+                &[]
+            }
+        })
+    }
+
     /// Whether an object of this cluster could be in the response.
     pub fn includes_cluster(&self, name: &str) -> bool {
         let known_result = |test: &Test| {

@@ -352,7 +352,15 @@ impl Hub {
             &["a: \"1\""],
         );
         contains(&apply("2", "(bait").unwrap_err(), &["spec.checks[0].query"]);
-        apply("2", "kind:deployment name:bait").unwrap();
+        for (query, outside) in [
+            ("kind:deployment (ns:team-a OR ns:team-b)", "the namespace team-b"),
+            ("kind:deployment ns:kube-*", "the namespace kube-*"),
+            ("kind:node", "the cluster-scoped resource nodes"),
+        ] {
+            apply("2", query).unwrap();
+            self.reports("rollout/checked", &[outside, "its Team can search only"]);
+        }
+        apply("2", "kind:deployment ns:team-* name:bait").unwrap();
         shows(
             &self.members[0],
             "-n team-a get configmap checked -o yaml",

@@ -27,6 +27,8 @@ const PEDIA_CLUSTERS: ApiResource = ApiResource::cluster(
 );
 /// The clusters that an answer covers in full and those in its scope, as `48/50`.
 const SEARCHED: &str = "search.tombolo.io/searched-clusters";
+/// A namespace or kind that the query asks for in vain, because the search is confined to other namespaces.
+const OUTSIDE_NAMESPACES: &str = "search.tombolo.io/outside-namespaces";
 /// For all searches of a wave.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The changes that are kept of one answer.
@@ -173,6 +175,11 @@ async fn read_history(
         if searched != all {
             let cause = warning.locked().clone().unwrap_or_default();
             answer.problem = Some(format!("search covers {searched} of {all} cluster(s): {cause}"));
+        }
+        if let Some(outside) = meta::annotation(&page, OUTSIDE_NAMESPACES) {
+            answer.problem = Some(format!(
+                "it names {outside}, but its Team can search only the namespaces {namespaces}"
+            ));
         }
         text(&page["continue"]).clone_into(&mut token);
         if token.is_empty() {

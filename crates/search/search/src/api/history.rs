@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use kube_http::negotiate::Encoding;
 use kube_http::{Body, respond};
 use machinery::ApiError;
-use query::Period;
+use query::{Pattern, Period};
 use serde_json::json;
 
 use super::collections::SEARCHED_CLUSTERS_ANNOTATION;
@@ -16,6 +16,8 @@ use super::coverage::Coverage;
 use super::{API_VERSION, SearchRequest, item, storage_error};
 use crate::sync::select::qualified_name;
 
+/// On a `ChangeList`: see [`outside_namespaces`].
+const OUTSIDE_NAMESPACES_ANNOTATION: &str = "search.tombolo.io/outside-namespaces";
 /// The maximum number of clusters that a warning names.
 const MAX_NAMED_CLUSTERS: usize = 4;
 
@@ -63,6 +65,10 @@ pub(super) async fn get(
         "kind": "ChangeList", "apiVersion": API_VERSION,
         "metadata": {"annotations": {SEARCHED_CLUSTERS_ANNOTATION: searched}},
     });
+    let namespaces = parameters.get("namespaces").filter(|it| !it.is_empty());
+    if let Some(outside) = namespaces.and_then(|it| outside_namespaces(request, it)) {
+        list["metadata"]["annotations"][OUTSIDE_NAMESPACES_ANNOTATION] = outside.into();
+    }
     if let Some(token) = history.continue_token {
         list["continue"] = token.into();
     }
@@ -81,6 +87,22 @@ pub(super) async fn get(
         Encoding::Json.content_type(),
         body.into(),
         &request.headers,
+    ))
+}
+
+/// Describes a namespace or kind that the query asks for, and that the parameter `namespaces` rules out.
+fn outside_namespaces(request: &SearchRequest, namespaces: &str) -> Option<String> {
+    let allowed = Vec::from_iter(namespaces.split(',').map(str::trim).map(Pattern::exact));
+    let mut requested = request.query.requested_namespaces().into_iter();
+    if let Some(outside) = requested.find(|pattern| !allowed.iter().any(|it| it.overlaps(pattern))) {
+        return Some(format!("the namespace {}", outside.parts().join("*")));
+    }
+    let is_requested = |gvr| request.query.requested_kinds().any(|it| it.matches(gvr));
+    let mut resources = request.visible_clusters.resources().into_iter();
+    let (gvr, _) = resources.find(|(gvr, synced)| !synced.namespaced && is_requested(*gvr))?;
+    Some(format!(
+        "the cluster-scoped resource {}",
+        qualified_name(&gvr.resource, &gvr.group)
     ))
 }
 
