@@ -152,8 +152,11 @@ async fn start(
     ] {
         *time *= 100;
     }
-    // A watch would report each discarded object as deleted.
-    config.gates.recovery = members == Members::Storing;
+    if members == Members::Discarding {
+        // A watch or a resync would find each discarded object deleted, and apply it again.
+        config.gates.recovery = false;
+        config.resync_period *= 100;
+    }
     let child = MemberCluster {
         client: match members {
             Members::Storing => client,

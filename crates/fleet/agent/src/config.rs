@@ -72,6 +72,8 @@ pub struct Config {
     pub cluster_cidr: Option<String>,
     /// The number of Descriptions reconciled concurrently. Default 2.
     pub workers: usize,
+    /// The interval between full resyncs of a Description. Default 30 minutes.
+    pub resync_period: Duration,
     /// The Helm binary. Default none.
     pub helm: helm::Helm,
     /// The leader election lease duration. Default 15 s.
@@ -227,6 +229,7 @@ impl Config {
             workers: 2,
             helm: helm::Helm::default(),
             lease_duration: Duration::from_secs(15),
+            resync_period: deployer::RESYNC_PERIOD,
             renew_deadline: Duration::from_secs(10),
             retry_period: Duration::from_secs(2),
             metrics: Metrics::default(),

@@ -111,6 +111,7 @@ impl Session {
             uninstall: config.helm.uninstaller(&member, &env, &session_stop),
             mode: mode_rx,
             recovery: config.gates.recovery,
+            resync_period: config.resync_period,
             workers: config.workers,
             component: names::AGENT,
             metrics: config.metrics.deployer.clone(),

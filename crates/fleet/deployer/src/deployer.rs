@@ -19,7 +19,7 @@ use fleet_api::pause::in_effect;
 use fleet_api::{annotations, apps, finalizers, teams};
 use futures::future::BoxFuture;
 use helm_plan::spec::Target;
-use k8s_client::controller::Controller;
+use k8s_client::controller::{Controller, Index};
 use k8s_client::{
     Cache, CancellationToken, Change, Client, Mapper, ObjectKey, Outcome, Patch, Queue, QueueOptions,
     Recorder,
@@ -36,7 +36,7 @@ use crate::contents::Contents;
 use crate::demand;
 use crate::drift::Record;
 use crate::metrics::Metrics;
-use crate::namespaces::{self, Definition, Namespaces};
+use crate::namespaces::{self, Contribution, Definition};
 use crate::plan::{self, ObjectId};
 use crate::watches::Watches;
 
@@ -44,8 +44,8 @@ use crate::watches::Watches;
 const REMOVAL_PERIOD: Duration = Duration::from_secs(2);
 /// The polling interval for objects whose kind cannot be watched, or whose watch events go to another Description.
 const POLL_PERIOD: Duration = Duration::from_mins(1);
-/// The interval between full resyncs, regardless of watch events.
-const RESYNC_PERIOD: Duration = Duration::from_mins(30);
+/// The usual [`DeployerConfig::resync_period`], and the longest backoff.
+pub const RESYNC_PERIOD: Duration = Duration::from_mins(30);
 
 /// The deployer's responsibility for its Descriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +81,8 @@ pub struct DeployerConfig {
     pub mode: watch::Receiver<Option<Mode>>,
     /// Whether to watch applied objects, so that drift is repaired and status is reported immediately.
     pub recovery: bool,
+    /// The interval between full resyncs of a Description, regardless of watch events.
+    pub resync_period: Duration,
     /// The number of Descriptions reconciled concurrently.
     pub workers: usize,
     /// The source component of recorded events.
@@ -106,7 +108,8 @@ pub struct Deployer {
     reported: Mutex<BTreeMap<ObjectKey, Reported>>,
     records: Mutex<Records>,
     orphans: Orphans,
-    namespaces: Mutex<Namespaces>,
+    /// By the name of each Namespace.
+    namespaces: Index<String, Arc<Contribution>>,
     /// When each Description's removals started waiting for the scheduler.
     waiting_since: Mutex<BTreeMap<ObjectKey, tokio::time::Instant>>,
 }
@@ -126,18 +129,18 @@ impl Deployer {
             base: Duration::from_millis(500),
             max: Duration::from_mins(1),
         });
+        let options = k8s_client::CacheOptions {
+            project: |mut it| {
+                meta::ensure_metadata(&mut it).remove("managedFields");
+                it
+            },
+            is_packed: true,
+            ..k8s_client::CacheOptions::namespace(config.namespace.clone())
+        };
+        let descriptions = Cache::start(config.hub.clone(), apps::DESCRIPTIONS, options);
         Self {
-            descriptions: Cache::start(
-                config.hub.clone(),
-                apps::DESCRIPTIONS,
-                k8s_client::CacheOptions {
-                    project: |mut it| {
-                        meta::ensure_metadata(&mut it).remove("managedFields");
-                        it
-                    },
-                    ..k8s_client::CacheOptions::namespace(config.namespace.clone())
-                },
-            ),
+            namespaces: Index::with_values(&descriptions, namespaces::names, Contribution::new),
+            descriptions,
             applier: Applier {
                 member: config.member.clone(),
                 mapper: Mapper::new(config.member.clone()),
@@ -151,7 +154,6 @@ impl Deployer {
             reported: Mutex::default(),
             records: Mutex::default(),
             orphans: Orphans::default(),
-            namespaces: Mutex::default(),
             waiting_since: Mutex::default(),
             config,
         }
@@ -182,6 +184,7 @@ impl Deployer {
     }
 
     fn on_description(&self, change: &Change) {
+        self.namespaces.catch_up();
         self.orphans.on_change(change);
         if self.mode() == Some(Mode::Prune) {
             self.orphans.record_dropped(change);
@@ -241,9 +244,7 @@ impl Deployer {
     }
 
     fn definitions(&self, namespace: &str) -> Vec<Definition> {
-        self.namespaces
-            .locked()
-            .definitions(&self.descriptions.list(), namespace)
+        namespaces::definitions(self.namespaces.find(&namespace.to_owned()), namespace)
     }
 
     /// Requeues all Descriptions when the mode changes. If the sender is dropped, the last mode stays in effect.
@@ -255,8 +256,8 @@ impl Deployer {
             if current != mode {
                 tracing::info!(namespace = %self.config.namespace, duty = ?current, "deployer mode changed");
                 mode = current;
-                for description in self.descriptions.list() {
-                    self.queue.add(ObjectKey::from_object(&description));
+                for key in self.descriptions.keys() {
+                    self.queue.add(key);
                 }
                 self.orphans.request_scan();
             }

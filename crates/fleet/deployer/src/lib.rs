@@ -40,7 +40,7 @@ mod watches;
 mod write;
 
 pub use crate::contents::Contents;
-pub use crate::deployer::{Deployer, DeployerConfig, Mode, Uninstall};
+pub use crate::deployer::{Deployer, DeployerConfig, Mode, RESYNC_PERIOD, Uninstall};
 pub use crate::disposal::{KeepReason, Needs};
 pub use crate::dropped::dropped_field;
 pub use crate::metrics::Metrics;

@@ -3,7 +3,6 @@
 //! The Description that owns the Namespace applies the merged object. Each other one then finds its own metadata in it,
 //! or reports a conflict.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::entry::{self, Entry};
@@ -19,35 +18,37 @@ const POD_SECURITY: &str = "pod-security.kubernetes.io/";
 /// A Description, and what it defines a Namespace as.
 pub(crate) type Definition = (ObjectKey, Arc<Value>);
 
-/// The Namespaces of each Description, with the resource version that they were decoded from.
-#[derive(Debug, Default)]
-pub(crate) struct Namespaces(BTreeMap<ObjectKey, (String, Vec<Arc<Value>>)>);
+/// What one Description brings to merges.
+#[derive(Debug)]
+pub(crate) struct Contribution {
+    created: String,
+    description: ObjectKey,
+    namespaces: Vec<Arc<Value>>,
+}
 
-impl Namespaces {
-    /// Returns the definitions of a Namespace, the oldest Description first.
-    pub(crate) fn definitions(&mut self, descriptions: &[Arc<Value>], name: &str) -> Vec<Definition> {
-        let (mut known, mut found) = (std::mem::take(&mut self.0), Vec::new());
-        for description in descriptions {
-            let (key, version) = (
-                ObjectKey::from_object(description),
-                meta::resource_version(description),
-            );
-            let decoded = known
-                .remove(&key)
-                .filter(|it| it.0 == version)
-                .unwrap_or_else(|| (version.to_owned(), defined_by(description)));
-            let object = decoded.1.iter().find(|it| meta::name(it) == name);
-            found.extend(object.map(|it| {
-                (
-                    meta::creation_timestamp(description),
-                    (key.clone(), Arc::clone(it)),
-                )
-            }));
-            self.0.insert(key, decoded);
-        }
-        found.sort_by(|a, b| (a.0, &a.1.0).cmp(&(b.0, &b.1.0)));
-        found.into_iter().map(|it| it.1).collect()
+impl Contribution {
+    pub(crate) fn new(description: &Arc<Value>) -> Arc<Self> {
+        Arc::new(Self {
+            created: meta::creation_timestamp(description).to_owned(),
+            description: ObjectKey::from_object(description),
+            namespaces: defined_by(description),
+        })
     }
+}
+
+/// Returns the definitions of a Namespace, the oldest Description first.
+pub(crate) fn definitions(mut all: Vec<Arc<Contribution>>, name: &str) -> Vec<Definition> {
+    all.sort_by(|a, b| (&a.created, &a.description).cmp(&(&b.created, &b.description)));
+    let definition = |contribution: &Arc<Contribution>| {
+        let object = contribution.namespaces.iter().find(|it| meta::name(it) == name)?;
+        Some((contribution.description.clone(), Arc::clone(object)))
+    };
+    all.iter().filter_map(definition).collect()
+}
+
+/// Returns the names of the Namespaces that are [`defined_by`] a Description.
+pub(crate) fn names(description: &Value) -> Vec<String> {
+    Vec::from_iter(defined_by(description).iter().map(|it| meta::name(it).to_owned()))
 }
 
 /// Returns the Namespaces that a Description brings to a merge. A Team alone defines its namespaces.

@@ -7,11 +7,11 @@
 //! transform drops are not reported.
 
 mod changes;
+mod interner;
 mod options;
 mod own_writes;
 mod packed;
 mod reflector;
-mod strings;
 
 use std::collections::{BTreeMap, btree_map};
 use std::fmt;
@@ -283,7 +283,7 @@ impl<T> fmt::Debug for Cache<T> {
 impl Cache {
     /// Starts a cache on the current runtime.
     pub fn start(client: Client, resource: ApiResource, options: CacheOptions) -> Self {
-        let packer = options.is_packed.then(Packer::json);
+        let packer = options.is_packed.then(|| Packer::shared(&resource));
         Self::spawn(client, resource, options, Arc::new(|object| object), packer)
     }
 

@@ -243,6 +243,7 @@ async fn push(member: &Member<'_>, mode: Mode, metrics: &Metrics, stop: &Cancell
             uninstall: shared.helm.uninstaller(&client, &shared.env, &session),
             mode: watch::channel(Some(mode)).1,
             recovery: true,
+            resync_period: deployer::RESYNC_PERIOD,
             workers: WORKERS,
             component: names::CONTROLLERS,
             metrics: metrics.clone(),

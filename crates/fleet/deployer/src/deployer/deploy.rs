@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::sequence::Work;
-use super::{Deployer, POLL_PERIOD, RESYNC_PERIOD};
+use super::{Deployer, POLL_PERIOD};
 use crate::apply::{DescriptionExists, Reconciled};
 use crate::contents::ContentError;
 use crate::desired::Desired;
@@ -193,7 +193,7 @@ impl Deployer {
         } else if !self.config.recovery && pass.is_waiting {
             Outcome::After(UNWATCHED_PERIOD)
         } else if !needs_polling && self.applier.watches.is_synced(key) {
-            Outcome::After(RESYNC_PERIOD)
+            Outcome::After(self.config.resync_period)
         } else {
             Outcome::After(POLL_PERIOD)
         }

@@ -15,8 +15,8 @@ pub struct CacheOptions {
     pub omit: &'static [&'static str],
     /// Reduces an object to the fields that readers need.
     pub project: fn(Value) -> Value,
-    /// Stores objects in a compact encoding with interned strings, and decodes them on read. Meant for kinds with very
-    /// many objects. Ignored if the cache has a transform.
+    /// Stores equal parts of objects once, also across the caches of a resource, and decodes objects on read. Meant for
+    /// kinds with very many objects. Ignored if the cache has a transform.
     pub is_packed: bool,
 }
 

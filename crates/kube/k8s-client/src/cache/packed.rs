@@ -1,12 +1,13 @@
-//! Keeps cached objects as [tokens](super::strings), and builds their JSON trees on demand.
+//! Keeps cached objects as [tokens](super::interner), and builds their JSON trees on demand.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 
 use clock::MutexExt as _;
+use machinery::ApiResource;
 use serde_json::Value;
 
-use super::strings::{StringInterner, Token};
+use super::interner::{Interner, Token};
 
 /// The size of the recently used objects that stay decoded in memory, in bytes of JSON.
 const RECENT_BYTES: usize = 1 << 20;
@@ -18,7 +19,7 @@ pub(crate) enum StoredObject<T> {
 }
 
 pub(crate) struct Packed<T> {
-    tokens: Box<[Token]>,
+    token: Token,
     /// The approximate size of its JSON.
     bytes: usize,
     /// The decoded JSON, which readers share until the last of them drops it.
@@ -29,7 +30,7 @@ pub(crate) struct Packed<T> {
 pub(super) struct Packer<T> {
     as_json: fn(&T) -> &Value,
     from_json: fn(Value) -> T,
-    strings: Mutex<StringInterner>,
+    interner: Mutex<Interner>,
     recent: Mutex<RecentlyDecoded<T>>,
 }
 
@@ -40,11 +41,22 @@ struct RecentlyDecoded<T> {
 }
 
 impl Packer<Value> {
-    pub(super) fn json() -> Arc<Self> {
+    /// Returns the packer that all caches of a resource in this process share, such as those of each cluster's deployer.
+    pub(super) fn shared(resource: &ApiResource) -> Arc<Self> {
+        static PACKERS: Mutex<BTreeMap<ApiResource, Arc<Packer<Value>>>> = Mutex::new(BTreeMap::new());
+        Arc::clone(
+            PACKERS
+                .locked()
+                .entry(resource.clone())
+                .or_insert_with(Self::json),
+        )
+    }
+
+    fn json() -> Arc<Self> {
         Arc::new(Self {
             as_json: |it| it,
             from_json: |it| it,
-            strings: Mutex::default(),
+            interner: Mutex::default(),
             recent: Mutex::default(),
         })
     }
@@ -52,13 +64,10 @@ impl Packer<Value> {
 
 impl<T> Packer<T> {
     pub(super) fn pack(self: &Arc<Self>, tree: &Arc<T>) -> StoredObject<T> {
-        let mut tokens = Vec::with_capacity(256);
-        let bytes = self.strings.locked().encode((self.as_json)(tree), &mut tokens);
+        let (token, bytes) = self.interner.locked().encode((self.as_json)(tree));
         self.keep_decoded(tree, bytes);
         StoredObject::Packed(Arc::new(Packed {
-            // Copy the tokens into an allocation of the exact size, because an allocator may not shrink the `Vec` in
-            // place.
-            tokens: tokens.as_slice().into(),
+            token,
             bytes,
             tree: Mutex::new(Arc::downgrade(tree)),
             packer: Arc::clone(self),
@@ -80,7 +89,7 @@ impl<T> Packer<T> {
 impl<T> StoredObject<T> {
     pub(crate) fn get(&self) -> Arc<T> {
         let Packed {
-            tokens,
+            token,
             bytes,
             tree,
             packer,
@@ -90,7 +99,7 @@ impl<T> StoredObject<T> {
         };
         let mut tree = tree.locked();
         tree.upgrade().unwrap_or_else(|| {
-            let decoded = packer.strings.locked().decode(&mut tokens.iter());
+            let decoded = packer.interner.locked().decode(*token);
             let decoded = Arc::new((packer.from_json)(decoded));
             *tree = Arc::downgrade(&decoded);
             packer.keep_decoded(&decoded, *bytes);
@@ -101,7 +110,15 @@ impl<T> StoredObject<T> {
 
 impl<T> Drop for Packed<T> {
     fn drop(&mut self) {
-        self.packer.strings.locked().release(&self.tokens);
+        self.packer.interner.locked().release(self.token);
+        let Some(tree) = self.tree.locked().upgrade() else {
+            return;
+        };
+        let mut recent = self.packer.recent.locked();
+        if let Some(index) = recent.trees.iter().rposition(|it| Arc::ptr_eq(&it.0, &tree)) {
+            recent.trees.remove(index);
+            recent.bytes -= self.bytes;
+        }
     }
 }
 
@@ -118,7 +135,7 @@ impl<T: PartialEq> PartialEq for StoredObject<T> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Packed(left), Self::Packed(right)) if Arc::ptr_eq(&left.packer, &right.packer) => {
-                left.tokens == right.tokens
+                left.token == right.token
             }
             _ => self.get() == other.get(),
         }
@@ -134,12 +151,13 @@ mod tests {
         let value = serde_json::json!({"a": [0.1, 1.0, u64::MAX, null, "\"\u{0}é"], "b": {}});
         let (packer, tree) = (Packer::json(), Arc::new(value.clone()));
         let (stored, weak) = (packer.pack(&tree), Arc::downgrade(&tree));
-        for _ in 0..2 {
-            assert!(packer.pack(&Arc::new("x".repeat(RECENT_BYTES).into())) != stored);
-        }
+        let large = [(); 2].map(|()| packer.pack(&Arc::new("x".repeat(RECENT_BYTES).into())));
+        assert!(large[0] == large[1] && large[0] != stored);
         assert!(Arc::ptr_eq(&stored.get(), &tree));
         drop(tree);
         assert!(weak.upgrade().is_none());
         assert_eq!(*stored.get(), value);
+        drop((stored, large));
+        assert_eq!(packer.recent.locked().bytes, 0);
     }
 }
