@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use distribution::status::{FeedState, feed_states};
+use distribution::status::{FeedState, feed_states, map_feed_states};
 use fleet_api::cause::{self, Cause, Reason};
 use fleet_api::feed::Feed;
 use fleet_status::overview::FeedStatus;
@@ -25,7 +25,10 @@ pub(super) fn states(
     cluster: &Arc<Value>,
     descriptions: &[Arc<Value>],
 ) -> Vec<FeedState> {
-    let mut states = feed_states(subscription, feeds, cluster, descriptions);
+    with_own_causes(feeds, feed_states(subscription, feeds, cluster, descriptions))
+}
+
+fn with_own_causes(feeds: &[Feed], mut states: Vec<FeedState>) -> Vec<FeedState> {
     for (feed, state) in feeds.iter().zip(&mut states) {
         state.cause = state.cause.take().map(|it| feed_cause(feed, &it));
     }
@@ -134,28 +137,32 @@ pub(super) fn groups<'a>(
         fleet_api::attachments::delivered_feeds(subscription),
         by_namespace(descriptions),
     );
-    let (mut groups, mut indexes) = (Vec::new(), BTreeMap::new());
-    let mut earlier = std::mem::take(known);
-    for cluster in clusters {
+    let inputs = clusters.iter().map(|cluster| {
         let own = descriptions
             .get(meta::namespace(cluster.object))
             .map_or(&[][..], |it| it);
-        let inputs = [subscription, cluster.object]
+        let objects = [subscription, cluster.object]
             .into_iter()
             .chain(own.iter().map(|it| &**it));
-        let versions = Vec::from_iter(inputs.map(meta::resource_version)).join(" ");
-        let states = earlier
-            .remove(&versions)
-            .unwrap_or_else(|| states(subscription, &feeds, cluster.object, own).into());
-        let delivery = delivery(cluster.object);
-        let key = (
-            delivery,
-            Vec::from_iter(
-                states
-                    .iter()
-                    .map(|it| (it.replicas, it.cause.clone(), it.is_absent)),
-            ),
-        );
+        let versions = objects
+            .map(meta::resource_version)
+            .chain([meta::namespace(cluster.object)]);
+        (Vec::from_iter(versions).join(" "), (&**cluster.object, own))
+    });
+    let (inputs, mut all) = (Vec::from_iter(inputs), std::mem::take(known));
+    let (versions, changed): (Vec<_>, Vec<_>) = inputs
+        .iter()
+        .filter(|it| !all.contains_key(&it.0))
+        .cloned()
+        .unzip();
+    let computed = map_feed_states(subscription, &feeds, &changed, |it| {
+        Arc::from(with_own_causes(&feeds, it))
+    });
+    all.extend(versions.into_iter().zip(computed));
+    let (mut groups, mut indexes) = (Vec::new(), BTreeMap::new());
+    for (cluster, (versions, _)) in clusters.iter().zip(inputs) {
+        let (states, delivery) = (Arc::clone(&all[&versions]), delivery(cluster.object));
+        let key = (delivery, Arc::clone(&states));
         let index = *indexes.entry(key).or_insert_with(|| {
             groups.push(Group {
                 clusters: Vec::new(),

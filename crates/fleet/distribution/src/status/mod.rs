@@ -165,7 +165,7 @@ pub fn plan(view: &View<'_>) -> Plan {
 }
 
 /// The state of one feed in one cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeedState {
     /// Why the feed is unavailable, or `None` if it is available.
     pub cause: Option<String>,
@@ -184,7 +184,35 @@ pub fn feed_states(
     descriptions: &[Arc<Value>],
 ) -> Vec<FeedState> {
     let rows = Vec::from_iter(descriptions.iter().map(|it| DescriptionRow::new(it)));
-    let group = Group::new(subscription, &State::new(cluster, &Vec::from_iter(&rows)));
+    states_in(
+        &Group::new(subscription, &State::new(cluster, &Vec::from_iter(&rows))),
+        feeds,
+    )
+}
+
+/// Returns `present` of the [`feed_states`] of each ManagedCluster with its Descriptions. Both are computed once for
+/// clusters in the same state.
+pub fn map_feed_states<T: Clone>(
+    subscription: &Value,
+    feeds: &[Feed],
+    clusters: &[(&Value, &[Arc<Value>])],
+    present: impl Fn(Vec<FeedState>) -> T,
+) -> Vec<T> {
+    let mut shared = crate::rows::Rows::default();
+    let mut derive =
+        |descriptions: &[Arc<Value>]| Vec::from_iter(descriptions.iter().map(|it| shared.description(it)));
+    let rows = Vec::from_iter(clusters.iter().map(|it| derive(it.1)));
+    let mut known = std::collections::HashMap::new();
+    let presented = clusters.iter().zip(&rows).map(|((cluster, _), rows)| {
+        let entry = known.entry(State::new(cluster, &Vec::from_iter(rows)));
+        entry
+            .or_insert_with_key(|state| present(states_in(&Group::new(subscription, state), feeds)))
+            .clone()
+    });
+    presented.collect()
+}
+
+fn states_in(group: &Group<'_>, feeds: &[Feed]) -> Vec<FeedState> {
     let state = |row: FeedReport| {
         let ready = row.numbers.get("readyReplicas").copied().unwrap_or(0);
         FeedState {
