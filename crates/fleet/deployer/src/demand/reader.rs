@@ -49,10 +49,14 @@ impl Reader {
     /// # Errors
     /// If a pause must keep it from deleting, or the hub cannot tell.
     pub async fn ensure_unpaused(&self, cluster: &Value) -> Result<(), String> {
-        let descriptions = self
-            .list(&apps::DESCRIPTIONS, Some(meta::namespace(cluster)))
-            .await?;
-        if super::paused::holds_deletions(cluster, &descriptions) {
+        let namespace = Some(meta::namespace(cluster));
+        // The caller's cached copy lacks the annotations.
+        let members = self.list(&clusters::MANAGED_CLUSTERS, namespace).await?;
+        let descriptions = self.list(&apps::DESCRIPTIONS, namespace).await?;
+        if members
+            .iter()
+            .any(|it| super::paused::holds_deletions(it, &descriptions))
+        {
             return Err("the cluster is paused, and its agent does not support pauses; resume it or upgrade the agent".to_owned());
         }
         Ok(())
