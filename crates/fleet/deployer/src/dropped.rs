@@ -3,10 +3,19 @@
 use machinery::json::items;
 use serde_json::Value;
 
+use crate::plan::ObjectId;
+
 /// Returns the path of a field of `spec` that was sent and not stored. Positions in lists are ignored, because admission may
 /// add items.
 pub fn dropped_field(sent: &Value, stored: &Value) -> Option<String> {
     missing(&sent["spec"], &[&stored["spec"]]).map(|path| format!("spec{path}"))
+}
+
+/// Helm 3 tolerates unknown fields, so a chart's field can also be dropped for that reason.
+pub(crate) fn chart_warning(id: &ObjectId, field: &str) -> String {
+    format!(
+        "{id}: the cluster dropped {field}: the field is unknown, its feature gate is off, or admission removes it"
+    )
 }
 
 /// `stored` has the values at the same path.

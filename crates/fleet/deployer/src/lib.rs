@@ -31,6 +31,7 @@ pub mod plan;
 mod problem;
 pub mod release;
 mod release_drift;
+mod release_hooks;
 mod removal;
 mod run;
 mod scan;

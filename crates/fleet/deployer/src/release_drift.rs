@@ -18,7 +18,8 @@ use serde_json::Value;
 use crate::desired::Desired;
 use crate::drift::{self, Record};
 use crate::plan::{self, ObjectId};
-use crate::{Deployer, dropped_field, fields, finished, step};
+use crate::release_hooks::HookCheck;
+use crate::{Deployer, dropped, dropped_field, fields, finished, step};
 
 /// The annotation by which Helm recognizes the objects of a release.
 const RELEASE_NAME: &str = "meta.helm.sh/release-name";
@@ -70,6 +71,17 @@ pub struct ReleaseDrift {
     pub has_recreated: bool,
     /// The earlier repairs, for their backoff.
     records: BTreeMap<ObjectId, Record>,
+    hooks: HookCheck,
+}
+
+impl ReleaseDrift {
+    /// Passes every message through `redact`.
+    pub fn redact(&mut self, redact: impl Fn(&str) -> String) {
+        let messages = [&mut self.remaining, &mut self.repaired, &mut self.warnings];
+        for message in messages.into_iter().flatten() {
+            *message = redact(message);
+        }
+    }
 }
 
 /// Returns an object of a manifest as Helm writes it, without the fields that are left to the member.
@@ -228,6 +240,7 @@ impl Deployer {
     }
 
     /// Checks the objects of a HelmRelease's deployed revision as `member`. Jobs and Pods are not run again.
+    /// [`DriftPolicy::Ignore`] looks only for dropped fields, once for each revision.
     ///
     /// # Errors
     /// If the member does not respond. What it refuses counts as remaining drift.
@@ -242,8 +255,16 @@ impl Deployer {
         Box::pin(async move {
             let mut state = ReleaseDrift {
                 records: previous.records,
+                hooks: previous.hooks,
                 ..ReleaseDrift::default()
             };
+            if !state.hooks.is_complete(stored) {
+                state.hooks = self.check_hooks(member, stored).await?;
+            } else if policy == DriftPolicy::Ignore {
+                state.warnings = previous.warnings;
+                return Ok(state);
+            }
+            state.warnings.clone_from(&state.hooks.warnings);
             for object in stored.objects() {
                 let id = ObjectId::from_object(&object);
                 if finished::runs_once(&id) {
@@ -275,12 +296,13 @@ impl Deployer {
                     }
                     result => result?,
                 }
-                state.warnings.extend(check.dropped.map(|field| {
-                    format!(
-                        "{}: the cluster dropped {field}: the field is unknown, its feature gate is off, or admission removes it",
-                        check.desired.id
-                    )
-                }));
+                let warning = check
+                    .dropped
+                    .map(|field| dropped::chart_warning(&check.desired.id, &field));
+                state.warnings.extend(warning);
+            }
+            if policy == DriftPolicy::Ignore {
+                state.remaining.clear();
             }
             Ok(state)
         })

@@ -150,6 +150,16 @@ impl StoredRevision {
         Ok(secret)
     }
 
+    /// The objects of the hooks, except those that only `helm test` runs. They get a namespace like [`Self::objects`].
+    pub fn hooks(&self) -> Vec<Value> {
+        let record: Value = unpack(&self.secret).unwrap_or_default();
+        items(&record["hooks"])
+            .filter(|hook| items(&hook["events"]).any(|it| it != "test"))
+            .filter_map(|hook| hook["manifest"].as_str())
+            .flat_map(|text| manifest::objects(text, meta::namespace(&self.secret)))
+            .collect()
+    }
+
     /// Whether a hook runs after an upgrade, and may complete the release's objects.
     pub fn has_post_upgrade_hook(&self) -> bool {
         let record: Value = unpack(&self.secret).unwrap_or_default();

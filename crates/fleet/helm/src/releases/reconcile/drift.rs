@@ -34,51 +34,40 @@ impl Pass<'_> {
             .is_some_and(|(key, request)| meta::annotation(&stored.secret, &key) != Some(request))
     }
 
+    pub(super) fn previous_drift(&self) -> ReleaseDrift {
+        let records = self.controller.records();
+        let record = records.get(meta::name(&self.release));
+        record.map(|it| it.drift.clone()).unwrap_or_default()
+    }
+
     /// Returns the drift, and the time until the next check.
     pub(super) async fn check_drift(
         &self,
         stored: &StoredRevision,
     ) -> Result<(ReleaseDrift, Duration), PassError> {
-        let mut drift = ReleaseDrift::default();
         let policy = match DriftPolicy::of(&self.release) {
             Ok(policy) => policy,
             Err(problem) => {
+                let mut drift = ReleaseDrift::default();
                 drift.remaining.push(format!("drift is not checked: {problem}"));
                 return Ok((drift, RESYNC));
             }
         };
-        let is_sync = self.is_sync_due(stored);
-        if !self.has_run && (is_sync || policy != DriftPolicy::Ignore) {
-            let previous = self
-                .controller
-                .records()
-                .get(meta::name(&self.release))
-                .map(|it| it.drift.clone());
-            let (policy, previous) = if is_sync {
-                (DriftPolicy::Repair, None)
-            } else {
-                (policy, previous)
-            };
-            let member = self.identity(meta::namespace(&stored.secret)).await?.deploying;
-            let deployer = &self.controller.config.deployer;
-            let check = deployer.check_release(
-                &member,
-                &self.release,
-                stored,
-                policy,
-                previous.unwrap_or_default(),
-            );
-            drift = Box::pin(check).await.map_err(PassError::Member)?;
+        if self.has_run {
+            return Ok((ReleaseDrift::default(), AFTER_RUN));
         }
-        let messages = [&mut drift.remaining, &mut drift.repaired, &mut drift.warnings];
-        for message in messages.into_iter().flatten() {
-            *message = self.redactor.apply(message);
-        }
+        let (effective, previous) = if self.is_sync_due(stored) {
+            (DriftPolicy::Repair, ReleaseDrift::default())
+        } else {
+            (policy, self.previous_drift())
+        };
+        let member = self.identity(meta::namespace(&stored.secret)).await?.deploying;
+        let deployer = &self.controller.config.deployer;
+        let check = deployer.check_release(&member, &self.release, stored, effective, previous);
+        let mut drift = check.await.map_err(PassError::Member)?;
+        drift.redact(|it| self.redactor.apply(it));
         for message in &drift.repaired {
             self.event(EventType::Normal, "DriftRepaired", message);
-        }
-        if self.has_run && policy != DriftPolicy::Ignore {
-            return Ok((drift, AFTER_RUN));
         }
         let is_watched = policy == DriftPolicy::Repair || !drift.remaining.is_empty();
         Ok((drift, if is_watched { SHORT_RESYNC } else { RESYNC }))

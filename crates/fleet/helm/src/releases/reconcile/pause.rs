@@ -112,19 +112,14 @@ impl Pass<'_> {
         record.state = State::Deployed;
         let policy = DriftPolicy::of(release).unwrap_or(DriftPolicy::Ignore);
         let repairs = policy == DriftPolicy::Repair || self.is_sync_due(&stored);
-        if repairs || policy == DriftPolicy::Report {
-            let member = self.identity(&desired.target.namespace).await?.deploying;
-            let check = config.deployer.check_release(
-                &member,
-                release,
-                &stored,
-                DriftPolicy::Report,
-                ReleaseDrift::default(),
-            );
-            let drift = check.await.map_err(PassError::Member)?;
-            record.drift.remaining = drift.remaining.iter().map(|it| redactor.apply(it)).collect();
-            record.drift.warnings = drift.warnings.iter().map(|it| redactor.apply(it)).collect();
-        }
+        let read_only = if repairs { DriftPolicy::Report } else { policy };
+        let member = self.identity(&desired.target.namespace).await?.deploying;
+        let check =
+            config
+                .deployer
+                .check_release(&member, release, &stored, read_only, self.previous_drift());
+        record.drift = check.await.map_err(PassError::Member)?;
+        record.drift.redact(|it| redactor.apply(it));
         let reverted = record.drift.remaining.iter().filter(|_| repairs);
         Ok(reverted.map(|it| format!("revert {it}")).collect())
     }

@@ -76,33 +76,59 @@ fn charts_come_from_git() {
 
 /// The feature gate of `hostnameOverride` is off in the members. They only normalize `paused` and the quantity.
 fn a_dropped_field_is_a_warning(terminal: &mut Terminal) {
-    let deployment = |field: &str| {
-        format!(
-            "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: gated}}\n\
-             spec: {{paused: false, selector: {{matchLabels: {{a: b}}}}, template: {{metadata: {{labels: {{a: b}}}},\n  \
-             spec: {{{field} containers: [{{name: main, image: shop, resources: {{requests: {{cpu: 1000m}}}}}}]}}}}}}"
-        )
+    let templates = |field: &str| {
+        let pod = format!(
+            "{field} containers: [{{name: main, image: shop, resources: {{requests: {{cpu: 1000m}}}}}}]"
+        );
+        let job = |name: &str, annotations: &str| {
+            format!(
+                "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: {name}, annotations: {{{annotations}}}}}\n\
+                 spec: {{template: {{spec: {{restartPolicy: Never, {pod}}}}}}}"
+            )
+        };
+        [
+            format!(
+                "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: gated}}\n\
+                 spec: {{paused: false, selector: {{matchLabels: {{a: b}}}}, template: {{metadata: {{labels: {{a: b}}}}, spec: {{{pod}}}}}}}"
+            ),
+            job("'job-{{ .Release.Revision }}'", ""),
+            job("hook", "helm.sh/hook: pre-rollback"),
+            job("never-run", "helm.sh/hook: test"),
+        ]
+        .join("\n---\n")
     };
     write(
         terminal,
         &[
             ("gated/Chart.yaml", "apiVersion: v2\nname: gated\nversion: 1.0.0"),
-            ("gated/templates/a.yaml", &deployment("hostnameOverride: till,")),
+            ("gated/templates/a.yaml", &templates("hostnameOverride: till,")),
         ],
     );
     let apply = "tombolo apply --chart ./gated --subscription gated --to env=staging";
+    let await_warnings = |terminal: &mut Terminal, job: &str| {
+        for object in ["Deployment default/gated", "Job default/hook", job] {
+            let warning = format!("{object}: the cluster dropped spec.template.spec.hostnameOverride");
+            terminal.until("tombolo status gated", &[&warning]);
+        }
+        terminal.run("! kubectl get subscription gated -o yaml | grep -e Drifted -e never-run");
+    };
     terminal.run(apply);
-    terminal.until(
-        "tombolo status gated",
-        &["Deployment default/gated: the cluster dropped spec.template.spec.hostnameOverride"],
-    );
-    terminal.run("! kubectl get subscription gated -o yaml | grep Drifted");
+    await_warnings(terminal, "Job default/job-1");
 
-    write(terminal, &[("gated/templates/a.yaml", &deployment(""))]);
+    terminal.run("kubectl annotate helmchart gated apps.tombolo.io/drift=ignore");
+    write(
+        terminal,
+        &[("gated/templates/a.yaml", &templates("hostnameOverride: desk,"))],
+    );
+    terminal.run(apply);
+    await_warnings(terminal, "Job default/job-2");
+    terminal.run("kubectl get helmreleases -A -o yaml | grep 'drift: ignore'");
+
+    write(terminal, &[("gated/templates/a.yaml", &templates(""))]);
     terminal.run(apply);
     terminal.until(
         "member 1 get secret -l name=gated,status=deployed",
-        &["sh.helm.release.v1.gated.v2"],
+        &["sh.helm.release.v1.gated.v3"],
     );
     terminal.until(
         "kubectl get subscription gated -o yaml | grep dropped || echo cleared",
