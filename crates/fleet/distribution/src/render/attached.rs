@@ -1,4 +1,4 @@
-//! Renders with an application's [attachments](fleet_api::attachments): selects the cluster's directory, and turns the
+//! Renders with an application's [attachments]: selects the cluster's directory, and turns the
 //! archives of its charts into payloads.
 
 use std::sync::Arc;
