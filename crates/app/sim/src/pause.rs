@@ -1,6 +1,7 @@
 //! The scenario of pauses under faults. A Deployment and a chart are updated in waves, rolled back and deleted. Each
 //! time another cluster is paused and fixed by hand: nothing may change in it, the others must not wait for it, and it
 //! must catch up after the resume. Half of the seeds pause before each step, and the others while it is under way.
+//! The exception is a canary that is paused with the new version: the others must keep the old one until it is resumed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -94,6 +95,8 @@ struct Pause {
     cluster_namespace: String,
     /// Whether it is on the ManagedCluster, rather than on the Subscription.
     is_cluster_wide: bool,
+    /// Whether the cluster was paused while only it had been sent the new version.
+    is_canary: bool,
     /// The cluster's [`content`] after the fix.
     fixed: BTreeMap<Key, (String, i64)>,
 }
@@ -130,6 +133,7 @@ impl Pause {
             cluster_namespace: run.find_cluster(&cluster)?.0,
             cluster,
             is_cluster_wide: run.random.coin(),
+            is_canary: false,
             fixed: BTreeMap::new(),
         };
         pause.annotate(run, Some("{}")).await.map(|()| pause)
@@ -206,20 +210,29 @@ async fn pause_during(run: &mut Run<'_>, member: usize, step: Step) -> Result<(P
     tokio::time::sleep(Duration::from_secs(5)).await;
     agent.enabled.send_replace(true);
     pause.fix(run, member).await?;
+    let is_updated = |cluster: &String| {
+        run.trace
+            .with_world(|it| version(it, cluster, NAME) == Some(VERSIONS[1]))
+    };
+    pause.is_canary = matches!(step, Step::Update) && !run.goal.fleet.keys().any(is_updated);
     let faults = run.next_phase().1;
     run.wait_for_faults(faults).await.map(|()| (pause, goal))
 }
 
 async fn check_and_resume(run: &Run<'_>, pause: &Pause, goal: Goal) -> Result<(), String> {
     let (cluster, before) = (&pause.cluster, &pause.fixed);
-    converge(run, goal, cluster, "the other clusters have gone on").await?;
+    if pause.is_canary {
+        let held = Some((VERSIONS[0], RolloutPhase::Progressing));
+        converge(run, held, cluster, "the other clusters wait for the canary").await?;
+    } else {
+        converge(run, goal, cluster, "the other clusters have gone on").await?;
+    }
     // Every backoff and resync of a minute passes.
     tokio::time::sleep(Duration::from_secs(70)).await;
     let after = run.trace.with_world(|it| content(it, cluster));
-    let is_fixed = run.trace.with_world(|world| {
-        let live = world.get(cluster, &deployment(NAMESPACE, NAME));
-        live.and_then(|it| meta::label(it, helm::VERSION)) == Some("fix")
-    });
+    let is_fixed = run
+        .trace
+        .with_world(|it| version(it, cluster, NAME) == Some("fix"));
     if *before != after || !is_fixed {
         return Err(format!(
             "the paused {cluster} changed from {before:?} to {after:?}"
@@ -267,6 +280,11 @@ async fn perform(run: &Run<'_>, step: Step) -> Result<Goal, String> {
     }
 }
 
+/// Returns the version label of a cluster's Deployment.
+fn version<'a>(world: &'a World, cluster: &str, name: &str) -> Option<&'a str> {
+    meta::label(world.get(cluster, &deployment(NAMESPACE, name))?, helm::VERSION)
+}
+
 /// Returns what any write to a cluster's Deployments or releases changes for good.
 fn content(world: &World, cluster: &str) -> BTreeMap<Key, (String, i64)> {
     let all = world.all(cluster, DEPLOYMENTS).chain(world.all(cluster, SECRETS));
@@ -285,8 +303,7 @@ async fn converge(run: &Run<'_>, goal: Goal, paused: &str, what: &str) -> Result
         };
         for cluster in run.goal.fleet.keys().filter(|it| *it != paused) {
             for name in [NAME, RELEASE] {
-                let found = world.get(cluster, &deployment(NAMESPACE, name));
-                let version = found.and_then(|it| meta::label(it, helm::VERSION));
+                let version = version(world, cluster, name);
                 unmet.extend(
                     (version != goal.map(|it| it.0)).then(|| format!("{name} has {version:?} in {cluster}")),
                 );

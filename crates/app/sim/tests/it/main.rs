@@ -57,13 +57,14 @@ fn dependencies_approvals_and_windows_hold_under_faults() {
 
 #[test]
 fn nothing_changes_in_a_paused_cluster_and_it_converges_after_the_resume() {
-    for (seed, under_way) in [(16, 0), (48, 3)] {
+    for (seed, under_way, canaries) in [(16, 0, 0), (48, 3, 0), (152_821_296, 3, 1)] {
         let report = run_ok(SimConfig::new(seed));
         let count = |line| report.trace.iter().filter(|it| it.ends_with(line)).count();
         assert_eq!(
             (count("is resumed"), count("the step is under way")),
             (3, under_way)
         );
+        assert_eq!(count("wait for the canary"), canaries);
     }
 }
 
