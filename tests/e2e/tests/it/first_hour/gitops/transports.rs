@@ -108,9 +108,9 @@ fn a_key_of_flux_is_converted(terminal: &mut Terminal) {
 fn a_github_app_gets_a_token(terminal: &mut Terminal) {
     let api = r#"#!/bin/sh
 token=${HTTP_AUTHORIZATION#Bearer }
-echo "${token##*.}==" | tr _- /+ | base64 -d > ../../signature
+echo "${token##*.}==" | tr _- /+ | base64 -d > ../../signature.$$
 if [ "$PATH_INFO" = /app/installations/7/access_tokens ] &&
-  printf %s "${token%.*}" | openssl dgst -sha256 -prverify ../../app.pem -signature ../../signature >/dev/null
+  printf %s "${token%.*}" | openssl dgst -sha256 -prverify ../../app.pem -signature ../../signature.$$ >/dev/null
 then printf 'Status: 201 Created\r\n\r\n{"token": "s3cr3t-word"}'
 else printf 'Status: 401 Unauthorized\r\n\r\n{"message": "Bad credentials"}'
 fi"#;
