@@ -243,7 +243,7 @@ impl Deployer {
     /// [`DriftPolicy::Ignore`] looks only for dropped fields, once for each revision.
     ///
     /// # Errors
-    /// If the member does not respond. What it refuses counts as remaining drift.
+    /// If the member does not respond. What it refuses counts as remaining drift, or as a warning if drift is ignored.
     pub fn check_release<'a>(
         &'a self,
         member: &'a Client,
@@ -301,8 +301,9 @@ impl Deployer {
                     .map(|field| dropped::chart_warning(&check.desired.id, &field));
                 state.warnings.extend(warning);
             }
-            if policy == DriftPolicy::Ignore {
-                state.remaining.clear();
+            if policy == DriftPolicy::Ignore && !state.remaining.is_empty() {
+                state.warnings.append(&mut state.remaining);
+                state.hooks.mark_incomplete();
             }
             Ok(state)
         })
@@ -319,8 +320,11 @@ impl Deployer {
             state.records.entry(id).and_modify(Record::clear_backoff);
             return Ok(());
         };
+        if policy == DriftPolicy::Ignore {
+            return Ok(());
+        }
         let message = format!("{id} {difference}");
-        if policy != DriftPolicy::Repair {
+        if policy == DriftPolicy::Report {
             state.remaining.push(message);
         } else if let Some(record) = state.records.get_mut(&id)
             && record.repair_backoff(now).is_some()

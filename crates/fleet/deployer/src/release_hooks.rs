@@ -2,9 +2,12 @@
 //!
 //! The drift check cannot: these objects are immutable, and often gone once they have run. So each is created as a dry run.
 
+use std::fmt::Display;
+
 use helm_plan::stored::StoredRevision;
-use k8s_client::{Client, Error};
+use k8s_client::{Client, Error, Patch};
 use machinery::{ApiResource, meta};
+use runtime::Chain;
 use serde_json::Value;
 
 use crate::plan::ObjectId;
@@ -21,6 +24,17 @@ pub(crate) struct HookCheck {
 impl HookCheck {
     pub(crate) fn is_complete(&self, stored: &StoredRevision) -> bool {
         self.completed.as_deref() == Some(meta::uid(&stored.secret))
+    }
+
+    /// Makes the next check repeat the dry runs.
+    pub(crate) fn mark_incomplete(&mut self) {
+        self.completed = None;
+    }
+
+    fn record_failure(&mut self, id: &ObjectId, cause: impl Display) {
+        self.mark_incomplete();
+        self.warnings
+            .push(format!("{id} cannot be checked for dropped fields: {cause}"));
     }
 }
 
@@ -39,7 +53,10 @@ impl Deployer {
         };
         for mut object in objects.into_iter().filter(|it| it["spec"].is_object()) {
             let Ok(Some(resource)) = self.resource_of(&object).await else {
-                check.completed = None;
+                check.record_failure(
+                    &ObjectId::from_object(&object),
+                    "the cluster does not serve its kind",
+                );
                 continue;
             };
             if !resource.namespaced {
@@ -50,7 +67,7 @@ impl Deployer {
                 Ok(created) => check.warnings.extend(
                     dropped_field(&object, &created).map(|field| dropped::chart_warning(&id, &field)),
                 ),
-                Err(error) if error.api().is_some() => check.completed = None,
+                Err(error) if error.api().is_some() => check.record_failure(&id, Chain(&error)),
                 Err(error) => return Err(error),
             }
         }
@@ -58,19 +75,24 @@ impl Deployer {
     }
 }
 
-/// Returns what the member would store. If the object exists, the dry run gets a generated name.
+/// Returns what the member would store. An existing Job or Pod cannot be patched, so it is created under another name.
 async fn dry_run(
     member: &Client,
     resource: &ApiResource,
     id: &ObjectId,
     mut object: Value,
 ) -> Result<Value, Error> {
-    match member.dry_run_create(resource, id.key.namespace(), &object).await {
-        Err(error) if error.api().is_some_and(|it| it.code == 409) => {
-            meta::ensure_metadata(&mut object).remove("name");
-            meta::set_text(&mut object, "generateName", &id.key.name);
-            member.dry_run_create(resource, id.key.namespace(), &object).await
-        }
-        result => result,
+    let (namespace, name) = (id.key.namespace(), &id.key.name);
+    match member.dry_run_create(resource, namespace, &object).await {
+        Err(error) if error.api().is_some_and(|it| it.code == 409) => {}
+        result => return result,
     }
+    if !finished::runs_once(id) {
+        return member
+            .dry_run_patch(resource, namespace, name, Patch::Merge, &object)
+            .await;
+    }
+    // A generated name would change the text of a refusal, and so the status, at each check.
+    meta::set_text(&mut object, "name", &format!("{name:.50}dryrun"));
+    member.dry_run_create(resource, namespace, &object).await
 }

@@ -7,8 +7,26 @@ use serde_json::Value;
 /// The YAML document separator that Helm writes.
 pub(crate) const SEPARATOR: &str = "\n---";
 
-/// The objects of one document, which may be a list. Those without a namespace get the release's, whatever their scope.
+/// The named objects of one document.
 pub(crate) fn objects(document: &str, namespace: &str) -> Vec<Value> {
+    let mut objects = parse(document, namespace);
+    objects.retain(|it| !meta::name(it).is_empty());
+    objects
+}
+
+/// The objects of a hook. One that has only a `generateName` is named by that prefix and `xxxxx`.
+pub(crate) fn hook_objects(document: &str, namespace: &str) -> Vec<Value> {
+    let mut objects = parse(document, namespace);
+    for object in objects.iter_mut().filter(|it| meta::name(it).is_empty()) {
+        let prefix = object["metadata"]["generateName"].as_str().unwrap_or_default();
+        let name = format!("{prefix:.58}xxxxx");
+        meta::set_text(object, "name", &name);
+    }
+    objects
+}
+
+/// The objects of one document, which may be a list. Those without a namespace get the release's, whatever their scope.
+fn parse(document: &str, namespace: &str) -> Vec<Value> {
     let parsed = yaml::parse_with(document, Duplicates::LastWins, &Default::default()).unwrap_or_default();
     let flattened = parsed
         .into_iter()
@@ -16,7 +34,7 @@ pub(crate) fn objects(document: &str, namespace: &str) -> Vec<Value> {
             Some(items) => items.clone(),
             None => vec![object],
         });
-    let mut objects: Vec<Value> = flattened.filter(|it| !meta::name(it).is_empty()).collect();
+    let mut objects: Vec<Value> = flattened.filter(|it| it["metadata"].is_object()).collect();
     for object in objects.iter_mut().filter(|it| meta::namespace(it).is_empty()) {
         meta::set_text(object, "namespace", namespace);
     }

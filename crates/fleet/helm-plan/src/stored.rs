@@ -156,7 +156,7 @@ impl StoredRevision {
         items(&record["hooks"])
             .filter(|hook| items(&hook["events"]).any(|it| it != "test"))
             .filter_map(|hook| hook["manifest"].as_str())
-            .flat_map(|text| manifest::objects(text, meta::namespace(&self.secret)))
+            .flat_map(|text| manifest::hook_objects(text, meta::namespace(&self.secret)))
             .collect()
     }
 

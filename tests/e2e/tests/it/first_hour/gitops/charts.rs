@@ -76,13 +76,13 @@ fn charts_come_from_git() {
 
 /// The feature gate of `hostnameOverride` is off in the members. They only normalize `paused` and the quantity.
 fn a_dropped_field_is_a_warning(terminal: &mut Terminal) {
-    let templates = |field: &str| {
+    let templates = |field: &str, hook: &str| {
         let pod = format!(
             "{field} containers: [{{name: main, image: shop, resources: {{requests: {{cpu: 1000m}}}}}}]"
         );
         let job = |name: &str, annotations: &str| {
             format!(
-                "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: {name}, annotations: {{{annotations}}}}}\n\
+                "apiVersion: batch/v1\nkind: Job\nmetadata: {{{name}, annotations: {{{annotations}}}}}\n\
                  spec: {{template: {{spec: {{restartPolicy: Never, {pod}}}}}}}"
             )
         };
@@ -91,9 +91,11 @@ fn a_dropped_field_is_a_warning(terminal: &mut Terminal) {
                 "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: gated}}\n\
                  spec: {{paused: false, selector: {{matchLabels: {{a: b}}}}, template: {{metadata: {{labels: {{a: b}}}}, spec: {{{pod}}}}}}}"
             ),
-            job("'job-{{ .Release.Revision }}'", ""),
-            job("hook", "helm.sh/hook: pre-rollback"),
-            job("never-run", "helm.sh/hook: test"),
+            job("name: 'job-{{ .Release.Revision }}'", ""),
+            job(hook, "helm.sh/hook: pre-rollback"),
+            "apiVersion: v1\nkind: Service\nmetadata: {name: kept, annotations: {helm.sh/hook: pre-install}}\n\
+             spec: {ports: [{port: 80}]}".to_owned(),
+            job("name: never-run", "helm.sh/hook: test"),
         ]
         .join("\n---\n")
     };
@@ -101,34 +103,57 @@ fn a_dropped_field_is_a_warning(terminal: &mut Terminal) {
         terminal,
         &[
             ("gated/Chart.yaml", "apiVersion: v2\nname: gated\nversion: 1.0.0"),
-            ("gated/templates/a.yaml", &templates("hostnameOverride: till,")),
+            (
+                "gated/templates/a.yaml",
+                &templates("hostnameOverride: till,", "name: hook"),
+            ),
         ],
     );
     let apply = "tombolo apply --chart ./gated --subscription gated --to env=staging";
-    let await_warnings = |terminal: &mut Terminal, job: &str| {
-        for object in ["Deployment default/gated", "Job default/hook", job] {
+    let await_warnings = |terminal: &mut Terminal, job: &str, hook: &str| {
+        for object in ["Deployment default/gated", hook, job] {
             let warning = format!("{object}: the cluster dropped spec.template.spec.hostnameOverride");
             terminal.until("tombolo status gated", &[&warning]);
         }
-        terminal.run("! kubectl get subscription gated -o yaml | grep -e Drifted -e never-run");
+        terminal
+            .run("! kubectl get subscription gated -o yaml | grep -e Drifted -e never-run -e default/kept");
     };
     terminal.run(apply);
-    await_warnings(terminal, "Job default/job-1");
+    await_warnings(terminal, "Job default/job-1", "Job default/hook");
 
     terminal.run("kubectl annotate helmchart gated apps.tombolo.io/drift=ignore");
     write(
         terminal,
-        &[("gated/templates/a.yaml", &templates("hostnameOverride: desk,"))],
+        &[(
+            "gated/templates/a.yaml",
+            &templates("hostnameOverride: desk,", "generateName: any-"),
+        )],
     );
     terminal.run(apply);
-    await_warnings(terminal, "Job default/job-2");
+    await_warnings(terminal, "Job default/job-2", "Job default/any-xxxxx");
     terminal.run("kubectl get helmreleases -A -o yaml | grep 'drift: ignore'");
 
-    write(terminal, &[("gated/templates/a.yaml", &templates(""))]);
+    write(
+        terminal,
+        &[(
+            "gated/templates/a.yaml",
+            &templates("", "name: refused, namespace: absent"),
+        )],
+    );
+    terminal.run(apply);
+    terminal.until(
+        "tombolo status gated",
+        &["Job absent/refused cannot be checked for dropped fields"],
+    );
+
+    write(
+        terminal,
+        &[("gated/templates/a.yaml", &templates("", "name: hook"))],
+    );
     terminal.run(apply);
     terminal.until(
         "member 1 get secret -l name=gated,status=deployed",
-        &["sh.helm.release.v1.gated.v3"],
+        &["sh.helm.release.v1.gated.v4"],
     );
     terminal.until(
         "kubectl get subscription gated -o yaml | grep dropped || echo cleared",
