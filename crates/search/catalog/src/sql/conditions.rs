@@ -140,12 +140,11 @@ impl Builder<'_> {
             Dialect::Mysql => "true".into(),
         };
         // A substring search is much cheaper than parsing the JSON.
-        let function = match self.dialect {
-            Dialect::Sqlite | Dialect::Mysql => "instr",
-            Dialect::Postgres => "strpos",
+        let contains = |substring: &String| match self.dialect {
+            Dialect::Sqlite => self.callback(Callback::Contains(substring.clone()), SEARCHABLE_JSON),
+            Dialect::Postgres => format!("strpos({SEARCHABLE_JSON}, {}) > 0", self.bind_text(substring)),
+            Dialect::Mysql => format!("instr({SEARCHABLE_JSON}, {}) > 0", self.bind_text(substring)),
         };
-        let contains =
-            |substring: &String| format!("{function}({SEARCHABLE_JSON}, {}) > 0", self.bind_text(substring));
         let substrings: Vec<String> = required_substrings(path, condition)
             .iter()
             .map(contains)

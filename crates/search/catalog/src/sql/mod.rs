@@ -97,6 +97,8 @@ pub(crate) struct IndexedGrants {
 pub(crate) enum Callback {
     /// Whether a text matches.
     Glob(Vec<Pattern>),
+    /// Whether a text contains this substring. SQLite's `instr` is several times slower.
+    Contains(String),
     /// Whether one of the lines of the column `images` passes.
     ImageFilter(ImageFilter),
     /// Whether one of the words of the column `status` matches.

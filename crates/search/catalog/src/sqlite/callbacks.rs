@@ -29,6 +29,10 @@ fn call(callback: &Callback, context: &Context<'_>) -> rusqlite::Result<Sql> {
     let text = || argument.as_str_or_null();
     Ok(match callback {
         Callback::Glob(patterns) => text()?.map(|text| Pattern::any_matches(patterns, text)).into(),
+        Callback::Contains(substring) => argument
+            .as_bytes_or_null()?
+            .map(|text| memchr::memmem::find(text, substring.as_bytes()).is_some())
+            .into(),
         Callback::ImageFilter(images) => text()?
             .map(|text| text.lines().any(|line| images.matches(line)))
             .into(),
