@@ -46,15 +46,19 @@ pub(super) async fn load(
     let subscription = find(source, namespace, name).await?;
     let selector = format!("{SUBSCRIPTION_UID}={}", meta::uid(&subscription));
     let (descriptions, pedia_clusters) = (DESCRIPTIONS, PEDIA_CLUSTERS);
-    let (snapshot, explanation, descriptions, pedia_clusters, log) = tokio::join!(
-        source.snapshot(Some(subscription.clone())),
+    // On a first view, the report is built while the Descriptions are listed.
+    let summary = async {
+        let snapshot = source.snapshot(Some(subscription.clone())).await;
+        snapshot.map(|it| (overview::report(&it), it))
+    };
+    let (summary, explanation, descriptions, pedia_clusters, log) = tokio::join!(
+        summary,
         source.explanation(&subscription),
         source.objects(&descriptions, None, &selector),
         source.visible(&pedia_clusters),
         revisions::read(source, &subscription),
     );
-    let snapshot = snapshot?;
-    let report = overview::report(&snapshot);
+    let (report, snapshot) = summary?;
     let status = health::applications(&snapshot, &report).remove(0).status;
     let is_busy = status.health == Health::Busy;
     let unavailable = if is_busy { Health::Busy } else { Health::Error };

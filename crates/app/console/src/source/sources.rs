@@ -141,13 +141,14 @@ impl Sources {
         slot.is_some()
     }
 
-    /// Starts the caches whose lists take most of a first view's time. A connection that fails is not kept, because its
+    /// Starts the overview's caches, whose lists take most of a first view's time. A connection that fails is not kept, because its
     /// kubeconfig may be outdated.
     async fn preload(&self) {
         if let Ok(connection) = self.connect().await
             && connection.own.objects(&SUBSCRIPTIONS, None, "").await.is_ok()
             && connection.own.objects(&MANAGED_CLUSTERS, None, "").await.is_ok()
         {
+            connection.own.load_overview();
             self.connection.lock().await.get_or_insert(connection);
         }
     }
