@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::Config;
 
-/// The MutatingWebhookConfiguration. With Yurt-Manager's name, it replaces Yurt-Manager's.
+/// The name of the MutatingWebhookConfiguration. Yurt-Manager uses the same name, so installing replaces its webhooks.
 pub const MUTATING_CONFIGURATION: &str = "yurt-manager-mutating-webhook-configuration";
 pub const VALIDATING_CONFIGURATION: &str = "yurt-manager-validating-webhook-configuration";
 /// The CRDs whose `spec.conversion` is kept current.
@@ -157,7 +157,7 @@ pub fn proxy_objects() -> Vec<Value> {
     objects
 }
 
-/// A ClusterRole and a Role of one name, and their bindings.
+/// Returns a ClusterRole and a Role, both named `name`, and their bindings.
 fn roles_and_bindings(name: &str, namespace: &str, rules: &BTreeSet<&Rule>, subject: &Value) -> Vec<Value> {
     let objects = [None, Some(namespace)].map(|namespace| {
         let rules = rules.iter().filter(|rule| rule.is_namespaced() == namespace.is_some());

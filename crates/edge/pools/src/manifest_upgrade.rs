@@ -38,7 +38,7 @@ pub enum UpgradeError {
         path: PathBuf,
         source: io::Error,
     },
-    /// The source never had the hash. Nothing was changed.
+    /// The wait ended before the source manifest had the expected hash. Nothing was changed.
     #[error("{} is not a manifest with the hash {hash}", path.display())]
     Source {
         path: PathBuf,
@@ -51,7 +51,7 @@ pub enum UpgradeError {
         path: PathBuf,
         /// The target's pod, as `namespace/name`.
         found: String,
-        /// The pod of the source.
+        /// The pod in the source manifest, as `namespace/name`.
         expected: String,
     },
     /// The time ran out, or the worker was stopped.

@@ -1,4 +1,4 @@
-//! The four controllers of Gateways together.
+//! Integration tests for the four Gateway controllers.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ async fn add_gateway_node(cluster: &TestCluster, name: &str, gateway: &str, numb
 }
 
 #[tokio::test(start_paused = true)]
-async fn services_and_hosts_follow_the_election_and_overlaps_are_reported_on_both_sides() {
+async fn services_and_dns_track_the_active_endpoint_and_both_gateways_report_subnet_overlaps() {
     let cluster = TestCluster::start(&[
         "gatewaypickup",
         "gatewaydns",

@@ -61,7 +61,7 @@ impl Case {
             }
         }
         self.verify(&disk, &mut tracker, &context).await;
-        // Data that was read once must survive a power loss.
+        // Data that was visible after recovery must survive a later power loss.
         disk.restart();
         self.verify(&disk, &mut tracker, &context).await;
         let stats = self.write(&disk, &mut tracker).await;
@@ -132,7 +132,7 @@ async fn a_fault_at_any_step_of_batches_loses_nothing_acknowledged() {
     case.inject_fault_at_every_step(steps, 6).await;
 }
 
-/// A snapshot's steps interleave with the batches' differently in each run.
+/// Not deterministic: the background snapshot and the writer use the disk concurrently.
 #[tokio::test]
 async fn a_fault_during_a_background_snapshot_loses_nothing_acknowledged() {
     let case = Case {
