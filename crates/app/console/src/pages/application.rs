@@ -9,7 +9,7 @@ use distribution::ordering::dependencies::direct;
 use fleet_api::apps::{DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
 use fleet_api::labels::SUBSCRIPTION_UID;
 use fleet_client::Lister as _;
-use fleet_status::overview::{self, Snapshot, has_lost_tunnel};
+use fleet_status::overview::{self, Report, Snapshot, has_lost_tunnel};
 use machinery::json::list;
 use machinery::{ApiError, meta};
 use search_api::PEDIA_CLUSTERS;
@@ -37,6 +37,12 @@ pub(super) async fn find(source: &Source, namespace: &str, name: &str) -> Result
     subscription.ok_or_else(|| not_found(format!("Subscription {namespace}/{name} not found")))
 }
 
+/// A future of its own, so that a first view builds the report while the Descriptions are listed.
+async fn summarize(source: &Source, subscription: &Arc<Value>) -> Result<(Report, Snapshot), ApiError> {
+    let snapshot = source.snapshot(Some(subscription.clone())).await?;
+    Ok((overview::report(&snapshot), snapshot))
+}
+
 pub(super) async fn load(
     source: &Arc<Source>,
     namespace: &str,
@@ -46,13 +52,8 @@ pub(super) async fn load(
     let subscription = find(source, namespace, name).await?;
     let selector = format!("{SUBSCRIPTION_UID}={}", meta::uid(&subscription));
     let (descriptions, pedia_clusters) = (DESCRIPTIONS, PEDIA_CLUSTERS);
-    // On a first view, the report is built while the Descriptions are listed.
-    let summary = async {
-        let snapshot = source.snapshot(Some(subscription.clone())).await;
-        snapshot.map(|it| (overview::report(&it), it))
-    };
     let (summary, explanation, descriptions, pedia_clusters, log) = tokio::join!(
-        summary,
+        summarize(source, &subscription),
         source.explanation(&subscription),
         source.objects(&descriptions, None, &selector),
         source.visible(&pedia_clusters),
