@@ -9,7 +9,7 @@ use distribution::ordering::dependencies::direct;
 use fleet_api::apps::{DESCRIPTIONS, SUBSCRIPTIONS, Subscription};
 use fleet_api::labels::SUBSCRIPTION_UID;
 use fleet_client::Lister as _;
-use fleet_status::overview::{self, Report, Snapshot, has_lost_tunnel};
+use fleet_status::overview::{self, Snapshot, has_lost_tunnel};
 use machinery::json::list;
 use machinery::{ApiError, meta};
 use search_api::PEDIA_CLUSTERS;
@@ -37,12 +37,6 @@ pub(super) async fn find(source: &Source, namespace: &str, name: &str) -> Result
     subscription.ok_or_else(|| not_found(format!("Subscription {namespace}/{name} not found")))
 }
 
-/// A future of its own, so that a first view builds the report while the Descriptions are listed.
-async fn summarize(source: &Source, subscription: &Arc<Value>) -> Result<(Report, Snapshot), ApiError> {
-    let snapshot = source.snapshot(Some(subscription.clone())).await?;
-    Ok((overview::report(&snapshot), snapshot))
-}
-
 pub(super) async fn load(
     source: &Arc<Source>,
     namespace: &str,
@@ -52,14 +46,15 @@ pub(super) async fn load(
     let subscription = find(source, namespace, name).await?;
     let selector = format!("{SUBSCRIPTION_UID}={}", meta::uid(&subscription));
     let (descriptions, pedia_clusters) = (DESCRIPTIONS, PEDIA_CLUSTERS);
-    let (summary, explanation, descriptions, pedia_clusters, log) = tokio::join!(
-        summarize(source, &subscription),
+    let (snapshot, explanation, descriptions, pedia_clusters, log) = tokio::join!(
+        source.snapshot(Some(subscription.clone())),
         source.explanation(&subscription),
         source.objects(&descriptions, None, &selector),
         source.visible(&pedia_clusters),
         revisions::read(source, &subscription),
     );
-    let (report, snapshot) = summary?;
+    let snapshot = snapshot?;
+    let report = overview::report(&snapshot);
     let status = health::applications(&snapshot, &report).remove(0).status;
     let is_busy = status.health == Health::Busy;
     let unavailable = if is_busy { Health::Busy } else { Health::Error };
