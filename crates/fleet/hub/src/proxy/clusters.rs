@@ -12,6 +12,7 @@ use fleet_api::kubernetes::{NAMESPACES, SECRETS};
 use fleet_api::labels;
 use fleet_api::names::CHILD_DEPLOYER_SECRET;
 use http::HeaderValue;
+use k8s_client::controller::Index;
 use k8s_client::{Cache, CacheOptions, Client};
 use machinery::{ApiError, Reason, builtin, meta};
 use serde_json::{Value, json};
@@ -38,6 +39,7 @@ pub(crate) struct Clusters {
     client: Client,
     cache: Cache,
     namespaces: Cache,
+    namespaces_by_id: Index<String>,
     /// By namespace, with the time each was fetched.
     secrets: Mutex<BTreeMap<String, (Instant, Published)>>,
 }
@@ -52,9 +54,11 @@ impl Clusters {
             project: project_namespace,
             ..CacheOptions::labels(format!("{}={}", labels::CREATED_BY, labels::CREATED_BY_AGENT))
         };
+        let namespaces = Cache::start(client.clone(), NAMESPACES, namespace_options);
         Self {
             cache: Cache::start(client.clone(), MANAGED_CLUSTERS, options),
-            namespaces: Cache::start(client.clone(), NAMESPACES, namespace_options),
+            namespaces_by_id: Index::new(&namespaces, cluster_id_keys),
+            namespaces,
             client,
             secrets: Mutex::default(),
         }
@@ -99,7 +103,8 @@ impl Clusters {
 
     pub(crate) async fn find(&self, id: &str) -> Result<Option<Arc<Value>>, ApiError> {
         self.synced().await?;
-        Ok(find_trusted(&self.namespaces.list(), id, |namespace| {
+        let namespaces = self.namespaces_by_id.find(&id.to_owned());
+        Ok(find_trusted(&namespaces, |namespace| {
             self.cache.list_namespace(namespace)
         }))
     }
@@ -147,11 +152,14 @@ fn minor_of(cluster: &Value) -> Option<u32> {
     builtin::minor_version(ManagedCluster::view(cluster).status().k8s_version()?)
 }
 
-/// Returns the ManagedCluster in the cluster namespace of `id`. A member's claim to that ID in another namespace is not
-/// trusted. If several namespaces have the ID, the oldest wins, as in registration.
+fn cluster_id_keys(namespace: &Value) -> Vec<String> {
+    Vec::from_iter(meta::label(namespace, labels::CLUSTER_ID).map(str::to_owned))
+}
+
+/// Returns the ManagedCluster of a cluster ID, given the `namespaces` labelled with that ID. The oldest namespace wins,
+/// as in registration. A member's claim to the ID in another namespace is not trusted.
 fn find_trusted(
     namespaces: &[Arc<Value>],
-    id: &str,
     clusters_in: impl Fn(&str) -> Vec<Arc<Value>>,
 ) -> Option<Arc<Value>> {
     let age = |namespace: &&Arc<Value>| {
@@ -161,8 +169,7 @@ fn find_trusted(
             meta::name(namespace).to_owned(),
         )
     };
-    let has_id = |namespace: &&Arc<Value>| meta::label(namespace, labels::CLUSTER_ID) == Some(id);
-    let cluster_namespace = namespaces.iter().filter(has_id).min_by_key(age)?;
+    let cluster_namespace = namespaces.iter().min_by_key(age)?;
     let mut clusters = clusters_in(meta::name(cluster_namespace)).into_iter();
     clusters.find(|cluster| trusted_id(cluster, Some(cluster_namespace)).is_some())
 }
@@ -218,7 +225,9 @@ mod tests {
                     .filter(|cluster| meta::namespace(cluster) == namespace);
                 matching.cloned().collect()
             };
-            find_trusted(&namespaces, id, clusters_in).map(|cluster| meta::namespace(&cluster).to_owned())
+            let mut labelled = namespaces.to_vec();
+            labelled.retain(|namespace| cluster_id_keys(namespace) == [id]);
+            find_trusted(&labelled, clusters_in).map(|cluster| meta::namespace(&cluster).to_owned())
         };
         let honest = [cluster("aaa", "a"), cluster("bbb", "b"), cluster("late", "b")];
         let spoofed = [cluster("aaa", "b"), cluster("bbb", "b")];
