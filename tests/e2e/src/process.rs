@@ -116,7 +116,10 @@ impl Drop for Process {
         if std::thread::panicking() {
             let output = self.output();
             let tail: Vec<&str> = output.lines().rev().take(40).collect();
-            eprintln!("--- the end of {}'s output:", self.name);
+            let status = self
+                .ended()
+                .map_or_else(|| "running".to_owned(), |it| it.to_string());
+            eprintln!("--- the end of {}'s output ({status}):", self.name);
             for line in tail.into_iter().rev() {
                 eprintln!("{line}");
             }
