@@ -91,7 +91,7 @@ impl<'a> Runtime<'a> {
         self.charge_steps(1 + bytes / BYTES_PER_STEP)
     }
 
-    /// Charges a visit to a value `depth` levels inside another.
+    /// Checks `depth` against the nesting limit, then charges the steps for scanning `value`.
     pub(crate) fn charge_visit(&self, value: &Value, depth: usize) -> Result<()> {
         check_depth(depth)?;
         self.charge_scan(value.text_length())

@@ -36,7 +36,7 @@ pub fn metadata(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({"type": "object"})
 }
 
-/// The schema of an embedded value of any form.
+/// The schema of an object with arbitrary fields.
 pub fn any_object(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }

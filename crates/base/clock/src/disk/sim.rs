@@ -301,7 +301,7 @@ impl DiskState {
 
     /// Applies a random subset of the pending changes to a file's durable bytes.
     fn persist_random_subset(random: &mut SplitMix, durable: &mut Vec<u8>, pending: &[FileChange]) {
-        // Usually keep a prefix of the changes, and sometimes an arbitrary subset.
+        // Randomly keep either a prefix of the changes or an arbitrary subset.
         let kept_prefix_len = random.below(pending.len() + 1);
         let keeps_any_subset = random.coin();
         for (index, change) in pending.iter().enumerate() {

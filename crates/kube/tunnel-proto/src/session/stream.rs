@@ -10,14 +10,14 @@ use crate::frame::{self, Frame, StreamId};
 use crate::receive_buffer::ReceiveBuffer;
 
 /// New data is appended to a queued Data frame that is shorter than this.
-const GROW_BELOW: usize = 16 << 10;
+const COALESCE_THRESHOLD_BYTES: usize = 16 << 10;
 
 /// The lifecycle state of a stream.
 #[derive(Debug)]
 pub(crate) enum State {
     /// A Connect was sent or received.
     Open,
-    /// This end shut it down; its last bytes are still to be sent, then `EOF`.
+    /// Shut down locally. Buffered data is sent first, followed by `EOF`.
     Flushing,
     /// Closed, possibly with unread bytes. The stream is removed when its owner releases it.
     Ended(CloseReason),
@@ -73,7 +73,7 @@ impl Stream {
 
     pub(crate) fn push_data(&mut self, frame_id: i64, id: StreamId, bytes: &[u8], max_payload: usize) {
         if let Some(PendingFrame::Data { frame, payload }) = self.send_buffer.back_mut()
-            && *payload < GROW_BELOW
+            && *payload < COALESCE_THRESHOLD_BYTES
             && *payload + bytes.len() <= max_payload
         {
             frame.extend_from_slice(bytes);
