@@ -25,7 +25,7 @@ impl<T> AtOffset<T> for std::result::Result<T, EvalError> {
     }
 }
 
-/// How a body ended.
+/// The control flow outcome of executing a block's body.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BodyExit {
     Completed,
@@ -382,7 +382,7 @@ impl Executor<'_> {
         Ok(arguments.piped.unwrap_or(value))
     }
 
-    /// Calls a function. `values` holds the receiver of a method.
+    /// Calls a function or a method. For a method, `values` starts with the receiver.
     fn call(
         &mut self,
         function: &Function,

@@ -19,9 +19,9 @@ pub(crate) enum Value {
     Bool(bool),
     Int(i64),
     Int64(i64),
-    /// An element of a string.
+    /// One byte of a string.
     Uint8(u8),
-    /// A part of a version.
+    /// The major, minor or patch number of a semantic version.
     Uint64(u64),
     Float(f64),
     String(Str),

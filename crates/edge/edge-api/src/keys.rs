@@ -12,7 +12,7 @@ pub const PREVIOUS_ATTRIBUTES_ANNOTATION: &str = "nodepool.openyurt.io/previous-
 pub const HOST_NETWORK_LABEL: &str = "nodepool.openyurt.io/hostnetwork";
 /// On a NodePool: `edge` or `cloud`.
 pub const POOL_TYPE_LABEL: &str = "nodepool.openyurt.io/type";
-/// On a Pod: `true` keeps it off host-network pools.
+/// On a Pod: `true` prevents scheduling it in host-network pools.
 pub const EXCLUDE_HOST_NETWORK_POOL_ANNOTATION: &str = "apps.openyurt.io/exclude-host-network-pool";
 /// On a ConfigMap that the edge proxy reads: its name.
 pub const CONFIG_MAP_NAME_LABEL: &str = "openyurt.io/configmap-name";
@@ -46,7 +46,7 @@ pub const POD_NEED_UPGRADE_CONDITION: &str = "PodNeedUpgrade";
 pub const POD_IMAGE_READY_CONDITION: &str = "PodImageReady";
 /// On a Node: `true` makes it autonomous without a limit. Deprecated.
 pub const AUTONOMY_ANNOTATION: &str = "node.beta.openyurt.io/autonomy";
-/// On a Node: `true` binds its Pods to it. Deprecated.
+/// On a Node: `true` prevents the eviction of its Pods. Deprecated.
 pub const BINDING_ANNOTATION: &str = "apps.openyurt.io/binding";
 /// On a Node: how long it is autonomous, as a Go duration that may begin with days; zero or less is unlimited.
 pub const AUTONOMY_DURATION_ANNOTATION: &str = "node.openyurt.io/autonomy-duration";

@@ -118,7 +118,7 @@ impl Request<'_> {
         })
     }
 
-    /// Whether the proxy and the API server are sure to read the path in the same way.
+    /// Whether the path is unambiguous: the proxy and the API server are certain to parse it identically.
     fn has_unambiguous_path(&self) -> bool {
         let parts = [self.group, self.version, self.resource, self.namespace, self.name];
         !self.path.contains("//")

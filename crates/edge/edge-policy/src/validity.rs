@@ -16,7 +16,7 @@ impl Validity {
     /// Checks that a time is within the validity period.
     ///
     /// # Errors
-    /// A phrase that completes "the certificate ...".
+    /// The reason, worded to follow "the certificate" in a message.
     pub fn check(self, now: Timestamp) -> Result<(), String> {
         if now >= self.not_after {
             Err(format!("expired at {}", self.not_after))

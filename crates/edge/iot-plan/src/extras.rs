@@ -12,7 +12,7 @@ use crate::{Kind, entries, names};
 pub const ANNOTATION: &str = "edge.tombolo.io/edgex-fields";
 /// The maximum annotation size in bytes: half of what Kubernetes allows for all annotations of an object.
 pub const MAX_ANNOTATION_BYTES: usize = 128 << 10;
-/// The annotation in place of one that exceeds [`MAX_ANNOTATION_BYTES`].
+/// The placeholder that replaces an annotation larger than [`MAX_ANNOTATION_BYTES`].
 pub const TOO_LARGE: &str = r#"{"version":1,"tooLarge":true}"#;
 
 /// Fields that EdgeX or a device service sets.
@@ -25,7 +25,7 @@ const GENERATED_FIELDS: [&str; 6] = [
     "operatingState",
 ];
 
-/// The part of the EdgeX object that the annotation holds; null without a readable one.
+/// Returns the EdgeX fields stored in the annotation, or null if the annotation is missing or invalid.
 pub(crate) fn stored_fields(object: &Value) -> Value {
     match meta::annotation(object, ANNOTATION).map(serde_json::from_str::<Value>) {
         Some(Ok(stored)) if stored["version"] == 1 => stored["fields"].clone(),

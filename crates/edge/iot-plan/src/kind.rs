@@ -37,7 +37,7 @@ impl Kind {
         Self::ALL.into_iter().find(|kind| kind.path_segment() == path)
     }
 
-    /// The field that holds one object in EdgeX's requests and responses. With an `s`, it holds a list.
+    /// The JSON field that holds one object in EdgeX's requests and responses. Its plural holds a list.
     pub fn json_field(self) -> &'static str {
         match self {
             Self::Profile => "profile",
@@ -46,7 +46,7 @@ impl Kind {
         }
     }
 
-    /// The finalizer that holds an object until EdgeX has deleted it.
+    /// The finalizer that blocks an object's deletion until it has been deleted in EdgeX.
     pub fn finalizer(self) -> &'static str {
         match self {
             Self::Profile => "iot.openyurt.io/deviceprofile",

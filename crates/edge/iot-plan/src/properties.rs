@@ -20,7 +20,7 @@ const MAX_QUOTED_NAMES_BYTES: usize = 400;
 /// Which properties are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// All but binary ones.
+    /// All properties except binary ones.
     All,
     /// The properties in `spec.deviceProperties`.
     Listed,

@@ -42,7 +42,7 @@ pub(crate) struct Commit {
     /// The commit that this one builds on; 0 if it replaces the whole table.
     pub(crate) previous_id: u64,
     pub(crate) metadata: TableMetadata,
-    /// Each changed name with the offset of its blob. An offset of 0 means that the name is deleted.
+    /// The name and blob offset of each changed object. An offset of 0 marks a deletion.
     pub(crate) entries: Vec<(Key, u64)>,
 }
 

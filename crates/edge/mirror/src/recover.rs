@@ -27,12 +27,12 @@ pub(crate) struct Recovered {
 struct TableIndex {
     last_commit: u64,
     metadata: TableMetadata,
-    /// A commit is missing since the table was last written as a whole.
+    /// Whether a commit was lost since the table was last written in full.
     has_missing_commit: bool,
     blob_offsets: BTreeMap<Key, BlobOffsets>,
 }
 
-/// The offsets of a name's blobs.
+/// The log offsets of the versions of one object.
 #[derive(Clone, Copy, Default)]
 struct BlobOffsets {
     latest: u64,

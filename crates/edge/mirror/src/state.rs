@@ -1,4 +1,5 @@
-//! The mirror in memory, and which parts of it the log does not have yet. No I/O and no locks.
+//! The mirror's in-memory state, with tracking of the changes that have not been written to the log. No I/O and no
+//! locks.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasher;
@@ -41,7 +42,7 @@ pub(crate) struct TableMetadata {
 enum Dirty {
     #[default]
     Nothing,
-    /// The metadata and these keys.
+    /// The metadata and the objects with these keys have changed.
     Keys(BTreeSet<Key>),
     Everything,
 }
@@ -201,7 +202,7 @@ pub(crate) struct State {
     /// The offline writes that await replay to the cloud.
     pub(crate) queue: Table,
     pub(crate) interner: ObjectInterner,
-    /// Streams whose removal the log does not have yet.
+    /// Removed streams whose removal has not been written to the log yet.
     removed_streams: BTreeSet<StreamKey>,
     /// The value of `access_counter` at each cache entry's last access; absent if unused since startup.
     cache_last_access: BTreeMap<SmolStr, u64>,

@@ -1,4 +1,4 @@
-//! Why a conversion or its reversal failed.
+//! The errors of converting and reverting a node.
 
 use std::io;
 use std::path::{Path, PathBuf};

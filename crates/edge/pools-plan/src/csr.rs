@@ -24,7 +24,7 @@ const NODE_USER_PREFIX: &str = "system:node:";
 const NODES_GROUP: &str = "system:nodes";
 const PROXY_GROUP: &str = "openyurt:yurthub";
 const TENANT_GROUP_PREFIX: &str = "openyurt:tenant:";
-/// The names by which Pods reach the API server, and so the edge proxy.
+/// The DNS names with which Pods reach the API server. The edge proxy serves these names too.
 const API_SERVER_NAMES: [&str; 4] = [
     "kubernetes",
     "kubernetes.default",
@@ -57,7 +57,7 @@ enum CertificateKind {
     RavenServer,
 }
 
-/// Whether a request is undecided, and for one of the two signers.
+/// Whether a CSR is neither approved nor denied, and names one of the two signers that this controller handles.
 pub fn is_pending(csr: &Value) -> bool {
     let signer = &csr["spec"]["signerName"];
     (signer == CLIENT_SIGNER || signer == SERVING_SIGNER)

@@ -37,7 +37,7 @@ fn project(object: &Value, service: Option<&str>) -> Value {
     })
 }
 
-/// Writes to a projected object if the topology of its Service is not the recorded one.
+/// Plans the annotation patch for a projected object whose Service's topology differs from the recorded topology.
 pub fn plan(resource: &ApiResource, object: &Value, service: &Value, now: Timestamp) -> Plan {
     let desired = topology_keys(service);
     Plan::from_iter((object["applied"].as_str() != desired).then(|| {

@@ -54,7 +54,7 @@ pub enum UpgradeError {
         /// The pod in the source manifest, as `namespace/name`.
         expected: String,
     },
-    /// The time ran out, or the worker was stopped.
+    /// The confirmation timed out, or the worker was stopped.
     #[error("the new pod was not ready after {} s, so the previous manifest was restored", .0.as_secs())]
     RolledBack(Duration),
 }

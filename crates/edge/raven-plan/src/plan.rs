@@ -90,7 +90,7 @@ pub struct CandidateEndpoint {
 /// The configuration of WireGuard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tunnel {
-    /// The destinations that may come out of the tunnel.
+    /// The destination subnets that are accepted in packets from the tunnel.
     pub local_subnets: Vec<Ipv4Net>,
     /// The peers. Their keys are distinct and their subnets disjoint.
     pub peers: Vec<Peer>,

@@ -97,7 +97,7 @@ struct SubnetClaim {
     subnet: Ipv4Net,
 }
 
-/// Takes the subnets out of the regions that have an endpoint, best claim first.
+/// Removes the subnets from the regions that have an endpoint, and returns them as claims in order of precedence.
 fn take_claims(regions: &mut [Region<'_>], own: &str) -> Vec<SubnetClaim> {
     let mut claims = Vec::new();
     for (position, region) in regions.iter_mut().enumerate() {

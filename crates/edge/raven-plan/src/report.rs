@@ -12,7 +12,7 @@ pub const NAMESPACE: &str = "raven-system";
 /// The annotation of such a Lease: a [`Report`] as JSON.
 pub const ANNOTATION: &str = "raven.openyurt.io/report";
 
-/// A peer that cannot finish a handshake begins the next one within this time.
+/// The time within which a peer retries a handshake that it could not complete.
 const HANDSHAKE_RETRY_SECONDS: u64 = 10;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

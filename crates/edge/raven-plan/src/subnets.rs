@@ -30,7 +30,7 @@ impl<T> SubnetMap<T> {
         self.overlapping(address.into()).map(|(_, value)| value)
     }
 
-    /// One of the entries that share an address with `subnet`.
+    /// Returns any entry that overlaps `subnet`.
     pub fn overlapping(&self, subnet: Ipv4Net) -> Option<&(Ipv4Net, T)> {
         self.all_overlapping(subnet).next()
     }

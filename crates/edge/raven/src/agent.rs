@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const REPORT_PERIOD: Duration = Duration::from_millis(500);
 /// How long the first handshakes of a tunnel may take.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
-/// Changes that follow each other this closely are planned together.
+/// The debounce delay: changes within it are planned together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
 type Gateways = Vec<Arc<Result<Gateway, Problem>>>;

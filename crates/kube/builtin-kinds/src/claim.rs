@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_moves_from_its_annotation_into_its_field() {
+    fn the_storage_class_may_move_from_the_annotation_to_the_field() {
         let old = json!({"metadata": {"annotations": {STORAGE_CLASS_ANNOTATION: "fast"}}, "spec": {}});
         let moved = |class| {
             rejections(

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_encloses_smaller_ones_of_its_family() {
+    fn a_cidr_contains_only_smaller_cidrs_of_the_same_ip_family() {
         let strictly_contains =
             |outer, inner| strictly_contains(parse_network(outer).unwrap(), parse_network(inner).unwrap());
         assert!(strictly_contains("10.0.0.1/8", "10.9.0.0/16"));

@@ -9,7 +9,7 @@ pub(crate) enum Literal {
     Text(&'static str),
     Int(i64),
     Bool(bool),
-    /// `{}`, which later rows may fill.
+    /// An empty object, in which later entries of the table may set fields.
     Object,
 }
 

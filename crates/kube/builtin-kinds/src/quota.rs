@@ -298,7 +298,7 @@ mod tests {
     use crate::tests::rejections;
 
     #[test]
-    fn the_bounds_of_a_container_are_in_order() {
+    fn container_min_default_and_max_must_be_ordered() {
         for (map, cpu, rejected) in [
             ("default", "2", ""),
             (

@@ -98,7 +98,7 @@ mod tests {
                 .collect()
         };
         assert_eq!(waits(6), [0, 0, 0, 100, 200, 300]);
-        // A pause restores the burst, and no more.
+        // An idle period refills the burst allowance, but not beyond its size.
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(waits(4), [60_000, 60_000, 60_000, 60_100]);
     }

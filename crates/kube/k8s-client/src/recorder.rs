@@ -83,7 +83,7 @@ impl Recorder {
         }
     }
 
-    /// Records a normal event, unless there have been many with its reason lately.
+    /// Records a normal event, subject to a rate limit per reason.
     pub fn record_routine(&self, object: &Value, reason: &str, note: &str) {
         let (now, mut by_reason) = (Instant::now(), self.refilled_at.locked());
         let refilled_at = by_reason.entry(reason.to_owned()).or_insert(now);

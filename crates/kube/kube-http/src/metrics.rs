@@ -59,9 +59,9 @@ struct ResourceLabels {
 /// Whether a request's resource is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResourceLabeling {
-    /// Its names become labels.
+    /// The resource is served, so its names are used as label values.
     Served,
-    /// Its names are client input, so the labels stay empty.
+    /// The resource is not served. Its names are arbitrary client input, so the labels stay empty.
     Unknown,
 }
 

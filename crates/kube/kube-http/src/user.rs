@@ -9,7 +9,7 @@ use serde::Serialize;
 
 pub const AUTHENTICATED: &str = "system:authenticated";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// The group that may do anything.
+/// The superuser group, which bypasses authorization.
 pub const MASTERS: &str = "system:masters";
 
 /// An authenticated or impersonated user. Serializes as Kubernetes' `UserInfo`.

@@ -55,7 +55,7 @@ mod tests {
 
     /// A heartbeat does not change the transition time.
     #[test]
-    fn the_time_changes_only_with_the_status() {
+    fn last_transition_time_changes_only_with_the_status() {
         let ready = |status: &str, message: &str, time: &str| json!({"type": "Ready", "status": status, "reason": "R", "message": message, "lastTransitionTime": time});
         let other = json!({"type": "Other", "status": "True"});
         let mut conditions = vec![other.clone()];

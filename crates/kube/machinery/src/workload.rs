@@ -6,7 +6,7 @@ use serde_json::Value;
 /// a custom kind may have no such field.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts<T = i64> {
-    /// The generation that the counts are about.
+    /// The `observedGeneration` at which the counts were computed.
     pub observed_generation: T,
     /// The pods that exist, or for a DaemonSet the nodes that should run one.
     pub total: T,

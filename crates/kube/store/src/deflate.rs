@@ -1,7 +1,7 @@
 //! Compresses an object's JSON in memory, with a similar object as the dictionary.
 //!
-//! Deflate looks back only 32 KiB. So each chunk is a stream of its own, whose dictionary is the same part of the other
-//! object.
+//! Deflate's window is only 32 KiB, so each chunk is compressed separately. Its dictionary is the region of the similar
+//! object at the same offset.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,13 +14,14 @@ use storage_api::{Object, Resource};
 /// The fastest level with dynamic Huffman codes, which base64 needs.
 const LEVEL: Compression = Compression::new(2);
 const CHUNK_BYTES: usize = 16 << 10;
-/// How far equal text may have moved between two objects.
+/// How far matching text may be shifted between an object and its dictionary, in bytes.
 const MARGIN_BYTES: usize = 2 << 10;
-/// A dictionary is replaced once this many times its size was written with it, so that it follows its group's edits.
+/// A dictionary is replaced once the output compressed with it reaches this multiple of its size. This keeps it similar
+/// to the group's objects as they change.
 const DICTIONARY_LIFETIME: usize = 8;
 
 thread_local! {
-    /// Reused, because setting one up takes longer than compressing an object.
+    /// The compressor is reused, because creating one takes longer than compressing an object.
     static COMPRESSOR: RefCell<Compress> = RefCell::new(Compress::new(LEVEL, false));
     static GROUPS: RefCell<Groups> = RefCell::default();
 }
@@ -98,7 +99,8 @@ impl Deflated {
             })?;
         }
         Some(Self {
-            // Copied, because an allocator may not shrink in place.
+            // Copy to an exact-size allocation, because the allocator may not release the spare capacity of a shrunk
+            // buffer.
             streams: streams.as_slice().into(),
             dictionary,
             json_len: json.len(),
@@ -132,7 +134,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns an object of hexadecimal digits, which alone compress to about half. `shift` bytes precede them.
+    /// Returns an object that holds `shift` bytes of padding, then hexadecimal digits. Without a dictionary, they
+    /// compress to about half their size.
     fn object(seed: usize, shift: usize, length: usize) -> Arc<Object> {
         let words = (0..).map(|it| format!("{:016x}", clock::fnv1a(format!("{it} {seed} word").bytes())));
         let text = " ".repeat(shift) + &String::from_iter(words.take(length / 16 + 1));

@@ -18,7 +18,7 @@ pub(crate) const HEADER_BYTES: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileKind {
-    /// Changes in order.
+    /// A log segment: changes in revision order.
     Segment,
     /// All objects at one revision.
     Snapshot,

@@ -24,12 +24,12 @@ const COMPACT_ON_OPEN_BYTES: u64 = 4 << 20;
 /// the greatest class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WriteClass {
-    /// May use all of it.
+    /// May use the whole reserve.
     Delete,
     /// A small update that sets the deletion timestamp or removes a finalizer.
     Finalizing,
     SmallUpdate,
-    /// May use none of it.
+    /// May not use the reserve.
     Ordinary,
 }
 

@@ -177,7 +177,7 @@ impl Writer {
         self.shared.write().close(reason);
     }
 
-    /// Decides each write and encodes the frame into the buffer. Only accepted writes have an event.
+    /// Checks each write's precondition and encodes the frame into the buffer. Only accepted writes have an event.
     fn stage(&mut self, writes: Vec<Write>) -> StagedBatch {
         let (mut revision, current_versions) = {
             let state = self.shared.read();
@@ -402,7 +402,7 @@ impl Writer {
     }
 }
 
-/// A decided batch whose frame is in the buffer.
+/// A batch whose preconditions have been checked, and whose frame is in the buffer.
 struct StagedBatch {
     results: Vec<WriteResult>,
     /// One for each accepted write.

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_makes_the_next_write_short() {
+    fn an_idle_period_lowers_the_write_size_limit() {
         let now = Instant::now();
         for (pause, limit) in [(1, 65536), (2, 4096), (5, 4096)] {
             let mut sizer = WriteSizer::new(now);

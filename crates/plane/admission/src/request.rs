@@ -6,11 +6,11 @@ use serde_json::Value;
 /// The admission operation. A patch is an update, or a create if the object did not exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// There is a new object.
+    /// A create, which has only a new object.
     Create,
-    /// There is a new object and an old one.
+    /// An update, which has a new and an old object.
     Update,
-    /// There is an old object.
+    /// A delete, which has only an old object.
     Delete,
     /// The object is the options of an exec, an attach, a port forward or a proxy.
     Connect,

@@ -241,7 +241,7 @@ mod tests {
     use crate::registry::Registry;
 
     #[test]
-    fn schema_change_updates_the_tag_and_the_cache() {
+    fn schema_change_updates_the_etag_and_the_cache() {
         let registry = Registry::new();
         let install_crd = |schema_type: &str| {
             let crd = json!({

@@ -37,7 +37,7 @@ pub(crate) fn plan(snapshot: &Snapshot, timers: &mut Timers, actions: &mut Vec<A
     }
 }
 
-/// The pod's next status, `None` while there is nothing to do or it is not time yet.
+/// Returns the pod's next status, or `None` if no transition is due yet.
 fn next_status(pod: &Value, timers: &mut Timers) -> Option<Value> {
     let behaviour = Behaviour::from_pod(pod);
     match text(pod, "/status/phase") {

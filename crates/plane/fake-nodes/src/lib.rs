@@ -1,5 +1,5 @@
-//! Simulated clusters: nodes and workloads that start, fail and stop in an embedded control plane as a spec says. Each
-//! node's version and operating system identify it as simulated.
+//! Simulated clusters: nodes and workloads in an embedded control plane, whose pods start, fail and stop as configured.
+//! Each node's version and operating system identify it as simulated.
 //!
 //! Every controller is a pure function from a [`snapshot::Snapshot`] to [`action::Action`]s; [`run`] watches, plans
 //! and applies. There is no container runtime, network or storage.

@@ -13,7 +13,7 @@ use crate::{Error, Event, Events, to_signed};
 
 const MAX_CHANGES: usize = 10_000;
 
-/// One side of a change: a row of [`EventsBuilder::statement`].
+/// The old or the new version of a changed object: a row of [`EventsBuilder::statement`].
 pub(crate) struct JournalRow<'a> {
     pub(crate) sequence: i64,
     pub(crate) is_new: bool,
@@ -43,7 +43,7 @@ impl<'a> EventsBuilder<'a> {
                 newest,
             });
         }
-        // Sequence numbers have no gaps, so a range of them bounds the work.
+        // Sequence numbers have no gaps, so limiting their range bounds the number of rows read.
         let after = to_signed(requested);
         let until = snapshot
             .sequence

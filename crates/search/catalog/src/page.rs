@@ -16,7 +16,7 @@ const MAX_ROWS: usize = 10_000;
 pub(crate) struct Snapshot {
     /// The newest sequence number.
     pub(crate) sequence: i64,
-    /// The journal has every change after this one.
+    /// The compaction point: the journal has every change after this sequence number.
     pub(crate) compacted: i64,
     /// The resources by type ID.
     pub(crate) types: BTreeMap<i64, Gvr>,

@@ -68,7 +68,7 @@ pub(crate) fn apply_changes(lifecycle: &Value, cluster: &Value, template: &Value
     cluster
 }
 
-/// The map and the key that a path names.
+/// Returns the parent map and the key of the field at a path.
 fn parent_and_key<'a>(
     cluster: &'a mut Value,
     path: &'a str,

@@ -67,9 +67,9 @@ pub enum Operand {
     Time(i64),
     /// NULL, as a text.
     Null,
-    /// The [`crate::parse_number`] in a text.
+    /// A text converted with [`crate::parse_number`].
     ToNumber(Box<Operand>),
-    /// The [`crate::sort_text`] of a text.
+    /// A text converted with [`crate::sort_text`].
     SortText(Box<Operand>),
     /// A text with its ASCII letters in lower case.
     Lower(Box<Operand>),

@@ -1,4 +1,4 @@
-//! The conditions on one object that every query syntax is reduced to, and their evaluation.
+//! The filter tree that every query syntax is parsed into, and its evaluation against one object.
 
 use std::borrow::Cow;
 
@@ -8,7 +8,7 @@ use crate::path::{FieldPath, Step, elements, select};
 use crate::status::status_words;
 use crate::{Comparison, Gvr, ImageFilter, ResourceFilter, images, is_unhealthy, status, timestamp_micros};
 
-/// A glob: literal parts with any text between them.
+/// A glob, stored as the literal parts between its wildcards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern {
     pub(crate) parts: Vec<String>,
@@ -19,12 +19,12 @@ impl Pattern {
         Self { parts }
     }
 
-    /// Matches this text only.
+    /// Creates a pattern that matches exactly this text.
     pub fn exact(text: &str) -> Self {
         Self::from_parts(vec![text.to_owned()])
     }
 
-    /// Reads each `*` as any text.
+    /// Parses a glob, in which `*` matches any text.
     pub fn glob(text: &str) -> Self {
         Self::from_parts(text.split('*').map(str::to_owned).collect())
     }
@@ -63,7 +63,7 @@ impl Pattern {
         patterns.iter().any(|pattern| pattern.matches(text))
     }
 
-    /// Whether some text matches both patterns.
+    /// Whether the patterns overlap: at least one string matches both.
     pub fn overlaps(&self, other: &Self) -> bool {
         match (self.parts(), other.parts()) {
             ([a, .., y], [b, .., z]) => {

@@ -9,7 +9,7 @@ use crate::{Gvr, Query, ResourceFilter, Test, invalid_parameter, time};
 
 /// The prefix of every continue token of history; a new format takes a new prefix.
 const TOKEN_PREFIX: &str = "h1.";
-/// The lock of a leader election from before Leases.
+/// The legacy leader election annotation, which was used before Leases.
 const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 
 /// The time range and options of a history request. Times are microseconds since the epoch.

@@ -1,5 +1,5 @@
-//! A search over the fleet as a value: [`Query`], parsed from Clusterpedia's URL parameters and search labels and from
-//! the syntax of `tombolo find`, and evaluated against one object. It is independent of HTTP and of the database.
+//! The search [`Query`]: parsing it from Clusterpedia's URL parameters and search labels and from the syntax of
+//! `tombolo find`, and evaluating it against one object. It is independent of HTTP and of the database.
 
 mod check;
 mod compare;
@@ -90,7 +90,7 @@ pub struct OwnerSearch {
     /// Where the walk starts.
     pub start: OwnerStart,
     pub direction: OwnerDirection,
-    /// How many generations it skips: 0 finds children or the owner.
+    /// The number of ownership levels to skip: 0 finds the direct dependents or the direct owner.
     pub seniority: u8,
 }
 

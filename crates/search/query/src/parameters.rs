@@ -410,7 +410,7 @@ fn field_filters(text: &str) -> Result<Vec<Filter>, String> {
     selector::parse(text)?.iter().map(filter).collect()
 }
 
-/// Keeps a query within what one SQL statement can hold.
+/// Rejects a query that is too large for one SQL statement.
 fn check_size(filters: &[Filter]) -> Result<(), String> {
     let size = |test: &Test| {
         if let Test::Field(_, condition) = test {

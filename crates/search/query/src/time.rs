@@ -1,4 +1,4 @@
-//! Instants and ages as queries write them, in microseconds.
+//! Parses the timestamps and ages in queries into microseconds.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;

@@ -34,7 +34,7 @@ impl SystemDisk {
     /// Locks a directory for this process, creating it if needed.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] if another process (or another part of this one) holds it; otherwise the operating
+    /// [`io::ErrorKind::WouldBlock`] if the directory is already locked, even by this process; otherwise the operating
     /// system's error.
     pub fn open(root: &Path) -> io::Result<Self> {
         create_private_dir(root)?;

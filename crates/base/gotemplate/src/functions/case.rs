@@ -178,7 +178,7 @@ fn to_delimited_case(text: &str, connector: char) -> String {
     let mut out = String::new();
     let mut rest = text;
     let mut previous = Connector;
-    // Whether numbers and lowercase letters now run together, as in 2m3s.
+    // Whether the current word mixes digits and lowercase letters without connectors, as in `2m3s`.
     let mut is_in_number = false;
     while let Some((class, word, after)) = first_word(rest) {
         let is_suffix = class == Number && after.chars().next().map(self::classify) != Some(Lower);

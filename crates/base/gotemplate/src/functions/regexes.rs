@@ -129,7 +129,8 @@ fn compile(call: &Call<'_>) -> Result<Rc<CompiledPattern>> {
             }
         }
     };
-    // A search keeps every group's position for every state.
+    // The cost grows with the number of capture groups, because a search stores their positions for every automaton
+    // state.
     let groups = regex.captures_len();
     call.runtime.charge_memory(size * groups)?;
     let pattern = Rc::new(CompiledPattern {

@@ -250,7 +250,7 @@ impl Bound {
         }
         let order = version.compare(bound);
         let compare_prefix = |length: usize| version.numbers[..length].cmp(&bound.numbers[..length]);
-        // `*` counts as 0.0.x in the comparisons that look at a prefix.
+        // For operators that compare a version prefix, treat a bare `*` as `0.0.x`.
         let prefix_order = compare_prefix(if fixed_parts == 1 { 1 } else { 2 });
         match operator {
             "" | "=" if fixed_parts == 3 => order.is_eq(),

@@ -70,7 +70,7 @@ fn recursive_functions_fit_the_stack_at_maximum_nesting() {
     );
     let json = format!("mustFromJson `{}1{}`", r#"{"a":"#.repeat(127), "}".repeat(127));
     let parentheses = MAX_NESTING - 1;
-    // The main template and the last one take a level each.
+    // The main template and the innermost template each use one nesting level.
     let calls = MAX_CALL_DEPTH - parentheses - 2;
     let chain = (0..calls).map(|n| format!("{{{{define `{n}`}}}}{{{{template `{}` .}}}}{{{{end}}}}", n + 1));
     let chain: String = chain.collect();

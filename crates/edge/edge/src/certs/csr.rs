@@ -27,7 +27,7 @@ const SUBJECT_ALT_NAME: &[u8] = b"\x06\x03\x55\x1d\x11";
 const EXTENSION_REQUEST: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x09\x0e";
 const ECDSA_WITH_SHA256: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02";
 
-/// A certificate for `system:node:NAME`. It is a serving certificate if it has names or addresses.
+/// The subject and SANs of a certificate for `system:node:NAME`. With SANs it is a serving certificate.
 #[derive(Debug, Clone, Default)]
 pub struct CsrSpec {
     pub node: String,

@@ -1,4 +1,5 @@
-//! The certificate of the TLS listeners. Pods address the proxy as the API server, so it has that server's names too.
+//! The serving certificate of the TLS listeners. Pods connect to the proxy as if it were the API server, so the
+//! certificate also has the API server's SANs.
 
 use std::net::IpAddr;
 use std::sync::Arc;

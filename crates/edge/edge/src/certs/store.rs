@@ -21,9 +21,9 @@ use x509_parser::prelude::GeneralName;
 
 use crate::files;
 
-/// The longest forced pause between two renewals. After a renewal, the next one waits for a twentieth of the
-/// certificate's lifetime, up to this limit, even if the wall clock says that it is due.
-const MAX_PAUSE: Duration = Duration::from_hours(6);
+/// The cap on the cooldown between renewals. After a renewal, the next one waits for a twentieth of the certificate's
+/// lifetime, up to this cap, even if the wall clock says that it is due.
+const MAX_RENEWAL_COOLDOWN: Duration = Duration::from_hours(6);
 
 /// A usable certificate with its key.
 #[derive(Debug, Clone)]
@@ -114,7 +114,8 @@ impl Certificate {
                 tracing::warn!("a new certificate is already due for renewal; check the node's clock");
             }
             let lifetime = self.validity.not_after.duration_since(self.validity.not_before);
-            tokio::time::sleep_until(received_at + (lifetime.unsigned_abs() / 20).min(MAX_PAUSE)).await;
+            tokio::time::sleep_until(received_at + (lifetime.unsigned_abs() / 20).min(MAX_RENEWAL_COOLDOWN))
+                .await;
         }
         // Sleep in steps, because the wall clock of a node may jump and its autonomy may change.
         while let Ok(remaining_seconds @ 1..) = u64::try_from(due() - env.now().as_second()) {

@@ -10,7 +10,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
-/// The fields of a kubeconfig's user that name a file; with `-data` they hold its content.
+/// The kubeconfig user fields that hold a file path. Each has an inline variant with the suffix `-data`.
 const CERTIFICATE_FIELDS: [&str; 2] = ["client-certificate", "client-key"];
 
 /// The CA, connection settings and node credential for the API servers.

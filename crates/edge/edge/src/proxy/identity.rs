@@ -173,7 +173,7 @@ impl Proxy {
                     self.authenticate_token(&self.tenant_token().await.ok_or_else(missing_token_error)?)
                         .await
                 }
-                // The token could be one that must be replaced with the tenant's.
+                // The token may be one that must be replaced with the tenant's service account token.
                 (Some(_), None) => Err(unavailable("the API server has not confirmed this token")),
                 _ => Ok(authenticated),
             };

@@ -63,7 +63,7 @@ pub struct Proxy {
     shutdown: CancellationToken,
     streams: Mutex<streams::Streams>,
     auth_cache: Mutex<AuthCache>,
-    /// Signs the tokens that are issued offline.
+    /// The key that signs the tokens that are issued offline.
     token_key: hmac::Key,
     inputs: inputs::Inputs,
     pod_reports: peers::PodReportExchange,
@@ -144,7 +144,7 @@ impl Proxy {
     /// Opens the mirror, imports YurtHub's cache on the first start, and starts the background tasks.
     ///
     /// # Errors
-    /// The mirror cannot be opened, or a disabled filter is unknown.
+    /// The mirror cannot be opened, or the list of disabled filters has an unknown name.
     pub async fn start(
         config: Arc<Config>,
         cloud: Cloud,
@@ -165,7 +165,7 @@ impl Proxy {
     /// Starts the proxy with a mirror that is already open.
     ///
     /// # Errors
-    /// A disabled filter is unknown.
+    /// The list of disabled filters has an unknown name.
     pub fn with_mirror(
         config: Arc<Config>,
         cloud: Cloud,

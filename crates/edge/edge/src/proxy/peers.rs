@@ -133,7 +133,7 @@ impl Proxy {
         }
     }
 
-    /// The address at which the pool's other nodes expect this one.
+    /// This node's address in the pool's member list.
     pub(crate) fn member_address(&self) -> Option<IpAddr> {
         self.pod_reports
             .members

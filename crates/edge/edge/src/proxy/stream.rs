@@ -26,7 +26,7 @@ pub(super) const INEXACT_CURSOR: u64 = 1;
 const PAGED_LIST_TTL: Duration = Duration::from_secs(120);
 /// The maximum number of unfinished paged lists per stream.
 const MAX_PAGED_LISTS: usize = 8;
-/// How long clients may still come back with a resourceVersion from before a restore.
+/// How long after a restore clients may still present a resourceVersion from before it.
 const PRE_RESTORE_VERSION_TTL: Duration = Duration::from_mins(5);
 /// How long a leader may take to detect a restore. Followers treat data received within this time as unverified.
 const LEADER_LAG: Duration = Duration::from_mins(2);

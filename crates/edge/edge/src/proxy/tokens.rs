@@ -1,7 +1,9 @@
 //! Service account tokens. Offline, the proxy issues local tokens so that the kubelet can start pods. They are signed
 //! with a local key, and only this proxy accepts them. Back online, the proxy exchanges a local token for a real one
 //! until the kubelet has replaced the pod's token.
-//! other audience, the proxy returns the last token that the cloud issued.
+//!
+//! No other service would accept a local token. For any audience other than the API server, the proxy therefore returns
+//! the last token that the cloud issued.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Names, values, events and plans.
+//! Tests name mapping, value comparison, event parsing and planning.
 
 use iot_plan::plan::{self, EdgeXLookup, Snapshot, Step};
 use iot_plan::{Kind, event, extras, value};

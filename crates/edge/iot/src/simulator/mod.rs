@@ -1,5 +1,5 @@
 //! An in-memory EdgeX, for trials, tests and benchmarks: the part of core-metadata's and core-command's API that the
-//! dock uses, with EdgeX 3.1's status codes. Every device is a set of values that keep what is written to them.
+//! dock uses, with EdgeX 3.1's status codes. Reading a device property returns the last value written to it.
 
 mod command;
 mod metadata;

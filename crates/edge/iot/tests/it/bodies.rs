@@ -7,7 +7,7 @@ use std::process::Command;
 use iot_plan::Kind::{self, Device, Profile, Service};
 use serde_json::{Value, json};
 
-use crate::world::{Site, World, device_spec, profile_spec};
+use crate::fixture::{Fixture, Site, device_spec, profile_spec};
 
 /// Validates each request against EdgeX 3.1 and 4.0. Returns `None` if Go is not installed.
 fn validate(requests: &[Value]) -> Option<Vec<Value>> {
@@ -38,8 +38,8 @@ fn validate(requests: &[Value]) -> Option<Vec<Value>> {
 
 #[tokio::test(start_paused = true)]
 async fn edgex_accepts_every_body_and_loses_no_field() {
-    let world = World::start(Site::simulated(0)).await;
-    let _dock = world.start_dock();
+    let fixture = Fixture::start(Site::simulated(0)).await;
+    let _dock = fixture.start_dock();
     let mut profile = profile_spec();
     profile["deviceResources"][0] = json!({
         "name": "Float32", "description": "d", "isHidden": true, "tag": "t", "attributes": {"register": "4"},
@@ -70,18 +70,18 @@ async fn edgex_accepts_every_body_and_loses_no_field() {
             json!({"location": "roof", "autoEvents": events, "operatingState": "DOWN", "serviceName": "T-Rest", "protocols": {"b": {"c": "d"}}}),
         ),
     ] {
-        world.create(kind, name, spec, json!({"managed": true})).await;
+        fixture.create(kind, name, spec, json!({"managed": true})).await;
         for edit in [
             json!({}),
             edit,
             json!({"description": "d", "labels": ["a"]}),
             json!({"description": null, "labels": null, "location": null}),
         ] {
-            world.patch_spec(kind, &name.to_lowercase(), edit).await;
-            world.wait_for_sync(kind, &name.to_lowercase()).await;
+            fixture.patch_spec(kind, &name.to_lowercase(), edit).await;
+            fixture.wait_for_sync(kind, &name.to_lowercase()).await;
         }
     }
-    let writes = world
+    let writes = fixture
         .site
         .take_requests()
         .into_iter()

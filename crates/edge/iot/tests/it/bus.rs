@@ -10,7 +10,7 @@ use iot_plan::Kind::Device;
 use rumqttc::{AsyncClient, Broker, Event, MqttOptions, Packet, PublishOptions, QoS};
 use serde_json::{Value, json};
 
-use crate::world::{Site, World, config};
+use crate::fixture::{Fixture, Site, config};
 
 struct Mosquitto(Child);
 
@@ -71,11 +71,11 @@ async fn events_sync_between_polls_and_polling_is_the_fallback() {
     let Some(broker) = mosquitto(port) else {
         return testkit::skip("needs mosquitto");
     };
-    let world = World::start(Site::simulated(0)).await;
-    world
+    let fixture = Fixture::start(Site::simulated(0)).await;
+    fixture
         .wait_until(async || TcpStream::connect(("127.0.0.1", port)).is_ok(), |it| *it)
         .await;
-    world.site.add_device("T-Old").await;
+    fixture.site.add_device("T-Old").await;
     let bus = Some(Bus {
         host: "127.0.0.1".to_owned(),
         port,
@@ -85,25 +85,27 @@ async fn events_sync_between_polls_and_polling_is_the_fallback() {
     });
 
     // The poll period is longer than the test.
-    let dock = world.start_dock_with(
+    let dock = fixture.start_dock_with(
         Config {
             period: Duration::from_hours(1),
             bus: bus.clone(),
             ..config("hz")
         },
-        &world.site,
+        &fixture.site,
     );
-    world.wait_for_import().await;
-    world.site.add_device("T-New").await;
+    fixture.wait_for_import().await;
+    fixture.site.add_device("T-New").await;
     let base64_payload =
         json!(base64::engine::general_purpose::STANDARD.encode(event("add", "T-New").to_string()));
     let added = async || {
         // The dock may not have subscribed yet.
         publish(port, "add", base64_payload.clone()).await;
-        world.get(Device, "hz-t-new").await
+        fixture.get(Device, "hz-t-new").await
     };
-    world.wait_until(added, |it| it["status"]["synced"] == true).await;
-    world.site.edgex.delete(Device, "T-Old").await.unwrap();
+    fixture
+        .wait_until(added, |it| it["status"]["synced"] == true)
+        .await;
+    fixture.site.edgex.delete(Device, "T-Old").await.unwrap();
     for payload in [
         json!("not an event"),
         event("delete", "T-New"),
@@ -111,32 +113,32 @@ async fn events_sync_between_polls_and_polling_is_the_fallback() {
     ] {
         publish(port, "delete", payload).await;
     }
-    world.wait_for_object(Device, "hz-t-old", Value::is_null).await;
-    world.wait_for_sync(Device, "hz-t-new").await;
+    fixture.wait_for_object(Device, "hz-t-old", Value::is_null).await;
+    fixture.wait_for_sync(Device, "hz-t-new").await;
     drop(dock);
 
     let period = Duration::from_millis(100);
-    let _dock = world.start_dock_with(
+    let _dock = fixture.start_dock_with(
         Config {
             period,
             bus,
             ..config("hz")
         },
-        &world.site,
+        &fixture.site,
     );
-    let calls = async || Vec::from_iter(world.site.take_requests().into_iter().map(|it| it.line));
-    world
+    let calls = async || Vec::from_iter(fixture.site.take_requests().into_iter().map(|it| it.line));
+    fixture
         .wait_until(calls, |lines| lines.iter().any(|it| it == "metadata GET ping"))
         .await;
     drop(broker);
     let lists_every_round = async || {
-        world.site.take_requests();
+        fixture.site.take_requests();
         tokio::time::sleep(period * 4).await;
         let lines = calls().await;
         lines.iter().filter(|it| it.contains("device/all")).count() >= 2
             && lines.iter().all(|it| it != "metadata GET ping")
     };
-    world.wait_until(lists_every_round, |it| *it).await;
-    world.site.add_device("T-Later").await;
-    world.wait_for_sync(Device, "hz-t-later").await;
+    fixture.wait_until(lists_every_round, |it| *it).await;
+    fixture.site.add_device("T-Later").await;
+    fixture.wait_for_sync(Device, "hz-t-later").await;
 }

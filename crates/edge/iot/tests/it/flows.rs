@@ -7,7 +7,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::world::{
+use crate::fixture::{
     Fault, POLL_PERIOD, Site, condition, config, desired_value_patch, device_spec, profile_spec, resource,
     with_any_edgex,
 };
@@ -18,15 +18,15 @@ fn specs(objects: &[Value]) -> Vec<(&str, &Value)> {
 
 #[test]
 fn imports_everything_into_an_empty_cluster() {
-    with_any_edgex(async |world| {
-        let (start, dock) = (Instant::now(), world.start_dock());
-        world.wait_for_import().await;
+    with_any_edgex(async |fixture| {
+        let (start, dock) = (Instant::now(), fixture.start_dock());
+        fixture.wait_for_import().await;
         assert!(start.elapsed() < POLL_PERIOD * 3 || std::env::var_os("TOMBOLO_EDGEX_METADATA").is_some());
-        assert!(world.list(Device).await.len() >= 5);
+        assert!(fixture.list(Device).await.len() >= 5);
         for kind in Kind::ALL {
-            for edgex_object in world.site.list(kind).await {
+            for edgex_object in fixture.site.list(kind).await {
                 let name = edgex_object["name"].as_str().unwrap();
-                let object = world.get(kind, &format!("hz-{}", name.to_lowercase())).await;
+                let object = fixture.get(kind, &format!("hz-{}", name.to_lowercase())).await;
                 assert_eq!(meta::label(&object, NAME_LABEL), Some(name));
                 assert_eq!(
                     object["status"][if kind == Profile { "id" } else { "edgeId" }],
@@ -38,31 +38,31 @@ fn imports_everything_into_an_empty_cluster() {
                 );
                 assert_eq!(object["metadata"]["finalizers"], json!([kind.finalizer()]));
                 // Making the object managed changes nothing, not even fields that the spec cannot express.
-                world
+                fixture
                     .patch_spec(kind, meta::name(&object), json!({"managed": true}))
                     .await;
-                world.wait_for_sync(kind, meta::name(&object)).await;
+                fixture.wait_for_sync(kind, meta::name(&object)).await;
             }
         }
-        assert_eq!(world.site.take_writes(), Vec::<String>::new());
-        world.wait_until(async || dock.is_ready(), |it| *it).await;
-        world.assert_idle().await;
+        assert_eq!(fixture.site.take_writes(), Vec::<String>::new());
+        fixture.wait_until(async || dock.is_ready(), |it| *it).await;
+        fixture.assert_idle().await;
     });
 }
 
 #[test]
 fn creates_a_profile_a_service_and_a_device() {
-    with_any_edgex(async |world| {
-        let _dock = world.start_dock();
+    with_any_edgex(async |fixture| {
+        let _dock = fixture.start_dock();
         let service = json!({"baseAddress": "http://127.0.0.1:59986"});
         for (kind, name, spec) in [
             (Profile, "T-Profile", profile_spec()),
             (Service, "T-Rest", service),
             (Device, "T-Device", device_spec()),
         ] {
-            world.create(kind, name, spec.clone(), json!({})).await;
-            let object = world.wait_for_sync(kind, &name.to_lowercase()).await;
-            let edgex_object = world.site.get(kind, name).await;
+            fixture.create(kind, name, spec.clone(), json!({})).await;
+            let object = fixture.wait_for_sync(kind, &name.to_lowercase()).await;
+            let edgex_object = fixture.site.get(kind, name).await;
             assert!(edgex_object["id"].is_string());
             assert_eq!(
                 object["status"][if kind == Profile { "id" } else { "edgeId" }],
@@ -71,21 +71,21 @@ fn creates_a_profile_a_service_and_a_device() {
             assert_eq!(meta::generation(&object), 1, "{object}");
         }
         assert_eq!(
-            world.site.get(Device, "T-Device").await["protocols"],
+            fixture.site.get(Device, "T-Device").await["protocols"],
             device_spec()["protocols"]
         );
-        assert_eq!(world.site.take_writes().len(), 3);
-        world.wait_for_import().await;
-        world.assert_idle().await;
+        assert_eq!(fixture.site.take_writes().len(), 3);
+        fixture.wait_for_import().await;
+        fixture.assert_idle().await;
     });
 }
 
 #[test]
 fn a_device_waits_for_its_profile() {
-    with_any_edgex(async |world| {
-        let _dock = world.start_dock();
-        world.create(Device, "T-Device", device_spec(), json!({})).await;
-        let object = world
+    with_any_edgex(async |fixture| {
+        let _dock = fixture.start_dock();
+        fixture.create(Device, "T-Device", device_spec(), json!({})).await;
+        let object = fixture
             .wait_for_reason(Device, "t-device", "Synced", "CreateFailed")
             .await;
         assert_eq!(object["status"]["synced"], false);
@@ -96,11 +96,11 @@ fn a_device_waits_for_its_profile() {
                 .contains("T-Profile"),
             "{object}"
         );
-        world
+        fixture
             .create(Profile, "T-Profile", profile_spec(), json!({}))
             .await;
         assert_eq!(
-            world.wait_for_sync(Device, "t-device").await["status"]["synced"],
+            fixture.wait_for_sync(Device, "t-device").await["status"]["synced"],
             true
         );
     });
@@ -108,30 +108,30 @@ fn a_device_waits_for_its_profile() {
 
 #[test]
 fn a_locked_device_gets_its_value_when_it_is_unlocked() {
-    with_any_edgex(async |world| {
-        world.site.add_device("T-Device").await;
-        let (_dock, name) = (world.start_dock(), "hz-t-device");
-        world.wait_for_sync(Device, name).await;
+    with_any_edgex(async |fixture| {
+        fixture.site.add_device("T-Device").await;
+        let (_dock, name) = (fixture.start_dock(), "hz-t-device");
+        fixture.wait_for_sync(Device, name).await;
         let mut edit = desired_value_patch("Int16", "42");
         edit["adminState"] = json!("LOCKED");
         edit["operatingState"] = Value::Null;
-        world.patch_spec(Device, name, edit).await;
-        let object = world
+        fixture.patch_spec(Device, name, edit).await;
+        let object = fixture
             .wait_for_reason(Device, name, "PropertiesSynced", "DeviceLocked")
             .await;
         assert_eq!(object["status"]["adminState"], "LOCKED");
-        let edgex_object = world.site.get(Device, "T-Device").await;
+        let edgex_object = fixture.site.get(Device, "T-Device").await;
         assert_eq!(
             (&edgex_object["adminState"], &edgex_object["operatingState"]),
             (&json!("LOCKED"), &json!("UP"))
         );
         let lock = r#"metadata PATCH device [{"apiVersion":"v3","device":{"adminState":"LOCKED","name":"T-Device"}}]"#;
-        assert_eq!(world.site.take_writes(), [lock]);
+        assert_eq!(fixture.site.take_writes(), [lock]);
 
-        world
+        fixture
             .patch_spec(Device, name, json!({"adminState": "UNLOCKED"}))
             .await;
-        world
+        fixture
             .wait_for_object(Device, name, |device| {
                 device["status"]["deviceProperties"]["Int16"]["actualValue"] == "42"
             })
@@ -141,10 +141,10 @@ fn a_locked_device_gets_its_value_when_it_is_unlocked() {
 
 #[test]
 fn a_desired_value_is_written_once() {
-    with_any_edgex(async |world| {
-        world.site.add_device("T-Device").await;
-        let (_dock, name) = (world.start_dock(), "hz-t-device");
-        world.wait_for_sync(Device, name).await;
+    with_any_edgex(async |fixture| {
+        fixture.site.add_device("T-Device").await;
+        let (_dock, name) = (fixture.start_dock(), "hz-t-device");
+        fixture.wait_for_sync(Device, name).await;
         for (property, value, body, reported) in [
             ("Float32", "66.66", json!({"Float32": "66.66"}), "6.666"),
             (
@@ -161,13 +161,13 @@ fn a_desired_value_is_written_once() {
                 r#"{"Float32":"5"#,
             ),
         ] {
-            world
+            fixture
                 .patch_spec(Device, name, json!({"deviceProperties": null}))
                 .await;
-            world
+            fixture
                 .patch_spec(Device, name, desired_value_patch(property, value))
                 .await;
-            let object = world
+            let object = fixture
                 .wait_for_reason(Device, name, "PropertiesSynced", "Synced")
                 .await;
             let entry = &object["status"]["deviceProperties"][property];
@@ -183,80 +183,83 @@ fn a_desired_value_is_written_once() {
                 "{entry}"
             );
             assert_eq!(
-                world.site.take_writes(),
+                fixture.site.take_writes(),
                 [format!("command PUT device/name/T-Device/{property} {body}")]
             );
         }
-        world.wait_for_import().await;
-        world.assert_idle().await;
+        fixture.wait_for_import().await;
+        fixture.assert_idle().await;
     });
 }
 
 #[test]
 fn deletions_propagate_in_both_directions() {
-    with_any_edgex(async |world| {
+    with_any_edgex(async |fixture| {
         for name in ["T-One", "T-Two", "T-Managed"] {
-            world.site.add_device(name).await;
+            fixture.site.add_device(name).await;
         }
-        let _dock = world.start_dock();
-        world.wait_for_import().await;
-        world.delete(Device, "hz-t-one").await;
-        world.wait_for_object(Device, "hz-t-one", Value::is_null).await;
-        assert!(world.site.get(Device, "T-One").await.is_null());
+        let _dock = fixture.start_dock();
+        fixture.wait_for_import().await;
+        fixture.delete(Device, "hz-t-one").await;
+        fixture.wait_for_object(Device, "hz-t-one", Value::is_null).await;
+        assert!(fixture.site.get(Device, "T-One").await.is_null());
 
-        world
+        fixture
             .patch_spec(Device, "hz-t-managed", json!({"managed": true}))
             .await;
-        let before = world.wait_for_sync(Device, "hz-t-managed").await;
-        world.site.take_requests();
+        let before = fixture.wait_for_sync(Device, "hz-t-managed").await;
+        fixture.site.take_requests();
         for name in ["T-Two", "T-Managed"] {
-            world.site.edgex.delete(Device, name).await.unwrap();
+            fixture.site.edgex.delete(Device, name).await.unwrap();
         }
-        world.wait_for_object(Device, "hz-t-two", Value::is_null).await;
-        let after = world
+        fixture.wait_for_object(Device, "hz-t-two", Value::is_null).await;
+        let after = fixture
             .wait_for_object(Device, "hz-t-managed", |device| {
                 device["status"]["edgeId"] != before["status"]["edgeId"]
             })
             .await;
         assert_eq!(
             after["status"]["edgeId"],
-            world.site.get(Device, "T-Managed").await["id"]
+            fixture.site.get(Device, "T-Managed").await["id"]
         );
-        assert_eq!(world.site.take_writes().len(), 1);
+        assert_eq!(fixture.site.take_writes().len(), 1);
 
         // EdgeX refuses to delete a profile that is in use, so the finalizer stays.
-        world.delete(Profile, "hz-t-profile").await;
-        world
+        fixture.delete(Profile, "hz-t-profile").await;
+        fixture
             .wait_for_reason(Profile, "hz-t-profile", "Synced", "DeleteFailed")
             .await;
-        world.delete(Device, "hz-t-managed").await;
-        world
+        fixture.delete(Device, "hz-t-managed").await;
+        fixture
             .wait_for_object(Profile, "hz-t-profile", Value::is_null)
             .await;
-        assert!(world.site.get(Profile, "T-Profile").await.is_null());
+        assert!(fixture.site.get(Profile, "T-Profile").await.is_null());
     });
 }
 
 #[test]
 fn an_outage_changes_only_conditions() {
-    with_any_edgex(async |world| {
-        let dock = world.start_dock();
-        world.wait_for_import().await;
-        let before = world.list(Device).await;
-        world
+    with_any_edgex(async |fixture| {
+        let dock = fixture.start_dock();
+        fixture.wait_for_import().await;
+        let before = fixture.list(Device).await;
+        fixture
             .site
             .inject_faults(|line| line.starts_with("metadata").then_some(Fault::RefuseConnection));
         let is_unknown =
             |it: &Value| condition(it, "Synced")["status"] == "Unknown" && it["status"]["synced"] == true;
         for kind in Kind::ALL {
-            world
-                .wait_until(async || world.list(kind).await, |all| all.iter().all(is_unknown))
+            fixture
+                .wait_until(
+                    async || fixture.list(kind).await,
+                    |all| all.iter().all(is_unknown),
+                )
                 .await;
         }
-        world.assert_idle().await;
+        fixture.assert_idle().await;
         sleep(POLL_PERIOD).await;
         assert!(!dock.is_ready());
-        let during_outage = world.list(Device).await;
+        let during_outage = fixture.list(Device).await;
         assert_eq!(specs(&during_outage), specs(&before));
         assert!(
             condition(&during_outage[0], "Synced")["message"]
@@ -265,22 +268,22 @@ fn an_outage_changes_only_conditions() {
                 .ends_with("connection refused")
         );
 
-        world.site.clear_faults();
-        world.wait_for_import().await;
-        assert_eq!(specs(&world.list(Device).await), specs(&before));
-        world.wait_until(async || dock.is_ready(), |it| *it).await;
-        assert_eq!(world.site.take_writes(), Vec::<String>::new());
+        fixture.site.clear_faults();
+        fixture.wait_for_import().await;
+        assert_eq!(specs(&fixture.list(Device).await), specs(&before));
+        fixture.wait_until(async || dock.is_ready(), |it| *it).await;
+        assert_eq!(fixture.site.take_writes(), Vec::<String>::new());
     });
 }
 
 #[test]
 fn equal_names_in_different_pools_do_not_collide() {
-    with_any_edgex(async |world| {
+    with_any_edgex(async |fixture| {
         let other = Site::simulated(0);
-        for site in [&world.site, &other] {
+        for site in [&fixture.site, &other] {
             site.add_device("T-Device").await;
         }
-        world
+        fixture
             .create(
                 Device,
                 "T-Foreign",
@@ -288,39 +291,44 @@ fn equal_names_in_different_pools_do_not_collide() {
                 json!({"nodePool": "elsewhere", "managed": true}),
             )
             .await;
-        let foreign = world.get(Device, "t-foreign").await;
-        let _docks = [world.start_dock(), world.start_dock_with(config("bj"), &other)];
+        let foreign = fixture.get(Device, "t-foreign").await;
+        let _docks = [
+            fixture.start_dock(),
+            fixture.start_dock_with(config("bj"), &other),
+        ];
         for pool in ["hz", "bj"] {
             assert_eq!(
-                world.wait_for_sync(Device, &format!("{pool}-t-device")).await["spec"]["nodePool"],
+                fixture.wait_for_sync(Device, &format!("{pool}-t-device")).await["spec"]["nodePool"],
                 pool
             );
         }
-        world
+        fixture
             .patch_spec(Device, "bj-t-device", desired_value_patch("Int16", "7"))
             .await;
-        world
+        fixture
             .wait_for_reason(Device, "bj-t-device", "PropertiesSynced", "Synced")
             .await;
-        world.delete(Device, "bj-t-device").await;
-        world.wait_for_object(Device, "bj-t-device", Value::is_null).await;
+        fixture.delete(Device, "bj-t-device").await;
+        fixture
+            .wait_for_object(Device, "bj-t-device", Value::is_null)
+            .await;
         assert_eq!(
-            (other.take_writes().len(), world.site.take_writes().len()),
+            (other.take_writes().len(), fixture.site.take_writes().len()),
             (2, 0)
         );
-        world.wait_for_sync(Device, "hz-t-device").await;
-        assert_eq!(world.get(Device, "t-foreign").await, foreign);
+        fixture.wait_for_sync(Device, "hz-t-device").await;
+        assert_eq!(fixture.get(Device, "t-foreign").await, foreign);
     });
 }
 
 #[test]
 fn a_restart_writes_nothing() {
-    with_any_edgex(async |world| {
-        let dock = world.start_dock();
-        world
+    with_any_edgex(async |fixture| {
+        let dock = fixture.start_dock();
+        fixture
             .create(Profile, "T-Profile", profile_spec(), json!({"managed": true}))
             .await;
-        world
+        fixture
             .create(
                 Device,
                 "T-Device",
@@ -328,26 +336,26 @@ fn a_restart_writes_nothing() {
                 desired_value_patch("Float32", "66.66"),
             )
             .await;
-        world
+        fixture
             .wait_for_reason(Device, "t-device", "PropertiesSynced", "Synced")
             .await;
-        world.wait_for_import().await;
+        fixture.wait_for_import().await;
         drop(dock);
-        let dock = world.start_dock();
-        world.assert_idle().await;
+        let dock = fixture.start_dock();
+        fixture.assert_idle().await;
         assert!(dock.is_ready());
     });
 }
 
 #[test]
 fn every_field_is_synced_from_the_authoritative_side() {
-    with_any_edgex(async |world| {
-        world.site.add_device("T-Device").await;
+    with_any_edgex(async |fixture| {
+        fixture.site.add_device("T-Device").await;
         let service =
             json!({"name": "T-Rest", "baseAddress": "http://127.0.0.1:1", "adminState": "UNLOCKED"});
-        world.site.edgex.create(Service, &service).await.unwrap();
-        let _dock = world.start_dock();
-        world.wait_for_import().await;
+        fixture.site.edgex.create(Service, &service).await.unwrap();
+        let _dock = fixture.start_dock();
+        fixture.wait_for_import().await;
         let mut resources = profile_spec()["deviceResources"].as_array().unwrap().clone();
         resources.push(resource("Level", "Uint8", "R"));
         resources[0]["properties"]["maximum"] = json!("99.5");
@@ -370,18 +378,18 @@ fn every_field_is_synced_from_the_authoritative_side() {
             ),
         ] {
             let object = format!("hz-{}", name.to_lowercase());
-            let original = world.get(kind, &object).await["spec"].clone();
-            world.patch_spec(kind, &object, edit.clone()).await;
+            let original = fixture.get(kind, &object).await["spec"].clone();
+            fixture.patch_spec(kind, &object, edit.clone()).await;
             assert_eq!(
-                world.wait_for_sync(kind, &object).await["spec"],
+                fixture.wait_for_sync(kind, &object).await["spec"],
                 original,
                 "EdgeX wins"
             );
 
-            world.patch_spec(kind, &object, json!({"managed": true})).await;
-            world.patch_spec(kind, &object, edit.clone()).await;
-            world.wait_for_sync(kind, &object).await;
-            let mut edgex_object = world.site.get(kind, name).await;
+            fixture.patch_spec(kind, &object, json!({"managed": true})).await;
+            fixture.patch_spec(kind, &object, edit.clone()).await;
+            fixture.wait_for_sync(kind, &object).await;
+            let mut edgex_object = fixture.site.get(kind, name).await;
             for (field, value) in edit.as_object().unwrap() {
                 assert_eq!(
                     iot_plan::convert::to_spec(kind, &edgex_object)[field],
@@ -389,25 +397,25 @@ fn every_field_is_synced_from_the_authoritative_side() {
                     "{field}"
                 );
             }
-            assert_eq!(world.site.take_writes().len(), 1);
+            assert_eq!(fixture.site.take_writes().len(), 1);
 
             edgex_object["description"] = json!("from EdgeX");
-            world.site.edgex.update(kind, &edgex_object).await.unwrap();
-            world
+            fixture.site.edgex.update(kind, &edgex_object).await.unwrap();
+            fixture
                 .wait_until(
-                    async || world.site.get(kind, name).await,
+                    async || fixture.site.get(kind, name).await,
                     |it| it["description"] == "d",
                 )
                 .await;
-            world.patch_spec(kind, &object, json!({"managed": false})).await;
-            world.wait_for_sync(kind, &object).await;
-            world.site.edgex.update(kind, &edgex_object).await.unwrap();
-            world
+            fixture.patch_spec(kind, &object, json!({"managed": false})).await;
+            fixture.wait_for_sync(kind, &object).await;
+            fixture.site.edgex.update(kind, &edgex_object).await.unwrap();
+            fixture
                 .wait_for_object(kind, &object, |it| it["spec"]["description"] == "from EdgeX")
                 .await;
-            world.site.take_requests();
+            fixture.site.take_requests();
         }
-        let events = world.control_plane.events().await;
+        let events = fixture.control_plane.events().await;
         assert_eq!(
             events.iter().filter(|it| it.contains("SpecOverwritten")).count(),
             3,
@@ -418,33 +426,33 @@ fn every_field_is_synced_from_the_authoritative_side() {
 
 #[test]
 fn any_name_round_trips_without_collisions() {
-    with_any_edgex(async |world| {
+    with_any_edgex(async |fixture| {
         let long = format!("T-{}", "x".repeat(300));
         let names = [
             "T-a b/c", "T-a b c", "T-A_b", "T-a-b", "T-a_B", "T-温度", "T-湿度", "T-100%?x", &long,
         ];
         for name in names {
-            world.site.add_device(name).await;
+            fixture.site.add_device(name).await;
         }
-        let _dock = world.start_dock();
-        world.wait_for_import().await;
+        let _dock = fixture.start_dock();
+        fixture.wait_for_import().await;
         for name in names {
-            let all = world.list(Device).await;
+            let all = fixture.list(Device).await;
             let object = meta::name(
                 all.iter()
                     .find(|it| iot_plan::names::edgex_name(it) == name)
                     .unwrap(),
             );
-            world
+            fixture
                 .patch_spec(Device, object, desired_value_patch("Int16", "5"))
                 .await;
-            world
+            fixture
                 .wait_for_reason(Device, object, "PropertiesSynced", "Synced")
                 .await;
-            world.delete(Device, object).await;
-            world.wait_for_object(Device, object, Value::is_null).await;
-            assert!(world.site.get(Device, name).await.is_null(), "{name}");
-            assert_eq!(world.site.list(Device).await.len(), all.len() - 1);
+            fixture.delete(Device, object).await;
+            fixture.wait_for_object(Device, object, Value::is_null).await;
+            assert!(fixture.site.get(Device, name).await.is_null(), "{name}");
+            assert_eq!(fixture.site.list(Device).await.len(), all.len() - 1);
         }
     });
 }

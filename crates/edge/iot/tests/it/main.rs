@@ -5,8 +5,8 @@
 mod bodies;
 mod bus;
 mod faults;
+mod fixture;
 mod flows;
 mod properties;
 mod recovery;
 mod traffic;
-mod world;

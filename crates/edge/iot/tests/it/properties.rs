@@ -15,24 +15,24 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use tower::ServiceExt as _;
 
-use crate::world::{
-    Fault, POLL_PERIOD, RunningDock, Site, TIMEOUT, World, condition, config, desired_value_patch,
+use crate::fixture::{
+    Fault, Fixture, POLL_PERIOD, RunningDock, Site, TIMEOUT, condition, config, desired_value_patch,
 };
 
 const NAME: &str = "hz-t-device";
 
-async fn start(thermostats: usize, properties: Scope) -> (World, RunningDock) {
-    let world = World::start(Site::simulated(thermostats)).await;
-    world.site.add_device("T-Device").await;
-    let dock = world.start_dock_with(
+async fn start(thermostats: usize, properties: Scope) -> (Fixture, RunningDock) {
+    let fixture = Fixture::start(Site::simulated(thermostats)).await;
+    fixture.site.add_device("T-Device").await;
+    let dock = fixture.start_dock_with(
         Config {
             properties,
             ..config("hz")
         },
-        &world.site,
+        &fixture.site,
     );
-    world.wait_for_import().await;
-    (world, dock)
+    fixture.wait_for_import().await;
+    (fixture, dock)
 }
 
 fn actual_value<'a>(object: &'a Value, property: &str) -> &'a Value {
@@ -41,14 +41,14 @@ fn actual_value<'a>(object: &'a Value, property: &str) -> &'a Value {
 
 #[tokio::test(start_paused = true)]
 async fn reports_every_readable_property_and_keeps_them_through_an_outage() {
-    let (world, dock) = start(0, Scope::All).await;
-    world
+    let (fixture, dock) = start(0, Scope::All).await;
+    fixture
         .site
         .edgex
         .set("T-Device", "Float32", &json!({"Float32": "-2.038811e+38"}))
         .await
         .unwrap();
-    let object = world
+    let object = fixture
         .wait_for_object(Device, NAME, |it| actual_value(it, "Float32") == "-2.038811e+38")
         .await;
     let reported = &object["status"]["deviceProperties"];
@@ -60,21 +60,21 @@ async fn reports_every_readable_property_and_keeps_them_through_an_outage() {
         reported["Float32"]["getURL"],
         "http://edgex-core-command:59882/api/v3/device/name/T-Device/Float32"
     );
-    world.assert_idle().await;
+    fixture.assert_idle().await;
 
-    world
+    fixture
         .site
         .inject_faults(|line| line.starts_with("command").then_some(Fault::RefuseConnection));
-    let during_outage = world
+    let during_outage = fixture
         .wait_for_reason(Device, NAME, "PropertiesSynced", "EdgeXUnavailable")
         .await;
     assert_eq!(during_outage["status"]["deviceProperties"], *reported);
-    world.wait_until(async || dock.is_ready(), |it| !it).await;
+    fixture.wait_until(async || dock.is_ready(), |it| !it).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn reports_why_a_value_is_not_written() {
-    let (world, _dock) = start(0, Scope::Listed).await;
+    let (fixture, _dock) = start(0, Scope::Listed).await;
     for (property, value, extra_spec, reason) in [
         ("Int16", "0", json!({}), "Synced"),
         ("Int16", "", json!({}), "Synced"),
@@ -85,17 +85,17 @@ async fn reports_why_a_value_is_not_written() {
         ("Pair", r#"{"Int16": 1, "Typo": 2}"#, json!({}), "InvalidValue"),
         ("Int16", "1", json!({"operatingState": "DOWN"}), "DeviceDown"),
     ] {
-        world
+        fixture
             .patch_spec(Device, NAME, json!({"deviceProperties": null}))
             .await;
         let mut edit = desired_value_patch(property, value);
         machinery::patch::merge_patch(&mut edit, &extra_spec);
-        world.patch_spec(Device, NAME, edit).await;
-        world
+        fixture.patch_spec(Device, NAME, edit).await;
+        fixture
             .wait_for_reason(Device, NAME, "PropertiesSynced", reason)
             .await;
         assert!(
-            world
+            fixture
                 .site
                 .take_writes()
                 .iter()
@@ -107,11 +107,11 @@ async fn reports_why_a_value_is_not_written() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_write_is_reported_and_retried() {
-    let (world, _dock) = start(0, Scope::Listed).await;
-    world
+    let (fixture, _dock) = start(0, Scope::Listed).await;
+    fixture
         .patch_spec(Device, NAME, desired_value_patch("Int16", "70000"))
         .await;
-    let object = world
+    let object = fixture
         .wait_for_reason(Device, NAME, "PropertiesSynced", "WriteFailed")
         .await;
     assert_eq!(
@@ -120,68 +120,68 @@ async fn a_failed_write_is_reported_and_retried() {
     );
     let error_with_status_200 =
         r#"{"apiVersion":"v3","statusCode":200,"message":"Handler - execWriteCmd: error"}"#;
-    world.site.inject_faults(|line| {
+    fixture.site.inject_faults(|line| {
         line.contains(" PUT ")
             .then(|| Fault::Respond(200, error_with_status_200.to_owned()))
     });
-    world
+    fixture
         .patch_spec(Device, NAME, desired_value_patch("Int16", "7"))
         .await;
-    world
+    fixture
         .wait_for_reason(Device, NAME, "PropertiesSynced", "WriteFailed")
         .await;
-    world.site.clear_faults();
-    world
+    fixture.site.clear_faults();
+    fixture
         .wait_for_object(Device, NAME, |it| actual_value(it, "Int16") == "7")
         .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn drift_is_corrected_but_a_value_that_the_device_ignores_is_written_once() {
-    let (world, _dock) = start(0, Scope::Listed).await;
-    world
+    let (fixture, _dock) = start(0, Scope::Listed).await;
+    fixture
         .patch_spec(Device, NAME, desired_value_patch("Int16", "7"))
         .await;
-    world
+    fixture
         .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
         .await;
-    world
+    fixture
         .site
         .edgex
         .set("T-Device", "Int16", &json!({"Int16": "8"}))
         .await
         .unwrap();
     sleep(POLL_PERIOD * 5).await;
-    assert_eq!(world.site.take_writes().len(), 2);
-    assert_eq!(actual_value(&world.get(Device, NAME).await, "Int16"), "7");
+    assert_eq!(fixture.site.take_writes().len(), 2);
+    assert_eq!(actual_value(&fixture.get(Device, NAME).await, "Int16"), "7");
 
-    world.site.inject_faults(|line| {
+    fixture.site.inject_faults(|line| {
         line.contains(" PUT ")
             .then(|| Fault::Respond(200, r#"{"apiVersion":"v3","statusCode":200}"#.to_owned()))
     });
-    world
+    fixture
         .patch_spec(Device, NAME, desired_value_patch("Int16", "9"))
         .await;
-    world
+    fixture
         .wait_for_reason(Device, NAME, "PropertiesSynced", "ValueDiffers")
         .await;
-    assert_eq!(world.site.take_writes().len(), 1);
-    world.assert_idle().await;
+    assert_eq!(fixture.site.take_writes().len(), 1);
+    fixture.assert_idle().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unlisted_property_is_removed_from_the_status() {
-    let (world, _dock) = start(0, Scope::Listed).await;
-    world
+    let (fixture, _dock) = start(0, Scope::Listed).await;
+    fixture
         .patch_spec(Device, NAME, desired_value_patch("Gauge", "1"))
         .await;
-    world
+    fixture
         .wait_for_reason(Device, NAME, "PropertiesSynced", "ReadOnlyProperty")
         .await;
-    world
+    fixture
         .patch_spec(Device, NAME, json!({"deviceProperties": null}))
         .await;
-    let object = world
+    let object = fixture
         .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
         .await;
     assert_eq!(object["status"]["deviceProperties"], json!({}));
@@ -189,34 +189,34 @@ async fn an_unlisted_property_is_removed_from_the_status() {
 
 #[tokio::test(start_paused = true)]
 async fn a_put_url_only_selects_a_device_command() {
-    let (world, _dock) = start(0, Scope::Listed).await;
+    let (fixture, _dock) = start(0, Scope::Listed).await;
     let mut edit = desired_value_patch("Gauge", "3");
     edit["deviceProperties"]["Gauge"]["putURL"] =
         json!("http://other.invalid/api/v3/device/name/Other/Int16");
-    world.patch_spec(Device, NAME, edit).await;
-    world
+    fixture.patch_spec(Device, NAME, edit).await;
+    fixture
         .wait_for_reason(Device, NAME, "PropertiesSynced", "ValueDiffers")
         .await;
     assert_eq!(
-        world.site.take_writes(),
+        fixture.site.take_writes(),
         [r#"command PUT device/name/T-Device/Int16 {"Int16":"3"}"#]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn devices_that_hang_do_not_delay_a_desired_value() {
-    let (world, _dock) = start(80, Scope::All).await;
-    world.site.inject_faults(|line| {
+    let (fixture, _dock) = start(80, Scope::All).await;
+    fixture.site.inject_faults(|line| {
         (line.starts_with("command") && line.contains("/Thermostat-") && line.matches('/').count() == 3)
             .then_some(Fault::Hang)
     });
     sleep(TIMEOUT / 2).await;
-    world
+    fixture
         .patch_spec(Device, NAME, desired_value_patch("Int16", "7"))
         .await;
     sleep(Duration::from_millis(10)).await;
-    assert_eq!(actual_value(&world.get(Device, NAME).await, "Int16"), "7");
-    let slow = world
+    assert_eq!(actual_value(&fixture.get(Device, NAME).await, "Int16"), "7");
+    let slow = fixture
         .wait_for_reason(Device, "hz-thermostat-1", "PropertiesSynced", "ReadFailed")
         .await;
     assert!(
@@ -230,11 +230,11 @@ async fn devices_that_hang_do_not_delay_a_desired_value() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_restart() {
-    let world = World::start(Site::simulated(0)).await;
-    world.site.add_device("T-Device").await;
+    let fixture = Fixture::start(Site::simulated(0)).await;
+    fixture.site.add_device("T-Device").await;
     let is_offline = Arc::new(AtomicBool::new(false));
     let (server, offline_flag) = (
-        world
+        fixture
             .control_plane
             .server
             .client_service(kube_http::UserInfo::loopback()),
@@ -249,26 +249,26 @@ async fn a_write_is_not_repeated_while_the_status_cannot_be_saved_or_after_a_res
             server.oneshot(request).await.map_err(BoxError::from)
         }
     }));
-    let [metadata, command] = world.site.intercepted_clients();
-    let dock = world.start_dock_with_clients(
+    let [metadata, command] = fixture.site.intercepted_clients();
+    let dock = fixture.start_dock_with_clients(
         config("hz"),
         EdgeX::new(metadata, command, TIMEOUT, None).unwrap(),
         client,
     );
-    world.wait_for_import().await;
+    fixture.wait_for_import().await;
     is_offline.store(true, Ordering::SeqCst);
-    world
+    fixture
         .patch_spec(Device, NAME, desired_value_patch("Trigger", "true"))
         .await;
     sleep(POLL_PERIOD * 10).await;
     is_offline.store(false, Ordering::SeqCst);
-    world
+    fixture
         .wait_for_object(Device, NAME, |device| {
             device["status"]["deviceProperties"]["Trigger"]["writtenValue"] == "true"
         })
         .await;
-    assert_eq!(world.site.take_writes().len(), 1);
+    assert_eq!(fixture.site.take_writes().len(), 1);
     drop(dock);
-    let _dock = world.start_dock();
-    world.assert_idle().await;
+    let _dock = fixture.start_dock();
+    fixture.assert_idle().await;
 }

@@ -9,32 +9,33 @@ use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::world::{
-    Fault, NAMESPACE, POLL_PERIOD, Site, TIMEOUT, World, condition, config, desired_value_patch, device_spec,
+use crate::fixture::{
+    Fault, Fixture, NAMESPACE, POLL_PERIOD, Site, TIMEOUT, condition, config, desired_value_patch,
+    device_spec,
 };
 
 const NAME: &str = "hz-thermostat-1";
 
-async fn await_event(world: &World, text: &str) {
+async fn await_event(fixture: &Fixture, text: &str) {
     let has_text = |all: &Vec<String>| all.iter().any(|it| it.contains(text));
-    world
-        .wait_until(async || world.control_plane.events().await, has_text)
+    fixture
+        .wait_until(async || fixture.control_plane.events().await, has_text)
         .await;
 }
 
 /// Deletes a Device, and waits until that object is gone.
-async fn delete(world: &World, name: &str) {
-    let old = world.wait_for_sync(Device, name).await;
-    world.delete(Device, name).await;
-    world
+async fn delete(fixture: &Fixture, name: &str) {
+    let old = fixture.wait_for_sync(Device, name).await;
+    fixture.delete(Device, name).await;
+    fixture
         .wait_for_object(Device, name, |it| meta::uid(it) != meta::uid(&old))
         .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_managed_device_is_fully_restored_with_its_profile_and_service() {
-    let world = World::start(Site::simulated(1)).await;
-    let edgex = &world.site.edgex;
+    let fixture = Fixture::start(Site::simulated(1)).await;
+    let edgex = &fixture.site.edgex;
     let resource = json!({
         "name": "Switch", "tags": {"a": 1}, "attributes": {"primaryTable": "COILS", "startingAddress": 14},
         "properties": {"valueType": "Bool", "readWrite": "RW", "optional": {"b": 2}},
@@ -50,9 +51,9 @@ async fn a_managed_device_is_fully_restored_with_its_profile_and_service() {
         .unwrap();
     edgex.create(Service, &service).await.unwrap();
     edgex.create(Device, &device).await.unwrap();
-    let dock = world.start_dock();
-    world.wait_for_import().await;
-    world
+    let dock = fixture.start_dock();
+    fixture.wait_for_import().await;
+    fixture
         .patch_spec(Device, "hz-meter", json!({"managed": true}))
         .await;
     edgex
@@ -62,147 +63,147 @@ async fn a_managed_device_is_fully_restored_with_its_profile_and_service() {
     let has_tag = |device: &Value| {
         meta::annotation(device, iot_plan::extras::ANNOTATION).is_some_and(|text| text.contains("floor"))
     };
-    world.wait_for_object(Device, "hz-meter", has_tag).await;
-    world.assert_idle().await;
+    fixture.wait_for_object(Device, "hz-meter", has_tag).await;
+    fixture.assert_idle().await;
 
     drop(dock);
     for kind in Kind::ALL.into_iter().rev() {
-        for edgex_object in world.site.list(kind).await {
+        for edgex_object in fixture.site.list(kind).await {
             edgex
                 .delete(kind, edgex_object["name"].as_str().unwrap())
                 .await
                 .unwrap();
         }
     }
-    let _dock = world.start_dock();
-    let restored = world
-        .wait_until(async || world.site.get(Device, "Meter").await, Value::is_object)
+    let _dock = fixture.start_dock();
+    let restored = fixture
+        .wait_until(async || fixture.site.get(Device, "Meter").await, Value::is_object)
         .await;
     assert_eq!(restored["tags"], json!({"floor": 3}));
     assert_eq!(
         (&restored["protocols"], &restored["location"]),
         (&device["protocols"], &device["location"])
     );
-    let restored = world.site.get(Profile, "Meter").await;
+    let restored = fixture.site.get(Profile, "Meter").await;
     for field in ["tags", "attributes", "properties"] {
         assert_eq!(restored["deviceResources"][0][field], resource[field]);
     }
     assert_eq!(
-        world.site.get(Service, "modbus").await["properties"],
+        fixture.site.get(Service, "modbus").await["properties"],
         service["properties"]
     );
-    world.wait_for_import().await;
+    fixture.wait_for_import().await;
     for kind in Kind::ALL {
         assert_eq!(
-            world.list(kind).await.len(),
+            fixture.list(kind).await.len(),
             1,
             "objects that no managed device references are deleted"
         );
     }
-    await_event(&world, "Device hz-thermostat-1: MissingInEdgeX").await;
-    await_event(&world, "DeviceService hz-modbus: Recreated").await;
-    world.assert_idle().await;
+    await_event(&fixture, "Device hz-thermostat-1: MissingInEdgeX").await;
+    await_event(&fixture, "DeviceService hz-modbus: Recreated").await;
+    fixture.assert_idle().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_second_dock_on_one_edgex_deletes_no_device() {
-    let world = World::start(Site::simulated(1)).await;
-    let _dock = world.start_dock();
-    world.wait_for_import().await;
-    let second = world.start_dock_with(config("typo"), &world.site);
-    delete(&world, "typo-thermostat-1").await;
+    let fixture = Fixture::start(Site::simulated(1)).await;
+    let _dock = fixture.start_dock();
+    fixture.wait_for_import().await;
+    let second = fixture.start_dock_with(config("typo"), &fixture.site);
+    delete(&fixture, "typo-thermostat-1").await;
     await_event(
-        &world,
+        &fixture,
         r#"KeptInEdgeX: not deleted in EdgeX, because Device "hz-thermostat-1""#,
     )
     .await;
-    assert_eq!(world.site.take_writes(), Vec::<String>::new());
+    assert_eq!(fixture.site.take_writes(), Vec::<String>::new());
 
     // The documented way to delete only the Kubernetes object, whether or not the dock runs.
     let delete_kubernetes_object = async || {
         let find = async || {
-            world
+            fixture
                 .list(Device)
                 .await
                 .into_iter()
                 .find(|it| it["spec"]["nodePool"] == "typo")
         };
-        let object = world.wait_until(find, Option::is_some).await.unwrap();
+        let object = fixture.wait_until(find, Option::is_some).await.unwrap();
         let (name, resource) = (meta::name(&object), Device.resource());
-        world.wait_for_sync(Device, name).await;
+        fixture.wait_for_sync(Device, name).await;
         let patch = json!({"metadata": {"finalizers": null}, "spec": {"nodePool": null}});
-        world
+        fixture
             .control_plane
             .patch(&resource, NAMESPACE, name, &patch)
             .await;
-        world.control_plane.delete(&resource, NAMESPACE, name).await;
+        fixture.control_plane.delete(&resource, NAMESPACE, name).await;
     };
     delete_kubernetes_object().await;
     sleep(POLL_PERIOD * 3).await;
     drop(second);
     delete_kubernetes_object().await;
-    assert_eq!(world.list(Device).await.len(), 1);
-    assert_eq!(world.site.take_writes(), Vec::<String>::new());
+    assert_eq!(fixture.list(Device).await.len(), 1);
+    assert_eq!(fixture.site.take_writes(), Vec::<String>::new());
 
     sleep(POLL_PERIOD).await;
-    delete(&world, NAME).await;
-    assert!(world.site.get(Device, "Thermostat-1").await.is_null());
+    delete(&fixture, NAME).await;
+    assert!(fixture.site.get(Device, "Thermostat-1").await.is_null());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_dock_deletes_no_device_while_its_pool_does_not_exist() {
-    let world = World::start(Site::simulated(1)).await;
+    let fixture = Fixture::start(Site::simulated(1)).await;
     for crd in edge_api::crds()
         .iter()
         .filter(|it| it["spec"]["names"]["kind"] == "NodePool")
     {
-        world.control_plane.create(&CRDS, None, crd).await;
+        fixture.control_plane.create(&CRDS, None, crd).await;
     }
     let pool = |name: &str| json!({"metadata": {"name": name}, "spec": {"type": "Edge"}});
-    world
+    fixture
         .control_plane
         .create(&NODE_POOLS, None, &pool("other"))
         .await;
-    let _dock = world.start_dock();
-    delete(&world, NAME).await;
-    await_event(&world, r#"because NodePool "hz" does not exist"#).await;
-    assert_eq!(world.site.take_writes(), Vec::<String>::new());
+    let _dock = fixture.start_dock();
+    delete(&fixture, NAME).await;
+    await_event(&fixture, r#"because NodePool "hz" does not exist"#).await;
+    assert_eq!(fixture.site.take_writes(), Vec::<String>::new());
 
-    world.control_plane.create(&NODE_POOLS, None, &pool("hz")).await;
-    delete(&world, NAME).await;
-    assert!(world.site.get(Device, "Thermostat-1").await.is_null());
+    fixture.control_plane.create(&NODE_POOLS, None, &pool("hz")).await;
+    delete(&fixture, NAME).await;
+    assert!(fixture.site.get(Device, "Thermostat-1").await.is_null());
 }
 
 #[tokio::test(start_paused = true)]
 async fn properties_are_unknown_during_an_outage_and_only_then() {
     for (properties, is_listed) in [(Scope::All, false), (Scope::Listed, true), (Scope::Listed, false)] {
-        let world = World::start(Site::simulated(1)).await;
-        let _dock = world.start_dock_with(
+        let fixture = Fixture::start(Site::simulated(1)).await;
+        let _dock = fixture.start_dock_with(
             Config {
                 properties,
                 ..config("hz")
             },
-            &world.site,
+            &fixture.site,
         );
-        world.wait_for_import().await;
-        world
+        fixture.wait_for_import().await;
+        fixture
             .patch_spec(Device, NAME, desired_value_patch("Setpoint", "21"))
             .await;
-        world
+        fixture
             .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
             .await;
         if !is_listed {
-            world
+            fixture
                 .patch_spec(Device, NAME, json!({"deviceProperties": null}))
                 .await;
         }
-        let before = world
+        let before = fixture
             .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
             .await;
-        world
+        fixture
             .site
             .inject_faults(|line| line.starts_with("metadata").then_some(Fault::RefuseConnection));
-        let during_outage = world
+        let during_outage = fixture
             .wait_for_reason(Device, NAME, "PropertiesSynced", "EdgeXUnavailable")
             .await;
         assert_eq!(condition(&during_outage, "PropertiesSynced")["status"], "Unknown");
@@ -210,8 +211,8 @@ async fn properties_are_unknown_during_an_outage_and_only_then() {
             during_outage["status"]["deviceProperties"],
             before["status"]["deviceProperties"]
         );
-        world.site.clear_faults();
-        world
+        fixture.site.clear_faults();
+        fixture
             .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
             .await;
     }
@@ -219,18 +220,18 @@ async fn properties_are_unknown_during_an_outage_and_only_then() {
 
 #[tokio::test(start_paused = true)]
 async fn error_messages_are_actionable() {
-    let world = World::start(Site::simulated(1)).await;
+    let fixture = Fixture::start(Site::simulated(1)).await;
     let expect_message = async |kind, name: &str, condition_type_suffix: &str, text: &str| {
         let has_text = |object: &Value| {
             condition(object, condition_type_suffix)["message"]
                 .as_str()
                 .is_some_and(|message| message.contains(text))
         };
-        world.wait_for_object(kind, name, has_text).await;
+        fixture.wait_for_object(kind, name, has_text).await;
     };
-    let dock = world.start_dock();
-    world.wait_for_import().await;
-    world
+    let dock = fixture.start_dock();
+    fixture.wait_for_import().await;
+    fixture
         .patch_spec(Device, NAME, desired_value_patch("setpoint", "1"))
         .await;
     expect_message(Device, NAME, "PropertiesSynced", "Setpoint").await;
@@ -248,7 +249,7 @@ async fn error_messages_are_actionable() {
             r#"spec.profileName must be the name in EdgeX, "Thermostat""#,
         ),
     ] {
-        world
+        fixture
             .create(
                 Device,
                 name,
@@ -258,12 +259,12 @@ async fn error_messages_are_actionable() {
             .await;
         expect_message(Device, name, "Synced", text).await;
     }
-    world.delete(Profile, "hz-thermostat").await;
+    fixture.delete(Profile, "hz-thermostat").await;
     expect_message(Profile, "hz-thermostat", "Synced", "deletion is pending").await;
 
     drop(dock);
-    let [metadata, command] = world.site.intercepted_clients();
+    let [metadata, command] = fixture.site.intercepted_clients();
     let swapped = EdgeX::new(command, metadata, TIMEOUT, None).unwrap();
-    let _dock = world.start_dock_with_clients(config("hz"), swapped, world.control_plane.client.clone());
+    let _dock = fixture.start_dock_with_clients(config("hz"), swapped, fixture.control_plane.client.clone());
     expect_message(Device, NAME, "Synced", "--core-metadata-address").await;
 }

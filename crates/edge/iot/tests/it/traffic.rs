@@ -15,8 +15,8 @@ use serde_json::json;
 use tokio::time::sleep;
 use tower::ServiceExt as _;
 
-use crate::world::{
-    NAMESPACE, POLL_PERIOD, RunningDock, Site, TIMEOUT, World, config, desired_value_patch, device_spec,
+use crate::fixture::{
+    Fixture, NAMESPACE, POLL_PERIOD, RunningDock, Site, TIMEOUT, config, desired_value_patch, device_spec,
 };
 
 const NAME: &str = "hz-thermostat-1";
@@ -30,10 +30,10 @@ fn config_with_all_properties(pool: &str) -> Config {
 
 /// Starts a dock, and collects the bodies that it receives. Its patches are slow, so their watch events arrive before
 /// the responses.
-fn recorded_dock(world: &World) -> (RunningDock, Arc<Mutex<String>>) {
+fn recorded_dock(fixture: &Fixture) -> (RunningDock, Arc<Mutex<String>>) {
     let received = Arc::new(Mutex::new(String::new()));
     let (server, sink) = (
-        world
+        fixture
             .control_plane
             .server
             .client_service(kube_http::UserInfo::loopback()),
@@ -56,10 +56,10 @@ fn recorded_dock(world: &World) -> (RunningDock, Arc<Mutex<String>>) {
             }))
         }
     }));
-    let [metadata, command] = world.site.intercepted_clients();
+    let [metadata, command] = fixture.site.intercepted_clients();
     let edgex = EdgeX::new(metadata, command, TIMEOUT, None).unwrap();
     (
-        world.start_dock_with_clients(config_with_all_properties("hz"), edgex, client),
+        fixture.start_dock_with_clients(config_with_all_properties("hz"), edgex, client),
         received,
     )
 }
@@ -73,11 +73,11 @@ async fn set_speed(site: &Site, speed: &str) {
 
 /// Changes a device value often enough for the dock to stop watching whole objects, and asserts that each new value
 /// reaches the status in time.
-async fn change_readings(world: &World, site: &Site, name: &str) {
+async fn change_readings(fixture: &Fixture, site: &Site, name: &str) {
     for speed in ["2", "3"].repeat(10) {
         set_speed(site, speed).await;
         sleep(POLL_PERIOD * 2).await;
-        let device = world.get(Device, name).await;
+        let device = fixture.get(Device, name).await;
         assert_eq!(
             device["status"]["deviceProperties"]["FanSpeed"]["actualValue"],
             speed
@@ -87,46 +87,46 @@ async fn change_readings(world: &World, site: &Site, name: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn downloads_neither_its_own_readings_nor_other_pools() {
-    let (world, other) = (World::start(Site::simulated(1)).await, Site::simulated(1));
-    let (_dock, received) = recorded_dock(&world);
-    world.wait_for_import().await;
-    let _other = world.start_dock_with(config_with_all_properties("other"), &other);
-    change_readings(&world, &world.site, NAME).await;
+    let (fixture, other) = (Fixture::start(Site::simulated(1)).await, Site::simulated(1));
+    let (_dock, received) = recorded_dock(&fixture);
+    fixture.wait_for_import().await;
+    let _other = fixture.start_dock_with(config_with_all_properties("other"), &other);
+    change_readings(&fixture, &fixture.site, NAME).await;
     received.lock().unwrap().clear();
-    change_readings(&world, &world.site, NAME).await;
-    change_readings(&world, &other, "other-thermostat-1").await;
+    change_readings(&fixture, &fixture.site, NAME).await;
+    change_readings(&fixture, &other, "other-thermostat-1").await;
     let received = received.lock().unwrap().clone();
     assert_eq!(received.matches("MODIFIED").count(), 20);
     for part in ["actualValue", "managedFields", "other-thermostat"] {
         assert!(!received.contains(part), "{part} in {received}");
     }
-    world.assert_idle().await;
+    fixture.assert_idle().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn edits_during_reading_updates_are_not_lost() {
-    let world = World::start(Site::simulated(1)).await;
-    let _dock = recorded_dock(&world);
-    world.wait_for_import().await;
+    let fixture = Fixture::start(Site::simulated(1)).await;
+    let _dock = recorded_dock(&fixture);
+    fixture.wait_for_import().await;
     // An edit before, during and after the write of a reading.
     for delay_fifths in 0..5 {
-        change_readings(&world, &world.site, NAME).await;
-        set_speed(&world.site, "9").await;
-        world
+        change_readings(&fixture, &fixture.site, NAME).await;
+        set_speed(&fixture.site, "9").await;
+        fixture
             .wait_for_object(Device, NAME, |device| {
                 device["status"]["deviceProperties"]["FanSpeed"]["actualValue"] == "9"
             })
             .await;
-        set_speed(&world.site, "8").await;
+        set_speed(&fixture.site, "8").await;
         sleep(POLL_PERIOD / 5 * delay_fifths).await;
-        world
+        fixture
             .patch_spec(
                 Device,
                 NAME,
                 desired_value_patch("Setpoint", &delay_fifths.to_string()),
             )
             .await;
-        let device = world
+        let device = fixture
             .wait_for_reason(Device, NAME, "PropertiesSynced", "Synced")
             .await;
         assert_eq!(
@@ -134,9 +134,9 @@ async fn edits_during_reading_updates_are_not_lost() {
             format!("{delay_fifths}.000000e+00")
         );
     }
-    change_readings(&world, &world.site, NAME).await;
+    change_readings(&fixture, &fixture.site, NAME).await;
     let (resource, patch) = (Device.resource(), json!({"status": {"deviceProperties": null}}));
-    world
+    fixture
         .control_plane
         .client
         .patch(
@@ -149,30 +149,30 @@ async fn edits_during_reading_updates_are_not_lost() {
         )
         .await
         .unwrap();
-    world
+    fixture
         .wait_for_object(Device, NAME, |device| {
             device["status"]["deviceProperties"]["Temperature"].is_object()
         })
         .await;
 
-    change_readings(&world, &world.site, NAME).await;
-    world
+    change_readings(&fixture, &fixture.site, NAME).await;
+    fixture
         .create(Device, "New", device_spec(), json!({"profileName": "Thermostat"}))
         .await;
-    world.wait_for_sync(Device, "new").await;
-    change_readings(&world, &world.site, NAME).await;
-    world.delete(Device, "new").await;
-    world
+    fixture.wait_for_sync(Device, "new").await;
+    change_readings(&fixture, &fixture.site, NAME).await;
+    fixture.delete(Device, "new").await;
+    fixture
         .wait_for_object(Device, "new", serde_json::Value::is_null)
         .await;
-    assert!(world.site.get(Device, "New").await.is_null());
+    assert!(fixture.site.get(Device, "New").await.is_null());
 }
 
 #[tokio::test(start_paused = true)]
 async fn other_pools_are_respected_with_and_without_selectable_fields() {
     for is_selectable in [true, false] {
-        let world = World::start(Site::simulated(1)).await;
-        for mut crd in world
+        let fixture = Fixture::start(Site::simulated(1)).await;
+        for mut crd in fixture
             .control_plane
             .list(&CRDS, None)
             .await
@@ -183,27 +183,27 @@ async fn other_pools_are_respected_with_and_without_selectable_fields() {
                 .as_object_mut()
                 .unwrap()
                 .remove("selectableFields");
-            world
+            fixture
                 .control_plane
                 .patch(&CRDS, None, meta::name(&crd), &json!({"spec": crd["spec"]}))
                 .await;
         }
-        world
+        fixture
             .create(Device, NAME, device_spec(), json!({"nodePool": "other"}))
             .await;
-        let _second = world.start_dock_with(config("typo"), &world.site);
-        world.wait_for_sync(Device, "typo-thermostat-1").await;
-        let (_dock, received) = recorded_dock(&world);
+        let _second = fixture.start_dock_with(config("typo"), &fixture.site);
+        fixture.wait_for_sync(Device, "typo-thermostat-1").await;
+        let (_dock, received) = recorded_dock(&fixture);
         let name = iot_plan::names::object_name("hz", "Thermostat-1", |_| true);
-        let imported = world.wait_for_sync(Device, &name).await;
-        change_readings(&world, &world.site, &name).await;
+        let imported = fixture.wait_for_sync(Device, &name).await;
+        change_readings(&fixture, &fixture.site, &name).await;
         assert_eq!(received.lock().unwrap().contains("BadRequest"), !is_selectable);
-        assert!(world.get(Device, NAME).await["status"].is_null());
+        assert!(fixture.get(Device, NAME).await["status"].is_null());
 
-        world.delete(Device, &name).await;
-        world
+        fixture.delete(Device, &name).await;
+        fixture
             .wait_for_object(Device, &name, |it| meta::uid(it) != meta::uid(&imported))
             .await;
-        assert_eq!(world.site.take_writes(), Vec::<String>::new());
+        assert_eq!(fixture.site.take_writes(), Vec::<String>::new());
     }
 }

@@ -47,7 +47,7 @@ fn object(name: &str, version: u64, size: usize) -> Object {
     )
 }
 
-/// One table as a reader sees it.
+/// The contents of one table, read through the public API.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Table {
     resource_version: String,

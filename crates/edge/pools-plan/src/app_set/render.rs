@@ -1,4 +1,5 @@
-//! The workload of one pool: the template, the pool's tweaks, and the labels that tie it to its set and its pool.
+//! Renders one pool's workload from the template, the pool's tweaks, and the labels that identify its YurtAppSet and
+//! pool.
 
 use builtin_kinds::{at_mut, items_mut, set_field};
 use edge_api::app_set::{ObjectTemplate, PoolTarget, Tweaks, WorkloadTemplate};
@@ -103,7 +104,7 @@ impl Template {
     }
 }
 
-/// The object at a path, created where it is missing.
+/// Returns the JSON object at a path, creating any missing objects on the way.
 pub(super) fn ensure_object_at<'a>(value: &'a mut Value, path: &[&str]) -> &'a mut Value {
     path.iter().fold(value, |value, field| {
         ensure_map(value, field);

@@ -207,7 +207,7 @@ fn elect(
         return no_election("NoCandidate", rejections.join("; "));
     }
     let liveness = |endpoint: &Endpoint| snapshot.agents.liveness(&endpoint.node_name);
-    // The lowest rank wins.
+    // Rank the candidates; the lowest rank is elected first.
     eligible.sort_by_key(|candidate| {
         let is_active = gateway
             .active(r#type)

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::node;
 
-/// Calico's record of the blocks that it has given to nodes.
+/// Calico's BlockAffinities, which record the CIDR blocks allocated to each node.
 pub const BLOCK_AFFINITIES: ApiResource =
     ApiResource::cluster("crd.projectcalico.org", "v1", "blockaffinities", "BlockAffinity");
 

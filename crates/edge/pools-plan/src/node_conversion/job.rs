@@ -1,4 +1,5 @@
-//! The Job that runs `join --edge` or `leave --edge` on a node. A Job that Yurt-Manager has started is understood too.
+//! Builds and parses the Job that runs `join --edge` or `leave --edge` on a node. It also parses Yurt-Manager's
+//! conversion Jobs.
 
 use edge_api::keys::{CONVERSION_NODE_LABEL, NODE_CONVERSION_FINALIZER};
 use machinery::json::items;
@@ -10,7 +11,7 @@ use super::{Direction, Stage};
 use crate::node::pool;
 
 const HOST_ROOT: &str = "/openyurt";
-/// The limit of a label's value, and so of a Job's name.
+/// The maximum length of a label value. It also limits a Job's name, which becomes its pods' `job-name` label.
 const MAX_NAME_LENGTH: usize = 63;
 
 /// The name of the node that a Job converts.

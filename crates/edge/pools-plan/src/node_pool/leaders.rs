@@ -22,7 +22,7 @@ const LEADER_READY_CONDITION: &str = "LeaderReady";
 /// readiness at once.
 const STABILIZATION_WINDOW: SignedDuration = SignedDuration::from_secs(30);
 
-/// A node that may lead, ready or not.
+/// A leader candidate, whether or not it is ready.
 struct Candidate<'a> {
     name: &'a str,
     address: &'a str,

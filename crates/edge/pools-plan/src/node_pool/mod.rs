@@ -63,7 +63,7 @@ fn is_owned_by(object: &Value, pool: &Value) -> bool {
         .any(|owner| owner.uid == meta::uid(pool))
 }
 
-/// A stable, evenly spread number for an item of a pool.
+/// Returns a stable, uniformly distributed hash of an item within a pool.
 fn stable_hash(pool: &str, item: &str) -> u32 {
     let digest = Sha256::digest(format!("{pool}/{item}"));
     u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])

@@ -304,7 +304,7 @@ impl<'a> Snapshot<'a> {
                 .any(|it| it["set"] == meta::name(set) && it["pool"] == *pool && is_current(it))
     }
 
-    /// The status write, with a warning for each failure that is new.
+    /// Plans the status update, with a warning event for each new failure.
     fn plan_status_update<const N: usize>(
         &self,
         fields: Value,

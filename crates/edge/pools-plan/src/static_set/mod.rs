@@ -225,7 +225,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     plan
 }
 
-/// Confirms and deletes workers, and describes those that have failed.
+/// Confirms successful upgrades to their workers, deletes finished workers, and returns a message for each failed one.
 fn reconcile_workers(by_node: &BTreeMap<&str, NodePods>, hash: &str, plan: &mut Plan) -> Vec<String> {
     let mut failures = Vec::new();
     for (node, pods) in by_node {

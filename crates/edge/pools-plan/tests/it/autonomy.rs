@@ -422,7 +422,7 @@ fn a_terminating_endpoint_stays_as_it_is() {
     );
 }
 
-/// Nodes, their heartbeats, and the lifecycle applied to them.
+/// A test cluster of nodes and their heartbeats, to which the lifecycle plans are applied.
 struct Cluster {
     nodes: Vec<Value>,
     is_unreachable: Vec<bool>,

@@ -138,7 +138,7 @@ fn the_pool_label_converts_and_its_removal_reverts() {
 }
 
 #[test]
-fn an_administrators_zone_and_cordon_stay() {
+fn conversion_preserves_an_administrators_zone_label_and_cordon() {
     let mut cluster = Cluster::new("n");
     cluster
         .set_label(ZONE, Some("zone-a"))

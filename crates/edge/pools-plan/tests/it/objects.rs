@@ -1,4 +1,4 @@
-//! A map of objects that plans are applied to, for tests that plan again.
+//! An in-memory object store to which tests apply plans between reconciles.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

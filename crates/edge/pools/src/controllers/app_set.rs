@@ -45,7 +45,7 @@ pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
     run: |host| Box::pin(run(host)),
 };
 
-/// The set of a projected workload or revision.
+/// Returns the YurtAppSet that a projected workload or revision belongs to.
 fn set_of(object: &Value) -> Vec<ObjectKey> {
     Vec::from_iter(
         object["set"]

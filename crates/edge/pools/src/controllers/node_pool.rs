@@ -34,7 +34,7 @@ pub(super) fn pool_of(node: &Value) -> Vec<ObjectKey> {
     Vec::from_iter(node::pool(node).map(|name| ObjectKey::new("", name)))
 }
 
-/// Returns whether an object was created or deleted, or `differs`.
+/// Returns whether an object was created or deleted, or was updated in a way that `differs` detects.
 pub(super) fn is_relevant(change: &Change, differs: impl Fn(&Value, &Value) -> bool) -> bool {
     change
         .old

@@ -21,7 +21,7 @@ pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
     rules: &[
         Rule::new(GROUP, &["platformadmins"], &["list", "watch", "patch"]),
         Rule::new(GROUP, &["platformadmins/status"], &["patch"]),
-        // For `blockOwnerDeletion`.
+        // Owner references with `blockOwnerDeletion` need this permission.
         Rule::new(GROUP, &["platformadmins/finalizers"], &["update"]),
         Rule::new(APPS_GROUP, &["yurtappsets"], WATCH_AND_WRITE),
         Rule::new("", &["configmaps", "services"], WATCH_AND_WRITE),

@@ -48,7 +48,7 @@ pub(super) const LOAD_BALANCER_SET: ControllerRegistration = ControllerRegistrat
             &["poolservices"],
             &["list", "watch", "create", "patch", "delete"],
         ),
-        // Owner references with `blockOwnerDeletion` need these.
+        // Owner references with `blockOwnerDeletion` need these permissions.
         Rule::new("", &["services/finalizers"], &["update"]),
         Rule::new(APPS_GROUP, &["nodepools/finalizers"], &["update"]),
     ],

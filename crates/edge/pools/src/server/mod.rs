@@ -27,7 +27,7 @@ use crate::install::CA_SECRET;
 
 /// How often the certificate is issued again, and the webhook configurations and CRDs are checked.
 const RESYNC_PERIOD: Duration = Duration::from_mins(1);
-/// The wait after a failure.
+/// The retry delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How long a serving certificate is valid.
 const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);

@@ -26,7 +26,7 @@ pub enum Endpoint {
 }
 
 impl Endpoint {
-    /// The name that the certificate must have.
+    /// The SAN that the serving certificate must have.
     pub(super) fn host(&self, namespace: &str) -> String {
         match self {
             Self::Service(name) => format!("{name}.{namespace}.svc"),

@@ -7,7 +7,7 @@ use edge_api::raven::{GATEWAY_LABEL, GATEWAYS, HOSTS_CONFIG_MAP, INTERNAL_SERVIC
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::world::TestCluster;
+use crate::test_cluster::TestCluster;
 
 const KUBE_SYSTEM: Option<&str> = Some("kube-system");
 

@@ -1,4 +1,4 @@
-//! The controllers on an embedded control plane, with the RBAC rules that are shipped.
+//! Tests the controllers on an embedded control plane, with the RBAC rules from the install manifests.
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
@@ -6,6 +6,6 @@ mod gateways;
 mod node_pools;
 mod nodes;
 mod platform;
+mod test_cluster;
 mod traffic;
 mod workloads;
-mod world;

@@ -1,4 +1,4 @@
-//! Membership, attributes, buckets and leaders.
+//! Tests pool membership, node attributes, NodeBuckets and leader election.
 
 use edge_api::builtin::{CLUSTER_ROLES, CONFIG_MAPS, NODES};
 use edge_api::keys::{HOST_NETWORK_LABEL, NODE_POOL_LABEL};
@@ -6,7 +6,7 @@ use edge_api::{NAMESPACE, NODE_BUCKETS, NODE_POOLS};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-use crate::world::TestCluster;
+use crate::test_cluster::TestCluster;
 
 async fn wait_for_members(cluster: &TestCluster, pool: &str, names: &[&str]) {
     cluster

@@ -10,7 +10,7 @@ use machinery::meta;
 use pools::Config;
 use serde_json::{Value, json};
 
-use crate::world::TestCluster;
+use crate::test_cluster::TestCluster;
 
 const DEFAULT_NAMESPACE: Option<&str> = Some("default");
 
@@ -42,7 +42,7 @@ fn condition_reason<'a>(object: &'a Value, r#type: &str) -> Option<&'a str> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pools_annotation_binds_the_pods_of_its_nodes() {
+async fn a_pools_autonomy_duration_sets_its_pods_toleration_seconds() {
     let cluster = TestCluster::start(&["podbinding", "nodepool"]).await;
     cluster
         .add_pool(

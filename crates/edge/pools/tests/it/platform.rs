@@ -15,7 +15,7 @@ use machinery::meta;
 use pools::Config;
 use serde_json::{Value, json};
 
-use crate::world::TestCluster;
+use crate::test_cluster::TestCluster;
 
 const NS: Option<&str> = Some("default");
 

@@ -6,7 +6,7 @@ use edge_api::keys::{NODE_POOL_SELECTOR_ANNOTATION, TOPOLOGY_KEYS_ANNOTATION, UP
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::world::TestCluster;
+use crate::test_cluster::TestCluster;
 
 const DEFAULT_NAMESPACE: Option<&str> = Some("default");
 

@@ -16,7 +16,7 @@ use machinery::{ApiResource, meta};
 use pools::{Config, ManifestUpgrade, UpgradeError};
 use serde_json::{Value, json};
 
-use crate::world::TestCluster;
+use crate::test_cluster::TestCluster;
 
 const NS: Option<&str> = Some("default");
 
@@ -341,7 +341,7 @@ async fn only_nodes_that_are_offered_an_ota_upgrade_may_read_its_manifest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_daemon_set_is_preheated_over_the_air_and_then_rolled() {
+async fn a_daemon_set_gets_an_ota_image_preheat_and_then_a_rolling_update() {
     let cluster = TestCluster::start(&["daemonpodupdater", "imagepreheat"]).await;
     let strategy = |name: &str| json!({"name": "web", "annotations": {UPDATE_STRATEGY_ANNOTATION: name}});
     let spec = json!({"selector": {"matchLabels": {"app": "web"}}, "template": pod_template("web:2"), "updateStrategy": {"type": "OnDelete"}});

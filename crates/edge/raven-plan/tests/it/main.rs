@@ -269,7 +269,7 @@ fn a_probed_mtu_lowers_route_mtus_and_the_relay_mtu_is_published() {
 }
 
 #[test]
-fn a_failed_punch_suggests_a_symmetric_nat() {
+fn failed_hole_punching_suggests_a_symmetric_nat() {
     let plan = plan(
         &[gateway(1, CONE, 1), gateway(2, None, 1), gateway(3, CONE, 1)],
         (1, 1),

@@ -26,7 +26,8 @@ pub(crate) async fn remove() -> Result<(), Error> {
         Ok(())
     })
     .await?;
-    // Without the links and rules the rest has no effect, so a failure is only logged.
+    // The remaining leftovers have no effect once the links and rules are gone, so a failure to remove them is only
+    // logged.
     let legacy_tables = std::fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
     for (table, chain, callers) in CHAINS {
         let mut removed = remove_nft_chain(table, chain, callers).await;

@@ -29,7 +29,7 @@ const REKEY_AFTER: [Duration; 2] = [Duration::from_secs(120), Duration::from_sec
 
 /// The sink for an engine's datagrams and packets.
 pub(super) trait Output {
-    /// A message for the network.
+    /// Sends a UDP datagram to a peer.
     fn send_datagram(&mut self, to: SocketAddrV4, datagram: &[u8]);
     /// A decrypted IP packet for this region.
     fn deliver_packet(&mut self, packet: &[u8]);

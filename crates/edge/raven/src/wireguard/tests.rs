@@ -38,7 +38,7 @@ struct SimulatedNetwork {
     engines: Vec<Engine>,
     /// The blocked directions, as (from, to).
     blocked: BTreeSet<(u8, u8)>,
-    /// When each direction last had a datagram. The NATs of 1 and 2 admit replies for 30 s after it.
+    /// The time of the last datagram in each direction. The NATs of gateways 1 and 2 accept replies for 30 s after it.
     last_sent: BTreeMap<(u8, u8), Instant>,
     /// The MTU of the link of gateway 2, which drops fragments.
     mtu: usize,
@@ -139,7 +139,7 @@ impl SimulatedNetwork {
         }
     }
 
-    /// Returns the gateways that datagrams passed, and the packets that came out.
+    /// Returns the gateways that the datagrams passed through, and the packets that were delivered.
     fn deliver(&mut self, from: u8, out: CapturedOutput) -> (Vec<u8>, Vec<Vec<u8>>) {
         let (mut hops, mut packets) = (Vec::new(), Vec::new());
         let mut queue: VecDeque<_> = out.datagrams.into_iter().map(|it| (from, it)).collect();

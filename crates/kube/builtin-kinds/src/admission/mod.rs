@@ -15,7 +15,7 @@ use crate::{Field, Strategy, default_field, default_object, items_mut};
 
 pub(crate) use webhooks::validate_client_config;
 
-/// The lists of rules that webhooks and `MatchResources` have.
+/// The fields that hold lists of rules in webhooks and `MatchResources`.
 const RULE_LIST_FIELDS: [&str; 3] = ["rules", "resourceRules", "excludeResourceRules"];
 
 /// Returns the strategy of a resource in this group.

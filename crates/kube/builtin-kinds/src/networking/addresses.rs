@@ -78,7 +78,7 @@ mod tests {
     use crate::tests::rejections;
 
     #[test]
-    fn an_update_may_only_add_a_family() {
+    fn an_update_may_only_add_an_ip_family() {
         let service_cidr = |cidrs: &[&str]| json!({"spec": {"cidrs": cidrs}});
         let (single_stack, dual_stack) = (
             service_cidr(&["10.0.0.0/24"]),

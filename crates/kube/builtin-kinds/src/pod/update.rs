@@ -1,4 +1,4 @@
-//! The few changes that an update may make to a pod's spec.
+//! Validates an update of a pod's spec, most of which is immutable.
 
 use std::collections::BTreeSet;
 

@@ -30,7 +30,8 @@ pub(crate) static DEPLOYMENT: Strategy = Strategy {
     }),
     status_preserves: crate::Preserved::Fields(&["labels"]),
     status_resets: &["spec", "metadata.labels"],
-    // Annotation changes count, because a Deployment's annotations are copied to its ReplicaSets.
+    // Annotation changes also increment the generation, because a Deployment's annotations are copied to its
+    // ReplicaSets.
     generation: Generation::When(|new, old| {
         new["spec"] != old["spec"] || new["metadata"]["annotations"] != old["metadata"]["annotations"]
     }),

@@ -1,4 +1,4 @@
-//! Writes of pods and workloads, through all hooks of their strategies.
+//! Tests creating and updating pods and workloads through all hooks of their strategies.
 
 use std::collections::BTreeSet;
 

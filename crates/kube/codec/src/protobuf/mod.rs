@@ -47,7 +47,7 @@ pub enum Error {
     /// The decoded value would exceed the memory budget.
     #[error(transparent)]
     TooLarge(#[from] TooLarge),
-    /// Compressed or otherwise encoded content.
+    /// The envelope has a content encoding, such as compression, which is not supported.
     #[error("the content encoding {0:?} is not supported")]
     ContentEncoding(String),
     /// No built-in kind has this name.
@@ -114,7 +114,7 @@ pub struct Envelope<'a> {
     pub content_type: &'a str,
 }
 
-/// Opens the envelope of a protobuf body without decoding the object in it.
+/// Parses the envelope of a protobuf body without decoding the object in it.
 ///
 /// # Errors
 /// [`Error::NoMagic`], [`Error::Malformed`], or [`Error::ContentEncoding`] for an encoded body.

@@ -247,7 +247,7 @@ fn error_at(span: Span, message: String) -> Error {
     }
 }
 
-/// Whether too large a share of the decoded nodes came out of aliases; small documents are exempt.
+/// Whether the share of nodes produced by alias expansion is too large. Small documents are exempt.
 fn has_excessive_aliasing(aliased: usize, total: usize) -> bool {
     const SMALL_DOCUMENT_NODES: f64 = 400_000.0;
     const LARGE_DOCUMENT_NODES: f64 = 4_000_000.0;

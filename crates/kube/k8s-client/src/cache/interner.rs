@@ -15,7 +15,7 @@ const TAG_BITS: u32 = 3;
 const NULL: Token = 0;
 const BOOL: Token = 1;
 const ARRAY: Token = 2;
-/// Its children are a name and a value for each field.
+/// A JSON object, whose children alternate between field names and values.
 const OBJECT: Token = 3;
 const STRING: Token = 4;
 /// Stored as its decimal text.
@@ -85,7 +85,7 @@ impl<T: ?Sized + Eq + Hash> Table<T> {
 #[derive(Default)]
 pub(super) struct Interner {
     strings: Table<str>,
-    /// The children of arrays and objects. Each list holds one reference to each of them.
+    /// The child lists of arrays and objects. Each list holds one reference to each of its children.
     children: Table<[Token]>,
 }
 
@@ -125,7 +125,7 @@ impl Interner {
         text.len()
     }
 
-    /// Replaces the tokens from `start` on by the array or object that has them as its children.
+    /// Pops the tokens from index `start` on, and interns the array or object that has them as its children.
     fn reduce(&mut self, tag: Token, start: usize, stack: &mut Vec<Token>) {
         let (index, is_new) = self.children.acquire(&stack[start..]);
         if !is_new {
@@ -165,7 +165,7 @@ impl Interner {
         }
     }
 
-    /// Frees the parts of a tree that no other tree has.
+    /// Drops one reference to a tree, and frees the subtrees that are no longer referenced.
     pub(super) fn release(&mut self, token: Token) {
         match unpack_token(token) {
             (STRING | NUMBER, index) => drop(self.strings.release(index)),

@@ -154,7 +154,7 @@ fn data_or_file(field: &str, data: Option<&str>, file: Option<&str>) -> Result<O
     data.map(decode).or_else(|| file.map(read)).transpose()
 }
 
-/// The legacy parts of a user, which `kube` handles: basic authentication and `auth-provider`.
+/// The legacy credentials of a kubeconfig user, which `kube` handles: basic authentication and `auth-provider`.
 pub(super) fn legacy_auth(user: &AuthInfo) -> Result<AuthInfo, BoxError> {
     // `kube` panics on a token that cannot be a header.
     if let Some(token) = user

@@ -109,7 +109,7 @@ impl BundleVerifier {
     /// Takes DER certificates.
     ///
     /// # Errors
-    /// None of them is a valid trust anchor.
+    /// None of the certificates is a valid trust anchor.
     pub fn new(cas: Vec<Vec<u8>>) -> Result<Arc<Self>, VerifierBuilderError> {
         let web_pki =
             WebPkiServerVerifier::builder_with_provider(root_store(&cas).into(), provider()).build()?;

@@ -1,4 +1,4 @@
-//! The user of a kubeconfig: tokens, token files and exec plugins.
+//! Tests kubeconfig credentials: tokens, token files and exec plugins.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -20,7 +20,7 @@ pub(super) struct LentBody<B: HttpBody> {
     return_to: Option<oneshot::Sender<B>>,
 }
 
-/// Receives a returned body.
+/// Receives the unread part of a request body that the handler has dropped.
 pub(super) struct Remainder<B>(oneshot::Receiver<B>);
 
 pub(super) fn lend<B: HttpBody>(body: B) -> (LentBody<B>, Remainder<B>) {

@@ -26,7 +26,7 @@ use crate::body::{Body, BoxError};
 use crate::negotiate::Encoding;
 use crate::respond::WatchMarker;
 
-/// Clients have no reason to send messages.
+/// The size limit for incoming messages. It is small, because watch clients need not send any.
 const MAX_INCOMING_BYTES: usize = 4_096;
 /// How long a client may take to read one message.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -22,7 +22,7 @@ pub(super) fn new_key() -> Result<KeyPair, PkiError> {
     Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
-/// The subject and names of a leaf certificate.
+/// The subject and SANs of a leaf certificate.
 #[derive(Debug, Clone)]
 pub(crate) struct LeafSubject {
     common_name: String,
@@ -61,7 +61,7 @@ impl LeafSubject {
         Ok(params)
     }
 
-    /// Returns whether a certificate has this subject and all these names.
+    /// Returns whether a certificate has this subject and all these SANs.
     pub(super) fn matches(&self, certificate: &X509Certificate<'_>) -> bool {
         let subject = certificate.subject();
         let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
@@ -131,9 +131,9 @@ fn serial(env: &Env) -> SerialNumber {
 /// A certificate and its key.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// May be a chain.
+    /// The certificate or certificate chain.
     pub certificate_pem: String,
-    /// PKCS #8.
+    /// The private key, in PKCS #8.
     pub key_pem: Secret,
 }
 

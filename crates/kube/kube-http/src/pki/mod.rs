@@ -35,7 +35,7 @@ pub const CA_REISSUE: SignedDuration = SignedDuration::from_hours(90 * 24);
 /// The common name of the front proxy's client certificate.
 pub const FRONT_PROXY: &str = "front-proxy-client";
 
-/// The names and addresses that a serving certificate always carries.
+/// The subject alternative names (SANs) of every serving certificate.
 const SERVING_NAMES: [&str; 7] = [
     "localhost",
     "127.0.0.1",
@@ -108,8 +108,9 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// Loads existing files, creates missing ones and renews those that expire soon. `names` are additional host names
-    /// and addresses of the serving certificate. After a crash at any point, another call completes the directory.
+    /// Loads existing files, creates missing ones and renews those that expire soon. `names` are additional SANs of the
+    /// serving certificate. After a crash at any point, the next call creates the missing files and finishes an
+    /// interrupted CA promotion.
     ///
     /// # Errors
     /// [`PkiError::File`] for I/O errors. [`PkiError::Corrupt`] for a malformed file: keys are never replaced silently.

@@ -26,7 +26,7 @@ fn is_deeper(value: &Value, levels: usize) -> bool {
 /// Rejects an object that is nested too deeply to be read back.
 ///
 /// # Errors
-/// 400.
+/// 400 if the nesting exceeds the limit.
 pub fn check_depth(object: &Value) -> Result<(), ApiError> {
     if is_deeper(object, DEPTH_LIMIT) {
         return Err(ApiError::bad_request(format!(

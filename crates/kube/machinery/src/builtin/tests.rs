@@ -11,7 +11,7 @@ fn schema_for(api_version: &str, kind: &str) -> &'static Schema {
 }
 
 #[test]
-fn every_resource_has_its_types() {
+fn every_resource_has_schemas_for_its_kind_and_list_kind() {
     assert_eq!(resources().len(), 66);
     for resource in resources() {
         assert_eq!(

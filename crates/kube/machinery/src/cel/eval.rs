@@ -394,7 +394,7 @@ impl<'a> Evaluator<'a, '_> {
             .map(|value| self.meter.charge_traversal(value))
             .collect::<Result<_, _>>()?;
         match (operand_sizes.first(), operand_sizes.last()) {
-            // These functions compare all pairs.
+            // These functions compare every pair of items, so their work is quadratic.
             (Some(first), Some(last)) if name.starts_with("sets.") || name == "distinct" => {
                 self.meter.charge_steps(first * last)
             }

@@ -422,7 +422,7 @@ fn values_nest_no_deeper_than_expressions() {
 }
 
 #[test]
-fn a_long_key_weighs_as_much_as_a_long_value() {
+fn a_long_key_is_charged_like_a_long_value() {
     let key = "k".repeat(1_000_000);
     let this = json!({key: 1});
     let copies = run_on("lists.range(100).map(n, self)", &this, &this);

@@ -43,7 +43,7 @@ pub(super) struct ListShape<'a> {
     pub(super) item: MergeType<'a>,
 }
 
-/// How a list's items relate to each other.
+/// The list type, which determines how items are merged.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ItemRelationship<'a> {
     /// The list is replaced as a whole.

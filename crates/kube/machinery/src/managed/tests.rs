@@ -374,7 +374,7 @@ fn sets_round_trip_in_order() {
 }
 
 #[test]
-fn built_in_structs_have_no_owner() {
+fn a_create_does_not_own_the_empty_structs_of_a_built_in_kind() {
     let schema = crate::builtin::schema(&crate::Gvk::new("apps/v1", "Deployment"));
     let empty = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {}, "spec": {
         "selector": null, "strategy": {}, "template": {"metadata": {}, "spec": {"containers": null}}

@@ -133,7 +133,7 @@ pub enum PatchStrategy {
     Merge,
     /// Maps keep only the keys that the patch lists under `$retainKeys`.
     RetainKeys,
-    /// Both: a merged list whose items retain keys.
+    /// Both strategies: the list is merged, and `$retainKeys` applies to its items.
     MergeRetainKeys,
     /// The field is replaced.
     Replace,
@@ -185,7 +185,7 @@ pub struct Schema {
     pub items: Option<Subschema>,
     /// The default for a missing value.
     pub default: Option<Arc<Value>>,
-    /// Unknown fields stay (`x-kubernetes-preserve-unknown-fields`).
+    /// Whether unknown fields are kept instead of pruned (`x-kubernetes-preserve-unknown-fields`).
     pub preserve_unknown: bool,
     /// Whether the value is an embedded resource, with its own `apiVersion`, `kind` and `metadata`.
     pub embedded_resource: bool,
@@ -193,7 +193,7 @@ pub struct Schema {
     pub list_type: Option<ListType>,
     /// The key fields of a [`ListType::Map`].
     pub list_map_keys: Vec<SmolStr>,
-    /// The map has one owner (`x-kubernetes-map-type: atomic`).
+    /// Whether the map is replaced as a whole and has one field manager (`x-kubernetes-map-type: atomic`).
     pub atomic_map: bool,
     /// The field's strategy in a strategic merge patch.
     pub patch_strategy: PatchStrategy,

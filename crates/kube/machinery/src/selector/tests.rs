@@ -137,7 +137,7 @@ fn rejects_with_kubernetes_messages() {
 }
 
 #[test]
-fn reads_the_object_form() {
+fn parses_a_label_selector_object() {
     let labels = json!({"a": "1", "b": "2"});
     let check = |value: Value, want: bool| {
         let selector = LabelSelector::from_value(&value).expect("a selector");

@@ -40,7 +40,7 @@ pub(super) async fn writes_check_preconditions(source: &dyn ObjectSource) {
 }
 
 pub(super) async fn objects_carry_their_revision(source: &dyn ObjectSource) {
-    // Enough writes to make the number of digits grow.
+    // Write enough objects for the revision to gain a decimal digit.
     for index in 0..120 {
         let key = pod("a", &format!("x{index}"));
         let object = create(source, &key, "c").await;

@@ -114,7 +114,7 @@ async fn a_crash_during_a_background_snapshot_loses_nothing_acknowledged() {
     }
 }
 
-/// Kills the process but not the machine, so the page cache has more than the disk.
+/// Simulates a process kill without a power loss, so unsynced data survives in the page cache.
 async fn kill_and_check_recovery(disk: &SimDisk, tracker: &mut WriteTracker, context: &str) {
     disk.kill();
     disk.fail_sync_at(u64::MAX);

@@ -310,7 +310,7 @@ async fn a_thousand_watchers_see_a_thousand_creations() {
 }
 
 #[tokio::test]
-async fn a_flood_expires_only_its_own_history() {
+async fn a_write_flood_evicts_only_its_own_watch_history() {
     for (flooded_namespaces, read_resource, namespace, is_retained) in [
         (1, "leases", None, true),
         (1, "pods", Some("low-traffic"), true),

@@ -12,8 +12,8 @@ use super::Role;
 
 /// How long expected traffic may be overdue before the peer counts as dead.
 const GRACE_PERIOD: Duration = Duration::from_secs(9);
-/// A delay with two uses. An agent that has received a frame pings after this long if it has sent nothing back. A hub
-/// pings when the agent's ping is overdue by this long.
+/// The delay before a ping outside the fixed interval. An agent that has received a frame pings after this long if it
+/// has sent nothing back. A hub pings when the agent's ping is overdue by this long.
 const PING_DELAY: Duration = Duration::from_secs(2);
 /// The longest interval that a hub accepts from its agent.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);

@@ -39,7 +39,7 @@ pub(crate) struct Stream {
     pub(crate) unsent_bytes: usize,
     /// The peer sent Pause.
     pub(crate) paused_by_peer: bool,
-    /// This end sent Pause. (Clusternet keeps both in one flag and confuses them.)
+    /// This end sent Pause. (Clusternet uses one flag for both sent and received Pause frames.)
     pub(crate) pausing_peer: bool,
     /// In the session's `ready` queue.
     pub(crate) queued: bool,

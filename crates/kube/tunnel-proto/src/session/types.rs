@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::frame::{FrameError, StreamId};
 use crate::limits::Limits;
 
-/// Which end a session is.
+/// The role of a session's local end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Dials through the tunnel; a Connect frame from the peer ends the session.

@@ -90,7 +90,7 @@ impl Hub {
         io.write_all(&self.initial_bytes)
             .await
             .expect("the client is connected");
-        // A pipe in between that a test can stall.
+        // An intermediate pipe that a test can stall.
         let (mut relay_io, registry_io) = duplex(64 << 10);
         let (stall, is_slow) = (Arc::clone(&self.stall), self.is_slow);
         let relay = async move {

@@ -11,7 +11,7 @@ use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
 
 use super::configuration::Configuration;
-use super::facts::Evaluator;
+use super::evaluator::Evaluator;
 use super::webhooks::WebhookClient;
 use crate::handlers::{ApiCall, admit};
 use crate::registry::{RegistrySnapshot, ServedResource};

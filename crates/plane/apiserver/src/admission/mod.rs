@@ -3,7 +3,7 @@
 
 mod configuration;
 mod dynamic;
-mod facts;
+mod evaluator;
 mod metrics;
 mod webhooks;
 
@@ -22,7 +22,7 @@ use crate::server::ApiServer;
 pub(crate) use configuration::is_configuration;
 use configuration::{Configuration, ConfigurationCache};
 use dynamic::DynamicAdmission;
-use facts::Evaluator;
+use evaluator::Evaluator;
 use metrics::AdmissionMetrics;
 
 tokio::task_local! {

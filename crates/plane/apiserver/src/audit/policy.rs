@@ -18,7 +18,7 @@ pub(crate) enum Level {
     RequestResponse,
 }
 
-/// When in the life of a request an event is recorded.
+/// The stage of request handling at which an event is recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stage {
     RequestReceived,

@@ -19,7 +19,7 @@ use crate::tokens::{BoundObject, Claims, ObjectRef, TokenError, unverified_issue
 
 /// The label of a Secret with the [`utc_date`] on which its token was last used.
 pub(crate) const LAST_USED_LABEL: &str = "kubernetes.io/legacy-token-last-used";
-/// The label that marks a Secret's token as suspended.
+/// The label that invalidates a Secret's legacy token while its value is non-empty.
 const INVALID_SINCE_LABEL: &str = "kubernetes.io/legacy-token-invalid-since";
 /// How long a token stays valid after the `deletionTimestamp` of its ServiceAccount or bound object. This matters when
 /// finalizers keep that object from being removed.
@@ -190,7 +190,7 @@ impl Authenticator {
     }
 
     /// Returns whether a legacy token is still backed by its Secret. The token becomes invalid as soon as the Secret
-    /// changes its type, its account or its token, is being deleted, or is marked as suspended.
+    /// changes its type, its account or its token, is being deleted, or has a non-empty [`INVALID_SINCE_LABEL`].
     async fn is_legacy_secret_valid(
         &self,
         token: &str,

@@ -4,9 +4,9 @@
 mod escalation;
 #[cfg(test)]
 pub(crate) mod fake;
-mod follower;
 mod index;
 mod node;
+mod polled_watch;
 mod rbac;
 mod rules;
 
@@ -31,7 +31,7 @@ pub struct RoleRef {
 }
 
 pub trait Authorizer: Send + Sync + std::fmt::Debug {
-    /// Whether a user may do something.
+    /// Returns the authorization decision for a user's action.
     ///
     /// # Errors
     /// 500 or 503 if no decision can be made.

@@ -12,8 +12,8 @@ use serde_json::Value;
 use storage_api::{Object, ObjectSource, Resource, Revision};
 use tokio::sync::Mutex;
 
-use super::follower::{PolledWatch, Update};
 use super::index::{RbacIndex, Scope};
+use super::polled_watch::{PolledWatch, Update};
 use super::rules::Rule;
 use super::{Attributes, Authorizer, Decision, RoleRef};
 

@@ -16,7 +16,7 @@ const MAX_BYTES: usize = 1 << 20;
 type Events = Vec<Arc<Event>>;
 type ConversionFuture = BoxFuture<'static, Result<Events, Error>>;
 
-/// The newest events of one version under one `spec` of its CRD.
+/// The most recent converted events for one API version and one generation of the CRD.
 #[derive(Debug, Default)]
 pub(super) struct EventCache {
     state: Mutex<State>,

@@ -1,5 +1,5 @@
-//! Finalizes a deleted CRD. Its objects are deleted first, each in its stored version, so no conversion webhook is
-//! needed.
+//! Finalizes a deleted CRD. Its custom resources are deleted first, each in its stored version, so no conversion
+//! webhook is needed.
 
 use builtin_kinds::crd::{self, CLEANUP};
 use machinery::meta;
@@ -11,7 +11,7 @@ use crate::server::ApiServer;
 use crate::stored::{list_all, parse};
 use crate::{handlers, object};
 
-/// Deletes a terminating CRD's objects, and removes its finalizer once none remain. Returns whether to retry.
+/// Deletes a terminating CRD's custom resources, and removes its finalizer once none remain. Returns whether to retry.
 pub(super) async fn finalize(server: &ApiServer, name: &str) -> Result<bool, Error> {
     let Some(stored) = server.source().get(&crd_key(name)).await? else {
         return Ok(false);

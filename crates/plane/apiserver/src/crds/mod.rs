@@ -45,7 +45,7 @@ struct CrdState {
     /// Whether one of the CRD's names is already taken.
     has_name_conflict: bool,
     deleting: bool,
-    /// Ends the watches that began under this `spec`.
+    /// Ends the watches that were started under this generation of the CRD.
     superseded: Arc<view::WatchEndSignal>,
 }
 

@@ -20,7 +20,7 @@ const SLOW_FAILURE: Duration = Duration::from_secs(5);
 /// The limit on an object's total annotation size, in bytes.
 const ANNOTATIONS_LIMIT: usize = 256 * 1_024;
 
-/// A conversion failure. Its message completes a sentence about the webhook.
+/// A conversion failure. Its message is worded to follow the webhook's description.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConversionError {
     #[error("failed: {0}")]

@@ -166,7 +166,7 @@ fn check_crd_active(call: &ApiCall<'_>, object: &Value) -> Result<(), ApiError> 
     Ok(())
 }
 
-/// Whether an update of this part can create a missing object.
+/// Whether an update of this resource or subresource can create a missing object.
 pub(super) fn allows_create_on_update(served: &ServedResource, part: Part) -> bool {
     part == Part::Main || part == Part::Status && served.strategy.create_on_status_update
 }

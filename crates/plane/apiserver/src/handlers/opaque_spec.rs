@@ -62,7 +62,7 @@ pub(super) fn split(stored: &Object) -> Option<(Value, &str)> {
         .then_some((object, spec))
 }
 
-/// Returns the draft of an object that [`split`] has taken the spec from.
+/// Serializes an object from [`split`] for storage, with its unparsed spec put back.
 pub(super) fn draft(served: &ServedResource, mut object: Value, spec: &str) -> Draft {
     let status = object.as_object_mut().and_then(|fields| fields.remove("status"));
     let draft = object::draft(served, &object);

@@ -14,7 +14,7 @@ pub use request::secret_token;
 
 /// The issuer of an embedded control plane's tokens, and the audience that its API server accepts.
 pub const DEFAULT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
-/// The issuer of tokens that live in Secrets.
+/// The issuer of legacy tokens, which are stored in Secrets.
 pub const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 
 /// A named object with its uid.

@@ -363,7 +363,7 @@ fn stateful_pods_use_ordinals_and_scale_down_in_reverse() {
 }
 
 #[test]
-fn stateful_pods_have_their_claims_among_their_volumes() {
+fn stateful_pods_get_a_volume_for_each_pvc() {
     let mut cluster = Cluster::new(1);
     let mut set = workload("StatefulSet", 1, json!({}));
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}}]);

@@ -1,5 +1,5 @@
-//! Derives the columns of the objects that an earlier schema stored. Each transaction holds the writers' lock and
-//! records how far it got, so replicas share the work and an interrupted backfill continues at the next start.
+//! Backfills the derived columns of objects stored under an earlier schema. Each transaction holds the writers' lock
+//! and records its progress, so replicas share the work and an interrupted backfill continues at the next start.
 
 use tokio_postgres::Transaction;
 use tokio_postgres::types::Type;

@@ -30,7 +30,7 @@ impl From<tokio_postgres::Error> for Error {
         if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
             return Self::ReadOnly;
         }
-        // The details of a server's error may quote a row.
+        // Omit the details of a server error, because they may quote a row.
         let text = error
             .as_db_error()
             .map_or_else(|| format_with_sources(&error), |error| error.message().to_owned());

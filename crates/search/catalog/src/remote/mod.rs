@@ -20,7 +20,7 @@ use crate::{
 
 /// The interval for polling other processes' commits.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Polls of a standby between two attempts to reach a primary.
+/// While connected to a standby, the number of polls between attempts to reconnect to the primary.
 const POLLS_PER_RECONNECT: u64 = 20;
 /// The timeout of a write or a poll on an unresponsive server.
 pub(crate) const SERVER_TIMEOUT: Duration = Duration::from_secs(60);

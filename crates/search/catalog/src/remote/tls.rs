@@ -176,7 +176,7 @@ impl ServerCertVerifier for Verifier {
         if parsed.version() != X509Version::V1 {
             return verify_tls12_signature(message, certificate, signature, &self.algorithms);
         }
-        // rustls has no function for a raw key in TLS 1.2.
+        // rustls cannot verify a TLS 1.2 signature against a bare public key.
         let key = &parsed.public_key().subject_public_key.data;
         let schemes = self
             .algorithms

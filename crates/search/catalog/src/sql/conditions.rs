@@ -156,7 +156,7 @@ impl Builder<'_> {
         }
     }
 
-    /// [`query::parse_number`] of a text.
+    /// Builds the SQL equivalent of [`query::parse_number`].
     pub(super) fn number(&mut self, text: &str) -> String {
         match self.dialect {
             Dialect::Sqlite => self.callback(Callback::Number, text),

@@ -99,7 +99,7 @@ pub(crate) enum Callback {
     Glob(Vec<Pattern>),
     /// Whether a text contains this substring. SQLite's `instr` is several times slower.
     Contains(String),
-    /// Whether one of the lines of the column `images` passes.
+    /// Whether any image in the column `images` (one per line) passes the test.
     ImageFilter(ImageFilter),
     /// Whether one of the words of the column `status` matches.
     Status(Vec<Pattern>),
@@ -111,7 +111,7 @@ pub(crate) enum Callback {
     FieldText(FieldPath),
     /// The values of a field in a JSON text, as a JSON array.
     FieldValues(Vec<PathSegment>),
-    /// The number in a text.
+    /// Parses a text as a number.
     Number,
     /// [`query::sort_text`] of a text.
     SortText,

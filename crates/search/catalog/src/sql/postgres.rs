@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{Builder, Param, all, any};
 
-/// [`query::normalized_image`] of `image`.
+/// The SQL equivalent of [`query::normalized_image`], applied to `image`.
 const NORMALIZED_IMAGE: &str = "(SELECT CASE WHEN strpos(path, '/') = 0 THEN 'docker.io/library/'
     WHEN path ~ '^([^/]*[.:][^/]*|localhost)/' THEN '' ELSE 'docker.io/' END
     || path || CASE WHEN path ~ '[:@][^/]*$' THEN '' ELSE ':latest' END
@@ -41,7 +41,8 @@ impl Builder<'_> {
         )
     }
 
-    /// [`Condition::holds`] in the jsonb `root`, inside `depth` list elements.
+    /// Builds the SQL equivalent of [`Condition::holds`] for the jsonb expression `root`. `depth` is the number of
+    /// enclosing list element conditions.
     pub(super) fn jsonb_field(
         &mut self,
         root: &str,

@@ -1,5 +1,5 @@
-//! Derives the columns and the summaries of the objects that an earlier schema stored. Each transaction records how far
-//! it got, so an interrupted backfill continues at the next start.
+//! Backfills the derived columns and the summaries of objects stored under an earlier schema. Each transaction records
+//! its progress, so an interrupted backfill continues at the next start.
 //!
 //! `search_postings` is an inverted index from terms to objects. A term is the hash of a label, or of a summary: a
 //! distinct combination of resource type, kind, health, status and images, stored in `search_summaries`.

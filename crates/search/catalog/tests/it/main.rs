@@ -76,5 +76,5 @@ conformance!(
     writes::compacts_the_journal,
     writes::removes_a_stream,
     writes::refuses_a_batch_that_continues_from_another_cursor,
-    writes::expires_the_versions_of_an_earlier_database,
+    writes::resource_versions_from_an_earlier_database_are_expired,
 );

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::harness::{Server, batch, delete, list_all, names, object, open, put, query, stream};
 
-/// More objects than one transaction of the backfill takes, in the columns of schema 1.
+/// Inserts more schema 1 rows than one backfill transaction processes.
 const INSERT_COPIES: &str = "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 2100)
     INSERT INTO search_objects (sequence, type, cluster, namespace, name, digest, kind, resource_version, synced_at, labels, object)
     SELECT n, type, 'copies', '', 'copy' || n, 0, kind, '', 0, labels, object FROM search_objects, numbers

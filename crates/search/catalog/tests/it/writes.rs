@@ -264,7 +264,7 @@ pub(crate) async fn removes_a_stream(catalog: &dyn Catalog) {
     );
 }
 
-pub(crate) async fn expires_the_versions_of_an_earlier_database(catalog: &dyn Catalog) {
+pub(crate) async fn resource_versions_from_an_earlier_database_are_expired(catalog: &dyn Catalog) {
     let folder = tempfile::tempdir().unwrap();
     let newer_catalog =
         crate::harness::open(&catalog::StorageConfig::sqlite(folder.path().join("new.db"))).await;

@@ -1,4 +1,4 @@
-//! A host cluster with RBAC, on which the controllers run with exactly the rules that are shipped.
+//! A host cluster with RBAC, on which the controllers run with only the permissions from the install manifests.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ pub(crate) async fn grant(plane: &TestPlane, user: &str, role: &str, rules: Valu
     plane.create(&BINDINGS, None, &binding).await;
 }
 
-/// Installs a CRD that keeps any field, without a status subresource.
+/// Installs a CRD that preserves unknown fields and has no status subresource.
 pub(crate) async fn install_crd(plane: &TestPlane, resource: &ApiResource) {
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let crd = json!({

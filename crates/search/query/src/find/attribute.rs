@@ -1,4 +1,4 @@
-//! Attributes that objects are counted or sorted by: the key of a term, without a value.
+//! The attributes that objects are counted or sorted by. They are written like the `KEY` of a `KEY:VALUE` query term.
 
 use std::collections::BTreeSet;
 

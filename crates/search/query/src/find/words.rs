@@ -1,4 +1,4 @@
-//! The tokens of a query: terms, operators and parentheses; and command-line words as a query.
+//! Splits a query into terms, operators and parentheses, and joins command-line arguments into a query.
 
 /// A character of a term, and whether it was quoted or escaped.
 pub(super) type Symbol = (char, bool);

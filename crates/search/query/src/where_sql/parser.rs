@@ -24,7 +24,7 @@ const COMPARISONS: [(&str, &str); 8] = [
 
 type Parsed<T> = Result<T, String>;
 
-/// Parses a condition whose `?` stand for the values, in order.
+/// Parses a condition, and binds the values to its `?` placeholders in order.
 pub(super) fn predicate(text: &str, values: Vec<Value>) -> Parsed<Predicate> {
     parse_all(text, values)?.into_predicate()
 }

@@ -16,7 +16,7 @@ use super::coverage::Coverage;
 use super::{API_VERSION, SearchRequest, item, storage_error};
 use crate::sync::select::qualified_name;
 
-/// On a `ChangeList`: see [`outside_namespaces`].
+/// A `ChangeList` annotation that holds the result of [`outside_namespaces`].
 const OUTSIDE_NAMESPACES_ANNOTATION: &str = "search.tombolo.io/outside-namespaces";
 /// The maximum number of clusters that a warning names.
 const MAX_NAMED_CLUSTERS: usize = 4;

@@ -40,7 +40,7 @@ pub(crate) const CRDS: ApiResource = ApiResource::cluster(
 
 pub(crate) struct Connection {
     pub(crate) client: Client,
-    /// For a member of the fleet, the deployer's account.
+    /// For a fleet member, a client that uses the deployer's ServiceAccount.
     pub(super) fallback_client: Option<Client>,
     /// The cluster's ID in the fleet; empty for other clusters.
     pub(super) cluster_id: String,

@@ -32,7 +32,7 @@ pub(super) const PAGE_BYTES: usize = 32 << 20;
 /// The maximum number of watch events per transaction.
 const MAX_BATCH_EVENTS: usize = 500;
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Keys read at once in a sweep.
+/// The number of stored keys read at a time while sweeping deleted objects after a list.
 const SWEEP_PAGE_SIZE: usize = 2_000;
 /// After this many consecutive broken watches, the syncer asks for bookmarks again. A load balancer in the member may
 /// be closing idle connections, and bookmarks keep the connection busy.
@@ -60,7 +60,7 @@ pub(super) struct Syncer {
     pub(super) shared: Arc<SharedState>,
     pub(super) reporter: Reporter,
     pub(super) client: Client,
-    /// Swapped with `client` after a 403.
+    /// The fallback client, which is swapped with `client` after a 403.
     pub(super) fallback_client: Option<Client>,
     pub(super) stream: ResourceStream,
     pub(super) target: SyncTarget,

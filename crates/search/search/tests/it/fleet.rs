@@ -279,7 +279,7 @@ impl AccessReviewer for AccessRules {
     }
 }
 
-/// Names the database server that a run of these tests uses instead of SQLite.
+/// The environment variable that selects a database server instead of SQLite.
 const DATABASE_ENV_VAR: &str = "TOMBOLO_TEST_DATABASE";
 
 fn server() -> Option<Arc<DatabaseServer>> {

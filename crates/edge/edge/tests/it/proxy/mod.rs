@@ -51,7 +51,7 @@ const MERGE: &str = "application/merge-patch+json";
 /// Longer than any back-off of the proxy.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(200);
 
-/// A proxy, and the link that leads to it.
+/// A proxy, and the simulated network link through which its peers reach it.
 type PeerProxy = (Arc<Proxy>, Arc<Link>);
 
 /// The cloud, and the network among the nodes.
@@ -63,7 +63,7 @@ struct TestCluster {
     ca: CertificateAuthority,
     /// The user of each bearer token.
     tokens: Mutex<BTreeMap<String, UserInfo>>,
-    /// The running proxies by address.
+    /// The running proxies, keyed by address.
     peers: Mutex<BTreeMap<String, PeerProxy>>,
 }
 

@@ -60,7 +60,7 @@ struct Simulation {
     /// The pool's nodes, leader first.
     members: Vec<PoolMember>,
     backup: SimDisk,
-    /// The paths that a pod with the claim needs.
+    /// The API paths of the objects that a pod needs in order to mount the PVC.
     claim_paths: [String; 3],
     /// How often each fault has happened.
     faults: BTreeMap<&'static str, usize>,

@@ -236,7 +236,7 @@ async fn jitter_is_random_for_network_clients_and_deterministic_in_process() {
     };
     let local = || FakeServer::default().client();
     assert_eq!(time_of_retries(local()).await, time_of_retries(local()).await);
-    // Its transport is replaced before any request.
+    // The client's transport is replaced before it sends any request.
     let network = || Client::from_config(kube::Config::new("http://127.0.0.1".parse().unwrap())).unwrap();
     assert_ne!(time_of_retries(network()).await, time_of_retries(network()).await);
 }

@@ -113,7 +113,7 @@ impl<A: Hook> DiskFile for HookedFile<A> {
     }
 }
 
-/// Blocks log syncs while closed.
+/// A gate that blocks log syncs while it is closed.
 #[derive(Debug, Default)]
 pub(crate) struct SyncGate {
     closed: Mutex<bool>,

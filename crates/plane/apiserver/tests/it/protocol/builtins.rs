@@ -1,4 +1,4 @@
-//! Tests built-in kinds: defaults, rules, subresources and forms.
+//! Tests the defaults, validation, subresources and encodings of built-in kinds.
 
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use super::harness::Harness;
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test]
-async fn formats_have_two_versions_and_must_fit_the_request() {
+async fn table_and_metadata_formats_support_two_versions_and_must_match_the_request() {
     let api = Harness::new().await;
     api.post(CONFIG_MAPS, json!({"metadata": {"name": "x"}}))
         .await

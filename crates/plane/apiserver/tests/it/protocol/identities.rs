@@ -1,4 +1,4 @@
-//! Tests that a write keeps the identity in its URL, whatever the body omits or contradicts.
+//! Tests that a write keeps the name, namespace and kind in its URL, even if the body omits or contradicts them.
 
 use machinery::patch::merge_diff;
 use serde_json::{Value, json};

@@ -230,7 +230,7 @@ async fn reports_duplicate_and_unknown_fields() {
 }
 
 #[tokio::test]
-async fn names_are_generated_and_dry_runs_write_nothing() {
+async fn generate_name_works_and_dry_runs_write_nothing() {
     let api = Harness::new().await;
     let mut object = config_map("x");
     object["metadata"] = json!({"generateName": "gen-"});

@@ -1,4 +1,5 @@
-//! A control plane with RBAC and garbage collection, on which some controllers run with exactly their shipped rules.
+//! [`TestCluster`]: an in-process control plane with RBAC and garbage collection. The selected controllers run with
+//! only the RBAC permissions from the install manifests.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -41,7 +42,8 @@ impl Deref for TestCluster {
 }
 
 impl TestCluster {
-    /// Runs the controllers of these aliases, without webhooks. Requires a runtime with paused time.
+    /// Starts the given controllers, named as in `--controllers`, without webhooks. Requires a runtime with paused
+    /// time.
     pub(crate) async fn start(controllers: &[&str]) -> Self {
         let controllers = controllers.iter().map(|alias| (*alias).to_owned()).collect();
         Self::start_with(Config {

@@ -1,4 +1,5 @@
-//! An API server, an EdgeX, and between them a dock whose requests are recorded and can be made to fail.
+//! The test fixture: an API server, an EdgeX instance, and a dock that syncs them. The dock's requests are recorded,
+//! and tests can inject failures.
 
 use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
@@ -211,7 +212,7 @@ pub(crate) fn condition<'a>(object: &'a Value, suffix: &str) -> &'a Value {
         .unwrap_or(&Value::Null)
 }
 
-pub(crate) struct World {
+pub(crate) struct Fixture {
     pub(crate) control_plane: TestPlane,
     pub(crate) site: Site,
     /// The timeout for waits.
@@ -251,7 +252,7 @@ pub(crate) fn config(pool: &str) -> Config {
 }
 
 /// Runs a test against the EdgeX that the environment names; without one, against the simulator in virtual time.
-pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(World)) {
+pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(Fixture)) {
     static REAL_EDGEX_LOCK: Mutex<()> = Mutex::new(());
     let addresses = ["TOMBOLO_EDGEX_METADATA", "TOMBOLO_EDGEX_COMMAND"].map(|name| std::env::var(name).ok());
     let is_real = addresses.iter().any(Option::is_some);
@@ -266,7 +267,7 @@ pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(World)) {
         .build();
     runtime.unwrap().block_on(async {
         if !is_real {
-            return test(World::start(Site::simulated(5)).await).await;
+            return test(Fixture::start(Site::simulated(5)).await).await;
         }
         let site = Site::of(addresses.map(|address| {
             let server = format!("http://{}", address.expect("both addresses of EdgeX are needed"));
@@ -284,11 +285,11 @@ pub(crate) fn with_any_edgex(test: impl AsyncFnOnce(World)) {
                 }
             }
         }
-        test(World::start(site).await).await;
+        test(Fixture::start(site).await).await;
     });
 }
 
-impl World {
+impl Fixture {
     pub(crate) async fn start(site: Site) -> Self {
         let control_plane = TestPlane::start(&testplane::paused_env()).await;
         control_plane.create_namespaces(&["default"]).await;
