@@ -1,4 +1,4 @@
-//! The hub's side: the connected clusters, and streams to them.
+//! The hub's tunnel registry: tracks the connected clusters and opens streams to them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,4 +1,4 @@
-//! Schedules pending pods by selector, taints, requests and pod slots. The emptiest node wins.
+//! Schedules pending pods by selector, taints, requests and pod slots. Picks the node with the most free slots.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,10 @@
 //! Creates, updates and deletes PediaClusters: from ClusterImportPolicies, and for the fleet's own members. It does not
 //! synchronize them. [`run`] starts the controllers; [`explain()`] shows offline what a policy would do.
 //!
-//! The decisions are pure: `policy` (source objects to lifecycles), `lifecycle` (a lifecycle to its PediaCluster) and
-//! `members`. `shell` watches, calls them and writes. No message quotes a rendered text, which may hold a credential.
+//! Three modules plan without I/O: `policy` derives PediaClusterLifecycles from a policy's source objects, `lifecycle`
+//! derives a PediaCluster from each of those, and `members` derives one from each ManagedCluster. `shell` watches the
+//! resources, calls the planners and applies their actions. Messages never include template output, because it may
+//! contain credentials.
 
 mod account;
 mod decode;

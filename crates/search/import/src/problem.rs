@@ -1,4 +1,4 @@
-//! Failures of policies and lifecycles, and the conditions that report them.
+//! Failures of ClusterImportPolicies and PediaClusterLifecycles, and the conditions that report them.
 
 use jiff::Timestamp;
 use k8s_client::controller::Action;

@@ -269,7 +269,7 @@ fn join_arguments(call: &Call<'_>, write: fn(&mut Buffer, &[u8]) -> Result<()>) 
     })
 }
 
-/// Random printable ASCII characters of a class.
+/// Returns a random string of the printable ASCII characters that `class` accepts.
 fn random_string(call: &Call<'_>, class: fn(&u8) -> bool) -> Result<Value> {
     let alphabet: Vec<u8> = (b' '..=b'~').filter(class).collect();
     let pick = |_| Ok(alphabet[call.runtime.random_below(alphabet.len() as u64)? as usize]);

@@ -1,9 +1,9 @@
 //! The YurtStaticSet controller: upgrades a static pod on the nodes that have it. It never adds the pod to other
 //! nodes.
 
-mod access;
 pub(crate) mod admission;
 mod manifest;
+mod rbac;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -19,8 +19,8 @@ use machinery::reconcile::{Action, Plan};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
-pub use self::access::{ROLES, RbacObjects};
 pub use self::manifest::config_map_name;
+pub use self::rbac::{ROLES, RbacObjects};
 pub use self::worker::WorkerImage;
 use crate::template::{format_causes, join_truncated};
 use crate::upgrade::{
@@ -37,7 +37,7 @@ pub struct Snapshot<'a> {
     pub set: &'a Value,
     pub config_map: Option<&'a Value>,
     /// The set's RBAC objects, if they can be read.
-    pub access: Option<&'a RbacObjects>,
+    pub rbac_objects: Option<&'a RbacObjects>,
     /// The pods of the set's namespace, after [`project_pod`].
     pub pods: &'a [Arc<Value>],
     /// Returns whether the named node exists and is ready.
@@ -162,9 +162,9 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     // Grant access first, so that a node which sees the offer can read the manifest.
     plan.actions.extend(
         snapshot
-            .access
+            .rbac_objects
             .into_iter()
-            .flat_map(|live| access::plan(stored, live, &waiting)),
+            .flat_map(|live| rbac::plan(stored, live, &waiting)),
     );
     let offers = by_node
         .values()

@@ -127,7 +127,7 @@ impl StaticSetFixture {
             let plan = static_set::plan(&static_set::Snapshot {
                 set: self.set(),
                 config_map: self.config_map(),
-                access: Some(&[ROLES, ROLE_BINDINGS].map(|it| self.objects.list(&it).pop())),
+                rbac_objects: Some(&[ROLES, ROLE_BINDINGS].map(|it| self.objects.list(&it).pop())),
                 pods: &projected_pods(&self.objects, static_set::project_pod),
                 is_node_ready: &is_node_ready,
                 image: Some(WorkerImage::Tombolo("tombolo")),

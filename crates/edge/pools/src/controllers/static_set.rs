@@ -60,14 +60,14 @@ async fn run(host: ControllerHost) {
             project: static_set::project_pod,
             ..CacheOptions::default()
         };
-        let access = rbac_watches.informers_for(
+        let rbac_informers = rbac_watches.informers_for(
             &set,
             [
                 (ROLES, options_by_name(), |_, _| true),
                 (ROLE_BINDINGS, options_by_name(), |_, _| true),
             ],
         );
-        let access = access.map(|informers| informers.map(|it| it.get(key.namespace(), &name)));
+        let rbac_objects = rbac_informers.map(|informers| informers.map(|it| it.get(key.namespace(), &name)));
         let [config_maps, pods] = watches.informers_for(
             &set,
             [
@@ -80,7 +80,7 @@ async fn run(host: ControllerHost) {
         Some(static_set::plan(&Snapshot {
             set: &set,
             config_map: config_maps.get(key.namespace(), &name).as_deref(),
-            access: access.as_ref(),
+            rbac_objects: rbac_objects.as_ref(),
             pods: &pods.list(),
             is_node_ready: &|name| nodes.get(None, name).is_some_and(|it| node::is_ready(&it)),
             image: node_servant.or(host.config.image.as_deref().map(WorkerImage::Tombolo)),

@@ -109,25 +109,25 @@ impl Reader {
         }
         let mut node = Schema {
             kind: self.read_kind(map)?,
-            description: self.read_text(map, "description")?.into(),
-            nullable: self.read_flag(map, "nullable")?,
+            description: self.read_string(map, "description")?.into(),
+            nullable: self.read_bool(map, "nullable")?,
             default: map.get("default").map(|value| Arc::new(value.clone())),
-            preserve_unknown: self.read_flag(map, "x-kubernetes-preserve-unknown-fields")?,
-            embedded_resource: self.read_flag(map, "x-kubernetes-embedded-resource")?,
-            list_map_keys: self.read_texts(map, "x-kubernetes-list-map-keys")?,
-            patch_strategy: PatchStrategy::parse(self.read_text(map, "x-kubernetes-patch-strategy")?),
-            patch_merge_key: Some(self.read_text(map, "x-kubernetes-patch-merge-key")?)
+            preserve_unknown: self.read_bool(map, "x-kubernetes-preserve-unknown-fields")?,
+            embedded_resource: self.read_bool(map, "x-kubernetes-embedded-resource")?,
+            list_map_keys: self.read_strings(map, "x-kubernetes-list-map-keys")?,
+            patch_strategy: PatchStrategy::parse(self.read_string(map, "x-kubernetes-patch-strategy")?),
+            patch_merge_key: Some(self.read_string(map, "x-kubernetes-patch-merge-key")?)
                 .filter(|key| !key.is_empty())
                 .map(SmolStr::from),
             ..Schema::default()
         };
-        node.list_type = match self.read_text(map, "x-kubernetes-list-type")? {
+        node.list_type = match self.read_string(map, "x-kubernetes-list-type")? {
             "atomic" => Some(ListType::Atomic),
             "set" => Some(ListType::Set),
             "map" => Some(ListType::Map),
             _ => None,
         };
-        node.atomic_map = self.read_text(map, "x-kubernetes-map-type")? == "atomic";
+        node.atomic_map = self.read_string(map, "x-kubernetes-map-type")? == "atomic";
         if let Some(properties) = self.read_object(map, "properties")? {
             for (key, value) in properties {
                 let subschema = self.read_subschema(value, format!("properties[{key}]"))?;
@@ -149,11 +149,11 @@ impl Reader {
     }
 
     fn read_kind(&self, map: &Map<String, Value>) -> Result<Kind, SchemaError> {
-        if self.read_flag(map, "x-kubernetes-int-or-string")? {
+        if self.read_bool(map, "x-kubernetes-int-or-string")? {
             return Ok(Kind::IntOrString);
         }
-        Ok(match self.read_text(map, "type")? {
-            // The form of the built-in IntOrString.
+        Ok(match self.read_string(map, "type")? {
+            // Built-in schemas declare IntOrString as `type: string` with `format: int-or-string`.
             "string" if map.get("format").is_some_and(|format| format == "int-or-string") => {
                 Kind::IntOrString
             }
@@ -199,13 +199,13 @@ impl Reader {
             return Ok(None);
         }
         let mut constraints = Constraints {
-            format: self.read_text(map, "format")?.into(),
-            required: self.read_texts(map, "required")?,
+            format: self.read_string(map, "format")?.into(),
+            required: self.read_strings(map, "required")?,
             allowed: self.read_list(map, "enum")?.map(<[Value]>::to_vec),
             minimum: self.read_number(map, "minimum")?,
-            exclusive_minimum: self.read_flag(map, "exclusiveMinimum")?,
+            exclusive_minimum: self.read_bool(map, "exclusiveMinimum")?,
             maximum: self.read_number(map, "maximum")?,
-            exclusive_maximum: self.read_flag(map, "exclusiveMaximum")?,
+            exclusive_maximum: self.read_bool(map, "exclusiveMaximum")?,
             multiple_of: self.read_number(map, "multipleOf")?,
             min_length: self.read_count(map, "minLength")?,
             max_length: self.read_count(map, "maxLength")?,
@@ -213,7 +213,7 @@ impl Reader {
             max_items: self.read_count(map, "maxItems")?,
             min_properties: self.read_count(map, "minProperties")?,
             max_properties: self.read_count(map, "maxProperties")?,
-            unique_items: self.read_flag(map, "uniqueItems")?,
+            unique_items: self.read_bool(map, "uniqueItems")?,
             validations: self
                 .read_list(map, "x-kubernetes-validations")?
                 .unwrap_or_default()
@@ -222,7 +222,7 @@ impl Reader {
                 .collect(),
             ..Constraints::default()
         };
-        let pattern = self.read_text(map, "pattern")?;
+        let pattern = self.read_string(map, "pattern")?;
         if !pattern.is_empty() {
             constraints.pattern = Some(self.read_pattern(pattern)?);
         }
@@ -267,7 +267,7 @@ impl Reader {
         Ok(pattern)
     }
 
-    fn read_text<'v>(&self, map: &'v Map<String, Value>, key: &str) -> Result<&'v str, SchemaError> {
+    fn read_string<'v>(&self, map: &'v Map<String, Value>, key: &str) -> Result<&'v str, SchemaError> {
         match map.get(key) {
             None | Some(Value::Null) => Ok(""),
             Some(Value::String(text)) => Ok(text),
@@ -275,7 +275,7 @@ impl Reader {
         }
     }
 
-    fn read_flag(&self, map: &Map<String, Value>, key: &str) -> Result<bool, SchemaError> {
+    fn read_bool(&self, map: &Map<String, Value>, key: &str) -> Result<bool, SchemaError> {
         match map.get(key) {
             None | Some(Value::Null) => Ok(false),
             Some(Value::Bool(flag)) => Ok(*flag),
@@ -327,7 +327,7 @@ impl Reader {
         }
     }
 
-    fn read_texts(&self, map: &Map<String, Value>, key: &str) -> Result<Vec<SmolStr>, SchemaError> {
+    fn read_strings(&self, map: &Map<String, Value>, key: &str) -> Result<Vec<SmolStr>, SchemaError> {
         let mut texts = Vec::new();
         for value in self.read_list(map, key)?.unwrap_or_default() {
             match value.as_str() {

@@ -194,7 +194,7 @@ async fn checks_certificates(server: &Server, folder: &std::path::Path) {
     }
 }
 
-/// On MySQL the first login of an account sends the password, which the server then caches.
+/// Log in twice, to cover both the full and the fast authentication of MySQL's `caching_sha2_password`.
 async fn checks_logins(server: &Server, folder: &std::path::Path) {
     server.sql(
         "CREATE USER plain IDENTIFIED BY 'hunter2:@/', reader IDENTIFIED BY 'hunter2', nobody;

@@ -116,7 +116,7 @@ async fn the_import_of_members_can_be_switched_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_without_a_fleet_logs_no_warning() {
+async fn a_missing_managed_cluster_crd_logs_no_warning() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let subscriber = tracing_subscriber::fmt()
         .with_writer(log.reopen().unwrap())

@@ -95,7 +95,7 @@ impl Field {
         Ok(Self { parts, condition })
     }
 
-    /// A path without a value, which must lead to strings, numbers or booleans.
+    /// Parses a bare `PATH` as a term that matches any string, number or boolean at that path.
     pub(super) fn from_scalar_path(path: &str) -> Result<Self, String> {
         Self::read(path, &[('*', false); 2])
     }

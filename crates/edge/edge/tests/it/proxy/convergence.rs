@@ -62,7 +62,7 @@ async fn a_restore_is_detected_for_any_lost_change_and_any_resource_version() {
             let mut client = service_reflector(&node).await;
             change_services(&cluster, lost_changes).await;
             cluster.advance_past(cluster.revision() + 5).await;
-            // A bookmark moves the cursor beyond the backup.
+            // Wait for a watch bookmark to advance the mirror's resourceVersion past the backup's.
             sleep(Duration::from_secs(70)).await;
             assert!(client.is_current(&node).await);
             match outage {
