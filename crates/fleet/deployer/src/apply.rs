@@ -1,5 +1,6 @@
 //! Reconciles one object in the member: reads it, chooses an action with [`step`] and performs it.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use clock::Env;
@@ -14,6 +15,7 @@ use serde_json::Value;
 use crate::desired::{self, Desired};
 use crate::disposal;
 use crate::drift::{self, Record};
+use crate::fields::foreign;
 use crate::finished::{self, History};
 use crate::metrics::{Action, Metrics};
 use crate::outcome::{self, ObjectState, Problem};
@@ -21,7 +23,7 @@ use crate::plan::{self, ObjectId};
 use crate::step::{Step, is_plain_edit, step};
 use crate::team;
 use crate::watches::Watches;
-use crate::write::{WriteError, Written, apply_from_cache, write};
+use crate::write::{WriteError, Written, apply_from_cache, remove_additions, write};
 
 /// The number of times, and the interval at which, a CRD is polled until it is established.
 const ESTABLISH_TRIES: u32 = 50;
@@ -36,6 +38,8 @@ pub(crate) type DescriptionExists<'a> = &'a (dyn Fn(&ObjectKey) -> bool + Sync);
 pub(crate) struct Reconciled {
     pub(crate) state: ObjectState,
     pub(crate) problem: Option<Problem>,
+    /// The warnings about what was added to its pod template with kubectl.
+    pub(crate) additions: Vec<String>,
     /// The state to carry into the next pass.
     pub(crate) record: Option<Record>,
     /// When a repair that was delayed by backoff is due.
@@ -49,6 +53,7 @@ impl Reconciled {
         Self {
             state: ObjectState::Unknown,
             problem: None,
+            additions: Vec::new(),
             record,
             due: None,
             unwatched: false,
@@ -101,6 +106,7 @@ impl Applier {
         };
         let cached = self.watches.get(id).flatten().filter(|it| is_visible(it));
         let is_done = match cached {
+            Some(view) if foreign::removal(desired, &view, description).is_some() => false,
             Some(view) if self.skips_write(desired, &view, exists, &mut result) => true,
             Some(view) if is_plain_edit(desired, &view) => {
                 let written = apply_from_cache(&self.client(description), resource, desired, &view).await;
@@ -124,6 +130,9 @@ impl Applier {
             }
             result.unwatched |=
                 matches!(result.state, ObjectState::Owned(_)) && self.watches.get(id).flatten().is_none();
+        }
+        if let ObjectState::Owned(view) = &result.state {
+            result.additions = foreign::warnings(desired, view);
         }
         if let Some(record) = &mut result.record {
             if matches!(result.state, ObjectState::Owned(_)) {
@@ -186,8 +195,18 @@ impl Applier {
                 return true;
             }
         };
-        let is_done = match &live {
-            Some(live) => self.skips_write(desired, &drift::view(live.clone()), exists, result),
+        let view = live.clone().map(drift::view);
+        let own = view
+            .as_ref()
+            .filter(|it| plan::owner(it).as_ref() == Some(&desired.owner));
+        if let Some(patch) = own.and_then(|it| foreign::removal(desired, it, description)) {
+            result.problem = remove_additions(&member, resource, desired, &patch).await;
+            if result.problem.is_none() {
+                return false;
+            }
+        }
+        let is_done = match &view {
+            Some(view) => self.skips_write(desired, view, exists, result),
             None => self.was_cleaned_up(desired, description, result),
         };
         if is_done {
@@ -200,6 +219,13 @@ impl Applier {
         if result.due.is_some() {
             return true;
         }
+        let mut desired = Cow::Borrowed(desired);
+        if let Some(live) = &live
+            && let Some(pointer) = Box::pin(self.replicas_to_keep(&desired, resource, live)).await
+        {
+            desired.to_mut().kept_replicas = Some(pointer);
+        }
+        let desired = &*desired;
         match write(&member, resource, desired, live.as_ref()).await {
             Ok(written) => self.record_write(desired, live.as_ref(), written, description, result),
             Err(WriteError::Stale) => return false,

@@ -46,6 +46,10 @@ pub(crate) struct Desired {
     pub(crate) owner: ObjectKey,
     /// A digest of `object`.
     pub(crate) hash: String,
+    /// Whether an autoscaler among the same Description's objects targets it.
+    pub(crate) is_autoscaled: bool,
+    /// The JSON pointer of a replica count that the template omits, and that keeps its live value.
+    pub(crate) kept_replicas: Option<String>,
 }
 
 impl Desired {
@@ -78,6 +82,8 @@ impl Desired {
             object,
             owner: owner.clone(),
             hash,
+            is_autoscaled: false,
+            kept_replicas: None,
         }
     }
 
@@ -115,6 +121,9 @@ impl Desired {
         // Clusternet's agent and the client-side fallback compute their patches from this. It omits the markers, which
         // that agent would otherwise remove.
         let applied = serialize(redacted(&object).as_ref().unwrap_or(&object));
+        if let Some(live) = live {
+            fields::keep_omitted(&mut object, live, self.kept_replicas.as_deref());
+        }
         self.mark(&mut object, live);
         if applied.len() <= LAST_APPLIED_LIMIT {
             meta::set_annotation(&mut object, annotations::LAST_APPLIED, &applied);

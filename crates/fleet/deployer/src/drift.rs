@@ -13,7 +13,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::desired::{self, Desired};
-use crate::fields;
+use crate::fields::{self, foreign};
 use crate::outcome::Problem;
 use crate::plan::ObjectId;
 
@@ -40,6 +40,9 @@ pub(crate) fn view(live: Value) -> Value {
     let mut live = desired::unmark_copy(live);
     if desired::exposes_values(&live) {
         live["metadata"][EXPOSES_VALUES] = json!(true);
+    }
+    if let Some(added) = foreign::kubectl_entries(&live) {
+        live["metadata"][foreign::KUBECTL_ENTRIES] = added;
     }
     let managed = meta::ensure_metadata(&mut live).remove("managedFields");
     let mut managed = managed.unwrap_or_default();

@@ -1,5 +1,8 @@
 //! Which fields of an object the deployer owns, and which it leaves alone. Pure.
 
+pub(crate) mod foreign;
+pub(crate) mod scaling;
+
 use fleet_api::{annotations, labels, names};
 use machinery::json::items;
 use machinery::managed::{FieldSet, PathElement};
@@ -61,12 +64,122 @@ pub(crate) fn carry_over(object: &mut Value, live: &Value) {
 
 /// Copies the live values at these JSON pointers into a configuration.
 pub(crate) fn copy_all(object: &mut Value, live: &Value, pointers: &[String]) {
-    for pointer in pointers.iter().filter_map(|pointer| pointer.strip_prefix('/')) {
-        let steps = pointer
-            .split('/')
-            .map(|it| it.replace("~1", "/").replace("~0", "~"));
-        copy(object, live, &steps.collect::<Vec<_>>());
+    for path in pointers.iter().filter_map(|pointer| parse_pointer(pointer)) {
+        copy(object, live, &path);
     }
+}
+
+/// Returns the keys and indexes of a JSON pointer.
+pub(crate) fn parse_pointer(pointer: &str) -> Option<Vec<String>> {
+    let steps = pointer.strip_prefix('/')?.split('/');
+    Some(steps.map(|it| it.replace("~1", "/").replace("~0", "~")).collect())
+}
+
+/// The inverse of [`parse_pointer`].
+pub(crate) fn format_pointer(path: &[String]) -> String {
+    let steps = path.iter().map(|it| it.replace('~', "~0").replace('/', "~1"));
+    steps.flat_map(|it| ["/".to_owned(), it]).collect()
+}
+
+/// Adds the live values of `replicas` and of the ignored fields to a configuration that omits them, because applying it
+/// would remove them. Those that only another manager has set stay anyway, and owning them would cause it conflicts.
+pub(crate) fn keep_omitted(object: &mut Value, live: &Value, replicas: Option<&str>) {
+    let mut paths = Vec::new();
+    for pattern in ignored(object).chain(replicas).filter_map(parse_pointer) {
+        expand(live, &pattern, &mut Vec::new(), &mut paths);
+    }
+    paths.retain(|path| match path[0].as_str() {
+        "metadata" => path
+            .get(1)
+            .is_some_and(|it| it == "labels" || it == "annotations"),
+        field => field != "status",
+    });
+    if paths.is_empty() {
+        return;
+    }
+    let applied = desired::last_applied(live);
+    let (ours, others) = (owned(live, is_ours), owned(live, |it| !is_ours(it)));
+    for path in paths {
+        let has_part = |set: &[Vec<String>]| set.iter().any(|it| it.starts_with(&path));
+        if has_part(&ours) || !has_part(&others) || applied.pointer(&format_pointer(&path)).is_some() {
+            insert(object, live, &path);
+        }
+    }
+}
+
+/// Appends the paths in `value` that a pattern matches to `found`.
+fn expand(value: &Value, pattern: &[String], at: &mut Vec<String>, found: &mut Vec<Vec<String>>) {
+    let Some((step, rest)) = pattern.split_first() else {
+        return found.push(at.clone());
+    };
+    let fields = machinery::json::entries(value).map(|(key, it)| (key.clone(), it));
+    let children = fields.chain(
+        items(value)
+            .enumerate()
+            .map(|(index, it)| (index.to_string(), it)),
+    );
+    for (key, child) in children.filter(|(key, _)| step == "*" || step == key) {
+        at.push(key);
+        expand(child, rest, at, found);
+        at.pop();
+    }
+}
+
+/// Adds the value at `path` in `live` to `desired`, unless that has one, or lacks the list item that holds it.
+fn insert(desired: &mut Value, live: &Value, path: &[String]) {
+    let Some((step, rest)) = path.split_first() else {
+        return;
+    };
+    if let Some(map) = desired.as_object_mut()
+        && let Some(live) = live.get(step)
+    {
+        if let Some(value) = map.get_mut(step) {
+            return insert(value, live, rest);
+        }
+        let mut value = if rest.is_empty() { live.clone() } else { json!({}) };
+        insert(&mut value, live, rest);
+        if rest.is_empty() || value != json!({}) {
+            map.insert(step.clone(), value);
+        }
+    } else if let Some(list) = desired.as_array_mut()
+        && let Ok(index) = step.parse::<usize>()
+    {
+        let item = match live[index].get("name") {
+            Some(name) => list.iter_mut().find(|it| it["name"] == *name),
+            None => list.get_mut(index),
+        };
+        item.into_iter().for_each(|it| insert(it, &live[index], rest));
+    }
+}
+
+/// Returns the keys and indexes at which an object has a field of `managedFields`, if it has that.
+pub(crate) fn locate(object: &Value, path: &[PathElement]) -> Option<Vec<String>> {
+    let mut at = object;
+    let descend = |element: &PathElement| {
+        if let PathElement::Field(name) = element {
+            at = at.get(name.as_str())?;
+            return Some(name.to_string());
+        }
+        let key: Value = serde_json::from_str(element.serialize().get(2..)?).ok()?;
+        let index = items(at).enumerate().position(|(index, item)| match element {
+            // A template may omit a key that has a default, such as a port's protocol.
+            PathElement::Key(_) => machinery::json::entries(&key)
+                .all(|(field, value)| item.get(field).is_none_or(|it| it == value)),
+            PathElement::Index(_) => key == index,
+            PathElement::Field(_) | PathElement::Value(_) => key == *item,
+        })?;
+        at = &at[index];
+        Some(index.to_string())
+    };
+    path.iter().map(descend).collect()
+}
+
+/// Returns where a live object has the fields of some of its managers.
+pub(crate) fn owned(live: &Value, is_wanted: impl Fn(&Value) -> bool) -> Vec<Vec<String>> {
+    let paths = entries(live)
+        .filter(|it| is_wanted(it))
+        .flat_map(|it| field_set(it).paths());
+    paths.filter_map(|it| locate(live, &it)).collect()
 }
 
 /// Replaces the value at `path` in `desired` with the one in `live`. List items are matched by name if they have one.
@@ -96,11 +209,11 @@ fn copy(desired: &mut Value, live: &Value, path: &[String]) {
     }
 }
 
-fn entries(live: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn entries(live: &Value) -> impl Iterator<Item = &Value> {
     items(&live["metadata"]["managedFields"])
 }
 
-fn field_set(entry: &Value) -> FieldSet {
+pub(crate) fn field_set(entry: &Value) -> FieldSet {
     FieldSet::from_value(&entry["fieldsV1"]).unwrap_or_default()
 }
 
@@ -122,7 +235,8 @@ pub(crate) fn is_client_side(entry: &Value) -> bool {
     entry["operation"] == "Update" && is_main_resource(entry) && is_known
 }
 
-fn is_ours(entry: &Value) -> bool {
+/// Whether an entry is that of any write of the deployer.
+pub(crate) fn is_ours(entry: &Value) -> bool {
     is_our_apply(entry) || is_client_side(entry)
 }
 
@@ -170,11 +284,22 @@ pub(crate) fn migrate_managed_fields(configuration: &Value, live: &Value) -> Opt
     Some(json!(all))
 }
 
+/// Returns an object's `managedFields` as if all were written in the version that it was read in, unless they are.
+pub(crate) fn in_own_version(live: &Value) -> Option<Value> {
+    entries(live).find(|it| it["apiVersion"] != live["apiVersion"])?;
+    let moved = entries(live).cloned().map(|mut entry| {
+        entry["apiVersion"] = live["apiVersion"].clone();
+        entry
+    });
+    Some(moved.collect())
+}
+
 /// Whether applying a configuration may need the `managedFields` or last applied configuration that `view` lacks.
 pub(crate) fn needs_history(configuration: &Value, view: &Value) -> bool {
     IMMUTABLE_DEFAULTS
         .iter()
         .any(|(kind, _)| *kind == meta::kind(view))
+        || ignored(configuration).next().is_some()
         || !stale_defaults(configuration, view, view).is_empty()
 }
 
@@ -195,7 +320,7 @@ pub(crate) fn remove_stale_defaults(patch: &mut Value, configuration: &Value, li
 }
 
 /// Sets a field, creating its parent maps. Nothing is set below a `null`.
-fn set(object: &mut Value, parents: &[&str], field: &str, value: Value) {
+pub(crate) fn set(object: &mut Value, parents: &[&str], field: &str, value: Value) {
     let parent = parents.iter().try_fold(object, |at, name| {
         Some(at.as_object_mut()?.entry(*name).or_insert_with(|| json!({})))
     });
@@ -293,6 +418,34 @@ mod tests {
         }
     }
 
+    #[test]
+    fn ignored_fields_that_the_template_omits_keep_their_live_values() {
+        let others = json!([{"manager": "injector", "fieldsV1": {"f:spec": {"f:injected": {}}}}]);
+        let live = json!({"metadata": {"uid": "u", "managedFields": others}, "status": {"a": 1},
+            "spec": {"n": 6, "injected": 1, "limits": {"cpu": 1, "memory": 2}, "gone": [{"ca": 1}],
+                "hooks": [{"name": "b", "ca": "live-b"}, {"name": "a", "ca": "live-a"}]}});
+        for (pointers, added) in [
+            ("/spec/n", json!({"n": 6})),
+            ("/spec/limits/cpu", json!({"limits": {"cpu": 1}})),
+            (
+                "/spec/hooks/*/ca",
+                json!({"hooks": [{"name": "a", "ca": "live-a"}]}),
+            ),
+            (
+                "/spec/hooks/* /spec/gone/*/ca /spec/injected /spec/absent",
+                json!({}),
+            ),
+            ("/status /metadata/*", json!({})),
+        ] {
+            let mut object = json!({"spec": {"hooks": [{"name": "a"}]}});
+            meta::set_annotation(&mut object, annotations::IGNORE_FIELDS, pointers);
+            let mut expected = object.clone();
+            machinery::patch::merge_patch(&mut expected["spec"], &added);
+            keep_omitted(&mut object, &live, None);
+            assert_eq!(object, expected, "{pointers}");
+        }
+    }
+
     fn entry(manager: &str, operation: &str, field: &str) -> Value {
         json!({"manager": manager, "operation": operation, "fieldsV1": {"f:spec": {format!("f:{field}"): {}}}})
     }
@@ -320,6 +473,18 @@ mod tests {
         );
         live["metadata"]["managedFields"] = all;
         assert_eq!(migrate_managed_fields(&json!({}), &live), None);
+    }
+
+    #[test]
+    fn all_entries_move_to_the_version_of_the_object() {
+        let entries = |versions: [&str; 2]| Value::from_iter(versions.map(|it| json!({"apiVersion": it})));
+        let live =
+            |versions| json!({"apiVersion": "x.io/v2", "metadata": {"managedFields": entries(versions)}});
+        assert_eq!(
+            in_own_version(&live(["x.io/v2", "x.io/v1"])),
+            Some(entries(["x.io/v2"; 2]))
+        );
+        assert_eq!(in_own_version(&live(["x.io/v2"; 2])), None);
     }
 
     #[test]

@@ -60,6 +60,14 @@ pub enum Problem {
         /// The reason why it may not be recreated either, if any.
         kept: Option<KeepReason>,
     },
+    /// The object is valid, but not together with fields of other managers.
+    Blocked {
+        id: ObjectId,
+        /// Names the field managers and the fields.
+        summary: String,
+        /// The member's error message.
+        message: String,
+    },
     /// Its namespace could not be created.
     NoNamespace(ObjectId),
     /// The member's validation refuses the object, whatever else the member runs.
@@ -153,7 +161,7 @@ impl Problem {
             Self::Forbidden { .. } => "Forbidden",
             Self::OwnedByAnother { .. } => "OwnedByAnother",
             Self::Terminating { .. } => "Terminating",
-            Self::Contested { .. } | Self::Changing(_) => "Conflict",
+            Self::Contested { .. } | Self::Blocked { .. } | Self::Changing(_) => "Conflict",
             Self::FieldsDropped { .. } => "FieldsDropped",
             Self::Immutable { .. } => "Immutable",
             Self::NoNamespace(_) => "NoNamespace",
@@ -236,6 +244,12 @@ impl From<&Problem> for Cause {
                 return about(id, (first.to_owned(), Some(Remedy::AllowAll)));
             }
             Problem::Invalid { id, message } | Problem::Rejected { id, message } => (id, message.clone()),
+            Problem::Blocked { id, summary, message } => (
+                id,
+                format!(
+                    "{summary}, which blocks the template (remove that in the member cluster): {message}"
+                ),
+            ),
             Problem::JobFailed { id, message } => (id, format!("{message} (`tombolo sync` runs it again)")),
             Problem::Unavailable { id, cause } => (id, cause.to_string()),
             Problem::WrongScope(id) => (id, scope_remedy(id).to_owned()),

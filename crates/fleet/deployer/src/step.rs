@@ -114,6 +114,12 @@ pub(crate) fn needs_client_side(rejection: &ApiError) -> bool {
     rejection.code == 415 || rejection.message.contains("failed to create typed")
 }
 
+/// Returns whether server-side apply failed to read the object in the version of an entry of `managedFields`. Without a
+/// conversion webhook, it keeps the fields of a newer version, which the schema of an older one does not declare.
+pub(crate) fn is_version_mismatch(rejection: &ApiError) -> bool {
+    rejection.message.contains("field not declared in schema") && !needs_client_side(rejection)
+}
+
 /// Whether an edit can be applied from the watch's view of the object, which saves reading it.
 pub(crate) fn is_plain_edit(desired: &Desired, view: &Value) -> bool {
     view["metadata"][drift::SERVER_SIDE_ONLY] == true
@@ -121,6 +127,7 @@ pub(crate) fn is_plain_edit(desired: &Desired, view: &Value) -> bool {
         && !desired.was_applied_to(view)
         && !desired.has_annotation(annotations::SERVER_SIDE, "false")
         && !fields::needs_history(&desired.object, view)
+        && fields::scaling::omitted_counts(desired, view).is_empty()
         && fleet_api::teams::of(&desired.object).is_none()
 }
 

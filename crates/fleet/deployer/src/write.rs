@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 
 use crate::desired::Desired;
 use crate::disposal::KeepReason;
+use crate::fields::{self, foreign};
 use crate::outcome::Problem;
-use crate::{disposal, dropped_field, fields, removal, step};
+use crate::{disposal, dropped_field, removal, step};
 
 /// An object after a write, with the member's warnings.
 pub(crate) struct Written {
@@ -62,6 +63,20 @@ pub(crate) async fn apply_from_cache(
         .server_side(desired.configuration(Some(cached)), Some(cached))
         .await;
     Some(writer.finish(object.ok()?))
+}
+
+/// Sends the patch of [`foreign::removal`]. Returns the problem if that fails, unless the object has changed.
+pub(crate) async fn remove_additions(
+    member: &Client,
+    resource: &ApiResource,
+    desired: &Desired,
+    patch: &Value,
+) -> Option<Problem> {
+    let writer = Writer::new(member, resource, desired);
+    match writer.write_error("patch", &writer.patch(Patch::Json, patch).await.err()?) {
+        WriteError::Stale | WriteError::Missing(_) => None,
+        WriteError::Failed(problem) => Some(problem),
+    }
 }
 
 /// Returns what a server-side apply would store, or `None` if the object is not applied that way or it fails.
@@ -166,17 +181,34 @@ impl<'a> Writer<'a> {
 
     async fn server_side(&self, mut configuration: Value, live: Option<&Value>) -> Result<Value, Error> {
         if let Some(live) = live {
-            let mut version = meta::resource_version(live).to_owned();
-            if let Some(managed) = fields::migrate_managed_fields(&configuration, live) {
-                let body = json!({"metadata": {"resourceVersion": version, "managedFields": managed}});
-                meta::resource_version(&self.patch(Patch::Merge, &body).await?).clone_into(&mut version);
-            }
+            let version = match fields::migrate_managed_fields(&configuration, live) {
+                Some(managed) => self.set_managed_fields(live, managed).await?,
+                None => meta::resource_version(live).to_owned(),
+            };
             // Add preconditions, because the configuration has values from this version of the object, such as its
             // origin.
             meta::set_text(&mut configuration, "uid", meta::uid(live));
             meta::set_text(&mut configuration, "resourceVersion", &version);
         }
-        self.patch(forced_apply(), &configuration).await
+        let response = self.patch(forced_apply(), &configuration).await;
+        if response
+            .as_ref()
+            .is_err_and(|it| it.api().is_some_and(step::is_version_mismatch))
+            && let Some(live) = live
+            && let Some(managed) = fields::in_own_version(live)
+        {
+            let version = self.set_managed_fields(live, managed).await?;
+            meta::set_text(&mut configuration, "resourceVersion", &version);
+            return self.patch(forced_apply(), &configuration).await;
+        }
+        response
+    }
+
+    /// Returns the object's new resource version.
+    async fn set_managed_fields(&self, live: &Value, managed: Value) -> Result<String, Error> {
+        let body =
+            json!({"metadata": {"resourceVersion": meta::resource_version(live), "managedFields": managed}});
+        Ok(meta::resource_version(&self.patch(Patch::Merge, &body).await?).to_owned())
     }
 
     /// Handles an update that the member rejected as invalid, by recreating the object where that is allowed.
@@ -184,7 +216,7 @@ impl<'a> Writer<'a> {
         let (desired, id) = (self.desired, &self.desired.id);
         let rejected = || self.write_error("patch", &rejection);
         if desired.was_applied_to(live) {
-            return Err(rejected());
+            return Err(self.blocked(live, &rejection).await.unwrap_or_else(rejected));
         }
         if !step::is_edited(desired, live) {
             // An older agent applied this template with immutable server-side fields that are now omitted.
@@ -231,12 +263,32 @@ impl<'a> Writer<'a> {
         let kept = kept.filter(|it| *it != KeepReason::Adopted || When::of(&desired.object).is_none());
         if kept.is_some() || !step::is_replaceable(desired, api) {
             let (id, message) = (id.clone(), api.message.clone());
-            return Err(WriteError::Failed(Problem::Immutable { id, message, kept }));
+            let immutable = WriteError::Failed(Problem::Immutable { id, message, kept });
+            return Err(self.blocked(live, &rejection).await.unwrap_or(immutable));
         }
         tracing::info!(kind = %id.kind.kind, namespace = id.key.namespace, name = id.key.name, "replacing an immutable object");
         let deleted = removal::delete(&self.member, self.resource, live).await;
         deleted.map_err(|error| self.write_error("delete", &error))?;
         Err(WriteError::Stale)
+    }
+
+    /// Returns the error for a rejected update, if it would be accepted without some fields of other managers.
+    async fn blocked(&self, live: &Value, rejection: &Error) -> Option<WriteError> {
+        let (id, rejection) = (self.desired.id.clone(), rejection.api()?);
+        let foreign::Suspects { summary, patch } =
+            foreign::suspects(&self.desired.configuration(Some(live)), live, rejection)?;
+        self.member
+            .dry_run_patch(
+                self.resource,
+                id.key.namespace(),
+                &id.key.name,
+                Patch::Merge,
+                &patch,
+            )
+            .await
+            .ok()?;
+        let message = rejection.message.clone();
+        Some(WriteError::Failed(Problem::Blocked { id, summary, message }))
     }
 
     fn write_error(&self, verb: &'static str, error: &Error) -> WriteError {

@@ -150,6 +150,8 @@ pub const DRIFT: &str = "apps.tombolo.io/drift";
 /// On a Subscription: a new value repairs drift and retries failures once. It is copied to the Descriptions and
 /// HelmReleases.
 pub const SYNC: &str = "apps.tombolo.io/sync";
+/// Follows an RFC 3339 time in [`SYNC`]: what was added to pod templates with kubectl until then is removed too.
+pub const SYNC_FORCE: &str = " force";
 /// On a Manifest: its template was stored without a CRD, so the plural and the scope of its kind are assumed.
 pub const UNKNOWN_KIND: &str = "apps.tombolo.io/unknown-kind";
 /// On a Manifest: the status of its template across its clusters, as JSON. A field would increase the generation.

@@ -140,7 +140,7 @@ impl Generator {
                 "autoscaling/v2",
                 "HorizontalPodAutoscaler",
                 json!({"spec": {"maxReplicas": 5, "minReplicas": self.pick(json!([null, 2])),
-                "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
+                "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "other"},
                 "behavior": self.pick(json!([null, {"scaleDown": {"stabilizationWindowSeconds": 60}}]))}}),
             ),
             (

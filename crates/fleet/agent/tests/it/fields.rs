@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use fleet_api::{annotations, names};
+use fleet_api::{annotations, apps, names};
 use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::harness::{Fixture, namespace};
+use crate::harness::{Fixture, NAMESPACE, namespace};
 use crate::member::{annotated, config_map, deployment, message, object, pvc, queue, queue_crd, with};
 
 fn webhook(bundle: Option<&str>) -> Value {
@@ -312,8 +312,197 @@ async fn a_restart_is_not_drift() {
     fixture.patch_as("kubectl-rollout", &deployment(), patch).await;
     fixture.assert_no_writes().await;
     let scaled = with(deployment(), json!({"spec": {"replicas": 7}}));
-    fixture.deliver("app", &[namespace("shop"), scaled]).await;
+    let description = fixture.deliver("app", &[namespace("shop"), scaled]).await;
+    assert_eq!(message(&description, "Warnings"), "");
     let live = fixture.live(&deployment()).await.unwrap();
     assert_eq!(live["spec"]["template"]["metadata"]["annotations"], restart);
+    agent.stop().await;
+}
+
+fn autoscaler(kind: &str, name: &str) -> Value {
+    let spec =
+        json!({"maxReplicas": 9, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": kind, "name": name}});
+    object(
+        "autoscaling/v2",
+        "HorizontalPodAutoscaler",
+        "scaler",
+        json!({"spec": spec}),
+    )
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_that_are_left_to_an_autoscaler_keep_their_value() {
+    let (fixture, agent) = Fixture::joined().await;
+    let mut crd = queue_crd(&[("v1", true)]);
+    crd["spec"]["versions"][0]["subresources"] =
+        json!({"scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}});
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let keda = json!({"metadata": {"name": "scaledobjects.keda.sh"}, "spec": {"group": "keda.sh",
+        "names": {"plural": "scaledobjects", "kind": "ScaledObject"},
+        "versions": [{"name": "v1alpha1", "served": true, "storage": true, "schema": schema}]}});
+    fixture
+        .deliver("base", &[namespace("shop"), with(crd.clone(), keda), crd])
+        .await;
+    let scaled_object = json!({"spec": {"scaleTargetRef": {"name": "web"}}});
+    let scaled_object = object("keda.sh/v1alpha1", "ScaledObject", "web", scaled_object);
+    let ignoring = annotated(deployment(), annotations::IGNORE_FIELDS, "/spec/replicas");
+    let client_side = annotated(deployment(), annotations::SERVER_SIDE, "false");
+    let for_web = [autoscaler("Deployment", "web")];
+    let none = &[][..];
+    // The workload, the autoscalers that come with the edit, those that the member has, and the result.
+    for (workload, delivered, existing, expected) in [
+        (deployment(), &for_web[..], none, 6),
+        (deployment(), none, &for_web[..], 6),
+        (deployment(), &[scaled_object], none, 6),
+        (client_side, &for_web, none, 6),
+        (ignoring, none, none, 6),
+        (queue("q"), &[autoscaler("Queue", "q")], none, 6),
+        (deployment(), &[autoscaler("StatefulSet", "web")], none, 1),
+    ] {
+        let field = if meta::kind(&workload) == "Queue" {
+            "size"
+        } else {
+            "replicas"
+        };
+        let sized = |count: Value| with(workload.clone(), json!({"spec": {field: count}}));
+        fixture.deliver("app", &[sized(json!(6))]).await;
+        for object in existing {
+            fixture.create_as("kubectl", object).await;
+        }
+        let objects = [&[sized(Value::Null)], delivered].concat();
+        for objects in [objects.clone(), edited(&objects[..1])] {
+            fixture.deliver("app", &objects).await;
+            assert_eq!(
+                fixture.live(&workload).await.unwrap()["spec"][field],
+                expected,
+                "{objects:?}"
+            );
+        }
+        for count in 2..8 {
+            fixture
+                .patch_as("autoscaler", &workload, json!({"spec": {field: count}}))
+                .await;
+            fixture.writes_during(Duration::from_secs(1)).await;
+            assert_eq!(fixture.live(&workload).await.unwrap()["spec"][field], count);
+        }
+        fixture.assert_no_writes().await;
+        fixture.withdraw("app").await;
+        for object in existing {
+            fixture.remove(object).await;
+        }
+    }
+    agent.stop().await;
+}
+
+fn with_container(fields: Value) -> Value {
+    let container = with(json!({"name": "main", "image": "web:1"}), fields);
+    with(
+        deployment(),
+        json!({"spec": {"template": {"spec": {"containers": [container]}}}}),
+    )
+}
+
+/// Changes the pod template of [`deployment`] as `manager`.
+async fn edit_pod(fixture: &Fixture, manager: &'static str, edit: impl Fn(&mut Value)) {
+    let mut pod = fixture.live(&deployment()).await.unwrap()["spec"]["template"].take();
+    edit(&mut pod);
+    fixture
+        .patch_as(manager, &deployment(), json!({"spec": {"template": pod}}))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_field_that_blocks_an_edit_is_named_with_its_manager() {
+    let (fixture, agent) = Fixture::joined().await;
+    fixture.deliver("app", &[namespace("shop"), deployment()]).await;
+    edit_pod(&fixture, "operator", |pod| {
+        pod["spec"]["containers"][0]["env"] =
+            json!([{"name": "A", "value": "1"}, {"name": "B", "value": "1"}]);
+    })
+    .await;
+    let from_field =
+        json!({"env": [{"name": "B", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]});
+    fixture
+        .set_description("app", &[namespace("shop"), with_container(from_field)])
+        .await;
+    let description = fixture.await_phase("app", "Failure").await;
+    let expected = r#"field manager "operator" has set .spec.template.spec.containers[name="main"].env[name="B"].value, which"#;
+    assert!(
+        message(&description, "Applied").contains(expected),
+        "{description}"
+    );
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn additions_with_kubectl_are_warnings_until_a_sync_is_forced() {
+    let (fixture, agent) = Fixture::joined().await;
+    let ignored = "/spec/template/spec/containers/*/args";
+    let web = annotated(deployment(), annotations::IGNORE_FIELDS, ignored);
+    fixture.deliver("app", &[namespace("shop"), web]).await;
+    edit_pod(&fixture, "operator", |pod| {
+        pod["spec"]["containers"][0]["env"] = json!([{"name": "A", "value": "1"}]);
+    })
+    .await;
+    edit_pod(&fixture, "kubectl-edit", |pod| {
+        pod["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/restartedAt": "now"});
+        pod["spec"]["containers"][0]["args"] = json!(["-v"]);
+    })
+    .await;
+    let expected = fixture.live(&deployment()).await.unwrap()["spec"].take();
+    let add = |pod: &mut Value| {
+        pod["metadata"]["annotations"]["debug"] = json!("1");
+        let main = &mut pod["spec"]["containers"][0];
+        main["command"] = json!(["sleep"]);
+        main["env"] =
+            json!([{"name": "B", "value": "1"}, {"name": "A", "value": "1"}, {"name": "C", "value": "1"}]);
+    };
+    edit_pod(&fixture, "kubectl-edit", add).await;
+    let is_reported = |it: &Value| message(it, "Warnings").contains(r#"containers[name="main"].command"#);
+    let description = fixture.await_description("app", is_reported).await;
+    let warning = message(&description, "Warnings");
+    assert!(
+        warning.contains(r#""kubectl-edit""#) && !warning.contains("args"),
+        "{warning}"
+    );
+
+    let live = fixture.live(&deployment()).await.unwrap();
+    let time = items(&live["metadata"]["managedFields"])
+        .filter_map(|it| it["time"].as_str())
+        .max()
+        .unwrap();
+    let sync = async |request: String| {
+        let patch = json!({"metadata": {"annotations": {annotations::SYNC: request}}});
+        fixture
+            .patch(&fixture.hub, &apps::DESCRIPTIONS, Some(NAMESPACE), "app", &patch)
+            .await;
+    };
+    for request in [
+        time.to_owned(),
+        format!("1970-01-01T00:00:00Z{}", annotations::SYNC_FORCE),
+    ] {
+        sync(request).await;
+        fixture.assert_no_writes().await;
+    }
+    sync(format!("{time}{}", annotations::SYNC_FORCE)).await;
+    fixture
+        .await_description("app", |it| message(it, "Warnings").is_empty())
+        .await;
+    assert_eq!(fixture.live(&deployment()).await.unwrap()["spec"], expected);
+
+    edit_pod(&fixture, "kubectl-edit", add).await;
+    fixture.await_description("app", is_reported).await;
+    fixture.assert_no_writes().await;
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_an_adopted_object_was_installed_with_is_no_addition() {
+    let (fixture, agent) = Fixture::joined().await;
+    fixture.deliver("base", &[namespace("shop")]).await;
+    let installed = with_container(json!({"args": ["-v"]}));
+    fixture.create_as("kubectl-client-side-apply", &installed).await;
+    let description = fixture.deliver("app", &[deployment()]).await;
+    assert_eq!(message(&description, "Warnings"), "");
     agent.stop().await;
 }

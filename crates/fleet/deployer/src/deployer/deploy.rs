@@ -294,6 +294,10 @@ impl Deployer {
                 Err(error) => problems.push(Problem::Unavailable { id, cause: error }),
             }
         }
+        fields::scaling::mark_targets(desired_objects.iter_mut().filter_map(|it| match it {
+            Resolved::Desired(desired, _) => Some(desired),
+            Resolved::Unchanged(..) => None,
+        }));
         Ok(desired_objects)
     }
 
@@ -412,7 +416,7 @@ impl Deployer {
                 }
                 let warnings = result.record.iter().flat_map(|record| &record.warnings);
                 pass.warnings
-                    .extend(warnings.map(|warning| format!("{id}: {warning}")));
+                    .extend(warnings.chain(&result.additions).map(|warning| format!("{id}: {warning}")));
                 if matches!(&result.state, ObjectState::CleanedUp(status) if !finished::is_final(status) && status.get(RUN).is_none())
                 {
                     pass.warnings.push(format!(
@@ -565,6 +569,7 @@ impl Deployer {
             }
             if let (ObjectState::Owned(view), Some(record), None, None) =
                 (&result.state, &mut result.record, &result.problem, result.due)
+                && result.additions.is_empty()
             {
                 record.verify(fingerprint, view);
             }
