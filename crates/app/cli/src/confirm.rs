@@ -9,9 +9,11 @@ use fleet_client::sanitize;
 /// Whether a command asks before it deletes data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Confirm {
-    /// No prompt: `--yes` was given, or the command runs in a script.
+    /// No prompt, because the command runs in a script.
     #[default]
     Skip,
+    /// No prompt, because `--yes` was given.
+    Yes,
     /// Prompt on the terminal.
     Ask,
 }
@@ -37,7 +39,7 @@ impl Confirm {
     /// # Errors
     /// [`Error::Failed`] for any answer but yes.
     pub(crate) fn ask(self, heading: &str, items: &[String]) -> Result<(), Error> {
-        if self == Self::Skip || items.is_empty() {
+        if self != Self::Ask || items.is_empty() {
             return Ok(());
         }
         if stdin().is_terminal() {

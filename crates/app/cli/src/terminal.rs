@@ -110,6 +110,10 @@ impl Observer for Terminal<'_> {
         self.confirm == Confirm::Ask
     }
 
+    fn has_consent(&self) -> bool {
+        self.confirm != Confirm::Skip
+    }
+
     fn confirm(&mut self, heading: &str, losses: &[String]) -> Result<(), ObserverError> {
         Ok(self.confirm.ask(heading, losses)?)
     }

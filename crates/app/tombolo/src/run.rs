@@ -595,7 +595,8 @@ fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
     Ok(UpConfig {
         search: args.search.config()?,
         helm: args.helm.on_hub(),
-        shared_payloads: !args.payloads.no_shared_payloads,
+        shared_payloads: !args.delivery.no_shared_payloads,
+        retain_data: args.delivery.retain_data.or(args.demo.then(|| "7d".to_owned())),
         data_dir: args.data_dir,
         listen: args.listen,
         members: args.members.unwrap_or(if args.demo { 3 } else { 0 }),

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use application::clusters::Scheduling;
 use application::metadata::{ExistingValues, MetadataChanges};
+use application::purge::Filter;
 use cli::{ClusterListOptions, Confirm, DeliveredObjects, PauseOptions, StatusOptions};
 use clock::Env;
 use fleet_client::Namespaces;
@@ -112,6 +113,30 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
                 Confirm::on_terminal(&[])
             };
             cli::resume(&hub.await?, &options, confirm, Env::system().now(), out).await
+        }
+        Some(ClustersCommand::Purge {
+            names,
+            selector,
+            subscription,
+            object,
+            yes,
+        }) => {
+            let (filter, selector) = (
+                Filter {
+                    subscription,
+                    objects: object,
+                },
+                selector.or(args.selector),
+            );
+            cli::purge(
+                &hub.await?,
+                &names,
+                selector.as_deref(),
+                &filter,
+                yes.confirm(&[]),
+                out,
+            )
+            .await
         }
         Some(_) if args.selector.is_some() => Err(cli::Error::Usage(
             "--selector does not apply here: name the clusters".into(),

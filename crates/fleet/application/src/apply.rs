@@ -4,6 +4,7 @@
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set;
 use fleet_api::feed::Feed;
+use fleet_api::retention;
 use fleet_api::revisions::{Name, Origin, Request};
 
 use futures::future::{OptionFuture, join_all};
@@ -195,6 +196,8 @@ struct ApplyPlan {
     /// The Subscription's overrides that are not in the files, and the subset that will be deleted.
     dropped: Vec<Feed>,
     pruned: Vec<(ObjectRef, Value)>,
+    /// Whether it replaces the content that an undo has restored, and so decides about the data that the undo has left.
+    ends_undo: bool,
 }
 
 impl ApplyPlan {
@@ -224,6 +227,7 @@ impl ApplyPlan {
             match (owner, options.prune) {
                 (Some(owner), Prune::No) => plan.feeds = with_live_feeds(owner, &plan.feeds),
                 (Some(owner), Prune::Yes) => {
+                    plan.ends_undo = retention::undone(owner).is_some();
                     plan.dropped = applied::dropped_overrides(owner, &plan.objects);
                     plan.pruned =
                         applied::exclusive_overrides(hub, subscriptions, owner, &plan.dropped, &plan.objects)
@@ -366,7 +370,11 @@ impl ApplyPlan {
             losses.write(step.live.as_ref(), &step.dry_run_result.object);
         }
         if let Some(subscription) = &self.subscription {
-            losses.write(None, &subscription.object);
+            let mut object = subscription.object.clone();
+            if self.ends_undo {
+                meta::ensure_annotations(&mut object).remove(retention::UNDONE);
+            }
+            losses.write(None, &object);
         }
         losses
     }
@@ -441,6 +449,9 @@ impl ApplyPlan {
             .await?;
         if self.is_new() {
             written.action = "created";
+        }
+        if self.ends_undo {
+            written.object = subscribe.end_undo(hub).await?;
         }
         written.object = hold::record_applied(hub, &written.object, &self.objects, &self.dropped).await?;
         report_subscription(observer, Some((subscribe, written)), &self.pruned)

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleet_api::annotations::KEEP;
 use fleet_api::apps::{HelmChart, Subscription};
 use fleet_api::clusters::{self, MANAGED_CLUSTERS};
-use fleet_api::copies;
 use fleet_api::data::needs_confirmation;
 use fleet_api::feed::Feed;
 use fleet_api::teams::Tenancy;
+use fleet_api::{copies, retention};
 use k8s_client::ListOptions;
 use machinery::meta;
 use machinery::meta::namespaced_name;
@@ -173,6 +173,41 @@ impl<'a> DataLoss<'a> {
         lost
     }
 
+    /// Returns the feeds that the prompt lists, for an edit that changes no selector.
+    pub(crate) fn feeds(&self) -> Vec<Feed> {
+        self.lost(&[]).into_keys().collect()
+    }
+
+    /// Returns the data that a rollback has left, and that goes because its Subscription goes or gets a new revision.
+    fn left_behind(&self, clusters: &[Value]) -> BTreeMap<Feed, BTreeSet<String>> {
+        let mut lost: BTreeMap<Feed, BTreeSet<String>> = BTreeMap::new();
+        for cluster in clusters {
+            for data in retention::reported(cluster)
+                .into_iter()
+                .filter(|it| it.until.is_none())
+            {
+                let was_undone = self
+                    .before
+                    .iter()
+                    .any(|it| data.is_from(it) && retention::undone(it).is_some());
+                let is_wanted = |it: &Value| {
+                    let has_it = |feed: &Feed| {
+                        feed.is_same(&data.feed)
+                            || feed.is_chart() && data.feed.kind == "Release" && feed.name == data.feed.name
+                    };
+                    data.is_from(it)
+                        && (retention::undone(it).is_some() || Feed::all_from_spec(it).iter().any(has_it))
+                };
+                if was_undone && !self.after.iter().any(is_wanted) {
+                    lost.entry(data.feed)
+                        .or_default()
+                        .insert(namespaced_name(cluster));
+                }
+            }
+        }
+        lost
+    }
+
     /// Lets the observer cancel the operation if data would be lost.
     ///
     /// # Errors
@@ -195,9 +230,11 @@ impl<'a> DataLoss<'a> {
             tenancy: fleet_client::teams::tenancy(&hub.client).await?,
             ..self.clone()
         };
-        for (feed, clusters) in losses.lost(&clusters.unwrap_or_default().items) {
+        let clusters = clusters.unwrap_or_default().items;
+        let left = losses.left_behind(&clusters);
+        for (feed, clusters) in losses.lost(&clusters).into_iter().chain(left.clone()) {
             // Each of those that have it in these clusters may have its own content.
-            let mut is_protected = true;
+            let mut is_protected = !left.contains_key(&feed);
             for user in self.before.iter().filter(|it| {
                 Subscription::view(it).has_feed(&feed) && bound(it).any(|it| clusters.contains(&it))
             }) {
@@ -228,6 +265,7 @@ impl<'a> DataLoss<'a> {
 pub fn is_kept(object: &Value) -> bool {
     meta::annotation(object, KEEP) == Some("true")
         || meta::annotation(object, "helm.sh/resource-policy") == Some("keep")
+        || !fleet_api::is_own_group(&meta::gvk(object).group) && fleet_api::data::has_prune_guard(object)
 }
 
 fn bound(subscription: &Value) -> impl Iterator<Item = String> {

@@ -25,6 +25,7 @@ pub mod ownership;
 pub mod pause;
 pub mod plan;
 pub mod preview;
+pub mod purge;
 pub mod rollout;
 pub mod scale;
 
@@ -36,6 +37,6 @@ pub mod three_way;
 pub mod write;
 
 pub use error::{Error, ErrorKind};
-pub use observer::{Event, Observer, ObserverError, Unattended};
+pub use observer::{Confirmed, Event, Observer, ObserverError, Unattended};
 pub use text::{decode_text, documents};
 pub use write::DryRunMode;

@@ -62,6 +62,11 @@ pub trait Observer: Send {
         false
     }
 
+    /// Whether the user agrees to the losses that [`Self::confirm`] lets pass. An undo deletes data only then.
+    fn has_consent(&self) -> bool {
+        self.asks()
+    }
+
     /// Called before the first write that deletes data in member clusters, with a line for each loss.
     ///
     /// # Errors
@@ -71,11 +76,24 @@ pub trait Observer: Send {
     }
 }
 
-/// The observer of a controller, or of a caller that has asked already.
+/// The observer of a controller.
 pub struct Unattended;
 
 impl Observer for Unattended {
     fn notify(&mut self, _: Event<'_>) -> Result<(), ObserverError> {
         Ok(())
+    }
+}
+
+/// The observer of a caller that has shown the losses to the user, who has agreed.
+pub struct Confirmed;
+
+impl Observer for Confirmed {
+    fn notify(&mut self, _: Event<'_>) -> Result<(), ObserverError> {
+        Ok(())
+    }
+
+    fn has_consent(&self) -> bool {
+        true
     }
 }

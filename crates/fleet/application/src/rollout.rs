@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use fleet_api::annotations::{APPROVE, RETRY, UNDO};
 use fleet_api::apps::SUBSCRIPTIONS;
-use fleet_api::feed::Feed;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use fleet_client::{Hub, sanitize};
 use k8s_client::{ListOptions, Patch};
@@ -13,8 +12,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::history::{self, Undone};
-use crate::preview::Preview;
-use crate::{Error, ErrorKind, Observer, applied, data_loss};
+use crate::{Error, ErrorKind, Observer};
 
 /// How a field that is not set is shown.
 pub const UNSET: &str = "-";
@@ -114,9 +112,6 @@ pub async fn perform(
         }
         (found, _) => found.rollout()?,
     };
-    if action == RolloutOperation::Undo(None) && observer.asks() && action.applies_to(&rollout) {
-        confirm_undo(hub, &rollout, observer).await?;
-    }
     let verb = action.send(hub, &rollout).await?;
     let name = meta::name(&rollout).to_owned();
     Ok(Outcome::Sent { name, verb })
@@ -167,38 +162,6 @@ pub async fn approve(hub: &Hub, name: &str, version: Option<&str>) -> Result<App
         version: short.to_owned(),
         wave: wave.to_owned(),
     })
-}
-
-/// Asks the observer if the rollback would delete data, which happens for a feed that only the newer version has.
-async fn confirm_undo(hub: &Hub, rollout: &Value, observer: &mut dyn Observer) -> Result<(), Error> {
-    let key = format!(
-        "{}/{}",
-        meta::namespace(rollout),
-        Rollout::view(rollout).spec().subscription()
-    );
-    let all = applied::subscriptions(hub, Some(&key.parse()?)).await?;
-    let Some(subscription) = all.iter().find(|it| meta::namespaced_name(it) == key) else {
-        return Ok(());
-    };
-    let status = Rollout::view(rollout).status();
-    let [from, to] = [status.target_version(), status.undo_version()].map(|it| it.unwrap_or(UNSET));
-    if let Ok(preview) = Preview::of_versions(hub, subscription, from, to).await {
-        return confirm(observer, data_loss::HEADING, &preview.losses);
-    }
-    let feeds = Feed::all_from_spec(subscription)
-        .into_iter()
-        .filter(fleet_api::data::needs_confirmation);
-    let feeds: Vec<String> = feeds.map(|it| data_loss::describe(&it)).collect();
-    let heading =
-        "The earlier version cannot be read. If it lacks one of these, that is deleted with its data:";
-    confirm(observer, heading, &feeds)
-}
-
-fn confirm(observer: &mut dyn Observer, heading: &str, losses: &[String]) -> Result<(), Error> {
-    if losses.is_empty() {
-        return Ok(());
-    }
-    Ok(observer.confirm(heading, losses)?)
 }
 
 impl RolloutOperation {

@@ -320,6 +320,13 @@ impl SubscriptionArgs {
         self.write_over(hub, live, feeds, dry_run, observer).await
     }
 
+    /// Makes the Subscription's content count as its newest revision again. Returns the Subscription.
+    pub(crate) async fn end_undo(&self, hub: &Hub) -> Result<Value, Error> {
+        let change = json!({"metadata": {"annotations": {fleet_api::retention::UNDONE: null}}});
+        let patched = patch(hub, &self.empty_object(), Patch::Merge, &change, DryRunMode::No).await;
+        patched.map_err(self.write_error())
+    }
+
     /// Returns the Subscription without a `spec`.
     pub(crate) fn empty_object(&self) -> DesiredObject {
         let SubscriptionName { namespace, name, .. } = &self.name;

@@ -17,7 +17,7 @@ use fleet_api::annotations::{KEEP, VERSION};
 use fleet_api::feed::Feed;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::teams::{Owner, Tenancy};
-use fleet_api::{copies, labels};
+use fleet_api::{change_set, copies, labels, retention, revisions};
 use futures::future::BoxFuture;
 use k8s_client::ObjectKey;
 use machinery::meta;
@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::reader::Reader;
+use crate::disposal::GoneBack;
 use crate::plan::ObjectId;
 use crate::release;
 
@@ -63,8 +64,17 @@ pub(crate) struct Entry {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) excluded_by: Option<String>,
     pub(crate) base: Option<Base>,
-    /// Whether its Rollout may yet take the member back to another version.
+    /// Whether its Rollout may yet take the member back to another version, or has done so. Earlier agents know only this.
     pub(crate) may_roll_back: bool,
+    /// Set after a rollback or undo, until there is a newer revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gone_back: Option<GoneBack>,
+    /// Whether its Descriptions may lag behind its newest revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_changing: bool,
+    /// Its retention period.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) period: Option<String>,
     /// The Subscription's objects and releases as feeds. Empty if the placement is `No`.
     pub(crate) objects: Vec<Value>,
 }
@@ -182,6 +192,9 @@ impl Snapshot {
                             || !matches!(it.scheduler_name.as_str(), "" | "default")
                     }),
                     keep: meta::annotation(object, KEEP) == Some("true"),
+                    gone_back: retention::undone(object).map(|confirmed| GoneBack { confirmed }),
+                    is_changing: !revisions::is_observed(object) || change_set::held_by(object).is_some(),
+                    period: retention::period(object).map(str::to_owned),
                     objects: Feed::all_from_spec(object)
                         .iter()
                         .filter_map(|it| id(object, it))
@@ -246,21 +259,28 @@ impl Snapshot {
         Some(ids.map(|it| it.to_json()).filter(may_hold).collect())
     }
 
-    fn may_roll_back(&self, entry: &Entry) -> Option<bool> {
-        let rollout = self
+    /// Adds what a Subscription's Rollout means for the data in a member.
+    fn add_rollout(&self, entry: &mut Entry) {
+        let base = entry.base.as_ref().filter(|it| !it.terminating);
+        let Some(version) = base.and_then(|it| it.version.as_deref()) else {
+            return;
+        };
+        let Some(rollout) = self
             .rollouts
-            .get(&ObjectKey::new(&*entry.namespace, &*entry.name))?;
-        let version = entry
-            .base
-            .as_ref()
-            .filter(|it| !it.terminating)?
-            .version
-            .as_deref()?;
-        let is_settled = matches!(
-            Rollout::view(rollout).status().phase().known(),
-            Some(RolloutPhase::Complete | RolloutPhase::RolledBack)
-        );
-        Some(version != Rollout::view(rollout).status().stable_version()? || !is_settled)
+            .get(&ObjectKey::new(&*entry.namespace, &*entry.name))
+        else {
+            // The member is about to get the newest revision.
+            entry.is_changing = true;
+            return;
+        };
+        let status = Rollout::view(rollout).status();
+        let phase = status.phase().known();
+        entry.may_roll_back = status
+            .stable_version()
+            .is_some_and(|stable| stable != version || phase != Some(RolloutPhase::Complete));
+        if matches!(phase, Some(RolloutPhase::RollingBack | RolloutPhase::RolledBack)) {
+            entry.gone_back = Some(GoneBack::default());
+        }
     }
 
     /// Returns the demand in a ManagedCluster, given the Bases in its namespace.
@@ -304,7 +324,7 @@ impl Snapshot {
                     terminating: meta::is_deleting(it),
                     version: meta::annotation(it, VERSION).map(str::to_owned),
                 });
-                entry.may_roll_back = self.may_roll_back(&entry) == Some(true);
+                self.add_rollout(&mut entry);
                 if placement == Placement::No {
                     entry.objects.clear();
                 } else if let Some(objects) = self.directory_objects(info, member) {

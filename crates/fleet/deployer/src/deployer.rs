@@ -4,9 +4,11 @@ mod confirm;
 mod deploy;
 mod observe;
 mod orphans;
+mod parking;
 mod pause;
 mod remove;
 mod report;
+mod retention;
 mod sequence;
 
 use std::collections::BTreeMap;
@@ -30,6 +32,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use self::orphans::Orphans;
+use self::parking::Parking;
 use self::report::Reported;
 use crate::apply::Applier;
 use crate::contents::Contents;
@@ -108,6 +111,9 @@ pub struct Deployer {
     reported: Mutex<BTreeMap<ObjectKey, Reported>>,
     records: Mutex<Records>,
     orphans: Orphans,
+    parking: Parking,
+    /// The state of each Helm Description when the objects of its releases were last given its retention period.
+    stamped: Mutex<BTreeMap<ObjectKey, u64>>,
     /// By the name of each Namespace.
     namespaces: Index<String, Arc<Contribution>>,
     /// When each Description's removals started waiting for the scheduler.
@@ -154,6 +160,8 @@ impl Deployer {
             reported: Mutex::default(),
             records: Mutex::default(),
             orphans: Orphans::default(),
+            parking: Parking::default(),
+            stamped: Mutex::default(),
             waiting_since: Mutex::default(),
             config,
         }
@@ -178,6 +186,7 @@ impl Deployer {
                 .on_change(&self.descriptions, |change| self.on_description(change))
                 .with_background_task(self.watch_mode())
                 .with_background_task(self.run_orphan_scans())
+                .with_background_task(self.report_retained())
                 .serve(&shutdown, |key| self.reconcile(key))
                 .await;
         })
@@ -217,6 +226,10 @@ impl Deployer {
         }
         if plan::needs_reconcile(old, new) {
             self.requeue_namespace_users(old, new);
+            self.wake_parked();
+        }
+        if self.needs_stamps(&change.key, old, new) {
+            self.queue.add(change.key.clone());
         }
         if before != after || plan::needs_reconcile(old, new) {
             self.queue.add(change.key.clone());
@@ -298,6 +311,7 @@ impl Deployer {
                 (Mode::Observe | Mode::Prune, true) => Ok(Outcome::Done),
             },
         };
+        self.unpark_forgotten();
         result.unwrap_or_else(|error| {
             tracing::warn!(namespace = key.namespace, name = key.name, error = %Chain(&error), "cannot reconcile the Description");
             Outcome::Retry

@@ -1,11 +1,18 @@
 //! Decides whether to delete an object or Helm release that its Description no longer lists. No other code makes this
 //! decision. Pure.
+//!
+//! [`decide`] needs only the object and the hub's state. If it allows the deletion, [`data::decide`] has the last word, with
+//! what the member shows about the object's claims.
+
+pub(crate) mod data;
 
 use std::fmt;
 
-pub(crate) use distribution::render::kept::is_annotated;
+pub(crate) use distribution::render::kept::{is_annotated, is_marked};
 use fleet_api::data::{defined_kind, deletes_claims, is_kept_for_rollback};
-use fleet_api::{annotations, labels};
+use fleet_api::feed::Feed;
+use fleet_api::{annotations, labels, retention};
+use jiff::Timestamp;
 use k8s_client::ObjectKey;
 use machinery::json::{items, strings};
 use machinery::meta;
@@ -75,12 +82,21 @@ pub enum KeepReason {
     Unlisted(String),
     /// It holds data of this Team, which has lost the cluster or the namespace.
     TeamData(String),
+    /// It now belongs to this release or StatefulSet.
+    TakenOver(String),
+    /// It holds data that would be retained, but must make room, or no deployer remains to delete it later.
+    Retained,
+    /// It holds data, and this Subscription has gone back to an earlier revision.
+    RolledBack(String),
 }
 
 impl fmt::Display for KeepReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Annotated => write!(f, "it has the annotation {} or {}", annotations::KEEP, annotations::HELM_RESOURCE_POLICY),
+            Self::Annotated => write!(f, "it has the annotation {} or {}, or such a mark of Argo CD or Flux", annotations::KEEP, annotations::HELM_RESOURCE_POLICY),
+            Self::TakenOver(holder) => write!(f, "it now belongs to {holder}"),
+            Self::Retained => write!(f, "it holds data, and {} is set", retention::PERIOD),
+            Self::RolledBack(subscription) => write!(f, "it holds data, which a rollback of Subscription {subscription} does not delete"),
             Self::Inherited(holder) => write!(f, "{holder} has the annotation {}", annotations::KEEP),
             Self::NoHelm(reason) => f.write_str(reason),
             Self::TeamData(team) => write!(f, "it holds data of Team {team:?}, whose bounds have changed"),
@@ -121,11 +137,48 @@ pub struct Needs {
     pub(crate) excluded_by: Option<String>,
     /// The Subscription, while a rollback may need its data again.
     pub(crate) rollback: Option<String>,
-    /// Its objects that are removed by scheduling, and not by a new version.
-    pub(crate) moving: Vec<ObjectId>,
+    /// Whether a custom object of the same application is held for that rollback. Its operator must outlive it.
+    pub(crate) has_held_operand: bool,
+    /// Set while the member runs an earlier revision of the Subscription than the newest.
+    pub(crate) gone_back: Option<GoneBack>,
+    /// The objects of the Subscription's newest revision, which its Descriptions may not have yet.
+    pub(crate) newest: Vec<ObjectId>,
+    /// The Subscription, as far as it is known.
+    pub(crate) subscription: String,
+    /// Its retention period, if the hub has one.
+    pub(crate) period: Option<String>,
+    /// The tokens of the retained data that a user wants deleted now.
+    pub(crate) purged: Vec<String>,
+    /// A release of the same application that is not deployed yet, and may take objects over.
+    pub(crate) installing: Option<Installing>,
+}
+
+/// A rollback or undo that is in effect.
+#[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub(crate) struct GoneBack {
+    /// The feeds whose deletion the user has confirmed.
+    pub(crate) confirmed: Vec<Feed>,
+}
+
+/// A release that is about to be installed or upgraded.
+#[derive(Debug, Clone)]
+pub(crate) struct Installing {
+    pub(crate) release: ObjectId,
+    /// Whether an attempt has failed, perhaps because of what it replaces.
+    pub(crate) has_failed: bool,
 }
 
 impl Needs {
+    /// Returns whether a Description, HelmRelease or Subscription wants an object or release.
+    pub(crate) fn wants(&self, id: &ObjectId) -> bool {
+        let listed = self.desired.iter().chain(&self.claimed).map(|it| &it.0);
+        let mut all = listed
+            .chain(self.demanded.iter().map(|it| &it.0))
+            .chain(&self.newest);
+        all.any(|it| it.is_same_object(id))
+    }
+
     /// Returns a value that forbids every deletion.
     pub fn keeping(reason: KeepReason) -> Self {
         Self {
@@ -149,6 +202,10 @@ pub(crate) enum Disposal {
     Hold(String),
     /// A namespace or CRD that a Description's objects depend on. It is deleted after the last of them.
     Defer,
+    /// Leave it unchanged, and report it. It holds data that a rollback would delete.
+    Leave,
+    /// Keep its data until this deadline, and report it.
+    Retain(Timestamp),
     /// Decide again after the described event.
     Wait(String),
 }
@@ -190,7 +247,7 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
     }
     if let Some(subscription) = &needs.rollback
         && is_kept_for_rollback(live)
-        && !needs.moving.iter().any(|it| it.is_same_object(&id))
+        && retention::deadline(live).is_none()
     {
         return Disposal::Hold(subscription.clone());
     }
@@ -211,7 +268,7 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
 }
 
 /// Whether an object is a namespace or CRD whose deletion would delete `other`.
-fn contains(live: &Value, other: &ObjectId) -> bool {
+pub(crate) fn contains(live: &Value, other: &ObjectId) -> bool {
     (meta::kind(live) == "Namespace"
         && meta::api_version(live) == "v1"
         && other.key.namespace == meta::name(live))
@@ -232,7 +289,7 @@ pub(crate) fn delays_uninstall<'a>(live: &Value, needs: &'a Needs) -> Option<&'a
 
 /// Returns the reason why the deployer must never delete an object, if any.
 pub(crate) fn protection(live: &Value) -> Option<KeepReason> {
-    if is_annotated(live) {
+    if is_marked(live) {
         return Some(KeepReason::Annotated);
     }
     match Origin::from_object(live) {
@@ -253,13 +310,19 @@ pub(crate) fn is_team_binding(object: &Value) -> bool {
 pub(crate) fn pins_namespace(id: &ObjectId, reason: &KeepReason) -> bool {
     let is_automatic = (id.is("", "ServiceAccount") && id.key.name == "default")
         || (id.is("", "ConfigMap") && id.key.name == "kube-root-ca.crt");
-    id.key.namespace().is_some() && !(is_automatic && *reason == KeepReason::Adopted)
+    id.key.namespace().is_some()
+        && !(is_automatic && *reason == KeepReason::Adopted)
+        && !matches!(reason, KeepReason::TakenOver(_))
 }
 
 /// Returns the merge patch that removes the deployer's markers, leaving the object unmanaged.
 fn unmark_patch() -> Value {
     let mut metadata = json!({"labels": {labels::CREATED_BY: null}});
-    for marker in MARKERS {
+    for marker in MARKERS
+        .into_iter()
+        .chain(data::RETAINED)
+        .chain([retention::PERIOD])
+    {
         metadata["annotations"][marker] = Value::Null;
     }
     json!({"metadata": metadata})
@@ -268,6 +331,12 @@ fn unmark_patch() -> Value {
 /// Returns the merge patch that releases an object. Its content stays, except for metadata added to an adopted object.
 pub(crate) fn release_patch(live: &Value, reason: &KeepReason) -> Value {
     let mut patch = unmark_patch();
+    // Its new holder must know that it may delete it.
+    if matches!(reason, KeepReason::TakenOver(_)) {
+        for key in [annotations::ORIGIN, retention::PERIOD] {
+            meta::ensure_annotations(&mut patch).remove(key);
+        }
+    }
     if !matches!(reason, KeepReason::Annotated | KeepReason::Inherited(_)) {
         for (map, key) in desired::added_metadata(live) {
             patch["metadata"][map][key] = Value::Null;
@@ -278,7 +347,14 @@ pub(crate) fn release_patch(live: &Value, reason: &KeepReason) -> Value {
 
 /// Returns the merge patch that transfers an object to another Description.
 pub(crate) fn hand_over_patch(new_owner: &ObjectKey) -> Value {
-    json!({"metadata": {"annotations": {annotations::OWNED_BY_DESCRIPTION: plan::owner_annotation(new_owner)}}})
+    let mut patch =
+        json!({"metadata": {"annotations": Value::from_iter(data::RETAINED.map(|key| (key, Value::Null)))}});
+    meta::set_annotation(
+        &mut patch,
+        annotations::OWNED_BY_DESCRIPTION,
+        &plan::owner_annotation(new_owner),
+    );
+    patch
 }
 
 /// Describes what an object's deletion is waiting for.

@@ -4,13 +4,14 @@
 //! - Pure modules: [`plan`] (which objects), `desired` (their content), `step` (the action for one object), `fields`
 //!   (field ownership), `drift`, `finished`, `order`, `run`, `disposal` (the only decision to delete an object or Helm
 //!   release), `needs` and [`demand`] (that decision's input from the hub) and [`outcome`].
-//! - Modules with a client: `apply` and `write` (one object), [`Removal`], `watches`, [`contents`] (referenced and
+//! - Modules with a client: `apply` and `write` (one object), `claims` (what holds data), [`Removal`], `watches`, [`contents`] (referenced and
 //!   sealed objects), [`find_applied`] (lists all applied objects) and [`Deployer`], the Description controller.
 //!
 //! This crate does not build clients, run Helm or decide who deploys. `distribution::sync` decides that, and the caller
 //! passes the result as a [`Mode`].
 
 mod apply;
+mod claims;
 pub mod contents;
 pub mod demand;
 mod deployer;
@@ -32,6 +33,7 @@ mod problem;
 pub mod release;
 mod release_drift;
 mod release_hooks;
+mod release_moves;
 mod removal;
 mod run;
 mod scan;
@@ -46,5 +48,6 @@ pub use crate::disposal::{KeepReason, Needs};
 pub use crate::dropped::dropped_field;
 pub use crate::metrics::Metrics;
 pub use crate::release_drift::{DriftPolicy, ReleaseDrift};
+pub use crate::release_moves::is_same_application;
 pub use crate::removal::{Removal, RemovalResult};
 pub use crate::scan::{AppliedObjects, find_applied};

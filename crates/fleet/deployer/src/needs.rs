@@ -4,17 +4,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use distribution::render::base::base_name;
-use fleet_api::annotations::{OVERRIDES, VERSION};
-use fleet_api::teams;
+use fleet_api::annotations::{MOVED_OBJECTS, OVERRIDES, VERSION};
+use fleet_api::apps::{Description, DescriptionPhase};
+use fleet_api::clusters::RetainedData;
+use fleet_api::{labels, retention, teams};
 use helm_plan::spec::Target;
 use k8s_client::ObjectKey;
 use machinery::meta;
 use serde_json::Value;
 
 use crate::demand::{Demand, Entry, Placement};
-use crate::disposal::{self, KeepReason, Needs};
+use crate::disposal::{self, Installing, KeepReason, Needs};
+use crate::order::Stage;
 use crate::plan::{self, ObjectId};
 use crate::release;
+
+/// Why an object that its Description no longer lists is not being deleted.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Parked {
+    /// A Subscription needs it.
+    Held,
+    /// Other objects depend on it.
+    Deferred,
+    /// It holds data, and the ManagedCluster's status lists it.
+    Data(RetainedData),
+}
 
 /// The hub's objects for one member, and the removal to decide.
 #[derive(Clone, Copy)]
@@ -30,15 +44,23 @@ pub(crate) struct HubState<'a> {
     pub(crate) clusters: &'a [Value],
     /// The objects that Descriptions have left behind in the member.
     pub(crate) orphans: &'a BTreeMap<ObjectKey, BTreeSet<ObjectId>>,
+    /// The last decision about an orphan.
+    pub(crate) parked: &'a (dyn Fn(&ObjectId) -> Option<Parked> + Sync),
     pub(crate) demand: &'a Demand,
 }
 
+impl HubState<'_> {
+    fn description(&self) -> Option<&Value> {
+        let found = self
+            .descriptions
+            .iter()
+            .find(|it| meta::name(it) == self.owner.name);
+        found.map(|it| &**it)
+    }
+}
+
 pub(crate) fn collect(state: &HubState<'_>) -> Needs {
-    let mut needs = Needs {
-        team_namespaces: state.demand.team_namespaces.clone(),
-        excluded_by: state.demand.excluding_team(&state.owner.name),
-        ..Needs::default()
-    };
+    let mut needs = of_owner(state);
     let subscription = state.demand.owner(&state.owner.name);
     let is_terminating = subscription.is_some_and(|it| it.base.as_ref().is_some_and(|it| it.terminating));
     let is_sibling =
@@ -90,35 +112,120 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
             .iter()
             .map(|it| &it.0)
             .chain(needs.demanded.iter().map(|it| &it.0));
-        if is_sibling(&key) && !retained.into_iter().any(|it| it.is_same_object(&id)) {
+        let parked = (state.parked)(&id);
+        let is_leaving = match &parked {
+            None => true,
+            // Its deadline is on the live object, where its Namespace and CRD find it.
+            Some(Parked::Data(data)) if data.until.is_some() => continue,
+            Some(Parked::Held | Parked::Data(_)) => is_terminating || subscription.is_none(),
+            Some(Parked::Deferred) => false,
+        };
+        needs.has_held_operand |= is_sibling(&key)
+            && parked == Some(Parked::Held)
+            && Stage::for_object(&id) == Stage::CustomResources;
+        if is_leaving && is_sibling(&key) && !retained.into_iter().any(|it| it.is_same_object(&id)) {
             needs.removing.push(id);
         } else {
             needs.present.push(id);
         }
     }
-    let owner = state
-        .descriptions
-        .iter()
-        .find(|it| meta::name(it) == state.owner.name);
-    for feed in owner
-        .map(|it| distribution::render::kept::listed(it))
-        .unwrap_or_default()
-    {
-        let matches_feed = |id: &&ObjectId| {
-            if feed.is_chart() {
-                id.key.name == feed.name
-            } else {
-                id.is_same_object(&ObjectId::from_feed(&feed))
-            }
-        };
-        needs.kept.extend(state.ids.iter().filter(matches_feed).cloned());
-    }
-    if state.clusters.iter().any(disposal::is_annotated) {
-        needs.keep = Some(KeepReason::Inherited("its ManagedCluster"));
-    } else if subscription.is_some_and(|it| it.keep) {
-        needs.keep = Some(KeepReason::Inherited("its Subscription"));
-    }
+    let mut siblings = state.descriptions.iter().filter(|it| {
+        let key = ObjectKey::from_object(it);
+        is_sibling(&key) && is_live(&key, it)
+    });
+    needs.installing = siblings.find_map(|it| installing(it, state.ids));
     needs
+}
+
+/// Returns what the application of the removed objects, and their cluster, say about them.
+fn of_owner(state: &HubState<'_>) -> Needs {
+    let (entry, description) = (state.demand.owner(&state.owner.name), state.description());
+    let label = |key| meta::label(description?, key);
+    let subscription = match (
+        entry,
+        label(labels::SUBSCRIPTION_NAMESPACE).zip(label(labels::SUBSCRIPTION_NAME)),
+    ) {
+        (Some(entry), _) => format!("{}/{}", entry.namespace, entry.name),
+        (None, Some((namespace, name))) => format!("{namespace}/{name}"),
+        (None, None) => base_name(&state.owner.name)
+            .and_then(|it| it.rsplit_once('-'))
+            .map_or(&*state.owner.name, |it| it.0)
+            .to_owned(),
+    };
+    let kept = description
+        .map(distribution::render::kept::listed)
+        .unwrap_or_default();
+    let keep = if state.clusters.iter().any(disposal::is_annotated) {
+        Some("its ManagedCluster")
+    } else {
+        entry.filter(|it| it.keep).map(|_| "its Subscription")
+    };
+    Needs {
+        team_namespaces: state.demand.team_namespaces.clone(),
+        excluded_by: state.demand.excluding_team(&state.owner.name),
+        kept: state
+            .ids
+            .iter()
+            .filter(|id| kept.iter().any(|it| id.is_from_feed(it)))
+            .cloned()
+            .collect(),
+        keep: keep.map(KeepReason::Inherited),
+        period: entry
+            .and_then(|it| it.period.as_deref())
+            .or(description.and_then(retention::period))
+            .map(str::to_owned),
+        purged: state
+            .clusters
+            .iter()
+            .flat_map(retention::purge_requests)
+            .map(str::to_owned)
+            .collect(),
+        subscription,
+        ..Needs::default()
+    }
+}
+
+/// Returns a release of a Helm Description that is not deployed yet. One that moves to another namespace does not wait for itself.
+fn installing(description: &Value, removed: &[ObjectId]) -> Option<Installing> {
+    let view = Description::view(description);
+    if !view.is_helm() || view.is_observed() && view.is_success() {
+        return None;
+    }
+    let mut charts = view.spec().charts().iter().map(|it| it.feed());
+    let chart = charts.find(|it| {
+        !(view.is_observed() && view.status_of(it).is_some() || removed.iter().any(|id| id.is_from_feed(it)))
+    })?;
+    Some(Installing {
+        release: release::for_description(description)
+            .into_iter()
+            .find(|it| it.is_from_feed(&chart))?,
+        has_failed: view.is_observed() && view.status().phase() == DescriptionPhase::Failure,
+    })
+}
+
+/// Adds what the Subscription of the removed objects needs although its Description omits it on purpose.
+fn add_own_demand(entry: &Entry, description: Option<&Value>, needs: &mut Needs) {
+    let version = entry.base.as_ref().and_then(|it| it.version.as_deref());
+    let live = description.filter(|it| !meta::is_deleting(it));
+    let is_outdated = version.is_some() && live.is_some_and(|it| meta::annotation(it, VERSION) != version);
+    // The feeds do not have the names that overrides give to their objects.
+    let has_moved = live.is_some_and(|it| meta::annotation(it, MOVED_OBJECTS).is_some());
+    if entry.gone_back.is_none() && (entry.may_roll_back || is_outdated || has_moved && entry.is_changing) {
+        needs.rollback = Some(needs.subscription.clone());
+    }
+    let releases = live
+        .filter(|it| Description::view(it).is_helm())
+        .map(release::for_description)
+        .unwrap_or_default();
+    let is_moved = |id: &ObjectId| {
+        has_moved || release::is_release(id) && releases.iter().any(|it| it.key.name == id.key.name)
+    };
+    needs.newest = entry
+        .objects
+        .iter()
+        .filter_map(ObjectId::from_json)
+        .filter(|it| !is_moved(it))
+        .collect();
 }
 
 /// Returns the objects that a Description specifies, without those outside the namespaces that its Team has in the
@@ -143,13 +250,11 @@ fn permitted_ids(state: &HubState<'_>, description: &Value) -> Vec<ObjectId> {
 /// Adds what one Subscription needs beyond its Descriptions.
 fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
     let owner_base = base_name(&state.owner.name).unwrap_or_default();
-    let description = state
-        .descriptions
-        .iter()
-        .find(|it| meta::name(it) == state.owner.name);
+    let description = state.description();
     let has_overrides = description.is_some_and(|it| meta::annotation(it, OVERRIDES).is_some());
     let base = entry.base.as_ref().filter(|it| !it.terminating);
     if let Some(base) = base.filter(|it| it.name == owner_base) {
+        needs.gone_back.clone_from(&entry.gone_back);
         // A division, a Rollout or an override that renames an object makes a Description differ from the feeds.
         let is_intended = match description {
             Some(it) if !meta::is_deleting(it) => entry.selective || base.version.is_some() || has_overrides,
@@ -157,20 +262,7 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
             None => base.version.is_some(),
         };
         if is_intended {
-            let is_outdated = description.is_some_and(|it| {
-                !meta::is_deleting(it) && meta::annotation(it, VERSION) != base.version.as_deref()
-            });
-            if entry.may_roll_back || is_outdated && base.version.is_some() {
-                needs.rollback = Some(format!("{}/{}", entry.namespace, entry.name));
-                needs.moving.extend(
-                    entry
-                        .objects
-                        .iter()
-                        .filter(|_| entry.selective)
-                        .filter_map(ObjectId::from_json),
-                );
-            }
-            return;
+            return add_own_demand(entry, description, needs);
         }
     }
     let has_moved_away = owner_base

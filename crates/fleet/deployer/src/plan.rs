@@ -38,6 +38,19 @@ impl ObjectId {
         }
     }
 
+    pub(crate) fn to_feed(&self) -> Feed {
+        Feed::from_value(&self.to_json())
+    }
+
+    /// Returns whether it is a feed's object, or the release of a chart in any namespace.
+    pub(crate) fn is_from_feed(&self, feed: &Feed) -> bool {
+        if feed.is_chart() {
+            crate::release::is_release(self) && self.key.name == feed.name
+        } else {
+            self.is_same_object(&Self::from_feed(feed))
+        }
+    }
+
     /// Parses an entry of `manifestStatuses`.
     pub fn from_json(feed: &Value) -> Option<Self> {
         let text = |field: &str| feed[field].as_str().unwrap_or_default();

@@ -70,7 +70,7 @@ pub(crate) fn object(secret: &Value) -> Value {
     let mut object = json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": KIND,
         "metadata": {
-            "namespace": meta::namespace(secret), "name": meta::label(secret, "name"),
+            "namespace": meta::namespace(secret), "name": meta::label(secret, "name"), "uid": meta::uid(secret),
             "annotations": secret["metadata"]["annotations"],
         },
     });

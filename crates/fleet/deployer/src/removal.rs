@@ -2,8 +2,10 @@
 
 mod collateral;
 mod releases;
+mod retain;
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use fleet_api::annotations::ORIGIN;
 use fleet_api::{kubernetes, stateful};
@@ -14,6 +16,8 @@ use machinery::{ApiResource, Gvk, meta};
 use runtime::Chain;
 use serde_json::{Value, json};
 
+pub(crate) use self::retain::{Kept, Retainer};
+use crate::claims::Claims;
 use crate::disposal::{self, Disposal, KeepReason, Needs, Origin};
 use crate::order::Stage;
 use crate::outcome::Problem;
@@ -40,7 +44,7 @@ pub enum RemovalResult {
     Uninstall,
     /// Its deletion has not started, and waits for the described event.
     Waiting(String),
-    /// Objects of a Description still depend on it.
+    /// Objects of a Description still depend on it, or its data is retained.
     Deferred,
     /// It still exists in this state, usually because of a finalizer.
     Pending(Value),
@@ -75,6 +79,13 @@ pub struct Removal<'a> {
     /// Returns whether an object was ever observed in the member. If not, being forbidden to read it does not block the
     /// removal.
     pub(crate) was_applied: &'a (dyn Fn(&ObjectId) -> bool + Sync),
+    /// Unset if nobody would delete retained data at its deadline. Such data is released instead.
+    pub(crate) retainer: Option<Retainer<'a>>,
+    pub(crate) claims: Claims,
+    /// Whether this pass has held a custom object.
+    pub(crate) has_held_operand: AtomicBool,
+    /// The data that this pass has left in the member, including that of releases and StatefulSets.
+    pub(crate) kept: Mutex<Vec<Kept>>,
 }
 
 impl<'a> Removal<'a> {
@@ -87,6 +98,10 @@ impl<'a> Removal<'a> {
             needs,
             confirmed: async { Ok(Arc::new(needs.clone())) }.boxed().shared(),
             was_applied: &|_| true,
+            retainer: None,
+            claims: Claims::new(member),
+            has_held_operand: AtomicBool::new(false),
+            kept: Mutex::default(),
         }
     }
 }
@@ -94,19 +109,14 @@ impl<'a> Removal<'a> {
 /// Returns the reason why an object may not be deleted and recreated, if any.
 pub(crate) async fn recreate_blocker(member: &Client, live: &Value) -> Result<Option<KeepReason>, Error> {
     let needs = Needs::default();
-    match disposal::decide(live, &needs) {
-        Disposal::Release(reason) => Ok(Some(reason)),
-        Disposal::Delete
-        | Disposal::HandOver(_)
-        | Disposal::Hold(_)
-        | Disposal::Defer
-        | Disposal::Wait(_) => {
-            let discovery = member.discover().await?;
-            Removal::new(member, &[], &needs)
-                .collateral(live, &needs, &discovery)
-                .await
-        }
+    if let Disposal::Release(reason) = disposal::decide(live, &needs) {
+        return Ok(Some(reason));
     }
+    let removal = Removal::new(member, &[], &needs);
+    if fleet_api::retention::period(live).is_some() && removal.claims.data_of(live).await?.exists {
+        return Ok(Some(KeepReason::Retained));
+    }
+    removal.collateral(live, &needs, &member.discover().await?).await
 }
 
 impl Removal<'_> {
@@ -125,6 +135,7 @@ impl Removal<'_> {
                     results.extend(ids.map(|id| (id.clone(), RemovalResult::Queued)));
                     continue;
                 }
+                self.claims.invalidate().await;
                 match &discovery {
                     Ok(discovery) => {
                         let removing: Vec<_> = ids.map(|id| self.remove(id, discovery)).collect();
@@ -143,6 +154,11 @@ impl Removal<'_> {
                             )
                         }));
                     }
+                }
+                if stage == Stage::CustomResources
+                    && results.iter().any(|it| matches!(it.1, RemovalResult::Held(_)))
+                {
+                    self.has_held_operand.store(true, Ordering::Relaxed);
                 }
             }
             results
@@ -194,8 +210,13 @@ impl Removal<'_> {
             Err(problem) => return Err(problem),
             Ok(None) => return Ok(RemovalResult::Absent),
         };
-        let (patch, result) = match self.decide(&live, resource, discovery).await? {
-            Disposal::Defer => return Ok(RemovalResult::Deferred),
+        let mut disposal = self.decide(&live, resource, discovery).await?;
+        if let Disposal::Retain(until) = disposal {
+            disposal = self.retain(&live, resource, until, None).await?;
+        }
+        let (patch, result) = match disposal {
+            Disposal::Defer | Disposal::Retain(_) => return Ok(RemovalResult::Deferred),
+            Disposal::Leave => return Ok(self.leave(&live).await),
             Disposal::Hold(subscription) => return Ok(RemovalResult::Held(subscription)),
             Disposal::Wait(blocker) => return Ok(RemovalResult::Waiting(blocker)),
             Disposal::Delete if meta::is_deleting(&live) => return Ok(RemovalResult::Pending(live)),
@@ -223,7 +244,7 @@ impl Removal<'_> {
             .map_err(failed("patch"))
     }
 
-    /// Runs [`disposal::decide`] and confirms it against the hub and the contents of a namespace or CRD.
+    /// Runs [`disposal::decide`] and confirms it against the hub and the member.
     async fn decide(
         &self,
         live: &Value,
@@ -242,8 +263,19 @@ impl Removal<'_> {
             Ok(needs) => needs,
             Err(reason) => return Ok(Disposal::Wait(format!("the hub to confirm it: {reason}"))),
         };
-        let disposal = disposal::decide(live, &needs);
-        if disposal != Disposal::Delete {
+        self.decide_with(live, resource, &needs, discovery).await
+    }
+
+    /// Decides with the hub's current state, the object's data and the contents of a namespace or CRD.
+    async fn decide_with(
+        &self,
+        live: &Value,
+        resource: &ApiResource,
+        needs: &Needs,
+        discovery: &Discovery,
+    ) -> Result<Disposal, Problem> {
+        let disposal = disposal::decide(live, needs);
+        if disposal != Disposal::Delete || disposal::is_team_binding(live) {
             return Ok(disposal);
         }
         let failed = |error| Problem::from_error(&ObjectId::from_object(live), "list", resource, &error);
@@ -251,15 +283,17 @@ impl Removal<'_> {
             return Ok(Disposal::Wait(format!("{release} to be deleted")));
         }
         let namespace = meta::namespace(live);
-        let kept = if fleet_api::data::deletes_claims(live)
+        if fleet_api::data::deletes_claims(live)
             && !needs.team_namespaces.iter().any(|it| it == namespace)
+            && let Some(team) = team::of_namespace(self.member, namespace).await.map_err(failed)?
         {
-            team::of_namespace(self.member, namespace)
-                .await
-                .map(|it| it.map(KeepReason::TeamData))
-        } else {
-            self.collateral(live, &needs, discovery).await
-        };
+            return Ok(Disposal::Release(KeepReason::TeamData(team)));
+        }
+        let disposal = self.decide_data(live, needs, discovery).await?;
+        if disposal != Disposal::Delete {
+            return Ok(disposal);
+        }
+        let kept = self.collateral(live, needs, discovery).await;
         Ok(kept.map_err(failed)?.map_or(Disposal::Delete, Disposal::Release))
     }
 

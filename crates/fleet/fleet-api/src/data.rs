@@ -5,6 +5,8 @@
 //! | PersistentVolumeClaim, PersistentVolume, Namespace, CRD | yes | yes | yes |
 //! | StatefulSet | yes | if it deletes its claims | no |
 //! | Helm release | yes | if one of its objects is | no |
+//!
+//! Only the member shows which Namespaces, CRDs and owners have a claim now. [`may_hold_data`] selects the candidates.
 
 use machinery::{meta, resource};
 use serde_json::Value;
@@ -22,6 +24,12 @@ pub fn needs_confirmation(feed: &Feed) -> bool {
                 | "CustomResourceDefinition"
                 | "StatefulSet"
         )
+}
+
+/// Returns whether objects of a feed's kind can be or have a claim or volume. Any custom object can own one.
+pub fn may_hold_data(feed: &Feed) -> bool {
+    let (group, _) = resource::split_api_version(&feed.api_version);
+    needs_confirmation(feed) || !machinery::builtin::resources().iter().any(|it| it.group == group)
 }
 
 /// Returns whether an object that a version removes stays until that version is stable, so that a rollback finds its
@@ -72,7 +80,9 @@ pub fn has_prune_guard(object: &Value) -> bool {
             Some(("Prune" | "Delete", "false" | "confirm"))
         )
     };
-    has_flux_mark(object, "prune", "disabled") || options.split(',').any(is_guard)
+    has_flux_mark(object, "prune", "disabled")
+        || has_flux_mark(object, "reconcile", "disabled")
+        || options.split(',').any(is_guard)
 }
 
 #[cfg(test)]

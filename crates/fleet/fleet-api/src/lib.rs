@@ -34,6 +34,7 @@ pub mod pause;
 pub mod payloads;
 pub mod proxies;
 pub mod reasons;
+pub mod retention;
 pub mod revisions;
 pub mod rollouts;
 pub mod run;

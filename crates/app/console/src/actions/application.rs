@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use application::scale::ScalableTemplate;
 use application::source::Operation;
-use application::{Unattended, history, sync};
+use application::{Confirmed, history, sync};
 use fleet_api::apps::{Globalization, SUBSCRIPTIONS, Subscription};
 use fleet_api::feed::Feed;
 use fleet_api::sources::SOURCES;
@@ -180,7 +180,7 @@ impl<'a> Application<'a> {
         self.warn_of_sharing(&mut plan, &feeds).await;
         plan.changes = diff::blocks(&preview.changes);
         Ok(plan.writing(async move {
-            history::undo(hub, &subscription, Some(number), &mut Unattended)
+            history::undo(hub, &subscription, Some(number), &mut Confirmed)
                 .await
                 .map(drop)
         }))

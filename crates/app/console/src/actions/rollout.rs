@@ -104,7 +104,14 @@ pub(super) async fn plan<'a>(
             plan.say(format!(
                 "This wave ({clusters}) gets {newer}, which then goes on to the next approval or the end."
             ));
-            compare(source, &mut plan, subscription, &stable, &target).await;
+            compare(
+                source,
+                &mut plan,
+                subscription,
+                [&stable, &target],
+                Direction::Forward,
+            )
+            .await;
             let name = qualified_name(&rollout);
             return Ok(plan.writing(async move { approve(hub, &name, Some(&target)).await.map(drop) }));
         }
@@ -123,13 +130,27 @@ pub(super) async fn plan<'a>(
         RolloutOperation::Undo(_) => {
             plan.say(format!(
                 "Every cluster that has {newer} returns to {older}. The templates keep the newer content, which is not \
-                 delivered again until it changes or you retry it."
+                 delivered again until it changes or you retry it. Data that only it has stays."
             ));
-            compare(source, &mut plan, subscription, &target, &earlier).await;
+            compare(
+                source,
+                &mut plan,
+                subscription,
+                [&target, &earlier],
+                Direction::Back,
+            )
+            .await;
         }
         RolloutOperation::Retry => {
             plan.say(format!("The failed {newer} is rolled out again."));
-            compare(source, &mut plan, subscription, &stable, &target).await;
+            compare(
+                source,
+                &mut plan,
+                subscription,
+                [&stable, &target],
+                Direction::Forward,
+            )
+            .await;
         }
         RolloutOperation::Pause => plan.say("No further cluster is updated, and failures are not evaluated."),
         RolloutOperation::Resume => plan.say(format!("The rollout of {newer} continues.")),
@@ -137,17 +158,38 @@ pub(super) async fn plan<'a>(
     Ok(plan.writing(async move { operation.send(hub, &rollout).await.map(drop) }))
 }
 
+/// Only a step forward deletes data.
+#[derive(Clone, Copy, PartialEq)]
+enum Direction {
+    Forward,
+    Back,
+}
+
 /// A version that cannot be read must not prevent a rollback.
-async fn compare(source: &Source, plan: &mut Plan<'_>, subscription: &Value, from: &str, to: &str) {
+async fn compare(
+    source: &Source,
+    plan: &mut Plan<'_>,
+    subscription: &Value,
+    [from, to]: [&str; 2],
+    direction: Direction,
+) {
     match Preview::of_versions(&source.hub, subscription, from, to).await {
         Ok(preview) => {
-            plan.effect.extend(diff::losses(&preview));
+            plan.effect
+                .extend(diff::losses(&preview).filter(|_| direction == Direction::Forward));
             plan.changes = diff::blocks(&preview.changes);
         }
         Err(error) => {
             plan.changes
                 .push(Block::failure("the versions", &api_error(&error)));
-            plan.warn("What only one of the versions has is created or deleted, with its data.");
+            plan.warn(match direction {
+                Direction::Forward => {
+                    "What only one of the versions has is created or deleted, with its data."
+                }
+                Direction::Back => {
+                    "What only one of the versions has is created or deleted, unless it holds data."
+                }
+            });
         }
     }
 }

@@ -12,6 +12,7 @@ mod pauses;
 mod permissions;
 mod pods;
 mod replicas;
+mod retained;
 mod sources;
 mod subscriptions;
 mod teams;
@@ -138,6 +139,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
     subscriptions::check_rollouts(snapshot, &mut problems);
     replicas::check(snapshot, &members, &mut problems);
     overrides::check(snapshot, &mut problems);
+    retained::check(snapshot, &mut problems);
     clusters::check_requests(&snapshot.requests, &mut problems);
     let searched = if snapshot.hub.is_search_missing {
         &[]

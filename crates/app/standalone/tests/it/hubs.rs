@@ -58,6 +58,7 @@ impl Hub {
         let config = UpConfig {
             helm: helm::Helm::default(),
             shared_payloads: true,
+            retain_data: None,
             search: standalone::SearchConfig::default(),
             data_dir: dir.to_owned(),
             listen: listen.parse().unwrap(),

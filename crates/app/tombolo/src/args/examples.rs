@@ -91,6 +91,8 @@ tombolo clusters pause edge-7 --for 4h --reason hotfix
 tombolo clusters pause -l region=eu --subscription web"),
     ("clusters resume", "tombolo clusters resume edge-7"),
     ("clusters cordon", "tombolo clusters cordon edge-7"),
+    ("clusters purge", "tombolo clusters purge --subscription shop
+tombolo clusters purge edge-7 --object pvc/data"),
     ("clusters uncordon", "tombolo clusters uncordon edge-7"),
     ("explain", "# Show why a Subscription is, or is not, scheduled to each cluster
 tombolo explain web"),

@@ -54,7 +54,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "ROLE", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<RoleName>,
     #[command(flatten)]
-    pub(crate) payloads: PayloadArgs,
+    pub(crate) delivery: DeliveryArgs,
     #[command(flatten)]
     pub(crate) plane: ControlPlaneArgs,
     #[command(flatten)]
@@ -114,11 +114,19 @@ pub(crate) struct MemberPolicyArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct PayloadArgs {
+pub(crate) struct DeliveryArgs {
     /// Copy objects into each cluster's Description instead of storing them once, and convert the existing Descriptions.
     /// Use this before a downgrade.
     #[arg(long, env = "TOMBOLO_NO_SHARED_PAYLOADS")]
     pub(crate) no_shared_payloads: bool,
+    /// Keep claims and volumes that would be deleted for this long, such as 7d, unless a Source or Subscription has the
+    /// annotation apps.tombolo.io/retain-data [default: 0, and 7d in the demo].
+    #[arg(long, value_name = "DURATION", env = "TOMBOLO_RETAIN_DATA", value_parser = retention_period)]
+    pub(crate) retain_data: Option<String>,
+}
+
+fn retention_period(text: &str) -> Result<String, fleet_api::retention::InvalidPeriod> {
+    fleet_api::retention::parse(text).map(|_| text.to_owned())
 }
 
 #[derive(Debug, Args)]

@@ -106,7 +106,7 @@ pub(crate) struct ControllersArgs {
     #[command(flatten)]
     pub(crate) teams: super::local::TeamArgs,
     #[command(flatten)]
-    pub(crate) payloads: super::local::PayloadArgs,
+    pub(crate) delivery: super::local::DeliveryArgs,
     /// The number of workers of each controller.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) threadiness: u16,

@@ -117,7 +117,7 @@ impl From<&WriteArgs> for WriteOptions {
 #[derive(Debug, Args)]
 pub(crate) struct YesArgs {
     /// Do not ask before deleting claims, volumes, namespaces, CRDs, StatefulSets or Helm releases in member clusters.
-    /// Without a terminal, nothing is asked.
+    /// Without a terminal, nothing is asked, and an undo deletes data only with this flag.
     #[arg(short, long)]
     yes: bool,
 }
@@ -126,7 +126,7 @@ impl YesArgs {
     /// Returns whether a command that reads these sources should prompt.
     pub(crate) fn confirm(&self, sources: &[Source]) -> Confirm {
         if self.yes {
-            Confirm::Skip
+            Confirm::Yes
         } else {
             Confirm::on_terminal(sources)
         }

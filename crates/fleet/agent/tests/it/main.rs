@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod charts;
 mod cloning;
 mod deploying;
 mod edits;
@@ -17,4 +18,5 @@ mod orphans;
 mod ownership;
 mod registering;
 mod releases;
+mod retention;
 mod teams;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::HistoryError;
 use super::record::{Recorder, observe};
 use crate::applied::{self, is_override};
-use crate::data_loss::DataLoss;
+use crate::data_loss::{self, DataLoss};
 use crate::desired::DesiredObject;
 use crate::hold::{self, Hold, PlannedWrites};
 use crate::ownership::Fence;
@@ -102,7 +102,9 @@ impl Rollback<'_> {
             exempt: Vec::new(),
         };
         let hold = Hold::begin(hub, &all, &planned).await?;
+        let (lost, has_consent) = (losses.feeds(), observer.has_consent());
         let writes = async {
+            self.protect_data(lost, has_consent).await?;
             hold::prune(hub, &pruned, DryRunMode::No).await?;
             seen.deleted
                 .extend(pruned.iter().map(|it| meta::uid(&it.1).to_owned()));
@@ -115,6 +117,47 @@ impl Rollback<'_> {
         recorder.finish(hub).await;
         after["spec"]["feeds"] = content.feeds.clone();
         Ok(after)
+    }
+
+    /// Keeps the members from deleting data because of this undo, except the `lost` feeds if the user has agreed to that.
+    async fn protect_data(&self, mut lost: Vec<Feed>, has_consent: bool) -> Result<(), Error> {
+        // An override, a chart or a directory can rename or drop an object of any feed.
+        let may_drop_data = |object: &Value| {
+            let feed = Feed::from_object(object);
+            let is_indirect =
+                is_override(&feed) || feed.is_chart() || fleet_api::attachments::is_attachment(&feed);
+            match [self.live, self.content].map(|it| it.find(object)) {
+                [before, after] if is_indirect => before != after,
+                [_, after] => after.is_none() && fleet_api::data::may_hold_data(&feed),
+            }
+        };
+        if !self
+            .live
+            .objects()
+            .chain(self.content.objects())
+            .any(may_drop_data)
+        {
+            return Ok(());
+        }
+        if !has_consent {
+            for feed in std::mem::take(&mut lost) {
+                let name = data_loss::describe(&feed);
+                self.hub.warn(&format!(
+                    "{name} stays in the clusters if it holds data, until the next apply or commit drops it"
+                ));
+            }
+        }
+        let (namespace, name) = (meta::namespace(self.subscription), meta::name(self.subscription));
+        let patch =
+            json!({"metadata": {"annotations": {fleet_api::retention::UNDONE: json!(lost).to_string()}}});
+        let patched = self
+            .hub
+            .client
+            .patch(&SUBSCRIPTIONS, Some(namespace), name, None, Patch::Merge, &patch)
+            .await;
+        patched.map(drop).map_err(Error::hub(format!(
+            "cannot annotate Subscription {namespace}/{name}"
+        )))
     }
 
     /// Writes the objects and then the feeds. Returns the Subscription.

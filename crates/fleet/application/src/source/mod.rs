@@ -10,6 +10,7 @@ use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
+use fleet_api::retention::{self, SOURCE_PERIOD};
 use fleet_api::revisions::Origin;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use fleet_api::sources::{COMMIT, MANAGED, SOURCES};
@@ -106,6 +107,7 @@ impl<'a> Application<'a> {
             .map(|it| it.json().to_string());
         let mut metadata =
             json!({"ownerReferences": [owner], "annotations": {MANAGED: "true", HEALTH_CHECKS: rules}});
+        metadata["annotations"][SOURCE_PERIOD] = json!(retention::period(self.source));
         if let Some(commit) = commit {
             metadata["annotations"][COMMIT] = json!(commit);
         }
@@ -328,8 +330,12 @@ impl<'a> Application<'a> {
             .and_then(meta::controller)
             .is_some_and(|it| it.uid == meta::uid(self.source));
         if is_owned {
+            let period = retention::period(self.source);
             // Admission protects a Subscription that has this annotation.
-            let (name, patch) = (&self.name, json!({"metadata": {"annotations": {MANAGED: null}}}));
+            let (name, patch) = (
+                &self.name,
+                json!({"metadata": {"annotations": {MANAGED: null, SOURCE_PERIOD: period}}}),
+            );
             let released = self
                 .hub
                 .client

@@ -10,7 +10,7 @@ use distribution::dividing::moves::MoveContext;
 use distribution::dividing::{inventory, min_available, stateful};
 use distribution::ordering::change_set::ChangeSetState;
 use distribution::overrides::{deferred, policy};
-use distribution::render::{base, pack, release, subscription, team};
+use distribution::render::{base, pack, release, retention, subscription, team};
 use distribution::rows::DescriptionRow;
 use distribution::{Feed, Next};
 use fleet_api::{apps, clusters, copies, kubernetes, labels, reasons};
@@ -117,6 +117,8 @@ impl Deployer {
         if !meta::is_deleting(object) {
             plan.actions.extend(deferred::report(object, &bases));
             plan.actions.extend(subscription::guard_copies(object));
+            plan.actions
+                .extend(retention::plan_default(object, self.retain_data.as_deref()));
         } else if bases.is_empty() && copies::has_any(object) {
             let owner = meta::namespaced_name(object);
             plan.actions.splice(

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use clock::MutexExt as _;
 use distribution::render::base::{base_name, description_names};
-use fleet_api::{apps, clusters};
+use fleet_api::{apps, clusters, reasons};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use helm_plan::spec::Target;
-use k8s_client::{ListOptions, ObjectKey};
+use k8s_client::{EventType, ListOptions, ObjectKey};
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::Deployer;
+use super::{Deployer, Mode};
 use crate::demand::Demand;
 use crate::disposal::{KeepReason, Needs};
 use crate::needs::{self, HubState};
 use crate::plan::ObjectId;
 use crate::release;
-use crate::removal::{Removal, RemovalResult};
+use crate::removal::{Removal, RemovalResult, Retainer};
 
 /// How long a removal waits for an unscheduled Subscription that may need its objects.
 const SCHEDULING_GRACE: Duration = Duration::from_secs(15);
@@ -100,18 +100,30 @@ impl Deployer {
             releases: &[],
             clusters: &[],
             orphans: &self.orphans.all(),
+            parked: &|id| self.parking.get(id),
             demand: &Demand::default(),
         };
+        let (needs, wakes) = (needs::collect(&cached), self.parking.wakes());
         let removal = Removal {
-            member: &self.config.member,
-            ids,
             // A shared release names only one of its Descriptions as the owner.
             owner: Some(key).filter(|_| remover.is_none()),
-            needs: &needs::collect(&cached),
             confirmed: self.confirm(cached).boxed().shared(),
             was_applied,
+            retainer: Some(Retainer {
+                description: key,
+                now: self.config.env.now(),
+            }),
+            ..Removal::new(&self.config.member, ids, &needs)
         };
         let results = removal.run().await;
+        let kept = std::mem::take(&mut *removal.kept.locked());
+        for data in self.park(key, &results, kept, wakes) {
+            if let Some((description, until)) = self.descriptions.get_key(key).zip(data.until) {
+                let note = format!("{} holds data, and is retained until {until}", data.feed);
+                self.recorder
+                    .record(&description, EventType::Normal, reasons::OBJECT_KEPT, &note);
+            }
+        }
         for (id, result) in &results {
             if let RemovalResult::HandedOver(new_owner) = result {
                 // The new owner may drop the object again before it has applied it.
@@ -159,6 +171,10 @@ impl Deployer {
             demand: &demand,
             ..cached
         });
+        // Clusternet's agent reports nothing about a release that could end the wait.
+        if self.mode() != Some(Mode::Deploy) {
+            needs.installing = None;
+        }
         if !needs.undecided.is_empty() {
             let mut since = self.waiting_since.locked();
             if since

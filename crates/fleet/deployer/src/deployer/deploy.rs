@@ -272,7 +272,10 @@ impl Deployer {
             // A binding tells which role a Job needs.
             let is_read =
                 id.kind.kind.ends_with("RoleBinding") && meta::annotation(description, RUN_ID).is_some();
-            if let Some(live) = self.unchanged(key, &id, fingerprint).filter(|_| !is_read) {
+            if let Some(live) = self
+                .unchanged(key, description, &id, fingerprint)
+                .filter(|_| !is_read)
+            {
                 desired_objects.push(Resolved::Unchanged(id, live));
                 continue;
             }
@@ -303,12 +306,13 @@ impl Deployer {
 
     /// Returns what a report needs of an object that is still as it was when it was in sync with this entry. A Namespace also
     /// depends on other Descriptions, and a Job on its history.
-    fn unchanged(&self, key: &ObjectKey, id: &ObjectId, entry: u64) -> Option<Value> {
+    fn unchanged(&self, key: &ObjectKey, description: &Value, id: &ObjectId, entry: u64) -> Option<Value> {
         let view = self
             .applier
             .watches
             .get(id)?
-            .filter(|_| !id.is("", "Namespace") && !finished::runs_once(id))?;
+            .filter(|_| !id.is("", "Namespace") && !finished::runs_once(id))
+            .filter(|it| super::retention::stamp_patch(id, it, description).is_none())?;
         let is_verified = self.records().get(key)?.get(id)?.is_verified(entry, &view);
         is_verified.then(|| serde_json::json!({"metadata": {"generation": meta::generation(&view)}, "status": view["status"]}))
     }
@@ -562,6 +566,14 @@ impl Deployer {
                     &exists,
                 )
                 .await;
+            if let ObjectState::Owned(live) = &result.state {
+                // A period in the template is the object's own.
+                let source = Some(&desired.object).filter(|it| fleet_api::retention::period(it).is_some());
+                let stamped = self
+                    .stamp(&desired.id, &resource, live, source.unwrap_or(description))
+                    .await;
+                result.problem = result.problem.or(stamped.err());
+            }
             if let (Stage::Crds, ObjectState::Owned(live), None) =
                 (Stage::for_object(&desired.id), &result.state, &result.problem)
             {

@@ -224,6 +224,7 @@ impl Deployer {
                 self.queue.add(owner);
             }
         }
+        self.parking.scanned();
         let is_complete = found.missed.is_empty() && found.unavailable.is_empty();
         self.orphans.lock().sees_everything = is_complete && !found.is_restricted;
         is_complete
@@ -239,6 +240,7 @@ impl Deployer {
         ids.extend(self.applier.watches.owned(key));
         ids.sort();
         ids.dedup();
+        self.skip_resting(key, &mut ids);
         self.forget_uninstalled(key, &mut ids).await;
         if ids.is_empty() || key.namespace != self.config.namespace {
             return Ok(self.finish_prune(key, &ids));
@@ -304,6 +306,7 @@ impl Deployer {
     ) -> Result<RemovalCandidates, k8s_client::Error> {
         let mut ids = self.applier.watches.owned(key);
         ids.extend(self.orphans.get(key));
+        self.skip_resting(key, &mut ids);
         // The status usually lists them all, which spares decoding the entries.
         let mut known = plan::recorded(description);
         if !plan::identities(&ids).is_subset(&plan::identities(&known)) {

@@ -170,6 +170,12 @@ impl Deployer {
         description: &Value,
         mode: Mode,
     ) -> Result<Outcome, k8s_client::Error> {
+        if mode == Mode::Deploy
+            && let Err(problem) = Box::pin(self.stamp_releases(key, description)).await
+        {
+            self.warn(description, reasons::UNSUCCESSFULLY_DEPLOYED, &problem);
+            self.queue.add_after(key.clone(), POLL_PERIOD);
+        }
         if self.orphans.get(key).is_empty() || matches!(mode, Mode::Observe | Mode::Prune) {
             return Ok(Outcome::Done);
         }

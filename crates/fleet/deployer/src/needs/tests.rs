@@ -8,8 +8,10 @@ use machinery::patch::merge_patch;
 use serde_json::json;
 
 use super::*;
+use crate::claims::Data;
 use crate::demand::Snapshot;
 use crate::disposal::Disposal;
+use crate::disposal::data::Holder;
 
 const OWNER: &str = "a-xxxxx-generic";
 
@@ -46,6 +48,7 @@ struct Hub {
     base: Value,
     descriptions: Vec<Value>,
     releases: Vec<Value>,
+    rollouts: Vec<Value>,
     tenancy: teams::Tenancy,
 }
 
@@ -61,6 +64,7 @@ impl Hub {
                 &deleting(),
             )],
             releases: Vec::new(),
+            rollouts: Vec::new(),
             tenancy: teams::Tenancy::default(),
         }
     }
@@ -69,6 +73,7 @@ impl Hub {
         let chart =
             json!({"metadata": {"namespace": "default", "name": "db"}, "spec": {"targetNamespace": "shop"}});
         let demand = Snapshot::new(&self.subscriptions, &[chart], self.tenancy.clone())
+            .with_rollouts(self.rollouts.clone())
             .demand(&self.cluster, std::slice::from_ref(&self.base));
         serde_json::from_value(json!(demand)).unwrap()
     }
@@ -83,9 +88,21 @@ impl Hub {
             releases: &self.releases,
             clusters: std::slice::from_ref(&self.cluster),
             orphans: &BTreeMap::new(),
+            parked: &|_| None,
             demand: &self.demand(),
         });
-        match disposal::decide(live, &needs) {
+        let mut disposal = disposal::decide(live, &needs);
+        if disposal == Disposal::Delete {
+            let data = Data {
+                exists: fleet_api::data::deletes_claims(live),
+                contents: Vec::new(),
+            };
+            disposal =
+                disposal::data::decide(live, &data, &Holder::Gone, &needs, jiff::Timestamp::UNIX_EPOCH);
+        }
+        match disposal {
+            Disposal::Leave => "leave",
+            Disposal::Retain(_) => "retain",
             Disposal::Delete => "delete",
             Disposal::Release(_) => "release",
             Disposal::HandOver(_) => "hand over",
@@ -174,17 +191,17 @@ fn keeps_objects_that_a_subscription_still_needs() {
 }
 
 #[test]
-fn deletes_a_feed_that_a_description_drops_on_purpose() {
+fn data_of_the_newest_revision_stays_unless_an_override_renames_it() {
     let version = |name: &str| json!({"metadata": {"annotations": {VERSION: name}}});
     let live = json!({"metadata": {"deletionTimestamp": null}});
     let overridden = merged(
         live.clone(),
-        &json!({"metadata": {"annotations": {OVERRIDES: "rename"}}}),
+        &json!({"metadata": {"annotations": {OVERRIDES: "rename", MOVED_OBJECTS: "renamed"}}}),
     );
     for (case, base, description, expected) in [
         ("deleted by hand", json!({}), json!({}), "hold"),
         ("deleted by hand in a rollout", version("1"), version("1"), "hold"),
-        ("deleted by a rollback", version("1"), version("2"), "delete"),
+        ("deleted by a rollback", version("1"), version("2"), "hold"),
         (
             "the feed is back and not rendered yet",
             json!({}),
@@ -195,7 +212,7 @@ fn deletes_a_feed_that_a_description_drops_on_purpose() {
             "pruned by a rollback",
             version("1"),
             merged(live.clone(), &version("1")),
-            "delete",
+            "hold",
         ),
         (
             "its version is not rendered yet",
@@ -209,6 +226,109 @@ fn deletes_a_feed_that_a_description_drops_on_purpose() {
         hub.base = merged(merged(hub.base, &live), &base);
         merge_patch(&mut hub.descriptions[0], &description);
         assert_eq!(hub.decide(&pvc()), expected, "{case}");
+    }
+}
+
+/// Returns a member whose live Base and Description have this version, of a Subscription without the claim.
+fn running(version: Option<&str>, annotations: &Value) -> Hub {
+    let changes = json!({"metadata": {"annotations": annotations}, "spec": {"feeds": []}});
+    let mut hub = Hub::new(&[subscription("a", "b", &changes)]);
+    let live = json!({"metadata": {"deletionTimestamp": null, "annotations": {VERSION: version}}});
+    merge_patch(&mut hub.base, &live);
+    merge_patch(&mut hub.descriptions[0], &live);
+    hub
+}
+
+#[test]
+fn a_rollout_deletes_data_only_once_it_is_complete() {
+    for (phase, stable, expected) in [
+        ("Progressing", "0", "hold"),
+        ("Failed", "0", "hold"),
+        ("RollingBack", "1", "leave"),
+        ("RolledBack", "1", "leave"),
+        ("Complete", "0", "hold"),
+        ("Complete", "1", "delete"),
+    ] {
+        let mut hub = running(Some("1"), &json!({}));
+        hub.rollouts.push(
+            json!({"metadata": {"namespace": "default", "name": "a"}, "spec": {"subscription": "a"},
+            "status": {"phase": phase, "stableVersion": stable}}),
+        );
+        assert_eq!(hub.decide(&pvc()), expected, "{phase} {stable}");
+        assert_eq!(hub.decide(&created("Secret", "shop", "a")), "delete");
+        let is_held_by_earlier_agents = hub.demand().subscriptions[0].may_roll_back;
+        assert_eq!(
+            is_held_by_earlier_agents,
+            expected != "delete",
+            "{phase} {stable}"
+        );
+    }
+}
+
+#[test]
+fn an_undo_deletes_only_confirmed_data_and_retention_applies_to_that() {
+    let confirmed = json!([ObjectId::from_object(&pvc()).to_feed()]).to_string();
+    for (annotations, expected) in [
+        (json!({}), "delete"),
+        (json!({retention::UNDONE: "[]"}), "leave"),
+        (json!({retention::UNDONE: "garbled"}), "leave"),
+        (json!({retention::UNDONE: confirmed}), "delete"),
+        (
+            json!({retention::UNDONE: confirmed, retention::DEFAULT_PERIOD: "1d"}),
+            "retain",
+        ),
+    ] {
+        assert_eq!(
+            running(None, &annotations).decide(&pvc()),
+            expected,
+            "{annotations}"
+        );
+    }
+}
+
+#[test]
+fn the_marks_of_other_tools_protect_a_live_object() {
+    for metadata in [
+        json!({"annotations": {"argocd.argoproj.io/sync-options": "Validate=false, Prune=false"}}),
+        json!({"annotations": {"argocd.argoproj.io/sync-options": "Delete=confirm"}}),
+        json!({"labels": {"kustomize.toolkit.fluxcd.io/prune": "disabled"}}),
+        json!({"annotations": {"kustomize.toolkit.fluxcd.io/reconcile": "disabled"}}),
+    ] {
+        let (mut hub, marked) = (Hub::new(&[]), json!({"metadata": metadata}));
+        assert_eq!(hub.decide(&merged(pvc(), &marked)), "release", "{marked}");
+        // There the mark is about the ManagedCluster itself.
+        merge_patch(&mut hub.cluster, &marked);
+        assert_eq!(hub.decide(&pvc()), "delete", "{marked}");
+    }
+}
+
+#[test]
+fn a_leftover_waits_for_the_charts_of_its_application() {
+    let raw = secret::encode(json!({"spec": {"targetNamespace": "shop"}}).to_string());
+    let entry = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "namespace": "default", "name": "db"});
+    for (status, expected) in [
+        (json!({}), ["wait", "wait"]),
+        (
+            json!({"phase": "Success", "observedGeneration": 1, "manifestStatuses": [entry]}),
+            ["wait", "wait"],
+        ),
+        (
+            json!({"phase": "Failure", "observedGeneration": 2}),
+            ["wait", "delete"],
+        ),
+        (
+            json!({"phase": "Upgrading", "observedGeneration": 2, "manifestStatuses": [entry]}),
+            ["delete", "delete"],
+        ),
+    ] {
+        let mut hub = running(None, &json!({}));
+        hub.descriptions.push(json!({"metadata": {"namespace": "ns", "name": "a-xxxxx-helm", "generation": 2}, "status": status,
+            "spec": {"deployer": "Helm", "charts": [{"namespace": "default", "name": "db"}], "chartRaw": [raw]}}));
+        assert_eq!(
+            [pvc(), created("Secret", "shop", "a")].map(|it| hub.decide(&it)),
+            expected,
+            "{status}"
+        );
     }
 }
 

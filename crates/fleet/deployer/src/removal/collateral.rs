@@ -81,7 +81,7 @@ impl Removal<'_> {
             if let Some(kept) = listed
                 .items
                 .iter()
-                .find(|it| disposal::is_annotated(it) && !meta::is_deleting(it))
+                .find(|it| disposal::is_marked(it) && !meta::is_deleting(it))
             {
                 return Ok(Some(KeepReason::Instance(
                     ObjectId::from_object(kept).to_string(),
@@ -151,7 +151,7 @@ impl Removal<'_> {
             // An uninstall deletes the objects of a CRD before the CRD.
             let is_uninstalled = release::installed_by(&instance)
                 .is_some_and(|it| self.ids.contains(&it) && release::installed_by(live) == Some(it))
-                && !disposal::is_annotated(&instance);
+                && !disposal::is_marked(&instance);
             if !deleted_namespaces[namespace]
                 && !is_uninstalled
                 && !self.is_garbage(instance, discovery).await?

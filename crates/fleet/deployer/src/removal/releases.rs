@@ -1,7 +1,8 @@
 //! Applies the disposal decision to a Helm release. The caller runs Helm.
 
-use fleet_api::annotations::{KEEP, ORIGIN};
+use fleet_api::annotations::ORIGIN;
 use fleet_api::kubernetes::SECRETS;
+use fleet_api::retention::UNTIL;
 use helm_plan::markers;
 use helm_plan::stored::{self, StoredRevision};
 use k8s_client::{Discovery, ListOptions};
@@ -28,7 +29,8 @@ impl Removal<'_> {
         }
         let live = release::object(&stored.secret);
         let (patch, result) = match self.decide(&live, &SECRETS, discovery).await? {
-            Disposal::Defer => return Ok(RemovalResult::Deferred),
+            Disposal::Defer | Disposal::Retain(_) => return Ok(RemovalResult::Deferred),
+            Disposal::Leave => return Ok(self.leave(&live).await),
             Disposal::Hold(subscription) => return Ok(RemovalResult::Held(subscription)),
             Disposal::Wait(blocker) => return Ok(RemovalResult::Waiting(blocker)),
             Disposal::HandOver(new_owner) => (
@@ -63,23 +65,36 @@ impl Removal<'_> {
                 return Ok(RemovalResult::Waiting(format!("{other} to be deleted")));
             }
         }
-        let (mut kept, mut withdrawn) = (Vec::new(), Vec::new());
-        for object in &objects {
-            let object_id = ObjectId::from_object(object);
-            match self.decide_object(id, &object_id, discovery).await? {
-                Disposal::Delete if is_withdrawn(discovery, &object_id.kind) => withdrawn.push(object_id),
-                Disposal::Delete => {}
+        let mut decided = Vec::new();
+        for object_id in objects.iter().map(ObjectId::from_object) {
+            let live = self.get_served(&object_id, discovery).await?;
+            let live = live.map(|(resource, live)| (resource, as_part_of_release(live)));
+            let disposal = match &live {
+                Some((resource, live)) => self.decide_object(id, live, resource, discovery).await?,
+                None => Disposal::Delete,
+            };
+            match disposal {
                 Disposal::Hold(it) if needs.rollback.as_ref() == Some(&it) => {
                     return Ok(RemovalResult::Held(it));
                 }
                 Disposal::Wait(blocker) => return Ok(RemovalResult::Waiting(blocker)),
-                reason @ (Disposal::Release(_)
-                | Disposal::HandOver(_)
-                | Disposal::Hold(_)
-                | Disposal::Defer) => {
-                    tracing::info!(release = %id.key, object = %object_id, why = ?reason, "object kept");
-                    kept.push(object_id);
-                }
+                disposal => decided.push((object_id, live, disposal)),
+            }
+        }
+        // StatefulSets go first, because they may have to wait, and the manifest must still be whole then.
+        decided.sort_by_key(|it| !it.0.is("apps", "StatefulSet"));
+        let (mut kept, mut withdrawn) = (Vec::new(), Vec::new());
+        for (object_id, live, mut disposal) in decided {
+            if let (Disposal::Retain(until), Some((resource, live))) = (&disposal, &live) {
+                disposal = self.retain(live, resource, *until, Some(id)).await?;
+            }
+            if let Disposal::Wait(blocker) = disposal {
+                return Ok(RemovalResult::Waiting(blocker));
+            } else if disposal != Disposal::Delete {
+                tracing::info!(release = %id.key, object = %object_id, why = ?disposal, "object kept");
+                kept.push(object_id);
+            } else if is_withdrawn(discovery, &object_id.kind) {
+                withdrawn.push(object_id);
             }
         }
         // Helm uninstalls nothing if the member no longer serves the API version of one object.
@@ -120,31 +135,27 @@ impl Removal<'_> {
     async fn decide_object(
         &self,
         id: &ObjectId,
-        object_id: &ObjectId,
+        live: &Value,
+        resource: &ApiResource,
         discovery: &Discovery,
     ) -> Result<Disposal, Problem> {
-        let Some((resource, mut live)) = self.get_served(object_id, discovery).await? else {
-            return Ok(Disposal::Delete);
-        };
-        if release::installed_by(&live).is_some_and(|it| it != *id) {
+        if release::installed_by(live).is_some_and(|it| it != *id) {
             return Ok(Disposal::Defer);
         }
-        let origin = origin_in_release(&live);
-        meta::set_annotation(&mut live, ORIGIN, origin.as_str());
-        if fleet_api::data::has_prune_guard(&live) {
-            meta::set_annotation(&mut live, KEEP, "true");
-        }
         let mut needs = self.confirmed.clone().await.unwrap_or_default().as_ref().clone();
-        if let Some(leaving) = disposal::delays_uninstall(&live, &needs) {
+        if let Some(leaving) = disposal::delays_uninstall(live, &needs) {
             return Ok(Disposal::Wait(format!("{leaving} to be deleted")));
         }
-        // The deletion order applies to the release as a whole.
+        // These apply to the release as a whole.
         needs.removing.clear();
-        let disposal = Removal::new(self.member, self.ids, &needs)
-            .decide(&live, resource, discovery)
-            .await?;
+        (needs.gone_back, needs.installing) = (None, None);
+        let disposal = if meta::is_deleting(live) {
+            Disposal::Delete
+        } else {
+            self.decide_with(live, resource, &needs, discovery).await?
+        };
         if let Disposal::Release(reason) = &disposal {
-            self.protect_namespace_of(&ObjectId::from_object(&live), reason)
+            self.protect_namespace_of(&ObjectId::from_object(live), reason)
                 .await?;
         }
         Ok(disposal)
@@ -169,7 +180,17 @@ impl Removal<'_> {
     }
 }
 
-/// Helm has created an object of a release, unless somebody gave it to the release with kubectl.
+/// Returns an object of a release with its origin. A deadline is from an earlier uninstall, and starts over.
+fn as_part_of_release(mut live: Value) -> Value {
+    let origin = origin_in_release(&live);
+    meta::set_annotation(&mut live, ORIGIN, origin.as_str());
+    if !ObjectId::from_object(&live).is("apps", "StatefulSet") {
+        meta::ensure_annotations(&mut live).remove(UNTIL);
+    }
+    live
+}
+
+/// Helm has created an object of a release, unless it existed before, or somebody gave it to the release with kubectl.
 fn origin_in_release(live: &Value) -> Origin {
     let is_given = machinery::json::items(&live["metadata"]["managedFields"]).any(|it| {
         let annotations = &it["fieldsV1"]["f:metadata"]["f:annotations"];
@@ -178,7 +199,7 @@ fn origin_in_release(live: &Value) -> Origin {
     });
     match Origin::from_object(live) {
         Origin::Pinned => Origin::Pinned,
-        Origin::Adopted if is_given => Origin::Adopted,
+        Origin::Adopted if is_given || meta::annotation(live, ORIGIN).is_some() => Origin::Adopted,
         Origin::Adopted | Origin::Created | Origin::Unknown => Origin::Created,
     }
 }

@@ -25,7 +25,8 @@ use crate::revision::version::Version;
 /// The maximum length in bytes of a Base's blocked reason and of a Description's list of overrides.
 const TEXT_LIMIT: usize = 500;
 /// The annotations that are kept in sync on a Description.
-const SYNCED_ANNOTATIONS: [&str; 6] = [
+const SYNCED_ANNOTATIONS: [&str; 7] = [
+    fleet_api::retention::PERIOD,
     attachments::DIRECTORY,
     attachments::CHART_ARCHIVES,
     annotations::MOVED_OBJECTS,
@@ -391,7 +392,7 @@ fn render_and_sync(
     }
     let template = |feed: &Feed| {
         let is_skipped = skipped.iter().any(|it| it.is_same(feed));
-        is_skipped
+        (is_skipped || super::retention::needs_keep(view, feed) && feed.kind != "StatefulSet")
             .then(kept::annotated_template)
             .or_else(|| (view.template)(feed))
     };

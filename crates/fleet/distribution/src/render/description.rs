@@ -17,7 +17,7 @@ use super::attached::Attached;
 use super::base::{DescriptionKind, View, current_generic, truncate};
 use super::object::{Input, RenderedObject};
 use super::pack::{self, Item, PackError, TooLarge};
-use super::{run, team};
+use super::{retention, run, team};
 use crate::feed::Feed;
 use crate::labels as names;
 use crate::overrides::{self, Applied, OverrideError, Overrides, Problem, values_from};
@@ -117,7 +117,10 @@ impl Rendered {
         let (mut applied, mut archives) = (Applied::default(), Vec::<Arc<RenderedObject>>::new());
         for (feed, template) in charts {
             names.push(json!({"namespace": feed.namespace, "name": feed.name}));
-            let (values, chart) = overrides::chart(view.overrides, feed, template, &mut applied)?;
+            let (values, mut chart) = overrides::chart(view.overrides, feed, template, &mut applied)?;
+            if retention::needs_keep(view, feed) {
+                meta::set_annotation(&mut chart, annotations::KEEP, "true");
+            }
             if let Some(bounds) = owner.bounds() {
                 team::check_chart(bounds, feed, &chart).map_err(RenderError::Team)?;
             }
@@ -161,8 +164,11 @@ impl Rendered {
                 version: view.content.version().map(Version::name),
                 overrides: view.overrides,
             };
-            let object = input.render(view.packing.cache)?;
+            let mut object = input.render(view.packing.cache)?;
             applied.extend(&object.applied);
+            if retention::needs_keep(view, &object.feed) {
+                object = retention::with_keep(object, view.packing.cache);
+            }
             if entry::is_document(&object.feed) {
                 return Err(RenderError::ReservedKind(object.feed.clone()));
             }
@@ -263,6 +269,9 @@ fn description(view: &View<'_>, deployer: DescriptionKind, mut spec: Value, appl
     object["spec"] = spec;
     if let Some(version) = view.content.version() {
         meta::set_annotation(&mut object, annotations::VERSION, version.name());
+    }
+    if let Some(period) = fleet_api::retention::period(base) {
+        meta::set_annotation(&mut object, fleet_api::retention::PERIOD, period);
     }
     if !applied.dropped().is_empty() {
         let dropped = truncate(applied.dropped().join("\n"));

@@ -20,7 +20,12 @@ use crate::feed::Feed;
 /// On a Description: the removed objects and charts that must not be deleted, as a JSON list of feeds.
 pub const ANNOTATION: &str = "apps.tombolo.io/kept-objects";
 
-/// Returns whether an object is annotated to be kept.
+/// Returns whether an object has a mark against deletion: ours, Helm's, Flux's or Argo CD's.
+pub fn is_marked(object: &Value) -> bool {
+    is_annotated(object) || fleet_api::data::has_prune_guard(object)
+}
+
+/// Returns whether an object is annotated to be kept, which all releases of the agent honour.
 pub fn is_annotated(object: &Value) -> bool {
     meta::annotation(object, KEEP) == Some("true")
         || meta::annotation(object, HELM_RESOURCE_POLICY)
@@ -51,11 +56,11 @@ pub(crate) fn annotation(
     for (feed, is_rendered) in removed_entries(description.spec(), desired) {
         let is_template_annotated = || {
             template(&feed).is_some_and(|it| {
-                is_annotated(if feed.is_chart() {
-                    &it
+                if feed.is_chart() {
+                    is_annotated(&it)
                 } else {
-                    Manifest::view(&it).template()
-                })
+                    is_marked(Manifest::view(&it).template())
+                }
             })
         };
         let may_be_unseen = match is_rendered {

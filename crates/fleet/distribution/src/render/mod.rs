@@ -9,6 +9,7 @@ pub mod object;
 pub mod pack;
 pub mod release;
 pub mod restore;
+pub mod retention;
 pub mod run;
 pub mod subscription;
 pub mod team;

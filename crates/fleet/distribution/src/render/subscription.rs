@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::{annotations, apps, change_set, copies, finalizers, labels, reasons, revisions, settle};
+use fleet_api::{
+    annotations, apps, change_set, copies, finalizers, labels, reasons, retention, revisions, settle,
+};
 use machinery::meta;
 use serde_json::{Map, Value, json};
 
@@ -240,10 +242,20 @@ fn new_base(view: &View<'_>, cluster_namespace: &Value) -> Value {
         },
         "spec": {"feeds": Subscription::view(subscription).spec().feeds().as_slice()},
     });
-    if let Some(init) = default_init(view) {
-        meta::set_annotation(&mut base, annotations::IS_DEFAULT_CLUSTER_INIT, init);
+    for (key, value) in base_annotations(view) {
+        if let Some(value) = value {
+            meta::set_annotation(&mut base, key, value);
+        }
     }
     base
+}
+
+/// Returns the annotations that a Base takes from its Subscription.
+fn base_annotations<'a>(view: &View<'a>) -> [(&'static str, Option<&'a str>); 2] {
+    [
+        (annotations::IS_DEFAULT_CLUSTER_INIT, default_init(view)),
+        (retention::PERIOD, retention::period(view.subscription)),
+    ]
 }
 
 /// Returns the annotation that makes new clusters wait for this Subscription. A Team may not hold up the others.
@@ -287,9 +299,10 @@ fn base_patch(view: &View<'_>, base: &Value, cluster_namespace: &Value) -> Optio
     if !missing.is_empty() {
         patch["metadata"]["labels"] = Value::Object(missing);
     }
-    let key = annotations::IS_DEFAULT_CLUSTER_INIT;
-    if meta::annotation(base, key) != default_init(view) {
-        patch["metadata"]["annotations"] = json!({key: default_init(view)});
+    for (key, value) in base_annotations(view) {
+        if meta::annotation(base, key) != value {
+            patch["metadata"]["annotations"][key] = json!(value);
+        }
     }
     let (current, desired) = (
         apps::Base::view(base).spec().feeds(),

@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::SyncMode;
+use crate::feed::Feed;
 use crate::patterns::UUID;
 
 crd::kind! {
@@ -141,6 +142,26 @@ pub struct ManagedClusterStatus {
     /// Optional features that the agent supports, such as `payload-references`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub features: Vec<String>,
+    /// The data that stays in the cluster although no Description lists it, with the earliest deadline first. At most 500
+    /// entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retained_data: Vec<RetainedData>,
+}
+
+/// An object or Helm release that stays in a member cluster because it holds data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct RetainedData {
+    /// The object.
+    #[serde(flatten)]
+    pub feed: Feed,
+    /// The object's UID in the member cluster.
+    pub uid: String,
+    /// The Subscription that delivered it, as `NAMESPACE/NAME`, or only its name if that is all that the cluster knows.
+    pub subscription: String,
+    /// When it is deleted. Unset if a rollback left it, and it stays until a later revision drops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
 }
 
 /// Node counts by readiness.

@@ -7,7 +7,7 @@ use clock::MutexExt as _;
 use distribution::Feed;
 use distribution::feed::obsolete;
 use fleet_api::apps::Subscription;
-use fleet_api::{annotations, apps, copies, revisions};
+use fleet_api::{annotations, apps, copies, retention, revisions};
 use k8s_client::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
@@ -91,6 +91,9 @@ impl Deployer {
                 annotations::MIN_AVAILABLE,
                 annotations::SYNC,
                 annotations::HEALTH_CHECKS,
+                retention::PERIOD,
+                retention::SOURCE_PERIOD,
+                retention::DEFAULT_PERIOD,
             ],
         ) {
             self.queue.add(Job::Subscription(change.key.clone()));

@@ -156,6 +156,19 @@ impl View {
         {
             conditions.retain(|it| it["type"] == reasons::READY);
         }
+        if *resource == MANAGED_CLUSTERS
+            && !self.is_whole_fleet
+            && let Some(Value::Array(retained)) = object.pointer_mut("/status/retainedData")
+        {
+            retained.retain(|data| {
+                let subscription = fleet_api::clusters::RetainedData::view(data).subscription();
+                let namespace = subscription.split_once('/').unwrap_or_default().0;
+                let subscription = serde_json::json!({"metadata": {"namespace": namespace}});
+                self.teams
+                    .iter()
+                    .any(|it| it.shows(&fleet_api::apps::SUBSCRIPTIONS, &subscription))
+            });
+        }
         true
     }
 }

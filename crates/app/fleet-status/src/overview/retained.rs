@@ -1,0 +1,120 @@
+//! Lists the data that clusters retain or that a rollback has left, and the retention periods that do not work as written.
+
+use std::collections::BTreeMap;
+
+use fleet_api::feed::Feed;
+use fleet_api::retention;
+use machinery::meta;
+
+use super::{Problem, Scope, Severity, Snapshot, examples, pluralize, qualified_name};
+
+/// An object's earliest deadline, and the clusters that have it.
+type Copies = (Option<String>, Vec<String>);
+
+pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
+    // By Subscription, and by whether they have a deadline.
+    let mut groups: BTreeMap<(String, bool), BTreeMap<Feed, Copies>> = BTreeMap::new();
+    for cluster in snapshot.clusters.iter().flatten() {
+        for data in retention::reported(cluster) {
+            let objects = groups
+                .entry((data.subscription, data.until.is_some()))
+                .or_default();
+            let (until, clusters) = objects.entry(data.feed).or_default();
+            *until = until.take().into_iter().chain(data.until).min();
+            clusters.push(meta::name(cluster).to_owned());
+        }
+    }
+    for ((name, has_deadline), objects) in groups {
+        let exists = snapshot.subscriptions.iter().any(|it| qualified_name(it) == name);
+        if exists || snapshot.scope != Scope::Subscriptions {
+            let mut problem = listing(&name, has_deadline, &objects);
+            problem.objects.extend(exists.then_some(name));
+            problems.push(problem);
+        }
+    }
+    for subscription in &snapshot.subscriptions {
+        if let Some(error) = retention::period(subscription).and_then(|it| retention::parse(it).err()) {
+            let name = qualified_name(subscription);
+            let summary = format!("Subscription {name} retains data for ten years");
+            problems.push(Problem {
+                causes: vec![format!("annotation {}: {error}", retention::PERIOD)],
+                ..Problem::new(
+                    Severity::Warning,
+                    "InvalidRetention",
+                    "Subscription",
+                    vec![name],
+                    summary,
+                )
+            });
+        }
+    }
+}
+
+fn listing(subscription: &str, has_deadline: bool, objects: &BTreeMap<Feed, Copies>) -> Problem {
+    let count = pluralize(objects.len(), "object", "objects");
+    let (reason, summary) = if has_deadline {
+        (
+            "DataRetained",
+            format!("{count} with data of Subscription {subscription} will be deleted"),
+        )
+    } else {
+        (
+            "DataLeftByRollback",
+            format!("a rollback of Subscription {subscription} has left {count} with data"),
+        )
+    };
+    let mut problem = Problem::new(Severity::Warning, reason, "Subscription", Vec::new(), summary);
+    for (feed, (until, clusters)) in objects {
+        let fate = until
+            .as_ref()
+            .map_or("stays until a later revision drops it".to_owned(), |it| {
+                format!("is retained until {it}")
+            });
+        problem
+            .causes
+            .push(format!("{}: {feed} {fate}", examples(clusters)));
+    }
+    problem.hint(
+        "Delete it now",
+        format!("tombolo clusters purge --subscription {subscription}"),
+    );
+    problem
+}
+
+#[test]
+fn data_is_listed_once_for_all_clusters_also_without_its_subscription() {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    let cluster = |name: &str, until: Option<&str>| {
+        Arc::new(json!({"metadata": {"name": name}, "status": {"retainedData": [{
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": "shop", "name": "data", "uid": name,
+            "subscription": "default/shop", "until": until,
+        }]}}))
+    };
+    let mut snapshot = Snapshot {
+        clusters: Some(vec![
+            cluster("a", Some("2026-01-09T00:00:00Z")),
+            cluster("b", Some("2026-01-08T00:00:00Z")),
+            cluster("c", None),
+        ]),
+        subscriptions: vec![Arc::new(
+            json!({"metadata": {"name": "other", "annotations": {retention::PERIOD: "1w"}}}),
+        )],
+        ..Snapshot::default()
+    };
+    let causes = |snapshot: &Snapshot| {
+        let mut problems = Vec::new();
+        check(snapshot, &mut problems);
+        Vec::from_iter(problems.into_iter().flat_map(|it| it.causes))
+    };
+    let expected = [
+        "c: PersistentVolumeClaim shop/data stays until a later revision drops it",
+        "a, b: PersistentVolumeClaim shop/data is retained until 2026-01-08T00:00:00Z",
+        "annotation apps.tombolo.io/retain-data: \"1w\" is not a duration such as 7d or 12h, from 0 to 3650d",
+    ];
+    assert_eq!(causes(&snapshot), expected);
+    snapshot.scope = Scope::Subscriptions;
+    assert_eq!(causes(&snapshot), expected[2..]);
+}

@@ -1,0 +1,112 @@
+//! Only a step forward deletes data, and with a retention period not at once.
+
+use e2e::Up;
+use e2e::cli::{eventually, expect};
+use fleet_api::kubernetes::PERSISTENT_VOLUME_CLAIMS;
+use fleet_api::retention;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::bench;
+use super::revisions::{await_object, own, settings, write};
+
+fn claim() -> Value {
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
+}
+
+fn apply(up: &Up, objects: &[Value]) {
+    write(up, "app.yaml", objects);
+    expect(up, "apply -f app.yaml --subscription web --to-all", 0, &[]);
+}
+
+fn await_claim(up: &Up, condition: impl Fn(&Value) -> bool) -> String {
+    let live = await_object(
+        up,
+        "member-1",
+        &PERSISTENT_VOLUME_CLAIMS,
+        ("default", "data"),
+        condition,
+    );
+    meta::uid(&live).to_owned()
+}
+
+const LEFT: &str = "PersistentVolumeClaim default/data stays until a later revision drops it";
+
+#[test]
+fn an_undo_deletes_data_only_if_that_is_confirmed() {
+    let up = Up::start(&bench(), &["--members", "1"]);
+    let versions = [vec![settings("app", "1")], vec![settings("app", "2"), claim()]];
+    versions.iter().for_each(|it| apply(&up, it));
+    let uid = await_claim(&up, Value::is_object);
+    expect(&up, "rollout undo web", 0, &["stays in the clusters"]);
+    eventually(&up, "status web", 0, &[LEFT]);
+
+    apply(&up, &versions[1]);
+    eventually(&up, "status web", 0, &["No problems"]);
+    expect(&up, "rollout undo web", 0, &[]);
+    eventually(&up, "status web", 0, &[LEFT]);
+    assert_eq!(await_claim(&up, Value::is_object), uid);
+    // These files change nothing, and yet they are a step forward.
+    apply(&up, &versions[0]);
+    await_claim(&up, Value::is_null);
+
+    apply(&up, &versions[1]);
+    await_claim(&up, Value::is_object);
+    expect(&up, "rollout undo web --yes", 0, &[]);
+    await_claim(&up, Value::is_null);
+}
+
+#[test]
+fn a_rollback_leaves_data_and_the_next_step_retains_it_until_it_is_purged() {
+    let up = Up::start(&bench(), &["--members", "1", "--retain-data", "7d"]);
+    let rollout = own(
+        "Rollout",
+        "web",
+        &json!({"subscription": "web", "waves": [{"name": "all", "count": "100%"}]}),
+    );
+    let stable = [rollout, settings("app", "1")];
+    for (objects, revision) in [
+        (stable.to_vec(), "Complete   1"),
+        ([&stable[..], &[claim()]].concat(), "Complete   2"),
+    ] {
+        apply(&up, &objects);
+        eventually(&up, "status web", 0, &[revision]);
+    }
+    let uid = await_claim(&up, |it| retention::period(it) == Some("7d"));
+    expect(&up, "rollout undo web --yes", 0, &[]);
+    eventually(&up, "status web", 1, &[LEFT, "RolledBack"]);
+
+    apply(&up, &stable);
+    eventually(
+        &up,
+        "status web",
+        0,
+        &["default/data is retained until", "Complete"],
+    );
+    expect(&up, "delete -f app.yaml --subscription web", 0, &[]);
+    expect(
+        &up,
+        "status",
+        0,
+        &[
+            "default/data is retained until",
+            "clusters purge --subscription default/web",
+        ],
+    );
+    assert_eq!(await_claim(&up, |it| retention::deadline(it).is_some()), uid);
+    expect(
+        &up,
+        "clusters purge --subscription other",
+        1,
+        &["no retained data matches"],
+    );
+    expect(
+        &up,
+        "clusters purge --subscription web",
+        0,
+        &["default/data (in member-1) will be deleted"],
+    );
+    await_claim(&up, Value::is_null);
+    eventually(&up, "status", 0, &["No problems"]);
+}
