@@ -2,7 +2,7 @@
 # skew.sh [COMMIT]    builds the previous release, or COMMIT, and runs the version skew tests against it
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-commit=$(git rev-parse --verify "${1:-5eb59f08}^{commit}")
+commit=$(git rev-parse --verify "${1:-05a4b817}^{commit}")
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export TOMBOLO_BINARY=$target/debug/tombolo
 export TOMBOLO_PREVIOUS_BINARY=$target/skew/tombolo-$commit

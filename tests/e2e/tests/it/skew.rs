@@ -416,12 +416,13 @@ impl Fleet {
 fn converting_to_payloads_and_back_applies_nothing_again() {
     let Some((old, new)) = releases() else { return };
     let mut fleet = Fleet::start("convert", &old, &new, "Pull");
+    fleet.restart_hub_with(&["--no-shared-payloads"]);
     fleet.apply_large("first");
     fleet.wait_until_large_is_inline(true);
     let before = fleet.unchanged_objects();
 
     fleet.hub.bench = new;
-    fleet.hub.restart();
+    fleet.restart_hub_with(&[]);
     until(
         &fleet.hub.kubectl(),
         "get mcls -A -o jsonpath={.items[0].status.features}",
@@ -471,7 +472,7 @@ fn an_old_agent_deletes_nothing_that_a_pause_holds() {
     until(
         &admin,
         "get descriptions -A -l apps.clusternet.io/subs.name=shop -o json",
-        "does not support pauses",
+        "Confirmed",
     );
     assert_eq!(fleet.uids(), before);
 
@@ -479,4 +480,105 @@ fn an_old_agent_deletes_nothing_that_a_pause_holds() {
         .hub
         .ours(&["clusters", "resume", "real", "--yes", "--timeout=1s"]);
     fleet.await_deletion("shop");
+}
+
+fn claim(name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": "suite", "name": name},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
+}
+
+#[test]
+fn an_old_agent_keeps_data_through_a_rollback_and_for_a_retention_period() {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("data", &new, &old, "Pull");
+    let admin = fleet.hub.kubectl();
+    let rollout = json!({"apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Rollout", "metadata": {"name": "waves"},
+        "spec": {"subscription": "waves", "waves": [{"name": "all", "count": "100%"}]}});
+    let stable = [rollout, config_map("suite", "stable")];
+    for objects in [
+        stable.to_vec(),
+        [&stable[..], &[claim("newest"), config_map("suite", "newest")]].concat(),
+    ] {
+        fleet.apply("waves", &objects, &[]);
+        until(
+            &fleet.member,
+            "-n suite get configmaps",
+            objects.last().unwrap()["metadata"]["name"].as_str().unwrap(),
+        );
+        until(&admin, "get rollout waves", "Complete");
+    }
+    fleet.hub.ours(&["rollout", "undo", "waves"]);
+    until(&admin, "get rollout waves", "RolledBack");
+    fleet.await_deletion("newest");
+
+    fleet.apply("kept", &[claim("marked")], &[]);
+    fleet.apply("retained", &[claim("retained")], &[]);
+    admin.run("annotate subscription kept retained apps.tombolo.io/retain-data=7d");
+    for name in ["marked", "retained"] {
+        until(
+            &fleet.member,
+            &format!("-n suite get pvc {name} -o yaml"),
+            "apps.tombolo.io/keep",
+        );
+    }
+    let claims = "-n suite get pvc newest marked retained -o jsonpath={..uid}{..deletionTimestamp}";
+    let before = fleet.member.run(claims);
+    admin.run("delete subscription kept --timeout=3m");
+
+    fleet.run_agent(&new);
+    until(
+        &fleet.member,
+        "-n suite get pvc retained -o yaml",
+        "retain-data: 7d",
+    );
+    admin.run("delete subscription retained --timeout=3m");
+    until(
+        &admin,
+        "get mcls -A -o jsonpath={..retainedData[*].name}",
+        "retained newest",
+    );
+    assert_eq!(fleet.member.run(claims), before);
+}
+
+#[test]
+fn an_upgrade_deletes_and_reruns_nothing() {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("reruns", &old, &old, "Pull");
+    let admin = fleet.hub.kubectl();
+    let job = |when: &str| {
+        json!({"apiVersion": "batch/v1", "kind": "Job",
+            "metadata": {"namespace": "suite", "name": when, "annotations": {"apps.tombolo.io/run": when}},
+            "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": "task:1"}]}}}})
+    };
+    fleet.deliver("shop", "first");
+    fleet.apply(
+        "jobs",
+        &[
+            job("before"),
+            job("after"),
+            claim("data"),
+            deployment("jobs", 1, 1),
+        ],
+        &[],
+    );
+    admin.run("wait subscription jobs --for=condition=Available --timeout=3m");
+    let state =
+        "-n suite get jobs,pvc,deployments,pods,secrets -o jsonpath={..metadata.uid}{..metadata.generation}";
+    let (before, runs) = (fleet.member.run(state), fleet.charts.runs());
+
+    fleet.hub.bench = new.clone();
+    fleet.hub.restart();
+    fleet.run_agent(&new);
+    until(&admin, "get mcls -A -o jsonpath={..features}", "retain-data");
+    // This delivery shows that the new agent has reconciled.
+    fleet.apply("probe", &[config_map("suite", "probe")], &[]);
+    until(&fleet.member, "-n suite get configmap probe", "probe");
+    admin.run("wait subscription --all --for=condition=Available --timeout=3m");
+    assert_eq!(fleet.member.run(state), before);
+    let changes = |runs: Vec<String>| {
+        runs.iter()
+            .filter(|it| it.contains("install") || it.contains("upgrade"))
+            .count()
+    };
+    assert_eq!(changes(fleet.charts.runs()), changes(runs));
 }

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# make-hub.sh PROGRAM ARCHIVE    packs the data directory of a hub that a released PROGRAM has run, for `tests/it/upgrade.rs`
+# make-hub.sh PROGRAM ARCHIVE histories|applications
+# Packs the data directory of a hub that a released PROGRAM has run, for `tests/it/upgrade.rs`
 set -euo pipefail
 program=$(realpath "$1")
 archive=$(realpath -m "$2")
+content=$3
 cd "$(mktemp -d)"
 export TOMBOLO_DATA_DIR=$PWD/data
-"$program" up --members 2 --without search --without console --listen 127.0.0.1:21443 >log 2>&1 &
+"$program" up --members 2 --allow-local-sources --without search --without console --listen 127.0.0.1:21443 >log 2>&1 &
 trap 'kill $! 2>/dev/null; wait; rm -r "$PWD"' EXIT
 name=clusters.clusternet.io/cluster-name
 until_it_prints() { until { "$program" "${@:2}" 2>&1 || true; } | grep -E "$1" >/dev/null; do sleep 1; done; }
@@ -13,15 +15,16 @@ settings() { echo "--- {apiVersion: v1, kind: ConfigMap, metadata: {namespace: d
 own() { echo "--- {apiVersion: apps.tombolo.io/v1alpha1, kind: $1, metadata: {name: $2}, spec: $3}"; }
 until_it_prints 'Clusters: +2/2' status
 
-# Two applications share `common`, and `web` has an undo history.
-for version in 1 2 3; do
-  { settings common same; settings web $version; } | "$program" apply -f - --subscription web --to $name=member-1
-done
-{ settings common same; settings api 1; } | "$program" apply -f - --subscription api --to $name=member-2
-own Override by-hand '{subscription: web, target: {kind: ConfigMap, name: web}, patch: {data: {by: hand}}}' | "$program" create -f -
+histories() {
+  # Two applications share `common`, and `web` has an undo history.
+  for version in 1 2 3; do
+    { settings common same; settings web $version; } | "$program" apply -f - --subscription web --to $name=member-1
+  done
+  { settings common same; settings api 1; } | "$program" apply -f - --subscription api --to $name=member-2
+  own Override by-hand '{subscription: web, target: {kind: ConfigMap, name: web}, patch: {data: {by: hand}}}' | "$program" create -f -
 
-# A hand-written Subscription follows the template of `web`.
-"$program" create -f - <<END
+  # A hand-written Subscription follows the template of `web`.
+  "$program" create -f - <<END
 apiVersion: apps.clusternet.io/v1alpha1
 kind: Subscription
 metadata: {name: follower}
@@ -30,17 +33,44 @@ spec:
   feeds: [{apiVersion: v1, kind: ConfigMap, namespace: default, name: web}]
 END
 
-# The second version of `shop` has passed one approval, and waits for the next.
-waves="[{name: first, clusterSelector: {matchLabels: {$name: member-1}}, approval: true}, {name: second, count: 1, approval: true}]"
-settings shop 1 | "$program" apply -f - --subscription shop --to-all
-until_it_prints 'shop +Available' status
-own Rollout shop "{subscription: shop, waves: $waves}" | "$program" create -f -
-until_it_prints Complete get rollouts
-settings shop 2 | "$program" apply -f - --subscription shop
-until_it_prints 'approved' rollout approve shop
-until_it_prints 'second.*approv' status
-until_it_prints 'Subscriptions: 4/4' status
+  # The second version of `shop` has passed one approval, and waits for the next.
+  waves="[{name: first, clusterSelector: {matchLabels: {$name: member-1}}, approval: true}, {name: second, count: 1, approval: true}]"
+  settings shop 1 | "$program" apply -f - --subscription shop --to-all
+  until_it_prints 'shop +Available' status
+  own Rollout shop "{subscription: shop, waves: $waves}" | "$program" create -f -
+  until_it_prints Complete get rollouts
+  settings shop 2 | "$program" apply -f - --subscription shop
+  until_it_prints 'approved' rollout approve shop
+  until_it_prints 'second.*approv' status
+  until_it_prints 'Subscriptions: 4/4' status
+}
 
+applications() {
+  # `large` is stored in Payloads, and `other` has a copy of `common`.
+  large() {
+    settings common large
+    for index in 1 2 3 4; do settings large-$index "$(printf '%03000d' $index)"; done
+    echo "--- {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}"
+    echo "--- {apiVersion: batch/v1, kind: Job, metadata: {name: migrate, annotations: {apps.tombolo.io/run: before}},
+      spec: {template: {spec: {restartPolicy: Never, containers: [{name: main, image: 'migrate:$1'}]}}}}"
+  }
+  for version in 1 2; do
+    { large $version; settings version $version; } | "$program" apply -f - --subscription large --to $name=member-1
+    until_it_prints "large +Available +1/1 +- +$version" status
+  done
+  settings common other | "$program" apply -f - --subscription other --to $name=member-2
+
+  # A directory for each cluster makes an attachment.
+  git init -qb main repository
+  for member in member-1 member-2; do mkdir repository/$member; settings site $member >repository/$member/site.yaml; done
+  git -C repository add .
+  git -C repository -c user.name=Tester -c user.email=tester@example.com commit -qm sites
+  "$program" source add sites --url "$PWD/repository" --path '{{ .cluster.name }}' --to-all
+  until_it_prints 'Subscriptions: 3/3' status
+  "$program" source suspend sites
+}
+
+"$content"
 kill $!
 wait
 # The agents' credentials need these keys, which protect nothing else. A start creates the others.

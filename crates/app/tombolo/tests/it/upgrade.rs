@@ -2,22 +2,26 @@
 
 use e2e::Up;
 use e2e::cli::{eventually, expect};
+use fleet_api::kubernetes::{JOBS, PERSISTENT_VOLUME_CLAIMS};
+use machinery::meta;
+use serde_json::Value;
 
 use super::bench;
-use super::revisions::{await_history, await_value, write};
+use super::revisions::{await_history, await_object, await_value, write};
 
-const ARCHIVE: &[u8] = include_bytes!("../data/hub-5eb59f08.tar.gz");
+const HISTORIES: &[u8] = include_bytes!("../data/hub-5eb59f08.tar.gz");
+const APPLICATIONS: &[u8] = include_bytes!("../data/hub-05a4b817.tar.gz");
 
-fn start() -> Up {
+fn start(archive: &[u8]) -> Up {
     let folder = tempfile::tempdir().unwrap();
-    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(ARCHIVE));
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(archive));
     archive.unpack(folder.path().join("data")).unwrap();
     Up::start_in(&bench(), folder, &["--members", "2"])
 }
 
 #[test]
 fn a_released_hub_keeps_its_histories_and_its_rollout_and_applies_nothing_again() {
-    let up = start();
+    let up = start(HISTORIES);
     await_history(&up, "web", &[1, 2, 3]);
     await_history(&up, "shop", &[1, 2]);
     for name in ["web", "api"] {
@@ -85,4 +89,50 @@ fn a_released_hub_keeps_its_histories_and_its_rollout_and_applies_nothing_again(
         &[],
     );
     await_value(&up, "common", ["same", "api"]);
+}
+
+#[test]
+fn released_revisions_copies_attachments_and_payloads_open_and_nothing_is_deleted_or_run_again() {
+    let up = start(APPLICATIONS);
+    let job = |condition: fn(&Value) -> bool| {
+        await_object(&up, "member-1", &JOBS, ("default", "migrate"), condition)
+    };
+    let claim = || {
+        await_object(
+            &up,
+            "member-1",
+            &PERSISTENT_VOLUME_CLAIMS,
+            ("default", "data"),
+            Value::is_object,
+        )
+    };
+    let before = [job(Value::is_object), claim()];
+    eventually(
+        &up,
+        "get mcls -A -o jsonpath={..features}",
+        0,
+        &[fleet_api::retention::FEATURE],
+    );
+    eventually(&up, "status", 0, &["2/2 ready", "3/3 available"]);
+    await_history(&up, "large", &[1, 2]);
+    await_value(&up, "common", ["large", "other"]);
+    expect(&up, "render sites --cluster member-2", 0, &["v: member-2"]);
+    expect(&up, "render large --cluster member-1", 0, &["0004"]);
+    let log = up.process.output();
+    assert!(!log.contains("object applied"), "{log}");
+
+    // The cluster has run the first revision, so its Job is not due.
+    expect(&up, "rollout undo large", 0, &["rolled back to revision 1"]);
+    await_object(
+        &up,
+        "member-1",
+        &fleet_api::kubernetes::CONFIG_MAPS,
+        ("default", "version"),
+        |it| it["data"]["v"] == "1",
+    );
+    eventually(&up, "status", 0, &["3/3 available"]);
+    assert_eq!(
+        [job(Value::is_object), claim()].each_ref().map(meta::uid),
+        before.each_ref().map(meta::uid)
+    );
 }
