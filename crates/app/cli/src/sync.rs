@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use application::sync::{SyncRequest, request};
+use application::sync::{Additions, SyncRequest, request};
 use jiff::Timestamp;
 
 use crate::Error;
@@ -12,11 +12,17 @@ use fleet_client::Hub;
 ///
 /// # Errors
 /// Returns an [`Error`] if the Subscription does not exist or cannot be patched.
-pub async fn sync(hub: &Hub, name: &str, now: Timestamp, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+pub async fn sync(
+    hub: &Hub,
+    name: &str,
+    additions: Additions,
+    now: Timestamp,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
     let SyncRequest {
         subscription,
         clusters,
-    } = request(hub, name, now).await?;
+    } = request(hub, name, additions, now).await?;
     Ok(writeln!(
         out,
         "sync requested in {clusters} cluster(s); `tombolo status {subscription}` shows what remains"

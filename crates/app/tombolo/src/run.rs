@@ -287,7 +287,7 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
         }
         ClientCommand::Sync(args) => {
             let hub = hub_in(&args.hub, &args.namespace).await?;
-            cli::sync(&hub, &args.name, Env::system().now(), out).await?;
+            cli::sync(&hub, &args.name, args.additions(), Env::system().now(), out).await?;
         }
         ClientCommand::Source(command) => crate::sources::run(command, out).await?,
         ClientCommand::Rollout(args) => rollout(args, out).await?,

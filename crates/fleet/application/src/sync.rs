@@ -1,6 +1,6 @@
 //! Requests a sync of a Subscription's clusters.
 
-use fleet_api::annotations::SYNC;
+use fleet_api::annotations::{SYNC, SYNC_FORCE};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_client::Hub;
 use jiff::Timestamp;
@@ -9,6 +9,14 @@ use machinery::meta;
 use serde_json::json;
 
 use crate::Error;
+
+/// What a sync does with the fields that were added to pod templates with kubectl.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Additions {
+    Keep,
+    /// Removes those that were added before the request.
+    Remove,
+}
 
 /// A sync that was requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,10 +31,19 @@ pub struct SyncRequest {
 ///
 /// # Errors
 /// Returns an [`Error`] if the Subscription does not exist or cannot be patched.
-pub async fn request(hub: &Hub, name: &str, now: Timestamp) -> Result<SyncRequest, Error> {
+pub async fn request(
+    hub: &Hub,
+    name: &str,
+    additions: Additions,
+    now: Timestamp,
+) -> Result<SyncRequest, Error> {
     let subscription = fleet_client::subscriptions::get(hub, name).await?;
     let (namespace, name) = (meta::namespace(&subscription), meta::name(&subscription));
-    let patch = json!({"metadata": {"annotations": {SYNC: now.to_string()}}});
+    let request = match additions {
+        Additions::Keep => now.to_string(),
+        Additions::Remove => format!("{now}{SYNC_FORCE}"),
+    };
+    let patch = json!({"metadata": {"annotations": {SYNC: request}}});
     let patched = hub
         .client
         .patch(&SUBSCRIPTIONS, Some(namespace), name, None, Patch::Merge, &patch)

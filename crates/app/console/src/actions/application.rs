@@ -208,7 +208,7 @@ impl<'a> Application<'a> {
         }
         let (source, name) = (self.source, qualified_name(&self.subscription));
         plan.writing(async move {
-            sync::request(&source.hub, &name, source.env.now())
+            sync::request(&source.hub, &name, sync::Additions::Keep, source.env.now())
                 .await
                 .map(drop)
         })

@@ -310,10 +310,24 @@ pub(crate) struct ExplainArgs {
 pub(crate) struct SyncArgs {
     /// The Subscription: NAME, NAMESPACE/NAME or subscription/NAME.
     pub(crate) name: String,
+    /// Also remove what was added to pod templates with kubectl. That replaces their pods.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     pub(crate) namespace: NamespaceArgs,
     #[command(flatten)]
     pub(crate) hub: HubArgs,
+}
+
+impl SyncArgs {
+    pub(crate) fn additions(&self) -> application::sync::Additions {
+        use application::sync::Additions;
+        if self.force {
+            Additions::Remove
+        } else {
+            Additions::Keep
+        }
+    }
 }
 
 #[derive(Debug, Args)]
