@@ -20,6 +20,7 @@ use crate::desired::{DesiredObject, resolve};
 use crate::error::Failures;
 use crate::history::{Recorder, observe};
 use crate::hold::{self, Hold, PlannedWrites};
+use crate::manifest::marks;
 use crate::observer::{Event, Observer};
 use crate::ownership::Fence;
 use crate::subscription::{SubscriptionArgs, for_recipients};
@@ -58,6 +59,7 @@ pub async fn apply(
     options: &Apply,
     observer: &mut dyn Observer,
 ) -> Result<(), Error> {
+    marks::check(&objects).map_err(|it| Error::Several(vec![it, Error::NothingChanged]))?;
     apply_from(Origin::default(), hub, objects, options, observer).await
 }
 
@@ -535,6 +537,7 @@ pub async fn create(
     dry_run: DryRunMode,
     observer: &mut dyn Observer,
 ) -> Result<(), Error> {
+    marks::check(&objects)?;
     let (mut failures, mut discovery) = (Failures::default(), None);
     for desired in resolve(&hub.discover().await?, &hub.scope, objects) {
         let mut desired = match desired {

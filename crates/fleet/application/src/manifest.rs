@@ -1,5 +1,7 @@
 //! Parses the Kubernetes objects of a YAML or JSON file.
 
+pub mod marks;
+
 use std::path::Path;
 
 use serde_json::Value;

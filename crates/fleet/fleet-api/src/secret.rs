@@ -1,12 +1,20 @@
 //! Base64 encoding of the bytes in Secrets and in statuses that carry credentials.
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use serde_json::Value;
 
-/// Decodes a value, or returns `None` if it is not a base64 string.
+const LENIENT: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    PAD.with_decode_allow_trailing_bits(true),
+);
+
+/// Decodes a value, or returns `None` if it is not a base64 string. Like an API server, it ignores line breaks, which
+/// kustomize and `base64` put into long values.
 pub fn decode(value: &Value) -> Option<Vec<u8>> {
-    STANDARD.decode(value.as_str()?).ok()
+    let text = value.as_str()?;
+    let unwrapped = |_| LENIENT.decode(text.replace(['\r', '\n'], ""));
+    LENIENT.decode(text).or_else(unwrapped).ok()
 }
 
 /// Returns a non-empty UTF-8 value from a Secret's data.
@@ -32,10 +40,10 @@ mod tests {
 
     #[test]
     fn ignores_missing_empty_and_invalid_values() {
-        let secret =
-            json!({"data": {"good": encode("word"), "bytes": "//8=", "empty": "", "junk": "?", "number": 1}});
+        let secret = json!({"data": {"good": encode("word"), "bytes": "//8=", "wrapped": "d29y\r\nZB==\n", "empty": "", "junk": "?", "number": 1}});
         for (key, as_bytes, as_text) in [
             ("good", Some(b"word".to_vec()), Some("word")),
+            ("wrapped", Some(b"word".to_vec()), Some("word")),
             ("bytes", Some(vec![0xff, 0xff]), None),
             ("empty", None, None),
             ("junk", None, None),

@@ -13,7 +13,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::checkout::resolve;
-use crate::inputs::{Inputs, SETTINGS_FILE, matches};
+use crate::inputs::{Inputs, SETTINGS_FILE, UNREAD_SETTINGS, matches, settings_files};
 use crate::pack::{CHART_FILE, Chart, DEFAULT_VALUES};
 use crate::render::{Reader, is_manifest, read};
 
@@ -183,7 +183,15 @@ impl<'a> Charts<'a> {
             let mut omitted =
                 BTreeSet::from_iter(self.values_files.iter().chain(&reader.uncommitted).cloned());
             omitted.retain(|it| !it.ends_with(CHART_FILE) && *it != directory.join(DEFAULT_VALUES));
-            omitted.insert(directory.join(SETTINGS_FILE));
+            let settings = directory.join(SETTINGS_FILE);
+            if self.inputs.own_chart.as_ref() == Some(&directory) {
+                omitted.extend(settings_files(&directory));
+            } else if settings.is_file() && !omitted.contains(&settings) {
+                self.inputs
+                    .warnings
+                    .insert(format!("{}: {UNREAD_SETTINGS}", settings.display()));
+            }
+            omitted.insert(settings);
             let plain_http = options.plain_http() == Some(true);
             let packed = reader
                 .pack(Chart {

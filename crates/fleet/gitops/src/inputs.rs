@@ -15,6 +15,8 @@ use crate::render::{is_manifest, read};
 const IGNORE_FILE: &str = ".sourceignore";
 /// In a chart that is a Source's directory, the file with its Overrides and Rollout.
 pub(crate) const SETTINGS_FILE: &str = "tombolo.yaml";
+/// The warning about such a file anywhere else.
+pub(crate) const UNREAD_SETTINGS: &str = "it is not read, so its Overrides and Rollout have no effect; only a Source whose path is this chart reads it";
 /// The limit on the paths that one template can name.
 const MAX_MATCHES: usize = 10_000;
 
@@ -31,6 +33,16 @@ pub(crate) struct Inputs {
     /// All files that decide what is delivered.
     pub(crate) files: BTreeSet<PathBuf>,
     pub(crate) warnings: BTreeSet<String>,
+}
+
+/// Returns a directory's [`SETTINGS_FILE`] in all its spellings, such as `.Tombolo.yml`.
+pub(crate) fn settings_files(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let is_settings = |file: &PathBuf| {
+        let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+        is_manifest(file) && stem.trim_start_matches('.').eq_ignore_ascii_case("tombolo")
+    };
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    BTreeSet::from_iter(entries.map(|it| it.path()).filter(is_settings)).into_iter()
 }
 
 /// Reads a file in the format of `.gitignore`, if it exists.
@@ -147,9 +159,7 @@ impl Inputs {
             match inputs.visit(root, &entry, is_excluded, &submodules) {
                 Ok(Some(chart)) if !is_excluded && inputs.is_chart(root, &entry)? => {
                     if entry == directory {
-                        pending.extend(
-                            Some(chart.join(SETTINGS_FILE)).filter(|it| it.symlink_metadata().is_ok()),
-                        );
+                        pending.extend(settings_files(&chart));
                         inputs.warn_of_settings(&chart);
                         inputs.own_chart = Some(chart);
                     } else {
@@ -208,6 +218,11 @@ impl Inputs {
             kustomization::check(root, &path, &mut self.files)?;
             if !is_excluded {
                 self.warn_of_settings(&path);
+                let unlisted = settings_files(&path)
+                    .filter(|it| resolve(root, it).is_ok_and(|it| !self.files.contains(&it)));
+                let advice = "it is not read; list it in the kustomization's resources";
+                self.warnings
+                    .extend(unlisted.map(|it| format!("{}: {advice}", it.display())));
             }
         } else {
             return Ok(Some(path));

@@ -1,20 +1,18 @@
 //! Translates the annotations of Argo CD, Flux and Helm in a directory's objects, or refuses them by name. Pure.
 
+use application::manifest::marks::{ARGO_HOOK, HELM_HOOK, find_text, hooks, names, refuse_ciphertext};
 use application::source::Directory;
 use fleet_api::annotations::{IGNORE_FIELDS, KEEP};
 use fleet_api::data::{has_flux_mark, has_prune_guard};
 use fleet_api::feed::Feed;
 use fleet_api::run::{self, RUN, When};
-use machinery::json::{entries, items};
+use machinery::json::entries;
 use machinery::meta;
 use serde_json::Value;
 
-const ARGO_HOOK: &str = "argocd.argoproj.io/hook";
 const ARGO_WAVE: &str = "argocd.argoproj.io/sync-wave";
-const HELM_HOOK: &str = "helm.sh/hook";
 const HELM_WEIGHT: &str = "helm.sh/hook-weight";
 const FLUX_DOMAIN: &str = "toolkit.fluxcd.io/";
-const SOPS_CIPHERTEXT: &str = "ENC[AES256_GCM,data:";
 
 /// What a hook asks for. Of several on one object, the greatest counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,10 +26,7 @@ enum Hook {
 
 /// Reads an object's hooks. As in Argo CD, its own annotation overrides Helm's.
 fn hook(object: &Value) -> Result<Hook, String> {
-    let Some((key, listed)) = [ARGO_HOOK, HELM_HOOK]
-        .into_iter()
-        .find_map(|it| Some((it, meta::annotation(object, it)?)))
-    else {
+    let Some((key, listed)) = hooks(object).next() else {
         return Ok(Hook::Ordinary);
     };
     let parse = |name: &str| match (key, name) {
@@ -45,12 +40,7 @@ fn hook(object: &Value) -> Result<Hook, String> {
              remove the hook's object, or annotate it with {ARGO_HOOK}: Skip"
         )),
     };
-    let hooks = listed
-        .split(',')
-        .map(str::trim)
-        .filter(|it| !it.is_empty())
-        .map(parse)
-        .collect::<Result<Vec<_>, _>>()?;
+    let hooks = names(listed).map(parse).collect::<Result<Vec<_>, _>>()?;
     let hook = hooks.iter().max().copied().unwrap_or(Hook::Ordinary);
     if hook == Hook::After && hooks.contains(&Hook::Before) && run::is_job(object) {
         return Err(format!(
@@ -58,41 +48,6 @@ fn hook(object: &Value) -> Result<Hook, String> {
         ));
     }
     Ok(hook)
-}
-
-/// Returns the path of the first string in which `find` finds something, and what it has found.
-fn find_text<T>(value: &Value, find: &impl Fn(&str) -> Option<T>) -> Option<(String, T)> {
-    let in_field = |(field, it): (&String, &Value)| {
-        find_text(it, find).map(|(path, found)| (format!(".{field}{path}"), found))
-    };
-    let in_item = |(index, it)| find_text(it, find).map(|(path, found)| (format!("[{index}]{path}"), found));
-    let own = value.as_str().and_then(find).map(|found| (String::new(), found));
-    own.or_else(|| entries(value).find_map(in_field))
-        .or_else(|| items(value).enumerate().find_map(in_item))
-}
-
-pub(crate) fn refuse_ciphertext(object: &Value) -> Result<(), String> {
-    let is_ciphertext = |text: &str| text.contains(SOPS_CIPHERTEXT).then_some(());
-    let field = if meta::kind(object) == "Secret" {
-        "data"
-    } else {
-        "binaryData"
-    };
-    let encoded = entries(&object[field]).find_map(|(key, value)| {
-        is_ciphertext(&String::from_utf8_lossy(&fleet_api::secret::decode(value)?))?;
-        Some(format!(".{field}.{key}"))
-    });
-    let plain = find_text(object, &is_ciphertext).map(|it| it.0);
-    match plain
-        .or(encoded)
-        .or(object["sops"].is_object().then(|| ".sops".to_owned()))
-    {
-        Some(path) => Err(format!(
-            "{}: it is encrypted with SOPS, which a Source does not decrypt; deliver a SealedSecret or an ExternalSecret instead",
-            &path[1..]
-        )),
-        None => Ok(()),
-    }
 }
 
 /// Returns the first `${NAME}` in a text, which may have a default as in `${NAME:=1}`.

@@ -15,7 +15,7 @@ use runtime::CancellationToken;
 use serde_json::{Value, json};
 
 use crate::checkout::resolve;
-use crate::inputs::patterns;
+use crate::inputs::{UNREAD_SETTINGS, patterns, settings_files};
 use crate::render::read;
 use crate::{marks, tool};
 
@@ -82,6 +82,13 @@ fn version_of(value: &Value) -> String {
         .map_or_else(|| text(version).to_owned(), ToString::to_string)
 }
 
+/// Returns whether a chart's version is in a dependency's range. Without a range, any is.
+fn satisfies(version: &str, range: &str) -> bool {
+    let padding = if version.contains('.') { "" } else { ".0" };
+    range.is_empty()
+        || gotemplate::highest_version(range, [&*format!("{version}{padding}")].into_iter()).is_some()
+}
+
 impl Collected {
     fn add(&mut self, name: String, content: Vec<u8>) -> Result<(), String> {
         self.bytes += content.len();
@@ -141,19 +148,46 @@ impl Collected {
         Ok(())
     }
 
-    /// Returns whether the chart at `prefix` has a dependency in its `charts`.
-    fn has_subchart(&self, prefix: &str, name: &str) -> bool {
-        let below = format!("{prefix}charts/");
-        self.files.iter().any(|(path, content)| {
-            match path.strip_prefix(&below).map(|it| it.split_once('/')) {
-                Some(Some((_, CHART_FILE))) => parse(&self.files, path).is_ok_and(|it| it["name"] == name),
+    /// Returns the versions of a dependency that the chart at `prefix` has in its `charts`.
+    fn subchart_versions(&self, prefix: &str, name: &str) -> Result<Vec<String>, String> {
+        let (below, mut versions) = (format!("{prefix}charts/"), Vec::new());
+        for (path, content) in &self.files {
+            // Helm ignores these names.
+            let entry = path.strip_prefix(&below).filter(|it| !it.starts_with(['_', '.']));
+            let metadata = match entry.map(|it| it.split_once('/')) {
+                Some(Some((_, CHART_FILE))) => parse(&self.files, path),
                 Some(None) if Path::new(path).extension().is_some_and(|it| it == "tgz") => {
                     archive::unpack(content)
-                        .is_ok_and(|it| parse(&it, CHART_FILE).is_ok_and(|it| it["name"] == name))
+                        .map_err(|it| it.to_string())
+                        .and_then(|it| parse(&it, CHART_FILE))
                 }
-                Some(_) | None => false,
+                Some(_) | None => continue,
+            };
+            let metadata = metadata.map_err(|it| format!("{}: {it}", &path[prefix.len()..]))?;
+            versions.extend((metadata["name"] == name).then(|| version_of(&metadata)));
+        }
+        Ok(versions)
+    }
+
+    /// Returns whether a dependency is in `charts`. In another version Helm installs it too, but ignores its alias.
+    fn has_subchart(&mut self, directory: &Path, prefix: &str, dependency: &Value) -> Result<bool, String> {
+        let (name, range) = (text(&dependency["name"]), version_of(dependency));
+        if range.is_empty() && dependency["alias"].is_string() {
+            let warning = format!("dependency {name:?}: Helm ignores its alias, because it has no version");
+            self.warnings.insert(warning, directory.join(CHART_FILE));
+        }
+        let versions = self.subchart_versions(prefix, name)?;
+        if !versions.is_empty() && !versions.iter().any(|it| satisfies(it, &range)) {
+            let problem = format!(
+                "dependency {name:?}: charts/ has version {}, which does not satisfy {range:?}; run `helm dependency update`",
+                versions.join(", ")
+            );
+            if dependency["alias"].is_string() {
+                return Err(problem);
             }
-        })
+            self.warnings.insert(problem, directory.join(CHART_FILE));
+        }
+        Ok(!versions.is_empty())
     }
 
     /// Adds a chart and the dependencies that its `charts` lacks. Returns its `Chart.yaml`.
@@ -175,13 +209,20 @@ impl Collected {
                 .map(|name| parse(&self.files, &format!("{prefix}{name}")).map_err(in_file(name)));
         let (metadata, requirements, locks) = (metadata?, requirements?, [lock?, old_lock?]);
         let values = self.files.get(&format!("{prefix}{DEFAULT_VALUES}"));
-        let values = Value::from(String::from_utf8_lossy(values.map_or(&[], |it| it)));
-        marks::refuse_ciphertext(&json!({"values": values})).map_err(in_file(DEFAULT_VALUES))?;
+        let values =
+            application::decode_text(values.map_or(&[], |it| it)).map_err(in_file(DEFAULT_VALUES))?;
+        application::manifest::marks::refuse_ciphertext(&json!({"values": values}))
+            .map_err(in_file(DEFAULT_VALUES))?;
         let listed = items(&metadata["dependencies"]).chain(items(&requirements["dependencies"]));
-        let missing = listed.filter(|it| !self.has_subchart(prefix, text(&it["name"])));
-        let missing = BTreeSet::from_iter(
-            missing.map(|it| (text(&it["name"]), text(&it["repository"]), version_of(it))),
-        );
+        let mut missing = BTreeSet::new();
+        for it in listed {
+            if !self
+                .has_subchart(directory, prefix, it)
+                .map_err(in_file(CHART_FILE))?
+            {
+                missing.insert((text(&it["name"]), text(&it["repository"]), version_of(it)));
+            }
+        }
         for (index, (name, repository, range)) in missing.into_iter().enumerate() {
             let failed = |problem: String| in_file(CHART_FILE)(format!("dependency {name:?}: {problem}"));
             let place = format!("{prefix}charts/dependency-{index}/");
@@ -193,6 +234,12 @@ impl Collected {
                 )?;
                 if added["name"] != name {
                     return Err(failed(format!("{path} holds the chart {}", added["name"])));
+                }
+                let version = version_of(&added);
+                if !satisfies(&version, &range) {
+                    return Err(failed(format!(
+                        "{path} has version {version}, which does not satisfy {range:?}"
+                    )));
                 }
                 continue;
             } else if !repository.contains("://") {
@@ -223,6 +270,10 @@ impl Chart {
         let (mut collected, metadata) = tool::blocking(move || {
             let mut collected = Collected::default();
             let metadata = collected.add_chart(&self, &self.directory, "")?;
+            let mut unread = settings_files(&self.directory).filter(|it| !self.omitted.contains(it));
+            collected
+                .warnings
+                .extend(unread.next().map(|it| (UNREAD_SETTINGS.to_owned(), it)));
             Ok((collected, metadata))
         })
         .await?;
@@ -279,7 +330,7 @@ impl Chart {
 mod tests {
     use super::*;
 
-    /// Returns the paths in the archive of `web`, or the error.
+    /// Returns the paths in the archive of `web` and the warnings, or the error.
     async fn outcome(extra: &[(&str, &str)]) -> (String, Option<Digest>) {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().canonicalize().unwrap().join("root");
@@ -305,10 +356,14 @@ mod tests {
         };
         match chart.pack(&Helm::default()).await {
             Ok(it) => (
-                format!("{:?}", archive::unpack(&it.archive).unwrap().keys()),
+                format!(
+                    "{:?} {:?}",
+                    archive::unpack(&it.archive).unwrap().keys(),
+                    it.warnings
+                ),
                 Some(it.digest),
             ),
-            Err(error) => (error, None),
+            Err(error) => (format!("Err: {error}"), None),
         }
     }
 
@@ -319,7 +374,8 @@ mod tests {
                 "name: web\nversion: 1.0.0\ndependencies: [{{name: {name}, version: 1.x, repository: '{repository}'}}]"
             )
         };
-        let chart = "web/Chart.yaml";
+        let (chart, newer) = ("web/Chart.yaml", "name: lib\nversion: 2.0.0");
+        let hub = attachments::repo(&Digest::from_bytes(b""));
         for (extra, expected) in [
             (&[][..], r#"["Chart.yaml"]"#),
             (
@@ -362,6 +418,27 @@ mod tests {
                 &[(chart, &needs("lib", "file:///"))],
                 "not found in the repository",
             ),
+            (
+                &[(chart, &needs("lib", "file://../lib")), ("lib/Chart.yaml", newer)],
+                r#"../lib has version 2.0.0, which does not satisfy "1.x""#,
+            ),
+            (
+                &[(chart, &needs("lib", "")), ("web/charts/a/Chart.yaml", newer)],
+                "; run `helm dependency update`\"]",
+            ),
+            (
+                &[
+                    (chart, &needs("lib, alias: api", "")),
+                    ("web/charts/a/Chart.yaml", newer),
+                ],
+                "Err: ",
+            ),
+            (
+                &[(chart, &needs("lib", "file://../lib")), ("web/charts/a.tgz", "")],
+                "charts/a.tgz: ",
+            ),
+            (&[(chart, &needs("lib", &hub))], "only the hub"),
+            (&[("web/tombolo.yml", "")], "web/tombolo.yml: it is not read"),
             (&[(chart, &needs("web", "file://."))], "cycle"),
             (&[(chart, &needs("lib", "@stable"))], "must be a URL"),
             (&[(chart, &needs("lib", "s3://bucket"))], "must be an http://"),

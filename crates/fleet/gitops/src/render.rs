@@ -272,6 +272,44 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn a_settings_file_is_read_in_any_spelling_or_reported() {
+        let chart = "apiVersion: apps.clusternet.io/v1alpha1\nkind: HelmChart\nspec: {chart: web}";
+        let mut archives = BTreeSet::new();
+        for name in ["tombolo.yaml", "tombolo.yml", "Tombolo.YAML", ".tombolo.yaml"] {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir(root.path().join("web")).unwrap();
+            for (file, content) in [
+                ("chart.yaml", chart),
+                ("web/Chart.yaml", "name: web\nversion: 1.0.0"),
+                (
+                    &format!("web/{name}"),
+                    "apiVersion: apps.tombolo.io/v1alpha1\nkind: Rollout",
+                ),
+            ] {
+                fs::write(root.path().join(file), content).unwrap();
+            }
+            let read = async |path: &str| {
+                let source = serde_json::json!({"spec": {"url": "/", "path": path, "clusterSelector": {}}});
+                render(root.path(), &source, &Helm::default(), Vec::new())
+                    .await
+                    .unwrap()
+                    .directory
+            };
+            let own = read("web").await;
+            assert_eq!((own.objects.len(), own.warnings.len()), (2, 0), "{name}");
+            archives.extend(own.archives.into_keys());
+            let warnings = read(".").await.warnings;
+            assert!(
+                warnings
+                    .concat()
+                    .starts_with(&format!("web/{name}: it is not read")),
+                "{warnings:?}"
+            );
+        }
+        assert_eq!(archives.len(), 1);
+    }
+
+    #[tokio::test]
     async fn a_directory_is_read_whole_or_refused() {
         let kustomization = "app/kustomization.yaml";
         for (name, content, expected) in [

@@ -9,10 +9,11 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use fleet_api::chart_version;
 use helm_plan::archive;
-use helm_plan::command::{self, Trust};
+use helm_plan::command::{self, Schema, Trust};
 use helm_plan::spec::Source;
 use k8s_client::CancellationToken;
 use runtime::subprocess::Workspace;
+use serde_json::Value;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -83,12 +84,57 @@ impl PullCache {
     }
 }
 
+/// The number of archives within each other that are searched for schemas.
+const MAX_NESTING: usize = 4;
+
+/// Returns whether validating with a JSON schema reads neither files nor URLs.
+fn is_self_contained(schema: &Value) -> bool {
+    let is_local = |(key, value): (&String, &Value)| match (key.as_str(), value.as_str()) {
+        ("$ref" | "$dynamicRef" | "$recursiveRef", Some(target)) => target.starts_with('#'),
+        ("$schema", Some(url)) => ["http://json-schema.org/", "https://json-schema.org/"]
+            .iter()
+            .any(|it| url.starts_with(it)),
+        _ => is_self_contained(value),
+    };
+    machinery::json::entries(schema).all(is_local) && machinery::json::items(schema).all(is_self_contained)
+}
+
+fn has_self_contained_schemas(archive: &[u8], depth: usize) -> bool {
+    let is_safe = |(path, content): (&String, &Vec<u8>)| {
+        if path.ends_with("values.schema.json") {
+            serde_json::from_slice(content).is_ok_and(|it| is_self_contained(&it))
+        } else {
+            let is_archive = std::path::Path::new(path)
+                .extension()
+                .is_some_and(|it| it == "tgz");
+            !is_archive || depth < MAX_NESTING && has_self_contained_schemas(content, depth + 1)
+        }
+    };
+    archive::unpack(archive).is_ok_and(|files| files.iter().all(is_safe))
+}
+
 impl Helm {
+    /// Returns whether a preview checks a chart's values, as agents will. Unless the options say so, it does only if the
+    /// schemas refer to nothing outside themselves, because the chart may come from anybody's pull request.
+    pub fn preview_schema(&self, archive: &[u8]) -> Schema {
+        if has_self_contained_schemas(archive, 0) {
+            Schema::Validate
+        } else {
+            self.options().schema
+        }
+    }
+
     /// Returns the chart of a source, from the cache if that version was pulled before.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn pull(&self, source: &Source, stop: &CancellationToken) -> Result<Arc<Chart>, Error> {
+        // The cache also holds the archives of all applications, which only their own releases may read.
+        if source.archive().is_some() {
+            return Err(Error::Failed(
+                "only the hub may refer to its archives; use an http://, https:// or oci:// URL".to_owned(),
+            ));
+        }
         self.pull_with(source, self.download(source), stop).await
     }
 
@@ -189,6 +235,34 @@ mod tests {
                 .set((chart.ok_or(Error::Interrupted), Instant::now()))
                 .is_ok()
         );
+    }
+
+    #[test]
+    fn a_preview_uses_only_schemas_without_outside_references() {
+        let pack =
+            |path: &str, content: Vec<u8>| archive::pack(&[(path.to_owned(), content)].into()).unwrap();
+        for (schema, expected) in [
+            (
+                r##"{"$schema": "http://json-schema.org/draft-07/schema#", "allOf": [{"$ref": "#/a"}]}"##,
+                Schema::Validate,
+            ),
+            (r#"{"allOf": [{"$ref": "file:///a"}]}"#, Schema::Skip),
+            (r#"{"$schema": "http://127.0.0.1:1/a"}"#, Schema::Skip),
+            ("{", Schema::Skip),
+        ] {
+            let chart = pack("values.schema.json", schema.into());
+            for archive in [pack("charts/a.tgz", chart.clone()), chart] {
+                assert_eq!(Helm::default().preview_schema(&archive), expected, "{schema}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_cached_archive_of_the_hub_cannot_be_pulled() {
+        let (helm, digest) = (Helm::default(), fleet_api::entry::Digest::from_bytes(b""));
+        let source = source(&fleet_api::attachments::repo(&digest), "1.0.0");
+        fill(&helm.0.pulls, &source, Some(1));
+        assert!(helm.pull(&source, &CancellationToken::new()).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]
