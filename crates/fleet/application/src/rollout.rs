@@ -5,6 +5,7 @@ use std::sync::Arc;
 use fleet_api::annotations::{APPROVE, RETRY, UNDO};
 use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
+use fleet_api::sources::{SOURCES, SYNCED};
 use fleet_client::{Hub, sanitize};
 use k8s_client::{ListOptions, Patch};
 use machinery::conditions::condition;
@@ -143,6 +144,9 @@ pub async fn approve(hub: &Hub, name: &str, version: Option<&str>) -> Result<App
             name: name.to_owned(),
             progress: summary(&rollout),
         })?;
+    if let Some(warning) = approval_warning(hub, &rollout).await {
+        hub.warn(&warning);
+    }
     let patch = json!({"metadata": {"annotations": {APPROVE: format!("{target}/{wave}")}}});
     let patched = hub
         .client
@@ -162,6 +166,20 @@ pub async fn approve(hub: &Hub, name: &str, version: Option<&str>) -> Result<App
         version: short.to_owned(),
         wave: wave.to_owned(),
     })
+}
+
+/// Returns a warning if the repository has moved on from the version that waits for approval, as after a force-push.
+pub async fn approval_warning(hub: &Hub, rollout: &Value) -> Option<String> {
+    let (namespace, name) = (
+        meta::namespace(rollout),
+        Rollout::view(rollout).spec().subscription(),
+    );
+    let source = hub.client.get(&SOURCES, Some(namespace), name).await.ok()?;
+    let synced = condition(&source, SYNCED).filter(|it| it["status"] == "False")?;
+    Some(format!(
+        "this version may no longer be what the repository has, because Source {namespace}/{name} is not synced: {}",
+        sanitize(machinery::json::text(&synced["message"]))
+    ))
 }
 
 impl RolloutOperation {

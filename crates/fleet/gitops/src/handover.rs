@@ -8,7 +8,7 @@ use application::Error;
 use application::source::Application;
 use fleet_api::apps::Subscription;
 use fleet_api::feed::Feed;
-use fleet_api::sources::{MODIFIED, SYNCED, Source};
+use fleet_api::sources::{MODIFIED, SOURCES, SYNCED, Source};
 use fleet_client::Hub;
 use k8s_client::ObjectKey;
 use machinery::json::text;
@@ -44,7 +44,7 @@ fn contains(feeds: &[Feed], feed: &Feed) -> bool {
 }
 
 /// Returns whether `other` follows the same commits as `source`, whose ref resolves to `reference`.
-fn is_sibling(other: &Value, source: &Value, reference: &str) -> bool {
+fn follows_same_commits(other: &Value, source: &Value, reference: &str) -> bool {
     let [own, sibling] = [source, other].map(Source::view);
     let [url, other_url] =
         [own, sibling].map(|it| it.spec().url().trim_end_matches('/').trim_end_matches(".git"));
@@ -54,11 +54,37 @@ fn is_sibling(other: &Value, source: &Value, reference: &str) -> bool {
         && (is_same_branch || sibling.spec().reference() == own.spec().reference())
         && meta::uid(other) != meta::uid(source)
         && !meta::is_deleting(other)
-        && !sibling.targets_hub()
 }
 
-/// Returns the feeds that a checkout gives to the Sources that can take over objects from `source`. A Source that
-/// cannot be rendered from it is left out.
+fn is_sibling(other: &Value, source: &Value, reference: &str) -> bool {
+    follows_same_commits(other, source, reference) && !Source::view(other).targets_hub()
+}
+
+/// Returns whether `parent` applies Sources from the same commits as `source` follows.
+fn is_parent(parent: &Value, source: &Value, reference: &str) -> bool {
+    follows_same_commits(parent, source, reference) && Source::view(parent).targets_hub()
+}
+
+/// Returns the Sources among a parent's objects that do not exist yet.
+fn new_children(parent: &Value, mut objects: Vec<Value>, existing: &[Arc<Value>]) -> Vec<Arc<Value>> {
+    let namespace = Source::view(parent)
+        .spec()
+        .default_namespace()
+        .unwrap_or(meta::namespace(parent));
+    objects.retain(|it| meta::kind(it) == SOURCES.kind);
+    for child in objects.iter_mut().filter(|it| meta::namespace(it).is_empty()) {
+        meta::set_text(child, "namespace", namespace);
+    }
+    objects.retain(|child| {
+        !existing
+            .iter()
+            .any(|it| meta::namespaced_name(it) == meta::namespaced_name(child))
+    });
+    objects.into_iter().map(Arc::new).collect()
+}
+
+/// Returns the Sources that can take over objects from `source`, with the feeds that a checkout gives them. That includes
+/// those that the checkout creates. A Source that cannot be rendered from it is left out.
 ///
 /// # Errors
 /// If the hub cannot be read.
@@ -67,20 +93,31 @@ pub async fn sibling_feeds(
     source: &Value,
     directory: &Path,
     helm: &helm::Helm,
-) -> Result<Vec<(String, Vec<Feed>)>, Error> {
+) -> Result<Vec<(Value, Vec<Feed>)>, Error> {
     let Ok(root) = checkout_root(source, directory) else {
         return Ok(Vec::new());
     };
-    let mut found = Vec::new();
-    for other in application::source::of_same_team(hub, source).await? {
-        if is_sibling(
-            &other,
-            source,
-            Source::view(source).status().revision().resolved_ref(),
-        ) && let Ok(read) = render_checkout(&other, &root, helm).await
+    let reference = Source::view(source).status().revision().resolved_ref();
+    let (mut all, mut found) = (application::source::of_same_team(hub, source).await?, Vec::new());
+    for parent in all.clone().iter().filter(|it| is_parent(it, source, reference)) {
+        if let Ok(read) = render_checkout(parent, &root, helm).await {
+            all.extend(new_children(parent, read.objects, &all));
+        }
+    }
+    let tenancy = fleet_client::teams::tenancy(&hub.client).await?;
+    let team = |it: &Value| {
+        tenancy
+            .owner(meta::namespace(it))
+            .team()
+            .map(|it| it.team.clone())
+    };
+    for other in all {
+        if is_sibling(&other, source, reference)
+            && team(&other) == team(source)
+            && let Ok(read) = render_checkout(&other, &root, helm).await
             && let Ok(feeds) = Application::new(hub, &other).feeds(&read).await
         {
-            found.push((meta::namespaced_name(&other), feeds.anywhere));
+            found.push((Value::clone(&other), feeds.anywhere));
         }
     }
     Ok(found)
@@ -104,8 +141,20 @@ impl Reconciler {
         };
         let mut dropped = delivered(source);
         dropped.retain(|it| !contains(feeds, it) && !fleet_api::attachments::is_attachment(it));
-        for other in self.sources.list() {
-            if dropped.is_empty() || !self.is_behind_on_same_ref(&other, source, checkout) {
+        if dropped.is_empty() {
+            return None;
+        }
+        let mut all = self.sources.list();
+        let is_behind = |it: &&Arc<Value>| Source::view(it).status().revision().id() != checkout.target.id;
+        for parent in all.clone().iter().filter(is_behind) {
+            if is_parent(parent, source, &checkout.target.reference)
+                && let Ok(rendered) = self.render(parent, checkout).await
+            {
+                all.extend(new_children(parent, rendered.directory.objects, &all));
+            }
+        }
+        for other in all {
+            if !self.is_behind_on_same_ref(&other, source, checkout) {
                 continue;
             }
             let (gained, taken, name) = (
@@ -200,5 +249,33 @@ impl Reconciler {
             .feeds(&directory)
             .await;
         Some(feeds.ok()?.anywhere)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_parent_creates_the_sources_that_do_not_exist() {
+        let object =
+            |kind, namespace, name| json!({"kind": kind, "metadata": {"namespace": namespace, "name": name}});
+        let objects = vec![
+            object("Source", "", "old"),
+            object("Source", "", "new"),
+            object("Source", "b", "old"),
+            object("Team", "", "new"),
+        ];
+        let created = new_children(
+            &object("Source", "a", "all"),
+            objects,
+            &[Arc::new(object("Source", "a", "old"))],
+        );
+        assert_eq!(
+            Vec::from_iter(created.iter().map(|it| meta::namespaced_name(it))),
+            ["a/new", "b/old"]
+        );
     }
 }

@@ -8,6 +8,8 @@ use application::plan::{
     ChangeKind, ClusterChange, Note, ObjectChange, Plan, PlannedReplicas, Replicas, SubscriptionPlan,
     Transition,
 };
+use distribution::Feed;
+use machinery::resource::split_api_version;
 use placement::ClusterKey;
 use serde_json::{Value, json};
 
@@ -113,7 +115,9 @@ impl Report {
                 match &change.kind {
                     ChangeKind::Added => totals.added += 1,
                     ChangeKind::Removed => totals.removed += 1,
-                    ChangeKind::Changed(_) | ChangeKind::Moved(_) => totals.changed += 1,
+                    ChangeKind::Changed(_) | ChangeKind::Moved(_) | ChangeKind::Stays(_) => {
+                        totals.changed += 1
+                    }
                 }
                 let replicas = cluster.replicas.iter().filter(|it| it.has_changes());
                 scaled -= replicas.filter(|it| it.feed.is_same(&change.object)).count();
@@ -254,7 +258,7 @@ impl Report {
                 self.names.list(&clusters)
             )?;
             for change in &cluster.objects {
-                print_object(change, out)?;
+                print_object(change, &title(&change.object, &cluster.objects), out)?;
             }
         }
         Ok(())
@@ -319,14 +323,31 @@ fn group_clusters(
     groups
 }
 
-fn print_object(change: &ObjectChange, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+/// Names an object, with its API group if a kind of the same name in another group changes too.
+fn title(object: &Feed, all: &[ObjectChange]) -> String {
+    let group = |it: &Feed| split_api_version(&it.api_version).0.to_owned();
+    let mut qualified = object.clone();
+    if !group(object).is_empty()
+        && all
+            .iter()
+            .any(|it| it.object.kind == object.kind && group(&it.object) != group(object))
+    {
+        qualified.kind = format!("{}.{}", object.kind, group(object));
+    }
+    qualified.to_string()
+}
+
+fn print_object(change: &ObjectChange, title: &str, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let (sign, fields) = match &change.kind {
         ChangeKind::Added => ('+', &[] as &[Field]),
         ChangeKind::Removed => ('-', &[] as &[Field]),
-        ChangeKind::Moved(owner) => return Ok(writeln!(out, "  > {} moves to {owner}", change.object)?),
+        ChangeKind::Moved(owner) => return Ok(writeln!(out, "  > {title} moves to {owner}")?),
+        ChangeKind::Stays(content) => {
+            return Ok(writeln!(out, "  > {title} stays while it holds {content}")?);
+        }
         ChangeKind::Changed(fields) => ('~', fields.as_slice()),
     };
-    writeln!(out, "  {sign} {}", change.object)?;
+    writeln!(out, "  {sign} {title}")?;
     for field in fields {
         writeln!(out, "      {}", field.to_line())?;
     }
@@ -382,6 +403,10 @@ fn changes_to_value(changes: &[ObjectChange]) -> Value {
                 value["change"] = json!("moved");
                 value["to"] = json!(owner);
             }
+            ChangeKind::Stays(content) => {
+                value["change"] = json!("stays");
+                value["holds"] = content.to_value();
+            }
             ChangeKind::Changed(fields) => {
                 value["change"] = json!("changed");
                 value["fields"] = fields.iter().map(Field::to_value).collect();
@@ -395,7 +420,6 @@ fn changes_to_value(changes: &[ObjectChange]) -> Value {
 #[cfg(test)]
 mod tests {
     use application::plan::fields::Change;
-    use distribution::Feed;
 
     use super::*;
 
@@ -526,6 +550,26 @@ mod tests {
             String::from_utf8(out).unwrap(),
             "**1 cluster(s) would change; objects: 1 added, 0 changed, 0 removed.**\n\n````diff\n\
              Subscription default/app, replicated: 1 cluster(s) now, 1 after\n\nIn 1 cluster(s) (a):\n+ Deployment web/```\n````\n"
+        );
+    }
+
+    #[test]
+    fn names_the_groups_of_equal_kinds() {
+        let change = |api_version: &str, kind| ObjectChange {
+            object: Feed {
+                api_version: api_version.into(),
+                ..feed("a")
+            },
+            kind,
+        };
+        let changes = vec![
+            change("apps/v1", ChangeKind::Removed),
+            change("x.io/v1", ChangeKind::Added),
+        ];
+        let text = printed(&report(vec![cluster_change("a", Transition::Kept, changes)]));
+        assert!(
+            text.contains("  - Deployment.apps web/a\n  + Deployment.x.io web/a\n"),
+            "{text}"
         );
     }
 

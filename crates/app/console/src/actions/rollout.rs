@@ -1,7 +1,7 @@
 //! The actions on a Rollout, as `tombolo rollout approve`, `pause`, `resume`, `undo` and `retry`.
 
 use application::preview::Preview;
-use application::rollout::{RolloutOperation, approve};
+use application::rollout::{RolloutOperation, approval_warning, approve};
 
 use fleet_api::rollouts::{ROLLOUTS, Rollout};
 use fleet_status::overview::{self, qualified_name};
@@ -104,6 +104,9 @@ pub(super) async fn plan<'a>(
             plan.say(format!(
                 "This wave ({clusters}) gets {newer}, which then goes on to the next approval or the end."
             ));
+            if let Some(warning) = approval_warning(hub, &rollout).await {
+                plan.warn(format!("Note that {warning}"));
+            }
             compare(
                 source,
                 &mut plan,

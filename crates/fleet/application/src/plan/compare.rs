@@ -6,6 +6,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use distribution::Feed;
+use distribution::render::kept::is_marked;
 use fleet_api::apps::Description;
 use fleet_api::entry::{Digest, Entry, Reference};
 use fleet_api::labels;
@@ -13,8 +14,8 @@ use machinery::{meta, resource};
 use placement::{ClusterKey, Subscription};
 use serde_json::Value;
 
-use super::PlanError;
 use super::fields::{self, Field};
+use super::{PlanError, remaining};
 use crate::Error;
 
 /// The field that a plan adds to a HelmChart, to name the Secrets that its values come from.
@@ -95,24 +96,9 @@ pub enum ChangeKind {
     Removed,
     /// It stays in the cluster, for this other Subscription.
     Moved(String),
+    /// A Namespace that leaves the Subscription, but is not deleted while it holds this object.
+    Stays(Feed),
     Changed(Vec<Field>),
-}
-
-/// Turns removals into moves in the clusters where another Subscription will deliver these feeds.
-pub(super) fn mark_moves(changes: &mut [ClusterChange], other: &Value, feeds: &[Feed]) {
-    let bound = BTreeSet::from_iter(
-        fleet_api::apps::Subscription::view(other)
-            .status()
-            .bound_namespaces(),
-    );
-    let shared = changes
-        .iter_mut()
-        .filter(|it| bound.contains(&*it.cluster.namespace));
-    for change in shared.flat_map(|it| &mut it.objects) {
-        if change.kind == ChangeKind::Removed && feeds.iter().any(|it| it.is_same(&change.object)) {
-            change.kind = ChangeKind::Moved(meta::namespaced_name(other));
-        }
-    }
 }
 
 impl ClusterChange {
@@ -304,7 +290,16 @@ impl Comparison<'_> {
                 });
             }
         }
-        let objects = object_changes(&old, &new);
+        let mut objects = object_changes(&old, &new);
+        let staying = old.iter().filter_map(|(key, it)| {
+            let is_kept = || it.visible().is_some_and(|it| is_marked(&it));
+            (!new.contains_key(key) && is_kept()).then_some(it)
+        });
+        let staying = new
+            .values()
+            .chain(staying)
+            .map(|it| (it.feed(), it.feed().is_chart().then(|| it.visible()).flatten()));
+        remaining::keep_namespaces(&mut objects, staying);
         let states = |feed: &Feed| [&old, &new].map(|it| it.get(&identity(feed)).and_then(Content::visible));
         let charts = objects.iter().filter(|it| it.object.is_chart());
         let removed = objects
@@ -327,7 +322,7 @@ impl Comparison<'_> {
 
 /// Returns whether the removal of an object deletes data.
 pub(super) fn loses_data(object: &Value) -> bool {
-    fleet_api::data::is_kept_for_rollback(object) && !distribution::render::kept::is_annotated(object)
+    fleet_api::data::is_kept_for_rollback(object) && !is_marked(object)
 }
 
 /// Returns the changes between two lists of complete objects.

@@ -187,6 +187,7 @@ fn lines_of_changes(plan: &SubscriptionPlan) -> Vec<String> {
             match &change.kind {
                 ChangeKind::Added => words.push(format!("+{}", change.object.kind)),
                 ChangeKind::Moved(_) => unreachable!("a simulation has no moves"),
+                ChangeKind::Stays(_) => words.push(format!("={}", change.object.kind)),
                 ChangeKind::Removed => words.push(format!("-{}", change.object.kind)),
                 ChangeKind::Changed(fields) => words.extend(fields.iter().map(Field::to_line)),
             }

@@ -9,6 +9,7 @@ mod dry_run;
 mod error;
 pub mod fields;
 mod note;
+mod remaining;
 mod render;
 
 pub use self::compare::{ChangeKind, ClusterChange, ObjectChange, PlannedReplicas, Replicas, Transition};
@@ -65,8 +66,8 @@ pub struct PlanOptions {
     pub now: Option<jiff::Timestamp>,
     /// The Subscription that is applied or deleted with the objects.
     pub subscribe: Option<SubscriptionArgs>,
-    /// The feeds that other Subscriptions get from the same commit, by `NAMESPACE/NAME`.
-    pub siblings: Vec<(String, Vec<Feed>)>,
+    /// The other Sources of the same commit, each with the feeds that it gets from that. The commit may create some.
+    pub siblings: Vec<(Value, Vec<Feed>)>,
     /// Renders the charts that change. Without it, a plan shows only their HelmCharts and values.
     pub helm: Option<helm::Helm>,
 }
@@ -91,6 +92,9 @@ pub async fn plan(
     intent: Intent,
     options: &PlanOptions,
 ) -> Result<Plan, Error> {
+    if intent == Intent::Apply {
+        crate::manifest::marks::check(&objects)?;
+    }
     let name = options.subscribe.as_ref().map(|it| &it.name);
     let hub = &hub.for_application_if(name);
     let (mut failures, mut edits) = (Failures::default(), Vec::new());
@@ -446,7 +450,8 @@ impl Edits {
                     meta::set_annotation(&mut subscription, annotations::OVERRIDES_REVISION, "planned");
                 }
                 let mut plan = simulate(&subscription, &live, &hub_objects, &config)?;
-                mark_moves(&mut plan, &hub_objects, options);
+                let others = remaining::others(&subscription, &hub_objects, &options.siblings);
+                remaining::mark_moves(&mut plan.clusters, &others);
                 if let Some(helm) = &options.helm {
                     let mut renderer = charts::Renderer {
                         hub,
@@ -457,6 +462,7 @@ impl Edits {
                     };
                     renderer.expand(&mut plan).await;
                 }
+                remaining::mark_namespaces(&mut plan.clusters, &others, &hub_objects.templates);
                 plan.notes.extend(charts::data_notes(&plan.clusters));
                 plans.push(plan);
             }
@@ -639,29 +645,6 @@ impl Edits {
             objects.extend(after.map(Arc::new));
         }
         objects
-    }
-}
-
-/// What another Subscription delivers to the same cluster is not removed.
-fn mark_moves(plan: &mut SubscriptionPlan, hub_objects: &HubObjects, options: &PlanOptions) {
-    for other in hub_objects
-        .subscriptions
-        .iter()
-        .filter(|it| !meta::is_deleting(it))
-    {
-        let name = meta::namespaced_name(other);
-        if name != format!("{}/{}", plan.namespace, plan.name) {
-            let sibling = options
-                .siblings
-                .iter()
-                .find(|it| it.0 == name)
-                .map(|it| it.1.clone());
-            compare::mark_moves(
-                &mut plan.clusters,
-                other,
-                &sibling.unwrap_or_else(|| Feed::all_from_spec(other)),
-            );
-        }
     }
 }
 

@@ -1,0 +1,183 @@
+//! Finds what leaves a Subscription and yet remains in the cluster. Pure.
+
+use std::collections::BTreeSet;
+
+use distribution::{Feed, FeedIndex};
+use fleet_api::apps::{HelmChart, Subscription};
+use fleet_api::sources::Source;
+use fleet_api::{attachments, clusters};
+use machinery::meta;
+use machinery::selector::LabelSelector;
+use serde_json::Value;
+
+use super::compare::{ChangeKind, ClusterChange, ObjectChange};
+use super::dry_run::HubObjects;
+
+/// What another Subscription will deliver.
+pub(super) struct Other {
+    /// `NAMESPACE/NAME`.
+    name: String,
+    /// The namespaces of its clusters.
+    clusters: BTreeSet<String>,
+    feeds: Vec<Feed>,
+}
+
+/// Returns the Subscriptions other than `own`, and those that the `siblings` will create.
+pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[(Value, Vec<Feed>)]) -> Vec<Other> {
+    let live = hub_objects
+        .subscriptions
+        .iter()
+        .filter(|it| !meta::is_deleting(it));
+    let mut all = Vec::from_iter(live.map(|it| {
+        Other {
+            name: meta::namespaced_name(it),
+            clusters: Subscription::view(it)
+                .status()
+                .bound_namespaces()
+                .map(str::to_owned)
+                .collect(),
+            feeds: attachments::delivered_feeds(it),
+        }
+    }));
+    for (source, feeds) in siblings {
+        let (name, feeds) = (meta::namespaced_name(source), feeds.clone());
+        if let Some(other) = all.iter_mut().find(|it| it.name == name) {
+            other.feeds = feeds;
+        } else if let Ok(selector) = LabelSelector::from_value(Source::view(source).spec().cluster_selector())
+        {
+            let selected = hub_objects
+                .clusters
+                .iter()
+                .filter(|it| selector.matches(|key| clusters::label(it, key)));
+            let clusters = selected.map(|it| meta::namespace(it).to_owned()).collect();
+            all.push(Other {
+                name,
+                clusters,
+                feeds,
+            });
+        }
+    }
+    all.retain(|it| it.name != meta::namespaced_name(own));
+    all
+}
+
+fn delivering_to<'a>(others: &'a [Other], cluster: &str) -> impl Iterator<Item = &'a Other> {
+    others.iter().filter(move |it| it.clusters.contains(cluster))
+}
+
+/// Turns removals into moves in the clusters where another Subscription will deliver the object.
+pub(super) fn mark_moves(clusters: &mut [ClusterChange], others: &[Other]) {
+    for ClusterChange { cluster, objects, .. } in clusters {
+        for change in objects {
+            let has_it = |it: &&Other| it.feeds.iter().any(|it| it.is_same(&change.object));
+            if matches!(change.kind, ChangeKind::Removed | ChangeKind::Stays(_))
+                && let Some(other) = delivering_to(others, &cluster.namespace).find(has_it)
+            {
+                change.kind = ChangeKind::Moved(other.name.clone());
+            }
+        }
+    }
+}
+
+/// Marks the removed Namespaces in which another Subscription has objects.
+pub(super) fn mark_namespaces(clusters: &mut [ClusterChange], others: &[Other], templates: &FeedIndex) {
+    for ClusterChange { cluster, objects, .. } in clusters {
+        let feeds = delivering_to(others, &cluster.namespace).flat_map(|it| &it.feeds);
+        let chart = |feed: &Feed| Some(Value::clone(templates.all(feed).find(|_| feed.is_chart())?));
+        keep_namespaces(objects, feeds.map(|it| (it.clone(), chart(it))));
+    }
+}
+
+/// Marks the removed Namespaces that hold one of the `staying` objects. A chart comes with its HelmChart.
+pub(super) fn keep_namespaces(
+    changes: &mut [ObjectChange],
+    staying: impl Iterator<Item = (Feed, Option<Value>)>,
+) {
+    let is_removed_namespace = |it: &ObjectChange| {
+        it.kind == ChangeKind::Removed && it.object.kind == "Namespace" && it.object.api_version == "v1"
+    };
+    if !changes.iter().any(is_removed_namespace) {
+        return;
+    }
+    for (feed, chart) in staying {
+        let namespace = match &chart {
+            Some(chart) => HelmChart::view(chart).spec().target_namespace(),
+            None if feed.is_chart() => continue,
+            None => &feed.namespace,
+        };
+        if let Some(change) = changes
+            .iter_mut()
+            .find(|it| is_removed_namespace(it) && it.object.name == namespace)
+        {
+            change.kind = ChangeKind::Stays(feed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use placement::ClusterKey;
+    use serde_json::json;
+
+    use super::*;
+    use crate::plan::Transition;
+
+    #[test]
+    fn what_others_need_in_the_same_cluster_is_not_removed() {
+        let feed = |kind, namespace, name| json!({"apiVersion": "v1", "kind": kind, "namespace": namespace, "name": name});
+        let removed = [
+            feed("PersistentVolumeClaim", "db", "data"),
+            feed("Namespace", "", "shop"),
+        ]
+        .map(|it| Feed::from_value(&it));
+        let (settings, metadata) = (
+            feed("ConfigMap", "shop", "c"),
+            |name| json!({"namespace": "default", "name": name}),
+        );
+        let hub_objects = HubObjects {
+            clusters: ["a", "b"]
+                .map(|it| Arc::new(json!({"metadata": {"namespace": it, "labels": {"site": it}}})))
+                .into(),
+            subscriptions: vec![Arc::new(
+                json!({"metadata": metadata("web"), "spec": {"feeds": [settings]},
+                "status": {"bindingClusters": ["b/b"]}}),
+            )],
+            ..HubObjects::default()
+        };
+        let created =
+            json!({"metadata": metadata("db"), "spec": {"clusterSelector": {"matchLabels": {"site": "a"}}}});
+        let others = others(
+            &json!({"metadata": metadata("app")}),
+            &hub_objects,
+            &[(created, removed[..1].to_vec())],
+        );
+        let mut clusters = ["a", "b"].map(|it| ClusterChange {
+            cluster: ClusterKey::new(it, it),
+            transition: Transition::Kept,
+            replicas: Vec::new(),
+            objects: removed
+                .clone()
+                .map(|object| ObjectChange {
+                    object,
+                    kind: ChangeKind::Removed,
+                })
+                .into(),
+            charts: Vec::new(),
+            lost_data: Vec::new(),
+        });
+        mark_moves(&mut clusters, &others);
+        mark_namespaces(&mut clusters, &others, &hub_objects.templates);
+        assert_eq!(
+            clusters.map(|it| Vec::from_iter(it.objects.into_iter().map(|it| it.kind))),
+            [
+                [ChangeKind::Moved("default/db".to_owned()), ChangeKind::Removed],
+                [
+                    ChangeKind::Removed,
+                    ChangeKind::Stays(Feed::from_value(&settings))
+                ],
+            ]
+        );
+    }
+}
