@@ -8,7 +8,7 @@ use machinery::meta;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::disposal::Origin;
+use crate::disposal::{KeepReason, Origin};
 use crate::fields;
 use crate::plan::{self, ObjectId};
 
@@ -46,6 +46,8 @@ pub(crate) struct Desired {
     pub(crate) owner: ObjectKey,
     /// A digest of `object`.
     pub(crate) hash: String,
+    /// Why the hub's state forbids deleting the live object in order to recreate it.
+    pub(crate) irreplaceable: Option<KeepReason>,
     /// Whether an autoscaler among the same Description's objects targets it.
     pub(crate) is_autoscaled: bool,
     /// The JSON pointer of a replica count that the template omits, and that keeps its live value.
@@ -82,6 +84,7 @@ impl Desired {
             object,
             owner: owner.clone(),
             hash,
+            irreplaceable: None,
             is_autoscaled: false,
             kept_replicas: None,
         }

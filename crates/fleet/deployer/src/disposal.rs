@@ -86,8 +86,10 @@ pub enum KeepReason {
     TakenOver(String),
     /// It holds data that would be retained, but must make room, or no deployer remains to delete it later.
     Retained,
-    /// It holds data, and this Subscription has gone back to an earlier revision.
-    RolledBack(String),
+    /// It holds data, and its application has gone back to an earlier revision.
+    RolledBack,
+    /// It holds data, and the hub does not answer, with the cause.
+    Unconfirmed(String),
 }
 
 impl fmt::Display for KeepReason {
@@ -96,7 +98,8 @@ impl fmt::Display for KeepReason {
             Self::Annotated => write!(f, "it has the annotation {} or {}, or such a mark of Argo CD or Flux", annotations::KEEP, annotations::HELM_RESOURCE_POLICY),
             Self::TakenOver(holder) => write!(f, "it now belongs to {holder}"),
             Self::Retained => write!(f, "it holds data, and {} is set", retention::PERIOD),
-            Self::RolledBack(subscription) => write!(f, "it holds data, which a rollback of Subscription {subscription} does not delete"),
+            Self::RolledBack => f.write_str("it holds data, which a rollback does not delete"),
+            Self::Unconfirmed(cause) => write!(f, "it holds data, and the hub has not confirmed its deletion: {cause}"),
             Self::Inherited(holder) => write!(f, "{holder} has the annotation {}", annotations::KEEP),
             Self::NoHelm(reason) => f.write_str(reason),
             Self::TeamData(team) => write!(f, "it holds data of Team {team:?}, whose bounds have changed"),

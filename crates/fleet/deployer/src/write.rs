@@ -256,6 +256,7 @@ impl<'a> Writer<'a> {
         let kept = removal::recreate_blocker(&self.member, live)
             .await
             .map_err(|error| self.write_error("list", &error))?;
+        let kept = kept.or_else(|| desired.irreplaceable.clone());
         let kept = kept.or_else(|| disposal::is_annotated(&desired.object).then_some(KeepReason::Annotated));
         // A new `memberRole` must replace the old one everywhere.
         let kept = kept.filter(|_| !disposal::is_team_binding(&desired.object));

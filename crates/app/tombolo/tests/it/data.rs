@@ -110,3 +110,19 @@ fn a_rollback_leaves_data_and_the_next_step_retains_it_until_it_is_purged() {
     await_claim(&up, Value::is_null);
     eventually(&up, "status", 0, &["No problems"]);
 }
+
+#[test]
+fn an_undo_does_not_recreate_a_claim() {
+    let up = Up::start(&bench(), &["--members", "1"]);
+    let mut uid = String::new();
+    for mode in ["ReadWriteOnce", "ReadWriteMany"] {
+        let mut claim = claim();
+        claim["spec"]["accessModes"] = json!([mode]);
+        meta::set_annotation(&mut claim, fleet_api::annotations::RECREATE, "true");
+        apply(&up, &[claim]);
+        uid = await_claim(&up, |it| it["spec"]["accessModes"][0] == mode);
+    }
+    expect(&up, "rollout undo web --yes", 0, &[]);
+    eventually(&up, "status web", 1, &["which a rollback does not delete"]);
+    assert_eq!(await_claim(&up, Value::is_object), uid);
+}

@@ -128,7 +128,12 @@ impl Rollback<'_> {
                 is_override(&feed) || feed.is_chart() || fleet_api::attachments::is_attachment(&feed);
             match [self.live, self.content].map(|it| it.find(object)) {
                 [before, after] if is_indirect => before != after,
-                [_, after] => after.is_none() && fleet_api::data::may_hold_data(&feed),
+                [before, after] => {
+                    let is_recreated = |it: &Value| {
+                        before != after && meta::annotation(it, fleet_api::annotations::RECREATE).is_some()
+                    };
+                    after.is_none_or(is_recreated) && fleet_api::data::may_hold_data(&feed)
+                }
             }
         };
         if !self

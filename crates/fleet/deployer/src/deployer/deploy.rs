@@ -284,7 +284,9 @@ impl Deployer {
                     None => {
                         run::stamp(&mut object, description);
                         team::keep_pod_security(&self.config.member, &mut object).await?;
-                        desired_objects.push(Resolved::Desired(Desired::new(object, key), fingerprint));
+                        let mut desired = Desired::new(object, key);
+                        desired.irreplaceable = self.replacement_blocker(&desired, description).await?;
+                        desired_objects.push(Resolved::Desired(desired, fingerprint));
                     }
                     Some(pointer) => {
                         let annotation = annotations::IGNORE_FIELDS;
@@ -419,8 +421,11 @@ impl Deployer {
                     self.queue.add_after(key.clone(), delay);
                 }
                 let warnings = result.record.iter().flat_map(|record| &record.warnings);
-                pass.warnings
-                    .extend(warnings.chain(&result.additions).map(|warning| format!("{id}: {warning}")));
+                pass.warnings.extend(
+                    warnings
+                        .chain(&result.additions)
+                        .map(|warning| format!("{id}: {warning}")),
+                );
                 if matches!(&result.state, ObjectState::CleanedUp(status) if !finished::is_final(status) && status.get(RUN).is_none())
                 {
                     pass.warnings.push(format!(

@@ -2,6 +2,7 @@
 //! the member sees its deletion.
 
 use clock::MutexExt as _;
+use fleet_api::annotations::{ORIGIN, RECREATE};
 use fleet_api::apps::{Description, DescriptionPhase};
 use fleet_api::data::may_hold_data;
 use fleet_api::retention;
@@ -12,8 +13,9 @@ use serde_json::{Value, json};
 
 use super::Deployer;
 use crate::claims::Claims;
+use crate::desired::Desired;
 use crate::disposal::data::wanted_patch;
-use crate::disposal::{Needs, Origin};
+use crate::disposal::{KeepReason, Needs, Origin};
 use crate::drift::hash_of;
 use crate::outcome::Problem;
 use crate::plan::{self, ObjectId};
@@ -52,6 +54,30 @@ impl Deployer {
         Box::pin(async move {
             let is_candidate = may_hold_data(&ObjectId::from_object(live).to_feed());
             Ok(is_candidate && Claims::new(&self.config.member).data_of(live).await?.exists)
+        })
+    }
+
+    /// Returns why `recreate` must not replace an object: it holds data, and its application has gone back or retains data.
+    pub(super) async fn replacement_blocker(
+        &self,
+        desired: &Desired,
+        description: &Value,
+    ) -> Result<Option<KeepReason>, Error> {
+        if !desired.has_annotation(RECREATE, "true") || !self.holds_data(&desired.object).await? {
+            return Ok(None);
+        }
+        if retention::period(description)
+            .and_then(retention::duration)
+            .is_some()
+        {
+            return Ok(Some(KeepReason::Retained));
+        }
+        Ok(match self.demand().await {
+            Ok(demand) => demand
+                .owner(meta::name(description))
+                .and_then(|it| it.gone_back.as_ref())
+                .map(|_| KeepReason::RolledBack),
+            Err(error) => Some(KeepReason::Unconfirmed(error)),
         })
     }
 
@@ -152,7 +178,7 @@ impl Deployer {
         let Some(mut live) = live.filter(is_own) else {
             return Ok(());
         };
-        let origin = meta::ensure_annotations(&mut live).entry(fleet_api::annotations::ORIGIN);
+        let origin = meta::ensure_annotations(&mut live).entry(ORIGIN);
         origin.or_insert_with(|| Origin::Created.as_str().into());
         self.stamp(&id, &resource, &live, description).await
     }
