@@ -4,7 +4,7 @@
 //! template that it ran from.
 
 use fleet_api::annotations::APPLIED_HASH;
-use fleet_api::run::{ACTIVE_DEADLINE, RESULT_UNKNOWN, RUN, When};
+use fleet_api::run::{ACTIVE_DEADLINE, RESULT_UNKNOWN, RUN, RUN_ID, When};
 use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -36,6 +36,9 @@ pub(crate) fn observed_status(live: &Value) -> Value {
     }
     if let Some(when) = When::of(live) {
         status[RUN] = json!(when.as_str());
+        if let Some(id) = meta::annotation(&live["spec"]["template"], RUN_ID) {
+            status[RUN_ID] = json!(id);
+        }
         if let Some(seconds) = live["spec"].get("activeDeadlineSeconds") {
             status[ACTIVE_DEADLINE] = seconds.clone();
         }
@@ -77,7 +80,13 @@ pub(crate) fn cleaned_up(desired: &Desired, history: &History<'_>) -> Option<Val
     let was_interrupted = watched.is_some() && history.gapless;
     let has_ttl = desired.object["spec"]["ttlSecondsAfterFinished"].is_number();
     (has_ttl && !was_interrupted).then(|| match When::of(&desired.object) {
-        Some(when) => json!({APPLIED_HASH: desired.hash, RUN: when.as_str(), RESULT_UNKNOWN: true}),
+        Some(when) => {
+            let mut status = json!({APPLIED_HASH: desired.hash, RUN: when.as_str(), RESULT_UNKNOWN: true});
+            if let Some(id) = meta::annotation(&desired.object["spec"]["template"], RUN_ID) {
+                status[RUN_ID] = json!(id);
+            }
+            status
+        }
         None => json!({APPLIED_HASH: desired.hash}),
     })
 }

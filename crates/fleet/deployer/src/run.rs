@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use distribution::render::kept;
 use distribution::status;
 use fleet_api::apps::Description;
+use fleet_api::kubernetes::{CONTROLLER_REVISIONS, REPLICA_SETS};
 use fleet_api::outline::covers_workload;
 use fleet_api::run::{RUN_ID, When};
 use machinery::json::{entries, items, text};
-use machinery::meta;
-use serde_json::Value;
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
 
 use crate::desired::Desired;
+use crate::drift;
 use crate::plan::ObjectId;
 
 /// The fields of a pod's spec that name an object in its namespace, with that object's kind.
@@ -54,6 +56,29 @@ pub(crate) fn is_earlier_run_active(desired: &Desired, live: &Value) -> bool {
     When::of(&desired.object).is_some()
         && !desired.was_applied_to(live)
         && live["status"]["ready"].as_i64() > Some(0)
+}
+
+/// Returns the resource in which a cluster keeps the pod templates that a workload has had.
+pub(crate) fn history_resource(workload: &ObjectId) -> Option<ApiResource> {
+    let is_set = workload.is("apps", "StatefulSet") || workload.is("apps", "DaemonSet");
+    (workload.is("apps", "Deployment").then_some(REPLICA_SETS)).or(is_set.then_some(CONTROLLER_REVISIONS))
+}
+
+/// Returns whether a workload has a history among these objects of its [`history_resource`], and that lacks its pod template.
+pub(crate) fn has_never_run(workload: &Desired, history: &[Value]) -> bool {
+    let is_own = |it: &&Value| {
+        meta::controller(it)
+            .is_some_and(|it| it.kind == workload.id.kind.kind && it.name == workload.id.key.name)
+    };
+    let is_other = |it: &Value| {
+        let past = json!({"spec": {"template": it.get("data").unwrap_or(it)["spec"]["template"]}});
+        // An API server drops zero values and normalizes quantities.
+        drift::differences(workload, &past)
+            .iter()
+            .any(|(path, value)| value.is_some() && !path.contains(".resources."))
+    };
+    let mut own = history.iter().filter(is_own).peekable();
+    own.peek().is_some() && own.all(is_other)
 }
 
 fn collect_references<'a>(value: &'a Value, found: &mut BTreeSet<(&'a str, &'a str)>) {
@@ -136,9 +161,34 @@ pub(crate) fn namespaces_with_old_pods(
 #[cfg(test)]
 mod tests {
     use k8s_client::ObjectKey;
-    use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_workload_has_never_run_if_its_history_has_only_other_templates() {
+        let spec = |image: &str, cpu: &str| {
+            let container = json!({"name": "c", "image": image, "resources": {"limits": {"cpu": cpu}}});
+            json!({"template": {"spec": {"containers": [container]}}})
+        };
+        let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": spec("web:2", "1000m")});
+        let web = Desired::new(web, &ObjectKey::new("edge", "app"));
+        let past = |owner: &str, image: &str| {
+            let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": owner, "uid": "u", "controller": true});
+            json!({"metadata": {"ownerReferences": [owner]}, "spec": spec(image, "1")})
+        };
+        let controller_revision =
+            |image: &str| json!({"metadata": past("web", "")["metadata"], "data": past("web", image)});
+        for (history, expected) in [
+            (vec![], false),
+            (vec![past("other", "web:1")], false),
+            (vec![past("web", "web:1"), past("web", "web:2")], false),
+            (vec![past("web", "web:1"), past("other", "web:2")], true),
+            (vec![controller_revision("web:2")], false),
+            (vec![controller_revision("web:1")], true),
+        ] {
+            assert_eq!(has_never_run(&web, &history), expected, "{history:?}");
+        }
+    }
 
     #[test]
     fn a_job_needs_what_it_names_and_its_permissions() {

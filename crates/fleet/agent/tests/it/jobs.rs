@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use fleet_api::apps::DESCRIPTIONS;
+use fleet_api::run::{RUN_ID, RUNS};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::harness::{Fixture, namespace};
-use crate::member::{annotated, config_map, message, object, with};
+use crate::harness::{Fixture, NAMESPACE, namespace};
+use crate::member::{annotated, config_map, deployment, message, object, with};
 
 fn job(image: &str, ttl: Option<u32>) -> Value {
     let pod = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": image}]}});
@@ -222,5 +224,110 @@ async fn a_before_job_with_an_unknown_result_does_not_count() {
     let description = fixture.await_phase("app", "Failure").await;
     assert!(message(&description, "Applied").contains("was deleted before its result was seen"));
     assert_eq!(fixture.live(&other).await, None);
+    agent.stop().await;
+}
+
+/// Sets a Description's objects and what the controllers have decided about its Jobs, while no agent runs.
+async fn set_run(fixture: &Fixture, objects: &[Value], id: &str, runs: Option<&str>) {
+    fixture.set_description("app", objects).await;
+    let patch = json!({"metadata": {"annotations": {RUN_ID: id, RUNS: runs}}});
+    fixture
+        .patch(&fixture.hub, &DESCRIPTIONS, Some(NAMESPACE), "app", &patch)
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revision_from_before_the_record_runs_its_jobs_if_its_workload_never_ran() {
+    let (unverified, verified) = (Some(r#"{"since": 3}"#), Some(r#"{"completed": [4]}"#));
+    for (past, runs, is_run) in [
+        ("web:0", unverified, true),
+        ("web:1", unverified, false),
+        ("web:0", verified, false),
+        ("web:0", None, false),
+    ] {
+        let (fixture, agent) = Fixture::joined().await;
+        let mut old = deployment();
+        old["spec"]["template"]["spec"]["containers"][0]["image"] = json!(past);
+        fixture.deliver("app", &[namespace("shop"), old.clone()]).await;
+        agent.stop().await;
+        let owner = meta::OwnerReference::controller_of(&fixture.live(&old).await.unwrap()).to_value();
+        let set = with(
+            old,
+            json!({"kind": "ReplicaSet", "metadata": {"ownerReferences": [owner]}}),
+        );
+        fixture.create_as("kube-controller-manager", &set).await;
+        let job = before(job("migrate:1", None));
+        set_run(
+            &fixture,
+            &[namespace("shop"), job.clone(), deployment()],
+            "4.rollback",
+            runs,
+        )
+        .await;
+        let agent = fixture.agent();
+        if is_run {
+            fixture.await_description("app", is_waiting).await;
+            complete(&fixture, &job).await;
+            fixture.await_phase("app", "Success").await;
+        }
+        fixture
+            .await_live(&deployment(), |it| {
+                it["spec"]["template"]["spec"]["containers"][0]["image"] == "web:1"
+            })
+            .await;
+        fixture.assert_no_writes().await;
+        assert_eq!(fixture.live(&job).await.is_some(), is_run, "{past} {runs:?}");
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revision_from_before_the_record_runs_its_jobs_where_it_has_no_workload() {
+    let (fixture, agent) = Fixture::joined().await;
+    agent.stop().await;
+    let objects = [namespace("shop"), before(job("migrate:1", None)), deployment()];
+    set_run(&fixture, &objects, "4.rollback", Some(r#"{"since": 3}"#)).await;
+    let agent = fixture.agent();
+    fixture.await_description("app", is_waiting).await;
+    assert_eq!(fixture.live(&deployment()).await, None);
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retried_revision_runs_only_its_after_jobs() {
+    let (fixture, agent) = Fixture::joined().await;
+    agent.stop().await;
+    let migrate = before(job("migrate:1", None));
+    let smoke = annotated(
+        with(migrate.clone(), json!({"metadata": {"name": "smoke"}})),
+        fleet_api::run::RUN,
+        "after",
+    );
+    set_run(
+        &fixture,
+        &[namespace("shop"), migrate.clone(), smoke.clone()],
+        "2.4.after",
+        None,
+    )
+    .await;
+    let agent = fixture.agent();
+    fixture.await_live(&smoke, |_| true).await;
+    assert_eq!(fixture.live(&migrate).await, None);
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_applied_while_a_job_cannot_be_read() {
+    let (fixture, agent) = Fixture::joined().await;
+    agent.stop().await;
+    let job = annotated(
+        before(job("migrate:1", None)),
+        fleet_api::annotations::IGNORE_FIELDS,
+        "no pointer",
+    );
+    set_run(&fixture, &[namespace("shop"), job, deployment()], "1.1", None).await;
+    let agent = fixture.agent();
+    fixture.await_phase("app", "Failure").await;
+    assert_eq!(fixture.live(&deployment()).await, None);
     agent.stop().await;
 }

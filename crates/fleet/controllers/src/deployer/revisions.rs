@@ -482,6 +482,7 @@ impl Deployer {
         }
         Some(run::Revision {
             number: entry.map(|it| it.spec.number),
+            equals: entry.map_or_else(Vec::new, |it| run::equal_revisions(&history, it, version)),
             is_restored: entry.is_some_and(|it| it.spec.restored.is_some()),
             is_rolling_back: self.is_rolling_back(base, subscription),
         })

@@ -3,8 +3,9 @@
 use distribution::status::{self, jobs};
 use fleet_api::annotations::APPLIED_HASH;
 use fleet_api::cause::Cause;
-use fleet_api::run::{RUN, SKIPPED, When};
-use k8s_client::ObjectKey;
+use fleet_api::run::{RUN, RUN_ID, SKIPPED, When, is_unverified, skips};
+use k8s_client::{ListOptions, ObjectKey};
+use machinery::meta;
 use serde_json::{Value, json};
 
 use super::Deployer;
@@ -67,6 +68,24 @@ impl Pass {
     }
 }
 
+fn skipped_status(description: &Value) -> Value {
+    json!({RUN: SKIPPED, RUN_ID: meta::annotation(description, RUN_ID)})
+}
+
+/// Returns a Job whose entry could not be resolved, and that may therefore be a `before` Job.
+fn unresolved_job(work: Work<'_>) -> Option<ObjectId> {
+    meta::annotation(work.description, RUN_ID).filter(|_| !work.is_whole)?;
+    let is_resolved = |id: &ObjectId| {
+        work.objects
+            .iter()
+            .filter_map(Resolved::desired)
+            .any(|it| it.id == *id)
+    };
+    plan::desired_ids(work.description)
+        .into_iter()
+        .find(|it| it.is("batch", "Job") && !is_resolved(it))
+}
+
 impl Deployer {
     /// Applies the `before` Jobs, the other objects and the `after` Jobs, as far as each step has succeeded.
     pub(super) async fn apply_all(&self, work: Work<'_>) -> Pass {
@@ -74,46 +93,118 @@ impl Deployer {
             work.description,
             Vec::from_iter(work.objects.iter().filter_map(Resolved::desired)),
         );
-        let jobs = |when| {
+        let is_overdue = match self.are_jobs_overdue(description, &all).await {
+            Ok(is_overdue) => is_overdue,
+            Err((workload, problem)) => {
+                let mut pass = self.hold_all(work, workload).await;
+                pass.problems.push(problem);
+                return pass;
+            }
+        };
+        let is_skipped = |when| !is_overdue && skips(description, when);
+        if let Some(job) = unresolved_job(work).filter(|_| !is_skipped(When::Before)) {
+            return self.hold_all(work, job).await;
+        }
+        let jobs = |is_chosen: &dyn Fn(When) -> bool| {
             Vec::from_iter(
                 all.iter()
                     .copied()
-                    .filter(|it| When::of(&it.object) == Some(when)),
+                    .filter(|it| When::of(&it.object).is_some_and(is_chosen)),
             )
         };
-        let (before, after) = (jobs(When::Before), jobs(When::After));
-        let is_among = |jobs: &[&Desired], id: &ObjectId| jobs.iter().any(|it| it.id == *id);
-        if fleet_api::run::is_rollback(description) {
-            let mut pass = self
-                .apply_some(work, &|it| !is_among(&before, it) && !is_among(&after, it))
-                .await;
-            let skipped = |it: &&Desired| (it.id.clone(), ObjectState::NotRun(json!({RUN: SKIPPED})));
-            pass.states.extend(before.iter().chain(&after).map(skipped));
-            return pass;
-        }
+        let [before, after] =
+            [When::Before, When::After].map(|when| jobs(&|it| it == when && !is_skipped(it)));
+        let skipped = jobs(&is_skipped);
         if let Some(pass) = self.run_before(work, &before, &all).await {
             return pass;
         }
+        let is_among = |jobs: &[&Desired], id: &ObjectId| jobs.iter().any(|it| it.id == *id);
         let unstarted = Vec::from_iter(
             after
                 .iter()
                 .copied()
                 .filter(|it| !self.has_started(it, description)),
         );
-        let mut pass = self.apply_some(work, &|it| !is_among(&unstarted, it)).await;
+        let mut pass = self
+            .apply_some(work, &|it| !is_among(&unstarted, it) && !is_among(&skipped, it))
+            .await;
         if !unstarted.is_empty() && work.is_whole && pass.problems.is_empty() {
             let unavailable = status::unavailable_objects(&pass.preview(description));
-            if unavailable
-                .iter()
-                .all(|it| is_among(&after, &ObjectId::from_feed(it)))
-            {
-                pass = self.apply_some(work, &|_| true).await;
+            let is_job = |id: ObjectId| is_among(&after, &id) || is_among(&skipped, &id);
+            if unavailable.iter().map(ObjectId::from_feed).all(is_job) {
+                pass = self.apply_some(work, &|it| !is_among(&skipped, it)).await;
             }
         }
         for job in after {
             pass.is_waiting |= !pass.check(&job.id, description);
         }
+        let state = ObjectState::NotRun(skipped_status(description));
+        pass.states
+            .extend(skipped.iter().map(|it| (it.id.clone(), state.clone())));
         pass
+    }
+
+    /// Only observes the objects.
+    async fn hold_all(&self, work: Work<'_>, blocked_by: ObjectId) -> Pass {
+        Pass {
+            blocked_by: Some(blocked_by),
+            ..self.apply_some(work, &|_| false).await
+        }
+    }
+
+    /// Returns whether an [unverified](is_unverified) rollback must run its Jobs, because the member shows that one of its
+    /// workloads has never run there, or has none of them.
+    ///
+    /// # Errors
+    /// The workload whose history cannot be read now, and why.
+    async fn are_jobs_overdue(
+        &self,
+        description: &Value,
+        all: &[&Desired],
+    ) -> Result<bool, (ObjectId, Problem)> {
+        if !is_unverified(description) {
+            return Ok(false);
+        }
+        let jobs = Vec::from_iter(all.iter().filter(|it| When::of(&it.object) == Some(When::Before)));
+        // Applying the workloads changes their history, so the first answer stands.
+        if jobs.iter().any(|it| self.has_started(it, description)) {
+            return Ok(true);
+        }
+        let skipped = skipped_status(description);
+        if jobs
+            .iter()
+            .all(|it| outcome::last_seen(description, &it.id) == Some(&skipped))
+        {
+            return Ok(false);
+        }
+        let mut workloads = plan::desired_ids(description);
+        workloads.retain(|it| run::history_resource(it).is_some());
+        if !workloads.is_empty()
+            && workloads
+                .iter()
+                .all(|it| outcome::last_seen(description, it).is_none())
+        {
+            return Ok(true);
+        }
+        for (workload, resource) in all
+            .iter()
+            .filter_map(|it| Some((it, run::history_resource(&it.id)?)))
+        {
+            let (id, options) = (&workload.id, ListOptions::default());
+            match self
+                .config
+                .member
+                .list_all(&resource, id.key.namespace(), &options)
+                .await
+            {
+                Ok(history) if run::has_never_run(workload, &history.items) => return Ok(true),
+                Err(error) if !error.is_forbidden() => {
+                    return Err((id.clone(), Problem::from_error(id, "list", &resource, &error)));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(false)
     }
 
     /// Applies the `before` Jobs and what they need. Returns that pass unless all of them are done.

@@ -443,17 +443,17 @@ fn delete_description(view: &View<'_>, description: &Value, plan: &mut Plan) {
 
 fn sync_description(view: &View<'_>, object: &Value, runs_jobs: bool, plan: &mut Plan) {
     let name = meta::namespaced_name(object);
-    let run_id = |current| {
-        runs_jobs.then(|| run::next_id(current, view.packing.revision.map(|it| it()).unwrap_or_default()))
-    };
+    let revision = runs_jobs.then(|| view.packing.revision.map(|it| it()).unwrap_or_default());
     let Some(current) = view
         .descriptions
         .iter()
         .find(|current| meta::name(current) == meta::name(object))
     else {
         let mut object = object.clone();
-        if let Some(id) = run_id(None) {
-            meta::set_annotation(&mut object, RUN_ID, &id);
+        for (key, value) in run::for_new_spec(None, revision.as_ref()) {
+            if let Some(value) = value {
+                meta::set_annotation(&mut object, key, &value);
+            }
         }
         plan.push(Action::Create {
             resource: apps::DESCRIPTIONS,
@@ -470,10 +470,15 @@ fn sync_description(view: &View<'_>, object: &Value, runs_jobs: bool, plan: &mut
     let mut patch = update_patch(current, object, &object["spec"]);
     if let Some(patch) = patch.as_mut().filter(|it| it.get("spec").is_some()) {
         let kept = kept::annotation(current, &object["spec"], view.template);
-        for (key, value) in [(kept::ANNOTATION, kept), (RUN_ID, run_id(Some(current)))] {
+        let runs = run::for_new_spec(Some(current), revision.as_ref());
+        for (key, value) in runs.into_iter().chain([(kept::ANNOTATION, kept)]) {
             if meta::annotation(current, key) != value.as_deref() {
                 patch["metadata"]["annotations"][key] = json!(value);
             }
+        }
+    } else if let Some(revision) = &revision {
+        for (key, value) in run::for_same_spec(current, revision) {
+            patch.get_or_insert_with(|| json!({}))["metadata"]["annotations"][key] = json!(value);
         }
     }
     for key in SYNCED_ANNOTATIONS {

@@ -121,6 +121,7 @@ impl DescriptionRow {
     }
 
     pub(super) fn derive(description: &Value, rows: &mut Rows) -> Self {
+        let description = &*status::jobs::of_current_run(description);
         let (view, content) = (Description::view(description), Content::derive(description, rows));
         let charts = view.spec().charts().iter();
         let charts = charts.map(|it| ObjectRow::for_chart(it.feed(), view.is_success()));

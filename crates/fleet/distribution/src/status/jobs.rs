@@ -1,10 +1,14 @@
 //! Reads the `observedStatus` of Jobs, for what must wait until they have completed.
 
-use fleet_api::apps::{Description, ManifestStatus, ManifestStatusView};
-use fleet_api::run::{ACTIVE_DEADLINE, RESULT_UNKNOWN, RUN, SKIPPED};
+use std::borrow::Cow;
+
+use fleet_api::apps::{Description, DescriptionPhase, ManifestStatus, ManifestStatusView};
+use fleet_api::cause;
+use fleet_api::run::{self, ACTIVE_DEADLINE, RESULT_UNKNOWN, RUN, RUN_ID, SKIPPED, When};
 use jiff::{SignedDuration, Timestamp};
 use machinery::json::items;
-use serde_json::Value;
+use machinery::meta;
+use serde_json::{Value, json};
 
 use super::health;
 
@@ -35,11 +39,64 @@ pub(crate) fn end(status: &Value) -> Option<Timestamp> {
     })
 }
 
+/// Returns a Description in which the Jobs that report on another run have not started, or are skipped. A deployer reports
+/// such a Job while it is paused, cannot replace it, or has not seen the new [`RUN_ID`].
+pub(crate) fn of_current_run(description: &Value) -> Cow<'_, Value> {
+    let mut current = Cow::Borrowed(description);
+    let Some(id) = meta::annotation(description, RUN_ID) else {
+        return current;
+    };
+    let entries = Description::view(description).status().manifest_statuses();
+    for (index, status) in entries.iter().map(|it| it.observed_status()).enumerate() {
+        if status[RUN_ID].as_str().is_some_and(|it| it != id) {
+            let when = if status[RUN] == When::After.as_str() {
+                When::After
+            } else {
+                When::Before
+            };
+            let state = if run::skips(description, when) {
+                SKIPPED
+            } else {
+                when.as_str()
+            };
+            current.to_mut()["status"]["manifestStatuses"][index]["observedStatus"] = json!({RUN: state});
+        }
+    }
+    current
+}
+
+/// Returns whether a cluster is past the `before` Jobs of a Description's current spec.
+pub(crate) fn has_passed_before(description: &Value) -> bool {
+    let description = of_current_run(description);
+    let view = Description::view(&description);
+    let has_passed = |job: ManifestStatusView<'_>| {
+        let status = job.observed_status();
+        // An older deployer does not say which run a status is of, and reports the last one if it cannot replace that.
+        let is_applied = !cause::blames(view.status().reason().unwrap_or_default(), &job.feed());
+        match status[RUN].as_str() {
+            Some(when) if when == When::After.as_str() => true,
+            Some(_) => is_applied && is_done(status),
+            None => is_applied,
+        }
+    };
+    let mut jobs = view
+        .status()
+        .manifest_statuses()
+        .iter()
+        .filter(|it| run::is_job(it.json()));
+    view.is_observed()
+        && (view.is_success() || view.status().phase() == DescriptionPhase::Failure && jobs.all(has_passed))
+}
+
 /// Returns whether a Description reports a Job, also of a chart, that is not [done](is_done).
 pub(crate) fn any_unfinished(description: &Value) -> bool {
     let is_unfinished =
         |it: ManifestStatusView<'_>| fleet_api::run::is_job(it.json()) && !is_done(it.observed_status());
-    let mut entries = Description::view(description).status().manifest_statuses().iter();
+    let description = of_current_run(description);
+    let mut entries = Description::view(&description)
+        .status()
+        .manifest_statuses()
+        .iter();
     entries.any(|it| {
         is_unfinished(it)
             || items(&it.observed_status()["workloads"])
@@ -50,9 +107,55 @@ pub(crate) fn any_unfinished(description: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+
+    #[test]
+    fn a_job_counts_only_with_the_status_of_its_own_run() {
+        let job = |when: &str, id: Option<&str>, result: &str| json!({RUN: when, RUN_ID: id, "conditions": [{"type": result, "status": "True"}]});
+        let (own, other, refused) = (Some("2.2"), Some("1.1"), "Job shop/migrate: is invalid");
+        // The Description's ID and reason, the Job's status; then whether it has failed, is unfinished, and is passed.
+        for (id, reason, status, expected) in [
+            ("2.2", "", job("before", own, "Complete"), [false, false, true]),
+            ("2.2", "", job("before", own, "Failed"), [true, true, false]),
+            ("2.2", "", job("after", own, "Failed"), [true, true, true]),
+            ("2.2", "", job("before", other, "Complete"), [false, true, false]),
+            ("2.2", "", job("before", other, "Failed"), [false, true, false]),
+            (
+                "2.2",
+                "",
+                json!({RUN: SKIPPED, RUN_ID: "1.rollback"}),
+                [false, true, false],
+            ),
+            (
+                "3.rollback",
+                "",
+                job("before", own, "Failed"),
+                [false, false, true],
+            ),
+            ("2.2", "", job("before", None, "Complete"), [false, false, true]),
+            (
+                "2.2",
+                refused,
+                job("before", None, "Complete"),
+                [false, false, false],
+            ),
+            ("2.2", refused, Value::Null, [false, true, false]),
+        ] {
+            let entry = json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": "shop", "name": "migrate", "observedStatus": status});
+            let description = json!({"metadata": {"generation": 2, "annotations": {RUN_ID: id}},
+                "status": {"observedGeneration": 2, "phase": "Failure", "reason": reason, "manifestStatuses": [entry]}});
+            let has_failed = crate::rows::DescriptionRow::new(&description)
+                .state
+                .notices
+                .has_failed_job;
+            let actual = [
+                has_failed,
+                any_unfinished(&description),
+                has_passed_before(&description),
+            ];
+            assert_eq!(actual, expected, "{description}");
+        }
+    }
 
     #[test]
     fn a_job_ends_when_it_completes_or_at_its_deadline() {

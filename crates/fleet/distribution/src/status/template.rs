@@ -223,6 +223,7 @@ pub fn fold(clusters: &Clusters<'_>, manifest: &Value, lookups: Lookups<'_>) -> 
                 .iter()
                 .find(|it| it.state.same_object(&feed).is_some());
             let description = row.and_then(|it| (lookups.description)(it));
+            let description = description.as_deref().map(super::jobs::of_current_run);
             let entry = description
                 .as_deref()
                 .and_then(|it| Description::view(it).status_of(&feed));
