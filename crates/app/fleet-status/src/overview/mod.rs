@@ -42,6 +42,7 @@ pub use model::{
 pub use pods::{FailingPod, Probe, failing_pod, probes, workload_resource, workloads};
 pub(crate) use pods::{is_failing, unavailable_feeds};
 pub use sources::describe_applied;
+pub use subscriptions::undo_target;
 
 /// Marks the Team that `up --demo` creates.
 const SAMPLE_LABEL: &str = "tombolo.io/sample";
@@ -84,8 +85,8 @@ pub struct Snapshot {
     pub localizations: Vec<Arc<Value>>,
     /// Manifests and HelmCharts; `None` if they were not listed, and then overrides are not checked.
     pub templates: Option<FeedIndex>,
-    /// The UIDs of the Subscriptions whose history has an earlier revision.
-    pub revertible: BTreeSet<String>,
+    /// The [`undo_target`] of each unavailable Subscription, by its UID.
+    pub undo_targets: BTreeMap<String, u64>,
     /// The result of each of the [`probes`]: the failing pod, if any, or the error from querying the member.
     pub pods: BTreeMap<Probe, Result<Option<FailingPod>, String>>,
     pub hub: HubState,

@@ -40,6 +40,8 @@ pub struct FailingPod {
     pub pod: Value,
     /// The Events about it.
     pub events: Vec<Value>,
+    /// The StatefulSet that controls it, or null.
+    pub stateful_set: Value,
 }
 
 /// Returns the probes to run: at most three clusters for each unavailable workload, and 60 probes in total. Every feed
@@ -267,14 +269,37 @@ pub(super) fn cause(probe: &Probe, failing: &FailingPod) -> Option<PodCause> {
     })
 }
 
+/// Returns the command that deletes a StatefulSet's failing pod, if that has an outdated template. The StatefulSet waits for
+/// it to become ready before it replaces it; see "Forced rollback" in the Kubernetes documentation of StatefulSets.
+pub(super) fn delete_command(probe: &Probe, failing: &FailingPod) -> Option<String> {
+    let (pod, set) = (&failing.pod, &failing.stateful_set);
+    let is_outdated =
+        meta::label(pod, "controller-revision-hash")? != set["status"]["updateRevision"].as_str()?;
+    let ordinal: i64 = meta::name(pod).rsplit('-').next()?.parse().ok()?;
+    let first = |field| set.pointer(field).and_then(Value::as_i64).unwrap_or(0);
+    // A pod below the partition comes back with its old template.
+    let is_updated = ordinal.saturating_sub(first("/spec/ordinals/start"))
+        >= first("/spec/updateStrategy/rollingUpdate/partition");
+    let names = [&*probe.cluster, meta::namespace(pod), meta::name(pod)];
+    let [cluster, namespace, name] = names;
+    (is_outdated && is_updated && !cause(probe, failing)?.is_starting() && are_valid(&names))
+        .then(|| format!("kubectl --context {cluster} -n {namespace} delete pod {name}"))
+}
+
+/// Names that come from a member are checked, because a command will be pasted into a shell.
+fn are_valid(names: &[impl AsRef<str>]) -> bool {
+    names
+        .iter()
+        .all(|it| machinery::names::is_dns1123_subdomain(it.as_ref()).is_ok())
+}
+
 impl PodCause {
     /// Whether the pod appears to be merely starting.
     pub(super) fn is_starting(&self) -> bool {
         STARTING_REASONS.contains(&&*self.reason)
     }
 
-    /// Returns the command that prints the container's log, if it has run. The names come from a member and the command
-    /// will be pasted into a shell, so they must be valid names.
+    /// Returns the command that prints the container's log, if it has run.
     pub(super) fn logs_command(&self) -> Option<String> {
         let previous = match &*self.reason {
             "Restarting" => " --previous",
@@ -289,10 +314,7 @@ impl PodCause {
             self.container.as_ref()?,
         ];
         let [cluster, namespace, pod, container] = names;
-        let is_valid = names
-            .iter()
-            .all(|it| machinery::names::is_dns1123_subdomain(it).is_ok());
-        is_valid.then(|| {
+        are_valid(&names).then(|| {
             format!("tombolo logs --cluster {cluster} -n {namespace} {pod} -c {container}{previous}")
         })
     }

@@ -1,10 +1,11 @@
 //! The state and the problems of Subscriptions and their Rollouts. Causes are the controllers' own condition messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
 use fleet_api::feed::Feed;
+use fleet_api::revisions::RevisionSpec;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::view::unsigned;
 use fleet_api::{annotations, cause, reasons, revisions};
@@ -22,6 +23,9 @@ use super::{
 const KIND: &str = "Subscription";
 /// The state of a Subscription that is available in every cluster that is ready, but not in all.
 const CLUSTERS_NOT_READY: &str = "ClustersNotReady";
+/// The purpose of the hint that lets a StatefulSet's update go on.
+const DELETE_POD: &str =
+    "Delete the outdated pod, which its StatefulSet does not replace while it is not ready";
 /// A rollback is suggested after this long, or as soon as a pod fails.
 const ROLLBACK_HINT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
@@ -329,7 +333,9 @@ fn unavailable(
         .is_some_and(|it| snapshot.now.duration_since(it) > ROLLBACK_HINT_DELAY)
         && !triage::awaits_only_delivery(subscription);
     let is_frozen = meta::annotation(subscription, annotations::FROZEN_BY).is_some_and(|it| !it.is_empty());
-    if !is_frozen && (is_overdue || problem.pods.iter().any(|it| !it.is_starting())) {
+    // An undo would not replace such a pod either.
+    let is_stuck = problem.hints.iter().any(|it| it.purpose == DELETE_POD);
+    if !is_frozen && !is_stuck && (is_overdue || problem.pods.iter().any(|it| !it.is_starting())) {
         add_rollback_hint(snapshot, subscription, rollout, &mut problem);
     }
     problem
@@ -389,6 +395,11 @@ fn add_pod_causes(snapshot: &Snapshot, subscription: &Value, problem: &mut Probl
         .filter(|(probe, _)| probe.subscription == meta::uid(subscription));
     let mut failure = None;
     for (probe, outcome) in probes {
+        if let Ok(Some(failing)) = outcome
+            && let Some(command) = pods::delete_command(probe, failing)
+        {
+            problem.hint(DELETE_POD, command);
+        }
         let cause = match outcome {
             Ok(failing) => failing.as_ref().and_then(|it| pods::cause(probe, it)),
             Err(cause) => {
@@ -418,25 +429,51 @@ fn add_rollback_hint(
     rollout: Option<&Value>,
     problem: &mut Problem,
 ) {
-    let target = match rollout {
-        Some(rollout) => can_undo(rollout).then(|| cli_args(rollout)),
-        None => snapshot
-            .revertible
-            .contains(meta::uid(subscription))
-            .then(|| cli_args(subscription)),
+    let command = match rollout {
+        Some(rollout) => undo_command(rollout, subscription),
+        None => (snapshot.undo_targets.get(meta::uid(subscription))).map(|it| {
+            format!(
+                "tombolo rollout undo {} --to-revision {it}",
+                cli_args(subscription)
+            )
+        }),
     };
-    if let Some(target) = target {
-        problem.hint(ROLL_BACK, format!("tombolo rollout undo {target}"));
+    if let Some(command) = command {
+        problem.hint(ROLL_BACK, command);
     }
 }
 
-fn can_undo(rollout: &Value) -> bool {
+/// Returns the revision that an undo should restore: the last one that was available before the current content. There is
+/// none if an earlier revision was available with this content, since then no change is to blame. `is_edited` is whether the
+/// content is newer than the `history`.
+pub fn undo_target(subscription: &Value, history: &[RevisionSpec], is_edited: bool) -> Option<u64> {
+    let (newest, earlier) = history.split_last()?;
+    let mut available = (if is_edited { history } else { earlier })
+        .iter()
+        .filter(|it| was_available(subscription, it.number));
+    let is_current = |it: &RevisionSpec| newest.restored == Some(it.number) || it.content == newest.content;
+    if !is_edited && available.clone().any(is_current) {
+        return None;
+    }
+    available.next_back().map(|it| it.number)
+}
+
+fn was_available(subscription: &Value, revision: u64) -> bool {
+    let available = Subscription::view(subscription).status().available_revisions();
+    available.iter().any(|it| it == revision)
+}
+
+/// Returns the command that undoes a Rollout, if that leads to a revision that was available.
+fn undo_command(rollout: &Value, subscription: &Value) -> Option<String> {
     let status = Rollout::view(rollout).status();
-    status.undo_version().is_some()
-        && !matches!(
-            status.phase().known(),
-            Some(RolloutPhase::RollingBack | RolloutPhase::RolledBack)
-        )
+    let revision = status.revision_of(status.undo_version()?)?;
+    let is_undone = matches!(
+        status.phase().known(),
+        Some(RolloutPhase::RollingBack | RolloutPhase::RolledBack)
+    );
+    // A Rollout takes no `--to-revision`.
+    (!is_undone && was_available(subscription, revision.number))
+        .then(|| format!("tombolo rollout undo {}  # to {revision}", cli_args(rollout)))
 }
 
 /// Returns warnings for noteworthy conditions of a Subscription, which may be healthy otherwise.
@@ -463,17 +500,20 @@ fn warnings(subscription: &Value) -> impl Iterator<Item = Problem> {
 }
 
 pub(super) fn check_rollouts(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
-    let subscriptions = BTreeSet::from_iter(snapshot.subscriptions.iter().map(|it| key(it)));
-    let is_covered =
-        |rollout: &Value| snapshot.scope == Scope::Fleet || subscriptions.contains(&subscription_of(rollout));
+    let subscriptions = BTreeMap::from_iter(snapshot.subscriptions.iter().map(|it| (key(it), &**it)));
+    let is_covered = |rollout: &Value| {
+        snapshot.scope == Scope::Fleet || subscriptions.contains_key(&subscription_of(rollout))
+    };
     let covered = snapshot
         .rollouts
         .iter()
         .filter(|it| is_covered(it) && !meta::is_deleting(it));
-    problems.extend(covered.filter_map(|it| rollout_problem(it)));
+    problems.extend(
+        covered.filter_map(|it| rollout_problem(it, subscriptions.get(&subscription_of(it)).copied())),
+    );
 }
 
-fn rollout_problem(rollout: &Value) -> Option<Problem> {
+fn rollout_problem(rollout: &Value, subscription: Option<&Value>) -> Option<Problem> {
     use {RolloutPhase as Phase, Severity::Error, Severity::Warning};
     let progressing = condition(rollout, reasons::PROGRESSING);
     let (severity, reason, phrase) = match (
@@ -520,8 +560,10 @@ fn rollout_problem(rollout: &Value) -> Option<Problem> {
         ));
     }
     let command = |verb: &str| format!("tombolo rollout {verb} {}", cli_args(rollout));
-    if reason == reasons::ROLLOUT_FAILED && can_undo(rollout) {
-        problem.hint(ROLL_BACK, command("undo"));
+    if reason == reasons::ROLLOUT_FAILED
+        && let Some(undo) = subscription.and_then(|it| undo_command(rollout, it))
+    {
+        problem.hint(ROLL_BACK, undo);
     }
     match reason {
         reasons::ROLLOUT_FAILED | reasons::ROLLED_BACK => problem.hint("Retry", command("retry")),

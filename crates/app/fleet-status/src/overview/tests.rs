@@ -76,6 +76,7 @@ fn set_probe_results(snapshot: &mut Snapshot, pod: &Value, events: &[Value]) {
     let failing = FailingPod {
         pod: pod.clone(),
         events: events.to_vec(),
+        stateful_set: Value::Null,
     };
     snapshot.pods = probes(snapshot)
         .into_iter()
@@ -209,7 +210,7 @@ fn a_cluster_that_is_down_is_not_blamed_on_the_application() {
         cluster("b", "Unknown"),
         cluster("c", "True"),
     ]);
-    (snapshot.now, snapshot.revertible) = (at(600), BTreeSet::from(["u".to_owned()]));
+    (snapshot.now, snapshot.undo_targets) = (at(600), [("u".to_owned(), 1)].into());
     snapshot.tunnels = Some(BTreeSet::from(["a".to_owned()]));
     assert_eq!(
         reasons(&snapshot),
@@ -226,9 +227,9 @@ fn a_cluster_that_is_down_is_not_blamed_on_the_application() {
 
 #[test]
 fn a_rollback_is_suggested_once_a_pod_fails_or_a_minute_has_passed() {
-    let undo = ["tombolo rollout undo web -n default"];
+    let undo = ["tombolo rollout undo web -n default --to-revision 1"];
     let mut snapshot = fleet(&["a", "b"]);
-    snapshot.revertible.insert("u".to_owned());
+    snapshot.undo_targets.insert("u".to_owned(), 1);
     set_probe_results(&mut snapshot, &pod("p", waiting("ContainerCreating")), &[]);
     assert!(commands(&snapshot).is_empty());
     snapshot.now = at(61);
@@ -247,8 +248,80 @@ fn a_rollback_is_suggested_once_a_pod_fails_or_a_minute_has_passed() {
             "hints": [{"purpose": "Roll back", "command": undo[0]}],
         }])
     );
-    snapshot.revertible.clear();
+    snapshot.undo_targets.clear();
     assert!(commands(&snapshot).is_empty());
+}
+
+#[test]
+fn an_undo_goes_to_the_last_revision_that_was_available() {
+    // Each letter is the content of a revision.
+    for (contents, available, is_edited, expected) in [
+        ("ab", json!([1]), false, Some(1)),
+        ("abc", json!([1]), false, Some(1)),
+        ("abcb", json!([1]), false, Some(1)),
+        ("abc", json!([1, 2, 3]), false, Some(2)),
+        ("ab", json!([1, 2]), true, Some(2)),
+        ("ab", json!([]), false, None),
+        ("aba", json!([1]), false, None),
+        ("aba", json!([1, 2]), false, None),
+        ("a", json!([1]), false, None),
+    ] {
+        let history = Vec::from_iter((1..).zip(contents.chars()).map(|(number, it)| {
+            fleet_api::revisions::RevisionSpec {
+                number,
+                content: it.to_string(),
+                ..Default::default()
+            }
+        }));
+        let subscription = json!({"status": {"availableRevisions": available}});
+        assert_eq!(
+            undo_target(&subscription, &history, is_edited),
+            expected,
+            "{contents} {available}"
+        );
+    }
+}
+
+#[test]
+fn a_rollout_is_undone_only_to_a_revision_that_was_available() {
+    let mut snapshot = fleet(&["a"]);
+    snapshot.rollouts = vec![Arc::new(json!({
+        "kind": "Rollout", "metadata": {"namespace": "default", "name": "web"}, "spec": {"subscription": "web"},
+        "status": {"phase": "Failed", "stableVersion": "s", "targetVersion": "t",
+            "revisions": [{"version": "s", "number": 4, "commit": "main@1a2b"}]},
+    }))];
+    let retry = "tombolo rollout retry web -n default";
+    assert_eq!(commands(&snapshot), [retry]);
+    edit(&mut snapshot, json!({"status": {"availableRevisions": [4]}}));
+    let undo = "tombolo rollout undo web -n default  # to revision 4 (main@1a2b)";
+    assert_eq!(commands(&snapshot), [undo, retry]);
+}
+
+#[test]
+fn a_stateful_sets_outdated_pod_must_be_deleted_if_it_fails() {
+    let delete = "kubectl --context a -n shop delete pod web-1";
+    let undo = "tombolo rollout undo web -n default --to-revision 1";
+    for (name, hash, reason, partition, expected) in [
+        ("web-1", "old", "ImagePullBackOff", 0, delete),
+        ("web-1", "new", "ImagePullBackOff", 0, undo),
+        ("web-1", "old", "ContainerCreating", 0, undo),
+        ("web-1", "old", "ImagePullBackOff", 2, undo),
+        ("a;b-1", "old", "ImagePullBackOff", 0, undo),
+    ] {
+        let (mut snapshot, mut pod) = (fleet(&["a"]), pod(name, waiting(reason)));
+        (snapshot.now, snapshot.undo_targets) = (at(600), [("u".to_owned(), 1)].into());
+        meta::set_label(&mut pod, "controller-revision-hash", hash);
+        set_probe_results(&mut snapshot, &pod, &[]);
+        for failing in snapshot.pods.values_mut().flatten().flatten() {
+            failing.stateful_set = json!({"spec": {"updateStrategy": {"rollingUpdate": {"partition": partition}}},
+                "status": {"updateRevision": "new"}});
+        }
+        assert_eq!(
+            commands(&snapshot),
+            [expected],
+            "{name} {hash} {reason} {partition}"
+        );
+    }
 }
 
 #[test]
@@ -402,11 +475,6 @@ fn suggests_the_next_rollout_command() {
             json!({"phase": "Failed", "targetVersion": "b"}),
             &["RolloutFailed"],
             &["retry"],
-        ),
-        (
-            json!({"phase": "Failed", "targetVersion": "b", "stableVersion": "a"}),
-            &["RolloutFailed"],
-            &["undo", "retry"],
         ),
         (json!({"phase": "RolledBack"}), &["RolledBack"], &["retry"]),
         (

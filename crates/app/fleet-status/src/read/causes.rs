@@ -1,7 +1,7 @@
 //! Collects the slow part of a snapshot: why pods fail, whether there is a revision to roll back to, and the hub's own
 //! state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use application::history;
@@ -35,7 +35,7 @@ pub struct UnavailableItems {
 #[derive(Debug, Clone, Default)]
 pub struct Causes {
     pods: BTreeMap<Probe, Result<Option<FailingPod>, String>>,
-    revertible: BTreeSet<String>,
+    undo_targets: BTreeMap<String, u64>,
     hub: HubState,
 }
 
@@ -60,12 +60,18 @@ impl UnavailableItems {
             (probe, outcome)
         });
         let pods = FuturesUnordered::from_iter(probes).collect().await;
-        let mut revertible = BTreeSet::new();
+        let mut undo_targets = BTreeMap::new();
         for subscription in self.subscriptions {
             // A user who may not read the history cannot roll back either.
-            if history::can_undo(hub, &subscription).await.unwrap_or(false) {
-                revertible.insert(meta::uid(&subscription).to_owned());
-            }
+            let log = history::revision_log(hub, &subscription)
+                .await
+                .unwrap_or_default();
+            let target = |is_edited| overview::undo_target(&subscription, &log, is_edited);
+            // An edit becomes a revision only after a pause. Until then, an undo restores the newest one.
+            let is_edited = target(true) != target(false)
+                && history::undo_target(hub, &subscription).await.ok().flatten()
+                    == log.last().map(|it| it.number);
+            undo_targets.extend(target(is_edited).map(|it| (meta::uid(&subscription).to_owned(), it)));
         }
         let probe = self
             .covers_search
@@ -73,7 +79,7 @@ impl UnavailableItems {
         let hub = hub_state(&hub.client, probe.as_deref()).await;
         Causes {
             pods,
-            revertible,
+            undo_targets,
             hub,
         }
     }
@@ -118,6 +124,6 @@ pub(crate) async fn hub_state(client: &Client, search_probe: Option<&str>) -> Hu
 impl Causes {
     /// Completes a snapshot.
     pub fn add_to(self, snapshot: &mut Snapshot) {
-        (snapshot.pods, snapshot.revertible, snapshot.hub) = (self.pods, self.revertible, self.hub);
+        (snapshot.pods, snapshot.undo_targets, snapshot.hub) = (self.pods, self.undo_targets, self.hub);
     }
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use fleet_api::apps::DESCRIPTIONS;
 use fleet_api::feed::Feed;
-use fleet_api::kubernetes::SECRETS;
+use fleet_api::kubernetes::{SECRETS, STATEFUL_SETS};
 use fleet_api::labels::SUBSCRIPTION_UID;
 use fleet_api::names::CHILD_DEPLOYER_SECRET;
+use fleet_api::run::RUN_ID;
 use fleet_client::{Error, Hub};
 use http::{HeaderMap, HeaderValue};
 use k8s_client::{Client, ListOptions, ReadLimits};
@@ -129,6 +130,19 @@ pub(crate) async fn pods_of(
     }
 }
 
+async fn descriptions_in(
+    hub: &Hub,
+    cluster_namespace: &str,
+    subscription: &str,
+) -> Result<Vec<Value>, Error> {
+    let selector = ListOptions::labels(format!("{SUBSCRIPTION_UID}={subscription}"));
+    let listed = hub
+        .client
+        .list(&DESCRIPTIONS, Some(cluster_namespace), &selector)
+        .await;
+    Ok(listed.map_err(Error::hub("cannot list its Descriptions"))?.items)
+}
+
 /// Returns the workloads that feeds of the Subscription with this UID have in one cluster.
 pub(crate) async fn workloads_in(
     hub: &Hub,
@@ -138,12 +152,7 @@ pub(crate) async fn workloads_in(
 ) -> Result<Vec<(ApiResource, Feed)>, Error> {
     let mut descriptions = Vec::new();
     if feeds.iter().any(Feed::is_chart) {
-        let selector = ListOptions::labels(format!("{SUBSCRIPTION_UID}={subscription}"));
-        let listed = hub
-            .client
-            .list(&DESCRIPTIONS, Some(cluster_namespace), &selector)
-            .await;
-        descriptions = listed.map_err(Error::hub("cannot list its Descriptions"))?.items;
+        descriptions = descriptions_in(hub, cluster_namespace, subscription).await?;
     }
     Ok(feeds
         .iter()
@@ -164,6 +173,20 @@ async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Err
     let Some(pod) = pods.pop() else {
         return Ok(None);
     };
+    // The Job of an earlier run stays until it is the turn of the next.
+    if let Some(run) = meta::annotation(&pod, RUN_ID)
+        && let Ok(all) = descriptions_in(hub, &probe.cluster_namespace, &probe.subscription).await
+        && all.iter().all(|it| meta::annotation(it, RUN_ID) != Some(run))
+    {
+        return Ok(None);
+    }
+    let stateful_set = match meta::controller(&pod).filter(|it| it.kind == STATEFUL_SETS.kind) {
+        Some(owner) => member
+            .get(&STATEFUL_SETS, Some(meta::namespace(&pod)), &owner.name)
+            .await
+            .unwrap_or_default(),
+        None => Value::Null,
+    };
     let event_options = ListOptions {
         field_selector: format!("involvedObject.uid={}", meta::uid(&pod)),
         limit: MAX_OBJECTS,
@@ -174,7 +197,11 @@ async fn failing_pod(hub: &Hub, probe: &Probe) -> Result<Option<FailingPod>, Err
         .list(&EVENTS, Some(meta::namespace(&pod)), &event_options)
         .await;
     let events = events.map(|listed| listed.items).unwrap_or_default();
-    Ok(Some(FailingPod { pod, events }))
+    Ok(Some(FailingPod {
+        pod,
+        events,
+        stateful_set,
+    }))
 }
 
 #[test]

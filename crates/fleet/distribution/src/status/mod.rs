@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
 use fleet_api::cause::{Cause, Reason};
-use fleet_api::{annotations, apps, attachments, labels, reasons};
+use fleet_api::{annotations, apps, attachments, labels, reasons, revisions};
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::{conditions, meta};
@@ -116,6 +116,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     let aggregate = Aggregate::new(view);
     let mut conditions = aggregate.conditions_for(view);
     let generation = readiness::set(view, &mut conditions, aggregate.has_failed);
+    let available = aggregate.available_revisions(view);
     let mut patch = Map::from_iter(
         [
             (AGGREGATED, aggregate.aggregated),
@@ -126,6 +127,7 @@ pub fn plan(view: &View<'_>) -> Plan {
         ]
         .map(|(field, value)| (field.to_owned(), value)),
     );
+    patch.extend(available.map(|it| ("availableRevisions".to_owned(), json!(it))));
     let size = check_size(subscription, &patch);
     patch.retain(|field, value| match status[field].as_str() {
         Some(compacted) => value.to_string().as_str() != compacted,
@@ -299,6 +301,8 @@ struct Aggregate {
     shortened: Option<String>,
     /// The number of clusters in which everything is available.
     completed: usize,
+    /// The number of the other clusters that are not ready or are paused.
+    away: usize,
     /// The number of bound clusters.
     bound: usize,
     unapplied: Causes,
@@ -353,7 +357,25 @@ impl Aggregate {
                 aggregate.completed += group.size;
             }
         }
+        let is_away = |it: &&Group<'_>| {
+            it.is_offline || it.unapplied.is_some() && it.descriptions.iter().any(|it| it.is_paused)
+        };
+        aggregate.away = clusters.groups.iter().filter(is_away).map(|it| it.size).sum();
         aggregate
+    }
+
+    /// Returns `availableRevisions`, if the newest revision has become one of them.
+    fn available_revisions(&self, view: &View<'_>) -> Option<Vec<u64>> {
+        let newest = revisions::Name::current(view.subscription)?.number;
+        let known = Subscription::view(view.subscription)
+            .status()
+            .available_revisions();
+        let mut all = Vec::from_iter(known.iter());
+        let is_available = self.completed > 0 && self.completed + self.away >= self.bound;
+        (is_available && view.revision == Some(newest) && !all.contains(&newest)).then(|| {
+            all.push(newest);
+            all.split_off(all.len().saturating_sub(crate::revision::MAX_REVISIONS))
+        })
     }
 
     /// Counts the bound clusters and records their cluster-wide problems.

@@ -56,7 +56,7 @@ fn run_with(subscription: &Value, descriptions: &[Arc<Value>], bases: &[Arc<Valu
         })
     };
     plan(&View {
-        revision: None,
+        revision: Subscription::view(subscription).status().observed_revision(),
         subscription,
         descriptions: &descriptions
             .iter()

@@ -179,6 +179,10 @@ pub struct SubscriptionStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<i64>")]
     pub observed_revision: Option<u64>,
+    /// The last ten revisions that have been available in all clusters that were ready and not paused, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<i64>")]
+    pub available_revisions: Vec<u64>,
     /// The clusters that the Subscription is bound to, as sorted `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub binding_clusters: Vec<String>,

@@ -18,7 +18,8 @@ use crate::deployer::{Deployer, Job};
 use crate::index::IndexKey;
 
 /// The Subscription fields that aggregate what its clusters report.
-const AGGREGATED_STATUS: [&str; 5] = [
+const AGGREGATED_STATUS: [&str; 6] = [
+    "/status/availableRevisions",
     "/status/observedRevision",
     "/status/observedGeneration",
     "/status/aggregatedStatuses",

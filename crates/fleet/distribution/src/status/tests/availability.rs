@@ -255,3 +255,35 @@ fn a_workload_needs_its_delivered_replicas_unless_the_field_is_ignored() {
         assert_eq!(condition(&status, "Available")["status"], expected, "{object}");
     }
 }
+
+#[test]
+fn a_revision_is_recorded_once_it_is_available_in_all_clusters_that_are_ready() {
+    let starting = json!({"observedGeneration": 1, "replicas": 2, "unavailableReplicas": 2});
+    for (other, state, observed, known, expected) in [
+        ("b", ready(2), 12, json!([1]), json!([1, 12])),
+        ("lost", starting.clone(), 12, json!([]), json!([12])),
+        (
+            "b",
+            ready(2),
+            12,
+            json!(Vec::from_iter(1..=10)),
+            json!([2, 3, 4, 5, 6, 7, 8, 9, 10, 12]),
+        ),
+        ("b", starting, 12, json!([1]), Value::Null),
+        ("b", ready(2), 11, json!([1]), Value::Null),
+        ("b", ready(2), 12, json!([12]), Value::Null),
+    ] {
+        let mut subscription = subscription();
+        meta::set_annotation(&mut subscription, revisions::CURRENT, "12");
+        subscription["status"] = json!({"bindingClusters": ["ns-a/a", format!("ns-{other}/{other}")],
+            "observedRevision": observed, "availableRevisions": known});
+        let reports = [
+            description("a", "Success", &ready(2)),
+            description(other, "Success", &state),
+        ];
+        let Action::Patch { patch, .. } = &run(&subscription, &reports).actions[0] else {
+            panic!()
+        };
+        assert_eq!(patch["status"]["availableRevisions"], expected, "{subscription}");
+    }
+}
