@@ -10,7 +10,7 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use fleet_api::{kubernetes, secret};
 use futures::future::BoxFuture;
-use helm::{Error, Helm, Invocation, Model};
+use helm::{Admission, Error, Helm, Invocation, Model, Verdict, Write};
 use k8s_client::{Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -77,6 +77,8 @@ async fn run(invocation: Invocation<'_>) -> Result<(), String> {
     let namespace = arguments.iter().find_map(|it| it.strip_prefix("--namespace="));
     let release = Release {
         cluster: invocation.cluster,
+        admission: invocation.admission,
+        takes_ownership: arguments.iter().any(|it| it == "--take-ownership"),
         env: invocation.env,
         namespace: namespace.ok_or("no namespace")?,
         name: positional.next().ok_or("no release")?,
@@ -141,6 +143,8 @@ fn manifest(record: &Value) -> Result<Vec<Value>, String> {
 
 struct Release<'a> {
     cluster: &'a Client,
+    admission: &'a Admission,
+    takes_ownership: bool,
     env: &'a Env,
     namespace: &'a str,
     name: &'a str,
@@ -197,6 +201,9 @@ impl Release<'_> {
         });
         let (secrets, namespace) = (&kubernetes::SECRETS, Some(self.namespace));
         let written = if status.starts_with("pending-") {
+            if self.admission.review(Write::Revision(secret.clone())).await == Verdict::Refuse {
+                return Err("refused by the deployer".to_owned());
+            }
             self.cluster.create(secrets, namespace, &secret).await
         } else {
             self.cluster.replace(secrets, namespace, &name, &secret).await
@@ -213,7 +220,7 @@ impl Release<'_> {
             let live = self.cluster.get_opt(resource(object), namespace, name).await;
             let live = live.map_err(|error| error_text(&error))?;
             let is_foreign = live.is_some_and(|it| meta::annotation(&it, RELEASE_NAME) != Some(self.name));
-            if is_foreign && !known.iter().any(|it| meta::name(it) == name) {
+            if is_foreign && !self.takes_ownership && !known.iter().any(|it| meta::name(it) == name) {
                 return Err(format!(
                     "{name} exists and cannot be imported into the current release"
                 ));
@@ -259,7 +266,7 @@ impl Release<'_> {
         self.store(newest, "uninstalling").await?;
         for object in manifest(newest)?.iter().rev() {
             if meta::annotation(object, POLICY) != Some("keep") {
-                self.delete(resource(object), meta::name(object)).await?;
+                self.delete_object(object).await?;
             }
         }
         for record in &history {
@@ -267,6 +274,20 @@ impl Release<'_> {
                 .await?;
         }
         Ok(())
+    }
+
+    /// Deletes an object of a manifest, if the gateway would let that pass.
+    async fn delete_object(&self, object: &Value) -> Result<(), String> {
+        let (resource, name) = (resource(object), meta::name(object));
+        let live = self.cluster.get_opt(resource, Some(self.namespace), name).await;
+        let Some(live) = live.map_err(|error| error_text(&error))? else {
+            return Ok(());
+        };
+        match self.admission.review(Write::Delete(live)).await {
+            Verdict::Allow => self.delete(resource, name).await,
+            Verdict::Skip => Ok(()),
+            Verdict::Refuse => Err("refused by the deployer".to_owned()),
+        }
     }
 
     async fn delete(&self, resource: &ApiResource, name: &str) -> Result<(), String> {

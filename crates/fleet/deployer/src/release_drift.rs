@@ -67,6 +67,8 @@ pub struct ReleaseDrift {
     pub repaired: Vec<String>,
     /// Warnings about fields of the manifest that the member does not store.
     pub warnings: Vec<String>,
+    /// Warnings about what Helm did not do. The caller sets them after each check.
+    pub skipped: Vec<String>,
     /// Whether a missing object was created again.
     pub has_recreated: bool,
     /// The earlier repairs, for their backoff.

@@ -63,14 +63,16 @@ pub fn version(archive: &[u8]) -> Result<String, ArchiveError> {
 /// # Errors
 /// If the archive is invalid or such a file is not YAML.
 pub fn crds(archive: &[u8]) -> Result<Vec<Value>, ArchiveError> {
-    let mut found = documents(archive, |mut path| {
-        while let ["charts", _, rest @ ..] = path {
-            path = rest;
-        }
-        matches!(path, ["crds", .., file] if [".yaml", ".yml", ".json"].iter().any(|it| file.ends_with(it)))
-    })?;
+    let mut found = documents(archive, is_crd_file)?;
     found.retain(|object| meta::kind(object) == "CustomResourceDefinition");
     Ok(found)
+}
+
+pub(crate) fn is_crd_file(mut path: &[&str]) -> bool {
+    while let ["charts", _, rest @ ..] = path {
+        path = rest;
+    }
+    matches!(path, ["crds", .., file] if [".yaml", ".yml", ".json"].iter().any(|it| file.ends_with(it)))
 }
 
 /// Returns the files that `filter` selects by their path within the chart.

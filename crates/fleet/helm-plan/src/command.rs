@@ -12,6 +12,8 @@ use crate::spec::{self, Source, Target};
 pub const ARCHIVE: &str = "./chart.tgz";
 /// The arguments that make Helm print only its version.
 pub const VERSION: [&str; 2] = ["version", "--template={{.Version}}"];
+/// The flag of `install` and `upgrade` that skips Helm's check of who owns an existing object. Since Helm 3.17.
+pub const TAKE_OWNERSHIP: &str = "--take-ownership";
 /// The name of the one repository in [`repository_config`].
 const REPOSITORY: &str = "repository";
 
@@ -163,7 +165,14 @@ pub fn operation(
                 (is_set(options.disable_hooks()), "--no-hooks"),
             ],
         ),
-        Operation::Uninstall => ("uninstall", false, vec![(true, "--ignore-not-found")]),
+        Operation::Uninstall => (
+            "uninstall",
+            false,
+            vec![
+                (true, "--ignore-not-found"),
+                (is_set(options.disable_hooks()), "--no-hooks"),
+            ],
+        ),
     };
     flags.extend([(is_set(options.wait()) || is_atomic, wait), (is_atomic, rollback)]);
     let has_chart = matches!(operation, Operation::Install | Operation::Upgrade);
@@ -268,7 +277,12 @@ mod tests {
             ("replace", &[Install], "--replace", "--replace"),
             ("force", &[Upgrade], "--force-replace", "--force"),
             ("skipCRDs", &[Install, Upgrade], "--skip-crds", "--skip-crds"),
-            ("disableHooks", &[Install, Upgrade], "--no-hooks", "--no-hooks"),
+            (
+                "disableHooks",
+                &[Install, Upgrade, Uninstall],
+                "--no-hooks",
+                "--no-hooks",
+            ),
             (
                 "createNamespace",
                 &[Install],

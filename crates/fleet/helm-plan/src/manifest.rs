@@ -7,6 +7,10 @@ use serde_json::Value;
 /// The YAML document separator that Helm writes.
 pub(crate) const SEPARATOR: &str = "\n---";
 
+/// Starts the comment that holds an object which an uninstall must not delete. Helm keeps comments when it rewrites a
+/// revision, unlike annotations and unknown fields.
+const OMITTED: &str = "# apps.tombolo.io/omitted: ";
+
 /// The named objects of one document.
 pub(crate) fn objects(document: &str, namespace: &str) -> Vec<Value> {
     let mut objects = parse(document, namespace);
@@ -49,14 +53,36 @@ pub fn all_objects(manifest: &str, namespace: &str) -> Vec<Value> {
         .collect()
 }
 
-/// A manifest without the objects that `is_kept` selects. All other documents keep their text.
+/// The objects that [`without`] has omitted.
+pub(crate) fn omitted(manifest: &str) -> Vec<Value> {
+    let comments = manifest.lines().filter_map(|it| it.strip_prefix(OMITTED));
+    comments
+        .filter_map(|it| serde_json::from_slice(&fleet_api::secret::decode(&it.into())?).ok())
+        .collect()
+}
+
+/// Undoes [`without`].
+pub(crate) fn restored(manifest: &str) -> String {
+    let lines = manifest.split('\n').map(|line| match omitted(line).first() {
+        Some(object) => object.to_string(),
+        None => line.to_owned(),
+    });
+    Vec::from_iter(lines).join("\n")
+}
+
+/// A manifest in which the objects that `is_kept` selects are comments. All other documents keep their text.
 pub(crate) fn without(manifest: &str, namespace: &str, is_kept: impl Fn(&Value) -> bool) -> String {
     let mut documents = Vec::new();
     for document in manifest.split(SEPARATOR) {
         let objects = objects(document, namespace);
         if objects.iter().any(&is_kept) {
-            let others = objects.iter().filter(|it| !is_kept(it));
-            documents.extend(others.map(|it| format!("\n{it}")));
+            documents.extend(objects.iter().map(|it| {
+                if is_kept(it) {
+                    format!("\n{OMITTED}{}", fleet_api::secret::encode(it.to_string()))
+                } else {
+                    format!("\n{it}")
+                }
+            }));
         } else {
             documents.push(document.to_owned());
         }
@@ -69,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removes_only_the_kept_objects() {
+    fn removes_only_the_kept_objects_and_restores_them() {
         let manifest = "---\n# Source: a\nkind: A\nmetadata: {name: a}\n---\nkind: List\nitems:\n\
             - {kind: B, metadata: {name: b}}\n- {kind: C, metadata: {name: c, namespace: other}}\n---\n\
             kind: D\nmetadata: {name: d}\n";
@@ -80,6 +106,11 @@ mod tests {
             ("abcd", ""),
         ] {
             let remaining = without(manifest, "shop", |it| kept.contains(meta::name(it)));
+            assert_eq!(omitted(&remaining).len(), kept.len());
+            assert_eq!(
+                all_objects(&restored(&remaining), "shop"),
+                all_objects(manifest, "shop")
+            );
             let remaining = remaining.split(SEPARATOR).flat_map(|it| objects(it, "shop"));
             let names: Vec<_> = remaining.map(|it| meta::namespaced_name(&it)).collect();
             assert_eq!(names.join(" "), expected);

@@ -14,7 +14,9 @@ use crate::stored::StoredRevision;
 /// The origin of a release that Tombolo installed.
 pub const CREATED: &str = "created";
 /// The origin of a release that existed before.
-const ADOPTED: &str = "adopted";
+pub const ADOPTED: &str = "adopted";
+/// The label that records `disableHooks` for an uninstall that outlives the HelmRelease.
+pub const NO_HOOKS: &str = "apps.tombolo.io/disable-hooks";
 
 /// Returns the label selector for the Secrets that may have markers.
 pub fn selector() -> String {
@@ -54,6 +56,17 @@ pub fn marked(stored: &StoredRevision, origin: &str, release: &Value, all: &[Arc
         meta::set_annotation(&mut secret, KEEP, "true");
     } else {
         meta::ensure_annotations(&mut secret).remove(KEEP);
+    }
+    if users().any(|it| {
+        fleet_api::apps::HelmRelease::view(it)
+            .spec()
+            .options()
+            .disable_hooks()
+            == Some(true)
+    }) {
+        meta::set_label(&mut secret, NO_HOOKS, "true");
+    } else {
+        meta::ensure_labels(&mut secret).remove(NO_HOOKS);
     }
     meta::set_label(&mut secret, ORIGIN, origin);
     secret

@@ -68,6 +68,16 @@ pub fn is_locked(error: &str) -> bool {
     error.contains("another operation") || error.contains("name that is still in use")
 }
 
+/// Returns whether Helm did nothing because an object exists that it does not know as one of the release.
+pub fn is_ownership_conflict(error: &str) -> bool {
+    error.contains("cannot be imported into the current release")
+}
+
+/// Returns whether this version of Helm lacks a flag.
+pub fn is_unknown_flag(error: &str) -> bool {
+    error.starts_with("unknown flag")
+}
+
 /// Truncates a text to fit into a status.
 pub fn truncate(text: &str) -> String {
     match text.floor_char_boundary(TEXT_LIMIT) {

@@ -26,7 +26,7 @@ pub struct View<'a> {
     pub now: Timestamp,
 }
 
-/// One step. Plan again after `Pull`, `Unlock` and `FinishUninstall`.
+/// One step. Plan again after `Pull`, `Unlock` and `Restore`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// The release is in the desired state.
@@ -43,8 +43,8 @@ pub enum Step {
     Unlock,
     /// Another process's operation may still be running, for this long.
     Wait(Duration),
-    /// An uninstall was interrupted: run it again.
-    FinishUninstall,
+    /// Give up an uninstall that has failed or was interrupted.
+    Restore,
     /// The release belongs to someone else and has this other chart.
     Conflict(String),
 }
@@ -68,8 +68,8 @@ pub fn step(view: &View<'_>) -> Step {
     if stored.is_pending() {
         return locked_for(view, stored).map_or(Step::Unlock, Step::Wait);
     }
-    if stored.info.status == "uninstalling" {
-        return Step::FinishUninstall;
+    if stored.info.status == "uninstalling" || !stored.omitted().is_empty() {
+        return Step::Restore;
     }
     if stored.info.status != "deployed" {
         return pull_or(version, Step::Upgrade);
@@ -206,7 +206,7 @@ mod tests {
             ("deployed", Step::Adopt),
             ("failed", Step::Upgrade),
             ("uninstalled", Step::Install),
-            ("uninstalling", Step::FinishUninstall),
+            ("uninstalling", Step::Restore),
             ("pending-rollback", Step::Wait(Duration::from_secs(600))),
         ] {
             assert_eq!(

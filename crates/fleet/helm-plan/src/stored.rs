@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use fleet_api::{annotations, secret};
-use machinery::json::items;
+use machinery::json::{equal, items, text};
 use machinery::meta;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -128,10 +128,12 @@ impl StoredRevision {
 
     /// The objects that an uninstall deletes. Those without a namespace get the release's, whatever their scope.
     pub fn objects(&self) -> Vec<Value> {
-        let documents = self.manifest.split(manifest::SEPARATOR);
-        documents
-            .flat_map(|text| manifest::objects(text, meta::namespace(&self.secret)))
-            .collect()
+        self.objects_in(meta::namespace(&self.secret))
+    }
+
+    /// Like [`Self::objects`] for a release in this namespace.
+    pub fn objects_in(&self, namespace: &str) -> Vec<Value> {
+        manifest::all_objects(&self.manifest, namespace)
     }
 
     /// The Secret with some objects removed from its manifest, so that an uninstall leaves them alone.
@@ -150,6 +152,69 @@ impl StoredRevision {
         Ok(secret)
     }
 
+    /// The objects that [`Self::without_objects`] has removed.
+    pub fn omitted(&self) -> Vec<Value> {
+        manifest::omitted(&self.manifest)
+    }
+
+    /// Returns the Secret as it was before an uninstall began. If Helm has started it, objects may be missing, so the
+    /// status becomes `failed`.
+    ///
+    /// # Errors
+    /// If the Secret cannot be decoded.
+    pub fn restored(&self) -> Result<Value, DecodeError> {
+        let mut secret = if self.info.status == "uninstalling" {
+            self.unlocked()?
+        } else {
+            self.secret.clone()
+        };
+        let mut record: Value = unpack(&secret)?;
+        record["manifest"] = json!(manifest::restored(&self.manifest));
+        secret["data"]["release"] = pack(&record);
+        Ok(secret)
+    }
+
+    /// The CRDs in `crds/` of the chart. Helm does not store those of subcharts.
+    pub fn crds(&self) -> Vec<Value> {
+        let record: Value = unpack(&self.secret).unwrap_or_default();
+        let files = items(&record["chart"]["files"])
+            .filter(|it| crate::archive::is_crd_file(&Vec::from_iter(text(&it["name"]).split('/'))));
+        let texts = files.filter_map(|it| String::from_utf8(secret::decode(&it["data"])?).ok());
+        let mut objects = Vec::from_iter(texts.flat_map(|it| manifest::all_objects(&it, "")));
+        objects.retain(|it| meta::kind(it) == "CustomResourceDefinition");
+        objects
+    }
+
+    /// Returns whether two revisions have the same values and chart. Helm does not store subcharts, so with those the
+    /// rendered objects are compared.
+    pub fn has_content_of(&self, other: &Self) -> bool {
+        let [a, b] = [self, other].map(|it| {
+            let chart = &unpack::<Value>(&it.secret).unwrap_or_default()["chart"];
+            let files = items(&chart["templates"]).chain(items(&chart["files"]));
+            let files = Value::from_iter(files.map(|it| (text(&it["name"]), it["data"].clone())));
+            let mut objects = [it.objects(), it.hooks()].concat();
+            for object in &mut objects {
+                meta::ensure_labels(object).retain(|key, _| !key.starts_with("helm.toolkit.fluxcd.io/"));
+            }
+            let has_subcharts = it
+                .manifest
+                .lines()
+                .any(|it| it.starts_with("# Source: ") && it.contains("/charts/"));
+            let is_complete = !has_subcharts && chart["metadata"]["dependencies"].is_null();
+            (is_complete.then(|| json!([files, chart["values"]])), objects)
+        });
+        // Flux appends the commit to the version.
+        self.chart.version.split('+').next() == other.chart.version.split('+').next()
+            && self.chart.name == other.chart.name
+            && equal(&self.values, &other.values)
+            && (a.0.is_some() && a.0 == b.0 || a.1 == b.1)
+    }
+
+    /// Returns the namespace of the release, which differs from the Secret's if Flux has a `storageNamespace`.
+    pub fn release_namespace(&self) -> String {
+        text(&unpack::<Value>(&self.secret).unwrap_or_default()["namespace"]).to_owned()
+    }
+
     /// The objects of the hooks, except those that only `helm test` runs. They get a namespace like [`Self::objects`].
     pub fn hooks(&self) -> Vec<Value> {
         let record: Value = unpack(&self.secret).unwrap_or_default();
@@ -160,12 +225,12 @@ impl StoredRevision {
             .collect()
     }
 
-    /// Whether a hook runs after an upgrade, and may complete the release's objects.
-    pub fn has_post_upgrade_hook(&self) -> bool {
+    /// Whether a hook runs at an event, such as `post-upgrade`.
+    pub fn has_hook(&self, event: &str) -> bool {
         let record: Value = unpack(&self.secret).unwrap_or_default();
         items(&record["hooks"])
             .flat_map(|it| items(&it["events"]))
-            .any(|it| it == "post-upgrade")
+            .any(|it| it == event)
     }
 
     /// Whether Helm refuses to touch the release because an operation has not finished.
@@ -238,6 +303,53 @@ mod tests {
             error.to_string(),
             "Secret shop/web.v1 does not contain a Helm release"
         );
+    }
+
+    fn with(changes: &Value) -> StoredRevision {
+        let mut secret = revision(1, "deployed");
+        let mut record: Value = unpack(&secret).unwrap();
+        machinery::patch::merge_patch(&mut record, changes);
+        secret["data"]["release"] = pack(&record);
+        StoredRevision::from_secret(secret).unwrap()
+    }
+
+    #[test]
+    fn a_restored_revision_has_all_its_objects() {
+        for (status, expected) in [("uninstalling", "failed"), ("deployed", "deployed")] {
+            let whole = with(&json!({"info": {"status": status}, "manifest": "---\nmetadata: {name: a}\n"}));
+            let prepared = StoredRevision::from_secret(whole.without_objects(|_| true).unwrap()).unwrap();
+            assert_eq!(
+                (prepared.objects(), prepared.omitted()),
+                (vec![], whole.objects())
+            );
+            let restored = StoredRevision::from_secret(prepared.restored().unwrap()).unwrap();
+            assert_eq!(
+                (restored.objects(), restored.omitted()),
+                (whole.objects(), vec![])
+            );
+            assert_eq!(restored.info.status, expected);
+        }
+    }
+
+    #[test]
+    fn revisions_are_equal_by_their_templates_or_their_objects() {
+        let base = with(&json!({"manifest": "metadata: {name: a}"}));
+        let edited = json!({"templates": [{"name": "a", "data": "YQ=="}]});
+        let labelled = "metadata: {name: a, labels: {helm.toolkit.fluxcd.io/name: web}}";
+        for (changes, expected) in [
+            (json!({"manifest": "metadata: {name: random}"}), true),
+            (json!({"manifest": labelled, "chart": edited}), true),
+            (json!({"manifest": "metadata: {name: b}", "chart": edited}), false),
+            (
+                json!({"manifest": "# Source: web/charts/db/a\nmetadata: {name: b}"}),
+                false,
+            ),
+            (json!({"config": {"a": 2}}), false),
+            (json!({"chart": {"metadata": {"version": "1.0.0+abc"}}}), true),
+            (json!({"chart": {"metadata": {"version": "1.0.1"}}}), false),
+        ] {
+            assert_eq!(base.has_content_of(&with(&changes)), expected, "{changes}");
+        }
     }
 
     #[test]

@@ -2,28 +2,36 @@
 //!
 //! Helm therefore gets no credential, works the same through the tunnel and against an in-process control plane, and
 //! cannot write once the process that started it is gone. client-go sends no token over plain HTTP, so a random path
-//! prefix keeps other local users out.
+//! prefix keeps other local users out. New revisions and deletions pass the [`Admission`] first.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use clock::Env;
+use clock::{Env, MutexExt as _};
+use fleet_api::annotations::ORIGIN;
 use http::header::{ACCEPT, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING, USER_AGENT};
-use http::{Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use k8s_client::{Body, BoxError, Client};
+use kube_http::decode::{BodyFormat, decode};
 use kube_http::listen::{Limits, serve_connections};
+use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
+use crate::admission::{Admission, Verdict, Write};
+
+/// The type of the Secrets that hold revisions.
+const REVISION_TYPE: &str = "helm.sh/release.v1";
 /// The request size limit. kube-apiserver accepts 3 MiB.
 const REQUEST_LIMIT: usize = 8 << 20;
 
@@ -55,16 +63,21 @@ impl Gateway {
     }
 
     /// Never returns. Dropping the future closes every connection.
-    pub(crate) async fn serve(&self, cluster: &Client) {
+    pub(crate) async fn serve(&self, cluster: &Client, admission: &Admission) {
+        let upstream = Arc::new(Upstream {
+            cluster: cluster.clone(),
+            admission: admission.clone(),
+            spared: Mutex::default(),
+        });
         serve_connections(
             &self.listener,
             Limits::default().with_reserved_descriptors(),
             |stream, _| {
-                let (cluster, prefix) = (cluster.clone(), Arc::clone(&self.prefix));
+                let (upstream, prefix) = (Arc::clone(&upstream), Arc::clone(&self.prefix));
                 let service = service_fn(move |request| {
-                    let (cluster, prefix) = (cluster.clone(), Arc::clone(&prefix));
+                    let (upstream, prefix) = (Arc::clone(&upstream), Arc::clone(&prefix));
                     async move {
-                        let response = forward(&cluster, &prefix, request).await;
+                        let response = forward(&upstream, &prefix, request).await;
                         let bad_gateway =
                             |error: BoxError| failure(StatusCode::BAD_GATEWAY, &Chain(&*error).to_string());
                         Ok::<_, Infallible>(response.unwrap_or_else(bad_gateway))
@@ -77,8 +90,79 @@ impl Gateway {
     }
 }
 
+struct Upstream {
+    cluster: Client,
+    admission: Admission,
+    /// The paths whose deletion was skipped since the last revision. Helm may wait for them to be gone.
+    spared: Mutex<BTreeSet<String>>,
+}
+
+impl Upstream {
+    /// Returns the response to a request that must not reach the cluster.
+    async fn admit(&self, request: &mut Request<Bytes>) -> Result<Option<Response<Body>>, BoxError> {
+        let path = request.uri().path().to_owned();
+        let is_revision = path.contains("/secrets/sh.helm.release.v1.");
+        let write = match *request.method() {
+            Method::GET if self.spared.locked().contains(&path) => {
+                return Ok(Some(failure(StatusCode::NOT_FOUND, "not found")));
+            }
+            Method::POST if path.starts_with("/api/v1/") && path.ends_with("/secrets") => {
+                let secret = body_of(request)?;
+                if secret["type"] != REVISION_TYPE {
+                    return Ok(None);
+                }
+                self.spared.locked().clear();
+                Some(Write::Revision(secret))
+            }
+            Method::DELETE if !is_revision => self.get(&path).await?.map(Write::Delete),
+            // `force` replaces an object, and would drop its origin.
+            Method::PUT if !is_revision => {
+                let live = self.get(&path).await?.unwrap_or_default();
+                if let Some(origin) = meta::annotation(&live, ORIGIN) {
+                    let mut object = body_of(request)?;
+                    meta::set_annotation(&mut object, ORIGIN, origin);
+                    *request.body_mut() = object.to_string().into();
+                    request
+                        .headers_mut()
+                        .insert(CONTENT_TYPE, "application/json".parse()?);
+                }
+                None
+            }
+            _ => None,
+        };
+        let Some(write) = write else { return Ok(None) };
+        Ok(match self.admission.review(write).await {
+            Verdict::Allow => None,
+            Verdict::Refuse => Some(failure(StatusCode::FORBIDDEN, "refused by the deployer")),
+            Verdict::Skip => {
+                self.spared.locked().insert(path);
+                Some(respond(
+                    StatusCode::OK,
+                    &json!({"apiVersion": "v1", "kind": "Status", "status": "Success"}),
+                ))
+            }
+        })
+    }
+
+    async fn get(&self, path: &str) -> Result<Option<Value>, k8s_client::Error> {
+        match self.cluster.get_path(path).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            live => live.map(Some),
+        }
+    }
+}
+
+/// Helm sends its Secrets as protobuf.
+fn body_of(request: &Request<Bytes>) -> Result<Value, BoxError> {
+    let content_type = request
+        .headers()
+        .get(CONTENT_TYPE)
+        .map_or(Ok("application/json"), |it| it.to_str())?;
+    Ok(decode(BodyFormat::from_content_type(content_type)?, request.body())?.0)
+}
+
 async fn forward(
-    cluster: &Client,
+    upstream: &Upstream,
     prefix: &str,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, BoxError> {
@@ -97,6 +181,12 @@ async fn forward(
             request.headers_mut().insert(name, value.clone());
         }
     }
+    if upstream.admission.is_enabled()
+        && let Some(response) = upstream.admit(&mut request).await?
+    {
+        return Ok(response);
+    }
+    let cluster = &upstream.cluster;
     let is_watch = parts
         .uri
         .query()
@@ -119,6 +209,10 @@ fn full_body(bytes: Bytes) -> Body {
 
 fn failure(code: StatusCode, message: &str) -> Response<Body> {
     let status = json!({"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": code.as_u16(), "message": message});
+    respond(code, &status)
+}
+
+fn respond(code: StatusCode, status: &Value) -> Response<Body> {
     let response = Response::builder()
         .status(code)
         .header(CONTENT_TYPE, "application/json");
@@ -168,9 +262,59 @@ mod tests {
                 assert!(get(path).await.starts_with("HTTP/1.1 403"), "{path}");
             }
         };
+        let admission = Admission::default();
         tokio::select! {
             () = requests => {}
-            () = gateway.serve(&cluster) => panic!("the gateway stopped"),
+            () = gateway.serve(&cluster, &admission) => panic!("the gateway stopped"),
+        }
+    }
+
+    #[tokio::test]
+    async fn revisions_and_deletions_reach_the_cluster_only_if_they_are_allowed() {
+        let live = tower::service_fn(|_: Request<Full<Bytes>>| async move {
+            let object = json!({"metadata": {"annotations": {ORIGIN: "adopted"}}});
+            Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(object.to_string()))))
+        });
+        let (admission, mut requests) = Admission::channel();
+        let upstream = Upstream {
+            cluster: Client::from_service(live),
+            admission,
+            spared: Mutex::default(),
+        };
+        let (object, secrets) = ("/api/v1/namespaces/a", "/api/v1/namespaces/a/secrets");
+        let revision = json!({"type": REVISION_TYPE});
+        for (method, path, body, verdict, expected) in [
+            (Method::DELETE, object, json!({}), Some(Verdict::Allow), None),
+            (
+                Method::DELETE,
+                object,
+                json!({}),
+                Some(Verdict::Refuse),
+                Some(403),
+            ),
+            (Method::GET, object, json!({}), None, None),
+            (Method::DELETE, object, json!({}), Some(Verdict::Skip), Some(200)),
+            (Method::GET, object, json!({}), None, Some(404)),
+            (Method::POST, secrets, json!({"type": "Opaque"}), None, None),
+            (Method::POST, secrets, revision, Some(Verdict::Refuse), Some(403)),
+            (Method::GET, object, json!({}), None, None),
+            (Method::PUT, object, json!({}), None, None),
+        ] {
+            let request = Request::builder().method(&method).uri(path);
+            let mut request = request.body(Bytes::from(body.to_string())).unwrap();
+            let decide = async {
+                if let Some(verdict) = verdict {
+                    requests.recv().await.unwrap().1.send(verdict).unwrap();
+                }
+            };
+            let (response, ()) = tokio::join!(upstream.admit(&mut request), decide);
+            assert_eq!(
+                response.unwrap().map(|it| it.status().as_u16()),
+                expected,
+                "{method} {path}"
+            );
+            let sent = body_of(&request).unwrap();
+            assert_eq!(meta::annotation(&sent, ORIGIN).is_some(), method == Method::PUT);
         }
     }
 }

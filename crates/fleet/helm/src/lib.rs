@@ -5,6 +5,7 @@
 //! `helm-plan` crate decides what to run and what to report. This crate does not build clients or decide who deploys: the
 //! caller passes that as a [`Mode`].
 
+mod admission;
 mod error;
 mod gateway;
 mod program;
@@ -13,6 +14,7 @@ mod releases;
 
 pub use helm_plan::command::Schema;
 
+pub use crate::admission::{Admission, Verdict, Write};
 pub use crate::error::Error;
 pub use crate::program::{Helm, Invocation, Model, Options};
 pub use crate::pull::Chart;

@@ -16,6 +16,7 @@ use runtime::subprocess::{Limits, Workspace};
 use serde_json::Value;
 use tokio::sync::{OnceCell, Semaphore};
 
+use crate::admission::Admission;
 use crate::error::Error;
 use crate::gateway::Gateway;
 use crate::pull::{Chart, PullCache};
@@ -73,6 +74,8 @@ pub struct Invocation<'a> {
     pub content: Option<(&'a str, &'a Value)>,
     /// The cluster of the release.
     pub cluster: &'a Client,
+    /// Must be asked before a revision is created and before an object is deleted.
+    pub admission: &'a Admission,
     /// The clock and the random number source.
     pub env: &'a Env,
 }
@@ -228,7 +231,11 @@ impl Helm {
         stop: &CancellationToken,
     ) -> Result<(), Error> {
         let major = self.major(stop).await?;
-        let arguments = command::operation(major, job.operation, job.target, job.spec, self.0.options.schema);
+        let mut arguments =
+            command::operation(major, job.operation, job.target, job.spec, self.0.options.schema);
+        if job.takes_ownership {
+            arguments.insert(1, command::TAKE_OWNERSHIP.to_owned());
+        }
         if let Some(model) = &self.0.model {
             let content = job
                 .content
@@ -237,6 +244,7 @@ impl Helm {
                 arguments: &arguments,
                 content,
                 cluster,
+                admission: &job.admission,
                 env,
             });
             return stop
@@ -258,7 +266,7 @@ impl Helm {
                 Err(Error::Failed(text)) => Err(Error::Failed(text.replace(&gateway.url, ""))),
                 other => other.map(drop),
             },
-            () = gateway.serve(cluster) => unreachable!("it serves until it is dropped"),
+            () = gateway.serve(cluster, &job.admission) => unreachable!("it serves until it is dropped"),
         }
     }
 }
@@ -309,6 +317,9 @@ pub(crate) struct Job<'a> {
     pub(crate) spec: &'a Value,
     /// The chart and its values, unless it is an uninstall.
     pub(crate) content: Option<(&'a Chart, &'a Value)>,
+    pub(crate) admission: Admission,
+    /// Whether the admission checks who owns existing objects, in place of Helm.
+    pub(crate) takes_ownership: bool,
 }
 
 #[cfg(test)]

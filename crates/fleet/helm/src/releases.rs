@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use clock::{Backoff, Env, MutexExt as _};
 use deployer::{Deployer, ReleaseDrift};
+use fleet_api::annotations::SYNC;
 use fleet_api::apps::Description;
 use fleet_api::{apps, pause};
 use futures::FutureExt as _;
@@ -120,6 +121,7 @@ impl Releases {
             queue: queue(),
             reports: queue(),
             records: Mutex::default(),
+            rendered: Mutex::default(),
             locks: Mutex::default(),
             watches: Watches::default(),
         };
@@ -161,6 +163,9 @@ struct Record {
     pause: Option<pause::Confirmation>,
 }
 
+/// The objects that Helm has rendered for a UID and generation of a HelmRelease.
+type Rendered = ((String, i64), Vec<deployer::plan::ObjectId>);
+
 /// When a HelmRelease that failed is tried again.
 #[derive(Clone)]
 struct Retry {
@@ -197,6 +202,8 @@ struct Controller<'a> {
     reports: Queue<String>,
     /// By HelmRelease.
     records: Mutex<BTreeMap<String, Record>>,
+    /// What the chart of each HelmRelease rendered, until that is deployed.
+    rendered: Mutex<BTreeMap<String, Rendered>>,
     /// The releases being reconciled. Two HelmReleases may name the same one.
     locks: Mutex<Vec<Target>>,
     watches: Watches,
@@ -235,6 +242,20 @@ impl Controller<'_> {
                 self.queue.add_after(meta::name(&release).to_owned(), delay);
             }
         }
+        // The hub passes neither an edit nor a `tombolo sync` on to a terminating HelmRelease.
+        let [before, after] = [&change.old, &change.new].map(|it| {
+            it.as_deref()
+                .map(|it| (meta::generation(it), meta::annotation(it, SYNC)))
+        });
+        if before != after {
+            for release in self
+                .releases_of(change.object())
+                .iter()
+                .filter(|it| meta::is_deleting(it))
+            {
+                self.retry_now(release);
+            }
+        }
         // A Team's releases fail until its namespaces and RoleBindings exist.
         if let Some(team) = fleet_api::teams::set_up_by(change.object())
             .filter(|_| Description::view(change.object()).is_success())
@@ -245,17 +266,21 @@ impl Controller<'_> {
                 .iter()
                 .filter(|it| fleet_api::teams::of(it) == Some(team))
             {
-                let name = meta::name(release).to_owned();
-                self.records()
-                    .entry(name.clone())
-                    .and_modify(|it| it.retry = None);
-                self.queue.add(name);
+                self.retry_now(release);
             }
         }
         // An uninstall may be waiting for custom resources of the chart's CRDs to be deleted.
         if !Description::view(change.object()).is_helm() {
             self.requeue_removals();
         }
+    }
+
+    fn retry_now(&self, release: &Value) {
+        let name = meta::name(release).to_owned();
+        self.records()
+            .entry(name.clone())
+            .and_modify(|it| it.retry = None);
+        self.queue.add(name);
     }
 
     fn releases_of(&self, description: &Value) -> Vec<Arc<Value>> {

@@ -178,12 +178,14 @@ fn add_changes(cluster: &mut ClusterChange, mut before: Vec<Value>, after: &[Val
 pub(super) fn data_notes(clusters: &[ClusterChange]) -> Vec<Note> {
     let mut lost: BTreeMap<&Feed, BTreeSet<&str>> = BTreeMap::new();
     for cluster in clusters {
-        let is_removed = |feed: &&Feed| {
+        let has = |feed: &Feed, kind| {
             cluster
                 .objects
                 .iter()
-                .any(|it| it.object == **feed && it.kind == ChangeKind::Removed)
+                .any(|it| it.object.is_same(feed) && it.kind == kind)
         };
+        // One that is added too moves between the application's manifests and charts.
+        let is_removed = |feed: &&Feed| has(feed, ChangeKind::Removed) && !has(feed, ChangeKind::Added);
         for feed in cluster.lost_data.iter().filter(is_removed) {
             lost.entry(feed).or_default().insert(&cluster.cluster.name);
         }

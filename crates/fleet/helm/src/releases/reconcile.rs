@@ -4,9 +4,13 @@
 mod drift;
 mod guard;
 mod identity;
+mod import;
 mod pause;
 mod pull;
 mod remove;
+mod siblings;
+mod skipped;
+mod takeover;
 mod values;
 
 use std::sync::{Arc, Mutex};
@@ -23,15 +27,17 @@ use helm_plan::spec::{DesiredRelease, SpecError, Target};
 use helm_plan::status::{self, Failure, State};
 use helm_plan::stored::{self, StoredRevision};
 use helm_plan::workload::Workload;
-use helm_plan::{archive, markers, output};
+use helm_plan::{markers, output};
 use k8s_client::{EventType, ListOptions, Outcome, Patch};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use self::guard::Run;
 use super::report::read_workload;
 use super::{Controller, Mode, Record, Retry, generation, retry_key};
+use crate::admission::Admission;
 use crate::error::Error;
 use crate::program::Job;
 use crate::pull::Chart;
@@ -45,6 +51,9 @@ const MAX_BACKOFF: Duration = Duration::from_hours(1);
 /// The maximum delay after any other failure.
 const MAX_IDLE_BACKOFF: Duration = Duration::from_mins(5);
 
+/// How often the deployer is asked about an uninstall that has failed, because the release may be wanted again.
+const UNINSTALL_POLL: Duration = Duration::from_secs(15);
+
 /// Why a pass ended early.
 enum PassError {
     /// The release failed, and backs off.
@@ -56,6 +65,8 @@ enum PassError {
     Member(k8s_client::Error),
     /// A request to the hub failed.
     Hub(k8s_client::Error),
+    /// An uninstall that has failed is still due, and is tried again after this time.
+    BackingOff(Duration),
     /// The controller is stopping.
     Interrupted,
 }
@@ -102,6 +113,7 @@ impl Controller<'_> {
         Box::pin(async move {
             let Some(release) = self.releases.get(Some(&self.config.namespace), &name) else {
                 self.records().remove(&name);
+                self.rendered.locked().remove(&name);
                 self.watches.retain(&self.records());
                 return Outcome::Done;
             };
@@ -111,7 +123,10 @@ impl Controller<'_> {
             let retry = self.records().get(&name).and_then(|it| it.retry.clone());
             let pauses = self.pauses_of(&release);
             let retry = retry.filter(|it| pauses.is_none() && it.retry_key == retry_key(&release));
-            if let Some(retry) = retry.as_ref().filter(|it| it.due > Instant::now()) {
+            if let Some(retry) = retry
+                .as_ref()
+                .filter(|it| it.due > Instant::now() && !meta::is_deleting(&release))
+            {
                 return Outcome::After(retry.due - Instant::now());
             }
             let Some(_lock) = self.lock(&release) else {
@@ -120,9 +135,15 @@ impl Controller<'_> {
             let pass = Pass {
                 controller: self,
                 release: Value::clone(&release),
+                is_edited: retry.is_some()
+                    || HelmRelease::view(&release)
+                        .status()
+                        .observed_generation()
+                        .is_some_and(|it| it != meta::generation(&release)),
                 retry,
                 has_run: false,
                 origin: markers::CREATED.to_owned(),
+                skipped: Vec::new(),
                 redactor: Redactor::default(),
             };
             match pauses {
@@ -153,10 +174,14 @@ struct Pass<'a> {
     release: Value,
     /// Set if an attempt with the same retry key has failed.
     retry: Option<Retry>,
+    /// Whether the spec has changed since the release was last deployed.
+    is_edited: bool,
     /// Whether Helm was run on the release.
     has_run: bool,
     /// The origin of the desired release: created or adopted.
     origin: String,
+    /// What the run of this pass did not do; see [`helm_plan::skipped`].
+    skipped: Vec<Value>,
     redactor: Redactor,
 }
 
@@ -188,6 +213,7 @@ impl Pass<'_> {
                 tracing::debug!(name = meta::name(&self.release), error = %Chain(&error), "HelmRelease not updated");
                 Outcome::Retry
             }
+            Err(PassError::BackingOff(delay)) => Outcome::After(delay.min(UNINSTALL_POLL)),
             Err(PassError::Interrupted) => Outcome::Done,
         }
     }
@@ -202,10 +228,10 @@ impl Pass<'_> {
         let target = &desired.target;
         self.check_owner(&desired).await?;
         let mut stored = self.read(target).await?;
-        if let Some(stored) = stored
-            .as_ref()
-            .filter(|it| !it.info.status.starts_with("uninstall"))
-        {
+        if stored.is_none() && Target::claimed_by(&self.release).as_ref() != Some(target) {
+            stored = Box::pin(self.import_history(target)).await?;
+        }
+        if let Some(stored) = stored.as_ref().filter(|it| it.info.status != "uninstalled") {
             self.origin = markers::origin(&self.release, stored).to_owned();
         }
         let mut chart: Option<Arc<Chart>> = None;
@@ -244,14 +270,15 @@ impl Pass<'_> {
                     } else {
                         Operation::Upgrade
                     };
-                    let stored = self
-                        .apply(operation, &desired, Some(chart), stored.as_ref())
-                        .await?;
+                    let stored =
+                        Box::pin(self.apply(operation, &desired, Some(chart), stored.as_ref())).await?;
                     return self.deployed(&desired, &stored).await;
                 }
                 (Step::Unlock, Some(pending), _) => stored = self.unlock(target, pending).await?,
-                (Step::FinishUninstall, ..) if !self.has_run => {
-                    self.uninstall(target).await?;
+                (Step::Restore, Some(begun), _) => {
+                    self.write(&begun.restored()?).await?;
+                    let note = format!("release {target} is wanted again, and is not uninstalled");
+                    self.event(EventType::Normal, reasons::OBJECT_KEPT, &note);
                     stored = self.read(target).await?;
                 }
                 (Step::Wait(remaining), Some(stored), _) => {
@@ -335,9 +362,7 @@ impl Pass<'_> {
         let Some(revision) = revision.filter(|_| plan::abandoned(&self.release).is_none()) else {
             return Err(PassError::Failed(failure));
         };
-        let stored = self
-            .apply(Operation::Rollback(revision), desired, None, current)
-            .await?;
+        let stored = Box::pin(self.apply(Operation::Rollback(revision), desired, None, current)).await?;
         self.deployed(desired, &stored).await
     }
 
@@ -366,6 +391,7 @@ impl Pass<'_> {
         inputs: Option<&str>,
     ) -> Result<(), PassError> {
         let mut secret = markers::marked(stored, origin, &self.release, &self.controller.releases.list());
+        helm_plan::skipped::record(&mut secret, &self.skipped);
         if let Some(inputs) = inputs {
             meta::set_annotation(&mut secret, annotations::RELEASE_INPUTS, inputs);
             if let Some((key, request)) = self.sync_request() {
@@ -419,23 +445,42 @@ impl Pass<'_> {
         before: Option<&StoredRevision>,
     ) -> Result<StoredRevision, PassError> {
         let target = &desired.target;
-        let options = apps::HelmRelease::view(&self.release).spec().options();
-        if let Some(chart) =
-            chart.filter(|_| options.replace_crds() == Some(true) && options.skip_crds() != Some(true))
-        {
+        if let Some(chart) = chart.filter(|_| self.replaces_crds()) {
             self.replace_crds(chart, target).await?;
         }
         // Set the origin label first: Helm copies it to the new revision, even if this process dies.
-        if let Some(before) = before {
+        if let Some(before) = before.filter(|_| operation != Operation::Install) {
             self.mark(before, &self.origin, None).await?;
-            self.guard_data(before).await?;
         }
         self.publish(&State::Running(operation), Some((target, before)))
             .await?;
-        let result = self
-            .execute(operation, target, chart.map(|it| (it, &desired.values)))
-            .await;
-        match (result, self.read(target).await?) {
+        let (mut run, content) = (
+            Run::new(operation, target, before),
+            chart.map(|it| (it, &desired.values)),
+        );
+        let mut result = self.execute(&mut run, content).await;
+        let has_error = |result: &Result<(), PassError>, test: fn(&str) -> bool| matches!(result, Err(PassError::Failed(it)) if test(&it.message));
+        if has_error(&result, output::is_ownership_conflict) {
+            run.takes_ownership = true;
+            let second = self.execute(&mut run, content).await;
+            if !has_error(&second, output::is_unknown_flag) {
+                result = second;
+            }
+        }
+        self.collect_skipped(&run, chart.filter(|_| result.is_ok()))
+            .await?;
+        let mut after = self.read(target).await?;
+        // `--replace` supersedes the uninstalled revision first. If no new one follows, Helm refuses the name for good.
+        if let Some(before) =
+            before.filter(|_| operation == Operation::Install && after.is_none() && !run.has_revision)
+        {
+            let mut secret = before.secret.clone();
+            meta::ensure_metadata(&mut secret).remove("resourceVersion");
+            self.write(&secret).await?;
+            after = self.read(target).await?;
+        }
+        match (result, after) {
+            (_, Some(stored)) if run.is_unchanged => Ok(stored),
             (Ok(()), Some(stored)) if stored.info.status == "deployed" => {
                 let note = format!(
                     "revision {} of release {target} has chart version {}",
@@ -458,7 +503,10 @@ impl Pass<'_> {
                 {
                     after = self.unlock(target, pending).await?;
                 }
-                if let Some(after) = after.as_ref().filter(|it| !it.is_pending()) {
+                if let Some(after) = after
+                    .as_ref()
+                    .filter(|it| !it.is_pending() && it.info.status != "uninstalled")
+                {
                     self.mark(after, &self.origin, None).await?;
                 }
                 self.publish(&State::Failed(failure.clone()), Some((target, after.as_ref())))
@@ -469,37 +517,13 @@ impl Pass<'_> {
         }
     }
 
-    /// Applies the CRDs in the chart's `crds/`, because Helm never updates existing ones.
-    async fn replace_crds(&self, chart: &Chart, target: &Target) -> Result<(), PassError> {
-        let member = self.identity(&target.namespace).await?.deploying;
-        for crd in
-            archive::crds(&chart.archive).map_err(|error| failed(reasons::HELM_RELEASE_FAILURE, error))?
-        {
-            let patch = Patch::Apply {
-                manager: "helm".to_owned(),
-                force: true,
-            };
-            let (resource, name) = (&kubernetes::CUSTOM_RESOURCE_DEFINITIONS, meta::name(&crd));
-            match member.patch(resource, None, name, None, patch, &crd).await {
-                Err(error) if error.api().is_some() => {
-                    let message = format!(
-                        "cannot replace CRD {name}: {}",
-                        output::with_remedy(&Chain(&error).to_string())
-                    );
-                    return Err(failed(reasons::HELM_RELEASE_FAILURE, message));
-                }
-                other => other.map(drop).map_err(PassError::Member)?,
-            }
-        }
-        Ok(())
-    }
-
+    /// Runs Helm, and decides on its writes meanwhile.
     async fn execute(
         &mut self,
-        operation: Operation,
-        target: &Target,
+        run: &mut Run<'_>,
         content: Option<(&Chart, &Value)>,
     ) -> Result<(), PassError> {
+        let (operation, target) = (run.operation, run.target);
         let Controller { config, stop, .. } = self.controller;
         let identity = self.identity(&target.namespace).await?;
         let member = if operation == Operation::Uninstall {
@@ -512,15 +536,45 @@ impl Pass<'_> {
         if identity.is_team {
             spec["createNamespace"] = json!(false);
         }
-        self.has_run = true;
+        if let Some(before) = run
+            .before
+            .filter(|_| operation == Operation::Install && spec["replace"] != true)
+        {
+            if meta::label(&before.secret, annotations::ORIGIN).is_none() {
+                let message = format!(
+                    "release {target} was uninstalled with --keep-history; set the HelmChart's replace to true to reuse its name"
+                );
+                return Err(failed(reasons::HELM_RELEASE_FAILURE, message));
+            }
+            spec["replace"] = json!(true);
+        }
+        let (admission, requests) = Admission::channel();
         let job = Job {
             operation,
             target,
             spec: &spec,
             content,
+            admission: if run.needs_admission() {
+                admission
+            } else {
+                Admission::default()
+            },
+            takes_ownership: run.takes_ownership,
         };
-        let result = config.helm.execute(&job, &member, &config.env, stop).await;
+        let result = tokio::select! {
+            biased;
+            result = config.helm.execute(&job, &member, &config.env, stop) => result,
+            never = Box::pin(self.admit(run, requests)) => match never {},
+        };
+        let refusal = run
+            .refusal
+            .take()
+            .filter(|_| result.is_err() && !run.has_revision);
+        self.has_run = refusal.is_none() && !run.is_unchanged;
         tracing::info!(namespace = config.namespace, release = %target, ?operation, succeeded = result.is_ok(), "helm ran");
+        if let Some(refusal) = refusal {
+            return Err(refusal);
+        }
         result.map_err(|mut error| {
             if let Error::Failed(text) = &mut error {
                 *text = self.redactor.apply(text);
@@ -538,10 +592,11 @@ impl Pass<'_> {
         if stored.inputs() != Some(&inputs) {
             self.unguard_data(stored).await?;
         }
-        let (drift, next_check) = self.check_drift(stored).await?;
+        let (mut drift, next_check) = self.check_drift(stored).await?;
+        drift.skipped = Box::pin(self.check_skipped(desired, stored)).await?;
         if drift.has_recreated
             && HelmRelease::view(&self.release).spec().options().disable_hooks() != Some(true)
-            && stored.has_post_upgrade_hook()
+            && stored.has_hook("post-upgrade")
         {
             // With other inputs, the next pass upgrades to the same version, which runs the hooks.
             self.mark(stored, &self.origin, Some(&format!("{inputs}.hooks")))
@@ -560,6 +615,10 @@ impl Pass<'_> {
             drift,
             pause: None,
         });
+        self.controller
+            .rendered
+            .locked()
+            .remove(meta::name(&self.release));
         Ok(Outcome::After(next_check))
     }
 
@@ -601,6 +660,9 @@ impl Pass<'_> {
             due: Instant::now() + delay,
         });
         self.set_state(state);
+        if self.has_run && meta::is_deleting(&self.release) {
+            delay = delay.min(UNINSTALL_POLL);
+        }
         Outcome::After(if backs_off { delay } else { Duration::from_mins(1) })
     }
 

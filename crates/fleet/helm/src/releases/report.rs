@@ -215,7 +215,9 @@ impl Controller<'_> {
                 ),
                 workloads: Vec::new(),
                 drift: record.map(|it| it.drift.remaining.clone()).unwrap_or_default(),
-                warnings: record.map(|it| it.drift.warnings.clone()).unwrap_or_default(),
+                warnings: record
+                    .map(|it| [&it.drift.skipped[..], &it.drift.warnings].concat())
+                    .unwrap_or_default(),
             };
             entries.push((entry, record.map(|it| it.workloads.clone()).unwrap_or_default()));
         }

@@ -4,16 +4,19 @@ use std::sync::Arc;
 
 use clock::Env;
 use deployer::team;
+use fleet_api::kubernetes;
 use helm_plan::command::Operation;
-use k8s_client::{CancellationToken, Client};
+use helm_plan::{markers, stored};
+use k8s_client::{CancellationToken, Client, ListOptions};
 use runtime::Chain;
-use serde_json::Value;
+use serde_json::json;
 
+use crate::admission::Admission;
 use crate::error::Error;
 use crate::program::{Helm, Job};
 
 impl Helm {
-    /// Returns a function that uninstalls releases in a cluster with Helm's default options, until `stop`.
+    /// Returns a function that uninstalls releases in a cluster with Helm's default options and their own `disableHooks`, until `stop`.
     pub fn uninstaller(&self, cluster: &Client, env: &Env, stop: &CancellationToken) -> deployer::Uninstall {
         let parts = (self.clone(), cluster.clone(), env.clone(), stop.clone());
         Arc::new(move |target| {
@@ -24,11 +27,19 @@ impl Helm {
                     Some(owner) => team::cleanup_client(&cluster, &owner, &target.namespace),
                     None => cluster,
                 };
+                let selector = format!("{},{}=true", stored::selector(&target), markers::NO_HOOKS);
+                let options = ListOptions::labels(selector);
+                let marked = cluster
+                    .list(&kubernetes::SECRETS, Some(&target.namespace), &options)
+                    .await;
+                let marked = marked.map_err(|error| Chain(&error).to_string())?.items;
                 let job = Job {
                     operation: Operation::Uninstall,
                     target: &target,
-                    spec: &Value::Null,
+                    spec: &json!({"disableHooks": !marked.is_empty()}),
                     content: None,
+                    admission: Admission::default(),
+                    takes_ownership: false,
                 };
                 helm.execute(&job, &cluster, &env, &stop)
                     .await

@@ -1,77 +1,239 @@
-//! Keeps an upgrade or rollback from deleting data, for example after an override is removed.
-//!
-//! Which objects the new revision omits is unknown in advance, so objects that hold data or are annotated `keep` get
-//! Helm's `resource-policy: keep` before Helm runs. Once a revision is deployed, the annotation is removed from those
-//! that are still in its manifest.
+//! Decides on Helm's writes during a run, so that no upgrade, rollback or failed install deletes data, an object that
+//! existed before or one that moves within the application.
 
-use fleet_api::annotations::{HELM_RESOURCE_POLICY, KEEP};
-use fleet_api::data::{has_prune_guard, is_kept_on_upgrade};
-use helm_plan::stored::StoredRevision;
-use k8s_client::Patch;
+use std::convert::Infallible;
+
+use deployer::RemovalResult;
+use deployer::plan::{self, ObjectId};
+use fleet_api::annotations::ORIGIN;
+use fleet_api::data::is_kept_on_upgrade;
+use helm_plan::command::Operation;
+use helm_plan::spec::Target;
+use helm_plan::stored::{self, StoredRevision};
+use helm_plan::{markers, ownership, skipped};
+use k8s_client::{Client, Patch};
 use machinery::meta;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{Pass, PassError};
+use crate::admission::{Requests, Verdict, Write};
 
-/// Marks an object whose resource policy was set here, not by the user or the chart.
-const GUARDED: &str = "apps.tombolo.io/guarded";
+/// One operation on a release, and what its admission has seen.
+pub(super) struct Run<'a> {
+    pub(super) operation: Operation,
+    pub(super) target: &'a Target,
+    /// The newest revision before it.
+    pub(super) before: Option<&'a StoredRevision>,
+    /// Whether Helm's own check of who owns existing objects is off.
+    pub(super) takes_ownership: bool,
+    /// Whether a revision was admitted.
+    pub(super) has_revision: bool,
+    /// Whether Helm was stopped because another tool has deployed the same content.
+    pub(super) is_unchanged: bool,
+    /// Why a write was refused.
+    pub(super) refusal: Option<PassError>,
+    /// The [entries](skipped::left_behind) of the data that Helm was to delete.
+    pub(super) left_behind: Vec<Value>,
+    /// The objects that joined the release in this run, and existed before it.
+    pub(super) existing: Vec<ObjectId>,
+    /// The objects that the application's other charts render.
+    of_charts: Vec<ObjectId>,
+    /// The objects that its manifests list.
+    of_manifests: Vec<ObjectId>,
+    /// Whether the deployer has confirmed an uninstall after its hooks.
+    is_confirmed: Option<bool>,
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn new(operation: Operation, target: &'a Target, before: Option<&'a StoredRevision>) -> Self {
+        Self {
+            operation,
+            target,
+            before,
+            takes_ownership: false,
+            has_revision: false,
+            is_unchanged: false,
+            refusal: None,
+            left_behind: Vec::new(),
+            existing: Vec::new(),
+            of_charts: Vec::new(),
+            of_manifests: Vec::new(),
+            is_confirmed: None,
+        }
+    }
+
+    /// The deployer has just decided on an uninstall and each of its objects. Only a hook lets that become outdated.
+    pub(super) fn needs_admission(&self) -> bool {
+        self.operation != Operation::Uninstall || self.before.is_some_and(|it| it.has_hook("pre-delete"))
+    }
+}
+
+/// Returns whether a list has an object. In a manifest, a cluster-scoped object has the release's namespace.
+pub(super) fn lists(all: &[ObjectId], id: &ObjectId) -> bool {
+    all.iter().any(|it| {
+        let namespaces = it.key.namespace().zip(id.key.namespace());
+        it.key.name == id.key.name
+            && it.is(&id.kind.group, &id.kind.kind)
+            && namespaces.is_none_or(|(a, b)| a == b)
+    })
+}
+
+/// Returns the objects in the manifests of revisions.
+pub(super) fn ids<'a>(revisions: impl IntoIterator<Item = &'a StoredRevision>) -> Vec<ObjectId> {
+    let objects = revisions.into_iter().flat_map(StoredRevision::objects);
+    objects.map(|it| ObjectId::from_object(&it)).collect()
+}
 
 impl Pass<'_> {
-    pub(super) async fn guard_data(&self, stored: &StoredRevision) -> Result<(), PassError> {
-        self.annotate_objects(stored, |_, live| {
-            let has_policy = meta::annotation(live, HELM_RESOURCE_POLICY).is_some();
-            (!has_policy
-                && (is_kept_on_upgrade(live)
-                    || has_prune_guard(live)
-                    || meta::annotation(live, KEEP) == Some("true")))
-            .then(|| json!({HELM_RESOURCE_POLICY: "keep", GUARDED: "true"}))
-        })
-        .await
-    }
-
-    pub(super) async fn unguard_data(&self, stored: &StoredRevision) -> Result<(), PassError> {
-        self.annotate_objects(stored, |rendered, live| {
-            let policy = meta::annotation(rendered, HELM_RESOURCE_POLICY);
-            meta::annotation(live, GUARDED).map(|_| json!({HELM_RESOURCE_POLICY: policy, GUARDED: null}))
-        })
-        .await
-    }
-
-    /// Patches each object of a revision with the annotations that `changes` derives from its rendered and live states.
-    async fn annotate_objects(
-        &self,
-        stored: &StoredRevision,
-        changes: fn(&Value, &Value) -> Option<Value>,
-    ) -> Result<(), PassError> {
-        let member = self.identity(meta::namespace(&stored.secret)).await?.existing;
-
-        for rendered in stored.objects() {
-            let Some(resource) = self
-                .controller
-                .config
-                .deployer
-                .resource_of(&rendered)
-                .await
-                .map_err(PassError::Member)?
-            else {
-                continue;
+    pub(super) async fn admit(&self, run: &mut Run<'_>, mut requests: Requests) -> Infallible {
+        while let Some((write, reply)) = requests.recv().await {
+            let verdict = match write {
+                Write::Revision(secret) => self.admit_revision(run, secret).await,
+                Write::Delete(live) => self.admit_deletion(run, &live).await,
             };
-            let (namespace, name) = (
-                resource.namespaced.then(|| meta::namespace(&rendered)),
-                meta::name(&rendered),
+            let verdict = verdict.unwrap_or_else(|refusal| {
+                run.refusal = Some(refusal);
+                Verdict::Refuse
+            });
+            // Helm may have given up.
+            let _ = reply.send(verdict);
+        }
+        std::future::pending().await
+    }
+
+    async fn admit_revision(&self, run: &mut Run<'_>, mut secret: Value) -> Result<Verdict, PassError> {
+        // This is the rollback of an atomic upgrade, or a Secret of the chart.
+        if run.has_revision {
+            return Ok(Verdict::Allow);
+        }
+        meta::set_text(&mut secret, "namespace", &run.target.namespace);
+        let new = StoredRevision::from_secret(secret)?;
+        let foreign = run
+            .before
+            .filter(|it| it.info.status == "deployed" && it.inputs().is_none());
+        if foreign.is_some_and(|it| it.has_content_of(&new)) {
+            run.is_unchanged = true;
+            return Ok(Verdict::Refuse);
+        }
+        let mut history = Vec::new();
+        for secret in self.list(run.target, stored::selector(run.target)).await? {
+            history.extend(
+                StoredRevision::from_secret(secret)
+                    .ok()
+                    .filter(|it| it.info.status != "uninstalled"),
             );
-            let live = match member.get_opt(&resource, namespace, name).await {
-                // Helm does not delete what it cannot read.
-                Err(error) if error.is_forbidden() => None,
-                live => live.map_err(PassError::Member)?,
-            };
-            if let Some(annotations) = live.and_then(|live| changes(&rendered, &live)) {
-                let patch = json!({"metadata": {"annotations": annotations}});
-                member
-                    .patch(&resource, namespace, name, None, Patch::Merge, &patch)
-                    .await
-                    .map_err(PassError::Member)?;
+        }
+        // The revision that Helm compares with.
+        let base = ids(history
+            .iter()
+            .max_by_key(|it| (it.info.status == "deployed", it.revision)));
+        let rendered = ids([&new]);
+        let obstacle = self.take_over(run, &new, &base, &ids(&history)).await?;
+        self.publish_rendered(rendered.clone());
+        if let Some(obstacle) = obstacle {
+            return Err(obstacle);
+        }
+        if base.iter().any(|it| !lists(&rendered, it)) {
+            run.of_charts = self.rendered_by_siblings().await?;
+            if let Some(owner) = meta::controller(&self.release) {
+                let manifests = self.controller.config.deployer.manifests_of(&owner.name).await;
+                run.of_manifests = manifests.map_err(PassError::Waiting)?;
             }
+        }
+        run.has_revision = true;
+        Ok(Verdict::Allow)
+    }
+
+    async fn admit_deletion(&self, run: &mut Run<'_>, live: &Value) -> Result<Verdict, PassError> {
+        let (id, deployer) = (ObjectId::from_object(live), &self.controller.config.deployer);
+        if ownership::is_hook(live) {
+            return Ok(Verdict::Allow);
+        }
+        if run.operation == Operation::Uninstall {
+            if run.is_confirmed.is_none() {
+                let result = deployer.remove_release(&self.release, run.target).await;
+                run.is_confirmed = Some(result == RemovalResult::Uninstall);
+            }
+            if run.is_confirmed == Some(false) {
+                return Err(PassError::Waiting(
+                    "its uninstall was stopped after its hooks".to_owned(),
+                ));
+            }
+        }
+        let member = self.identity(&run.target.namespace).await?.existing;
+        if ownership::release_of(live).is_some_and(|it| it != *run.target) || lists(&run.of_charts, &id) {
+            return Ok(Verdict::Skip);
+        }
+        if plan::owner(live).is_some() && !lists(&run.existing, &id) || lists(&run.of_manifests, &id) {
+            self.patch(&member, live, &ownership::hand_over_patch(live, &self.origin))
+                .await?;
+            return Ok(Verdict::Skip);
+        }
+        let is_protected = ownership::is_protected(live) || lists(&run.existing, &id);
+        if matches!(run.operation, Operation::Install | Operation::Uninstall) {
+            return Ok(if is_protected {
+                Verdict::Skip
+            } else {
+                Verdict::Allow
+            });
+        }
+        if !is_protected {
+            if !is_kept_on_upgrade(live) && !deployer.holds_data(live).await.map_err(PassError::Member)? {
+                return Ok(Verdict::Allow);
+            }
+            run.left_behind.push(skipped::left_behind(live));
+        }
+        if meta::annotation(live, ORIGIN) != Some(markers::ADOPTED) {
+            self.patch(&member, live, &ownership::guard_patch()).await?;
+        }
+        Ok(Verdict::Skip)
+    }
+
+    /// Makes the objects that an upgrade left behind, and that a revision has again, ordinary objects of the release.
+    pub(super) async fn unguard_data(&self, stored: &StoredRevision) -> Result<(), PassError> {
+        self.patch_objects(&stored.target(), stored.objects(), ownership::unguard_patch)
+            .await
+    }
+
+    /// Applies the merge patch that `patch` derives from the rendered and the live state of each object.
+    pub(super) async fn patch_objects(
+        &self,
+        target: &Target,
+        objects: Vec<Value>,
+        patch: impl Fn(&Value, &Value) -> Option<Value>,
+    ) -> Result<(), PassError> {
+        let member = self.identity(&target.namespace).await?.existing;
+        for rendered in objects {
+            if let Some(live) = self.get(&member, &rendered).await?
+                && let Some(patch) = patch(&rendered, &live)
+            {
+                self.patch(&member, &live, &patch).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the live state of an object. Helm neither takes nor deletes what it may not read.
+    pub(super) async fn get(&self, member: &Client, object: &Value) -> Result<Option<Value>, PassError> {
+        let resource = self.controller.config.deployer.resource_of(object).await;
+        let Some(resource) = resource.map_err(PassError::Member)? else {
+            return Ok(None);
+        };
+        let namespace = resource.namespaced.then(|| meta::namespace(object));
+        match member.get_opt(&resource, namespace, meta::name(object)).await {
+            Err(error) if error.is_forbidden() => Ok(None),
+            live => live.map_err(PassError::Member),
+        }
+    }
+
+    pub(super) async fn patch(&self, member: &Client, live: &Value, patch: &Value) -> Result<(), PassError> {
+        let resource = self.controller.config.deployer.resource_of(live).await;
+        if let Some(resource) = resource.map_err(PassError::Member)? {
+            let namespace = resource.namespaced.then(|| meta::namespace(live));
+            let patched = member
+                .patch(&resource, namespace, meta::name(live), None, Patch::Merge, patch)
+                .await;
+            patched.map_err(PassError::Member)?;
         }
         Ok(())
     }

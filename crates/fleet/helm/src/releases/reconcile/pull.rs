@@ -57,7 +57,7 @@ impl Pass<'_> {
         pulled.map_err(|error| PassError::from_helm(error, reasons::CHART_LOCATE_FAILURE, &context))
     }
 
-    fn description(&self) -> Option<Arc<Value>> {
+    pub(super) fn description(&self) -> Option<Arc<Value>> {
         let config = self.controller.config;
         config
             .descriptions

@@ -5,11 +5,13 @@ use fleet_api::{apps, finalizers, reasons};
 use helm_plan::command::Operation;
 use helm_plan::spec::Target;
 use helm_plan::status::State;
-use helm_plan::{markers, plan};
+use helm_plan::{markers, ownership, plan};
 use k8s_client::{EventType, Outcome, Patch};
 use machinery::meta;
 use serde_json::json;
+use tokio::time::Instant;
 
+use super::guard::Run;
 use super::{Controller, Pass, PassError, failed};
 
 impl Pass<'_> {
@@ -60,7 +62,7 @@ impl Pass<'_> {
         let kept_message =
             |reason: &dyn std::fmt::Display| format!("release {target} stays in the cluster: {reason}");
         match result {
-            RemovalResult::Uninstall => return self.uninstall(target).await,
+            RemovalResult::Uninstall => return Box::pin(self.uninstall(target)).await,
             RemovalResult::Waiting(blocker) => {
                 return Err(PassError::Waiting(format!(
                     "its uninstall is waiting for {blocker}"
@@ -91,15 +93,33 @@ impl Pass<'_> {
         Ok(())
     }
 
-    pub(super) async fn uninstall(&mut self, target: &Target) -> Result<(), PassError> {
+    async fn uninstall(&mut self, target: &Target) -> Result<(), PassError> {
+        if let Some(retry) = self.retry.as_ref().filter(|it| it.due > Instant::now()) {
+            return Err(PassError::BackingOff(retry.due - Instant::now()));
+        }
         let Some(stored) = self.read(target).await? else {
             return Ok(());
         };
+        self.patch_objects(target, stored.omitted(), |_, live| {
+            ownership::release_patch(live, target)
+        })
+        .await?;
         self.publish(
             &State::Running(Operation::Uninstall),
             Some((target, Some(&stored))),
         )
         .await?;
-        self.execute(Operation::Uninstall, target, None).await
+        let mut run = Run::new(Operation::Uninstall, target, Some(&stored));
+        match self.execute(&mut run, None).await {
+            Err(PassError::Failed(failure)) if stored.has_hook("pre-delete") => {
+                let message = format!(
+                    "cannot uninstall: {}; restore the chart to keep the release, or skip its hooks with `helm uninstall {} \
+                     --namespace {} --no-hooks`",
+                    failure.message, target.name, target.namespace
+                );
+                Err(failed(failure.reason, message))
+            }
+            result => result,
+        }
     }
 }

@@ -1,0 +1,170 @@
+//! Decides on the existing objects that a new revision adds to its release: whether it may have them, and their origin.
+
+use deployer::is_same_application;
+use deployer::plan::{self, ObjectId};
+use fleet_api::annotations::ORIGIN;
+use fleet_api::{reasons, retention};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use helm_plan::command::Operation;
+use helm_plan::markers::{self, ADOPTED};
+use helm_plan::ownership;
+use helm_plan::spec::Target;
+use helm_plan::stored::StoredRevision;
+use machinery::meta;
+use serde_json::Value;
+
+use super::guard::{Run, ids, lists};
+use super::siblings::Rendering;
+use super::{Pass, PassError, failed};
+
+/// The number of objects read concurrently.
+const CONCURRENCY: usize = 8;
+
+/// Whether a release may have an object of another owner.
+enum Claim {
+    /// It may. This is the origin of an object that records none.
+    Granted(String),
+    /// The object is the application's, and may be about to become free. The text says why it is not yet.
+    Pending(String),
+    /// The object belongs to this owner.
+    Denied(String),
+}
+
+impl Pass<'_> {
+    /// Marks the existing objects that `new` has and `base` lacks, and returns why one of them cannot be taken.
+    /// `earlier` lists the objects that Helm may have created for the release.
+    pub(super) async fn take_over(
+        &self,
+        run: &mut Run<'_>,
+        new: &StoredRevision,
+        base: &[ObjectId],
+        earlier: &[ObjectId],
+    ) -> Result<Option<PassError>, PassError> {
+        let (target, member) = (run.target, self.identity(&run.target.namespace).await?.deploying);
+        let mut added = new.objects();
+        added.retain(|it| !lists(base, &ObjectId::from_object(it)));
+        let reads = Vec::from_iter(added.iter().map(|it| self.get(&member, it).boxed()));
+        let found: Vec<_> = futures::stream::iter(reads)
+            .buffered(CONCURRENCY)
+            .try_collect()
+            .await?;
+        let mut obstacle = None;
+        for (mut object, live) in added.into_iter().zip(found) {
+            let Some(live) = live else { continue };
+            let id = ObjectId::from_object(&live);
+            let claim = if meta::is_deleting(&live) {
+                Claim::Pending("is being deleted".to_owned())
+            } else if ownership::belongs_to(&live, target) {
+                if lists(earlier, &id) {
+                    continue;
+                }
+                if ownership::is_guarded(&live) || meta::annotation(&live, ORIGIN).is_some() {
+                    run.existing.push(id);
+                    continue;
+                }
+                Claim::Granted(ADOPTED.to_owned())
+            } else if run.takes_ownership || matches!(run.operation, Operation::Rollback(_)) {
+                self.claim(&live, &id).await?
+            } else {
+                // It has passed Helm's check, so it is new, like the namespace of `createNamespace`.
+                continue;
+            };
+            match claim {
+                Claim::Granted(origin) => {
+                    let mut patch = ownership::take_patch(&live, target, &origin);
+                    // Helm computes the patch of a custom object from its previous manifest, and has none.
+                    if !id.is_built_in() && !ownership::belongs_to(&live, target) {
+                        object["metadata"]["namespace"] = live["metadata"]["namespace"].clone();
+                        machinery::patch::merge_patch(&mut object, &patch);
+                        patch = object;
+                    }
+                    self.patch(&member, &live, &patch).await?;
+                    run.existing.push(id);
+                }
+                Claim::Pending(state) => {
+                    obstacle = obstacle.or(Some(PassError::Waiting(format!("{id} {state}"))))
+                }
+                Claim::Denied(owner) => {
+                    let message = format!(
+                        "{id} exists and belongs to {owner}; remove it from the chart, or give it the label \
+                         app.kubernetes.io/managed-by=Helm and the annotations meta.helm.sh/release-name={} and \
+                         meta.helm.sh/release-namespace={}",
+                        target.name, target.namespace
+                    );
+                    obstacle = Some(failed(reasons::HELM_RELEASE_FAILURE, message));
+                }
+            }
+        }
+        Ok(obstacle)
+    }
+
+    async fn claim(&self, live: &Value, id: &ObjectId) -> Result<Claim, PassError> {
+        let config = self.controller.config;
+        let own = meta::controller(&self.release)
+            .map(|it| it.name)
+            .unwrap_or_default();
+        let listed = config.deployer.listed_objects();
+        if let Some((_, description)) = listed.iter().find(|it| it.0.is_same_object(id)) {
+            // The application's Descriptions are updated one after the other.
+            return Ok(if is_same_application(description, &own) {
+                Claim::Pending(
+                    "is also a manifest of the application; remove it there or from the chart".to_owned(),
+                )
+            } else {
+                Claim::Denied(format!("Description {description}"))
+            });
+        }
+        if let Some(owner) = plan::owner(live) {
+            return Ok(
+                if owner.namespace == config.namespace
+                    && (is_same_application(&owner.name, &own) || retention::deadline(live).is_some())
+                {
+                    Claim::Granted(ADOPTED.to_owned())
+                } else {
+                    Claim::Denied(format!("Description {}", owner.name))
+                },
+            );
+        }
+        let mut owner = "no release or application".to_owned();
+        if let Some(other) = ownership::release_of(live) {
+            if let Some(claim) = self.claim_from(&other, id, &own).await? {
+                return Ok(claim);
+            }
+            owner = format!("release {other}");
+        }
+        Ok(if ownership::is_released(live) {
+            Claim::Granted(ADOPTED.to_owned())
+        } else {
+            Claim::Denied(owner)
+        })
+    }
+
+    /// Decides on an object of another release, unless that is not the application's and does not list it.
+    async fn claim_from(
+        &self,
+        other: &Target,
+        id: &ObjectId,
+        description: &str,
+    ) -> Result<Option<Claim>, PassError> {
+        let denied = Claim::Denied(format!("release {other}"));
+        let stored = match self.read(other).await {
+            Err(PassError::Member(error)) if error.is_forbidden() => return Ok(Some(denied)),
+            stored => stored?.filter(|it| it.info.status != "uninstalled"),
+        };
+        let mut users = self.controller.releases.list();
+        users.retain(|it| Target::claimed_by(it).as_ref() == Some(other));
+        let is_sibling = |it: &Value| meta::controller(it).is_some_and(|owner| owner.name == description);
+        let Some(sibling) = users.first().filter(|_| users.iter().all(|it| is_sibling(it))) else {
+            return Ok(lists(&ids(&stored), id).then_some(denied));
+        };
+        let origin = stored.as_ref().map_or(ADOPTED, |it| markers::origin(sibling, it));
+        Ok(Some(match self.rendering(meta::name(sibling)).await? {
+            Rendering::Known(objects) if lists(&objects, id) => denied,
+            Rendering::Failed if lists(&ids(&stored), id) => denied,
+            Rendering::Known(_) | Rendering::Failed => Claim::Granted(origin.to_owned()),
+            Rendering::Unknown => {
+                Claim::Pending(format!("belongs to release {other}, which is being updated"))
+            }
+        }))
+    }
+}
