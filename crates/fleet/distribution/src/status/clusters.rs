@@ -9,7 +9,7 @@ use fleet_api::{change_set, reasons};
 use serde_json::Value;
 
 use super::report::{ClusterReport, FeedReport};
-use super::{View, health, object_count};
+use super::{View, deletion, health, object_count};
 use crate::dividing::moves;
 use crate::feed::Feed;
 use crate::rows::{BaseRow, DescriptionRow, DescriptionState, Shared};
@@ -97,7 +97,9 @@ impl<'a> Group<'a> {
             && !report.refusal.is_empty()
             && (state.unready.is_none() || report.descriptions.iter().any(|it| has_reason(it)));
         Self {
-            unapplied: unapplied.map(str::to_owned),
+            unapplied: unapplied
+                .map(str::to_owned)
+                .or_else(|| deletion::pending_uninstall(&descriptions)),
             held_failure: (is_held && is_failing).then(|| report.refusal.clone()),
             is_offline: state.unready.is_some(),
             descriptions,

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::causes::Causes;
 use super::{View, health, report};
 use crate::dividing::moves;
-use crate::rows::BaseRow;
+use crate::rows::{BaseRow, DescriptionState};
 
 /// Returns the message for its conditions, or `None` if nothing blocks the deletion.
 pub(super) fn waiting_message(view: &View<'_>) -> Option<String> {
@@ -52,6 +52,13 @@ pub(super) fn description_cause(description: &Value) -> Option<String> {
         .and_then(|it| it["message"].as_str())
         .filter(|text| !text.is_empty());
     message.map(|it| report::without_namespace(description, it))
+}
+
+/// Returns why the last charts that have left a cluster's content are not uninstalled yet.
+pub(super) fn pending_uninstall(descriptions: &[&DescriptionState]) -> Option<String> {
+    let leaving = descriptions.iter().find(|it| it.is_deleting && it.is_helm)?;
+    let cause = leaving.notices.deletion.as_deref();
+    Some(cause.unwrap_or("its releases are being uninstalled").to_owned())
 }
 
 /// Names the finalizers that others have put on an object.

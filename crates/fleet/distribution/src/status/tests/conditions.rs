@@ -219,6 +219,32 @@ fn a_blocked_base_is_not_applied() {
 }
 
 #[test]
+fn a_cluster_is_not_applied_until_its_last_chart_is_uninstalled() {
+    let mut subscription = subscription();
+    subscription["status"]["bindingClusters"] = json!(["ns-a/a"]);
+    let failure = json!({"type": "Applied", "status": "False", "message": "release db: its hook failed"});
+    for (status, expected) in [
+        (json!({"phase": "Success"}), "being uninstalled"),
+        (
+            json!({"phase": "Uninstalling", "conditions": [failure]}),
+            "release db: its hook failed",
+        ),
+    ] {
+        let leaving = json!({"spec": {"deployer": "Helm"}, "status": status,
+            "metadata": {"namespace": "ns-a", "name": "app-x-helm", "deletionTimestamp": "1970-01-01T00:00:00Z"}});
+        let written = written(
+            &subscription,
+            &[description("a", "Success", &ready(2)), Arc::new(leaving)],
+        );
+        let applied = condition(&written, "Applied");
+        assert!(
+            applied["status"] == "False" && applied["message"].to_string().contains(expected),
+            "{applied}"
+        );
+    }
+}
+
+#[test]
 fn a_hold_does_not_hide_a_failure() {
     let mut subscription = subscription();
     subscription["status"]["bindingClusters"] = json!(["ns-a/a"]);
