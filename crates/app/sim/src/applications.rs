@@ -169,7 +169,7 @@ fn files(name: &str, serial: usize, variant: usize) -> Vec<Value> {
     ]
 }
 
-fn subscription_name(name: &str) -> SubscriptionName {
+pub(crate) fn subscription_name(name: &str) -> SubscriptionName {
     SubscriptionName {
         namespace: "default".to_owned(),
         name: name.to_owned(),

@@ -437,9 +437,15 @@ async fn fill_disk(fleet: &Fleet, cluster: &Cluster, duration: Duration) {
 }
 
 async fn set_clock(fleet: &Fleet, cluster: &Cluster, forward_ms: i64, duration: Duration) {
-    cluster.clock.jump(forward_ms);
+    let jump = |millis| {
+        cluster.clock.jump(millis);
+        fleet
+            .trace
+            .with_world(|world| world.going_back.observe_clock_jump(millis));
+    };
+    jump(forward_ms);
     tokio::time::sleep(duration).await;
-    cluster.clock.jump(-forward_ms);
+    jump(-forward_ms);
     fleet.trace.line(cluster.name(), "has the right time again");
 }
 

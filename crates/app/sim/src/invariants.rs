@@ -14,6 +14,9 @@
 //! | An application delivers only its own content, and all of one apply | [`applications::runs_own_content`] |
 //! | A write to one application changes no other | [`applications::changes_no_other_application`] |
 //! | Ready means that every cluster runs the revision | [`applications::is_ready_only_with_its_revision`] |
+//! | Data that a newest revision has keeps its UID | [`going_back::keeps_the_newest_data`] |
+//! | Retained data is not deleted before its deadline | [`going_back::retains_data`] |
+//! | A revision's `before` Jobs precede its workloads, and going back does not repeat them | [`going_back::migrates_first`], [`going_back::migrates_once`] |
 //! | A referenced Payload exists, and is granted | [`payloads::referenced_payloads_exist`] |
 //! | Minimum availability holds | [`keeps_min_available`] |
 //!
@@ -35,9 +38,10 @@ use machinery::meta;
 use serde_json::Value;
 use storage_api::Key;
 
+use super::going_back::checks as going_back;
 use super::world::{
-    BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN_NAMESPACE, HUB, MANIFESTS, NAMESPACES, PODS,
-    REQUESTS, SECRETS, SUBSCRIPTIONS, World, key_of, owner, request_key, subscription_of,
+    BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN_NAMESPACE, HUB, JOBS, MANIFESTS, NAMESPACES,
+    PODS, REQUESTS, SECRETS, SUBSCRIPTIONS, World, key_of, owner, request_key, subscription_of,
 };
 use super::{applications, order, payloads};
 
@@ -49,7 +53,11 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 18] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 22] = [
+    going_back::keeps_the_newest_data,
+    going_back::retains_data,
+    going_back::migrates_first,
+    going_back::migrates_once,
     payloads::referenced_payloads_exist,
     applications::is_ready_only_with_its_revision,
     applications::runs_own_content,
@@ -228,10 +236,10 @@ fn outlives_its_releases(world: &World, change: &Change<'_>) -> Option<String> {
     ))
 }
 
-/// An object is deleted only if nothing requests it any more, or if a user deleted it.
+/// An object is deleted only if nothing requests it any more, or if a user deleted it. Each run replaces a Job.
 fn is_deletion_justified(world: &World, change: &Change<'_>) -> Option<String> {
     let (key, old) = (change.key, change.old?);
-    if !change.is_deletion() || world.is_manual_change(change.cluster, key) {
+    if !change.is_deletion() || world.is_manual_change(change.cluster, key) || key.resource.as_str() == JOBS {
         return None;
     }
     let violation = |reason: String| Some(format!("{key} of {} was deleted though {reason}", change.cluster));
@@ -395,7 +403,7 @@ pub(crate) fn unmet_goals(world: &World, goal: &Goal) -> Vec<String> {
 }
 
 /// Every cluster of the fleet is registered once, is ready, has no taints, and reports its nodes.
-fn check_clusters(world: &World, goal: &Goal, missing: &mut Vec<String>) {
+pub(crate) fn check_clusters(world: &World, goal: &Goal, missing: &mut Vec<String>) {
     let mut known = BTreeSet::new();
     for (key, cluster) in world.all(HUB, CLUSTERS) {
         let name = key.name.as_str();

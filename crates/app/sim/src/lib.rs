@@ -11,15 +11,17 @@
 //! Every fourth seed runs another scenario instead, in which manifests and Helm releases change owners (`handover.rs`).
 //! Every sixteenth runs that of two Teams (`teams.rs`), as many that of dependencies and gates (`order.rs`), and as many that
 //! of two applications with the same object names (`applications.rs`).
+//! Every sixteenth also goes back by rollbacks, undos and reverts, with claims, Jobs and failing uninstalls (`going_back.rs`).
 //! Every 32nd pauses clusters during waves, rollbacks and deletions (`pause.rs`).
 //! Every 64th kills the hub and the agents after each write of an edit whose objects are Payloads (`payloads.rs`).
 //! [`run_paired_edits`] runs another, with edits that belong together. The entry points are [`run`],
-//! [`run_with_progress`], [`run_paired_edits`] and [`run_seeds`].
+//! [`run_with_progress`], [`run_paired_edits`], [`run_going_back`] and [`run_seeds`].
 
 mod applications;
 mod cluster;
 mod fault;
 mod fleet;
+mod going_back;
 mod handover;
 mod helm;
 mod invariants;
@@ -225,6 +227,17 @@ pub fn run_paired_edits(seed: u64) -> Result<SimReport, Box<SimFailure>> {
     })
 }
 
+/// Runs only the first two steps of the scenario of going back, which takes half the time. Must not be called on a runtime,
+/// since it starts its own.
+///
+/// # Errors
+/// Returns the violation and the trace that led to it.
+pub fn run_going_back(seed: u64) -> Result<SimReport, Box<SimFailure>> {
+    record(&SimConfig::new(seed), Trace::default(), |config, trace| {
+        Box::pin(going_back::run_scenario(config, trace, 2))
+    })
+}
+
 /// The function that drives a run.
 type Scenario =
     for<'a> fn(&'a SimConfig, &'a Trace) -> futures::future::LocalBoxFuture<'a, Result<(), String>>;
@@ -244,6 +257,9 @@ fn main_scenario<'a>(
     }
     if config.seed % 16 == 8 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
         return Box::pin(applications::run_scenario(config, trace));
+    }
+    if config.seed % 16 == 5 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
+        return Box::pin(going_back::run_scenario(config, trace, usize::MAX));
     }
     if config.seed % 32 == 16 && config.clusters == DEFAULT_CLUSTERS && config.duration.is_none() {
         return Box::pin(pause::run_scenario(config, trace));

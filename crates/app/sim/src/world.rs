@@ -33,6 +33,8 @@ pub(crate) const CLUSTERS: &str = "clusters.clusternet.io/managedclusters";
 pub(crate) const REQUESTS: &str = "clusters.clusternet.io/clusterregistrationrequests";
 pub(crate) const NAMESPACES: &str = "namespaces";
 pub(crate) const DEPLOYMENTS: &str = "apps/deployments";
+pub(crate) const JOBS: &str = "batch/jobs";
+pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
 pub(crate) const PODS: &str = "pods";
 pub(crate) const SECRETS: &str = "secrets";
 
@@ -49,12 +51,13 @@ const TRACKED_IN_HUB: [&str; 10] = [
     REQUESTS,
     NAMESPACES,
 ];
-const TRACKED_IN_MEMBER: [&str; 7] = [
+const TRACKED_IN_MEMBER: [&str; 8] = [
     NAMESPACES,
     "services",
     DEPLOYMENTS,
     "configmaps",
-    "persistentvolumeclaims",
+    CLAIMS,
+    JOBS,
     SECRETS,
     PODS,
 ];
@@ -187,6 +190,7 @@ pub(crate) struct World {
     pub(crate) teams: BTreeMap<String, BTreeSet<String>>,
     pub(crate) approvals: super::order::Approvals,
     pub(crate) applications: super::applications::Applied,
+    pub(crate) going_back: super::going_back::checks::Past,
     /// The availability of each Deployment.
     pub(crate) availability: BTreeMap<Key, Availability>,
     /// The objects in members that have been desired continuously since the last convergence.
@@ -216,11 +220,13 @@ fn release(name: &str) -> Key {
 }
 
 /// Returns the key under which a Description requests a member's object: its own key, or that of the release whose
-/// revision it stores.
+/// revision it stores or whose data it is.
 pub(crate) fn request_key(key: &Key, object: &Value) -> Key {
     match meta::label(object, "owner") {
         Some("helm") => release(meta::label(object, "name").unwrap_or_default()),
-        Some(_) | None => key.clone(),
+        Some(_) | None => meta::annotation(object, "meta.helm.sh/release-name")
+            .filter(|_| owner(object).is_some_and(|it| it.ends_with("-helm")))
+            .map_or_else(|| key.clone(), release),
     }
 }
 
@@ -394,6 +400,7 @@ impl World {
                 self.cluster_names
                     .insert(key.namespace.to_string(), key.name.to_string());
             }
+            JOBS => self.going_back.observe_job(cluster, new.unwrap_or_default()),
             DEPLOYMENTS if cluster != HUB => {
                 let owned = new.filter(|it| owner(it).is_some() && !meta::is_deleting(it));
                 let availability = self.availability.entry(key.clone()).or_default();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sim::{SimConfig, SimReport, run, run_paired_edits};
+use sim::{SimConfig, SimReport, run, run_going_back, run_paired_edits};
 
 fn run_ok(config: SimConfig) -> SimReport {
     run(&config).unwrap_or_else(|failure| panic!("{failure}"))
@@ -77,6 +77,23 @@ fn two_applications_with_the_same_names_never_change_each_other() {
             "{expected}"
         );
     }
+}
+
+fn go_back(seed: u64, steps: [&str; 2]) {
+    let report = run_going_back(seed).unwrap_or_else(|failure| panic!("{failure}"));
+    for step in steps.map(|it| format!("{it} begins")) {
+        assert!(report.trace.iter().any(|it| it.ends_with(&step)), "{step}");
+    }
+}
+
+#[test]
+fn neither_a_rollback_nor_a_reverted_uninstall_loses_data() {
+    go_back(3541, ["FailPods", "FailUninstall"]);
+}
+
+#[test]
+fn an_undo_skips_no_migration_and_retained_data_stays_until_its_deadline() {
+    go_back(229, ["FailMigration", "Revert"]);
 }
 
 #[test]
