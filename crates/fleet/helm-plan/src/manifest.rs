@@ -45,6 +45,19 @@ fn parse(document: &str, namespace: &str) -> Vec<Value> {
     objects
 }
 
+/// Finds a document that cannot be parsed, and returns the comment that names its template, if any.
+pub(crate) fn unreadable(manifest: &str) -> Option<&str> {
+    let mut documents = manifest.split(SEPARATOR);
+    let document =
+        documents.find(|it| yaml::parse_with(it, Duplicates::LastWins, &Default::default()).is_err())?;
+    Some(
+        document
+            .lines()
+            .find(|it| it.starts_with("# Source:"))
+            .unwrap_or_default(),
+    )
+}
+
 /// The objects of all documents.
 pub fn all_objects(manifest: &str, namespace: &str) -> Vec<Value> {
     manifest
@@ -93,6 +106,16 @@ pub(crate) fn without(manifest: &str, namespace: &str, is_kept: impl Fn(&Value) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_a_document_that_cannot_be_parsed() {
+        let manifest = "---\n# Source: a\nkind: A\n---\n# Source: empty\n";
+        assert_eq!(unreadable(manifest), None);
+        assert_eq!(
+            unreadable(&format!("{manifest}---\n# Source: b\nkind: [B")),
+            Some("# Source: b")
+        );
+    }
 
     #[test]
     fn removes_only_the_kept_objects_and_restores_them() {

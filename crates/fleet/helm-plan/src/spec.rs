@@ -300,7 +300,12 @@ pub fn timeout(spec: &Value) -> Duration {
 /// # Errors
 /// If they are not an object. The error does not quote them.
 pub fn values(encoded: &Value) -> Result<Value, SpecError> {
-    let bytes = secret::decode(encoded).unwrap_or_default();
+    let bytes = secret::decode(encoded)
+        .or(encoded.is_null().then(Vec::new))
+        .ok_or_else(|| SpecError {
+            field: "spec.overrides",
+            problem: "the values must be in base64".to_owned(),
+        })?;
     let parsed =
         serde_json::from_slice(&bytes).or_else(|_| codec::yaml::parse_one(&String::from_utf8_lossy(&bytes)));
     match parsed {
@@ -428,6 +433,7 @@ mod tests {
             assert_eq!(read(text), Ok(json!({"a": 1})), "{text:?}");
         }
         assert_eq!(read(" "), Ok(json!({})));
+        assert!(values(&Value::Null).is_ok() && values(&json!("a: 1")).is_err());
         for text in ["hidden", "[hidden]", "a: [hidden"] {
             assert!(!read(text).unwrap_err().contains("hidden"));
         }

@@ -136,6 +136,11 @@ impl StoredRevision {
         manifest::all_objects(&self.manifest, namespace)
     }
 
+    /// Returns the comment that names a template, if [`Self::objects`] cannot parse its output and so may be incomplete.
+    pub fn unreadable_template(&self) -> Option<&str> {
+        manifest::unreadable(&self.manifest)
+    }
+
     /// The Secret with some objects removed from its manifest, so that an uninstall leaves them alone.
     ///
     /// # Errors

@@ -211,7 +211,12 @@ impl Helm {
         let (workspace, stop) = (Workspace::new("helm")?, CancellationToken::new());
         self.major(&stop).await?;
         std::fs::write(workspace.path().join(command::ARCHIVE), archive)?;
-        let arguments = command::template(&release.target, spec, kubernetes_version, self.0.options.schema);
+        let arguments = command::template(
+            &release.target,
+            spec,
+            kubernetes_version,
+            self.preview_schema(archive),
+        );
         let values = values_file(&release.values);
         let manifest = self
             .run(&workspace, &arguments, values.as_bytes(), MARGIN, &stop)

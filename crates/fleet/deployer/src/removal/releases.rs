@@ -54,6 +54,15 @@ impl Removal<'_> {
         stored: &StoredRevision,
         discovery: &Discovery,
     ) -> Result<RemovalResult, Problem> {
+        if let Some(template) = stored.unreadable_template() {
+            let message = format!(
+                "its manifest cannot be parsed, so it may have objects that must stay; uninstall it with Helm {template}"
+            );
+            return Err(Problem::Rejected {
+                id: id.clone(),
+                message,
+            });
+        }
         let objects = stored.objects();
         let needs = self.confirmed.clone().await.unwrap_or_default();
         let leaving = needs.removing.iter().chain(self.ids);
