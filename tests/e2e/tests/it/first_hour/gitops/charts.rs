@@ -355,7 +355,11 @@ fn a_takeover_can_be_undone(terminal: &mut Terminal) {
         "second release beside HelmChart default/db",
     );
     terminal.run("kubectl delete source db --timeout=2m");
-    terminal.until("! member 1 get pvc new", &["NotFound"]);
+    // The demo retains the data that it would delete.
+    has(terminal, 1, "pvc new", "retained-until");
     let left = terminal.run("member 1 get pvc old marked -o yaml");
-    assert!(!left.contains("deletionTimestamp"), "{left}");
+    assert!(
+        !left.contains("deletionTimestamp") && !left.contains("retained-until"),
+        "{left}"
+    );
 }
