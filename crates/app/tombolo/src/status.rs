@@ -7,10 +7,10 @@ use application::metadata::{ExistingValues, MetadataChanges};
 use application::purge::Filter;
 use cli::{ClusterListOptions, Confirm, DeliveredObjects, PauseOptions, StatusOptions};
 use clock::Env;
-use fleet_client::Namespaces;
+use fleet_client::{Hub, Namespaces};
 use tombolo_node::flags::duration;
 
-use crate::args::{ClustersArgs, ClustersCommand, PauseArgs, StatusArgs};
+use crate::args::{ClustersArgs, ClustersCommand, PauseArgs, PurgeArgs, StatusArgs};
 use crate::run::{Failure, hub, hub_in};
 
 /// Exit code 1 means unhealthy, so every other failure has 2.
@@ -44,6 +44,21 @@ fn pause_options(args: PauseArgs, selector: Option<String>) -> Result<PauseOptio
         subscription: args.subscription,
         timeout: duration("--timeout", &args.timeout).map_err(Failure::usage)?,
     })
+}
+
+/// `selector` is the one before the subcommand.
+async fn purge(
+    hub: &Hub,
+    args: PurgeArgs,
+    selector: Option<String>,
+    out: &mut (dyn Write + Send),
+) -> Result<(), cli::Error> {
+    let filter = Filter {
+        subscription: args.subscription,
+        objects: args.object,
+    };
+    let (selector, confirm) = (args.selector.or(selector), args.yes.confirm(&[]));
+    cli::purge(hub, &args.names, selector.as_deref(), &filter, confirm, out).await
 }
 
 pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
@@ -114,30 +129,7 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             };
             cli::resume(&hub.await?, &options, confirm, Env::system().now(), out).await
         }
-        Some(ClustersCommand::Purge {
-            names,
-            selector,
-            subscription,
-            object,
-            yes,
-        }) => {
-            let (filter, selector) = (
-                Filter {
-                    subscription,
-                    objects: object,
-                },
-                selector.or(args.selector),
-            );
-            cli::purge(
-                &hub.await?,
-                &names,
-                selector.as_deref(),
-                &filter,
-                yes.confirm(&[]),
-                out,
-            )
-            .await
-        }
+        Some(ClustersCommand::Purge(scope)) => purge(&hub.await?, scope, args.selector, out).await,
         Some(_) if args.selector.is_some() => Err(cli::Error::Usage(
             "--selector does not apply here: name the clusters".into(),
         )),

@@ -16,7 +16,7 @@ pub use distribution::revision::ObjectChange;
 pub(crate) use self::content::read_content;
 pub use self::log::{revision_changes, revision_log};
 pub(crate) use self::record::{Recorder, current_user, observe};
-pub use self::undo::{Undone, can_undo, preview_undo, undo, undo_target};
+pub use self::undo::{Undone, preview_undo, undo, undo_target};
 use crate::ErrorKind;
 
 /// Why a revision or a version cannot be read or restored.

@@ -9,6 +9,7 @@ use k8s_client::query_string;
 use machinery::{ApiError, meta};
 use serde_json::Value;
 
+use self::Direction::{Back, Forward};
 use super::{Plan, conflict, unknown};
 use crate::diff;
 use crate::pages::{Location, href};
@@ -107,14 +108,7 @@ pub(super) async fn plan<'a>(
             if let Some(warning) = approval_warning(hub, &rollout).await {
                 plan.warn(format!("Note that {warning}"));
             }
-            compare(
-                source,
-                &mut plan,
-                subscription,
-                [&stable, &target],
-                Direction::Forward,
-            )
-            .await;
+            compare(source, &mut plan, subscription, [&stable, &target], Forward).await;
             let name = qualified_name(&rollout);
             return Ok(plan.writing(async move { approve(hub, &name, Some(&target)).await.map(drop) }));
         }
@@ -135,25 +129,11 @@ pub(super) async fn plan<'a>(
                 "Every cluster that has {newer} returns to {older}. The templates keep the newer content, which is not \
                  delivered again until it changes or you retry it. Data that only it has stays."
             ));
-            compare(
-                source,
-                &mut plan,
-                subscription,
-                [&target, &earlier],
-                Direction::Back,
-            )
-            .await;
+            compare(source, &mut plan, subscription, [&target, &earlier], Back).await;
         }
         RolloutOperation::Retry => {
             plan.say(format!("The failed {newer} is rolled out again."));
-            compare(
-                source,
-                &mut plan,
-                subscription,
-                [&stable, &target],
-                Direction::Forward,
-            )
-            .await;
+            compare(source, &mut plan, subscription, [&stable, &target], Forward).await;
         }
         RolloutOperation::Pause => plan.say("No further cluster is updated, and failures are not evaluated."),
         RolloutOperation::Resume => plan.say(format!("The rollout of {newer} continues.")),
@@ -179,19 +159,15 @@ async fn compare(
     match Preview::of_versions(&source.hub, subscription, from, to).await {
         Ok(preview) => {
             plan.effect
-                .extend(diff::losses(&preview).filter(|_| direction == Direction::Forward));
+                .extend(diff::losses(&preview).filter(|_| direction == Forward));
             plan.changes = diff::blocks(&preview.changes);
         }
         Err(error) => {
             plan.changes
                 .push(Block::failure("the versions", &api_error(&error)));
             plan.warn(match direction {
-                Direction::Forward => {
-                    "What only one of the versions has is created or deleted, with its data."
-                }
-                Direction::Back => {
-                    "What only one of the versions has is created or deleted, unless it holds data."
-                }
+                Forward => "What only one of the versions has is created or deleted, with its data.",
+                Back => "What only one of the versions has is created or deleted, unless it holds data.",
             });
         }
     }

@@ -105,22 +105,7 @@ pub(crate) enum ClustersCommand {
         reason: Option<String>,
     },
     /// Delete retained data now, and data that a rollback has left. `tombolo status` lists it.
-    Purge {
-        /// The clusters: name, NAMESPACE/NAME or id [default: all, with --subscription].
-        #[arg(value_name = "NAME")]
-        names: Vec<String>,
-        /// The clusters that match this label selector, instead of named ones.
-        #[arg(short = 'l', long)]
-        selector: Option<String>,
-        /// Only the data of this Subscription, which need not exist any more.
-        #[arg(long, value_name = "[NAMESPACE/]NAME")]
-        subscription: Option<String>,
-        /// Only this object, such as pvc/data. Can be repeated.
-        #[arg(long, value_name = "KIND/[NAMESPACE/]NAME")]
-        object: Vec<String>,
-        #[command(flatten)]
-        yes: super::write::YesArgs,
-    },
+    Purge(PurgeArgs),
     /// End a pause, after showing what that reverts, updates and removes.
     Resume {
         #[command(flatten)]
@@ -129,6 +114,24 @@ pub(crate) enum ClustersCommand {
         #[arg(short, long)]
         yes: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PurgeArgs {
+    /// The clusters: name, NAMESPACE/NAME or id [default: all, with --subscription].
+    #[arg(value_name = "NAME")]
+    pub(crate) names: Vec<String>,
+    /// The clusters that match this label selector, instead of named ones.
+    #[arg(short = 'l', long)]
+    pub(crate) selector: Option<String>,
+    /// Only the data of this Subscription, which need not exist any more.
+    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    pub(crate) subscription: Option<String>,
+    /// Only this object, such as pvc/data. Can be repeated.
+    #[arg(long, value_name = "KIND/[NAMESPACE/]NAME")]
+    pub(crate) object: Vec<String>,
+    #[command(flatten)]
+    pub(crate) yes: super::write::YesArgs,
 }
 
 #[derive(Debug, Args)]

@@ -14,21 +14,6 @@ use super::store::{content, history};
 use crate::preview::Preview;
 use crate::{Error, Observer};
 
-/// Whether a rollback is worth suggesting: it would revert the last change, and that was not itself a rollback.
-///
-/// # Errors
-/// Returns an [`Error`] if the history or the templates cannot be read.
-pub async fn can_undo(hub: &Hub, subscription: &Value) -> Result<bool, Error> {
-    Ok(match &history(hub, subscription).await?[..] {
-        [] => false,
-        [.., before, newest] if newest.spec.restored.is_none() && !newest.has_content_of(before) => true,
-        [.., newest] => {
-            let recorded = content(hub, subscription, newest).await?;
-            !recorded.matches(&read_content(hub, &hub.discover().await?, subscription).await?)
-        }
-    })
-}
-
 /// Returns the revision that [`undo`] would restore, unless the current state is itself the result of a rollback.
 ///
 /// # Errors

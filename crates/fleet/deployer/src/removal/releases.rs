@@ -10,7 +10,7 @@ use machinery::{ApiResource, Gvk, meta};
 use serde_json::{Value, json};
 
 use super::{Removal, RemovalResult, served};
-use crate::disposal::{self, Disposal, Origin};
+use crate::disposal::{self, Disposal, Needs, Origin};
 use crate::outcome::Problem;
 use crate::plan::ObjectId;
 use crate::release;
@@ -74,21 +74,27 @@ impl Removal<'_> {
                 return Ok(RemovalResult::Waiting(format!("{other} to be deleted")));
             }
         }
-        let mut decided = Vec::new();
+        let (of_siblings, mut decided) = (self.objects_of_siblings(&needs).await?, Vec::new());
         for object_id in objects.iter().map(ObjectId::from_object) {
             let live = self.get_served(&object_id, discovery).await?;
             let live = live.map(|(resource, live)| (resource, as_part_of_release(live)));
             let disposal = match &live {
+                // The rollback of an atomic upgrade marks an object that has moved as its own again.
+                Some(_) if of_siblings.iter().any(|it| it.is_same_object(&object_id)) => Disposal::Defer,
                 Some((resource, live)) => self.decide_object(id, live, resource, discovery).await?,
                 None => Disposal::Delete,
             };
-            match disposal {
-                Disposal::Hold(it) if needs.rollback.as_ref() == Some(&it) => {
-                    return Ok(RemovalResult::Held(it));
-                }
-                Disposal::Wait(blocker) => return Ok(RemovalResult::Waiting(blocker)),
-                disposal => decided.push((object_id, live, disposal)),
+            if let Disposal::Wait(blocker) = disposal {
+                return Ok(RemovalResult::Waiting(blocker));
             }
+            if let Some(held) = needs
+                .rollback
+                .clone()
+                .filter(|it| disposal == Disposal::Hold(it.clone()))
+            {
+                return Ok(RemovalResult::Held(held));
+            }
+            decided.push((object_id, live, disposal));
         }
         // StatefulSets go first, because they may have to wait, and the manifest must still be whole then.
         decided.sort_by_key(|it| !it.0.is("apps", "StatefulSet"));
@@ -123,6 +129,18 @@ impl Removal<'_> {
             .patch(&SECRETS, &stored.secret, patch, RemovalResult::Uninstall)
             .await;
         patched.map_err(|error| Problem::from_error(id, "patch", &SECRETS, &error))
+    }
+
+    /// Returns the objects of the releases that the same Description keeps.
+    async fn objects_of_siblings(&self, needs: &Needs) -> Result<Vec<ObjectId>, Problem> {
+        let mut all = Vec::new();
+        for (release, description) in &needs.desired {
+            if release::is_release(release) && self.retainer.is_some_and(|it| it.description == description) {
+                let objects = self.read_release(release).await?.map(|it| it.objects());
+                all.extend(objects.iter().flatten().map(ObjectId::from_object));
+            }
+        }
+        Ok(all)
     }
 
     /// Gets an object of a release in a version that the member serves.

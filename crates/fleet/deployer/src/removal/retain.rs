@@ -55,10 +55,11 @@ impl Removal<'_> {
         };
         let holder = self.holder_of(live, needs).await?;
         let now = self.retainer.map_or(Timestamp::UNIX_EPOCH, |it| it.now);
-        Ok(match data::decide(live, &data, &holder, needs, now) {
-            Disposal::Retain(_) if self.retainer.is_none() => Disposal::Release(KeepReason::Retained),
-            disposal => disposal,
-        })
+        let disposal = data::decide(live, &data, &holder, needs, now);
+        if matches!(disposal, Disposal::Retain(_)) && self.retainer.is_none() {
+            return Ok(Disposal::Release(KeepReason::Retained));
+        }
+        Ok(disposal)
     }
 
     /// Returns the data of an object, or whether any object of a release has some.

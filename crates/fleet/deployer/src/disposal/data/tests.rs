@@ -35,10 +35,11 @@ fn data(contents: &[Value]) -> Data {
 }
 
 fn outcome(live: &Value, data: &Data, holder: &Holder, needs: &Needs) -> String {
-    match decide(live, data, holder, needs, NOW.parse().unwrap()) {
-        Disposal::Retain(until) => until.to_string(),
-        other => format!("{other:?}").split('(').next().unwrap().to_owned(),
+    let disposal = decide(live, data, holder, needs, NOW.parse().unwrap());
+    if let Disposal::Retain(until) = disposal {
+        return until.to_string();
     }
+    format!("{disposal:?}").split('(').next().unwrap().to_owned()
 }
 
 fn retaining(period: &str) -> Needs {

@@ -96,7 +96,7 @@ impl Pass<'_> {
                 Verdict::Refuse
             });
             // Helm may have given up.
-            let _ = reply.send(verdict);
+            reply.send(verdict).ok();
         }
         std::future::pending().await
     }
