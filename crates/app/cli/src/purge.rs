@@ -46,7 +46,8 @@ pub async fn purge(
     };
     if found.is_empty() {
         return Err(Error::Missing(
-            "no retained data matches; `tombolo status` lists it".into(),
+            "no retained data matches; what has left a chart that is still installed must be deleted by hand"
+                .into(),
         ));
     }
     confirm.ask(HEADING, &Vec::from_iter(found.iter().flat_map(lines)))?;

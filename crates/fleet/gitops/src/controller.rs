@@ -157,7 +157,7 @@ impl Reconciler {
         let fields = (
             meta::uid(source),
             meta::generation(source),
-            [FETCH, sources::FORCE].map(|key| meta::annotation(source, key)),
+            [FETCH, sources::FORCE, fleet_api::retention::PERIOD].map(|key| meta::annotation(source, key)),
         );
         let (key, fingerprint) = (
             ObjectKey::from_object(source),

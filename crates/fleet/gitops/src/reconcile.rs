@@ -159,10 +159,13 @@ impl<'a> Pass<'a> {
         if meta::is_deleting(source) {
             return self.finalize().await;
         }
-        reconciler
-            .context
-            .execute(Plan::from_iter(Action::add_finalizer(&SOURCES, source, MANAGED)))
-            .await?;
+        let subscription = reconciler.subscriptions.get_key(self.key);
+        let period =
+            subscription.and_then(|it| distribution::render::retention::plan_from_source(&it, source));
+        let plan = Action::add_finalizer(&SOURCES, source, MANAGED)
+            .into_iter()
+            .chain(period);
+        reconciler.context.execute(Plan::from_iter(plan)).await?;
         self.state.next_check = None;
         let unsynced = match self.sync().await {
             Ok(Step::Wait) => return Ok(Outcome::Done),

@@ -35,6 +35,12 @@ pub fn is_hook(live: &Value) -> bool {
     meta::annotation(live, "helm.sh/hook").is_some()
 }
 
+/// Returns whether a hook is a claim that its chart wants deleted as soon as the hooks have run.
+pub fn is_scratch_claim(live: &Value) -> bool {
+    let policy = meta::annotation(live, "helm.sh/hook-delete-policy").unwrap_or_default();
+    meta::kind(live) == "PersistentVolumeClaim" && policy.contains("hook-succeeded") && !is_protected(live)
+}
+
 /// Returns whether an object existed before, or has a mark against deletion of Tombolo, Flux or Argo CD.
 pub fn is_protected(live: &Value) -> bool {
     meta::annotation(live, ORIGIN).is_some_and(|it| it != CREATED)

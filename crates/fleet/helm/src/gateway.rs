@@ -106,6 +106,13 @@ impl Upstream {
             Method::GET if self.spared.locked().contains(&path) => {
                 return Ok(Some(failure(StatusCode::NOT_FOUND, "not found")));
             }
+            // Helm creates a hook again after it has deleted the last one.
+            Method::POST if !path.ends_with("/secrets") && !self.spared.locked().is_empty() => {
+                let path = format!("{path}/{}", meta::name(&body_of(request)?));
+                let is_spared = self.spared.locked().remove(&path);
+                let live = if is_spared { self.get(&path).await? } else { None };
+                return Ok(live.map(|it| respond(StatusCode::CREATED, &it)));
+            }
             Method::POST if path.starts_with("/api/v1/") && path.ends_with("/secrets") => {
                 let secret = body_of(request)?;
                 if secret["type"] != REVISION_TYPE {

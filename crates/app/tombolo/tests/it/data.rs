@@ -7,8 +7,8 @@ use fleet_api::retention;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::bench;
 use super::revisions::{await_object, own, settings, write};
+use super::{bench, git};
 
 fn claim() -> Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
@@ -75,7 +75,7 @@ fn a_rollback_leaves_data_and_the_next_step_retains_it_until_it_is_purged() {
     }
     let uid = await_claim(&up, |it| retention::period(it) == Some("7d"));
     expect(&up, "rollout undo web --yes", 0, &[]);
-    eventually(&up, "status web", 1, &[LEFT, "RolledBack"]);
+    eventually(&up, "status web", 0, &[LEFT, "RolledBack"]);
 
     apply(&up, &stable);
     eventually(
@@ -125,4 +125,34 @@ fn an_undo_does_not_recreate_a_claim() {
     expect(&up, "rollout undo web --yes", 0, &[]);
     eventually(&up, "status web", 1, &["which a rollback does not delete"]);
     assert_eq!(await_claim(&up, Value::is_object), uid);
+}
+
+#[test]
+fn the_period_of_a_source_needs_no_commit() {
+    let up = Up::start(&bench(), &["--members", "1", "--allow-local-sources"]);
+    write(&up, "deploy/app.yaml", &[claim()]);
+    for line in [
+        "init -b main deploy",
+        "-C deploy add .",
+        "-C deploy commit -m data",
+    ] {
+        git(&up, line);
+    }
+    let url = up.folder.path().join("deploy");
+    expect(
+        &up,
+        &format!("source add web --to-all --url {}", url.display()),
+        0,
+        &[],
+    );
+    for (period, next) in [("7d", "suspend"), ("12h", "resume")] {
+        expect(
+            &up,
+            &format!("annotate source web {}={period} --overwrite", retention::PERIOD),
+            0,
+            &[],
+        );
+        await_claim(&up, |it| retention::period(it) == Some(period));
+        expect(&up, &format!("source {next} web"), 0, &[]);
+    }
 }

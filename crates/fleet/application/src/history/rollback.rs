@@ -1,12 +1,13 @@
 //! Writes the objects and feeds of a revision back to the hub.
 
 use distribution::revision::{Content, normalize};
-use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::feed::Feed;
 use fleet_api::revisions::{Origin, Request, RevisionSpec};
 use fleet_client::resolve::ApiDiscovery;
 use fleet_client::{Hub, SubscriptionName};
-use k8s_client::Patch;
+use k8s_client::{ListOptions, Patch};
 use machinery::meta;
 use machinery::patch::merge_diff;
 
@@ -144,7 +145,8 @@ impl Rollback<'_> {
         {
             return Ok(());
         }
-        if !has_consent {
+        if !has_consent && !lost.is_empty() {
+            self.warn_of_earlier_agents().await;
             for feed in std::mem::take(&mut lost) {
                 let name = data_loss::describe(&feed);
                 self.hub.warn(&format!(
@@ -163,6 +165,25 @@ impl Rollback<'_> {
         patched.map(drop).map_err(Error::hub(format!(
             "cannot annotate Subscription {namespace}/{name}"
         )))
+    }
+
+    async fn warn_of_earlier_agents(&self) {
+        let listed = self
+            .hub
+            .client
+            .list_all(&MANAGED_CLUSTERS, None, &ListOptions::default())
+            .await;
+        let bound = Vec::from_iter(Subscription::view(self.subscription).status().bound_namespaces());
+        for cluster in listed.unwrap_or_default().items {
+            if bound.contains(&meta::namespace(&cluster))
+                && !distribution::render::retention::is_supported(&cluster)
+            {
+                let name = meta::name(&cluster);
+                self.hub.warn(&format!(
+                    "cluster {name} deletes the data below all the same, because its agent is outdated"
+                ));
+            }
+        }
     }
 
     /// Writes the objects and then the feeds. Returns the Subscription.

@@ -409,6 +409,17 @@ impl Deployer {
         }
     }
 
+    /// Returns the version that a Subscription's Rollout has taken all clusters back to.
+    pub(super) fn rolled_back_to(&self, subscription: &Value) -> Option<Arc<Version>> {
+        let key = subscription_key(meta::namespace(subscription), meta::name(subscription));
+        let all = self.indexes().rollouts.find(&key);
+        let status = rollouts::Rollout::view(rollout::active(&all)?).status();
+        let stable = status
+            .stable_version()
+            .filter(|_| status.phase() == rollouts::RolloutPhase::RolledBack)?;
+        self.version(stable, subscription).ok()
+    }
+
     fn version(&self, name: &str, subscription: &Value) -> Result<Arc<Version>, String> {
         let key = (meta::uid(subscription).to_owned(), name.to_owned());
         let lock_cache = || self.versions.locked();

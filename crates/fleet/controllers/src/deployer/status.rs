@@ -35,10 +35,21 @@ impl Deployer {
     ) -> T {
         let revision = self.observed_revision(subscription);
         let descriptions = self.indexes().description_rows(subscription);
-        let templates = self.indexes().templates_of(subscription);
+        let mut templates = self.indexes().templates_of(subscription);
         let bases = self.indexes().base_rows(subscription);
+        // After a rollback the status is about what runs, and not about the feeds of the version that failed.
+        let running = self.rolled_back_to(subscription).map(|version| {
+            templates = Vec::from_iter(
+                version
+                    .templates()
+                    .map(|(feed, it)| (feed.clone(), Some(Arc::new(it.clone())))),
+            );
+            let mut running = subscription.clone();
+            running["spec"]["feeds"] = templates.iter().map(|it| it.0.to_value()).collect();
+            running
+        });
         read(&status::View {
-            subscription,
+            subscription: running.as_ref().unwrap_or(subscription),
             descriptions: &descriptions,
             bases: &bases,
             dependency_problem: self

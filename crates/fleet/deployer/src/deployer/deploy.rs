@@ -168,6 +168,7 @@ impl Deployer {
             .report(key, description, progress, &pass.warnings, manifests)
             .await;
         reported.inspect_err(|_| self.orphans.remember(key, &unrecorded))?;
+        self.unpark_wanted(key, desired_objects.iter().map(Resolved::id));
         if let Progress::Done(problems) = progress {
             self.record_result(key, description, problems);
         }

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use super::{Deployer, Mode, RESYNC_PERIOD};
 use crate::needs::Parked;
-use crate::plan::ObjectId;
+use crate::plan::{self, ObjectId};
 use crate::removal::{Kept, RemovalResult};
 
 /// The most entries of `status.retainedData`.
@@ -144,6 +144,21 @@ impl Deployer {
         state.resting.retain(|id, _| orphans.contains(id));
         if state.parked.len() != count {
             self.parking.changed.notify_one();
+        }
+    }
+
+    /// Forgets the parked objects that a Description lists again, even while its other orphans are held or stuck.
+    pub(super) fn unpark_wanted<'a>(&self, key: &ObjectKey, wanted: impl Iterator<Item = &'a ObjectId>) {
+        if self.parking.state.locked().parked.is_empty() {
+            return;
+        }
+        let wanted = plan::identities(wanted);
+        let mut ids = self.orphans.get(key);
+        ids.retain(|id| {
+            wanted.contains(&id.identity()) && matches!(self.parking.get(id), Some(Parked::Data(_)))
+        });
+        if !ids.is_empty() {
+            self.orphans.forget(key, &ids);
         }
     }
 

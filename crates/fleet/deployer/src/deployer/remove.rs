@@ -180,6 +180,7 @@ impl Deployer {
             return Ok(Outcome::Done);
         }
         let desired = Some(plan::desired_ids(description)).filter(|_| !meta::is_deleting(description));
+        self.unpark_wanted(key, desired.iter().flatten());
         let candidates = self.removal_candidates(key, description).await?;
         let is_held = candidates.held;
         let removed = self

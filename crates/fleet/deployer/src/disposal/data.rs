@@ -80,14 +80,23 @@ pub(crate) fn decide(live: &Value, data: &Data, holder: &Holder, needs: &Needs, 
     }
     let managed = Vec::from_iter(data.contents.iter().filter(|it| plan::owner(it).is_some()));
     if let Some(until) = deadline {
-        let is_due = (is_purged || until <= now) && *holder == Holder::Gone && managed.is_empty();
+        // What a chart renders is unknown until it is deployed.
+        let is_behind = needs.rollback.is_some() || needs.gone_back.is_some();
+        let may_return =
+            needs.installing.is_some() || is_behind && needs.newest.iter().any(release::is_release);
+        let is_due =
+            (is_purged || until <= now && !may_return) && *holder == Holder::Gone && managed.is_empty();
         return if is_due {
             Disposal::Delete
         } else {
             Disposal::Retain(until)
         };
     }
-    if let Some(installing) = needs.installing.as_ref().filter(|it| is_data || !it.has_failed) {
+    if let Some(installing) = needs
+        .installing
+        .as_ref()
+        .filter(|it| data.exists || !it.has_failed)
+    {
         return Disposal::Wait(format!(
             "{} to be deployed, which may take it over",
             installing.release

@@ -132,7 +132,7 @@ impl Removal<'_> {
     }
 
     /// Returns the objects of the releases that the same Description keeps.
-    async fn objects_of_siblings(&self, needs: &Needs) -> Result<Vec<ObjectId>, Problem> {
+    pub(super) async fn objects_of_siblings(&self, needs: &Needs) -> Result<Vec<ObjectId>, Problem> {
         let mut all = Vec::new();
         for (release, description) in &needs.desired {
             if release::is_release(release) && self.retainer.is_some_and(|it| it.description == description) {

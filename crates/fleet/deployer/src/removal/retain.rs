@@ -49,7 +49,7 @@ impl Removal<'_> {
         });
         let needs = with_operand.as_ref().unwrap_or(needs);
         let data = if data::depends_on_data(live, needs) {
-            self.data_of(live, discovery).await?
+            self.data_of(live, needs, discovery).await?
         } else {
             Data::default()
         };
@@ -62,19 +62,26 @@ impl Removal<'_> {
         Ok(disposal)
     }
 
-    /// Returns the data of an object, or whether any object of a release has some.
-    async fn data_of(&self, live: &Value, discovery: &Discovery) -> Result<Data, Problem> {
+    /// Returns the data of an object, or whether a release has some that no other chart of its application has.
+    async fn data_of(&self, live: &Value, needs: &Needs, discovery: &Discovery) -> Result<Data, Problem> {
         let id = ObjectId::from_object(live);
         let failed = |error| Problem::from_error(&id, "list", &PERSISTENT_VOLUME_CLAIMS, &error);
         if !release::is_release(&id) {
             return self.claims.data_of(live).await.map_err(failed);
         }
+        let moved = self.objects_of_siblings(needs).await?;
         for mut object in self
             .read_release(&id)
             .await?
             .map(|it| it.objects())
             .unwrap_or_default()
         {
+            if moved
+                .iter()
+                .any(|it| it.is_same_object(&ObjectId::from_object(&object)))
+            {
+                continue;
+            }
             if served(discovery, &meta::gvk(&object)).is_some_and(|it| !it.namespaced) {
                 meta::ensure_metadata(&mut object).remove("namespace");
             }
@@ -97,7 +104,7 @@ impl Removal<'_> {
             .filter(|it| is_near(it) && !self.ids.contains(it))
         {
             let found = if release::is_release(&holder) {
-                self.release_as_holder(&holder, &id).await?
+                self.release_as_holder(&holder, live).await?
             } else {
                 self.stateful_set_as_holder(&holder).await?
             };
@@ -110,7 +117,8 @@ impl Removal<'_> {
         Ok(state)
     }
 
-    async fn release_as_holder(&self, release: &ObjectId, id: &ObjectId) -> Result<Option<Holder>, Problem> {
+    async fn release_as_holder(&self, release: &ObjectId, live: &Value) -> Result<Option<Holder>, Problem> {
+        let id = ObjectId::from_object(live);
         let stored = match self.read_release(release).await {
             Err(Problem::Forbidden { .. }) => None,
             stored => stored?,
@@ -122,7 +130,10 @@ impl Removal<'_> {
                     && it.key.name == id.key.name
                     && (id.key.namespace.is_empty() || it.key == id.key)
             };
-            if stored.info.status != "uninstalling"
+            // A failed atomic install is undone, so only a deployed release ends a retention.
+            let is_final = stored.info.status == "deployed" || retention::deadline(live).is_none();
+            if is_final
+                && stored.info.status != "uninstalling"
                 && stored.objects().iter().map(ObjectId::from_object).any(is_same)
             {
                 Holder::Present(release.clone())

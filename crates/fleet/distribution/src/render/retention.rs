@@ -6,7 +6,7 @@ use fleet_api::annotations::KEEP;
 use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::data::{deletes_claims, may_hold_data};
-use fleet_api::retention::{self, DEFAULT_PERIOD};
+use fleet_api::retention::{self, DEFAULT_PERIOD, SOURCE_PERIOD};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -19,17 +19,29 @@ use crate::sync;
 
 /// Returns the patch that gives a Subscription the controllers' default period, where the hub's demand can read it.
 pub fn plan_default(subscription: &Value, default: Option<&str>) -> Option<Action> {
-    let patch = || json!({"metadata": {"annotations": {DEFAULT_PERIOD: default}}});
-    (meta::annotation(subscription, DEFAULT_PERIOD) != default)
+    inherit(subscription, DEFAULT_PERIOD, default)
+}
+
+/// Returns the patch that gives a Subscription its Source's period. That needs no commit, and no working Source.
+pub fn plan_from_source(subscription: &Value, source: &Value) -> Option<Action> {
+    meta::controller(subscription).filter(|it| it.uid == meta::uid(source))?;
+    inherit(subscription, SOURCE_PERIOD, retention::period(source))
+}
+
+fn inherit(subscription: &Value, key: &str, period: Option<&str>) -> Option<Action> {
+    let patch = || json!({"metadata": {"annotations": {key: period}}});
+    (meta::annotation(subscription, key) != period)
         .then(|| Action::patch(&SUBSCRIPTIONS, subscription, patch()))
+}
+
+/// Returns whether the deployer of a ManagedCluster retains data, and leaves it at an undo.
+pub fn is_supported(cluster: &Value) -> bool {
+    sync::deployer_of(cluster) == sync::Deployer::Hub
+        || ManagedCluster::view(cluster).has_feature(retention::FEATURE)
 }
 
 /// Returns whether a Base retains data, its cluster's agent cannot, and a feed may hold some.
 pub(super) fn needs_keep(view: &View<'_>, feed: &Feed) -> bool {
-    let is_supported = |it: &Value| {
-        sync::deployer_of(it) == sync::Deployer::Hub
-            || ManagedCluster::view(it).has_feature(retention::FEATURE)
-    };
     retention::period(view.base)
         .and_then(retention::duration)
         .is_some()

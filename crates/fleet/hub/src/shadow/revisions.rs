@@ -11,6 +11,7 @@ use fleet_api::apps::{HELM_CHARTS, MANIFESTS, Manifest, SUBSCRIPTIONS};
 use fleet_api::feed::Feed;
 use fleet_api::kubernetes::SECRETS;
 use fleet_api::labels::SUBSCRIPTION_UID;
+use fleet_api::retention::UNDONE;
 use fleet_api::revisions::{self, REVISIONS, Request};
 use http::{Response, StatusCode};
 use kube_http::authz::Attributes;
@@ -23,6 +24,8 @@ use super::{Context, GROUP, Shadow, endpoint_path, is_release_or_apply_set, unkn
 
 /// The path below a Subscription's endpoint.
 pub(super) const PATH: &str = "/revisions";
+/// On a Subscription: Helm's record of the rollback that has set [`UNDONE`].
+const UNDONE_BY: &str = "apps.tombolo.io/undone-by";
 
 /// Returns the path of a Subscription's records, or with a number of that revision's content.
 pub fn revisions_path(subscription: &Value, number: Option<u64>) -> String {
@@ -49,21 +52,41 @@ fn resource_of(catalog: &Catalog, object: &Value) -> (String, String) {
     )
 }
 
+/// Returns the annotations that make `helm rollback` an undo, until that release is upgraded or uninstalled. Helm writes
+/// its record before it deletes anything.
+fn rollback_annotations(subscription: &Value, record: &Value) -> Value {
+    let name = meta::namespaced_name(record);
+    let release = |name: &str| name.rsplit_once('.').map(|it| it.0.to_owned());
+    let rollback = meta::annotation(subscription, UNDONE_BY).filter(|it| release(it) == release(&name));
+    match meta::label(record, "status") {
+        Some("pending-rollback") => json!({UNDONE: "[]", UNDONE_BY: name}),
+        Some("deployed") if rollback.is_some_and(|it| it != name) => json!({UNDONE: null, UNDONE_BY: null}),
+        Some("uninstalling") if rollback.is_some() => json!({UNDONE: null, UNDONE_BY: null}),
+        _ => Value::Null,
+    }
+}
+
 impl Shadow {
     /// Has the controllers record a revision at once if a Manifest is Helm's record of a finished operation, so that two
-    /// operations in quick succession are two revisions.
+    /// operations in quick succession are two revisions. The record of a rollback protects the Subscription's data.
     pub(super) async fn request_revision(&self, ctx: &Context<'_>, manifest: &Value) {
         let template = Manifest::view(manifest).template();
-        let is_finished =
-            is_release_or_apply_set(template) && meta::label(template, "status") == Some("deployed");
         let subscription = ctx.scope().and_then(|it| it.subscription.as_ref());
-        let Some(subscription) = subscription.filter(|it| is_finished && revisions::is_supported(it)) else {
+        let Some(subscription) =
+            subscription.filter(|it| is_release_or_apply_set(template) && revisions::is_supported(it))
+        else {
             return;
         };
-        let mut request = Request::default();
-        request.saw(&MANIFESTS, manifest);
-        let annotations =
-            json!({revisions::REQUEST: json!(request).to_string(), revisions::AUTHOR: ctx.user.name});
+        let mut annotations = rollback_annotations(subscription, template);
+        if meta::label(template, "status") == Some("deployed") {
+            let mut request = Request::default();
+            request.saw(&MANIFESTS, manifest);
+            annotations[revisions::REQUEST] = json!(json!(request).to_string());
+            annotations[revisions::AUTHOR] = json!(ctx.user.name);
+        }
+        if annotations.is_null() {
+            return;
+        }
         let (namespace, name, patch) = (
             meta::namespace(subscription),
             meta::name(subscription),
@@ -141,5 +164,36 @@ impl Shadow {
         }
         content.other_overrides = others.filter(|_| denied.is_empty());
         Ok(kube_http::respond::json(StatusCode::OK, &json!(content)))
+    }
+}
+
+#[test]
+fn a_helm_rollback_protects_data_until_its_release_goes_forward() {
+    let mut subscription = json!({});
+    for (record, status, is_undone) in [
+        ("web.v2", "deployed", false),
+        ("web.v3", "pending-rollback", true),
+        ("web.v2", "superseded", true),
+        ("web.v3", "deployed", true),
+        ("other.v9", "deployed", true),
+        ("web.v4", "pending-upgrade", true),
+        ("web.v4", "failed", true),
+        ("web.v5", "deployed", false),
+        ("web.v6", "pending-rollback", true),
+        ("web.v6", "uninstalling", false),
+    ] {
+        let record = json!({"metadata": {"name": format!("sh.helm.release.v1.{record}"), "labels": {"status": status}}});
+        let annotations = rollback_annotations(&subscription, &record);
+        if !annotations.is_null() {
+            machinery::patch::merge_patch(
+                &mut subscription,
+                &json!({"metadata": {"annotations": annotations}}),
+            );
+        }
+        assert_eq!(
+            fleet_api::retention::undone(&subscription).is_some(),
+            is_undone,
+            "{record}"
+        );
     }
 }

@@ -30,6 +30,11 @@ impl Deployer {
         for name in names {
             let key = ObjectKey::new(&*change.key.namespace, name);
             self.queue.add(Job::Revisions(key.clone()));
+            if differs(change, |it| {
+                Rollout::view(it).status().phase() == fleet_api::rollouts::RolloutPhase::RolledBack
+            }) {
+                self.queue.add(Job::Status(key.clone()));
+            }
             // The Bases depend on whether a Rollout controls them.
             let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key);
             if let Some(subscription) = subscription.filter(|_| existence_changed) {

@@ -203,6 +203,44 @@ fn an_object_stays_for_the_release_that_may_take_it() {
 }
 
 #[test]
+fn expired_or_purged_data_waits_for_a_chart_that_may_have_it() {
+    let (release, expired) = (object("helm.sh/v1", "Release", &[]), claim(&[(UNTIL, PAST)]));
+    let id = ObjectId::from_object(&release);
+    let waiting = Needs {
+        rollback: Some("a".to_owned()),
+        newest: vec![id.clone()],
+        ..Needs::default()
+    };
+    let failing = Needs {
+        installing: Some(Installing {
+            release: id,
+            has_failed: true,
+        }),
+        purged: vec!["u@".to_owned()],
+        ..Needs::default()
+    };
+    for (live, needs, expected) in [
+        (&expired, &waiting, PAST),
+        (&expired, &failing, PAST),
+        (
+            &expired,
+            &Needs {
+                newest: Vec::new(),
+                ..waiting.clone()
+            },
+            "Delete",
+        ),
+        (&release, &failing, "Wait"),
+    ] {
+        assert_eq!(
+            outcome(live, &data(&[]), &Holder::Gone, needs),
+            expected,
+            "{live} {needs:?}"
+        );
+    }
+}
+
+#[test]
 fn an_operator_stays_while_its_object_is_held_for_a_rollback() {
     let needs = Needs {
         rollback: Some("a".to_owned()),

@@ -147,7 +147,10 @@ impl Pass<'_> {
     async fn admit_deletion(&self, run: &mut Run<'_>, live: &Value) -> Result<Verdict, PassError> {
         let (id, deployer) = (ObjectId::from_object(live), &self.controller.config.deployer);
         if ownership::is_hook(live) {
-            return Ok(Verdict::Allow);
+            // Helm replaces a hook at each run. The gateway answers its creation with the object that stays.
+            let stays = !ownership::is_scratch_claim(live)
+                && deployer.holds_data(live).await.map_err(PassError::Member)?;
+            return Ok(if stays { Verdict::Skip } else { Verdict::Allow });
         }
         if run.operation == Operation::Uninstall {
             if run.is_confirmed.is_none() {

@@ -2,7 +2,7 @@
 
 use deployer::is_same_application;
 use deployer::plan::{self, ObjectId};
-use fleet_api::annotations::ORIGIN;
+use fleet_api::annotations::{ORIGIN, RELEASE_INPUTS};
 use fleet_api::{reasons, retention};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use helm_plan::command::Operation;
@@ -10,6 +10,7 @@ use helm_plan::markers::{self, ADOPTED};
 use helm_plan::ownership;
 use helm_plan::spec::Target;
 use helm_plan::stored::StoredRevision;
+use k8s_client::ObjectKey;
 use machinery::meta;
 use serde_json::Value;
 
@@ -71,6 +72,9 @@ impl Pass<'_> {
             };
             match claim {
                 Claim::Granted(origin) => {
+                    if let Some(other) = ownership::release_of(&live).filter(|it| it != target) {
+                        self.invalidate(&other, &id).await?;
+                    }
                     let mut patch = ownership::take_patch(&live, target, &origin);
                     // Helm computes the patch of a custom object from its previous manifest, and has none.
                     if !id.is_built_in() && !ownership::belongs_to(&live, target) {
@@ -96,6 +100,22 @@ impl Pass<'_> {
             }
         }
         Ok(obstacle)
+    }
+
+    /// Makes a release that loses an object due for an upgrade, which takes the object back if the release returns.
+    async fn invalidate(&self, other: &Target, id: &ObjectId) -> Result<(), PassError> {
+        const SUFFIX: &str = ".moved";
+        let stored = self.read(other).await?.filter(|it| lists(&ids([it]), id));
+        let Some((stored, inputs)) = stored
+            .as_ref()
+            .and_then(|it| Some((it, it.inputs()?)))
+            .filter(|it| !it.1.ends_with(SUFFIX))
+        else {
+            return Ok(());
+        };
+        let mut secret = stored.secret.clone();
+        meta::set_annotation(&mut secret, RELEASE_INPUTS, &format!("{inputs}{SUFFIX}"));
+        self.write(&secret).await
     }
 
     async fn claim(&self, live: &Value, id: &ObjectId) -> Result<Claim, PassError> {
@@ -155,6 +175,15 @@ impl Pass<'_> {
         users.retain(|it| Target::claimed_by(it).as_ref() == Some(other));
         let is_sibling = |it: &Value| meta::controller(it).is_some_and(|owner| owner.name == description);
         let Some(sibling) = users.first().filter(|_| users.iter().all(|it| is_sibling(it))) else {
+            // The application has dropped that release, which stays only for a rollback or because of one.
+            let owner = ObjectKey::new(&*self.controller.config.namespace, description);
+            if let Some(left) = stored
+                .as_ref()
+                .filter(|it| users.is_empty() && plan::owner(&it.secret) == Some(owner))
+            {
+                let origin = meta::label(&left.secret, ORIGIN).unwrap_or(ADOPTED);
+                return Ok(Some(Claim::Granted(origin.to_owned())));
+            }
             return Ok(lists(&ids(&stored), id).then_some(denied));
         };
         let origin = stored.as_ref().map_or(ADOPTED, |it| markers::origin(sibling, it));

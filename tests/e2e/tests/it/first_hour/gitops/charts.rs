@@ -14,7 +14,7 @@ const CLAIM: &str = "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {nam
 const SECRET: &str =
     "apiVersion: v1\nkind: Secret\nmetadata: {name: web}\nstringData:\n  kept: hunter2\n  dropped: a\n";
 
-fn write(terminal: &Terminal, files: &[(&str, &str)]) {
+pub(super) fn write(terminal: &Terminal, files: &[(&str, &str)]) {
     for (name, text) in files {
         let path = terminal.home.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -22,7 +22,7 @@ fn write(terminal: &Terminal, files: &[(&str, &str)]) {
     }
 }
 
-fn helm_chart(name: &str, spec: &str) -> String {
+pub(super) fn helm_chart(name: &str, spec: &str) -> String {
     format!(
         "apiVersion: apps.clusternet.io/v1alpha1\nkind: HelmChart\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n"
     )

@@ -1,6 +1,7 @@
 //! `docs/fleet/gitops.md`, with real Git servers, a real registry and the tools that wait.
 
 mod charts;
+mod going_back;
 mod migration;
 mod sources;
 mod transports;
