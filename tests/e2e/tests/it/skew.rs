@@ -469,11 +469,8 @@ fn an_old_agent_deletes_nothing_that_a_pause_holds() {
     admin.run("delete subscription shop shop-chart --wait=false");
 
     fleet.run_agent(&old);
-    until(
-        &admin,
-        "get descriptions -A -l apps.clusternet.io/subs.name=shop -o json",
-        "Confirmed",
-    );
+    // A new request returns once the old agent has reconciled and confirmed it.
+    fleet.hub.ours(&["clusters", "pause", "real", "--timeout=2m"]);
     assert_eq!(fleet.uids(), before);
 
     fleet
