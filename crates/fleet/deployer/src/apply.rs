@@ -20,6 +20,7 @@ use crate::finished::{self, History};
 use crate::metrics::{Action, Metrics};
 use crate::outcome::{self, ObjectState, Problem};
 use crate::plan::{self, ObjectId};
+use crate::release_moves;
 use crate::step::{Step, is_plain_edit, step};
 use crate::team;
 use crate::watches::Watches;
@@ -185,8 +186,25 @@ impl Applier {
     ) -> bool {
         let id = &desired.id;
         let member = self.client(description);
-        let live = match member.get_opt(resource, id.key.namespace(), &id.key.name).await {
-            Ok(live) => live.map(desired::unmark_copy),
+        let read = async {
+            let live = member.get_opt(resource, id.key.namespace(), &id.key.name).await?;
+            let mut live = live.map(desired::unmark_copy);
+            let holder = match &mut live {
+                Some(live) => Box::pin(release_moves::take(&member, desired, live, exists)).await?,
+                None => None,
+            };
+            Ok((live, holder))
+        };
+        let live = match read.await {
+            Ok((live, None)) => live,
+            Ok((_, Some(other))) => {
+                (result.state, result.record) = (ObjectState::NotOwned, None);
+                result.problem = Some(Problem::OwnedByAnother {
+                    id: id.clone(),
+                    other,
+                });
+                return true;
+            }
             Err(error) => {
                 (result.state, result.problem) = (
                     ObjectState::Unknown,

@@ -1,6 +1,7 @@
 //! Which fields of an object the deployer owns, and which it leaves alone. Pure.
 
 pub(crate) mod foreign;
+pub(crate) mod helm;
 pub(crate) mod scaling;
 
 use fleet_api::{annotations, labels, names};

@@ -48,6 +48,6 @@ pub use crate::disposal::{KeepReason, Needs};
 pub use crate::dropped::dropped_field;
 pub use crate::metrics::Metrics;
 pub use crate::release_drift::{DriftPolicy, ReleaseDrift};
-pub use crate::release_moves::is_same_application;
+pub use crate::release_moves::{Restore, is_same_application};
 pub use crate::removal::{Removal, RemovalResult};
 pub use crate::scan::{AppliedObjects, find_applied};

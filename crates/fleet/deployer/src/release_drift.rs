@@ -19,7 +19,7 @@ use crate::desired::Desired;
 use crate::drift::{self, Record};
 use crate::plan::{self, ObjectId};
 use crate::release_hooks::HookCheck;
-use crate::{Deployer, dropped, dropped_field, fields, finished, step};
+use crate::{Deployer, dropped, dropped_field, fields, finished, release_moves, step};
 
 /// The annotation by which Helm recognizes the objects of a release.
 const RELEASE_NAME: &str = "meta.helm.sh/release-name";
@@ -71,6 +71,8 @@ pub struct ReleaseDrift {
     pub skipped: Vec<String>,
     /// Whether a missing object was created again.
     pub has_recreated: bool,
+    /// The objects that a manifest has left to the release with its own content. The caller restores them.
+    pub returned: Vec<Value>,
     /// The earlier repairs, for their backoff.
     records: BTreeMap<ObjectId, Record>,
     hooks: HookCheck,
@@ -87,7 +89,12 @@ impl ReleaseDrift {
 }
 
 /// Returns an object of a manifest as Helm writes it, without the fields that are left to the member.
-fn desired(mut object: Value, resource: &ApiResource, target: &Target, release: &Value) -> Desired {
+pub(crate) fn desired(
+    mut object: Value,
+    resource: &ApiResource,
+    target: &Target,
+    release: &Value,
+) -> Desired {
     if !resource.namespaced {
         meta::ensure_metadata(&mut object).remove("namespace");
     }
@@ -158,6 +165,8 @@ struct Check<'a> {
     patch: Option<(Patch, Value)>,
     /// The path of a field that this dry run did not store.
     dropped: Option<String>,
+    /// See [`release_moves::has_returned`].
+    has_returned: bool,
 }
 
 impl Check<'_> {
@@ -167,6 +176,7 @@ impl Check<'_> {
         let Some(live) = member.get_opt(&self.resource, key.namespace(), &key.name).await? else {
             return Ok(Some(("is missing".to_owned(), None)));
         };
+        self.has_returned = release_moves::has_returned(&live);
         let ignored = Vec::from_iter(
             fields::ignored(self.release)
                 .chain(fields::ignored(&self.desired.object))
@@ -279,7 +289,7 @@ impl Deployer {
                     ));
                     continue;
                 };
-                let desired = desired(object, &resource, &stored.target(), release);
+                let desired = desired(object.clone(), &resource, &stored.target(), release);
                 let mut check = Check {
                     member,
                     resource,
@@ -287,6 +297,7 @@ impl Deployer {
                     release,
                     patch: None,
                     dropped: None,
+                    has_returned: false,
                 };
                 match self.check_object(&mut check, policy, &mut state).await {
                     Err(error) if error.api().is_some() => {
@@ -298,6 +309,7 @@ impl Deployer {
                     }
                     result => result?,
                 }
+                state.returned.extend(check.has_returned.then_some(object));
                 let warning = check
                     .dropped
                     .map(|field| dropped::chart_warning(&check.desired.id, &field));

@@ -1,20 +1,164 @@
-//! Tells the Helm deployer which objects an application delivers as manifests, so that they can move into and out of
-//! its charts.
+//! Moves objects between an application's manifests and its charts, and removes the fields that Helm does not know of.
 
 use distribution::render::base::base_name;
+use fleet_api::annotations::ORIGIN;
 use fleet_api::apps::Description;
+use fleet_api::kubernetes::SECRETS;
 use futures::future::BoxFuture;
+use helm_plan::spec::Target;
+use helm_plan::stored::{self, StoredRevision};
+use helm_plan::{markers, ownership};
+use k8s_client::{Client, ListOptions, ObjectKey, Patch};
 use machinery::meta;
+use serde_json::{Value, json};
 
-use crate::Deployer;
+use crate::apply::DescriptionExists;
+use crate::desired::Desired;
 use crate::plan::{self, ObjectId};
+use crate::{Deployer, fields, release_drift, step};
 
 /// Returns whether two Descriptions, by name, belong to one application.
 pub fn is_same_application(a: &str, b: &str) -> bool {
     base_name(a).is_some_and(|base| base_name(b) == Some(base))
 }
 
+/// Prepares the live state of a chart's object for the first apply of a manifest: it keeps its origin, and loses the
+/// fields that only the chart has set. Returns the Description of another application instead, if that keeps it.
+pub(crate) async fn take(
+    member: &Client,
+    desired: &Desired,
+    live: &mut Value,
+    exists: DescriptionExists<'_>,
+) -> Result<Option<ObjectKey>, k8s_client::Error> {
+    if plan::owner(live).is_some() || desired.id.is("", "Namespace") {
+        return Ok(None);
+    }
+    if let Some(stored) = release_with(member, live).await?
+        && let Some(owner) = plan::owner(&stored.secret).filter(|it| it.namespace == desired.owner.namespace)
+    {
+        if !is_same_application(&owner.name, &desired.owner.name) {
+            return Ok((exists(&owner) && !step::matches_content(desired, live)).then_some(owner));
+        }
+        let origin = meta::label(&stored.secret, ORIGIN).unwrap_or(markers::ADOPTED);
+        let patch = ownership::origin_patch(live, origin);
+        machinery::patch::merge_patch(live, &patch);
+    }
+    if meta::annotation(live, ORIGIN).is_some() {
+        fields::helm::inherit(live);
+    }
+    Ok(None)
+}
+
+/// Returns the newest revision of the release that a live object names, if that has the object.
+async fn release_with(member: &Client, live: &Value) -> Result<Option<StoredRevision>, k8s_client::Error> {
+    let Some(target) = ownership::release_of(live) else {
+        return Ok(None);
+    };
+    let options = ListOptions::labels(stored::selector(&target));
+    let mut secrets = match member.list_all(&SECRETS, Some(&target.namespace), &options).await {
+        Err(error) if error.is_forbidden() => return Ok(None),
+        listed => listed?.items,
+    };
+    markers::inherit(&mut secrets);
+    let id = ObjectId::from_object(live);
+    let is_same = |it: &Value| {
+        (meta::kind(it), meta::name(it)) == (meta::kind(live), meta::name(live))
+            && id
+                .key
+                .namespace()
+                .is_none_or(|namespace| meta::namespace(it) == namespace)
+    };
+    let stored = StoredRevision::newest(secrets).ok().flatten();
+    Ok(stored.filter(|it| it.objects().iter().any(is_same)))
+}
+
+/// Whether a manifest has had an object of a release, and has left it to the release with its own content.
+pub(crate) fn has_returned(live: &Value) -> bool {
+    plan::owner(live).is_none()
+        && meta::annotation(live, ORIGIN).is_some()
+        && fields::entries(live).any(fields::is_our_apply)
+}
+
+/// An object of a release that may have content of which Helm does not know.
+pub struct Restore<'a> {
+    /// The release.
+    pub target: &'a Target,
+    /// The objects that the release renders now.
+    pub objects: &'a [Value],
+    /// One of those.
+    pub object: &'a Value,
+    /// The same as failed revisions have rendered it.
+    pub earlier: &'a [Value],
+}
+
 impl Deployer {
+    /// Returns whether an object of a release keeps its replica count when the chart drops it.
+    pub async fn keeps_replicas(&self, object: &Value, objects: &[Value]) -> bool {
+        object["spec"]["replicas"].is_null()
+            && self
+                .applier
+                .is_autoscaled(&ObjectId::from_object(object), objects)
+                .await
+    }
+
+    /// Patches an object to its rendered content, without what only a failed revision or a manifest has set.
+    ///
+    /// # Errors
+    /// If a request fails.
+    pub fn restore<'a>(
+        &'a self,
+        member: &'a Client,
+        restore: Restore<'a>,
+    ) -> BoxFuture<'a, Result<(), k8s_client::Error>> {
+        Box::pin(async move {
+            let Restore {
+                target,
+                objects,
+                object,
+                earlier,
+            } = restore;
+            let Some(resource) = self.resource_of(object).await? else {
+                return Ok(());
+            };
+            let written = |it: &Value| release_drift::desired(it.clone(), &resource, target, &Value::Null);
+            let Desired {
+                id: ObjectId { key, .. },
+                object: rendered,
+                ..
+            } = written(object);
+            let Some(mut live) = member.get_opt(&resource, key.namespace(), &key.name).await? else {
+                return Ok(());
+            };
+            let applied = fields::helm::applied(&live).filter(|_| meta::annotation(&live, ORIGIN).is_some());
+            for original in earlier.iter().chain(&applied) {
+                let original = written(original).object;
+                let (kind, mut patch) = step::three_way_patch(&original, &rendered, &live);
+                if patch.pointer("/spec/replicas") == Some(&Value::Null)
+                    && self.keeps_replicas(object, objects).await
+                {
+                    meta::ensure_map(&mut patch, "spec").remove("replicas");
+                }
+                live = member
+                    .patch(&resource, key.namespace(), &key.name, None, kind, &patch)
+                    .await?;
+            }
+            if has_returned(&live) {
+                let patch = json!({"metadata": {
+                    "resourceVersion": meta::resource_version(&live), "managedFields": fields::helm::given_back(&live),
+                }});
+                match member
+                    .patch(&resource, key.namespace(), &key.name, None, Patch::Merge, &patch)
+                    .await
+                {
+                    // The next check repeats it.
+                    Err(error) if error.is_conflict() => {}
+                    result => drop(result?),
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Returns the objects that the member's Descriptions list, each with its Description's name.
     pub fn listed_objects(&self) -> Vec<(ObjectId, String)> {
         let mut all = self.descriptions().list();

@@ -78,11 +78,16 @@ pub(crate) fn step(
     }
 }
 
-/// Whether a Team's namespace matches a template, apart from the label that says which component created each.
+/// Whether a Team's namespace matches a template.
 fn matches_team_namespace(desired: &Desired, view: &Value) -> bool {
+    fleet_api::teams::of(view).is_some() && matches_content(desired, view)
+}
+
+/// Whether an object matches a template, apart from the label that says which component created it.
+pub(crate) fn matches_content(desired: &Desired, view: &Value) -> bool {
     let mut desired = desired.clone();
     meta::ensure_labels(&mut desired.object).remove(fleet_api::labels::CREATED_BY);
-    fleet_api::teams::of(view).is_some() && drift::differences(&desired, view).is_empty()
+    drift::differences(&desired, view).is_empty()
 }
 
 /// Whether a template differs from the one that a live object was last applied from, by whichever agent.
@@ -140,15 +145,19 @@ pub(crate) fn has_shared_fields(desired: &Desired, live: &Value) -> bool {
 
 /// Returns the three-way patch from a live object to a configuration, as `kubectl apply` computes it.
 pub(crate) fn client_side_patch(configuration: &Value, live: &Value) -> (Patch, Value) {
-    let original = desired::last_applied(live);
+    three_way_patch(&desired::last_applied(live), configuration, live)
+}
+
+/// Returns the patch from a live object to a configuration that also removes what only `original` has.
+pub(crate) fn three_way_patch(original: &Value, configuration: &Value, live: &Value) -> (Patch, Value) {
     let strategic = builtin::schema(&meta::gvk(configuration))
-        .filter(|_| !has_duplicate_key(configuration) && !has_duplicate_key(&original))
-        .and_then(|schema| patch::strategic_diff(&original, configuration, live, schema).ok());
+        .filter(|_| !has_duplicate_key(configuration) && !has_duplicate_key(original))
+        .and_then(|schema| patch::strategic_diff(original, configuration, live, schema).ok());
     let (kind, mut body) = match strategic {
         Some(body) => (Patch::Strategic, body),
         None => (
             Patch::Merge,
-            patch::json_merge_diff(&original, configuration, live),
+            patch::json_merge_diff(original, configuration, live),
         ),
     };
     fields::remove_stale_defaults(&mut body, configuration, live);

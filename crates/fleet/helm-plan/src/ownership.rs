@@ -92,6 +92,11 @@ pub fn hand_over_patch(live: &Value, default_origin: &str) -> Value {
     }}})
 }
 
+/// Returns the merge patch that records the origin of a release's object, before a manifest takes it.
+pub fn origin_patch(live: &Value, default_origin: &str) -> Value {
+    json!({"metadata": {"annotations": {ORIGIN: origin(live, default_origin)}}})
+}
+
 /// Returns the merge patch for an object that an upgrade leaves behind.
 pub fn guard_patch() -> Value {
     json!({"metadata": {"annotations": {HELM_RESOURCE_POLICY: "keep", GUARDED: "true"}}})

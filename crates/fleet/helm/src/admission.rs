@@ -12,6 +12,10 @@ pub enum Write {
     Revision(Value),
     /// It deletes this live object.
     Delete(Value),
+    /// It reads this path. After a new revision and its first hooks, that precedes the update of an object.
+    Update(String),
+    /// Its patch removes `spec.replicas` from the object at this path. Skipping that leaves the rest of the patch.
+    Unscale(String),
 }
 
 /// The decision on a [`Write`].

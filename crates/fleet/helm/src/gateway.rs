@@ -2,7 +2,7 @@
 //!
 //! Helm therefore gets no credential, works the same through the tunnel and against an in-process control plane, and
 //! cannot write once the process that started it is gone. client-go sends no token over plain HTTP, so a random path
-//! prefix keeps other local users out. New revisions and deletions pass the [`Admission`] first.
+//! prefix keeps other local users out. New revisions, updates and deletions pass the [`Admission`] first.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -112,6 +112,17 @@ impl Upstream {
                 let is_spared = self.spared.locked().remove(&path);
                 let live = if is_spared { self.get(&path).await? } else { None };
                 return Ok(live.map(|it| respond(StatusCode::CREATED, &it)));
+            }
+            Method::GET if !is_revision => Some(Write::Update(path.clone())),
+            Method::PATCH => {
+                let mut patch: Value = serde_json::from_slice(request.body()).unwrap_or_default();
+                if patch.pointer("/spec/replicas") == Some(&Value::Null)
+                    && self.admission.review(Write::Unscale(path.clone())).await == Verdict::Skip
+                {
+                    meta::ensure_map(&mut patch, "spec").remove("replicas");
+                    *request.body_mut() = patch.to_string().into();
+                }
+                None
             }
             Method::POST if path.starts_with("/api/v1/") && path.ends_with("/secrets") => {
                 let secret = body_of(request)?;
@@ -299,13 +310,27 @@ mod tests {
                 Some(Verdict::Refuse),
                 Some(403),
             ),
-            (Method::GET, object, json!({}), None, None),
+            (Method::GET, object, json!({}), Some(Verdict::Allow), None),
             (Method::DELETE, object, json!({}), Some(Verdict::Skip), Some(200)),
             (Method::GET, object, json!({}), None, Some(404)),
             (Method::POST, secrets, json!({"type": "Opaque"}), None, None),
             (Method::POST, secrets, revision, Some(Verdict::Refuse), Some(403)),
-            (Method::GET, object, json!({}), None, None),
+            (Method::GET, object, json!({}), Some(Verdict::Allow), None),
             (Method::PUT, object, json!({}), None, None),
+            (
+                Method::PATCH,
+                object,
+                json!({"spec": {"replicas": 2}}),
+                None,
+                None,
+            ),
+            (
+                Method::PATCH,
+                object,
+                json!({"spec": {"replicas": null}}),
+                Some(Verdict::Skip),
+                None,
+            ),
         ] {
             let request = Request::builder().method(&method).uri(path);
             let mut request = request.body(Bytes::from(body.to_string())).unwrap();
@@ -322,6 +347,7 @@ mod tests {
             );
             let sent = body_of(&request).unwrap();
             assert_eq!(meta::annotation(&sent, ORIGIN).is_some(), method == Method::PUT);
+            assert_ne!(sent.pointer("/spec/replicas"), Some(&Value::Null));
         }
     }
 }

@@ -122,8 +122,9 @@ async fn run(invocation: Invocation<'_>) -> Result<(), &'static str> {
         return Err("the hook has failed");
     }
     let values = invocation.content.unwrap().1;
+    let deployed = before.as_ref().filter(|it| it.info.status == "deployed");
     let (old, new) = (
-        before.as_ref().map(StoredRevision::objects).unwrap_or_default(),
+        deployed.map(StoredRevision::objects).unwrap_or_default(),
         machinery::json::list(&values["objects"]),
     );
     for object in new.iter().filter(|it| !old.contains(it)) {
@@ -144,6 +145,8 @@ async fn run(invocation: Invocation<'_>) -> Result<(), &'static str> {
     }
     for object in new {
         let (resource, object) = (resource(object), owned_by(name, object));
+        let path = resource.path(DEFAULT, Some(meta::name(&object)));
+        assert_eq!(admission.review(Write::Update(path)).await, Verdict::Allow);
         cluster.create_or_get(resource, DEFAULT, &object).await.unwrap();
         cluster
             .patch(
@@ -403,5 +406,98 @@ async fn a_release_that_is_stored_elsewhere_is_adopted_if_an_object_confirms_it(
             original
         );
     }
+    agent.stop().await;
+}
+
+fn settings(data: &Value) -> Value {
+    let mut object = config_map("settings");
+    object["data"] = data.clone();
+    object
+}
+
+async fn await_settings(fixture: &Fixture, expected: &Value) -> Value {
+    let is_current = |it: &Value| it["data"] == expected["data"];
+    fixture
+        .wait(
+            &fixture.member,
+            resource(expected),
+            DEFAULT,
+            "settings",
+            is_current,
+        )
+        .await;
+    live(&fixture.member, expected).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_removes_what_a_failed_one_has_added_except_data() {
+    let (fixture, agent) = start().await;
+    let (member, good) = (&fixture.member, settings(&json!({"v": "1"})));
+    deploy(&fixture, &[("a", std::slice::from_ref(&good))]).await;
+    let bad = [
+        settings(&json!({"v": "2", "bad": "1"})),
+        config_map("added"),
+        claim(),
+    ];
+    fixture
+        .patch(member, resource(&good), DEFAULT, "settings", &bad[0])
+        .await;
+    let mut failed = revision("a", 2, "failed", &json!({"objects": bad}));
+    meta::set_label(&mut failed, ORIGIN, markers::CREATED);
+    for object in [owned_by("a", &bad[1]), owned_by("a", &bad[2]), failed] {
+        member.create(resource(&object), DEFAULT, &object).await.unwrap();
+    }
+    let mut expected = uids(&fixture, &bad).await;
+    expected[1] = None;
+    deploy(&fixture, &[("a", &[good.clone(), config_map("other")])]).await;
+    await_settings(&fixture, &good).await;
+    assert_eq!(uids(&fixture, &bad).await, expected);
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_gets_its_content_back_from_a_manifest() {
+    let (fixture, agent) = start().await;
+    let (good, bad) = (
+        [settings(&json!({"v": "1"}))],
+        [settings(&json!({"v": "2", "bad": "1"}))],
+    );
+    deploy(&fixture, &[("a", &good)]).await;
+    fixture.set_description("app-generic", &bad).await;
+    let taken = await_settings(&fixture, &bad[0]).await;
+    assert_eq!(meta::annotation(&taken, ORIGIN), Some(markers::CREATED));
+    fixture
+        .set_description("app-generic", &[config_map("other")])
+        .await;
+    assert_eq!(
+        meta::uid(&await_settings(&fixture, &good[0]).await),
+        meta::uid(&taken)
+    );
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manifest_waits_until_the_chart_of_another_application_drops_its_object() {
+    let (fixture, agent) = start().await;
+    let (first, second) = ([settings(&json!({"v": "1"}))], [settings(&json!({"v": "2"}))]);
+    deploy(&fixture, &[("a", &first)]).await;
+    fixture.set_description("other-generic", &second).await;
+    let names_owner = |it: &Value| {
+        it["status"]
+            .to_string()
+            .contains("app-helm, which has different content")
+    };
+    fixture
+        .wait(
+            &fixture.hub,
+            &DESCRIPTIONS,
+            Some(NAMESPACE),
+            "other-generic",
+            names_owner,
+        )
+        .await;
+    await_settings(&fixture, &first[0]).await;
+    deploy(&fixture, &[("a", &[])]).await;
+    await_settings(&fixture, &second[0]).await;
     agent.stop().await;
 }

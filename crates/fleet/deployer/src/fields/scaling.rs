@@ -84,6 +84,14 @@ impl Applier {
         is_kept.then_some(pointer)
     }
 
+    /// Whether an autoscaler among a release's objects, or in the member, may target an object.
+    pub(crate) async fn is_autoscaled(&self, id: &ObjectId, objects: &[Value]) -> bool {
+        let mut targets = objects
+            .iter()
+            .filter_map(|it| target(&ObjectId::from_object(it), it));
+        targets.any(|it| it == as_target(id)) || self.may_have_autoscaler(id).await
+    }
+
     /// Returns the field behind a kind's `scale` subresource, or the usual one if its CRD cannot be read.
     async fn replicas_pointer(&self, id: &ObjectId, resource: &ApiResource) -> String {
         let from_crd = async {

@@ -5,6 +5,7 @@ mod drift;
 mod guard;
 mod identity;
 mod import;
+mod leftovers;
 mod pause;
 mod pull;
 mod remove;
@@ -466,6 +467,9 @@ impl Pass<'_> {
             if !has_error(&second, output::is_unknown_flag) {
                 result = second;
             }
+        }
+        if result.is_ok() || run.leftovers.has_updated && matches!(result, Err(PassError::Failed(_))) {
+            Box::pin(self.delete_leftovers(&mut run)).await?;
         }
         self.collect_skipped(&run, chart.filter(|_| result.is_ok()))
             .await?;

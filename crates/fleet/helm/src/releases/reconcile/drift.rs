@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use deployer::{DriftPolicy, ReleaseDrift};
+use deployer::plan::ObjectId;
+use deployer::{DriftPolicy, ReleaseDrift, Restore};
 use fleet_api::annotations;
 use helm_plan::stored::StoredRevision;
 use k8s_client::EventType;
 use machinery::meta;
+use runtime::Chain;
 
 use super::{Pass, PassError};
 
@@ -65,9 +67,31 @@ impl Pass<'_> {
         let deployer = &self.controller.config.deployer;
         let check = deployer.check_release(&member, &self.release, stored, effective, previous);
         let mut drift = check.await.map_err(PassError::Member)?;
+        if !drift.returned.is_empty() {
+            let (target, objects) = (&stored.target(), &stored.objects());
+            for object in &drift.returned {
+                let restore = Restore {
+                    target,
+                    objects,
+                    object,
+                    earlier: &[],
+                };
+                match deployer.restore(&member, restore).await {
+                    Err(error) if error.api().is_some() => drift.remaining.push(format!(
+                        "{} cannot be taken back from a manifest: {}",
+                        ObjectId::from_object(object),
+                        Chain(&error)
+                    )),
+                    result => result.map_err(PassError::Member)?,
+                }
+            }
+        }
         drift.redact(|it| self.redactor.apply(it));
         for message in &drift.repaired {
             self.event(EventType::Normal, "DriftRepaired", message);
+        }
+        if !drift.returned.is_empty() && self.previous_drift().returned.is_empty() {
+            return Ok((drift, AFTER_RUN));
         }
         let is_watched = policy == DriftPolicy::Repair || !drift.remaining.is_empty();
         Ok((drift, if is_watched { SHORT_RESYNC } else { RESYNC }))

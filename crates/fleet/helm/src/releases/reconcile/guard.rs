@@ -15,6 +15,7 @@ use k8s_client::{Client, Patch};
 use machinery::meta;
 use serde_json::Value;
 
+use super::leftovers::Leftovers;
 use super::{Pass, PassError};
 use crate::admission::{Requests, Verdict, Write};
 
@@ -36,6 +37,7 @@ pub(super) struct Run<'a> {
     pub(super) left_behind: Vec<Value>,
     /// The objects that joined the release in this run, and existed before it.
     pub(super) existing: Vec<ObjectId>,
+    pub(super) leftovers: Leftovers,
     /// The objects that the application's other charts render.
     of_charts: Vec<ObjectId>,
     /// The objects that its manifests list.
@@ -56,6 +58,7 @@ impl<'a> Run<'a> {
             refusal: None,
             left_behind: Vec::new(),
             existing: Vec::new(),
+            leftovers: Leftovers::default(),
             of_charts: Vec::new(),
             of_manifests: Vec::new(),
             is_confirmed: None,
@@ -90,6 +93,8 @@ impl Pass<'_> {
             let verdict = match write {
                 Write::Revision(secret) => self.admit_revision(run, secret).await,
                 Write::Delete(live) => self.admit_deletion(run, &live).await,
+                Write::Update(path) => self.admit_update(run, &path).await,
+                Write::Unscale(path) => Ok(self.admit_unscaling(run, &path).await),
             };
             let verdict = verdict.unwrap_or_else(|refusal| {
                 run.refusal = Some(refusal);
@@ -104,6 +109,7 @@ impl Pass<'_> {
     async fn admit_revision(&self, run: &mut Run<'_>, mut secret: Value) -> Result<Verdict, PassError> {
         // This is the rollback of an atomic upgrade, or a Secret of the chart.
         if run.has_revision {
+            run.leftovers = Leftovers::default();
             return Ok(Verdict::Allow);
         }
         meta::set_text(&mut secret, "namespace", &run.target.namespace);
@@ -133,7 +139,8 @@ impl Pass<'_> {
         if let Some(obstacle) = obstacle {
             return Err(obstacle);
         }
-        if base.iter().any(|it| !lists(&rendered, it)) {
+        run.leftovers = self.find_leftovers(&new, &history, &base).await?;
+        if !run.leftovers.dropped.is_empty() || base.iter().any(|it| !lists(&rendered, it)) {
             run.of_charts = self.rendered_by_siblings().await?;
             if let Some(owner) = meta::controller(&self.release) {
                 let manifests = self.controller.config.deployer.manifests_of(&owner.name).await;
@@ -144,7 +151,7 @@ impl Pass<'_> {
         Ok(Verdict::Allow)
     }
 
-    async fn admit_deletion(&self, run: &mut Run<'_>, live: &Value) -> Result<Verdict, PassError> {
+    pub(super) async fn admit_deletion(&self, run: &mut Run<'_>, live: &Value) -> Result<Verdict, PassError> {
         let (id, deployer) = (ObjectId::from_object(live), &self.controller.config.deployer);
         if ownership::is_hook(live) {
             // Helm replaces a hook at each run. The gateway answers its creation with the object that stays.

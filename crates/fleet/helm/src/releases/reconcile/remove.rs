@@ -1,5 +1,6 @@
 //! Removes a release that its HelmRelease has abandoned. The deployer decides whether it is uninstalled.
 
+use deployer::plan::ObjectId;
 use deployer::{KeepReason, RemovalResult};
 use fleet_api::{apps, finalizers, reasons};
 use helm_plan::command::Operation;
@@ -11,7 +12,7 @@ use machinery::meta;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::guard::Run;
+use super::guard::{Run, lists};
 use super::{Controller, Pass, PassError, failed};
 
 impl Pass<'_> {
@@ -100,6 +101,21 @@ impl Pass<'_> {
         let Some(stored) = self.read(target).await? else {
             return Ok(());
         };
+        if let Some(owner) = meta::controller(&self.release).filter(|_| !stored.omitted().is_empty()) {
+            // Without an origin, a manifest adopts the object and never deletes it.
+            let manifests = self
+                .controller
+                .config
+                .deployer
+                .manifests_of(&owner.name)
+                .await
+                .unwrap_or_default();
+            self.patch_objects(target, stored.omitted(), |_, live| {
+                (ownership::belongs_to(live, target) && lists(&manifests, &ObjectId::from_object(live)))
+                    .then(|| ownership::origin_patch(live, &self.origin))
+            })
+            .await?;
+        }
         self.patch_objects(target, stored.omitted(), |_, live| {
             ownership::release_patch(live, target)
         })

@@ -1,0 +1,113 @@
+//! Passes the fields of an object between Helm and the deployer when it moves. Pure.
+
+use machinery::json::{entries, items, text};
+use machinery::managed::{FieldSet, PathElement};
+use serde_json::{Value, json};
+
+use crate::fields;
+
+/// The metadata that ties an object to its release. It stays Helm's, because the release may be wanted again.
+const MARKS: [(&str, &str); 3] = [
+    ("labels", "app.kubernetes.io/managed-by"),
+    ("annotations", "meta.helm.sh/release-name"),
+    ("annotations", "meta.helm.sh/release-namespace"),
+];
+
+/// Edits `managedFields` as if the deployer had written Helm's fields, so that its next apply removes those that the
+/// template lacks. A chart's resource policy stays.
+pub(crate) fn inherit(live: &mut Value) {
+    let path = |(map, key)| ["metadata", map, key].map(PathElement::field);
+    let mut marks = FieldSet::default();
+    MARKS.into_iter().for_each(|it| marks.insert(&path(it)));
+    let mut with_policy = marks.clone();
+    with_policy.insert(&path((
+        "annotations",
+        fleet_api::annotations::HELM_RESOURCE_POLICY,
+    )));
+    let (mut all, mut kept) = (Vec::new(), FieldSet::default());
+    for mut entry in fields::entries(live).cloned() {
+        let is_helm = text(&entry["manager"]).starts_with("helm") && fields::is_main_resource(&entry);
+        // The Helm deployer has written the marks of an object that it took over or repaired.
+        if is_helm || fields::is_client_side(&entry) {
+            let (set, stays) = (
+                fields::field_set(&entry),
+                if is_helm { &with_policy } else { &marks },
+            );
+            kept = kept.union(&set.intersection(stays));
+            entry["fieldsV1"] = set.difference(stays).to_value();
+            (entry["manager"], entry["operation"]) = (json!(fleet_api::names::AGENT), json!("Update"));
+        }
+        all.push(entry);
+    }
+    if !kept.is_empty() {
+        all.push(json!({
+            "manager": "helm", "operation": "Update", "apiVersion": live["apiVersion"],
+            "fieldsType": "FieldsV1", "fieldsV1": kept.to_value(),
+        }));
+    }
+    live["metadata"]["managedFields"] = all.into();
+}
+
+/// Returns the `managedFields` in which Helm has the fields that the deployer has applied.
+pub(crate) fn given_back(live: &Value) -> Value {
+    let renamed = fields::entries(live).cloned().map(|mut entry| {
+        if fields::is_our_apply(&entry) {
+            entry["manager"] = json!("helm");
+        }
+        entry
+    });
+    renamed.collect()
+}
+
+/// Returns the part of a live object that the deployer has applied, if any. It outlives the last applied configuration.
+pub(crate) fn applied(live: &Value) -> Option<Value> {
+    let paths = fields::owned(live, fields::is_our_apply);
+    (!paths.is_empty()).then(|| select(live, &Vec::from_iter(paths.iter().map(Vec::as_slice))))
+}
+
+fn select(value: &Value, paths: &[&[String]]) -> Value {
+    let child = |key: &str, value: &Value| {
+        let below = paths
+            .iter()
+            .filter_map(|it| it.split_first())
+            .filter(|it| it.0 == key);
+        let below = Vec::from_iter(below.map(|it| it.1));
+        (!below.is_empty()).then(|| select(value, &below))
+    };
+    if paths.iter().all(|it| it.is_empty()) {
+        value.clone()
+    } else if value.is_array() {
+        let all = items(value).enumerate();
+        all.filter_map(|(index, it)| child(&index.to_string(), it))
+            .collect()
+    } else {
+        entries(value)
+            .filter_map(|(key, it)| Some((key.clone(), child(key, it)?)))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_pass_from_helm_to_the_deployer_and_back() {
+        let marks = json!({"f:annotations": {"f:meta.helm.sh/release-name": {}}});
+        let env = json!({"f:env": {"k:{\"name\":\"A\"}": {".": {}, "f:name": {}}}});
+        let entry = |manager, fields| json!({"manager": manager, "operation": "Update", "fieldsV1": fields});
+        let mut live = json!({
+            "spec": {"env": [{"name": "B"}, {"name": "A", "default": 1}], "n": 1},
+            "metadata": {"annotations": {"meta.helm.sh/release-name": "a"}, "managedFields": [
+                entry("helm", json!({"f:metadata": marks, "f:spec": env})),
+                entry("kubectl", json!({"f:spec": {"f:n": {}}})),
+            ]},
+        });
+        assert_eq!(applied(&live), None);
+        inherit(&mut live);
+        live["metadata"]["managedFields"] = fields::migrate_managed_fields(&live, &live).unwrap();
+        assert_eq!(applied(&live), Some(json!({"spec": {"env": [{"name": "A"}]}})));
+        live["metadata"]["managedFields"] = given_back(&live);
+        assert_eq!(applied(&live), None);
+    }
+}
