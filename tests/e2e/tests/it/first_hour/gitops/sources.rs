@@ -136,7 +136,7 @@ commit Many && tombolo source sync web --wait=false
 until kubectl get --raw /apis/shadow/v1alpha1/namespaces/default/configmaps/many-1; do :; done
 pid=$(jobs -p '%tombolo up'); kill -KILL $pid; ! wait $pid"#);
     terminal.until(
-        "tombolo up --demo --allow-local-sources &",
+        "tombolo up --demo --allow-local-sources --retain-data 0 &",
         &["Ctrl-C stops everything"],
     );
     terminal.until("member 2 get configmap many-1 many-60", &[]);
