@@ -2,7 +2,7 @@
 //! worker at a time, and retried with exponential backoff. It uses Tokio's clock, so a paused runtime makes it
 //! deterministic.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -87,6 +87,7 @@ struct State<K> {
     ready: VecDeque<K>,
     /// Items with a lower priority than those in `ready`.
     backlog: VecDeque<K>,
+    in_backlog: BTreeSet<K>,
     /// The number of items taken so far.
     taken_count: u64,
     /// Items in `ready` or re-added during processing, with the time they were added.
@@ -114,6 +115,12 @@ impl<K: Ord + Clone> State<K> {
         }
         if !self.processing.contains_key(&item) {
             self.ready.push_back(item);
+        }
+    }
+
+    fn add_to_backlog(&mut self, item: K) {
+        if self.in_backlog.insert(item.clone()) {
+            self.backlog.push_back(item);
         }
     }
 
@@ -153,6 +160,7 @@ impl<K: Ord + Clone> State<K> {
         while (std::mem::take(&mut is_backlog_turn) || self.ready.is_empty())
             && let Some(item) = self.backlog.pop_front()
         {
+            self.in_backlog.remove(&item);
             self.add(item);
         }
         let item = self.ready.pop_front()?;
@@ -192,6 +200,7 @@ impl<K: Ord + Clone> Queue<K> {
                 state: Mutex::new(State {
                     ready: VecDeque::new(),
                     backlog: VecDeque::new(),
+                    in_backlog: BTreeSet::new(),
                     taken_count: 0,
                     dirty: BTreeMap::new(),
                     processing: BTreeMap::new(),
@@ -217,6 +226,12 @@ impl<K: Ord + Clone> Queue<K> {
         self.shared.changed.notify_waiters();
     }
 
+    /// Adds an item with low priority, unless it is already in the backlog.
+    pub fn add_to_backlog(&self, item: K) {
+        self.state().add_to_backlog(item);
+        self.shared.changed.notify_waiters();
+    }
+
     /// Moves the given items to the low-priority backlog, in the given order. Items that are not queued are skipped.
     /// Use it after enqueuing many items, so that items added later do not have to wait for all of them.
     pub fn defer(&self, items: impl IntoIterator<Item = K>) {
@@ -234,7 +249,7 @@ impl<K: Ord + Clone> Queue<K> {
                 .filter(|_| was_ready)
                 .for_each(QueueMetrics::record_removed);
             if was_delayed || was_ready {
-                state.backlog.push_back(item);
+                state.add_to_backlog(item);
             }
         }
         state.ready.retain(|it| state.dirty.contains_key(it));
@@ -408,6 +423,19 @@ mod tests {
         assert_eq!(order[..3], [2, 0, 0]);
         order.retain(|it| *it != 0);
         assert_eq!(order, [2, 4, 3, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_backlog_holds_an_item_once() {
+        let queue = Queue::default();
+        for _ in 0..2 {
+            [1, 1].into_iter().for_each(|it| queue.add_to_backlog(it));
+            queue.add(2);
+            for expected in [2, 1] {
+                assert_eq!(queue.get().await.inspect(|it| queue.done(it)), Some(expected));
+            }
+            assert!(queue.is_idle());
+        }
     }
 
     async fn timed_get(queue: &Queue<&'static str>) -> (Option<&'static str>, Duration) {
