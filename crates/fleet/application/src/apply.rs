@@ -2,7 +2,7 @@
 //! [`Hold`].
 
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
-use fleet_api::change_set;
+use fleet_api::change_set::{self, Hold, Verb};
 use fleet_api::feed::Feed;
 use fleet_api::retention;
 use fleet_api::revisions::{Name, Origin, Request};
@@ -19,7 +19,7 @@ use crate::data_loss::DataLoss;
 use crate::desired::{DesiredObject, resolve};
 use crate::error::Failures;
 use crate::history::{Recorder, observe};
-use crate::hold::{self, Hold, PlannedWrites};
+use crate::hold::{self, Held, PlannedWrites};
 use crate::manifest::marks;
 use crate::observer::{Event, Observer};
 use crate::ownership::Fence;
@@ -104,7 +104,7 @@ pub(crate) async fn apply_from(
         (Some(owner), _) => Some(hold::record_applied(hub, owner, &plan.objects, &[]).await?),
         // One that is being deleted exists, and is not listed.
         (None, Some(subscribe)) if plan.is_new() => {
-            subscriptions.push(subscribe.announce(hub, &plan.command(), &plan.objects).await?);
+            subscriptions.push(subscribe.announce(hub, &plan.hold(), &plan.objects).await?);
             subscriptions.last().cloned()
         }
         (None, _) => None,
@@ -116,7 +116,7 @@ pub(crate) async fn apply_from(
         recorder = Recorder::new(hub, owner.as_ref(), &subscriptions, &planned.changes, origin).await;
         recorder.record_before(hub, &subscriptions, &seen).await;
     }
-    let hold = Hold::begin(hub, &subscriptions, &planned).await?;
+    let hold = Held::begin(hub, &subscriptions, &planned).await?;
     let writes = plan.write(hub, options, observer, &mut seen).await;
     if writes.is_ok() {
         recorder.request(hub, &seen).await;
@@ -362,8 +362,8 @@ impl ApplyPlan {
         seen
     }
 
-    fn command(&self) -> String {
-        hold::command_id("apply", self.objects.iter().map(Feed::to_string))
+    fn hold(&self) -> Hold {
+        Hold::new(Verb::Apply, self.objects.iter().map(Feed::to_string))
     }
 
     fn losses<'a>(&self, subscriptions: &'a [Value]) -> DataLoss<'a> {
@@ -393,7 +393,7 @@ impl ApplyPlan {
         let exempt = in_files
             .filter(|it| it.resource == SUBSCRIPTIONS && change_set::from_object(&it.object).is_some());
         PlannedWrites {
-            command: self.command(),
+            hold: self.hold(),
             changes: written.chain(self.pruned.iter().map(|it| &it.1)).collect(),
             owner,
             is_full_apply: prune == Prune::Yes,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use distribution::sync;
 use fleet_api::annotations::{FEED_PROTECTION, KEEP};
 use fleet_api::apps::{MANIFESTS, SUBSCRIPTIONS, Subscription};
+use fleet_api::change_set::{Hold, Verb};
 use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
 use fleet_api::feed::Feed;
 use fleet_api::finalizers;
@@ -23,7 +24,7 @@ use crate::confinement::Confinement;
 use crate::data_loss::{DataLoss, is_kept};
 use crate::desired::resolve;
 use crate::error::Failures;
-use crate::hold::{self, Hold, PlannedWrites};
+use crate::hold::{self, Held, PlannedWrites};
 use crate::observer::{Event, Observer};
 use crate::{Error, kept_objects};
 use fleet_client::resolve::{ApiDiscovery, ObjectRef, SHADOW};
@@ -94,7 +95,7 @@ pub async fn delete(
         observer.notify(Event::NothingSelected)?;
     }
     named.extend(selected);
-    let command = hold::command_id("delete", named.iter().map(ObjectRef::title));
+    let hold = Hold::new(Verb::Delete, named.iter().map(ObjectRef::title));
     let mut plan = DeletePlan::new(hub, flags).await?;
     for object in named {
         match applied::read_existing(hub, &object).await {
@@ -115,7 +116,7 @@ pub async fn delete(
     if flags.dry_run == DryRunMode::No {
         plan.losses().confirm(hub, observer).await?;
     }
-    missing.record(plan.delete(&discovery, command, observer).await)?;
+    missing.record(plan.delete(&discovery, hold, observer).await)?;
     missing.finish()
 }
 
@@ -311,7 +312,7 @@ impl<'a> DeletePlan<'a> {
     async fn delete(
         self,
         discovery: &ApiDiscovery,
-        command: String,
+        hold: Hold,
         observer: &mut dyn Observer,
     ) -> Result<(), Error> {
         let (hub, flags, started) = (self.hub, self.flags, Instant::now());
@@ -356,12 +357,12 @@ impl<'a> DeletePlan<'a> {
             })?;
         }
         let planned = PlannedWrites {
-            command,
+            hold,
             changes: rest.iter().map(|it| &it.1).collect(),
             ..PlannedWrites::default()
         };
         let remaining = if is_real { self.remaining() } else { Vec::new() };
-        let hold = Hold::begin(hub, &remaining, &planned).await?;
+        let hold = Held::begin(hub, &remaining, &planned).await?;
         hold.release(hub, send_deletes(hub, &rest, flags).await).await?;
         wait_until_deleted(hub, discovery, &rest, flags, started, observer).await
     }

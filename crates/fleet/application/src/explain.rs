@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use distribution::rollout;
 use fleet_api::apps::{BASES, FEED_INVENTORIES};
+use fleet_api::base_state::BaseState;
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use fleet_api::{annotations, labels, reasons};
@@ -212,7 +213,7 @@ async fn rollout_states(
     let member = |namespace: &str, name: &str| members.get(&(namespace, name)).map(|it| Arc::clone(it));
     let mut rollout_states: BTreeMap<String, RolloutState> = BTreeMap::new();
     for base in &bases {
-        if let Some(version) = meta::annotation(base, annotations::VERSION) {
+        if let Some(version) = BaseState::of(base).version() {
             let state = rollout_states
                 .entry(meta::namespace(base).to_owned())
                 .or_default();
@@ -240,15 +241,11 @@ async fn rollout_states(
 
 /// Returns why a Base's cluster lacks the newest content.
 fn waiting(base: &Value, wave: Option<&str>, rollout: Option<&Value>) -> Option<String> {
-    if let Some(cause) = [annotations::WAITING_FOR, annotations::BLOCKED]
-        .iter()
-        .find_map(|it| meta::annotation(base, it))
-    {
+    let state = BaseState::of(base);
+    if let Some(cause) = state.waiting_for().or(state.blocked()) {
         return Some(cause.to_owned());
     }
-    let rollout = rollout.filter(|it| {
-        Rollout::view(it).status().target_version() != meta::annotation(base, annotations::VERSION)
-    })?;
+    let rollout = rollout.filter(|it| Rollout::view(it).status().target_version() != state.version())?;
     match Rollout::view(rollout).status().phase().known()? {
         RolloutPhase::Progressing => Some(format!("waiting for its turn in wave {}", wave?)),
         RolloutPhase::Paused => Some("waiting for the Rollout to be resumed".to_owned()),

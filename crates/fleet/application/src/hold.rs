@@ -1,18 +1,16 @@
 //! Freezes Subscriptions while a command writes several of their objects, so that members get all of the writes or
 //! none.
 //!
-//! A hold is a [change set](fleet_api::change_set::hold) that only the Subscription carries, and that never completes. A
+//! A [`Hold`] is a change set that only the Subscription carries, and that never completes. A
 //! command that is killed leaves it in place, and the same command removes it when it runs again. A released hold
 //! leaves no trace on any object, so controllers without change set support have nothing to record.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use fleet_api::annotations::{APPLIED_OBJECTS, CHANGE_SET, FROZEN_BY, OVERRIDES_REVISION};
+use fleet_api::annotations::{APPLIED_OBJECTS, OVERRIDES_REVISION};
 use fleet_api::apps::SUBSCRIPTIONS;
-use fleet_api::change_set::{self, held_by};
+use fleet_api::change_set::{self, Hold, held_by};
 use fleet_api::copies;
-use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use k8s_client::Patch;
 use machinery::meta;
@@ -30,18 +28,11 @@ use fleet_client::resolve::ObjectRef;
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
-/// Identifies a command by its objects, so that a rerun is recognized even with corrected files.
-pub(crate) fn command_id(verb: &str, objects: impl Iterator<Item = String>) -> String {
-    let objects = Vec::from_iter(BTreeSet::from_iter(objects)).join("\n");
-    let digest = Digest::from_bytes(objects.as_bytes()).to_string();
-    format!("{verb}-{}", &digest[digest.len() - 12..])
-}
-
 /// The writes that a command is about to make.
 #[derive(Default)]
 pub(crate) struct PlannedWrites<'a> {
-    /// The command's ID; see [`command_id`].
-    pub(crate) command: String,
+    /// The command's hold.
+    pub(crate) hold: Hold,
     /// The objects that it creates, changes or deletes.
     pub(crate) changes: Vec<&'a Value>,
     /// The Subscription that the changed overrides are applied with.
@@ -103,26 +94,38 @@ impl PlannedWrites<'_> {
         if self.owner.is_some() && !self.is_owner(subscription) && copies::is_application(subscription) {
             return Decision::Skip;
         }
-        let superseded = self.owner.filter(|_| self.is_full_apply).and_then(held_by);
         match held_by(subscription) {
-            Some(other) if other == self.command || Some(other) == superseded => return Decision::Hold,
-            Some(_) if self.count_changes(subscription) > 0 => return Decision::HeldByAnother,
-            Some(_) => return Decision::Skip,
-            None => {}
+            Some(hold) if self.completes(&hold) => Decision::Hold,
+            Some(_) if self.count_changes(subscription) > 0 => Decision::HeldByAnother,
+            None if !self.has_user_change_set(subscription) && self.needs_hold(subscription) => {
+                Decision::Hold
+            }
+            Some(_) | None => Decision::Skip,
         }
+    }
+
+    /// Whether this command is a rerun of an interrupted one, or supersedes it.
+    fn completes(&self, interrupted: &Hold) -> bool {
+        let superseded = self.owner.filter(|_| self.is_full_apply).and_then(held_by);
+        *interrupted == self.hold || superseded.as_ref() == Some(interrupted)
+    }
+
+    /// Whether a Subscription without a hold waits for a change set, or the files put it into one.
+    fn has_user_change_set(&self, subscription: &Value) -> bool {
         let is_waiting =
             change_set::from_object(subscription).is_some() && change_set::is_frozen(subscription);
-        let is_exempt = is_waiting || self.exempt.contains(&namespaced_name(subscription));
-        // A dependent must not start before the other writes, which may be for its dependencies.
-        let has_order = self.changes.len() > 1 && distribution::ordering::dependencies::has_any(subscription);
-        if !is_exempt
-            && (self.count_changes(subscription) > usize::from(!has_order)
-                || self.changes_overrides_of(subscription))
-        {
-            Decision::Hold
-        } else {
-            Decision::Skip
-        }
+        is_waiting || self.exempt.contains(&namespaced_name(subscription))
+    }
+
+    /// Whether a Subscription's clusters could otherwise get a part of the writes.
+    fn needs_hold(&self, subscription: &Value) -> bool {
+        self.changes_overrides_of(subscription)
+            || match self.count_changes(subscription) {
+                0 => false,
+                // A dependent must not start before the other writes, which may be for its dependencies.
+                1 => self.changes.len() > 1 && distribution::ordering::dependencies::has_any(subscription),
+                _ => true,
+            }
     }
 }
 
@@ -137,13 +140,13 @@ enum Decision {
 
 /// The Subscriptions that a command has frozen. They stay frozen unless the hold is released.
 #[must_use]
-pub(crate) struct Hold {
+pub(crate) struct Held {
     held: Vec<Value>,
     /// The Subscription whose overrides take effect on release.
     overridden: Option<Value>,
 }
 
-impl Hold {
+impl Held {
     /// Freezes the Subscriptions that need it, and waits until the controllers have observed that.
     pub(crate) async fn begin(
         hub: &Hub,
@@ -156,8 +159,7 @@ impl Hold {
         for subscription in others.into_iter().chain(owner) {
             match plan.decide(subscription) {
                 Decision::Hold => {
-                    let set = change_set::hold(&plan.command, meta::uid(subscription));
-                    held.extend(annotate(hub, subscription, &json!({CHANGE_SET: set})).await?);
+                    held.extend(annotate(hub, subscription, &plan.hold.annotations(subscription)).await?);
                 }
                 Decision::HeldByAnother => hub.warn(&format!(
                     "subscription {:?} does not get this change yet: {}",
@@ -170,9 +172,7 @@ impl Hold {
         // Templates reach the controllers through another watch, which may overtake that of the Subscriptions.
         let deadline = Instant::now() + ACK_TIMEOUT;
         for subscription in held.iter().filter(|it| has_tombolo_controllers(it)) {
-            let set = change_set::from_object(subscription).unwrap_or_default();
-            let is_acknowledged =
-                |it: &Value| meta::annotation(it, FROZEN_BY).is_some_and(|it| it.contains(set));
+            let is_acknowledged = |it: &Value| plan.hold.is_acknowledged(it);
             wait(hub, &object_ref(subscription), deadline, is_acknowledged).await?;
         }
         // An interrupted command may have written the overrides already.
@@ -212,7 +212,7 @@ impl Hold {
             let live = applied::read(hub, &object_ref(subscription)).await?;
             match live.filter(|it| held_by(it).is_some()) {
                 Some(live) if held_by(&live) == held_by(subscription) => {
-                    annotate(hub, subscription, &json!({CHANGE_SET: null})).await?;
+                    annotate(hub, subscription, &Hold::removal()).await?;
                 }
                 Some(_) => hub.warn(&format!(
                     "another command is changing subscription {:?} at the same time",
@@ -316,6 +316,8 @@ pub(crate) async fn annotate(
 
 #[cfg(test)]
 mod tests {
+    use fleet_api::annotations::CHANGE_SET;
+
     use super::*;
 
     #[test]
@@ -326,7 +328,7 @@ mod tests {
         let subscription = |name: &str, annotations: Value| json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"feeds": feeds}});
         let staging = subscription("staging", json!({APPLIED_OBJECTS: "[]"}));
         let plan = PlannedWrites {
-            command: "apply-1".into(),
+            hold: "apply-1".into(),
             changes: maps.iter().collect(),
             owner: Some(&staging),
             ..PlannedWrites::default()
@@ -335,7 +337,7 @@ mod tests {
             (json!({}), Decision::Hold),
             (json!({APPLIED_OBJECTS: "[]"}), Decision::Skip),
             (
-                json!({APPLIED_OBJECTS: "[]", CHANGE_SET: change_set::hold("apply-1", "uid")}),
+                json!({APPLIED_OBJECTS: "[]", CHANGE_SET: Hold::from("apply-1").change_set("uid")}),
                 Decision::Skip,
             ),
         ] {
@@ -351,7 +353,7 @@ mod tests {
         let (a, b, foreign) = (map("a"), map("b"), map("foreign"));
         let feeds = [&a, &b].map(|it| Feed::from_object(it).to_value());
         let values = json!({"apiVersion": api, "kind": "Globalization", "spec": {"feed": feeds[0]}});
-        let held = |command: &str| change_set::hold(command, "uid");
+        let held = |command: &str| Hold::from(command).change_set("uid");
         for (set, changes, role, expected) in [
             (String::new(), vec![&a, &foreign], "", Decision::Skip),
             (String::new(), vec![&a, &b], "", Decision::Hold),
@@ -371,7 +373,7 @@ mod tests {
             it["metadata"] = json!({"namespace": "n", "name": "app", "annotations": {
                 fleet_api::annotations::COMPLETED_CHANGE_SETS: "done/3", CHANGE_SET: (!set.is_empty()).then_some(&set)}});
             let plan = PlannedWrites {
-                command: "apply-1".into(),
+                hold: "apply-1".into(),
                 changes,
                 owner: matches!(role, "owner" | "whole").then_some(&it),
                 is_full_apply: role == "whole",

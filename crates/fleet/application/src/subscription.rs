@@ -3,9 +3,9 @@
 
 use std::str::FromStr;
 
-use fleet_api::annotations::{APPLIED_OBJECTS, CHANGE_SET, DEPENDS_ON};
+use fleet_api::annotations::{APPLIED_OBJECTS, DEPENDS_ON};
 use fleet_api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
-use fleet_api::change_set;
+use fleet_api::change_set::Hold;
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::feed::Feed;
 use fleet_client::SubscriptionName;
@@ -265,13 +265,11 @@ impl SubscriptionArgs {
         Err(self.error(Problem::OtherSelector(description)))
     }
 
-    /// Creates the Subscription without feeds, held by `command`, and with the `objects` that are about to be written. Other
+    /// Creates the Subscription without feeds, under `hold`, and with the `objects` that are about to be written. Other
     /// applies then see which templates it uses, and it can list its copies.
-    pub(crate) async fn announce(&self, hub: &Hub, command: &str, objects: &[Feed]) -> Result<Value, Error> {
+    pub(crate) async fn announce(&self, hub: &Hub, hold: &Hold, objects: &[Feed]) -> Result<Value, Error> {
         let mut desired = self.desired(None, &[])?.0;
-        // It has no UID yet, and two Subscriptions must not complete each other's change set.
-        let id = format!("{:x}", clock::fnv1a(self.name.to_string().bytes()));
-        meta::set_annotation(&mut desired.object, CHANGE_SET, &change_set::hold(command, &id));
+        hold.set_on_new(&mut desired.object, &self.name.to_string());
         meta::set_annotation(
             &mut desired.object,
             APPLIED_OBJECTS,

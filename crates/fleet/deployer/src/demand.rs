@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use distribution::directories::Loaded;
 use distribution::render::base::base_name;
-use fleet_api::annotations::{KEEP, VERSION};
+use fleet_api::annotations::KEEP;
+use fleet_api::base_state::BaseState;
 use fleet_api::feed::Feed;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::teams::{Owner, Tenancy};
@@ -322,7 +323,7 @@ impl Snapshot {
                 entry.base = base.map(|it| Base {
                     name: meta::name(it).to_owned(),
                     terminating: meta::is_deleting(it),
-                    version: meta::annotation(it, VERSION).map(str::to_owned),
+                    version: BaseState::of(it).version().map(str::to_owned),
                 });
                 self.add_rollout(&mut entry);
                 if placement == Placement::No {

@@ -116,6 +116,8 @@ pub const TIME_ZONE: &str = "apps.tombolo.io/time-zone";
 pub const OVERRIDES_IN_FORCE: &str = "apps.tombolo.io/overrides-in-force";
 /// On a Base and its Subscription, set by the controllers: the pending `ApplyLater` overrides, as JSON.
 pub const WAITING_OVERRIDES: &str = "apps.tombolo.io/waiting-overrides";
+/// On a Base: the Rollout's version that has no directory or values file for its cluster.
+pub const HELD_VERSION: &str = "apps.tombolo.io/held-version";
 /// On a Base: why its Descriptions are out of date. Absent if they are current.
 pub const BLOCKED: &str = "apps.tombolo.io/blocked";
 /// On a Rollout: the failed version to retry. It is removed when the retry starts.

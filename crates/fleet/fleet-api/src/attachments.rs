@@ -18,8 +18,6 @@ pub const DIGEST: &str = "apps.tombolo.io/digest";
 
 /// On a Description: the directory that it was rendered from. The cluster does not get the other directories' feeds.
 pub const DIRECTORY: &str = "apps.tombolo.io/directory";
-/// On a Base: the Rollout's version that has no directory or values file for its cluster.
-pub const HELD_VERSION: &str = "apps.tombolo.io/held-version";
 /// On a Helm Description: the references to its charts' archives, as comma-separated entries.
 pub const CHART_ARCHIVES: &str = "apps.tombolo.io/chart-archives";
 /// The value in `ManagedCluster.status.features` of an agent that fetches a chart's archive from the hub.

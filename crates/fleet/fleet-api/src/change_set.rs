@@ -1,11 +1,15 @@
 //! Change sets: groups of objects that take effect together, marked by the annotation [`CHANGE_SET`].
+//!
+//! A [`Hold`] and a [`Guard`] are stored as change sets that never complete, which controllers of every release obey.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use machinery::{meta, names};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::annotations::{CHANGE_SET, COMPLETED_CHANGE_SETS, FROZEN_BY};
+use crate::entry::Digest;
 
 /// The maximum number of objects in a change set.
 pub const MAX_SIZE: usize = 1_000;
@@ -56,16 +60,17 @@ pub fn from_object(object: &Value) -> Option<&str> {
         .filter(|it| !it.starts_with(GUARD_PREFIX))
 }
 
-/// Returns the change set that freezes a Subscription only for controllers that do not know [copies](crate::copies) and
-/// [attachments](crate::attachments), and would deliver the wrong templates. It never completes, and [`from_object`] ignores it.
-pub fn guard(uid: &str) -> String {
-    format!("{GUARD_PREFIX}{uid}/2")
-}
-
 /// Returns the completed change sets that affect a Subscription.
 pub fn completed(subscription: &Value) -> impl Iterator<Item = &str> {
     let text = meta::annotation(subscription, COMPLETED_CHANGE_SETS).unwrap_or_default();
     text.split(',').filter(|set| !set.is_empty())
+}
+
+/// Returns the incomplete change sets that the controllers have recorded on a Subscription.
+pub fn incomplete(subscription: &Value) -> impl Iterator<Item = &str> {
+    meta::annotation(subscription, FROZEN_BY)
+        .unwrap_or_default()
+        .split_terminator(',')
 }
 
 /// Returns whether a Subscription's own annotations freeze it: the controllers have recorded an incomplete change set,
@@ -73,23 +78,119 @@ pub fn completed(subscription: &Value) -> impl Iterator<Item = &str> {
 pub fn is_frozen(subscription: &Value) -> bool {
     let own = from_object(subscription).filter(|set| count(set).is_ok());
     let is_waiting = own.is_some_and(|set| completed(subscription).all(|it| it != set));
-    is_waiting || meta::annotation(subscription, FROZEN_BY).is_some_and(|sets| !sets.is_empty())
+    is_waiting || incomplete(subscription).next().is_some()
 }
 
-/// Returns the change set with which a command freezes a Subscription while it writes. Its name contains the
-/// Subscription's UID and its count is two, so it never completes; the command removes it. `command` is a DNS label.
-pub fn hold(command: &str, uid: &str) -> String {
-    format!("{HOLD_PREFIX}{command}.{uid}/2")
+/// Returns a change set that waits for a second object. None comes, because the name has one Subscription's UID.
+fn never_complete(prefix: &str, uid: &str) -> String {
+    format!("{prefix}{uid}/2")
 }
 
-/// Returns the command of a change set that [`hold`] created.
-pub fn command_of(set: &str) -> Option<&str> {
-    Some(set.strip_prefix(HOLD_PREFIX)?.split_once('.')?.0)
+/// Freezes a Subscription only for controllers that do not know copies and attachments, and would deliver the wrong
+/// templates. [`from_object`] ignores it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Guard {
+    pub is_needed: bool,
 }
 
-/// Returns the command that has frozen a Subscription and is still running or was interrupted.
-pub fn held_by(subscription: &Value) -> Option<&str> {
-    from_object(subscription).and_then(command_of)
+impl Guard {
+    /// Returns the merge patch that adds or removes the guard, or `None` if it is up to date or the Subscription has
+    /// another change set.
+    pub fn patch(self, subscription: &Value) -> Option<Value> {
+        let desired = self
+            .is_needed
+            .then(|| never_complete(GUARD_PREFIX, meta::uid(subscription)));
+        let is_due = from_object(subscription).is_none()
+            && meta::annotation(subscription, CHANGE_SET) != desired.as_deref();
+        let version = meta::resource_version(subscription);
+        is_due
+            .then(|| json!({"metadata": {"resourceVersion": version, "annotations": {CHANGE_SET: desired}}}))
+    }
+}
+
+/// The commands that hold Subscriptions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verb {
+    Apply,
+    Delete,
+    Undo,
+}
+
+impl Verb {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Apply => "apply",
+            Self::Delete => "delete",
+            Self::Undo => "undo",
+        }
+    }
+}
+
+/// Freezes Subscriptions while one command writes. The holds of a command and of its rerun are equal.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Hold {
+    /// `VERB-DIGEST`, a DNS label.
+    command: String,
+}
+
+impl From<&str> for Hold {
+    fn from(command: &str) -> Self {
+        Self {
+            command: command.to_owned(),
+        }
+    }
+}
+
+impl Hold {
+    /// Identifies a command by the names of its objects, so that a rerun is recognized even with corrected files.
+    pub fn new(verb: Verb, objects: impl IntoIterator<Item = String>) -> Self {
+        let objects = Vec::from_iter(BTreeSet::from_iter(objects)).join("\n");
+        let digest = Digest::from_bytes(objects.as_bytes()).to_string();
+        Self {
+            command: format!("{}-{}", verb.as_str(), &digest[digest.len() - 12..]),
+        }
+    }
+
+    /// Reads a change set. Returns `None` if it is not a hold.
+    pub fn parse(set: &str) -> Option<Self> {
+        Some(set.strip_prefix(HOLD_PREFIX)?.split_once('.')?.0.into())
+    }
+
+    pub fn is_for(&self, verb: Verb) -> bool {
+        self.command.split('-').next() == Some(verb.as_str())
+    }
+
+    /// Returns the value of [`CHANGE_SET`] for the Subscription with this UID.
+    pub fn change_set(&self, uid: &str) -> String {
+        never_complete(&format!("{HOLD_PREFIX}{}.", self.command), uid)
+    }
+
+    /// Returns the annotations that hold a Subscription, as a merge patch.
+    pub fn annotations(&self, subscription: &Value) -> Value {
+        json!({CHANGE_SET: self.change_set(meta::uid(subscription))})
+    }
+
+    /// Returns the annotations that release a Subscription, as a merge patch.
+    pub fn removal() -> Value {
+        json!({CHANGE_SET: null})
+    }
+
+    /// Holds a Subscription that is about to be created. A hash of `name` takes the place of its UID.
+    pub fn set_on_new(&self, subscription: &mut Value, name: &str) {
+        let id = format!("{:x}", clock::fnv1a(name.bytes()));
+        meta::set_annotation(subscription, CHANGE_SET, &self.change_set(&id));
+    }
+
+    /// Returns whether the controllers have observed these [annotations](Self::annotations) on a Subscription.
+    pub fn is_acknowledged(&self, subscription: &Value) -> bool {
+        let set = self.change_set(meta::uid(subscription));
+        incomplete(subscription).any(|it| it == set)
+    }
+}
+
+/// Returns the hold of the command that has frozen a Subscription and is still running or was interrupted.
+pub fn held_by(subscription: &Value) -> Option<Hold> {
+    from_object(subscription).and_then(Hold::parse)
 }
 
 /// Returns [`UNFINISHED`] if a command holds the Subscription.
@@ -99,8 +200,6 @@ pub fn interrupted(subscription: &Value) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -154,9 +253,9 @@ mod tests {
     #[test]
     fn a_hold_freezes_and_names_its_command() {
         let with = |set: &str| json!({"metadata": {"annotations": {CHANGE_SET: set}}});
-        let held = with(&hold("undo-7", "20fa46fc-d1d6-4080-b27e-bc6790b47feb"));
+        let held = with(&Hold::from("undo-7").change_set("20fa46fc-d1d6-4080-b27e-bc6790b47feb"));
         assert!(is_frozen(&held) && interrupted(&held).is_some());
-        assert_eq!(held_by(&held), Some("undo-7"));
+        assert_eq!(held_by(&held), Some("undo-7".into()));
         assert_eq!(interrupted(&with("release.42/2")), None);
     }
 
@@ -168,5 +267,49 @@ mod tests {
             from_object(&json!({"metadata": {"annotations": {CHANGE_SET: "x/1"}}, "template": object})),
             Some("r/2")
         );
+    }
+
+    #[test]
+    fn holds_keep_their_released_form() {
+        let mut object = json!({"metadata": {"uid": "u"}});
+        for (verb, set) in [
+            (Verb::Apply, "hold.tombolo.apply-b23181883c78.u/2"),
+            (Verb::Delete, "hold.tombolo.delete-b23181883c78.u/2"),
+            (Verb::Undo, "hold.tombolo.undo-b23181883c78.u/2"),
+        ] {
+            let hold = Hold::new(verb, ["b", "a", "b"].map(str::to_owned));
+            assert_eq!(
+                hold.annotations(&object),
+                json!({"apps.tombolo.io/change-set": set})
+            );
+            assert_eq!(Hold::parse(set).as_ref(), Some(&hold));
+            assert_eq!(hold.is_for(Verb::Apply), verb == Verb::Apply);
+            assert!(!hold.is_acknowledged(&object));
+            meta::set_annotation(&mut object, "apps.tombolo.io/frozen-by", &format!("r/3,{set}"));
+            assert!(hold.is_acknowledged(&object));
+        }
+        Hold::from("apply-1").set_on_new(&mut object, "a");
+        assert_eq!(
+            from_object(&object),
+            Some("hold.tombolo.apply-1.af63dc4c8601ec8c/2")
+        );
+    }
+
+    #[test]
+    fn a_guard_keeps_its_released_form_and_replaces_no_change_set() {
+        let guard = Some("copies-need-newer-controllers.tombolo.u/2");
+        let with = |set: Option<&str>| json!({"metadata": {"resourceVersion": "1", "annotations": {CHANGE_SET: set}}});
+        for (set, is_needed, expected) in [
+            (None, true, Some(guard)),
+            (guard, true, None),
+            (guard, false, Some(None)),
+            (Some("r/2"), true, None),
+            (Some("r/2"), false, None),
+        ] {
+            let mut object = with(set);
+            object["metadata"]["uid"] = json!("u");
+            assert_eq!(Guard { is_needed }.patch(&object), expected.map(with), "{set:?}");
+        }
+        assert!(!is_frozen(&with(guard)));
     }
 }

@@ -7,6 +7,7 @@
 pub mod annotations;
 pub mod apps;
 pub mod attachments;
+pub mod base_state;
 pub mod cause;
 pub mod change_set;
 pub mod chart_values;

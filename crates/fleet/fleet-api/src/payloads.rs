@@ -3,12 +3,12 @@
 use crd::Column;
 use crd_derive::View;
 use k8s_openapi::ByteString;
-use machinery::{ApiResource, meta};
+use machinery::ApiResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::annotations::PAYLOAD_GRANTS;
+use crate::base_state::BaseState;
 use crate::crd_spec::CrdSpec;
 use crate::entry::{self, Digest};
 use crate::names::RESERVED_NAMESPACE;
@@ -46,7 +46,9 @@ impl Grant {
     }
 
     pub fn is_recorded_on(&self, base: &Value) -> bool {
-        meta::annotation(base, PAYLOAD_GRANTS).is_some_and(|all| all.split(',').any(|it| it == self.0))
+        BaseState::of(base)
+            .payload_grants()
+            .is_some_and(|all| all.split(',').any(|it| it == self.0))
     }
 
     /// Returns the Base's annotation with the `desired` grants. Those of the `current` Descriptions stay valid if they

@@ -12,7 +12,7 @@ use crd_derive::View;
 use machinery::{ApiResource, meta};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::apps::{self, Subscription};
 use crate::crd_spec::CrdSpec;
@@ -209,6 +209,22 @@ pub struct Request {
 }
 
 impl Request {
+    /// The annotations that remove a request.
+    pub const REMOVAL: [(&str, Option<&str>); 2] = [(REQUEST, None), (AUTHOR, None)];
+
+    /// Returns the annotations that make this request.
+    pub fn annotations(&self) -> [(&'static str, Option<String>); 2] {
+        [
+            (REQUEST, Some(json!(self).to_string())),
+            (AUTHOR, self.origin.author.clone()),
+        ]
+    }
+
+    /// Returns whether a Subscription has a request that the controllers have not answered.
+    pub fn is_pending(subscription: &Value) -> bool {
+        meta::annotation(subscription, REQUEST).is_some()
+    }
+
     /// Returns a Subscription's request. A malformed one asks for nothing but a revision.
     pub fn of(subscription: &Value) -> Option<Self> {
         let mut request: Self =
@@ -241,7 +257,7 @@ pub fn is_supported(subscription: &Value) -> bool {
 /// Whether a Subscription's conditions are about its newest revision, in every cluster.
 pub fn is_observed(subscription: &Value) -> bool {
     let observed = Subscription::view(subscription).status().observed_revision();
-    meta::annotation(subscription, REQUEST).is_none()
+    !Request::is_pending(subscription)
         && Name::current(subscription).is_none_or(|it| observed == Some(it.number))
 }
 
@@ -259,8 +275,6 @@ pub fn writer(manifest: &Value) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -293,5 +307,15 @@ mod tests {
             manifest["metadata"]["generation"] = json!(generation);
             assert_eq!(writer(&manifest), expected);
         }
+    }
+
+    #[test]
+    fn a_request_keeps_its_released_form() {
+        let text = r#"{"deleted":["u"],"origin":{"commit":null,"commitId":"1a","commits":[],"restored":3},"resourceVersions":{"manifests":9}}"#;
+        let annotations =
+            json!({"apps.tombolo.io/revision-request": text, "apps.tombolo.io/revision-author": "ann"});
+        let request =
+            Request::of(&json!({"metadata": {"resourceVersion": "10", "annotations": annotations}}));
+        assert_eq!(Value::from_iter(request.unwrap().annotations()), annotations);
     }
 }

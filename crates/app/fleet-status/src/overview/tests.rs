@@ -611,7 +611,7 @@ fn hub_problems_are_listed_first() {
 #[test]
 fn an_interrupted_command_is_an_error() {
     let mut snapshot = fleet(&[]);
-    let hold = fleet_api::change_set::hold("apply", "u");
+    let hold = fleet_api::change_set::Hold::from("apply").change_set("u");
     edit(
         &mut snapshot,
         json!({"metadata": {"annotations": {fleet_api::annotations::CHANGE_SET: hold}}}),

@@ -2,12 +2,11 @@
 //!
 //! It asks the controllers, and waits for them. If they record none or do not answer, it stores the revision itself.
 
-use fleet_api::annotations::FROZEN_BY;
 use fleet_api::apps::SUBSCRIPTIONS;
-use fleet_api::change_set::{self, held_by};
+use fleet_api::change_set::{self, Hold, held_by};
 use fleet_api::feed::Feed;
 use fleet_api::overrides::belongs_to;
-use fleet_api::revisions::{self, AUTHOR, Name, Origin, REQUEST, REVISIONS, Request};
+use fleet_api::revisions::{self, Name, Origin, REVISIONS, Request};
 use fleet_api::{apps, copies, finalizers};
 use fleet_client::resolve::SHADOW;
 use fleet_client::{Hub, SubscriptionName};
@@ -166,7 +165,7 @@ impl Recorder {
             // A Source runs beside the controllers, which are only slow.
             if !has_controllers || self.origin.commit_id.is_none() {
                 if !has_controllers && target.has_controllers && has_finalizer(&subscription) {
-                    target.annotate(hub, &json!({REQUEST: null, AUTHOR: null})).await;
+                    target.annotate(hub, &Value::from_iter(Request::REMOVAL)).await;
                 }
                 let content = read_content(hub, &hub.discover().await?, &subscription).await?;
                 append(hub, &subscription, content, origin).await?;
@@ -191,11 +190,7 @@ impl Target {
                 origin: origin.clone(),
                 ..seen.clone()
             };
-            self.annotate(
-                hub,
-                &json!({REQUEST: json!(request).to_string(), AUTHOR: origin.author}),
-            )
-            .await;
+            self.annotate(hub, &Value::from_iter(request.annotations())).await;
         }
     }
 
@@ -226,8 +221,7 @@ impl Target {
             let Some(live) = live.filter(|it| !meta::is_deleting(it) && !stays_frozen(it)) else {
                 return Ok(None);
             };
-            let is_pending = meta::annotation(&live, REQUEST).is_some();
-            if revisions::is_supported(&live) && !is_pending {
+            if revisions::is_supported(&live) && !Request::is_pending(&live) {
                 return Ok(None);
             }
             let has_other_controllers = !revisions::is_supported(&live) && has_finalizer(&live);
@@ -247,10 +241,8 @@ fn has_finalizer(subscription: &Value) -> bool {
 /// Whether another command or an incomplete change set freezes a Subscription. The controllers may still list a hold that
 /// was just released.
 fn stays_frozen(subscription: &Value) -> bool {
-    let mut sets = meta::annotation(subscription, FROZEN_BY)
-        .unwrap_or_default()
-        .split_terminator(',');
-    held_by(subscription).is_some() || sets.any(|it| change_set::command_of(it).is_none())
+    held_by(subscription).is_some()
+        || change_set::incomplete(subscription).any(|it| Hold::parse(it).is_none())
 }
 
 pub(crate) async fn current_user(hub: &Hub) -> Option<String> {

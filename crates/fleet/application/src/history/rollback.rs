@@ -2,6 +2,7 @@
 
 use distribution::revision::{Content, normalize};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::change_set::{Hold, Verb};
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::feed::Feed;
 use fleet_api::revisions::{Origin, Request, RevisionSpec};
@@ -18,16 +19,13 @@ use super::record::{Recorder, observe};
 use crate::applied::{self, is_override};
 use crate::data_loss::{self, DataLoss};
 use crate::desired::DesiredObject;
-use crate::hold::{self, Hold, PlannedWrites};
+use crate::hold::{self, Held, PlannedWrites};
 use crate::ownership::Fence;
 use crate::{DryRunMode, Error, Observer, write};
 
-/// Returns the id under which a rollback to a revision holds the Subscription.
-pub(super) fn undo_command(subscription: &Value, number: u64) -> String {
-    hold::command_id(
-        "undo",
-        [format!("{} {number}", meta::uid(subscription))].into_iter(),
-    )
+/// Returns the hold of a rollback to a revision.
+pub(super) fn undo_hold(subscription: &Value, number: u64) -> Hold {
+    Hold::new(Verb::Undo, [format!("{} {number}", meta::uid(subscription))])
 }
 
 /// A rollback of a Subscription from its `live` content to the `content` of a revision.
@@ -96,13 +94,13 @@ impl Rollback<'_> {
         let added = Vec::from_iter(own.filter(|it| !applied::contains_feed(&feeds, it)));
         let owner = hold::record_applied(hub, subscription, &added, &[]).await?;
         let planned = PlannedWrites {
-            command: undo_command(subscription, target.number),
+            hold: undo_hold(subscription, target.number),
             changes: changed.into_iter().chain(pruned.iter().map(|it| &it.1)).collect(),
             owner: Some(&owner),
             is_full_apply: true,
             exempt: Vec::new(),
         };
-        let hold = Hold::begin(hub, &all, &planned).await?;
+        let hold = Held::begin(hub, &all, &planned).await?;
         let (lost, has_consent) = (losses.feeds(), observer.has_consent());
         let writes = async {
             self.protect_data(lost, has_consent).await?;

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::HistoryError;
 use super::content::read_content;
-use super::rollback::{Rollback, undo_command};
+use super::rollback::{Rollback, undo_hold};
 use super::store::{content, history};
 use crate::preview::Preview;
 use crate::{Error, Observer};
@@ -35,10 +35,10 @@ pub async fn undo_target(hub: &Hub, subscription: &Value) -> Result<Option<u64>,
 
 /// Returns the revision that resumes an interrupted undo, or reverts any other interrupted command.
 fn before_interruption<'a>(all: &'a [Entry], subscription: &Value) -> Option<&'a Entry> {
-    let command = held_by(subscription)?;
+    let hold = held_by(subscription)?;
     let resumed = all
         .iter()
-        .find(|it| undo_command(subscription, it.spec.number) == command);
+        .find(|it| undo_hold(subscription, it.spec.number) == hold);
     resumed.or(all.last())
 }
 
@@ -173,8 +173,8 @@ mod tests {
         });
         let mut subscription = json!({"metadata": {"uid": "u"}});
         assert_eq!(before_interruption(&all, &subscription), None);
-        for (command, expected) in [(undo_command(&subscription, 1), 1), ("apply-0".into(), 3)] {
-            let set = fleet_api::change_set::hold(&command, "u");
+        for (hold, expected) in [(undo_hold(&subscription, 1), 1), ("apply-0".into(), 3)] {
+            let set = hold.change_set("u");
             meta::set_annotation(&mut subscription, fleet_api::annotations::CHANGE_SET, &set);
             assert_eq!(
                 before_interruption(&all, &subscription).unwrap().spec.number,

@@ -15,6 +15,7 @@ use distribution::{
     render::base, render::subscription,
 };
 use fleet_api::apps::FeedInventory;
+use fleet_api::base_state::BaseState;
 use fleet_api::entry::{self, Digest};
 use fleet_api::teams::Tenancy;
 use fleet_api::{annotations, apps, clusters, labels, payloads, secret};
@@ -225,11 +226,7 @@ pub(super) fn simulate(
             is_new,
         });
     }
-    if live
-        .bases
-        .iter()
-        .any(|it| meta::annotation(it, annotations::VERSION).is_some())
-    {
+    if live.bases.iter().any(|it| BaseState::of(it).version().is_some()) {
         notes.push(Note::Remark(
             "A Rollout delivers this in waves; the plan shows the final state.".to_owned(),
         ));
@@ -648,7 +645,7 @@ fn descriptions_after(
         if let Next::Blocked(reason) = plan.next {
             let (count, is_new): &mut (usize, bool) = blocked.entry(reason).or_default();
             *count += 1;
-            *is_new |= !current.is_empty() && meta::annotation(object, annotations::BLOCKED).is_none();
+            *is_new |= !current.is_empty() && BaseState::of(object).blocked().is_none();
         }
         descriptions.extend(apply_actions(current, &apps::DESCRIPTIONS, plan.actions));
     }
@@ -656,7 +653,7 @@ fn descriptions_after(
 }
 
 fn has_waiting_overrides(base: &Value) -> bool {
-    meta::annotation(base, annotations::WAITING_OVERRIDES).is_some()
+    BaseState::of(base).waiting_overrides().is_some()
 }
 
 /// Returns the overrides that a Base would be rendered with. A waiting edit counts only if the planned edit releases
@@ -678,7 +675,7 @@ fn effective_overrides(
         rendered_generation: None,
         templates: &templates.collect::<Vec<_>>(),
         overrides,
-        is_versioned: meta::annotation(base, annotations::VERSION).is_some(),
+        is_versioned: BaseState::of(base).version().is_some(),
         // These two are used only for a feed that the Base has no record of, and such a feed has no waiting override
         // edit.
         descriptions: &Vec::new,

@@ -1,6 +1,6 @@
 //! Reads what the hub has rendered of a Subscription for one cluster.
 
-use fleet_api::annotations::BLOCKED;
+use fleet_api::base_state::BaseState;
 use fleet_client::Hub;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -56,7 +56,7 @@ pub async fn render(hub: &Hub, name: &str, cluster: &str) -> Result<Rendered, Er
         };
         json!({"apiVersion": feed.api_version, "kind": feed.kind, "metadata": {"namespace": feed.namespace, "name": feed.name}, "data": reason})
     };
-    let blocked = live.bases.iter().find_map(|it| meta::annotation(it, BLOCKED));
+    let blocked = live.bases.iter().find_map(|it| BaseState::of(it).blocked());
     Ok(Rendered {
         objects: contents.iter().map(printable).collect(),
         blocked: blocked.map(str::to_owned),

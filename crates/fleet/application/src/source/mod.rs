@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::change_set::{Verb, held_by};
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use fleet_api::retention::{self, SOURCE_PERIOD};
@@ -272,8 +273,7 @@ impl<'a> Application<'a> {
     /// # Errors
     /// Returns an [`Error`] if the hub cannot be read or written.
     pub async fn configure(&self) -> Result<Option<String>, Error> {
-        let is_whole =
-            |it: &Value| fleet_api::change_set::held_by(it).is_none_or(|it| !it.starts_with("apply"));
+        let is_whole = |it: &Value| held_by(it).is_none_or(|hold| !hold.is_for(Verb::Apply));
         let Some(live) = self.subscription().await?.filter(is_whole) else {
             return Ok(None);
         };

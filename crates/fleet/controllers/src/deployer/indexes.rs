@@ -8,6 +8,7 @@ use clock::MutexExt as _;
 use distribution::rows::{self, BaseRow, DescriptionRow, Rows};
 use distribution::{Feed, FeedIndex};
 use fleet_api::apps::{Description, Subscription};
+use fleet_api::base_state::BaseState;
 use fleet_api::entry::Digest;
 use fleet_api::overrides::{OVERRIDES, Override};
 use fleet_api::rollouts::Rollout;
@@ -301,7 +302,7 @@ fn subscription_keys(object: &Value) -> Vec<IndexKey> {
 fn base_keys(object: &Value) -> Vec<IndexKey> {
     let mut keys = vec![IndexKey::Uid(meta::uid(object).to_owned())];
     keys.extend(label_keys(object, &[labels::CONFIG_UID]));
-    let heartbeat = meta::annotation(object, annotations::LAST_HEARTBEAT);
+    let heartbeat = BaseState::of(object).progress().last_heartbeat;
     keys.extend(heartbeat.map(|it| IndexKey::Heartbeat(meta::namespace(object).to_owned(), it.to_owned())));
     keys.push(IndexKey::FeedList(rows::feed_list_id(object)));
     keys

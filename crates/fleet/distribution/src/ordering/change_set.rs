@@ -15,7 +15,7 @@ use std::sync::Arc;
 use fleet_api::annotations::{COMPLETED_CHANGE_SETS, FROZEN_BY};
 use fleet_api::apps::Manifest;
 use fleet_api::apps::Subscription;
-use fleet_api::change_set::{UNFINISHED, command_of, completed, count, from_object};
+use fleet_api::change_set::{Hold, UNFINISHED, completed, count, from_object};
 use fleet_api::{apps, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ impl fmt::Display for Incomplete {
             present,
             missing,
         } = self;
-        if command_of(set).is_some() {
+        if Hold::parse(set).is_some() {
             return f.write_str(UNFINISHED);
         }
         write!(f, "change set {set} is missing {missing} object(s); it has ")?;
@@ -148,7 +148,7 @@ impl ChangeSetState {
             plan.push(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch));
         }
         // A command's hold is part of every larger apply, so it gets no event.
-        for incomplete in self.incomplete.iter().filter(|it| command_of(&it.set).is_none()) {
+        for incomplete in self.incomplete.iter().filter(|it| Hold::parse(&it.set).is_none()) {
             let note = incomplete.to_string();
             plan.push(Action::normal(subscription, reasons::CHANGE_SET_INCOMPLETE, note));
         }

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fleet_api::annotations::{BLOCKED, DEPENDS_ON};
+use fleet_api::annotations::DEPENDS_ON;
 use fleet_api::apps::Subscription;
+use fleet_api::base_state::BaseState;
 use fleet_api::teams::Tenancy;
 use machinery::{meta, names};
 use serde_json::Value;
@@ -185,7 +186,7 @@ impl InCluster<'_> {
                 "has a Job that has not completed"
             }
             Some(base) if self.is_available() => {
-                if meta::annotation(base, BLOCKED).is_none() && (self.is_newest)(base) {
+                if BaseState::of(base).blocked().is_none() && (self.is_newest)(base) {
                     return None;
                 }
                 "is not at its newest version"

@@ -8,9 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use fleet_api::annotations::{OVERRIDES_IN_FORCE, OVERRIDES_REVISION, WAITING_OVERRIDES};
+use fleet_api::annotations::{OVERRIDES_REVISION, WAITING_OVERRIDES};
 use fleet_api::apps::Manifest;
 use fleet_api::apps::{Globalization, OverridePolicy};
+use fleet_api::base_state::BaseState;
 use fleet_api::{annotations, apps, kubernetes, labels};
 use machinery::meta;
 use serde::{Deserialize, Serialize};
@@ -91,7 +92,7 @@ pub struct Report {
     pub total: usize,
 }
 
-/// The annotation [`OVERRIDES_IN_FORCE`].
+/// The content of [`BaseState::overrides_in_force`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Record {
     /// The Subscription's generation.
@@ -125,13 +126,13 @@ struct Pin {
     change_set: Option<String>,
 }
 
-fn parse_annotation<T: serde::de::DeserializeOwned>(object: &Value, key: &str) -> Option<T> {
-    serde_json::from_str(meta::annotation(object, key)?).ok()
+fn parse_json<T: serde::de::DeserializeOwned>(text: Option<&str>) -> Option<T> {
+    serde_json::from_str(text?).ok()
 }
 
 /// Returns the overrides to render a Base with.
 pub fn plan(view: &View<'_>) -> EffectiveOverrides {
-    let old: Option<Record> = parse_annotation(view.base, OVERRIDES_IN_FORCE);
+    let old: Option<Record> = parse_json(BaseState::of(view.base).overrides_in_force());
     let mut record = Record {
         generation: meta::generation(view.subscription),
         revision: meta::annotation(view.subscription, OVERRIDES_REVISION).map(str::to_owned),
@@ -353,12 +354,14 @@ impl Resolver<'_> {
         let generated = self.view.overrides.localizations.iter();
         let generated = generated.filter(|it| division::is_generated(it));
         effective.localizations.extend(generated.cloned());
-        let record = (!record.feeds.is_empty() || record.revision.is_some()).then(|| json!(record));
-        let waiting = (!self.waiting.is_empty()).then(|| json!(self.waiting));
+        let record =
+            (!record.feeds.is_empty() || record.revision.is_some()).then(|| json!(record).to_string());
+        let waiting = (!self.waiting.is_empty()).then(|| json!(self.waiting).to_string());
         // The Base is patched first, because a Secret that no Base references is deleted.
-        let values = [(OVERRIDES_IN_FORCE, record), (WAITING_OVERRIDES, waiting)];
-        let patch = annotate(base, values).map(|it| Action::patch(&apps::BASES, base, it));
-        effective.actions.extend(patch);
+        let patch = BaseState::of(base).set_overrides(record.as_deref(), waiting.as_deref());
+        effective
+            .actions
+            .extend(patch.map(|it| Action::patch(&apps::BASES, base, it)));
         let create = |object| Action::Create {
             resource: kubernetes::SECRETS,
             object,
@@ -366,14 +369,6 @@ impl Resolver<'_> {
         effective.actions.extend(self.secrets.into_values().map(create));
         effective
     }
-}
-
-/// Returns the patch that sets these annotations, or `None` if the object already has them.
-fn annotate<const N: usize>(object: &Value, values: [(&str, Option<Value>); N]) -> Option<Value> {
-    let values = values.map(|(key, value)| (key, value.map(|it| it.to_string())));
-    let differs = |(key, text): &(&str, Option<String>)| meta::annotation(object, key) != text.as_deref();
-    let changed: BTreeMap<&str, Option<String>> = values.into_iter().filter(differs).collect();
-    (!changed.is_empty()).then(|| json!({"metadata": {"annotations": changed}}))
 }
 
 /// Returns whether a Description was rendered with any revision of an override. A truncated list matches all.
@@ -385,7 +380,7 @@ fn is_listed(description: &Value, policy: &Value) -> bool {
 
 /// Returns the names of the Secrets that a Base references.
 pub(crate) fn secret_names(base: &Value) -> impl Iterator<Item = String> + use<> {
-    let record: Record = parse_annotation(base, OVERRIDES_IN_FORCE).unwrap_or_default();
+    let record: Record = parse_json(BaseState::of(base).overrides_in_force()).unwrap_or_default();
     let pins = record
         .feeds
         .into_values()
@@ -396,14 +391,17 @@ pub(crate) fn secret_names(base: &Value) -> impl Iterator<Item = String> + use<>
 /// Returns whether a Base references a Secret, without parsing its record.
 pub fn needs_secret(base: &Value, secret: &str) -> bool {
     let piece = secret.strip_prefix(version::PREFIX).unwrap_or(secret);
-    meta::annotation(base, OVERRIDES_IN_FORCE).is_some_and(|it| it.contains(piece))
+    BaseState::of(base)
+        .overrides_in_force()
+        .is_some_and(|it| it.contains(piece))
 }
 
 /// Returns the patch that reports the Bases' pending overrides on their Subscription, or `None` if it is up to date.
 pub fn report(subscription: &Value, bases: &[Arc<Value>]) -> Option<Action> {
     let mut found: BTreeMap<Waiting, BTreeSet<&str>> = BTreeMap::new();
     for base in bases.iter().filter(|it| !meta::is_deleting(it)) {
-        for waiting in parse_annotation::<Vec<Waiting>>(base, WAITING_OVERRIDES).unwrap_or_default() {
+        for waiting in parse_json::<Vec<Waiting>>(BaseState::of(base).waiting_overrides()).unwrap_or_default()
+        {
             let cluster = meta::label(base, labels::CLUSTER_NAME).unwrap_or(meta::namespace(base));
             found.entry(waiting).or_default().insert(cluster);
         }
@@ -418,12 +416,14 @@ pub fn report(subscription: &Value, bases: &[Arc<Value>]) -> Option<Action> {
             .collect(),
     };
     let reports: Vec<Report> = found.into_iter().take(MAX_LISTED.0).map(report).collect();
-    let value = (!reports.is_empty()).then(|| json!(reports));
-    let patch = annotate(subscription, [(WAITING_OVERRIDES, value)])?;
-    Some(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch))
+    let value = (!reports.is_empty()).then(|| json!(reports).to_string());
+    (meta::annotation(subscription, WAITING_OVERRIDES) != value.as_deref()).then(|| {
+        let patch = json!({"metadata": {"annotations": {WAITING_OVERRIDES: value}}});
+        Action::patch(&apps::SUBSCRIPTIONS, subscription, patch)
+    })
 }
 
 /// Returns the pending overrides that a Subscription reports.
 pub fn reported(subscription: &Value) -> Vec<Report> {
-    parse_annotation(subscription, WAITING_OVERRIDES).unwrap_or_default()
+    parse_json(meta::annotation(subscription, WAITING_OVERRIDES)).unwrap_or_default()
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Description;
-use fleet_api::attachments::{self, HELD_VERSION};
+use fleet_api::attachments;
+use fleet_api::base_state::{BaseState, Progress};
 use fleet_api::entry::{Digest, Entry};
 use fleet_api::payloads::Grant;
 use fleet_api::run::RUN_ID;
@@ -131,23 +132,12 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
     if meta::label(base, meta::uid(base)).is_none() {
         patch["metadata"]["labels"] = json!({meta::uid(base): apps::BASES.kind});
     }
+    let (state, mut rest) = (BaseState::of(base), Plan::default());
     if matches!(view.content, Content::Current) {
-        for key in [
-            annotations::VERSION,
-            annotations::WAVE,
-            annotations::WAITING_SINCE,
-            annotations::LAST_HEARTBEAT,
-            annotations::WAITING_FOR,
-            annotations::UPDATED_AT,
-            annotations::FAILED_CHECK,
-        ] {
-            if meta::annotation(base, key).is_some() {
-                patch["metadata"]["annotations"][key] = Value::Null;
-            }
-        }
+        patch_base(view, state.set_progress(&Progress::default()), &mut rest);
     }
-    let mut rest = Plan::default();
     let blocked = sync_descriptions(view, withheld, &mut rest).err().map(truncate);
+    patch_base(view, state.set_blocked(blocked.as_deref()), &mut rest);
     // One write of the Base has the annotations that its Descriptions need.
     for action in rest.actions.extract_if(
         ..,
@@ -159,15 +149,17 @@ pub fn plan_without(view: &View<'_>, withheld: &[Feed]) -> Plan {
             }
         }
     }
-    if meta::annotation(base, annotations::BLOCKED) != blocked.as_deref() {
-        patch["metadata"]["annotations"][annotations::BLOCKED] = json!(blocked);
-    }
     if patch != json!({"metadata": {}}) {
         plan.push(Action::patch(&apps::BASES, base, patch));
     }
     plan.actions.append(&mut rest.actions);
     plan.next = rest.next;
     plan
+}
+
+fn patch_base(view: &View<'_>, patch: Option<Value>, plan: &mut Plan) {
+    plan.actions
+        .extend(patch.map(|it| Action::patch(&apps::BASES, view.base, it)));
 }
 
 /// Plans the writes that bring a Base's Descriptions up to date.
@@ -294,13 +286,7 @@ fn plan_deletion(view: &View<'_>) -> Plan {
         } else {
             None
         };
-        if meta::annotation(view.base, annotations::BLOCKED) != waiting {
-            plan.push(Action::patch(
-                &apps::BASES,
-                view.base,
-                json!({"metadata": {"annotations": {annotations::BLOCKED: waiting}}}),
-            ));
-        }
+        patch_base(view, BaseState::of(view.base).set_blocked(waiting), &mut plan);
         for description in view
             .descriptions
             .iter()
@@ -357,10 +343,8 @@ fn render_and_sync(
     let rendered = render(view, &templates);
     let is_held = rendered.as_ref().is_err_and(RenderError::is_hold);
     let held_version = view.content.version().filter(|_| is_held).map(Version::name);
-    if meta::annotation(view.base, HELD_VERSION) != held_version {
-        let patch = json!({"metadata": {"annotations": {HELD_VERSION: held_version}}});
-        plan.push(Action::patch(&apps::BASES, view.base, patch));
-    }
+    let state = BaseState::of(view.base);
+    patch_base(view, state.set_held_version(held_version), plan);
     let Rendered {
         descriptions: desired,
         chunks,
@@ -376,14 +360,10 @@ fn render_and_sync(
     })?;
     let charts = desired.iter().find(|it| Description::view(it).is_helm());
     let digest = charts.map(release::digest);
-    if meta::annotation(view.base, annotations::CHARTS_DIGEST) != digest.as_deref() {
-        let patch = json!({"metadata": {"annotations": {annotations::CHARTS_DIGEST: digest}}});
-        plan.push(Action::patch(&apps::BASES, view.base, patch));
-    }
+    patch_base(view, state.set_charts_digest(digest.as_deref()), plan);
     if grants.iter().any(|it| !it.is_recorded_on(view.base)) {
         let grants = Grant::annotation(&grants, view.base, view.descriptions.iter().map(|it| &**it));
-        let patch = json!({"metadata": {"annotations": {annotations::PAYLOAD_GRANTS: grants}}});
-        plan.push(Action::patch(&apps::BASES, view.base, patch));
+        patch_base(view, state.set_payload_grants(Some(&grants)), plan);
     }
     // Payloads are created before the Description that references them.
     for object in chunks {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use fleet_api::apps::{ChartReferenceView, Description, HelmChart, HelmRelease};
+use fleet_api::base_state::BaseState;
 use fleet_api::{annotations, apps, finalizers, reasons};
 use machinery::meta::{self, OwnerReference};
 use serde_json::{Value, json};
@@ -99,7 +100,7 @@ pub(crate) fn digest(description: &Value) -> String {
 /// Returns the overridden HelmChart that a HelmRelease was rendered from. Returns `None` unless the Description matches
 /// its Base's digest and the release has the Description's chart and values.
 pub fn rendered_from(base: &Value, description: &Value, release: &Value) -> Option<Value> {
-    if meta::annotation(base, annotations::CHARTS_DIGEST)? != digest(description) {
+    if BaseState::of(base).charts_digest()? != digest(description) {
         return None;
     }
     let desired = build(description).ok()?;

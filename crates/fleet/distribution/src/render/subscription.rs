@@ -154,7 +154,7 @@ pub fn take_leading_writes(plan: &mut Plan) -> (Vec<Action>, Vec<Vec<Action>>) {
     (before, sequences)
 }
 
-/// Returns the patch that gives a Subscription its [guard](change_set::guard) while it has copies or attachments, and no
+/// Returns the patch that gives a Subscription its [guard](change_set::Guard) while it has copies or attachments, and no
 /// other change set.
 pub fn guard_copies(subscription: &Value) -> Option<Action> {
     let has_attachments = || {
@@ -162,12 +162,9 @@ pub fn guard_copies(subscription: &Value) -> Option<Action> {
             .iter()
             .any(fleet_api::attachments::is_attachment)
     };
-    let desired = (copies::has_any(subscription) || has_attachments())
-        .then(|| change_set::guard(meta::uid(subscription)));
-    let is_due = change_set::from_object(subscription).is_none()
-        && meta::annotation(subscription, annotations::CHANGE_SET) != desired.as_deref();
-    let metadata = json!({"resourceVersion": meta::resource_version(subscription), "annotations": {annotations::CHANGE_SET: desired}});
-    is_due.then(|| Action::patch(&apps::SUBSCRIPTIONS, subscription, json!({"metadata": metadata})))
+    let is_needed = copies::has_any(subscription) || has_attachments();
+    let patch = change_set::Guard { is_needed }.patch(subscription)?;
+    Some(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch))
 }
 
 /// Deletes the Bases and, once they are gone, removes the Subscription's finalizer.

@@ -114,11 +114,7 @@ pub fn decline(subscription: &Value) -> Option<Action> {
 
 /// Returns the patch that removes a Subscription's request and sets these annotations.
 fn answer(subscription: &Value, annotations: &[(&str, Option<&str>)]) -> Option<Action> {
-    let mut desired = [
-        annotations,
-        &[(revisions::REQUEST, None), (revisions::AUTHOR, None)],
-    ]
-    .concat();
+    let mut desired = [annotations, &revisions::Request::REMOVAL].concat();
     desired.retain(|(key, value)| meta::annotation(subscription, key) != *value);
     desired.first()?;
     // The precondition keeps a newer request from being removed unanswered.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
+use fleet_api::base_state::{BaseState, Progress};
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::pause::Pause;
 use fleet_api::{annotations, apps, attachments, clusters, proxies};
@@ -90,18 +91,20 @@ impl Member {
                 let (namespace, name) = key.split_once('/')?;
                 let cluster = cluster(namespace, name)?;
                 let base = bases.get(namespace).copied().cloned();
-                let annotation = |key: &str| base.as_deref().and_then(|it| meta::annotation(it, key));
+                let progress = base
+                    .as_deref()
+                    .map(|it| BaseState::of(it).progress())
+                    .unwrap_or_default();
                 let is_paused = !Pause::all(subscription, &cluster).is_empty();
-                let progress = |key: &str| annotation(key).filter(|_| !is_paused);
                 Some(Self {
                     is_paused,
-                    updated_at: annotation(annotations::UPDATED_AT).and_then(|it| it.parse().ok()),
-                    failed_check: progress(annotations::FAILED_CHECK).map(str::to_owned),
+                    updated_at: progress.updated_at,
+                    failed_check: progress.failed_check.filter(|_| !is_paused).map(str::to_owned),
                     descriptions: descriptions.get(namespace).cloned().unwrap_or_default(),
-                    version: annotation(annotations::VERSION).map(str::to_owned),
-                    wave: annotation(annotations::WAVE).and_then(|it| it.parse().ok()),
-                    waiting_since: progress(annotations::WAITING_SINCE).and_then(|it| it.parse().ok()),
-                    last_heartbeat: annotation(annotations::LAST_HEARTBEAT).map(str::to_owned),
+                    version: progress.version.map(str::to_owned),
+                    wave: progress.wave,
+                    waiting_since: progress.waiting_since.filter(|_| !is_paused),
+                    last_heartbeat: progress.last_heartbeat.map(str::to_owned),
                     gate: None,
                     is_reachable: clusters::is_ready(&cluster),
                     disconnected_since: None,
@@ -169,16 +172,9 @@ impl Member {
 
     /// Returns the progress of the cluster's Descriptions with a version.
     pub(super) fn stage(&self, expected: &str, index: &Index) -> Stage {
-        let blocked = self
-            .base
-            .as_deref()
-            .and_then(|it| meta::annotation(it, annotations::BLOCKED));
-        if self
-            .base
-            .as_deref()
-            .and_then(|it| meta::annotation(it, attachments::HELD_VERSION))
-            == Some(expected)
-        {
+        let state = BaseState::of(self.base.as_deref().unwrap_or(&Value::Null));
+        let blocked = state.blocked();
+        if state.held_version() == Some(expected) {
             return Stage::Held;
         }
         // There is one Description for charts and one for all other feeds. A directory always has the second.
@@ -221,30 +217,15 @@ impl Member {
     /// Returns the patch that updates the Base's rollout annotations, if they differ.
     pub(super) fn base_patch(&self) -> Option<Action> {
         let base = self.base.as_deref()?;
-        let waiting_since = self.waiting_since.map(machinery::conditions::time);
-        let updated_at = self.updated_at.map(machinery::conditions::time);
-        let wave = self.wave.map(|it| it.to_string());
-        let mut changed = serde_json::Map::new();
-        for (key, value) in [
-            (annotations::VERSION, self.version.as_deref()),
-            (annotations::WAVE, wave.as_deref()),
-            (annotations::WAITING_SINCE, waiting_since.as_deref()),
-            (annotations::UPDATED_AT, updated_at.as_deref()),
-            (annotations::FAILED_CHECK, self.failed_check.as_deref()),
-            (annotations::LAST_HEARTBEAT, self.last_heartbeat.as_deref()),
-            (
-                annotations::WAITING_FOR,
-                self.gate.as_ref().map(|it| it.message.as_str()),
-            ),
-        ] {
-            if meta::annotation(base, key) != value {
-                changed.insert(key.to_owned(), json!(value));
-            }
-        }
-        if changed.is_empty() {
-            return None;
-        }
-        let patch = json!({"metadata": {"annotations": changed}});
+        let patch = BaseState::of(base).set_progress(&Progress {
+            version: self.version.as_deref(),
+            wave: self.wave,
+            waiting_since: self.waiting_since,
+            updated_at: self.updated_at,
+            failed_check: self.failed_check.as_deref(),
+            last_heartbeat: self.last_heartbeat.as_deref(),
+            waiting_for: self.gate.as_ref().map(|it| it.message.as_str()),
+        })?;
         Some(Action::patch(&apps::BASES, base, patch))
     }
 }

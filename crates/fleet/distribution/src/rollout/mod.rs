@@ -22,10 +22,11 @@ mod window;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use fleet_api::base_state::BaseState;
 use fleet_api::entry::Reference;
 use fleet_api::revisions::Name;
 use fleet_api::rollouts::Rollout;
-use fleet_api::{annotations, kubernetes, reasons};
+use fleet_api::{kubernetes, reasons};
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::Value;
@@ -141,11 +142,7 @@ pub fn versions_in_use(rollout: &Value, bases: &[Arc<Value>]) -> Vec<String> {
         status.failed_version(),
         status.target_version(),
     ];
-    let mut assigned = BTreeSet::from_iter(
-        bases
-            .iter()
-            .filter_map(|it| meta::annotation(it, annotations::VERSION)),
-    );
+    let mut assigned = BTreeSet::from_iter(bases.iter().filter_map(|it| BaseState::of(it).version()));
     assigned.retain(|it| !named.contains(&Some(it)));
     let mut all = Vec::from_iter(
         assigned
@@ -206,10 +203,7 @@ pub fn plan(view: &View<'_>) -> Plan {
             }
         }
         (None, Some(_)) => {
-            let in_use = view
-                .bases
-                .iter()
-                .filter_map(|it| meta::annotation(it, annotations::VERSION));
+            let in_use = view.bases.iter().filter_map(|it| BaseState::of(it).version());
             retained.versions.extend(in_use.map(str::to_owned));
         }
         (None, None) => {}
@@ -286,7 +280,7 @@ pub enum Assignment {
 /// Returns the content to render a Base from. `rollouts` are those that target its Subscription, or `None` if they are
 /// unknown.
 pub fn assignment(base: &Value, rollouts: Option<&[Arc<Value>]>) -> Assignment {
-    let version = meta::annotation(base, annotations::VERSION);
+    let version = BaseState::of(base).version();
     match (rollouts.map(active), version) {
         (Some(Some(_)), Some(version)) => Assignment::Version(version.to_owned()),
         (Some(Some(rollout)), None) => {

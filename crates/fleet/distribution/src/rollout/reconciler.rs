@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use fleet_api::base_state::BaseState;
 use fleet_api::rollouts::RolloutPhase::{
     self, Complete, Failed, Paused, Progressing, RolledBack, RollingBack,
 };
@@ -510,7 +511,7 @@ impl Reconciler<'_> {
             .filter_map(|it| Some(meta::uid(it.base.as_ref()?)))
             .collect();
         let others = view.bases.iter().filter(|it| !bound.contains(meta::uid(it)));
-        let others = others.filter_map(|it| meta::annotation(it, annotations::VERSION));
+        let others = others.filter_map(|it| BaseState::of(it).version());
         retained.versions.extend(others.map(str::to_owned));
         if let Ok(current) = &current {
             retained

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use fleet_api::{apps, clusters, labels, rollouts};
+use fleet_api::{annotations, apps, clusters, labels, rollouts};
 use serde_json::json;
 
 use super::*;

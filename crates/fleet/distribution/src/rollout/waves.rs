@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleet_api::base_state::BaseState;
 use fleet_api::reasons;
 use fleet_api::rollouts::RolloutPhase::{Complete, Paused, Progressing};
 use jiff::Timestamp;
@@ -266,9 +267,10 @@ impl Reconciler<'_> {
                 continue;
             }
             // Checking a dependency renders it, so without a free slot only a recorded wait is checked again.
-            let was_waiting = it.base.as_ref().is_some_and(|it| {
-                machinery::meta::annotation(it, fleet_api::annotations::WAITING_FOR).is_some()
-            });
+            let was_waiting = it
+                .base
+                .as_ref()
+                .is_some_and(|it| BaseState::of(it).waiting_for().is_some());
             let is_full = in_flight >= limit;
             let is_held = (was_waiting || !is_full) && self.hold_for_dependency(*member);
             if is_held || self.hold_disconnected(*member) || is_full {

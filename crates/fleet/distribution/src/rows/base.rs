@@ -3,7 +3,8 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use fleet_api::apps::Base;
-use fleet_api::{annotations, labels};
+use fleet_api::base_state::BaseState;
+use fleet_api::labels;
 use machinery::meta;
 use serde_json::Value;
 
@@ -76,8 +77,8 @@ impl BaseRow {
                 .into(),
             uid: meta::uid(base).into(),
             subscription_uid: meta::label(base, labels::SUBSCRIPTION_UID).map(Box::from),
-            blocked: meta::annotation(base, annotations::BLOCKED).map(Box::from),
-            waiting_for: meta::annotation(base, annotations::WAITING_FOR).map(Box::from),
+            blocked: BaseState::of(base).blocked().map(Box::from),
+            waiting_for: BaseState::of(base).waiting_for().map(Box::from),
             finalizers: status::foreign_finalizers(base).map(Box::from),
             feeds,
         }

@@ -81,8 +81,10 @@ impl Shadow {
         if meta::label(template, "status") == Some("deployed") {
             let mut request = Request::default();
             request.saw(&MANIFESTS, manifest);
-            annotations[revisions::REQUEST] = json!(json!(request).to_string());
-            annotations[revisions::AUTHOR] = json!(ctx.user.name);
+            request.origin.author = Some(ctx.user.name.clone());
+            for (key, value) in request.annotations() {
+                annotations[key] = json!(value);
+            }
         }
         if annotations.is_null() {
             return;

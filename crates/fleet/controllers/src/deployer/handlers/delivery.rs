@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use distribution::Feed;
 use fleet_api::apps::{Base, Description, SUBSCRIPTIONS, Subscription};
+use fleet_api::base_state::BaseState;
 use fleet_api::entry::{self};
 use fleet_api::pause::IN_EFFECT;
 use fleet_api::{annotations, labels, payloads};
@@ -46,9 +47,8 @@ impl Deployer {
             self.enqueue_subscription(change.object(), Job::Subscription);
             self.enqueue_rollouts_of(change.object());
         }
-        if differs(change, |it| {
-            meta::annotation(it, annotations::BLOCKED).map(str::to_owned)
-        }) || changed(change, &[FINALIZERS])
+        if differs(change, |it| BaseState::of(it).blocked().map(str::to_owned))
+            || changed(change, &[FINALIZERS])
         {
             self.enqueue_subscription(change.object(), Job::Status);
         }
@@ -189,5 +189,5 @@ impl Deployer {
 }
 
 fn has_version(base: &Value) -> bool {
-    meta::annotation(base, annotations::VERSION).is_some()
+    BaseState::of(base).version().is_some()
 }

@@ -380,7 +380,7 @@ async fn a_command_under_way_does_not_change_an_application_that_arrives_meanwhi
     fixture
         .deliver("prod", CONFIG_MAPS, &config_map(json!({"k": "first"})))
         .await;
-    let hold = json!({"metadata": {"annotations": {fleet_api::annotations::CHANGE_SET: fleet_api::change_set::hold("apply-1", "uid")}}});
+    let hold = json!({"metadata": {"annotations": {fleet_api::annotations::CHANGE_SET: fleet_api::change_set::Hold::from("apply-1").change_set("uid")}}});
     fixture
         .client
         .patch(
