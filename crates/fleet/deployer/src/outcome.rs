@@ -1,6 +1,8 @@
 //! Builds a Description's status from the state of its objects. Pure.
 
 use fleet_api::apps::{Description, DescriptionPhase, ManifestStatusView};
+use fleet_api::cause::{self, Cause, Reason};
+use fleet_api::feed::Feed;
 use fleet_api::reasons::{PAUSED, WARNINGS};
 use fleet_api::run::{RUN, When};
 use jiff::Timestamp;
@@ -141,36 +143,40 @@ pub enum Progress<'a> {
 pub fn status(description: &Value, progress: Progress<'_>, manifests: Vec<Value>, now: Timestamp) -> Value {
     let old = Description::view(description).status();
     let generation = meta::generation(description);
-    let (phase, condition, condition_reason, reason) = match progress {
-        Progress::Started => (DescriptionPhase::Pending, "Unknown", "Applying", String::new()),
+    let (phase, condition, condition_reason, causes) = match progress {
+        Progress::Started => (DescriptionPhase::Pending, "Unknown", "Applying", Vec::new()),
         Progress::Waiting(job) => (
             DescriptionPhase::Pending,
             "Unknown",
             "WaitingForJob",
-            format!("{job} must complete first"),
+            vec![Cause::about(
+                Feed::from_value(&job.to_json()),
+                Reason::Unavailable("must complete first".to_owned()),
+            )],
         ),
-        Progress::Done([]) => (DescriptionPhase::Success, "True", "Applied", String::new()),
+        Progress::Done([]) => (DescriptionPhase::Success, "True", "Applied", Vec::new()),
         Progress::Done(problems) => (
             DescriptionPhase::Failure,
             "False",
             problems[0].reason(),
-            join_messages(problems),
+            causes_of(problems),
         ),
         Progress::Removing(problems) => (
             DescriptionPhase::Uninstalling,
             "False",
             problems.first().map_or("Removing", Problem::reason),
-            join_messages(problems),
+            causes_of(problems),
         ),
     };
-    let new = json!({
+    let mut new = json!({
         "type": "Applied",
         "status": condition,
         "reason": condition_reason,
-        "message": reason,
         "observedGeneration": generation,
         "lastTransitionTime": conditions::time(now),
     });
+    cause::set(&mut new, &[causes.into()]);
+    let reason = new["message"].clone();
     let old_conditions = Vec::from_iter(old.conditions().iter().filter(|it| it["type"] != PAUSED).cloned());
     let mut status = json!({
         "phase": phase,
@@ -191,15 +197,18 @@ pub(crate) fn set_warnings(status: &mut Value, warnings: &[String], now: Timesta
         items(all).filter(|it| it["type"] != WARNINGS).cloned().collect()
     } else {
         let new = json!({
-            "type": WARNINGS, "status": "True", "reason": "MemberWarnings", "message": join_messages(warnings),
+            "type": WARNINGS, "status": "True", "reason": "MemberWarnings", "message": cause::join_within(warnings, REASON_LIMIT),
             "observedGeneration": status["observedGeneration"], "lastTransitionTime": conditions::time(now),
         });
         conditions::merge(list(all), new).into()
     };
 }
 
-fn join_messages(problems: &[impl ToString]) -> String {
-    fleet_api::cause::join_within(problems, REASON_LIMIT)
+fn causes_of(problems: &[Problem]) -> Vec<Cause> {
+    let truncate = |text: &str| text.chars().take(REASON_LIMIT).collect();
+    let mut causes = Vec::from_iter(problems.iter().map(|it| Cause::from(it).edit(truncate)));
+    cause::keep_within(&mut causes, REASON_LIMIT);
+    causes
 }
 
 /// Returns the merge patch for the status subresource, or `None` if the status is up to date. A hub whose CRD lacks
@@ -394,11 +403,32 @@ mod tests {
             };
             10
         ];
-        let text = join_messages(&problems);
+        let text = cause::join(&causes_of(&problems));
         assert!(
             text.len() < REASON_LIMIT + 100 && text.ends_with("and 8 more"),
             "{}",
             text.len()
         );
+    }
+
+    #[test]
+    fn causes_are_reported_and_not_rewritten_if_the_hub_prunes_them() {
+        let problems = [Problem::Changing(id())];
+        let report = |it: &Value| {
+            status_patch(
+                it,
+                status(it, Progress::Done(&problems), Vec::new(), Timestamp::UNIX_EPOCH),
+            )
+        };
+        let mut description = report(&json!({})).unwrap();
+        assert_eq!(
+            cause::Message::of_description(&description),
+            Some((&problems[0]).into())
+        );
+        for (parent, field) in [("/status/conditions/0", "causeGroups"), ("/status", "conditions")] {
+            let parent = description.pointer_mut(parent).unwrap();
+            parent.as_object_mut().unwrap().remove(field).unwrap();
+            assert_eq!(report(&description), None, "{field}");
+        }
     }
 }

@@ -1,13 +1,24 @@
 //! Why something is not applied or available, as values.
 //!
-//! The API carries causes as messages, in two forms. A deployer lists [`Cause`]s: `Kind name: why; Kind name: why`. A
-//! controller lists [`Group`]s: `2 of 3 cluster(s): CAUSES (a, b); 1 of 3 cluster(s): CAUSES (c)`. This module writes
-//! both, and is the only one that takes them apart. Agents may be older than the hub, so a released wording must stay
+//! A condition has its causes as values ([`set`], [`groups`]), beside a message that is formatted from them. A deployer
+//! lists [`Cause`]s: `Kind name: why; Kind name: why`. A controller lists [`Group`]s:
+//! `2 of 3 cluster(s): CAUSES (a, b); 1 of 3 cluster(s): CAUSES (c)`.
+//!
+//! The parser is the fallback for a message without values, such as an older agent's, so a released wording must stay
 //! readable. Text that is not understood, such as Clusternet's, is kept as it is.
+
+mod condition;
+mod message;
 
 use std::collections::BTreeSet;
 use std::fmt;
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::condition::Condition;
+pub use self::condition::{groups, set};
+pub use self::message::{Message, keep_first, keep_within};
 use crate::annotations;
 use crate::feed::Feed;
 
@@ -26,15 +37,23 @@ const NOT_READY: &str = "the cluster is not ready (Ready is ";
 const ALLOW: &str = "`tombolo join --allow";
 
 /// One problem. It names no cluster or Subscription, so the same problem is an equal value wherever it occurs.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Cause {
+    /// The object that it is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<Feed>,
+    /// What is wrong.
+    #[schemars(with = "condition::ReasonSchema")]
     pub reason: Reason,
+    /// What the user can do about it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<condition::RemedySchema>")]
     pub remedy: Option<Remedy>,
 }
 
 /// What is wrong.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(tag = "type", content = "detail")]
 pub enum Reason {
     /// A bound cluster has no ManagedCluster.
     ClusterUnknown,
@@ -42,6 +61,10 @@ pub enum Reason {
     ClusterNotReady(String),
     ChangeSetIncomplete,
     NothingDelivered,
+    /// No deployer has reported on the Description.
+    Unreported,
+    /// The deployer has started to apply the Description.
+    Pending,
     /// The cluster lacks the latest edit.
     Outdated,
     /// The cluster lacks the latest edit, or a deletion, because it is paused.
@@ -57,7 +80,8 @@ pub enum Reason {
 }
 
 /// What the user can do about a cause.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(tag = "type", content = "resources")]
 pub enum Remedy {
     /// Grant the deployer these resources, each as `GROUP/RESOURCE` or `RESOURCE`. A member cluster wrote the names,
     /// so validate them before they go into a command.
@@ -100,7 +124,21 @@ impl From<Reason> for Cause {
     }
 }
 
+impl From<Vec<Cause>> for Group {
+    fn from(causes: Vec<Cause>) -> Self {
+        Self {
+            causes,
+            ..Self::default()
+        }
+    }
+}
+
 impl Cause {
+    /// Returns the cause for an error that exists only as text, with the remedy that the text names.
+    pub fn from_text(text: &str) -> Self {
+        Self::parse(text, &[])
+    }
+
     /// Returns a cause that is about an object.
     pub fn about(object: Feed, reason: Reason) -> Self {
         Self {
@@ -119,7 +157,7 @@ impl Cause {
         }
     }
 
-    /// Returns whether it is about an object, even one that [`parse`] was not given. Kinds are capitalized.
+    /// Returns whether it is about an object, even one that the parser was not given. Kinds are capitalized.
     pub fn has_subject(&self) -> bool {
         self.object.is_some() || self.headline().starts_with(|it: char| it.is_ascii_uppercase())
     }
@@ -178,7 +216,9 @@ impl fmt::Display for Cause {
 
 impl Reason {
     /// The reasons whose text never varies.
-    const FIXED: [Self; 6] = [
+    const FIXED: [Self; 8] = [
+        Self::Unreported,
+        Self::Pending,
         Self::Paused,
         Self::ClusterUnknown,
         Self::ChangeSetIncomplete,
@@ -203,6 +243,8 @@ impl fmt::Display for Reason {
             Self::ClusterNotReady(status) => return write!(f, "{NOT_READY}{status})"),
             Self::ChangeSetIncomplete => "edits are waiting for an incomplete change set",
             Self::NothingDelivered => "nothing is delivered yet",
+            Self::Unreported => "the Description is not applied yet",
+            Self::Pending => "the Description is in phase Pending",
             Self::Outdated => "the latest generation is not applied yet",
             Self::Paused => "the cluster is paused",
             Self::Undivided => UNDIVIDED_MESSAGE,
@@ -212,6 +254,11 @@ impl fmt::Display for Reason {
 }
 
 impl Remedy {
+    /// Returns whether it grants the deployer permissions.
+    pub fn is_grant(&self) -> bool {
+        matches!(self, Self::Allow(_) | Self::AllowAll)
+    }
+
     /// Returns the remedy for one `GROUP/RESOURCE` or `RESOURCE`.
     pub fn allow(resource: &str) -> Self {
         Self::Allow(BTreeSet::from([resource.to_owned()]))
@@ -254,10 +301,10 @@ impl fmt::Display for Remedy {
 }
 
 impl Group {
-    /// Returns the group for a cause in `count` of `total` clusters.
-    pub fn new(cause: Cause, (count, total): (usize, usize), examples: Vec<String>) -> Self {
+    /// Returns the group for causes in `count` of `total` clusters.
+    pub fn new(causes: Vec<Cause>, (count, total): (usize, usize), examples: Vec<String>) -> Self {
         Self {
-            causes: vec![cause],
+            causes,
             clusters: Clusters {
                 count: Some((count, total)),
                 has_more: count > examples.len(),
@@ -334,7 +381,7 @@ pub fn join_within(items: &[impl ToString], limit: usize) -> String {
 
 /// Reads a list of causes. A message omits API versions and may quote any text, so only `feeds` are recognized as
 /// objects. A clause that starts with neither one of them nor a known reason continues the cause before it.
-pub fn parse(message: &str, feeds: &[Feed]) -> Vec<Cause> {
+fn parse(message: &str, feeds: &[Feed]) -> Vec<Cause> {
     let is_start = |clause: &str| {
         [": ", " "]
             .iter()
@@ -346,7 +393,7 @@ pub fn parse(message: &str, feeds: &[Feed]) -> Vec<Cause> {
 }
 
 /// Reads the message of a condition; see [`parse`] for `feeds`. Each clause that starts with a digit starts a group.
-pub fn parse_groups(message: &str, feeds: &[Feed]) -> Vec<Group> {
+fn parse_groups(message: &str, feeds: &[Feed]) -> Vec<Group> {
     let names_clusters = message.contains(AFTER_COUNT);
     let group = |text: &String| {
         let (mut group, mut text) = (Group::default(), text.as_str());
@@ -367,7 +414,7 @@ pub fn parse_groups(message: &str, feeds: &[Feed]) -> Vec<Group> {
 
 /// Returns whether a deployer's message reports a failure of an object. Unlike [`parse`], this also finds the object
 /// in the middle of a clause.
-pub fn blames(message: &str, object: &Feed) -> bool {
+fn blames(message: &str, object: &Feed) -> bool {
     message.contains(&format!("{object}: "))
 }
 

@@ -1,3 +1,5 @@
+use serde_json::json;
+
 use super::*;
 
 fn feeds() -> [Feed; 3] {
@@ -74,7 +76,7 @@ impl Random {
 
     fn group(&mut self) -> Group {
         let examples = ["a", "edge-1.eu", "7"].map(str::to_owned)[..=self.below(3)].to_vec();
-        let mut group = Group::new(self.cause(), (self.pick(&[3, 40]), 50), examples);
+        let mut group = Group::new(vec![self.cause()], (self.pick(&[3, 40]), 50), examples);
         group.causes.extend((0..self.below(3)).map(|_| self.cause()));
         group.omitted = self.below(2);
         group
@@ -183,7 +185,7 @@ fn released_wordings_are_understood() {
         };
         assert_eq!(parse(text, &feeds()), std::slice::from_ref(&cause));
         let message = format!("3 of 4 cluster(s): {text} (a, b, …)");
-        let group = Group::new(cause, (3, 4), vec!["a".to_owned(), "b".to_owned()]);
+        let group = Group::new(vec![cause], (3, 4), vec!["a".to_owned(), "b".to_owned()]);
         assert_eq!(parse_groups(&message, &feeds()), [group]);
     }
 }
@@ -194,4 +196,48 @@ fn the_schedulers_warning_is_a_cause_of_its_own() {
                    are not divided: each cluster gets all of them";
     let reasons = Vec::from_iter(parse(message, &[]).into_iter().map(|it| it.reason));
     assert_eq!(reasons, [other("bound to 2 cluster(s)"), Reason::Undivided]);
+}
+
+#[test]
+fn stored_causes_need_no_parser() {
+    for seed in 0..200 {
+        let mut random = Random(seed);
+        let (written, mut condition) = ([random.group(), vec![random.cause()].into()], json!({}));
+        set(&mut condition, &written);
+        assert_eq!(groups(&condition, &[]), written, "seed {seed}");
+        set(&mut condition, &[Group::default()]);
+        assert_eq!(condition, json!({"message": ""}));
+    }
+}
+
+#[test]
+fn stale_unknown_and_oversized_causes_give_way_to_the_message() {
+    for stored in [json!("Paused"), json!("FromANewerAgent"), json!(7)] {
+        let causes = json!([{"causes": [{"reason": {"type": stored}}]}]);
+        let condition = json!({"message": "denied", "causeGroups": causes});
+        assert_eq!(groups(&condition, &[])[0].causes, [other("denied").into()]);
+    }
+    let ([mut object, ..], mut condition) = (feeds(), json!({}));
+    object.api_version = "v".repeat(40_000);
+    set(
+        &mut condition,
+        &[vec![Cause::about(object, other("denied"))].into()],
+    );
+    assert_eq!(condition, json!({"message": "Deployment shop/web: denied"}));
+}
+
+#[test]
+fn shortened_causes_format_to_the_shortened_message() {
+    for seed in 0..2_000 {
+        let mut random = Random(seed);
+        let (causes, limit) = (random.group().causes, 1 + random.below(400));
+        let mut kept = Vec::from_iter(
+            causes
+                .iter()
+                .map(|it| it.edit(|text| text.chars().take(limit).collect())),
+        );
+        keep_within(&mut kept, limit);
+        assert_eq!(join(&kept), join_within(&causes, limit), "seed {seed}");
+        assert!(limit < 30 || kept[0].object == causes[0].object, "seed {seed}");
+    }
 }

@@ -1,6 +1,7 @@
 //! Builds the status of a HelmRelease, and of the Description that aggregates its releases.
 
 use fleet_api::apps::{self, Description, DescriptionPhase, HelmRelease};
+use fleet_api::cause::{self, Cause, Reason};
 use fleet_api::chart_values::SealedValues;
 use fleet_api::{reasons, secret};
 use jiff::Timestamp;
@@ -157,14 +158,14 @@ pub fn description(
         State::Waiting(_) => (DescriptionPhase::Pending, "Unknown", "Applying"),
         State::Deployed => (DescriptionPhase::Success, "True", reasons::APPLIED),
     };
-    let (message, generation) = (
-        quote(sorted.iter().filter_map(|entry| text(entry)).collect()),
-        meta::generation(description),
-    );
-    let condition = json!({
-        "type": reasons::APPLIED, "status": applied, "reason": reason, "message": message,
+    let mut causes = Vec::from_iter(sorted.into_iter().filter_map(cause_of));
+    cause::keep_first(&mut causes, MAX_QUOTED_ERRORS);
+    let (message, generation) = (cause::join(&causes), meta::generation(description));
+    let mut condition = json!({
+        "type": reasons::APPLIED, "status": applied, "reason": reason,
         "observedGeneration": generation, "lastTransitionTime": conditions::time(now),
     });
+    cause::set(&mut condition, &[causes.into()]);
     let is_paused = fleet_api::pause::in_effect(description).is_some();
     let deployed = entries
         .iter()
@@ -217,10 +218,7 @@ fn quote_each(entries: &[Entry], messages: impl Fn(&Entry) -> &Vec<String>) -> S
         let messages = messages(entry).iter();
         messages.map(|it| format!("{}: {}", entry.title, truncate(it)))
     });
-    quote(titled.collect())
-}
-
-fn quote(mut texts: Vec<String>) -> String {
+    let mut texts = Vec::from_iter(titled);
     if texts.len() > MAX_QUOTED_ERRORS {
         let more = texts.drain(MAX_QUOTED_ERRORS..).count();
         texts.push(format!("and {more} more"));
@@ -228,18 +226,24 @@ fn quote(mut texts: Vec<String>) -> String {
     texts.join("; ")
 }
 
-fn text(Entry { title, state, .. }: &Entry) -> Option<String> {
-    Some(match state {
+fn cause_of(entry: &Entry) -> Option<Cause> {
+    let being = |action: &str| Reason::Unavailable(format!("is being {action}")).into();
+    let mut cause = match &entry.state {
         State::Deployed => return None,
-        State::Waiting(message) => format!("{title}: {message}"),
-        State::Running(Operation::Install) => format!("{title} is being installed"),
-        State::Running(Operation::Upgrade) => format!("{title} is being upgraded"),
+        // The message is redacted, so nothing that is taken from it reveals a secret value.
+        State::Waiting(message) | State::Failed(Failure { message, .. }) => Cause::from_text(message),
+        State::Running(Operation::Install) => being("installed"),
+        State::Running(Operation::Upgrade) => being("upgraded"),
         State::Running(Operation::Rollback(revision)) => {
-            format!("{title} is being rolled back to revision {revision}")
+            being(&format!("rolled back to revision {revision}"))
         }
-        State::Running(Operation::Uninstall) => format!("{title} is being uninstalled"),
-        State::Failed(failure) => format!("{title}: {}", failure.message),
-    })
+        State::Running(Operation::Uninstall) => being("uninstalled"),
+    };
+    let chart = apps::ChartReference::view(&entry.chart).feed();
+    let name = chart.to_string();
+    cause.object = Some(chart);
+    // A release that is being removed has no chart, and only its title names it.
+    Some(cause.edit(|text| text.replacen(&name, &entry.title, 1)))
 }
 
 /// The elements of a Description's `spec.charts`, each with the name of its HelmRelease.
@@ -355,5 +359,25 @@ mod tests {
                 "{changes}"
             );
         }
+    }
+
+    #[test]
+    fn a_failure_names_its_chart_and_remedy() {
+        let denied = Cause::needs_permission(Some("nodes"), "denied");
+        let chart = json!({"namespace": "team", "name": "web"});
+        let object = Some(apps::ChartReference::view(&chart).feed());
+        let entry = Entry {
+            chart,
+            title: "HelmChart team/web".to_owned(),
+            state: failed(&denied.to_string()),
+            workloads: Vec::new(),
+            drift: Vec::new(),
+            warnings: Vec::new(),
+        };
+        let patch = description(&json!({}), &[entry], None, Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(
+            cause::Message::of_description(&patch),
+            Some(Cause { object, ..denied }.into())
+        );
     }
 }

@@ -1,10 +1,11 @@
 //! The conditions of a Subscription that the scheduler owns: `Scheduled` and `FailOver`.
 
+use fleet_api::cause::{self, Reason};
 use fleet_api::reasons;
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use placement::outage::{FROZEN, IDLE};
-use placement::{Decision, InvalidSubscription, Report, UNDIVIDED_MESSAGE};
+use placement::{Decision, InvalidSubscription, Report};
 use serde_json::{Value, json};
 
 /// The maximum length of a condition's message, in bytes.
@@ -26,47 +27,50 @@ pub(crate) fn desired(
     now: Timestamp,
 ) -> Vec<Value> {
     let mut all = Vec::new();
-    let mut set = |kind: &str, is_true: bool, reason: &str, message: String| {
-        all.push(condition(kind, is_true, reason, message, now));
-    };
+    let unmet = |kind, reason, message| condition(kind, false, reason, message, now);
     match decision {
         Decision::Bind {
             binding,
             is_undivided,
             ..
         } => {
-            let mut message = format!("bound to {} cluster(s)", binding.clusters().len());
+            let bound = format!("bound to {} cluster(s)", binding.clusters().len());
+            let mut scheduled = condition(
+                reasons::SCHEDULED_CONDITION,
+                true,
+                reasons::SCHEDULED,
+                bound.clone(),
+                now,
+            );
             if *is_undivided {
-                message.push_str(&format!("; {UNDIVIDED_MESSAGE}"));
+                let causes = vec![Reason::Other(bound).into(), Reason::Undivided.into()];
+                cause::set(&mut scheduled, &[causes.into()]);
             }
-            set(reasons::SCHEDULED_CONDITION, true, reasons::SCHEDULED, message);
+            all.push(scheduled);
         }
         Decision::Unschedulable { error, .. } => {
-            set(
+            all.push(unmet(
                 reasons::SCHEDULED_CONDITION,
-                false,
                 reasons::UNSCHEDULABLE,
                 error.to_string(),
-            );
+            ));
         }
         Decision::Failed(failure) => {
-            set(
+            all.push(unmet(
                 reasons::SCHEDULED_CONDITION,
-                false,
                 reasons::UNDECIDED,
                 failure.to_string(),
-            );
+            ));
         }
         Decision::Predict(_) | Decision::Waiting(_) => {}
     }
     let is_bound = matches!(decision, Decision::Bind { .. });
     if fail_over.is_none() && is_bound && find(current, reasons::FAIL_OVER).is_some() {
-        set(
+        all.push(unmet(
             reasons::FAIL_OVER,
-            false,
             IDLE,
             "no replicas are divided".to_owned(),
-        );
+        ));
     }
     all.extend(fail_over_condition(current, fail_over, now));
     all
@@ -186,6 +190,7 @@ mod tests {
     use placement::{Binding, Failure};
 
     use super::*;
+    use placement::UNDIVIDED_MESSAGE;
 
     fn report(reason: &'static str) -> Report {
         Report {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use distribution::status::{FeedState, feed_states, map_feed_states};
-use fleet_api::cause::{self, Cause, Reason};
+use fleet_api::cause::{Cause, Message, Reason};
 use fleet_api::feed::Feed;
 use fleet_status::overview::FeedStatus;
 use machinery::meta;
@@ -36,27 +36,25 @@ fn with_own_causes(feeds: &[Feed], mut states: Vec<FeedState>) -> Vec<FeedState>
 }
 
 /// An agent reports the failures of all objects in one message, of which a cell shows only its own.
-fn feed_cause(feed: &Feed, message: &str) -> String {
-    let causes = cause::parse(message, std::slice::from_ref(feed));
-    let is_own = |it: &&Cause| it.object.is_some() && !matches!(it.reason, Reason::Unavailable(_));
-    let mut text = match causes.iter().find(is_own) {
+fn feed_cause(feed: &Feed, message: &Message) -> Message {
+    let causes = message.causes(std::slice::from_ref(feed));
+    let mut text = match causes.iter().find(|it| it.blames(feed)) {
+        Some(own) if own.reason == Reason::Paused => return Reason::Paused.into(),
+        None if causes == [Cause::from(Reason::Paused)] => return Reason::Paused.into(),
         Some(own) => own.headline(),
         None if causes.first().is_some_and(Cause::has_subject) => {
             "is not applied; see the problems".to_owned()
         }
-        None => message.to_owned(),
+        None => message.to_string(),
     };
     if let Some((end, _)) = text.char_indices().nth(MAX_CAUSE) {
         text.replace_range(end.., "…");
     }
-    text
+    Reason::Other(text).into()
 }
 
 pub(super) fn is_paused(state: &FeedState) -> bool {
-    state
-        .cause
-        .as_ref()
-        .is_some_and(|it| *it == Reason::Paused.to_string())
+    state.cause == Some(Reason::Paused.into())
 }
 
 /// `unavailable` is the health to show for an unavailable object.
@@ -72,7 +70,7 @@ pub(super) fn status(state: &FeedState, unavailable: Health) -> Status {
     unavailable
         .ok_or(state.cause.is_none())
         .status(text)
-        .note(state.cause.clone().unwrap_or_default())
+        .note(state.cause.as_ref().map(Message::to_string).unwrap_or_default())
 }
 
 fn cell(cluster: Cluster<'_>, feed: &Feed, status: Status) -> Cell {
@@ -262,7 +260,7 @@ pub(super) fn totals(feeds: &[FeedStatus], unavailable: Health) -> Block {
     let row = |feed: &FeedStatus| {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let state = FeedState {
-            cause: (!feed.available).then(String::new),
+            cause: (!feed.available).then(|| Message::Causes(Vec::new())),
             is_absent: false,
             replicas: feed
                 .replicas
@@ -341,6 +339,8 @@ mod tests {
     #[test]
     fn cell_shows_only_its_own_truncated_cause() {
         let feed = |kind: &str| Feed::from_value(&json!({"kind": kind, "name": "a"}));
+        let feed_cause =
+            |feed: &Feed, text: &str| feed_cause(feed, &Message::Text(text.to_owned())).to_string();
         let both = format!("ClusterRole a: refused; Role a: {}", "é".repeat(500));
         assert_eq!(feed_cause(&feed("ClusterRole"), &both), "refused");
         assert_eq!(feed_cause(&feed("Role"), &both), "é".repeat(MAX_CAUSE) + "…");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::cause::{self, Cause, Group, Reason};
+use fleet_api::cause::{self, Cause, Group, Message, Reason};
 use fleet_api::feed::Feed;
 use fleet_api::{labels, reasons};
 use machinery::meta;
@@ -58,9 +58,9 @@ fn narrow_subscription(
     own_descriptions.retain(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)));
     let feeds = Feed::all_from_spec(subscription);
     let states = distribution::status::feed_states(subscription, &feeds, cluster, &own_descriptions);
-    let group = |cause: Cause| Group::new(cause, (1, 1), vec![meta::name(cluster).to_owned()]);
+    let group = |causes| Group::new(causes, (1, 1), vec![meta::name(cluster).to_owned()]);
     let blocked = distribution::status::blocked(subscription, bases);
-    let mut causes = Vec::from_iter(blocked.map(|it| group(Reason::Other(it.to_owned()).into())));
+    let mut causes = Vec::from_iter(blocked.map(|it| group(Message::Text(it.to_owned()).causes(&feeds))));
     // What the cluster says about all its objects is the cause of each of them, and is listed once.
     let mut unapplied = Vec::from_iter(
         own_descriptions
@@ -68,6 +68,7 @@ fn narrow_subscription(
             .filter_map(|it| distribution::status::unapplied(it)),
     );
     unapplied.dedup();
+    let unapplied = Vec::from_iter(unapplied.iter().flat_map(|it| it.causes(&feeds)));
     let mut statuses = Vec::new();
     // Without the cluster's conditions, these are what it last reported.
     let reported =
@@ -85,15 +86,18 @@ fn narrow_subscription(
         status["feedStatusSummary"] = json!({"available": available, "replicaStatus": replicas});
         status["feedStatusDetails"] = json!([{"clusterId": fleet_api::clusters::ManagedCluster::view(cluster).spec().cluster_id(), "available": available}]);
         statuses.push(status);
-        for text in state.cause.into_iter().chain(last.cause) {
-            let mut parsed = cause::parse(&text, &feeds);
-            let is_predicate = parsed
-                .first()
-                .is_some_and(|it| matches!(it.reason, Reason::Other(_)));
-            if is_predicate && !unapplied.iter().any(|it| text.starts_with(it)) {
-                parsed = vec![Cause::about(feed.clone(), Reason::Other(text))];
+        for message in state.cause.into_iter().chain(last.cause) {
+            let mut own = message.causes(&feeds);
+            let is_about_feed = |it: &Cause| {
+                it.object.is_none() && matches!(it.reason, Reason::Other(_) | Reason::Unavailable(_))
+            };
+            let is_reported = unapplied
+                .iter()
+                .any(|it| message.to_string().starts_with(&it.to_string()));
+            if own.first().is_some_and(is_about_feed) && !is_reported {
+                own = vec![Cause::about(feed.clone(), Reason::Other(message.to_string()))];
             }
-            for new in parsed.into_iter().map(group) {
+            for new in own.into_iter().map(|it| group(vec![it])) {
                 if !causes.contains(&new) {
                     causes.push(new);
                 }
@@ -104,9 +108,10 @@ fn narrow_subscription(
     if !meta::is_deleting(subscription) {
         available["type"] = json!(reasons::AVAILABLE);
         available["status"] = json!(if causes.is_empty() { "True" } else { "False" });
-        available["message"] = json!(cause::join(&causes));
+        cause::set(&mut available, &causes);
     }
-    let applied = json!({"type": reasons::APPLIED, "message": cause::join(&unapplied)});
+    let mut applied = json!({"type": reasons::APPLIED});
+    cause::set(&mut applied, &[unapplied.into()]);
     let mut narrowed = subscription.clone();
     narrowed["status"] = json!({
         "bindingClusters": [qualified_name(cluster)], "completedReleases": u8::from(causes.is_empty()),

@@ -1,5 +1,8 @@
 //! The report. Its serialized form is the output of `tombolo status -o json`, so field names are stable.
 
+use std::collections::BTreeMap;
+
+use fleet_api::cause::Cause;
 use jiff::Timestamp;
 use serde::{Serialize, Serializer};
 
@@ -56,6 +59,9 @@ pub struct Problem {
     pub since: Option<Timestamp>,
     /// The causes that the hub reports.
     pub causes: Vec<String>,
+    /// The values of those `causes` that come from a condition, by line.
+    #[serde(skip)]
+    pub cause_values: BTreeMap<String, Vec<Cause>>,
     /// The causes found in a sample of the member clusters.
     pub pods: Vec<PodCause>,
     /// Commands to run next.
@@ -79,6 +85,7 @@ impl Problem {
             in_progress: false,
             since: None,
             causes: Vec::new(),
+            cause_values: BTreeMap::new(),
             pods: Vec::new(),
             hints: Vec::new(),
         }

@@ -11,7 +11,7 @@ use super::model::Problem;
 
 /// Adds hints for the first bound cluster for which a cause reports a missing permission.
 pub(super) fn add_hints(problem: &mut Problem, groups: &[Group], bound: &[&Arc<Value>]) {
-    let Some(group) = groups.iter().find(|it| remedies(it).any(is_grant)) else {
+    let Some(group) = groups.iter().find(|it| remedies(it).any(Remedy::is_grant)) else {
         return;
     };
     let context = first_cluster(group, bound).unwrap_or("CONTEXT");
@@ -31,10 +31,6 @@ pub(super) fn add_hints(problem: &mut Problem, groups: &[Group], bound: &[&Arc<V
 
 fn remedies(group: &Group) -> impl Iterator<Item = &Remedy> {
     group.causes.iter().filter_map(|it| it.remedy.as_ref())
-}
-
-fn is_grant(remedy: &Remedy) -> bool {
-    matches!(remedy, Remedy::Allow(_) | Remedy::AllowAll)
 }
 
 /// Returns a group's first cluster, if it is bound and the group's line ends with its clusters.

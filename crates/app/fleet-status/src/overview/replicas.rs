@@ -7,7 +7,7 @@ use placement::{Cluster, Subscription, model};
 use serde_json::Value;
 
 use super::model::{Problem, Severity};
-use super::{Members, Scope, Snapshot, bound_clusters, cli_args, condition, qualified_name, text};
+use super::{Members, Scope, Snapshot, bound_clusters, cli_args, condition, qualified_name};
 
 pub(super) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut Vec<Problem>) {
     for subscription in snapshot.subscriptions.iter().filter(|it| !meta::is_deleting(it)) {
@@ -15,8 +15,8 @@ pub(super) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut V
         if scheduled["status"] != "True" {
             continue;
         }
-        let causes = cause::parse(text(&scheduled["message"]), &[]);
-        if let Some(cause) = causes.iter().find(|it| it.reason == Reason::Undivided) {
+        let mut causes = cause::groups(scheduled, &[]).into_iter().flat_map(|it| it.causes);
+        if let Some(cause) = causes.find(|it| it.reason == Reason::Undivided) {
             problems.push(warning(
                 "Undivided",
                 subscription,

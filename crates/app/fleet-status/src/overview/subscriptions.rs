@@ -8,7 +8,7 @@ use fleet_api::feed::Feed;
 use fleet_api::revisions::RevisionSpec;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::view::unsigned;
-use fleet_api::{annotations, cause, reasons, revisions};
+use fleet_api::{cause, reasons, revisions};
 use jiff::SignedDuration;
 use machinery::meta;
 use serde_json::Value;
@@ -159,22 +159,24 @@ fn condition_problem(
 ) -> Problem {
     let (kind, name) = (meta::kind(object), qualified_name(object));
     let summary = format!("{kind} {name} {phrase}");
+    let lines = Vec::from_iter(groups(object, condition).iter().flat_map(lines));
     Problem {
         since: transition_time(condition),
-        causes: groups(object, condition).iter().flat_map(lines).collect(),
+        causes: lines.iter().map(ToString::to_string).collect(),
+        cause_values: lines.into_iter().map(|it| (it.to_string(), it.causes)).collect(),
         ..Problem::new(severity, reason, kind, vec![name], summary)
     }
 }
 
 /// Returns the causes in an object's condition, with their clusters.
 pub(super) fn groups(object: &Value, condition: &Value) -> Vec<cause::Group> {
-    cause::parse_groups(text(&condition["message"]), &Feed::all_from_spec(object))
+    cause::groups(condition, &Feed::all_from_spec(object))
 }
 
 /// Gives each object's error a line of its own.
-fn lines(group: &cause::Group) -> Vec<String> {
+fn lines(group: &cause::Group) -> Vec<cause::Group> {
     if group.causes.iter().any(|it| it.object.is_none()) {
-        return vec![group.to_string()];
+        return vec![group.clone()];
     }
     let line = |it: &cause::Cause| cause::Group {
         causes: vec![it.clone()],
@@ -185,7 +187,7 @@ fn lines(group: &cause::Group) -> Vec<String> {
             0
         },
     };
-    group.causes.iter().map(|it| line(it).to_string()).collect()
+    group.causes.iter().map(line).collect()
 }
 
 fn is_at_a_gate(rollout: &Value) -> bool {
@@ -332,7 +334,7 @@ fn unavailable(
         .since
         .is_some_and(|it| snapshot.now.duration_since(it) > ROLLBACK_HINT_DELAY)
         && !triage::awaits_only_delivery(subscription);
-    let is_frozen = meta::annotation(subscription, annotations::FROZEN_BY).is_some_and(|it| !it.is_empty());
+    let is_frozen = fleet_api::change_set::incomplete(subscription).next().is_some();
     // An undo would not replace such a pod either.
     let is_stuck = problem.hints.iter().any(|it| it.purpose == DELETE_POD);
     if !is_frozen && !is_stuck && (is_overdue || problem.pods.iter().any(|it| !it.is_starting())) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleet_api::cause::{self, Cause, Reason};
+use fleet_api::cause::{Cause, Reason};
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::{kstatus, reasons};
 use jiff::{SignedDuration, Timestamp};
@@ -15,17 +15,14 @@ use super::{Hint, PodCause, Problem, condition, examples};
 const START_PERIOD: SignedDuration = SignedDuration::from_secs(30);
 /// How long clusters may wait for their content: the default progress deadline of a Deployment.
 const DELIVERY_PERIOD: SignedDuration = SignedDuration::from_mins(10);
-/// The causes of a Description that its deployer has not finished.
-const UNREPORTED: [&str; 2] = [
-    "the Description is not applied yet",
-    "the Description is in phase Pending",
-];
 
 /// Whether a Subscription is unavailable only where its content has not arrived yet.
 pub(super) fn awaits_only_delivery(subscription: &Value) -> bool {
     let is_pending = |it: &Cause| {
-        matches!(it.reason, Reason::NothingDelivered | Reason::Outdated)
-            || matches!(&it.reason, Reason::Other(text) if UNREPORTED.contains(&&**text))
+        matches!(
+            it.reason,
+            Reason::NothingDelivered | Reason::Outdated | Reason::Unreported | Reason::Pending
+        )
     };
     let groups = groups(subscription, condition(subscription, reasons::AVAILABLE));
     !groups.is_empty() && groups.iter().all(|it| it.causes.iter().all(is_pending))
@@ -75,8 +72,11 @@ pub(super) fn merge(problems: Vec<Problem>) -> Vec<Problem> {
             let lines = problem.causes.iter().filter(|_| !problem.in_progress);
             let causes = BTreeSet::from_iter(
                 lines
-                    .flat_map(|it| cause::parse_groups(it, &[]))
-                    .flat_map(|it| it.causes),
+                    .flat_map(|line| {
+                        let values = problem.cause_values.get(line).cloned();
+                        values.unwrap_or_else(|| vec![Reason::Other(line.clone()).into()])
+                    })
+                    .map(|it| it.to_string()),
             );
             *indexes
                 .entry((problem.severity, problem.in_progress, predicate, causes))

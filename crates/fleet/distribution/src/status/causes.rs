@@ -4,7 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use fleet_api::cause::{self, Group, Reason};
+use fleet_api::cause::{self, Cause, Group, Message, Reason};
+use fleet_api::feed::Feed;
 use jiff::Timestamp;
 use machinery::conditions;
 use serde_json::{Value, json};
@@ -36,23 +37,34 @@ fn shorten(text: &str) -> String {
 #[derive(Debug, Default)]
 pub struct Causes(BTreeMap<String, Tally>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Tally {
+    message: Message,
     count: usize,
     examples: Vec<String>,
 }
 
 impl Causes {
-    /// Records a problem in a cluster.
+    /// Records a problem in a cluster, as text.
     pub fn add(&mut self, cause: &(impl ToString + ?Sized), cluster: &str) {
-        let mut text = cause.to_string();
-        if text.len() > MAX_CAUSE_LENGTH {
-            text = shorten(&text);
+        self.add_message(&Message::Text(cause.to_string()), cluster);
+    }
+
+    /// Records the problems of a cluster.
+    pub(super) fn add_message(&mut self, message: &Message, cluster: &str) {
+        let (mut text, mut shortened) = (message.to_string(), None);
+        if text.len() > MAX_CAUSE_LENGTH || text.contains(char::is_control) {
+            let mut short = message.edit(|it| shorten(it).replace(char::is_control, " "));
+            if let Message::Causes(causes) = &mut short {
+                cause::keep_within(causes, MAX_JOINED_BYTES);
+            }
+            (text, shortened) = (short.to_string(), Some(short));
         }
-        if text.contains(char::is_control) {
-            text = text.replace(char::is_control, " ");
-        }
-        let tally = self.0.entry(text).or_default();
+        let tally = self.0.entry(text).or_insert_with(|| Tally {
+            message: shortened.unwrap_or_else(|| message.clone()),
+            count: 0,
+            examples: Vec::new(),
+        });
         tally.count += 1;
         if tally.examples.len() < EXAMPLES {
             tally.examples.push(cluster.to_owned());
@@ -64,6 +76,7 @@ impl Causes {
         &self,
         kind: &str,
         (failure_reason, success_text): (&str, &str),
+        subscription: &Value,
         total: usize,
         now: Timestamp,
     ) -> Value {
@@ -76,7 +89,10 @@ impl Causes {
                 format!("{total} of {total} cluster(s) {success_text}"),
             )
         } else {
-            ("False", failure_reason, self.to_text(total))
+            let feeds = Feed::all_from_spec(subscription);
+            let mut failure = condition(kind, "False", failure_reason, "", now);
+            cause::set(&mut failure, &self.groups(total, |it| it.causes(&feeds)));
+            return failure;
         };
         condition(kind, status, reason, &message, now)
     }
@@ -88,16 +104,23 @@ impl Causes {
 
     /// Lists the most frequent causes, each with its count and its first clusters.
     pub fn to_text(&self, total: usize) -> String {
+        cause::join(&self.groups(total, |it| vec![Reason::Other(it.to_string()).into()]))
+    }
+
+    fn groups(&self, total: usize, causes_of: impl Fn(&Message) -> Vec<Cause>) -> Vec<Group> {
         let mut causes: Vec<(&String, &Tally)> = self.0.iter().collect();
         causes.sort_by_key(|(text, tally)| (Reverse(tally.count), *text));
-        let mut groups = Vec::from_iter(causes.iter().take(MAX_CAUSES).map(|(text, tally)| {
-            let cause = Reason::Other((*text).clone()).into();
-            Group::new(cause, (tally.count, total), tally.examples.clone())
+        let mut groups = Vec::from_iter(causes.iter().take(MAX_CAUSES).map(|(_, tally)| {
+            Group::new(
+                causes_of(&tally.message),
+                (tally.count, total),
+                tally.examples.clone(),
+            )
         }));
         if let Some(last) = groups.last_mut() {
             last.omitted = causes.len().saturating_sub(MAX_CAUSES);
         }
-        cause::join(&groups)
+        groups
     }
 }
 

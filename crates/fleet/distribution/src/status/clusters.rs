@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::cause::Reason;
+use fleet_api::cause::{Message, Reason};
 use fleet_api::{change_set, reasons};
 use serde_json::Value;
 
@@ -67,11 +67,11 @@ pub(super) struct Group<'a> {
     pub(super) report: ClusterReport<'a>,
     pub(super) is_offline: bool,
     /// Why the report does not count: the cluster is not ready or lacks the latest edit.
-    pub(super) stale: Option<String>,
+    pub(super) stale: Option<Message>,
     /// Why not everything is applied.
-    pub(super) unapplied: Option<String>,
+    pub(super) unapplied: Option<Message>,
     /// Why what they were given before a hold or an outage fails, which that cause must not hide.
-    pub(super) held_failure: Option<String>,
+    pub(super) held_failure: Option<Message>,
     /// The number of clusters.
     pub(super) size: usize,
 }
@@ -81,26 +81,27 @@ impl<'a> Group<'a> {
         let descriptions = Vec::from_iter(state.descriptions.iter().map(|it| &***it));
         let report = ClusterReport::new(descriptions.iter().copied());
         let stale = if let Some(ready) = &state.unready {
-            Some(Reason::ClusterNotReady(ready.clone()).to_string())
+            Some(Reason::ClusterNotReady(ready.clone()))
         } else if change_set::is_frozen(subscription) {
             let message = change_set::interrupted(subscription);
-            Some(message.map_or_else(|| Reason::ChangeSetIncomplete.to_string(), str::to_owned))
+            Some(message.map_or(Reason::ChangeSetIncomplete, |it| Reason::Other(it.to_owned())))
         } else if report.descriptions.iter().any(|it| waits_for_resume(it)) {
-            Some(Reason::Paused.to_string())
+            Some(Reason::Paused)
         } else {
-            (report.is_outdated || state.is_outdated).then(|| Reason::Outdated.to_string())
+            (report.is_outdated || state.is_outdated).then_some(Reason::Outdated)
         };
-        let unapplied = state.blocked.or(stale.as_deref()).or(report.unapplied.as_deref());
+        let stale = stale.map(Message::from);
+        let blocked = state.blocked.map(|it| Message::Text(it.to_owned()));
         let is_held =
             state.unready.is_some() || state.blocked.is_some() || change_set::is_frozen(subscription);
         let is_failing = !report.is_outdated
-            && !report.refusal.is_empty()
             && (state.unready.is_none() || report.descriptions.iter().any(|it| has_reason(it)));
         Self {
-            unapplied: unapplied
-                .map(str::to_owned)
+            unapplied: blocked
+                .or_else(|| stale.clone())
+                .or_else(|| report.unapplied.clone())
                 .or_else(|| deletion::pending_uninstall(&descriptions)),
-            held_failure: (is_held && is_failing).then(|| report.refusal.clone()),
+            held_failure: report.refusal.clone().filter(|_| is_held && is_failing),
             is_offline: state.unready.is_some(),
             descriptions,
             report,
@@ -130,7 +131,7 @@ impl<'a> Group<'a> {
     pub(super) fn feed_report(&self, feed: &Feed, object_count: usize) -> FeedReport {
         let mut report = self.report.feed_report(feed, object_count);
         if self.stale.is_some() && !report.is_absent {
-            report.cause.clone_from(&self.stale);
+            report.cause = self.stale.as_ref().map(Message::to_string);
             report.is_unreported = false;
         }
         report.require_replicas(|| self.required_replicas(feed));

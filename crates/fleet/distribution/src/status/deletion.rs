@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::apps::{Description, DescriptionPhase};
+use fleet_api::cause::{Message, Reason};
 use fleet_api::{finalizers, reasons};
 use machinery::meta;
 use serde_json::Value;
@@ -23,27 +24,31 @@ pub(super) fn waiting_message(view: &View<'_>) -> Option<String> {
     let mut causes = Causes::default();
     for (namespace, base) in &bases {
         let cause = match descriptions.get(namespace).and_then(|it| it.first()) {
-            Some(row) => (base.blocked.as_deref().or(row.state.notices.deletion.as_deref()))
-                .unwrap_or("the cluster has not confirmed that its objects are removed"),
+            Some(row) => match (&base.blocked, &row.state.notices.deletion) {
+                (Some(blocked), _) => blocked.to_string(),
+                (None, Some(message)) => message.to_string(),
+                (None, None) => "the cluster has not confirmed that its objects are removed".to_owned(),
+            },
             None => base
                 .finalizers
                 .as_deref()
-                .unwrap_or("its Base is not deleted yet"),
+                .unwrap_or("its Base is not deleted yet")
+                .to_owned(),
         };
-        causes.add(cause, &base.cluster);
+        causes.add(&cause, &base.cluster);
     }
     Some(format!("waiting for deletion in {}", causes.to_text(bases.len())))
 }
 
 /// Returns what a Description's deletion is known to wait for.
-pub(super) fn description_cause(description: &Value) -> Option<String> {
+pub(super) fn description_cause(description: &Value) -> Option<Message> {
     if fleet_api::pause::in_effect(description).is_some() {
-        return Some(fleet_api::cause::Reason::Paused.to_string());
+        return Some(Reason::Paused.into());
     }
     if !meta::has_finalizer(description, finalizers::APP)
         && let Some(cause) = foreign_finalizers(description)
     {
-        return Some(cause);
+        return Some(Reason::Other(cause).into());
     }
     let status = Description::view(description).status();
     let applied = health::condition(status.json(), reasons::APPLIED)
@@ -51,14 +56,15 @@ pub(super) fn description_cause(description: &Value) -> Option<String> {
     let message = applied
         .and_then(|it| it["message"].as_str())
         .filter(|text| !text.is_empty());
-    message.map(|it| report::without_namespace(description, it))
+    let text = report::without_namespace(description, message?);
+    report::reported(description).or(Some(Message::Text(text)))
 }
 
 /// Returns why the last charts that have left a cluster's content are not uninstalled yet.
-pub(super) fn pending_uninstall(descriptions: &[&DescriptionState]) -> Option<String> {
+pub(super) fn pending_uninstall(descriptions: &[&DescriptionState]) -> Option<Message> {
     let leaving = descriptions.iter().find(|it| it.is_deleting && it.is_helm)?;
-    let cause = leaving.notices.deletion.as_deref();
-    Some(cause.unwrap_or("its releases are being uninstalled").to_owned())
+    let cause = leaving.notices.deletion.clone();
+    Some(cause.unwrap_or_else(|| Reason::Other("its releases are being uninstalled".to_owned()).into()))
 }
 
 /// Names the finalizers that others have put on an object.

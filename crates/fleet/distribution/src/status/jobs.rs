@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use fleet_api::apps::{Description, DescriptionPhase, ManifestStatus, ManifestStatusView};
-use fleet_api::cause;
+use fleet_api::cause::Message;
 use fleet_api::run::{self, ACTIVE_DEADLINE, RESULT_UNKNOWN, RUN, RUN_ID, SKIPPED, When};
 use jiff::{SignedDuration, Timestamp};
 use machinery::json::items;
@@ -69,10 +69,11 @@ pub(crate) fn of_current_run(description: &Value) -> Cow<'_, Value> {
 pub(crate) fn has_passed_before(description: &Value) -> bool {
     let description = of_current_run(description);
     let view = Description::view(&description);
+    let failure = Message::of_description(&description);
     let has_passed = |job: ManifestStatusView<'_>| {
         let status = job.observed_status();
         // An older deployer does not say which run a status is of, and reports the last one if it cannot replace that.
-        let is_applied = !cause::blames(view.status().reason().unwrap_or_default(), &job.feed());
+        let is_applied = !failure.as_ref().is_some_and(|it| it.blames(&job.feed()));
         match status[RUN].as_str() {
             Some(when) if when == When::After.as_str() => true,
             Some(_) => is_applied && is_done(status),

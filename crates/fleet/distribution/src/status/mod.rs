@@ -23,8 +23,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::cause::{Cause, Reason};
-use fleet_api::{annotations, apps, attachments, labels, reasons, revisions};
+use fleet_api::base_state::BaseState;
+use fleet_api::cause::{Cause, Message, Reason};
+use fleet_api::{apps, attachments, labels, reasons, revisions};
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::{conditions, meta};
@@ -169,8 +170,8 @@ pub fn plan(view: &View<'_>) -> Plan {
 /// The state of one feed in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeedState {
-    /// Why the feed is unavailable, or `None` if it is available.
-    pub cause: Option<String>,
+    /// Why the feed is unavailable, or `None` if it is available. The feed's own state is a cause without an object.
+    pub cause: Option<Message>,
     /// The ready and total replicas, if the feed is a workload.
     pub replicas: Option<(i64, i64)>,
     /// Whether the cluster is not meant to have it: it is an attachment, or in other directories only.
@@ -217,14 +218,21 @@ pub fn map_feed_states<T: Clone>(
 fn states_in(group: &Group<'_>, feeds: &[Feed]) -> Vec<FeedState> {
     let state = |row: FeedReport| {
         let ready = row.numbers.get("readyReplicas").copied().unwrap_or(0);
+        let of_cluster = if row.is_unreported {
+            &group.unapplied
+        } else if row.is_refused {
+            &group.report.refusal
+        } else {
+            &group.stale
+        };
         FeedState {
             is_absent: row.is_absent,
             replicas: row.numbers.get("replicas").map(|all| (ready, *all)),
-            cause: group
-                .unapplied
-                .clone()
-                .filter(|_| row.is_unreported)
-                .or(row.cause),
+            cause: row.cause.map(|state| {
+                of_cluster
+                    .clone()
+                    .unwrap_or_else(|| Reason::Unavailable(state).into())
+            }),
         }
     };
     group.feed_reports(feeds).into_iter().map(state).collect()
@@ -236,7 +244,7 @@ pub fn blocked<'a>(subscription: &Value, bases: &'a [Arc<Value>]) -> Option<&'a 
     bases
         .iter()
         .filter(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)))
-        .find_map(|it| meta::annotation(it, annotations::BLOCKED))
+        .find_map(|it| BaseState::of(it).blocked())
 }
 
 /// Reports in `Applied` and `Available` what the deletion is waiting for.
@@ -382,19 +390,20 @@ impl Aggregate {
     fn add_clusters(&mut self, clusters: &Clusters<'_>) {
         self.bound = clusters.bound();
         for name in &clusters.unknown {
-            self.unapplied.add(&Reason::ClusterUnknown, name);
-            self.unavailable.add(&Reason::ClusterUnknown, name);
+            self.unapplied.add_message(&Reason::ClusterUnknown.into(), name);
+            self.unavailable.add_message(&Reason::ClusterUnknown.into(), name);
         }
         for member in &clusters.members {
             let (group, name) = (&clusters.groups[member.group], member.name);
             for message in group.unapplied.iter().chain(&group.held_failure) {
-                self.unapplied.add(message, name);
-                self.unavailable.add(message, name);
+                self.unapplied.add_message(message, name);
+                self.unavailable.add_message(message, name);
             }
             for notices in group.report.descriptions.iter().map(|it| &it.notices) {
                 // The rest is delivered and runs, so availability and Rollouts do not wait for a dropped override.
                 for message in &notices.dropped {
-                    self.unapplied.add(&format!("dropped {message}"), name);
+                    self.unapplied
+                        .add_message(&Reason::Other(format!("dropped {message}")).into(), name);
                     self.dropped.add(message, name);
                 }
                 for warning in &notices.warnings {
@@ -423,20 +432,22 @@ impl Aggregate {
             }
             let state = report.cause.as_ref().filter(|_| group.stale.is_none())?;
             let message = match &blocker {
-                Some(blocker) if report.undelivered => blocker.note.clone(),
+                Some(blocker) if report.undelivered => Message::Text(blocker.note.clone()),
                 Some(_) | None => unavailable(feed, state.clone()),
             };
             // The cluster's own cause already covers this, and a line per object would crowd it out.
-            let covers = |cause: &String| report.is_unreported || report.is_refused || *cause == message;
+            let covers = |cause: &Message| {
+                report.is_unreported || report.is_refused || cause.to_string() == message.to_string()
+            };
             (!group.unapplied.as_ref().is_some_and(covers)).then_some(message)
         };
         let messages = Vec::from_iter(clusters.groups.iter().zip(reports).map(message));
         for member in &clusters.members {
             if let Some(message) = &messages[member.group] {
                 if reports[member.group].undelivered {
-                    self.unapplied.add(message, member.name);
+                    self.unapplied.add_message(message, member.name);
                 }
-                self.unavailable.add(message, member.name);
+                self.unavailable.add_message(message, member.name);
             }
         }
     }
@@ -450,9 +461,9 @@ impl Aggregate {
         );
         let mut own = vec![
             self.unapplied
-                .condition(reasons::APPLIED, applied, self.bound, now),
+                .condition(reasons::APPLIED, applied, view.subscription, self.bound, now),
             self.unavailable
-                .condition(reasons::AVAILABLE, available, self.bound, now),
+                .condition(reasons::AVAILABLE, available, view.subscription, self.bound, now),
         ];
         if let Some(generation) = generation {
             for condition in &mut own {
@@ -497,7 +508,7 @@ pub(crate) fn first_unavailable(descriptions: &[Arc<DescriptionRow>], feeds: &[F
         report
             .feed_report(feed, object_count)
             .cause
-            .map(|state| unavailable(feed, state))
+            .map(|state| unavailable(feed, state).to_string())
     };
     feeds.iter().find_map(message)
 }
@@ -522,8 +533,8 @@ pub fn unavailable_objects(description: &Value) -> Vec<Feed> {
 }
 
 /// Returns the message for a feed that is in an unhealthy `state`.
-fn unavailable(feed: &Feed, state: String) -> String {
-    Cause::about(feed.clone(), Reason::Unavailable(state)).to_string()
+fn unavailable(feed: &Feed, state: String) -> Message {
+    Cause::about(feed.clone(), Reason::Unavailable(state)).into()
 }
 
 /// Returns the number of feeds that are neither charts nor attachments.

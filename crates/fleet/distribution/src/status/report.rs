@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleet_api::apps::{Description, ManifestStatus, ManifestStatusView};
-use fleet_api::cause::{self, Reason};
+use fleet_api::apps::{Description, DescriptionPhase, ManifestStatus, ManifestStatusView};
+use fleet_api::cause::{self, Message, Reason};
 use fleet_api::{annotations, attachments, reasons};
 use jiff::Timestamp;
 use machinery::json::items;
@@ -78,7 +78,7 @@ impl FeedReport {
 #[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct Notices {
     /// Why its current spec is not applied.
-    unapplied: Option<String>,
+    unapplied: Option<Message>,
     /// Whether the status is for an earlier generation.
     is_outdated: bool,
     /// Tombolo's agent reports every object. Clusternet's, which writes no conditions, reports some or none.
@@ -95,7 +95,7 @@ pub(crate) struct Notices {
     /// The latest [end](jobs::end) of such Jobs.
     pub(crate) jobs_end: Option<Timestamp>,
     /// What its deletion waits for.
-    pub(super) deletion: Option<String>,
+    pub(super) deletion: Option<Message>,
 }
 
 impl Notices {
@@ -141,9 +141,9 @@ pub(super) struct ClusterReport<'a> {
     /// The number of delivered objects, if the agent might not report each of them.
     unlisted: Option<usize>,
     /// Why the current content is not fully applied, or `None` if it is.
-    pub(super) unapplied: Option<String>,
-    /// Why Descriptions failed, or an empty string.
-    pub(super) refusal: String,
+    pub(super) unapplied: Option<Message>,
+    /// Why Descriptions failed.
+    pub(super) refusal: Option<Message>,
     /// Whether the status is for an earlier generation of a Description.
     pub(super) is_outdated: bool,
 }
@@ -157,7 +157,7 @@ impl<'a> ClusterReport<'a> {
             .any(|it| !it.notices.lists_every_object)
             .then(|| generic().map(|it| it.content.count).sum());
         let unapplied = if own.is_empty() {
-            Some(Reason::NothingDelivered.to_string())
+            Some(Reason::NothingDelivered.into())
         } else {
             own.iter().find_map(|it| it.notices.unapplied.clone())
         };
@@ -165,9 +165,9 @@ impl<'a> ClusterReport<'a> {
         Self {
             unlisted,
             unapplied,
-            refusal: cause::join(&Vec::from_iter(
-                refused.filter_map(|it| it.notices.unapplied.clone()),
-            )),
+            refusal: refused
+                .filter_map(|it| it.notices.unapplied.clone())
+                .reduce(Message::and),
             is_outdated: own.iter().any(|it| it.notices.is_outdated),
             descriptions: own,
         }
@@ -208,42 +208,37 @@ impl<'a> ClusterReport<'a> {
     /// Marks the feeds whose update was refused, because their objects still report the earlier, healthy state. A
     /// refusal that no feed accounts for applies to all.
     pub(super) fn mark_refused(&self, feeds: &[Feed], rows: &mut [FeedReport]) {
-        if self.refusal.is_empty() {
+        let Some(refusal) = &self.refusal else {
             return;
-        }
-        let is_named = |feed: &Feed| cause::blames(&self.refusal, feed);
+        };
+        let is_named = |feed: &Feed| refusal.blames(feed);
+        let text = refusal.to_string();
         let is_unexplained = !feeds.iter().any(is_named) && rows.iter().all(FeedReport::is_available);
         for (feed, row) in feeds.iter().zip(rows) {
             if row.is_available() && !row.is_absent && (is_unexplained || is_named(feed)) {
-                (row.cause, row.is_refused) = (Some(self.refusal.clone()), true);
+                (row.cause, row.is_refused) = (Some(text.clone()), true);
             }
         }
     }
 }
 
 /// Returns why a Description's current spec is not applied.
-pub fn unapplied(description: &Value) -> Option<String> {
-    let status = Description::view(description).status();
+pub fn unapplied(description: &Value) -> Option<Message> {
+    let view = Description::view(description);
     if is_outdated(description) {
-        return Some(Reason::Outdated.to_string());
+        return Some(Reason::Outdated.into());
     }
-    if !Description::view(description).is_success() {
-        let phase = || {
-            Some(status.phase().as_str())
-                .filter(|phase| !phase.is_empty())
-                .map(|phase| format!("the Description is in phase {phase}"))
-        };
-        let fallback = || "the Description is not applied yet".to_owned();
-        return Some(
-            status
-                .reason()
-                .filter(|reason| !reason.is_empty())
-                .map(|reason| without_namespace(description, reason))
-                .or_else(phase)
-                .unwrap_or_else(fallback),
-        );
-    }
-    None
+    let from_phase = || match view.status().phase() {
+        phase if phase == DescriptionPhase::Pending => Reason::Pending,
+        phase if phase.as_str().is_empty() => Reason::Unreported,
+        phase => Reason::Other(format!("the Description is in phase {}", phase.as_str())),
+    };
+    (!view.is_success()).then(|| reported(description).unwrap_or_else(|| from_phase().into()))
+}
+
+/// Returns the deployer's message, without the cluster namespace.
+pub(super) fn reported(description: &Value) -> Option<Message> {
+    Some(Message::of_description(description)?.edit(|text| without_namespace(description, text)))
 }
 
 /// Clusternet's agent reports no generation, so its status never counts as outdated.

@@ -137,7 +137,8 @@ fn in_group(
     let row = group.feed_report(feed, objects);
     let pending = group
         .unapplied
-        .clone()
+        .as_ref()
+        .map(ToString::to_string)
         .or_else(|| (!is_rendered).then(|| Reason::Outdated.to_string()));
     let is_current = pending.is_none() && !is_behind && !row.undelivered && !row.is_unreported;
     let cause = pending.or(row.cause);

@@ -6,6 +6,7 @@ use machinery::json::text;
 
 use super::*;
 use fleet_api::apps::ManifestStatus;
+use fleet_api::{annotations, cause};
 
 const DEPLOYMENT: &str =
     r#"{"apiVersion": "apps/v1", "kind": "Deployment", "namespace": "foo", "name": "web"}"#;
@@ -199,4 +200,39 @@ fn status_with(cluster: &str, description_patch: &Value, base: &Value, subscript
         panic!()
     };
     patch["status"].clone()
+}
+
+#[test]
+fn passes_on_a_deployers_causes_and_does_not_rewrite_pruned_ones() {
+    // A parser would take the quoted Namespace for a second cause.
+    let error = "denied; Namespace foo: is full";
+    let denied = Cause {
+        remedy: Some(cause::Remedy::allow("pods")),
+        ..Cause::about(
+            Feed::from_value(&feed(DEPLOYMENT)),
+            Reason::Other(error.to_owned()),
+        )
+    };
+    let mut applied = json!({"type": "Applied"});
+    cause::set(&mut applied, &[vec![denied].into()]);
+    let mut report = Value::clone(&description("a", "Failure", &ready(1)));
+    report["status"]["reason"] = applied["message"].clone();
+    report["status"]["conditions"] = json!([applied]);
+    let (mut subscription, reports) = (subscription(), [Arc::new(report)]);
+    subscription["status"]["bindingClusters"] = json!(["ns-a/a"]);
+    let Action::Patch { patch, .. } = run(&subscription, &reports).actions.remove(0) else {
+        panic!()
+    };
+    machinery::patch::merge_patch(&mut subscription, &patch);
+    let expected = json!([{"affected": 1, "total": 1, "examples": ["a"], "causes": [{
+        "object": feed(DEPLOYMENT), "reason": {"type": "Other", "detail": error},
+        "remedy": {"type": "Allow", "resources": ["pods"]},
+    }]}]);
+    for index in [0, 1] {
+        let condition = subscription["status"]["conditions"][index]
+            .as_object_mut()
+            .unwrap();
+        assert_eq!(condition.remove("causeGroups").as_ref(), Some(&expected));
+    }
+    assert!(!run(&subscription, &reports).has_writes());
 }

@@ -131,6 +131,7 @@ pub struct DescriptionStatus {
     /// Conditions such as `Applied`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    #[schemars(with = "Vec<crate::cause::Condition>")]
     pub conditions: Vec<crd::Condition>,
 }
 

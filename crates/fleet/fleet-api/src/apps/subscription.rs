@@ -206,6 +206,7 @@ pub struct SubscriptionStatus {
     /// Conditions such as `Scheduled`, `Applied` and `Available`; `Shortened` while details are truncated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    #[schemars(with = "Vec<crate::cause::Condition>")]
     pub conditions: Vec<crd::Condition>,
 }
 

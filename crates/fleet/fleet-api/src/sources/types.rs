@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::crd_spec::CrdSpec;
+use crate::feed::Feed;
 
 pub(crate) const CRD_SPECS: &[CrdSpec] = &[CrdSpec {
     resource: super::SOURCES,
@@ -151,6 +152,9 @@ pub struct SourceStatus {
     /// The last revision that was applied to the hub.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<Revision>,
+    /// The revision that waits for another Source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending: Option<Pending>,
     /// The value of the annotation `apps.tombolo.io/fetch` that was last handled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_handled_fetch: Option<String>,
@@ -161,6 +165,19 @@ pub struct SourceStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<crd::Condition>,
+}
+
+/// A revision that is fetched and not yet fully applied.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct Pending {
+    /// The commit ID or the artifact's digest.
+    pub id: String,
+    /// The Source that it waits for, as `NAMESPACE/NAME`.
+    pub source: String,
+    /// The object that may move to that Source. Unset if that Source is a dependency.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub object: Option<Feed>,
 }
 
 /// A commit or an artifact.
