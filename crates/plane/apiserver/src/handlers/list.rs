@@ -7,7 +7,7 @@ use kube_http::body::Body;
 use kube_http::options::{ListOptions, Match};
 use machinery::{ApiError, Reason};
 use serde_json::{Value, json};
-use storage_api::{Error, ListRequest, Page, Revision};
+use storage_api::{Error, Key, ListRequest, ObjectSource, Page, Revision};
 
 use super::ApiCall;
 use super::present::{self, ListMeta};
@@ -114,6 +114,28 @@ pub(super) async fn list(call: &mut ApiCall<'_>) -> Result<Response<Body>, ApiEr
     }
 }
 
+/// Lists a page. The current state of one name in a namespace is looked up instead, as in kube-apiserver.
+async fn list_or_get(
+    source: &dyn ObjectSource,
+    request: &ListRequest<'_>,
+    name: Option<&str>,
+) -> Result<Page, Error> {
+    if let (Some(namespace), Some(name), None, None) = (request.namespace, name, request.at, request.after) {
+        let revision = source.revision();
+        let found = source.get(&Key::new(request.resource, namespace, name)).await?;
+        // After a concurrent write, the revision of the result is unknown.
+        if source.revision() == revision {
+            return Ok(Page {
+                objects: Vec::from_iter(found.filter(|it| (request.filter)(it))),
+                revision,
+                more: false,
+                remaining: None,
+            });
+        }
+    }
+    source.list(request).await
+}
+
 /// Reads the requested page.
 pub(super) async fn read_page(
     call: &ApiCall<'_>,
@@ -167,7 +189,8 @@ pub(super) async fn read_page(
         limit: usize::try_from(options.limit).unwrap_or(0),
     };
     let view = selection.view(&call.served);
-    let page = match call.source_for_view(view.as_ref()).list(&request).await {
+    let source = call.source_for_view(view.as_ref());
+    let page = match list_or_get(source, &request, options.fields.exact_name()).await {
         Ok(page) => page,
         Err(Error::Expired { .. }) if token.is_some() => {
             return Ok(PageResult::Expired(expired_token(call, token.as_ref())));

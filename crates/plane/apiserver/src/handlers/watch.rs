@@ -33,6 +33,8 @@ const METADATA_SLOT: usize = 2;
 const CHUNK_BYTES: usize = 32 * 1_024;
 /// The bookmark interval of an idle watch.
 const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
+/// A short watch gets its first bookmark this long before its timeout, or at once if it is shorter still.
+const BOOKMARK_LEAD: Duration = Duration::from_secs(2);
 /// A watch without a timeout lasts between this long and twice as long.
 const MIN_TIMEOUT_SECONDS: u64 = 1_800;
 /// Caps the requested timeout, so that the deadline cannot overflow.
@@ -111,6 +113,7 @@ pub(super) async fn watch(call: &mut ApiCall<'_>) -> Result<Response<Body>, ApiE
     };
     let lifetime = timeout(call, &options);
     let now = Instant::now();
+    let first_bookmark = now + BOOKMARK_PERIOD.min(lifetime.saturating_sub(BOOKMARK_LEAD));
     let stream = WatchStream {
         watch,
         encoder: Arc::new(encoder),
@@ -118,7 +121,7 @@ pub(super) async fn watch(call: &mut ApiCall<'_>) -> Result<Response<Body>, ApiE
         deadline: Box::pin(tokio::time::sleep_until(now + lifetime)),
         bookmark_timer: options
             .bookmarks
-            .then(|| Box::pin(tokio::time::sleep_until(now + BOOKMARK_PERIOD))),
+            .then(|| Box::pin(tokio::time::sleep_until(first_bookmark))),
         sent_revision: from,
         events_sent: call
             .server
