@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use application::applied;
 use application::manifest::ParseError;
-use distribution::attachment::{self, Archives};
+use distribution::attachment;
 use distribution::overrides::scoped::merge_values;
 use fleet_api::apps::HELM_CHARTS;
+use fleet_api::chart_archive::Archives;
 use fleet_api::feed::Feed;
 use fleet_api::overrides::OVERRIDES;
 use machinery::ApiResource;

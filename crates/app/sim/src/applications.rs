@@ -14,7 +14,8 @@ use distribution::revision::{self, Snapshot};
 use fleet_api::entry::{self, Entry};
 use fleet_api::feed::Feed;
 use fleet_api::kstatus::Health;
-use fleet_api::{apps, clusters, copies, labels, revisions};
+use fleet_api::resolver::{Resolver, Slot};
+use fleet_api::{apps, clusters, labels, revisions};
 use fleet_client::resolve::Selection;
 use fleet_client::{Hub, SubscriptionName};
 use machinery::meta;
@@ -141,8 +142,7 @@ pub(crate) fn is_ready_only_with_its_revision(world: &World, change: &Change<'_>
 /// Whether a Manifest is an application's, and no Subscription reads it any more.
 pub(crate) fn is_unused(world: &World, manifest: &Value) -> bool {
     let reads = |it: &Value| {
-        Feed::from_template(manifest).is_some_and(|feed| apps::Subscription::view(it).has_feed(&feed))
-            && copies::reads(it, manifest)
+        Feed::from_template(manifest).is_some_and(|feed| Resolver::new(it).delivers(&feed, manifest))
             && !meta::is_deleting(it)
     };
     !world.applications.contents.is_empty() && !world.all(HUB, SUBSCRIPTIONS).any(|it| reads(it.1))
@@ -362,7 +362,7 @@ impl Applications<'_> {
         let copies_left = |world: &mut World| {
             let left = world
                 .all(HUB, MANIFESTS)
-                .filter(|it| copies::owner(it.1) == Some(&format!("default/{name}")));
+                .filter(|it| Slot::of_stored(it.1) == Slot::Private(format!("default/{name}")));
             left.map(|it| format!("{} is left", it.0)).collect()
         };
         self.run

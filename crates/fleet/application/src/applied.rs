@@ -4,9 +4,9 @@
 //! listed until the application is deleted.
 
 use fleet_api::apps::{self, Globalization, MANIFESTS, SUBSCRIPTIONS};
-use fleet_api::copies;
 use fleet_api::feed::Feed;
 use fleet_api::overrides::{belongs_to, resource_of};
+use fleet_api::resolver::{Resolver, Slot};
 use fleet_api::rollouts::ROLLOUTS;
 use k8s_client::ListOptions;
 use machinery::meta::namespaced_name;
@@ -57,7 +57,8 @@ pub fn feed_of(object: &Value) -> Feed {
 
 /// Returns the objects that were applied with a Subscription, oldest first.
 pub fn objects_of(subscription: &Value) -> Vec<Feed> {
-    copies::applied_objects(subscription)
+    Resolver::new(subscription)
+        .applied()
         .into_iter()
         .filter(can_belong)
         .collect()
@@ -87,7 +88,7 @@ pub fn find_user<'a>(mut all: impl Iterator<Item = &'a Value>, feed: &Feed) -> O
     if is_override(feed) {
         return all.find(|it| contains_feed(&objects_of(it), feed));
     }
-    all.find(|it| copies::wants(it, feed) && !copies::owns(it, feed))
+    all.find(|it| Resolver::new(it).shares(feed))
 }
 
 /// Returns the Subscription in `all` whose feed an override targets, and which therefore depends on the override's
@@ -171,9 +172,9 @@ pub fn stored_name(
         namespace: namespace.unwrap_or_default().to_owned(),
         name: name.to_owned(),
     };
-    owner
-        .filter(|_| *resource == apps::HELM_CHARTS)
-        .map_or_else(|| name.to_owned(), |it| copies::name(it, &feed))
+    Slot::of_owner(owner.filter(|_| *resource == apps::HELM_CHARTS))
+        .name(&feed)
+        .into_owned()
 }
 
 /// Gets an object, as the application of `hub` sees it.

@@ -4,6 +4,7 @@
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{self, Hold, Verb};
 use fleet_api::feed::Feed;
+use fleet_api::resolver;
 use fleet_api::retention;
 use fleet_api::revisions::{Name, Origin, Request};
 
@@ -461,7 +462,7 @@ impl ApplyPlan {
 }
 
 fn report(observer: &mut dyn Observer, title: &str, result: WriteResult) -> Result<(), Error> {
-    if fleet_api::attachments::is_attachment(&Feed::from_object(&result.object)) {
+    if !resolver::is_object(&Feed::from_object(&result.object)) {
         return Ok(());
     }
     Ok(observer.notify(Event::Written { title, result })?)

@@ -7,11 +7,12 @@ use distribution::revision::{delivered, normalize};
 use fleet_api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
 use fleet_api::copies;
 use fleet_api::feed::Feed;
+use fleet_api::resolver::{self, Resolver};
 use fleet_client::resolve::ObjectRef;
 use fleet_client::{Hub, SubscriptionName};
 use k8s_client::{Error as ClientError, Patch};
 use machinery::{ApiError, meta};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use tokio::time::Instant;
 
@@ -64,10 +65,10 @@ impl<'a> Chart<'a> {
                 .map(|it| it.0.clone());
         }
         Ok(Some(Self {
-            has_copy: own.is_some_and(|it| copies::owns(it, &feed)),
+            has_copy: own.is_some_and(|it| Resolver::new(it).owns(&feed)),
             has_feed: own.is_some_and(|it| Subscription::view(it).has_feed(&feed)),
             rival,
-            may_copy: all.iter().any(copies::is_supported),
+            may_copy: all.iter().any(|it| Resolver::new(it).is_supported()),
             shared: object.clone(),
             hub,
             application,
@@ -203,7 +204,7 @@ impl<'a> Chart<'a> {
             while !applied::list_subscriptions(self.hub, Some(self.application))
                 .await?
                 .iter()
-                .any(copies::is_supported)
+                .any(|it| Resolver::new(it).is_supported())
             {
                 if Instant::now() >= deadline {
                     return Err(ApiError::bad_request(ownership::unsupported(&self.feed, rival)).into());
@@ -240,7 +241,7 @@ impl<'a> Chart<'a> {
 
     async fn list_copy(&self, is_listed: bool) -> Result<(), ClientError> {
         let SubscriptionName { namespace, name, .. } = self.application;
-        let patch = json!({"metadata": {"annotations": {copies::annotation(&self.feed): is_listed.then_some("true")}}});
+        let patch = copies::listing(&self.feed, is_listed);
         self.hub
             .client
             .patch(&SUBSCRIPTIONS, Some(namespace), name, None, Patch::Merge, &patch)
@@ -250,6 +251,6 @@ impl<'a> Chart<'a> {
 }
 
 fn shown(mut chart: Value) -> Value {
-    copies::show_chart(&mut chart);
+    resolver::show(&mut chart);
     chart
 }

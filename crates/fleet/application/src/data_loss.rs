@@ -10,8 +10,9 @@ use fleet_api::apps::{HelmChart, Subscription};
 use fleet_api::clusters::{self, MANAGED_CLUSTERS};
 use fleet_api::data::needs_confirmation;
 use fleet_api::feed::Feed;
+use fleet_api::resolver::{Resolver, Slot};
+use fleet_api::retention;
 use fleet_api::teams::Tenancy;
-use fleet_api::{copies, retention};
 use k8s_client::ListOptions;
 use machinery::meta;
 use machinery::meta::namespaced_name;
@@ -33,10 +34,8 @@ pub const HEADING: &str = "This deletes from the member clusters, with their dat
 pub struct DataLoss<'a> {
     before: &'a [Value],
     pub after: Vec<Value>,
-    /// Feeds whose objects are deleted, whichever Subscription has them.
-    removed: Vec<Feed>,
-    /// Those that only one Subscription loses, because it has a copy.
-    removed_copies: Vec<(String, Feed)>,
+    /// The contents whose objects are deleted, whichever Subscription reads them.
+    removed: Vec<(Slot, Feed)>,
     /// The ManagedClusters whose labels change, with the new labels.
     relabeled: Vec<Value>,
     tenancy: Tenancy,
@@ -48,7 +47,6 @@ impl<'a> DataLoss<'a> {
             before,
             after: before.to_vec(),
             removed: Vec::new(),
-            removed_copies: Vec::new(),
             relabeled: Vec::new(),
             tenancy: Tenancy::default(),
         }
@@ -67,10 +65,7 @@ impl<'a> DataLoss<'a> {
         } else if feed.is_chart()
             && live.is_some_and(|it| HelmChart::view(it).spec().target_namespace() != target_namespace)
         {
-            match meta::annotation(object, copies::OWNER) {
-                Some(owner) => self.removed_copies.push((owner.to_owned(), feed)),
-                None => self.removed.push(feed),
-            }
+            self.removed.push((Slot::of_shown(object), feed));
         } else if feed.kind == MANAGED_CLUSTERS.kind
             && live.is_some_and(|it| meta::labels(it) != meta::labels(object))
         {
@@ -90,7 +85,7 @@ impl<'a> DataLoss<'a> {
             }
         } else if needs_confirmation(&feed) {
             // Without the feature gate `FeedInUseProtection`, a deleted template is removed from the feeds.
-            self.removed.push(feed);
+            self.removed.push((Slot::Shared, feed));
         }
     }
 
@@ -141,10 +136,9 @@ impl<'a> DataLoss<'a> {
 
     /// Whether a Subscription loses the objects of a feed that it keeps.
     fn is_removed(&self, subscription: &Value, feed: &Feed) -> bool {
-        self.removed_copies
+        self.removed
             .iter()
-            .any(|it| it.0 == namespaced_name(subscription) && it.1.is_same(feed))
-            || contains_feed(&self.removed, feed) && !copies::owns(subscription, feed)
+            .any(|(slot, it)| it.is_same(feed) && Resolver::new(subscription).is_changed_by(slot, feed))
     }
 
     /// Returns the feeds that hold data, each with the clusters where no Subscription delivers it afterwards.

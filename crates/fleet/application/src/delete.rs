@@ -10,6 +10,7 @@ use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
 use fleet_api::feed::Feed;
 use fleet_api::finalizers;
 use fleet_api::proxies::DEMAND_FEATURE;
+use fleet_api::resolver::Resolver;
 use fleet_client::resolve::Selection;
 use k8s_client::{DeleteOptions, DryRun, ListOptions};
 use machinery::meta;
@@ -188,7 +189,7 @@ impl<'a> DeletePlan<'a> {
                     let Ok(object) = applied::locate(discovery, &feed) else {
                         continue;
                     };
-                    let is_copy = fleet_api::copies::owns(subscription, &feed);
+                    let is_copy = Resolver::new(subscription).owns(&feed);
                     if self.contains(&feed) || !is_copy && user(&feed).is_some() {
                         continue;
                     }
@@ -222,7 +223,7 @@ impl<'a> DeletePlan<'a> {
         for (object, live) in std::mem::take(&mut self.objects) {
             if subscription
                 .as_ref()
-                .is_some_and(|it| fleet_api::copies::owns(it, &feed_of(&live)))
+                .is_some_and(|it| Resolver::new(it).owns(&feed_of(&live)))
             {
                 self.copies.push(object);
                 continue;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fleet_api::feed::Feed;
+use fleet_api::resolver;
 use k8s_client::FieldValidation;
 use machinery::{ApiError, ApiResource, Gvk, meta};
 use serde_json::{Value, json};
@@ -87,7 +88,7 @@ impl DesiredObject {
             // The hub does this too, but it sees only patches, and does not look into the last-applied annotation.
             fleet_api::exported::strip(&mut object);
         }
-        fleet_api::copies::unmark(&mut object);
+        resolver::strip_shown(&mut object);
         let metadata = meta::ensure_metadata(&mut object);
         metadata.retain(|field, _| !SERVER_METADATA.contains(&field.as_str()));
         match &namespace {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use fleet_api::annotations::{APPLIED_OBJECTS, OVERRIDES_REVISION};
 use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::change_set::{self, Hold, held_by};
-use fleet_api::copies;
 use fleet_api::feed::Feed;
+use fleet_api::resolver::{Resolver, Slot};
 use k8s_client::Patch;
 use machinery::meta;
 use machinery::meta::namespaced_name;
@@ -79,10 +79,7 @@ impl PlannedWrites<'_> {
                         == meta::name(subscription)
             }
             feed => {
-                let reads = || {
-                    meta::annotation(it, copies::OWNER)
-                        .map_or_else(|| !copies::owns(subscription, &feed), |owner| owner == key)
-                };
+                let reads = || Resolver::new(subscription).is_changed_by(&Slot::of_shown(it), &feed);
                 is_this_subscription(it) || contains_feed(&feeds, &feed) && reads()
             }
         };
@@ -91,7 +88,10 @@ impl PlannedWrites<'_> {
 
     fn decide(&self, subscription: &Value) -> Decision {
         // No write reaches another application, whose own interrupted command may have the same ID.
-        if self.owner.is_some() && !self.is_owner(subscription) && copies::is_application(subscription) {
+        if self.owner.is_some()
+            && !self.is_owner(subscription)
+            && Resolver::new(subscription).is_application()
+        {
             return Decision::Skip;
         }
         match held_by(subscription) {

@@ -1,13 +1,13 @@
 //! Keeps a write through one application from changing what another delivers.
 //!
-//! Templates and HelmCharts get [copies]. Overrides, Rollouts and Subscriptions have none, so a write
+//! Templates and HelmCharts get [private slots](Slot). Overrides, Rollouts and Subscriptions have none, so a write
 //! of one that would reach another application is refused.
 
 use distribution::revision::delivered;
 use fleet_api::apps::{GLOBALIZATIONS, Globalization, LOCALIZATIONS, Subscription};
 use fleet_api::clusters::{self, MANAGED_CLUSTERS};
-use fleet_api::copies;
 use fleet_api::feed::{Feed, obsolete};
+use fleet_api::resolver::{self, Resolver, Slot};
 use fleet_api::rollouts::Rollout;
 use fleet_client::resolve::ObjectRef;
 use fleet_client::{Hub, SubscriptionName};
@@ -60,8 +60,7 @@ fn others<'a>(own: &SubscriptionName, all: &'a [Value]) -> impl Iterator<Item = 
 
 /// Returns an application other than `own` that reads a feed's shared template.
 pub(crate) fn rival<'a>(own: &SubscriptionName, all: &'a [Value], feed: &Feed) -> Option<&'a Value> {
-    others(own, all)
-        .find(|it| copies::is_application(it) && copies::wants(it, feed) && !copies::owns(it, feed))
+    others(own, all).find(|it| Resolver::new(it).is_application() && Resolver::new(it).shares(feed))
 }
 
 /// Checks the writes of one application against the others.
@@ -107,7 +106,7 @@ impl<'a> Fence<'a> {
             let [before, after] = [live.and_then(target), target(next)];
             match (
                 before.filter(|it| after != Some(it)),
-                after.filter(|it| copies::is_application(it)),
+                after.filter(|it| Resolver::new(it).is_application()),
             ) {
                 (Some(user), _) => Some(OwnershipError::Taken {
                     object,
@@ -124,7 +123,7 @@ impl<'a> Fence<'a> {
             // A hub that does not know copies has changed the shared template.
             let feed = applied::feed_of(next);
             let user = rival(self.own, self.all, &feed)
-                .filter(|_| live.is_some() && meta::annotation(next, copies::OWNER).is_none());
+                .filter(|_| live.is_some() && Slot::of_shown(next) == Slot::Shared);
             user.map(|it| OwnershipError::Unsupported {
                 user: namespaced_name(it),
                 feed,
@@ -138,7 +137,7 @@ impl<'a> Fence<'a> {
         let name = namespaced_name(next);
         let live = others(self.own, self.all)
             .find(|it| namespaced_name(it) == name && it["spec"] != next["spec"])?;
-        if copies::is_application(live) {
+        if Resolver::new(live).is_application() {
             return Some(OwnershipError::OfAnother {
                 object: Feed::from_object(next),
                 user: name,
@@ -156,7 +155,8 @@ impl<'a> Fence<'a> {
     async fn reached_by(&self, policy: &Value) -> Option<String> {
         let feed = Globalization::view(policy).target();
         let users = Vec::from_iter(
-            others(self.own, self.all).filter(|it| copies::is_application(it) && copies::wants(it, &feed)),
+            others(self.own, self.all)
+                .filter(|it| Resolver::new(it).is_application() && Resolver::new(it).wants(&feed)),
         );
         users.first()?;
         let clusters = self.clusters().await;
@@ -176,7 +176,8 @@ impl<'a> Fence<'a> {
             Feed::all_from_spec(next),
         );
         let gained = obsolete(&after, &before);
-        for other in others(self.own, self.all).filter(|it| gained.iter().any(|feed| copies::wants(it, feed)))
+        for other in
+            others(self.own, self.all).filter(|it| gained.iter().any(|feed| Resolver::new(it).wants(feed)))
         {
             for object in applied::objects_of(other) {
                 let resource = [GLOBALIZATIONS, LOCALIZATIONS]
@@ -259,7 +260,10 @@ impl Contents {
         let user = |subscription: &Value| {
             let mut feeds = Subscription::view(subscription).spec().feeds().iter();
             let feed = feeds.find(|it| it.name == name && it.kind == kind && it.namespace == namespace)?;
-            Some((namespaced_name(subscription), copies::owns(subscription, &feed)))
+            Some((
+                namespaced_name(subscription),
+                Resolver::new(subscription).owns(&feed),
+            ))
         };
         self.0.iter().filter_map(user).collect()
     }
@@ -267,10 +271,10 @@ impl Contents {
     /// Returns the Subscriptions that deliver a copy of an object of a kind.
     pub fn owners(&self, kind: &str) -> Vec<SubscriptionName> {
         let owns_any = |it: &&Value| {
-            copies::has_any(it)
+            Resolver::new(it).owns_any()
                 && Feed::all_from_spec(it)
                     .iter()
-                    .any(|feed| feed.kind == kind && copies::owns(it, feed))
+                    .any(|feed| feed.kind == kind && Resolver::new(it).owns(feed))
         };
         self.0.iter().filter(owns_any).map(SubscriptionName::of).collect()
     }
@@ -299,7 +303,7 @@ impl Contents {
         let with_directories = self
             .0
             .iter()
-            .filter(|it| fleet_api::attachments::has_directories(it));
+            .filter(|it| resolver::varies_by_cluster(&Feed::all_from_spec(it)));
         match with_directories.map(namespaced_name).find(is_changed) {
             Some(subscription) => Err(OwnershipError::PerCluster {
                 object: object.title(),

@@ -1,6 +1,7 @@
 //! Sets the replicas of a template.
 
 use fleet_api::feed::Feed;
+use fleet_api::resolver::Resolver;
 use fleet_client::resolve::{ObjectRef, SHADOW};
 use fleet_client::{Hub, SubscriptionName};
 use k8s_client::Patch;
@@ -20,8 +21,9 @@ impl ScalableTemplate {
     /// # Errors
     /// Returns an [`Error`] if the template is missing or cannot be read.
     pub async fn read(hub: &Hub, subscription: &Value, feed: &Feed) -> Result<Self, Error> {
-        let name =
-            fleet_api::copies::is_application(subscription).then(|| SubscriptionName::of(subscription));
+        let name = Resolver::new(subscription)
+            .is_application()
+            .then(|| SubscriptionName::of(subscription));
         let hub = &hub.for_application_if(name.as_ref());
         let object = applied::locate(&hub.discover().await?, feed)?;
         let template = applied::read(hub, &object).await?;

@@ -8,6 +8,7 @@ use fleet_api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::Hold;
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::feed::Feed;
+use fleet_api::resolver;
 use fleet_client::SubscriptionName;
 use k8s_client::{ListOptions, Patch};
 use machinery::meta;
@@ -198,9 +199,7 @@ impl SubscriptionArgs {
     ) -> Result<(), Error> {
         let (name, feeds) = (self.name.to_string(), Feed::all_from_spec(desired));
         for feed in live.map(Feed::all_from_spec).unwrap_or_default() {
-            if !feeds.iter().any(|other| other.is_same(&feed))
-                && !fleet_api::attachments::is_attachment(&feed)
-            {
+            if !feeds.iter().any(|other| other.is_same(&feed)) && resolver::is_object(&feed) {
                 observer.notify(Event::FeedDropped {
                     feed: &feed,
                     subscription: &self.name,

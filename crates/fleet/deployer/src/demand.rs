@@ -16,9 +16,10 @@ use distribution::render::base::base_name;
 use fleet_api::annotations::KEEP;
 use fleet_api::base_state::BaseState;
 use fleet_api::feed::Feed;
+use fleet_api::resolver::Resolver;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::teams::{Owner, Tenancy};
-use fleet_api::{change_set, copies, labels, retention, revisions};
+use fleet_api::{change_set, labels, retention, revisions};
 use futures::future::BoxFuture;
 use k8s_client::ObjectKey;
 use machinery::meta;
@@ -165,12 +166,8 @@ impl Snapshot {
             if !feed.is_chart() {
                 return Some(ObjectId::from_feed(feed));
             }
-            let copy = copies::owns(subscription, feed)
-                .then(|| copies::name(&meta::namespaced_name(subscription), feed));
-            let chart = charts.get(&ObjectKey::new(
-                &*feed.namespace,
-                copy.as_deref().unwrap_or(&feed.name),
-            ))?;
+            let name = Resolver::new(subscription).slot(feed).name(feed);
+            let chart = charts.get(&ObjectKey::new(&*feed.namespace, &*name))?;
             Some(release::for_chart(&feed.name, chart))
         };
         let mut interner = placement::KeyInterner::default();

@@ -1,9 +1,9 @@
 //! Splits an [attachment](fleet_api::attachments) into templates, and joins them again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use fleet_api::attachments::{self, CHART_PREFIX, DIGEST};
+use fleet_api::chart_archive::{self, Archives};
 use fleet_api::entry::Digest;
 use fleet_api::secret;
 use machinery::meta;
@@ -14,9 +14,6 @@ use crate::feed::Feed;
 /// A template of this size still fits in the Secret of a revision.
 const CHUNK_BYTES: usize = 700 << 10;
 const KEY: &str = "content";
-
-/// The archives of charts, by digest.
-pub type Archives = BTreeMap<Digest, Arc<[u8]>>;
 
 /// Returns the templates of an attachment. Their names depend on `id` and not on the content, so an edit replaces them.
 pub(crate) fn split(namespace: &str, prefix: &str, id: &str, content: &[u8]) -> Vec<Value> {
@@ -32,7 +29,7 @@ pub(crate) fn split(namespace: &str, prefix: &str, id: &str, content: &[u8]) -> 
 
 /// The templates of one attachment, in order.
 #[derive(Debug, Hash)]
-pub struct Chunks<'a>(Vec<&'a Value>);
+pub(crate) struct Chunks<'a>(Vec<&'a Value>);
 
 impl<'a> Chunks<'a> {
     /// Returns the first attachment whose templates `is_wanted` selects.
@@ -45,11 +42,11 @@ impl<'a> Chunks<'a> {
         Some(Self(all.pop_first()?.1.into_values().collect()))
     }
 
-    pub fn of_directories(objects: impl Iterator<Item = &'a Value>) -> Option<Self> {
+    pub(crate) fn of_directories(objects: impl Iterator<Item = &'a Value>) -> Option<Self> {
         Self::find(objects, |it| attachments::is_directories(&Feed::from_object(it)))
     }
 
-    pub fn of_archive(objects: impl Iterator<Item = &'a Value>, digest: &Digest) -> Option<Self> {
+    pub(crate) fn of_archive(objects: impl Iterator<Item = &'a Value>, digest: &Digest) -> Option<Self> {
         let digest = digest.to_string();
         Self::find(objects, |it| {
             meta::annotation(it, DIGEST) == Some(&digest)
@@ -58,7 +55,7 @@ impl<'a> Chunks<'a> {
     }
 
     /// Returns the content, unless a template is missing or was edited.
-    pub fn join(&self) -> Option<Vec<u8>> {
+    pub(crate) fn join(&self) -> Option<Vec<u8>> {
         let chunks: Vec<Vec<u8>> = self
             .0
             .iter()
@@ -78,7 +75,7 @@ pub fn for_charts<'a>(
 ) -> Vec<Value> {
     let (mut templates, mut seen, mut counts) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
     for chart in objects.filter(|it| Feed::from_object(it).is_chart()) {
-        if let Some(digest) = attachments::archive_of(chart)
+        if let Some(digest) = chart_archive::archive_of(chart)
             && let Some(archive) = archives.get(&digest)
             && seen.insert(digest)
         {

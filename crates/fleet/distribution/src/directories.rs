@@ -7,14 +7,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_api::attachments::DIRECTORIES_PREFIX;
+use fleet_api::apps::Manifest;
+use fleet_api::attachments::{self, DIRECTORIES_PREFIX};
 use fleet_api::entry::Digest;
+use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE};
+use fleet_api::resolver::Resolver;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::attachment::{self, Chunks};
 use crate::cluster_path::ClusterPath;
 use crate::feed::Feed;
+use crate::revision::ObjectChange;
 use crate::revision::version::{decompress, pack};
 
 /// The limit on the attachment's JSON.
@@ -59,7 +63,7 @@ impl Directories {
         attachment::split(namespace, DIRECTORIES_PREFIX, name, &pack(&json!(self)))
     }
 
-    pub fn from_chunks(chunks: &Chunks<'_>) -> Option<Self> {
+    fn from_chunks(chunks: &Chunks<'_>) -> Option<Self> {
         serde_json::from_value(decompress(&chunks.join()?, MAX_BYTES)?).ok()
     }
 
@@ -81,6 +85,27 @@ impl Directories {
     }
 }
 
+/// Names what has changed, if that is an input of rendering and not an object. The first directories that differ are
+/// listed, unless they take several templates.
+pub(crate) fn describe_input(change: &ObjectChange) -> Option<String> {
+    const NAMED: usize = 5;
+    if !attachments::is_directories(&change.feed) {
+        return attachments::is_chart_archive(&change.feed).then(|| "the files of a chart".to_owned());
+    }
+    let read = |it: &Option<Value>| Directories::from_chunks(&Chunks::of_directories(it.iter())?);
+    let [before, after] = [&change.before, &change.after].map(|it| read(it).unwrap_or_default());
+    let changed = after.changed_since(&before);
+    Some(match changed.len() {
+        0 => "the directories".to_owned(),
+        1..=NAMED => format!("the directories {}", changed.join(", ")),
+        count => format!(
+            "the directories {} and {} others",
+            changed[..NAMED].join(", "),
+            count - NAMED
+        ),
+    })
+}
+
 /// [`Directories`] in the form that rendering takes.
 #[derive(Debug)]
 pub struct Loaded {
@@ -93,8 +118,28 @@ pub struct Loaded {
 }
 
 impl Loaded {
+    /// Returns the label selector of the Manifests that [`Self::resolve`] needs, if the Subscription has directories.
+    pub fn selector(subscription: &Value) -> Option<String> {
+        let feeds = Feed::all_from_spec(subscription)
+            .into_iter()
+            .filter(attachments::is_directories);
+        let names = Vec::from_iter(feeds.map(|it| it.name)).join(",");
+        let namespace = machinery::meta::namespace(subscription);
+        (!names.is_empty()).then(|| format!("{CONFIG_NAMESPACE}={namespace},{CONFIG_NAME} in ({names})"))
+    }
+
+    /// Returns a Subscription's directories, unless one of their Manifests is missing or was edited.
+    pub fn resolve(subscription: &Value, manifests: &[Value]) -> Option<Arc<Self>> {
+        let own = manifests
+            .iter()
+            .filter(|it| Resolver::new(subscription).reads(it));
+        Self::new(&Chunks::of_directories(
+            own.map(|it| Manifest::view(it).template()),
+        )?)
+    }
+
     /// Returns `None` if the attachment was edited.
-    pub fn new(chunks: &Chunks<'_>) -> Option<Arc<Self>> {
+    pub(crate) fn new(chunks: &Chunks<'_>) -> Option<Arc<Self>> {
         let Directories {
             path,
             objects,

@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_api::{copies, finalizers, reasons};
+use fleet_api::apps::Manifest;
+use fleet_api::entry::Digest;
+use fleet_api::resolver::{Resolver, Slot};
+use fleet_api::{finalizers, reasons};
 use machinery::meta;
 use serde_json::Value;
 
+use crate::attachment::Chunks;
 pub use fleet_api::feed::{Feed, HELM_CHART, obsolete};
 
 /// Why a feed cannot be delivered, which also blocks the other feeds of its Base.
@@ -54,19 +58,25 @@ pub(crate) fn blocker(feed: &Feed, template: Option<&Value>) -> Option<Blocker> 
 pub struct FeedIndex {
     /// If a feed has several shared templates, which should not happen, the first by namespace and name wins.
     templates: BTreeMap<Feed, Templates>,
+    /// The templates in private slots.
+    private: Templates,
 }
 
-/// By namespace and name.
-type Templates = BTreeMap<(String, String), Arc<Value>>;
+/// By slot, namespace and name.
+type Templates = BTreeMap<(Slot, String, String), Arc<Value>>;
 
 impl FeedIndex {
     /// Adds or updates a template.
     pub fn insert(&mut self, object: &Arc<Value>) {
         if let Some(feed) = Feed::from_template(object) {
+            let key = object_key(object);
+            if key.0.is_private() {
+                self.private.insert(key.clone(), Arc::clone(object));
+            }
             self.templates
                 .entry(feed)
                 .or_default()
-                .insert(object_key(object), Arc::clone(object));
+                .insert(key, Arc::clone(object));
         }
     }
 
@@ -75,6 +85,7 @@ impl FeedIndex {
         let Some(feed) = Feed::from_template(object) else {
             return;
         };
+        self.private.remove(&object_key(object));
         if let Some(templates) = self.templates.get_mut(&feed) {
             templates.remove(&object_key(object));
             if templates.is_empty() {
@@ -85,42 +96,57 @@ impl FeedIndex {
 
     /// Returns a feed's shared template.
     pub fn shared(&self, feed: &Feed) -> Option<&Arc<Value>> {
-        self.all(feed).find(|it| copies::owner(it).is_none())
+        self.in_slot(feed, Slot::Shared)
     }
 
-    /// Returns the template that a Subscription reads for a feed: its own copy if it lists one, or else the shared one.
+    /// Returns the template that a Subscription reads for a feed.
     pub fn get(&self, subscription: &Value, feed: &Feed) -> Option<&Arc<Value>> {
-        if !copies::owns(subscription, feed) {
-            return self.shared(feed);
-        }
-        let key = meta::namespaced_name(subscription);
-        self.all(feed).find(|it| copies::owner(it) == Some(&key))
+        self.in_slot(feed, Resolver::new(subscription).slot(feed))
     }
 
-    /// Returns a feed's shared template and its copies. A chart's API version is ignored.
+    pub fn in_slot(&self, feed: &Feed, slot: Slot) -> Option<&Arc<Value>> {
+        with_slot(self.of_feed(feed)?, slot).next()
+    }
+
+    /// Returns a feed's templates in all slots.
     pub fn all(&self, feed: &Feed) -> impl Iterator<Item = &Arc<Value>> + use<'_> {
-        let found = if feed.is_chart() {
-            self.templates.get(&Feed {
-                api_version: fleet_api::apps::HELM_CHARTS.api_version(),
-                ..feed.clone()
-            })
-        } else {
-            self.templates.get(feed)
-        };
-        found.into_iter().flat_map(Templates::values)
+        self.of_feed(feed).into_iter().flat_map(Templates::values)
     }
 
-    /// Returns all copies of the Subscription `NAMESPACE/NAME`. It visits every template.
-    pub fn copies_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a Arc<Value>> {
-        self.templates
-            .values()
-            .flat_map(Templates::values)
-            .filter(move |it| copies::owner(it) == Some(owner))
+    /// Returns the templates in a Subscription's private slots, whether or not it reads them.
+    pub fn private_to(&self, subscription: &Value) -> impl Iterator<Item = &Arc<Value>> + use<'_> {
+        with_slot(&self.private, Slot::Private(meta::namespaced_name(subscription)))
+    }
+
+    /// Returns a chart's archive, if it is stored with these feeds.
+    pub fn archive<'a>(&self, feeds: impl Iterator<Item = &'a Feed>, digest: &Digest) -> Option<Vec<u8>> {
+        let templates = feeds.flat_map(|it| self.all(it));
+        Chunks::of_archive(templates.map(|it| Manifest::view(it).template()), digest)?.join()
+    }
+
+    /// A chart's API version is ignored.
+    fn of_feed(&self, feed: &Feed) -> Option<&Templates> {
+        if !feed.is_chart() {
+            return self.templates.get(feed);
+        }
+        self.templates.get(&Feed {
+            api_version: fleet_api::apps::HELM_CHARTS.api_version(),
+            ..feed.clone()
+        })
     }
 }
 
-fn object_key(object: &Value) -> (String, String) {
-    (meta::namespace(object).to_owned(), meta::name(object).to_owned())
+fn with_slot(templates: &Templates, slot: Slot) -> impl Iterator<Item = &Arc<Value>> {
+    let rest = templates.range((slot.clone(), String::new(), String::new())..);
+    rest.take_while(move |(key, _)| key.0 == slot).map(|it| it.1)
+}
+
+fn object_key(object: &Value) -> (Slot, String, String) {
+    (
+        Slot::of_stored(object),
+        meta::namespace(object).to_owned(),
+        meta::name(object).to_owned(),
+    )
 }
 
 #[cfg(test)]
@@ -139,6 +165,29 @@ mod tests {
             namespace: namespace.into(),
             name: name.into(),
         }
+    }
+
+    #[test]
+    fn keeps_the_slots_of_a_feed_apart() {
+        let chart = feed("apps.clusternet.io/v1alpha1 HelmChart shop/db");
+        let mut index = FeedIndex::default();
+        let [a, b] = ["a", "b"].map(|name| {
+let mut subscription = json!({"metadata": {"namespace": "shop", "name": name}});
+let mut stored = json!({"apiVersion": chart.api_version, "kind": chart.kind, "metadata": {"namespace": "shop", "name": "db"}});
+let slot = Slot::Private(format!("shop/{name}"));
+slot.assume(&mut stored);
+slot.assign(&mut subscription, &chart);
+index.insert(&Arc::new(stored.clone()));
+(subscription, Arc::new(stored))
+});
+        assert_eq!(index.shared(&chart), None);
+        assert_eq!(index.get(&b.0, &chart), Some(&b.1));
+        assert_eq!(Vec::from_iter(index.private_to(&a.0)), [&a.1]);
+        index.remove(&a.1);
+        assert_eq!(
+            (index.get(&a.0, &chart), index.private_to(&a.0).next()),
+            (None, None)
+        );
     }
 
     #[test]

@@ -91,6 +91,8 @@ pub const APPLIED_HASH: &str = "apps.tombolo.io/applied-hash";
 pub const HOLD_ORPHANS: &str = "clusters.tombolo.io/hold-orphans";
 /// On a Base and its Descriptions, set by a Rollout: the version of the Subscription's content that they hold.
 pub const VERSION: &str = "apps.tombolo.io/version";
+/// On a Description: the directory that it was rendered from. The cluster does not get the other directories' feeds.
+pub const DIRECTORY: &str = "apps.tombolo.io/directory";
 /// On a Description: the Globalizations and Localizations that were applied to it, in order, along with their overrides
 /// that had no effect.
 pub const OVERRIDES: &str = "apps.tombolo.io/overrides";

@@ -264,7 +264,7 @@ pub fn entries(description: &Value) -> impl Iterator<Item = Entry> {
 
 /// Returns the entries that refer to the archives of a Helm Description's charts.
 pub fn archive_entries(description: &Value) -> Vec<Value> {
-    let listed = meta::annotation(description, crate::attachments::CHART_ARCHIVES);
+    let listed = meta::annotation(description, crate::chart_archive::CHART_ARCHIVES);
     listed
         .into_iter()
         .flat_map(|it| it.split(','))

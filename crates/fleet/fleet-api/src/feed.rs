@@ -74,9 +74,7 @@ impl Feed {
     pub fn from_template(object: &Value) -> Option<Self> {
         if meta::kind(object) == HELM_CHART {
             let mut feed = Self::from_object(object);
-            if let Some(name) =
-                crate::copies::owner(object).and(meta::annotation(object, labels::CONFIG_NAME))
-            {
+            if let Some(name) = crate::resolver::shown_name(object) {
                 name.clone_into(&mut feed.name);
             }
             return Some(feed);

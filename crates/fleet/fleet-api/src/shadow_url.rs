@@ -1,6 +1,14 @@
 //! Redirects requests to the hub's shadow API by rewriting their URLs, as `kubectl clusternet` and Tombolo's commands
 //! do.
 
+/// The query parameter with which a request to the shadow API acts for the Subscription `NAMESPACE/NAME`.
+pub const SUBSCRIPTION_PARAMETER: &str = "subscription";
+/// The query parameter that has one value in all requests of a command.
+pub const COMMAND_PARAMETER: &str = "command";
+/// The query parameter with the newest resource version of a Subscription that a command has seen. The hub may answer
+/// its reads and dry runs from Subscriptions that are not older.
+pub const VERSION_PARAMETER: &str = "subscriptionsVersion";
+
 const SHADOW: &str = "/apis/shadow/v1alpha1";
 
 /// Rewrites the path of a resource request and keeps its query. `prefix` is the path in the server's own URL, usually

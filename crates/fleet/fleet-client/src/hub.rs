@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
 use fleet_api::kubernetes::SELF_SUBJECT_ACCESS_REVIEWS;
+use fleet_api::shadow_url::{COMMAND_PARAMETER, SUBSCRIPTION_PARAMETER, VERSION_PARAMETER};
 use hub::shadow::split_endpoint_url;
 use k8s_client::{Client, ConfigOverrides, FieldValidation, Kubeconfig};
 use machinery::ApiResource;
@@ -183,12 +184,12 @@ impl Hub {
     }
 
     /// Returns a connection that reads and writes the templates of one application, which may be its
-    /// [copies](fleet_api::copies).
+    /// [private content](fleet_api::resolver::Slot).
     #[must_use]
     pub fn for_application(&self, name: &SubscriptionName) -> Self {
         Self {
             client: self.client.clone().with_parameter(
-                fleet_api::copies::PARAMETER,
+                SUBSCRIPTION_PARAMETER,
                 &name.to_string(),
                 is_template,
             ),
@@ -197,19 +198,22 @@ impl Hub {
         }
     }
 
-    /// Returns the connection for one command of the application, which has just listed these Subscriptions.
+    /// Returns the connection for one command of the application, which has just read these Subscriptions. The hub
+    /// answers its reads and dry runs from a state that is not older, so they include its own Subscription if that exists.
     #[must_use]
     pub fn for_command(&self, subscriptions: &[Value]) -> Self {
-        let versions = subscriptions
-            .iter()
-            .flat_map(|it| machinery::meta::resource_version(it).bytes().chain([b' ']));
-        let id = format!("{:x}", clock::fnv1a(versions));
+        let versions = subscriptions.iter().map(machinery::meta::resource_version);
+        let newest = versions
+            .clone()
+            .filter_map(|it| it.parse().ok())
+            .fold(0, u64::max);
+        let id = clock::fnv1a(versions.flat_map(|it| it.bytes().chain([b' '])));
         Self {
-            client: self.client.clone().with_parameter(
-                fleet_api::copies::COMMAND_PARAMETER,
-                &id,
-                is_template,
-            ),
+            client: self
+                .client
+                .clone()
+                .with_parameter(COMMAND_PARAMETER, &format!("{id:x}"), is_template)
+                .with_parameter(VERSION_PARAMETER, &newest.to_string(), is_template),
             ..self.clone()
         }
     }

@@ -1,6 +1,7 @@
 //! Resolves command-line arguments to resources of the hub. Templates are in the shadow group, and the fleet's own
 //! kinds in their own groups.
 
+use fleet_api::resolver;
 use k8s_client::{DiscoveredResource, ListOptions};
 use machinery::{ApiResource, Gvk, meta};
 use serde_json::Value;
@@ -460,8 +461,7 @@ impl ObjectRef {
         let mut found = Vec::new();
         for mut object in listed.items {
             // The copies of a HelmChart are stored under other names.
-            let is_copy = fleet_api::copies::owner(&object).is_some();
-            fleet_api::copies::show_chart(&mut object);
+            let is_copy = resolver::show(&mut object).is_private();
             let object = named(&object);
             found.extend(
                 (!(is_copy

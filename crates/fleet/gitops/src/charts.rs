@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use distribution::attachment::Archives;
 use distribution::overrides::{scoped, values_files};
 use fleet_api::apps::{HELM_CHARTS, HelmChart};
+use fleet_api::chart_archive::Archives;
 use fleet_api::feed::Feed;
 use fleet_api::overrides::{Override, is_override};
 use fleet_api::sources::Source;

@@ -8,6 +8,7 @@ use application::Error;
 use application::source::Application;
 use fleet_api::apps::Subscription;
 use fleet_api::feed::Feed;
+use fleet_api::resolver;
 use fleet_api::sources::{MODIFIED, SOURCES, SYNCED, Source};
 use fleet_client::Hub;
 use k8s_client::ObjectKey;
@@ -140,7 +141,7 @@ impl Reconciler {
             )
         };
         let mut dropped = delivered(source);
-        dropped.retain(|it| !contains(feeds, it) && !fleet_api::attachments::is_attachment(it));
+        dropped.retain(|it| !contains(feeds, it) && resolver::is_object(it));
         if dropped.is_empty() {
             return None;
         }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleet_api::attachments::{self, MAX_ARCHIVE_BYTES};
+use fleet_api::chart_archive::{self, MAX_ARCHIVE_BYTES};
 use fleet_api::entry::Digest;
 use helm::Helm;
 use helm_plan::archive::{self, Files, UNPACKED_LIMIT};
@@ -41,7 +41,7 @@ impl Packed {
     /// Makes a HelmChart's `spec` refer to this chart.
     pub fn write_to(&self, spec: &mut Value) {
         let fields =
-            json!({"repo": attachments::repo(&self.digest), "chart": self.name, "version": self.version});
+            json!({"repo": chart_archive::repo(&self.digest), "chart": self.name, "version": self.version});
         machinery::patch::merge_patch(spec, &fields);
     }
 }
@@ -375,7 +375,7 @@ mod tests {
             )
         };
         let (chart, newer) = ("web/Chart.yaml", "name: lib\nversion: 2.0.0");
-        let hub = attachments::repo(&Digest::from_bytes(b""));
+        let hub = chart_archive::repo(&Digest::from_bytes(b""));
         for (extra, expected) in [
             (&[][..], r#"["Chart.yaml"]"#),
             (

@@ -4,8 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use fleet_api::apps::{HelmOptions, HelmRelease};
+use fleet_api::chart_archive;
 use fleet_api::entry::Digest;
-use fleet_api::{attachments, chart_version, secret};
+use fleet_api::{chart_version, secret};
 use machinery::{meta, names};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -97,7 +98,7 @@ impl Source {
     /// For the first invalid field.
     pub fn from_object(object: &Value) -> Result<Self, SpecError> {
         let spec = HelmRelease::view(object).spec().options();
-        let (repo, login) = match attachments::archive_in(spec.repo()) {
+        let (repo, login) = match chart_archive::archive_in(spec.repo()) {
             Some(_) => (spec.repo().to_owned(), None),
             None => repository(spec.repo())?,
         };
@@ -153,7 +154,7 @@ impl Source {
 
     /// Returns the digest of the chart's archive if the hub stores that, and there is no repository.
     pub fn archive(&self) -> Option<Digest> {
-        attachments::archive_in(&self.repo)
+        chart_archive::archive_in(&self.repo)
     }
 
     /// `HOST[:PORT]` of an OCI registry; `None` for an HTTP repository.

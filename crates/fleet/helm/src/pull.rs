@@ -260,7 +260,7 @@ mod tests {
     #[tokio::test]
     async fn a_cached_archive_of_the_hub_cannot_be_pulled() {
         let (helm, digest) = (Helm::default(), fleet_api::entry::Digest::from_bytes(b""));
-        let source = source(&fleet_api::attachments::repo(&digest), "1.0.0");
+        let source = source(&fleet_api::chart_archive::repo(&digest), "1.0.0");
         fill(&helm.0.pulls, &source, Some(1));
         assert!(helm.pull(&source, &CancellationToken::new()).await.is_err());
     }

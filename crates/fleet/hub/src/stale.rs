@@ -6,10 +6,11 @@ use std::time::Duration;
 use clock::Env;
 use distribution::Feed;
 use distribution::labels::is_reference_label;
+use fleet_api::apps::Manifest;
 use fleet_api::apps::{AVAILABLE_DETAILS, SUBSCRIPTIONS};
-use fleet_api::apps::{Manifest, Subscription};
 use fleet_api::kubernetes::LEASES;
 use fleet_api::names::{CONTROLLERS, SYSTEM_NAMESPACE};
+use fleet_api::resolver::Resolver;
 use k8s_client::{Client, Error, ListOptions, Patch};
 use machinery::meta;
 use runtime::Chain;
@@ -29,13 +30,14 @@ pub(crate) struct Marker {
 
 impl Marker {
     /// Marks the users of an edited Manifest. Its labels only select them, because a template's author can add labels.
-    pub(crate) async fn mark_users(&self, manifest: &Value) -> Result<(), Error> {
+    /// Those among the `known` Subscriptions are read by name, which spares the API server a scan.
+    pub(crate) async fn mark_users(&self, manifest: &Value, known: &[&Value]) -> Result<(), Error> {
         let edited = Feed::from_object(Manifest::view(manifest).template());
-        let is_user =
-            |it: &Value| Subscription::view(it).has_feed(&edited) && fleet_api::copies::reads(it, manifest);
+        let is_user = |it: &Value| Resolver::new(it).delivers(&edited, manifest);
         for (uid, kind) in meta::labels(manifest).into_iter().flatten() {
             if *kind == *SUBSCRIPTIONS.kind && is_reference_label(uid, kind) {
-                self.mark(uid, is_user, EDITED).await?;
+                let named = known.iter().copied().find(|it| meta::uid(it) == uid);
+                self.mark(uid, named, is_user, EDITED).await?;
             }
         }
         Ok(())
@@ -51,14 +53,22 @@ impl Marker {
     async fn mark(
         &self,
         selector: &str,
+        named: Option<&Value>,
         filter: impl Fn(&Value) -> bool,
         message: &str,
     ) -> Result<(), Error> {
         let options = ListOptions {
             omit: AVAILABLE_DETAILS,
+            field_selector: named
+                .map(|it| format!("metadata.name={}", meta::name(it)))
+                .unwrap_or_default(),
             ..ListOptions::labels(selector)
         };
-        let mut subscriptions = self.client.list_all(&SUBSCRIPTIONS, None, &options).await?.items;
+        let mut subscriptions = self
+            .client
+            .list_all(&SUBSCRIPTIONS, named.map(meta::namespace), &options)
+            .await?
+            .items;
         subscriptions.retain(filter);
         let mut result = Ok(());
         for subscription in subscriptions {
@@ -114,7 +124,10 @@ impl Marker {
             if renewed.is_null() || renewed == marked || since.elapsed().as_secs() / 2 < seconds {
                 continue;
             }
-            match self.mark("", |_| true, "the controllers are not running").await {
+            match self
+                .mark("", None, |_| true, "the controllers are not running")
+                .await
+            {
                 Ok(()) => marked = renewed.clone(),
                 Err(error) => {
                     since = Instant::now();

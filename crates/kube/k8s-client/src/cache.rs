@@ -449,7 +449,17 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
 
     /// Returns whether the cache has received every change up to this resource version.
     pub fn has_observed(&self, resource_version: u64) -> bool {
-        self.store.observed_version.load(Ordering::SeqCst) >= resource_version
+        self.observed_version() >= resource_version
+    }
+
+    /// Returns the resource version up to which the cache has received every change, or 0 if that is not an integer.
+    pub fn observed_version(&self) -> u64 {
+        self.store.observed_version.load(Ordering::SeqCst)
+    }
+
+    /// Returns the number of objects.
+    pub fn count(&self) -> usize {
+        self.store.objects.read_locked().len()
     }
 
     /// Stores the response to a write immediately, without waiting for the watch. The object is stored only if the

@@ -417,7 +417,10 @@ impl Client {
     }
 
     /// Lists everything in pages, mapping each item. Also returns the list's resource version.
-    pub(crate) async fn list_mapped<T: Send>(
+    ///
+    /// # Errors
+    /// As [`Client::list_all`].
+    pub async fn list_mapped<T: Send>(
         &self,
         resource: &ApiResource,
         namespace: Option<&str>,

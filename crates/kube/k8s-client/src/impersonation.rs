@@ -26,7 +26,8 @@ impl Client {
     }
 
     /// Like [`Client::with_metadata_responses`], for lists.
-    pub(crate) fn with_metadata_lists(self) -> Self {
+    #[must_use]
+    pub fn with_metadata_lists(self) -> Self {
         self.with_accept("application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json")
     }
 

@@ -2,8 +2,7 @@
 
 use application::applied;
 use application::ownership::Contents;
-use fleet_api::copies;
-use fleet_api::labels::CONFIG_NAME;
+use fleet_api::resolver::{self, Slot};
 use fleet_client::Hub;
 use machinery::json::items;
 use machinery::{ApiResource, meta};
@@ -90,8 +89,8 @@ impl<'a> Readers<'a> {
 
     /// Returns an object that `hub` has read, or the object of a table's row, if it is to be shown.
     pub(super) fn admit(&self, hub: &Hub, mut object: Value) -> Option<Value> {
-        copies::show_chart(&mut object);
-        let owner = meta::annotation(&object, copies::OWNER);
+        let slot = resolver::show(&mut object);
+        let owner = slot.owner();
         let Some(application) = hub.application().map(ToString::to_string) else {
             return owner.is_none().then_some(object);
         };
@@ -111,9 +110,7 @@ impl<'a> Readers<'a> {
     pub(super) fn admit_rows(&self, hub: &Hub, mut table: Value) -> Value {
         if let Some(rows) = table["rows"].as_array_mut() {
             rows.retain_mut(|row| {
-                if let Some(name) =
-                    copies::owner(&row["object"]).and(meta::annotation(&row["object"], CONFIG_NAME))
-                {
+                if let Some(name) = resolver::shown_name(&row["object"]) {
                     row["cells"][0] = json!(name);
                 }
                 row["object"] = self
@@ -127,8 +124,7 @@ impl<'a> Readers<'a> {
 
     /// If a table has several contents of an object, puts them together and adds the column of their Subscriptions.
     pub(super) fn name_applications(&self, table: &mut Value) {
-        let has_copies =
-            items(&table["rows"]).any(|it| meta::annotation(&it["object"], copies::OWNER).is_some());
+        let has_copies = items(&table["rows"]).any(|it| Slot::of_shown(&it["object"]).is_private());
         if !has_copies || self.all.len() == 1 {
             return;
         }
@@ -155,7 +151,9 @@ impl<'a> Readers<'a> {
                 )
                 .join(",")
             };
-            let names = meta::annotation(&row["object"], copies::OWNER).map_or_else(shared, str::to_owned);
+            let names = Slot::of_shown(&row["object"])
+                .owner()
+                .map_or_else(shared, str::to_owned);
             row["cells"]
                 .as_array_mut()
                 .into_iter()

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use distribution::status::{FeedState, feed_states, map_feed_states};
 use fleet_api::cause::{Cause, Message, Reason};
 use fleet_api::feed::Feed;
+use fleet_api::resolver::Resolver;
 use fleet_status::overview::FeedStatus;
 use machinery::meta;
 use serde_json::Value;
@@ -131,10 +132,7 @@ pub(super) fn groups<'a>(
     descriptions: &[Arc<Value>],
     delivery: impl Fn(&Value) -> Delivery<'a>,
 ) -> Vec<Group<'a>> {
-    let (feeds, descriptions) = (
-        fleet_api::attachments::delivered_feeds(subscription),
-        by_namespace(descriptions),
-    );
+    let (feeds, descriptions) = (Resolver::new(subscription).objects(), by_namespace(descriptions));
     let inputs = clusters.iter().map(|cluster| {
         let own = descriptions
             .get(meta::namespace(cluster.object))
@@ -189,7 +187,7 @@ pub(super) fn blocks(
     unavailable: Health,
     location: &Location,
 ) -> Vec<Block> {
-    let feeds = fleet_api::attachments::delivered_feeds(subscription);
+    let feeds = Resolver::new(subscription).objects();
     let mut columns: Vec<usize> = (0..feeds.len()).collect();
     columns.sort_by_cached_key(|index| {
         let states = || rows.iter().map(|it| &it.states[*index]);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use application::history::ObjectChange;
-use fleet_api::attachments::delivered_feeds;
+use fleet_api::resolver::Resolver;
 use fleet_status::overview::workload_resource;
 use serde_json::Value;
 
@@ -51,7 +51,8 @@ pub(super) async fn section(
     );
 
     let mut feeds = Vec::from_iter(
-        delivered_feeds(subscription)
+        Resolver::new(subscription)
+            .objects()
             .into_iter()
             .zip(group.states.iter())
             .filter(|it| !it.1.is_absent),

@@ -6,8 +6,9 @@ use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::change_set::{self, Hold, held_by};
 use fleet_api::feed::Feed;
 use fleet_api::overrides::belongs_to;
+use fleet_api::resolver::Resolver;
 use fleet_api::revisions::{self, Name, Origin, REVISIONS, Request};
-use fleet_api::{apps, copies, finalizers};
+use fleet_api::{apps, finalizers};
 use fleet_client::resolve::SHADOW;
 use fleet_client::{Hub, SubscriptionName};
 use k8s_client::{ListOptions, Patch};
@@ -86,7 +87,7 @@ impl Recorder {
         }
         let objects = Vec::from_iter(changes.iter().map(|it| applied::feed_of(it)));
         let is_reached = |it: &&Value| {
-            own.is_none_or(|own| meta::uid(own) != meta::uid(it) && !copies::is_application(it))
+            own.is_none_or(|own| meta::uid(own) != meta::uid(it) && !Resolver::new(it).is_application())
         };
         for other in all.iter().filter(is_reached) {
             let overrides = applied::objects_of(other).into_iter().filter(is_override);

@@ -5,6 +5,7 @@ use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{Hold, Verb};
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::feed::Feed;
+use fleet_api::resolver;
 use fleet_api::revisions::{Origin, Request, RevisionSpec};
 use fleet_client::resolve::ApiDiscovery;
 use fleet_client::{Hub, SubscriptionName};
@@ -123,8 +124,7 @@ impl Rollback<'_> {
         // An override, a chart or a directory can rename or drop an object of any feed.
         let may_drop_data = |object: &Value| {
             let feed = Feed::from_object(object);
-            let is_indirect =
-                is_override(&feed) || feed.is_chart() || fleet_api::attachments::is_attachment(&feed);
+            let is_indirect = is_override(&feed) || feed.is_chart() || !resolver::is_object(&feed);
             match [self.live, self.content].map(|it| it.find(object)) {
                 [before, after] if is_indirect => before != after,
                 [before, after] => {

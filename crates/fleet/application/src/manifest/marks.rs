@@ -2,7 +2,8 @@
 
 use fleet_api::feed::Feed;
 use fleet_api::overrides::{Override, is_override};
-use fleet_api::{attachments, secret};
+use fleet_api::resolver;
+use fleet_api::secret;
 use machinery::json::{entries, items};
 use machinery::meta;
 use serde_json::Value;
@@ -90,8 +91,7 @@ fn refuse(object: &Value) -> Result<(), String> {
     }
     // Other ciphertext may be meant for an operator that decrypts it.
     let is_encrypted_file = is_override(object) && Override::view(object).spec().values()["sops"].is_object();
-    if is_encrypted_file
-        || encoded_field(object).is_some() && !attachments::is_attachment(&Feed::from_object(object))
+    if is_encrypted_file || encoded_field(object).is_some() && resolver::is_object(&Feed::from_object(object))
     {
         refuse_ciphertext(object)
     } else {

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use distribution::attachment::Chunks;
 use distribution::render::kept;
-use fleet_api::apps::{HelmChart, Manifest};
+use fleet_api::apps::HelmChart;
+use fleet_api::chart_archive;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
-use fleet_api::{attachments, data, kubernetes};
+use fleet_api::{data, kubernetes};
 use fleet_client::Hub;
 use helm::Helm;
 use helm_plan::spec::{self, DesiredRelease};
@@ -121,15 +121,14 @@ impl Renderer<'_> {
 
     async fn archive(&self, chart: &Value, mut source: spec::Source) -> Result<Vec<u8>, String> {
         if let Some(digest) = source.archive() {
-            let attached = self.states.iter().find_map(|state| {
-                let feeds = state.feeds.iter().filter(|it| attachments::is_chart_archive(it));
-                let templates = feeds.flat_map(|it| state.templates.all(it));
-                Chunks::of_archive(templates.map(|it| Manifest::view(it).template()), &digest)?.join()
-            });
+            let attached = self
+                .states
+                .iter()
+                .find_map(|it| it.templates.archive(it.feeds.iter(), &digest));
             let delivered = || {
                 self.payloads
                     .values()
-                    .find_map(|it| attachments::archive_from_object(it, &digest))
+                    .find_map(|it| chart_archive::archive_from_object(it, &digest))
             };
             return attached
                 .or_else(delivered)

@@ -31,7 +31,8 @@ use fleet_api::apps::{
 };
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::overrides::{OVERRIDES, belongs_to};
-use fleet_api::{annotations, copies, finalizers, kubernetes, labels, names};
+use fleet_api::resolver::{Resolver, Slot};
+use fleet_api::{annotations, finalizers, kubernetes, labels, names};
 use fleet_client::Hub;
 use fleet_client::resolve::{ObjectRef, SHADOW};
 use k8s_client::{DeleteOptions, DryRun, ListOptions};
@@ -131,7 +132,7 @@ pub async fn plan(
         let feed = Feed::from_object(&desired.object);
         name.is_some_and(|name| {
             name.find(&subscriptions)
-                .is_some_and(|it| copies::owns(it, &feed))
+                .is_some_and(|it| Resolver::new(it).owns(&feed))
                 || crate::ownership::rival(name, &subscriptions, &feed).is_some()
         })
     };
@@ -354,19 +355,21 @@ impl Edit {
         self.resource != SUBSCRIPTIONS && !self.is_override()
     }
 
-    /// Returns the Subscription whose copy the edit writes.
-    fn owner(&self) -> Option<&str> {
-        meta::annotation(self.after.as_ref()?, copies::OWNER).filter(|_| self.resource != MANIFESTS)
+    /// Returns the slot that the edit writes.
+    fn slot(&self) -> Slot {
+        self.after
+            .as_ref()
+            .filter(|_| self.resource != MANIFESTS)
+            .map_or(Slot::Shared, Slot::of_shown)
     }
 
     /// Whether the edit changes what a Subscription delivers. `application` is the one that is applied.
     fn affects(&self, changed: &[Feed], subscription: &Value, application: Option<String>) -> bool {
         let key = meta::namespaced_name(subscription);
-        let reads = || match self.owner() {
-            Some(owner) => owner == key,
-            None if application.is_some_and(|it| it != key) && copies::is_application(subscription) => false,
-            None => !changed.iter().any(|it| copies::owns(subscription, it)),
-        };
+        let (content, slot) = (Resolver::new(subscription), self.slot());
+        let is_spared =
+            slot == Slot::Shared && application.is_some_and(|it| it != key) && content.is_application();
+        let reads = || !is_spared && changed.iter().all(|it| content.is_changed_by(&slot, it));
         self.is_override_of(subscription)
             || uses(&Feed::all_from_spec(subscription), changed) && (!self.is_template() || reads())
     }
@@ -433,14 +436,9 @@ impl Edits {
                         .map_err(Error::hub("cannot get a Payload"))?;
                 }
                 let mut subscription = Value::clone(subscription);
-                let key = meta::namespaced_name(&subscription);
-                for feed in self
-                    .0
-                    .iter()
-                    .filter(|it| it.owner() == Some(&key))
-                    .flat_map(Edit::feeds)
-                {
-                    meta::set_annotation(&mut subscription, &copies::annotation(&feed), "true");
+                let own = Slot::Private(meta::namespaced_name(&subscription));
+                for feed in self.0.iter().filter(|it| it.slot() == own).flat_map(Edit::feeds) {
+                    own.assign(&mut subscription, &feed);
                 }
                 // The overrides that are applied with a Subscription release all of its waiting overrides.
                 let owner = options.subscribe.as_ref().map(|it| &it.name);
@@ -633,8 +631,8 @@ impl Edits {
     fn apply_to(&self, resource: &ApiResource, mut objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
         for edit in self.0.iter().filter(|edit| edit.resource == *resource) {
             let mut after = edit.after.clone();
-            if let Some((after, owner)) = after.as_mut().zip(edit.owner()) {
-                copies::store_chart(after, owner);
+            if let Some(after) = &mut after {
+                edit.slot().assume(after);
             }
             let edited = after.as_ref().or(edit.before.as_ref()).map(meta::namespaced_name);
             objects.retain(|it| Some(meta::namespaced_name(it)) != edited);
@@ -666,10 +664,9 @@ fn mark_deleting(object: &Value) -> Value {
 
 /// Replaces a template's Manifest with the one that the edit would produce.
 fn apply_template_edit(edit: &Edit, templates: &mut FeedIndex) {
-    let feeds = edit.states().map(Feed::from_object);
-    let old = feeds
-        .flat_map(|feed| templates.all(&feed))
-        .find(|it| copies::owner(it) == edit.owner())
+    let old = edit
+        .states()
+        .find_map(|it| templates.in_slot(&Feed::from_object(it), edit.slot()))
         .cloned();
     if let Some(old) = &old {
         templates.remove(old);
@@ -692,11 +689,7 @@ fn apply_template_edit(edit: &Edit, templates: &mut FeedIndex) {
         (None, Some(old)) if meta::finalizers(old).next().is_some() => mark_deleting(old),
         (None, _) => return,
     };
-    if let Some(owner) = edit.owner() {
-        let name = copies::name(owner, &Feed::from_object(&new));
-        meta::set_text(&mut new, "name", &name);
-        copies::mark_manifest(&mut new, owner);
-    }
+    edit.slot().assume(&mut new);
     templates.insert(&Arc::new(new));
 }
 

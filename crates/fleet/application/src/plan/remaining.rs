@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use distribution::{Feed, FeedIndex};
 use fleet_api::apps::{HelmChart, Subscription};
+use fleet_api::clusters;
+use fleet_api::resolver::Resolver;
 use fleet_api::sources::Source;
-use fleet_api::{attachments, clusters};
 use machinery::meta;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
@@ -36,7 +37,7 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[(Value, 
                 .bound_namespaces()
                 .map(str::to_owned)
                 .collect(),
-            feeds: attachments::delivered_feeds(it),
+            feeds: Resolver::new(it).objects(),
         }
     }));
     for (source, feeds) in siblings {

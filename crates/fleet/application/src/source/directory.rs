@@ -3,14 +3,15 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use distribution::attachment::{self, Archives};
+use distribution::attachment;
 use distribution::cluster_path::ClusterPath;
 use distribution::directories::{Directories, Listing, Variant};
 use fleet_api::apps::HelmChart;
+use fleet_api::chart_archive::{self, Archives};
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use fleet_api::sources::Source;
-use fleet_api::{attachments, chart_version, clusters, labels};
+use fleet_api::{chart_version, clusters, labels};
 use fleet_client::Hub;
 use futures::StreamExt as _;
 use machinery::meta;
@@ -185,7 +186,7 @@ fn as_template(object: &Value) -> Value {
 fn has_range(object: &Value) -> bool {
     let version = HelmChart::view(object).spec().options().version();
     Feed::from_object(object).is_chart()
-        && attachments::archive_of(object).is_none()
+        && chart_archive::archive_of(object).is_none()
         && !version.is_some_and(|it| chart_version::is_exact(it.trim()))
 }
 

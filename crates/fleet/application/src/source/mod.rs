@@ -11,6 +11,7 @@ use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{Verb, held_by};
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
+use fleet_api::resolver::Resolver;
 use fleet_api::retention::{self, SOURCE_PERIOD};
 use fleet_api::revisions::Origin;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
@@ -310,9 +311,7 @@ impl<'a> Application<'a> {
         let unused = Vec::from_iter(
             dropped
                 .iter()
-                .filter(|it| {
-                    fleet_api::copies::owns(&live, it) || applied::find_user(all.iter(), it).is_none()
-                })
+                .filter(|it| Resolver::new(&live).owns(it) || applied::find_user(all.iter(), it).is_none())
                 .filter_map(|it| Some((applied::locate(&discovery, it).ok()?, Value::Null))),
         );
         hold::prune(hub, &unused, DryRunMode::No).await?;

@@ -13,7 +13,8 @@ use distribution::overrides::{deferred, policy};
 use distribution::render::{base, pack, release, retention, subscription, team};
 use distribution::rows::DescriptionRow;
 use distribution::{Feed, Next};
-use fleet_api::{apps, clusters, copies, kubernetes, labels, reasons};
+use fleet_api::resolver::{Resolver, Slot};
+use fleet_api::{apps, clusters, kubernetes, labels, reasons};
 use jiff::Timestamp;
 use k8s_client::controller::FailedAction;
 use k8s_client::{ObjectKey, Outcome};
@@ -119,11 +120,10 @@ impl Deployer {
             plan.actions.extend(subscription::guard_copies(object));
             plan.actions
                 .extend(retention::plan_default(object, self.retain_data.as_deref()));
-        } else if bases.is_empty() && copies::has_any(object) {
-            let owner = meta::namespaced_name(object);
+        } else if bases.is_empty() && Resolver::new(object).owns_any() {
             plan.actions.splice(
                 ..0,
-                copy::delete_all(self.indexes().templates().copies_of(&owner)),
+                copy::delete_all(self.indexes().templates().private_to(object)),
             );
         }
         (plan, is_retained.get())
@@ -348,7 +348,7 @@ impl Deployer {
             bases: &bases,
             in_use: self.in_use,
         });
-        if let Some((namespace, name)) = copies::owner(&object).and_then(|it| it.split_once('/')) {
+        if let Some((namespace, name)) = Slot::of_stored(&object).owner().and_then(|it| it.split_once('/')) {
             let owner = self.shared.cache(&apps::SUBSCRIPTIONS).get(Some(namespace), name);
             plan = copy::collect(&object, owner.as_deref(), self.shared.env.now(), plan);
         }

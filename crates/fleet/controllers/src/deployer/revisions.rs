@@ -15,8 +15,9 @@ use distribution::rollout;
 use fleet_api::annotations::APPLIED_OBJECTS;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::kubernetes::SECRETS;
+use fleet_api::resolver::Resolver;
 use fleet_api::revisions::{INPUTS, Name, REVISIONS, Request, writer};
-use fleet_api::{copies, labels, reasons};
+use fleet_api::{labels, reasons};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_client::controller::Action;
 use k8s_client::{Error, ListOptions, ObjectKey, Outcome};
@@ -219,7 +220,8 @@ impl Deployer {
             return None;
         }
         let is_team = tenancy.owner(namespace).bounds().is_some();
-        let applied = copies::applied_objects(subscription)
+        let applied = Resolver::new(subscription)
+            .applied()
             .into_iter()
             .filter_map(|feed| {
                 let resource = fleet_api::overrides::resource_of(&feed)?;
@@ -509,7 +511,7 @@ impl Deployer {
         );
         let mut unmarked = self.shared.cache(&SUBSCRIPTIONS).list();
         unmarked.retain(|it| {
-            !copies::is_application(it) && owners.contains(&(meta::namespace(it), meta::uid(it)))
+            !Resolver::new(it).is_application() && owners.contains(&(meta::namespace(it), meta::uid(it)))
         });
         for subscription in unmarked {
             let version = meta::resource_version(&subscription);

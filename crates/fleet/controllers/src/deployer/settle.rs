@@ -12,6 +12,7 @@ use distribution::ordering::change_set::{self, ChangeSetState};
 use fleet_api::apps::Subscription;
 use fleet_api::change_set::{completed, count};
 use fleet_api::overrides::Override;
+use fleet_api::resolver::Resolver;
 use fleet_api::{apps, overrides};
 use k8s_client::{Change, ObjectKey, Outcome};
 use machinery::meta;
@@ -121,7 +122,7 @@ impl Deployer {
         // the template of one that an application has dropped may be another's by now.
         if apps::Base::view(inputs.base).spec().feeds() != Subscription::view(subscription).spec().feeds()
             && Feed::all_from_spec(inputs.base) != Feed::all_from_spec(subscription)
-            && (fleet_api::copies::is_application(subscription)
+            && (Resolver::new(subscription).is_application()
                 || Subscription::view(subscription)
                     .status()
                     .bound_namespaces()

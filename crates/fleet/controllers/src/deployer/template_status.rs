@@ -12,7 +12,8 @@ use distribution::Feed;
 use distribution::revision::version::Version;
 use distribution::status::{self, template};
 use fleet_api::apps::Manifest;
-use fleet_api::{apps, copies, kstatus, reasons};
+use fleet_api::resolver::Resolver;
+use fleet_api::{apps, kstatus, reasons};
 use k8s_client::controller::Plan;
 use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
@@ -156,8 +157,7 @@ impl Deployer {
         users.retain(|it| {
             !meta::is_deleting(it)
                 && self.tenancy().may_hold(meta::namespace(it), &feed)
-                && apps::Subscription::view(it).has_feed(&feed)
-                && copies::reads(it, manifest)
+                && Resolver::new(it).delivers(&feed, manifest)
         });
         users
     }

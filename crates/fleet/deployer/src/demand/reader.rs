@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use distribution::attachment::Chunks;
 use distribution::directories::Loaded;
-use fleet_api::feed::Feed;
 use fleet_api::rollouts::ROLLOUTS;
 use fleet_api::teams::{self, Tenancy};
-use fleet_api::{apps, attachments, clusters, copies, kubernetes, labels};
+use fleet_api::{apps, clusters, kubernetes};
 use futures::future::BoxFuture;
 use k8s_client::{Client, ListOptions};
 use machinery::{ApiResource, meta};
@@ -94,22 +92,11 @@ impl Reader {
         Ok(Tenancy::new(&teams, &namespaces))
     }
 
-    /// Returns `None` while they are being replaced, or if they were edited.
+    /// Returns `None` if it has none, while they are being replaced, or if they were edited.
     async fn read_directories(&self, subscription: &Value) -> Result<Option<Arc<Loaded>>, String> {
-        let feeds = Feed::all_from_spec(subscription);
-        let names = Vec::from_iter(
-            feeds
-                .iter()
-                .filter(|it| attachments::is_directories(it))
-                .map(|it| &*it.name),
-        );
-        let options = ListOptions::labels(format!(
-            "{}={},{} in ({})",
-            labels::CONFIG_NAMESPACE,
-            meta::namespace(subscription),
-            labels::CONFIG_NAME,
-            names.join(",")
-        ));
+        let Some(options) = Loaded::selector(subscription).map(ListOptions::labels) else {
+            return Ok(None);
+        };
         let listed = self
             .client
             .list_all(&apps::MANIFESTS, Some(&self.reserved_namespace), &options)
@@ -117,11 +104,7 @@ impl Reader {
         let manifests = listed
             .map_err(|error| format!("cannot list manifests: {}", Chain(&error)))?
             .items;
-        let own = manifests.iter().filter(|it| copies::reads(subscription, it));
-        Ok(
-            Chunks::of_directories(own.map(|it| apps::Manifest::view(it).template()))
-                .and_then(|it| Loaded::new(&it)),
-        )
+        Ok(Loaded::resolve(subscription, &manifests))
     }
 
     async fn directories(&self, subscriptions: &[Value], known: &Directories) -> Result<Directories, String> {
@@ -130,10 +113,7 @@ impl Reader {
             let (uid, version) = (meta::uid(subscription), meta::resource_version(subscription));
             let loaded = match known.get(uid).filter(|it| it.0 == version) {
                 Some((_, loaded)) => Some(Arc::clone(loaded)),
-                None if attachments::has_directories(subscription) => {
-                    self.read_directories(subscription).await?
-                }
-                None => None,
+                None => self.read_directories(subscription).await?,
             };
             all.extend(loaded.map(|it| (uid.to_owned(), (version.to_owned(), it))));
         }

@@ -1,9 +1,9 @@
-//! Deletes the [copies] that no application reads.
+//! Deletes the private templates and HelmCharts that no application reads.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleet_api::copies;
+use fleet_api::resolver::Resolver;
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::Value;
@@ -25,7 +25,7 @@ pub fn delete_all<'a>(copies: impl Iterator<Item = &'a Arc<Value>>) -> Vec<Actio
 
 /// Returns the plan that deletes a copy which an interrupted write has left, and otherwise `plan`.
 pub fn collect(copy: &Value, owner: Option<&Value>, now: Timestamp, mut plan: Plan) -> Plan {
-    if meta::is_deleting(copy) || owner.is_some_and(|it| copies::reads(it, copy)) {
+    if meta::is_deleting(copy) || owner.is_some_and(|it| Resolver::new(it).reads(copy)) {
         return plan;
     }
     let created = meta::creation_timestamp(copy).parse().unwrap_or(now);
@@ -49,11 +49,13 @@ mod tests {
         let created: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         let mut copy =
             json!({"kind": "HelmChart", "metadata": {"name": "web", "creationTimestamp": created}});
-        let listed = copies::annotation(&Feed::from_object(&copy));
-        copies::store_chart(&mut copy, "shop/staging");
-        let owner =
-            json!({"metadata": {"namespace": "shop", "name": "staging", "annotations": {listed: "true"}}});
         let recreated = json!({"metadata": {"namespace": "shop", "name": "staging"}});
+        let (slot, mut owner) = (
+            fleet_api::resolver::Slot::Private("shop/staging".into()),
+            recreated.clone(),
+        );
+        slot.assign(&mut owner, &Feed::from_object(&copy));
+        slot.assume(&mut copy);
         for (owner, age, is_deleted) in [
             (Some(&owner), GRACE, false),
             (Some(&recreated), GRACE, true),

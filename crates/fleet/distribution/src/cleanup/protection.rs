@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::{annotations, apps, copies, finalizers, labels};
+use fleet_api::resolver::Resolver;
+use fleet_api::{annotations, apps, finalizers, labels};
 use machinery::{ApiResource, meta};
 use serde_json::{Map, Value, json};
 
@@ -131,10 +132,13 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
 /// Subscriptions take precedence, and then existing labels.
 fn labels(view: &View<'_>) -> Map<String, Value> {
     let target = Feed::from_template(view.template);
+    let subscriptions = BTreeMap::from_iter(view.subscriptions.iter().map(|it| (meta::uid(it), &**it)));
     let reads = |base: &BaseRow| {
-        let uid = base.subscription_uid.as_deref();
-        let subscription = view.subscriptions.iter().find(|it| Some(meta::uid(it)) == uid);
-        copies::reads(subscription.map_or(&Value::Null, |it| it), view.template)
+        let subscription = base
+            .subscription_uid
+            .as_deref()
+            .and_then(|it| subscriptions.get(it).copied());
+        Resolver::new(subscription.unwrap_or(&Value::Null)).reads(view.template)
     };
     let using = view
         .bases
@@ -181,19 +185,14 @@ fn scope_labels(view: &View<'_>) -> Map<String, Value> {
     changes
 }
 
-/// Returns whether an object lists the template among its feeds.
-fn uses(object: &Value, template: Option<&Feed>) -> bool {
-    template.is_some_and(|target| {
-        let feeds = Subscription::view(object).spec().feeds().as_slice();
-        feeds.iter().any(|feed| target.is_same_as_json(feed))
-    })
-}
-
 /// Returns the Subscriptions that use the template and are not terminating.
 fn users<'a>(view: &View<'a>) -> Vec<&'a Arc<Value>> {
     let target = Feed::from_template(view.template);
     let using = |it: &&Arc<Value>| {
-        !meta::is_deleting(it) && uses(it, target.as_ref()) && copies::reads(it, view.template)
+        !meta::is_deleting(it)
+            && target
+                .iter()
+                .any(|feed| Resolver::new(it).delivers(feed, view.template))
     };
     view.subscriptions.iter().filter(using).collect()
 }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
 use fleet_api::apps::{Globalization, HelmChartSpec, OverrideConfigView, OverrideType};
+use fleet_api::resolver;
 
 use fleet_api::annotations::CHANGE_SET;
 use fleet_api::overrides::is_override;
@@ -222,7 +223,8 @@ pub fn chart(
     let mut chart = frozen.clone();
     if let Some((policy, item)) = last.filter(|_| changes.is_object()) {
         patch::merge_patch(&mut chart, &changes);
-        if fleet_api::attachments::archive_of(&chart).is_some() && changes["spec"].get("version").is_some() {
+        if fleet_api::chart_archive::archive_of(&chart).is_some() && changes["spec"].get("version").is_some()
+        {
             let problem = format!("{feed} has no chart repository, so it has only one version");
             return Err(error(policy, item, Problem::Patch(problem)));
         }
@@ -325,8 +327,7 @@ pub(crate) fn strip(document: &mut Value) {
 
 /// Removes the HelmChart metadata that changes when the chart is used, which would otherwise trigger updates.
 pub(crate) fn strip_chart(chart: &mut Value) {
-    fleet_api::copies::show_chart(chart);
-    fleet_api::copies::unmark(chart);
+    resolver::strip(chart);
     let Some(metadata) = chart.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
     };

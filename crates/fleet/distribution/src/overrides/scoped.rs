@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use fleet_api::clusters;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::overrides::{OVERRIDES, Override, OverrideSpecView, belongs_to};
-use fleet_api::{attachments, clusters};
+use fleet_api::resolver;
 use gotemplate::Template;
 use machinery::json::text;
 use machinery::resource::split_api_version;
@@ -35,7 +36,7 @@ pub fn resolve(
         let (spec, feeds) = (Override::view(object).spec(), Feed::all_from_spec(subscription));
         let contents = contents(object, &feeds, lookup).unwrap_or_else(|problem| {
             // With directories, no single feed is in every cluster.
-            let count = if feeds.iter().any(attachments::is_directories) {
+            let count = if resolver::varies_by_cluster(&feeds) {
                 feeds.len()
             } else {
                 1

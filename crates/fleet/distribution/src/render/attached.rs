@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
 use fleet_api::attachments;
+use fleet_api::chart_archive;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::Digest;
+use fleet_api::resolver;
 use serde_json::Value;
 
 use super::object::{RenderCache, RenderedObject};
@@ -35,7 +37,7 @@ pub(super) struct Selection<'a> {
 }
 
 fn objects<'a>(templates: &'a [(&'a Feed, &'a Value)]) -> impl Iterator<Item = &'a Value> {
-    let attached = templates.iter().filter(|it| attachments::is_attachment(it.0));
+    let attached = templates.iter().filter(|it| !resolver::is_object(it.0));
     attached.map(|it| Manifest::view(it.1).template())
 }
 
@@ -66,10 +68,7 @@ impl<'a> Attached<'a> {
     /// Why the cluster has no directory.
     pub(super) fn select(&self, cluster: Option<&Value>) -> Result<Selection<'_>, String> {
         let Some(directories) = &self.directories else {
-            let templates = self
-                .templates
-                .iter()
-                .filter(|it| !attachments::is_attachment(it.0));
+            let templates = self.templates.iter().filter(|it| resolver::is_object(it.0));
             return Ok(Selection {
                 templates: templates.copied().collect(),
                 directory: None,
@@ -96,7 +95,7 @@ impl<'a> Attached<'a> {
     ) -> Result<Arc<RenderedObject>, String> {
         let is_supported = |it: &Value| {
             sync::deployer_of(it) == sync::Deployer::Hub
-                || ManagedCluster::view(it).has_feature(attachments::CHART_FEATURE)
+                || ManagedCluster::view(it).has_feature(chart_archive::CHART_FEATURE)
         };
         if !cluster.is_some_and(is_supported) {
             return Err(format!(
@@ -105,7 +104,7 @@ impl<'a> Attached<'a> {
         }
         let load = |chunks: Chunks<'_>| {
             let render = || {
-                let object = attachments::archive_object(digest, &chunks.join()?);
+                let object = chart_archive::archive_object(digest, &chunks.join()?);
                 Some(RenderedObject::new(&object, Applied::default()))
             };
             match self.cache {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Description;
-use fleet_api::attachments;
 use fleet_api::base_state::{BaseState, Progress};
+use fleet_api::chart_archive;
 use fleet_api::entry::{Digest, Entry};
 use fleet_api::payloads::Grant;
 use fleet_api::run::RUN_ID;
@@ -28,8 +28,8 @@ const TEXT_LIMIT: usize = 500;
 /// The annotations that are kept in sync on a Description.
 const SYNCED_ANNOTATIONS: [&str; 7] = [
     fleet_api::retention::PERIOD,
-    attachments::DIRECTORY,
-    attachments::CHART_ARCHIVES,
+    annotations::DIRECTORY,
+    chart_archive::CHART_ARCHIVES,
     annotations::MOVED_OBJECTS,
     annotations::VERSION,
     annotations::OVERRIDES,

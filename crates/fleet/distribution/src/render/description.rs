@@ -6,10 +6,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use fleet_api::apps::Description;
 use fleet_api::apps::Manifest;
+use fleet_api::chart_archive;
 use fleet_api::chart_values::SealedValues;
 use fleet_api::payloads::Grant;
 use fleet_api::teams::{self, Owner};
-use fleet_api::{annotations, apps, attachments, entry, finalizers};
+use fleet_api::{annotations, apps, entry, finalizers};
 use machinery::meta::{self, OwnerReference};
 use serde_json::{Map, Value, json};
 
@@ -95,7 +96,7 @@ pub(super) fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<R
             meta::set_label(description, teams::LABEL, &bounds.team);
         }
         if let Some(directory) = selection.directory {
-            meta::set_annotation(description, attachments::DIRECTORY, directory);
+            meta::set_annotation(description, annotations::DIRECTORY, directory);
         }
     }
     Ok(rendered)
@@ -124,7 +125,7 @@ impl Rendered {
             if let Some(bounds) = owner.bounds() {
                 team::check_chart(bounds, feed, &chart).map_err(RenderError::Team)?;
             }
-            if let Some(digest) = attachments::archive_of(&chart) {
+            if let Some(digest) = chart_archive::archive_of(&chart) {
                 archives.push(
                     attached
                         .archive(feed, &digest, cluster(view))
@@ -139,7 +140,7 @@ impl Rendered {
         if let Some(grant) = Grant::new(archives.iter().map(|it| &it.digest)) {
             let entries = Vec::from_iter(archives.iter().map(|it| it.reference_with(Map::new())));
             let entries = Vec::from_iter(entries.iter().filter_map(Value::as_str)).join(",");
-            meta::set_annotation(&mut helm, attachments::CHART_ARCHIVES, &entries);
+            meta::set_annotation(&mut helm, chart_archive::CHART_ARCHIVES, &entries);
             self.grants.push(grant);
         }
         if let Some(is_stored) = view.packing.stored {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use fleet_api::chart_archive;
+use fleet_api::entry;
 use fleet_api::payloads::PAYLOADS;
-use fleet_api::{attachments, entry};
 use serde_json::Value;
 
 use super::attached::Attached;
@@ -31,7 +32,7 @@ pub fn plan(view: &View<'_>, templates: &[(&Feed, &Value)], is_stored: IsStored<
     for (feed, manifest) in selected.as_ref().map_or(templates, |it| &it.templates) {
         for overrides in [view.overrides, &undivided] {
             let rendered = if feed.is_chart() {
-                attachments::archive_of(manifest)
+                chart_archive::archive_of(manifest)
                     .and_then(|it| attached.archive(feed, &it, cluster(view)).ok())
             } else {
                 let input = Input {

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
-use fleet_api::{
-    annotations, apps, change_set, copies, finalizers, labels, reasons, retention, revisions, settle,
-};
+use fleet_api::resolver::{self, Resolver};
+use fleet_api::{annotations, apps, change_set, finalizers, labels, reasons, retention, revisions, settle};
 use machinery::meta;
 use serde_json::{Map, Value, json};
 
@@ -50,7 +49,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     let finalizer = add_finalizer(subscription, finalizers::APP);
     let is_new = finalizer.is_some();
     let features = [
-        Some(copies::FEATURE),
+        Some(resolver::FEATURE),
         view.records_revisions.then_some(revisions::FEATURE),
     ];
     let features = Vec::from_iter(features.into_iter().flatten()).join(",");
@@ -157,12 +156,7 @@ pub fn take_leading_writes(plan: &mut Plan) -> (Vec<Action>, Vec<Vec<Action>>) {
 /// Returns the patch that gives a Subscription its [guard](change_set::Guard) while it has copies or attachments, and no
 /// other change set.
 pub fn guard_copies(subscription: &Value) -> Option<Action> {
-    let has_attachments = || {
-        Feed::all_from_spec(subscription)
-            .iter()
-            .any(fleet_api::attachments::is_attachment)
-    };
-    let is_needed = copies::has_any(subscription) || has_attachments();
+    let is_needed = Resolver::new(subscription).needs_support();
     let patch = change_set::Guard { is_needed }.patch(subscription)?;
     Some(Action::patch(&apps::SUBSCRIPTIONS, subscription, patch))
 }

@@ -2,15 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use fleet_api::attachments;
 use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
 
 use super::Content;
 use super::version::Version;
-use crate::attachment::Chunks;
-use crate::directories::Directories;
+use crate::directories;
 use crate::feed::Feed;
 
 /// A template or override in two states. `None` where it is absent.
@@ -32,10 +30,8 @@ impl ObjectChange {
 
     /// Such as `changed Deployment shop/web (nginx:1.29)`.
     pub fn summary(&self) -> String {
-        if attachments::is_chart_archive(&self.feed) {
-            return format!("{} the files of a chart", self.verb());
-        } else if attachments::is_directories(&self.feed) {
-            return self.directories_summary();
+        if let Some(subject) = directories::describe_input(self) {
+            return format!("{} {subject}", self.verb());
         }
         let [old, new] = [&self.before, &self.after].map(|template| {
             let containers = template
@@ -47,27 +43,6 @@ impl ObjectChange {
             return format!("{} {}", self.verb(), self.feed);
         }
         format!("{} {} ({})", self.verb(), self.feed, new.join(", "))
-    }
-
-    /// Names the first directories that have changed, unless the attachment takes several templates.
-    fn directories_summary(&self) -> String {
-        const NAMED: usize = 5;
-        let read = |it: &Option<Value>| Directories::from_chunks(&Chunks::of_directories(it.iter())?);
-        let [before, after] = [&self.before, &self.after].map(|it| read(it).unwrap_or_default());
-        let changed = after.changed_since(&before);
-        let more = changed
-            .len()
-            .checked_sub(NAMED)
-            .filter(|it| *it > 0)
-            .map(|it| format!(" and {it} others"));
-        let named = changed[..changed.len().min(NAMED)].join(", ");
-        format!(
-            "{} the directories {named}{}",
-            self.verb(),
-            more.unwrap_or_default()
-        )
-        .trim_end()
-        .to_owned()
     }
 }
 

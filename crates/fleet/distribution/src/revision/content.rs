@@ -2,7 +2,7 @@
 
 use fleet_api::annotations::{FEED_PROTECTION, KUBECTL_LAST_APPLIED};
 use fleet_api::apps::{Globalization, MANIFESTS, Manifest, Subscription};
-use fleet_api::copies;
+use fleet_api::resolver;
 use machinery::json::strings;
 use machinery::meta;
 use serde::{Deserialize, Serialize};
@@ -32,8 +32,7 @@ pub struct Content {
 
 /// Returns a template or override without the fields that servers and controllers add.
 pub fn normalize(mut object: Value) -> Value {
-    copies::show_chart(&mut object);
-    copies::unmark(&mut object);
+    resolver::strip(&mut object);
     let feed = Feed::from_object(&object);
     let is_override = fleet_api::overrides::resource_of(&feed).is_some();
     let overridden = Globalization::view(&object).target().kind;

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use fleet_api::apps::{Manifest, SUBSCRIPTIONS};
 use fleet_api::kubernetes::SECRETS;
+use fleet_api::labels;
+use fleet_api::resolver::Resolver;
 use fleet_api::revisions::{self, Origin, REVISIONS, RevisionSpec};
 use fleet_api::run::When;
-use fleet_api::{copies, labels};
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -59,7 +60,7 @@ pub fn has_history<'a>(
 ) -> bool {
     let scope = labels::scope(&meta::namespaced_name(subscription));
     has_rollout
-        || copies::is_application(subscription)
+        || Resolver::new(subscription).is_application()
         || revisions::Name::current(subscription).is_some()
         || templates.any(|it| {
             meta::label(it, &scope) == Some(labels::SCOPE_WRITTEN)

@@ -96,7 +96,7 @@ fn reconstruct(
     }
     // An archive is not among a Description's entries.
     let is_incomplete = |(feed, it): &(Feed, Value)| {
-        it.is_null() || feed.is_chart() && fleet_api::attachments::archive_of(it).is_some()
+        it.is_null() || feed.is_chart() && fleet_api::chart_archive::archive_of(it).is_some()
     };
     if templates.iter().any(is_incomplete) {
         return None;

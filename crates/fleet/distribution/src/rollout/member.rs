@@ -7,7 +7,8 @@ use fleet_api::apps::Subscription;
 use fleet_api::base_state::{BaseState, Progress};
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::pause::Pause;
-use fleet_api::{annotations, apps, attachments, clusters, proxies};
+use fleet_api::resolver;
+use fleet_api::{annotations, apps, clusters, proxies};
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -179,13 +180,13 @@ impl Member {
         }
         // There is one Description for charts and one for all other feeds. A directory always has the second.
         let is_needed = |is_helm: bool| {
-            if index.feeds.iter().any(attachments::is_directories) {
+            if resolver::varies_by_cluster(&index.feeds) {
                 return !is_helm;
             }
             index
                 .feeds
                 .iter()
-                .any(|it| it.is_chart() == is_helm && !attachments::is_attachment(it))
+                .any(|it| it.is_chart() == is_helm && resolver::is_object(it))
         };
         let is_missing = |is_helm: bool| {
             is_needed(is_helm) && self.descriptions.iter().all(|it| it.state.is_helm != is_helm)

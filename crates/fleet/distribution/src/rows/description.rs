@@ -133,7 +133,7 @@ impl DescriptionRow {
             content,
             objects,
             is_helm: view.is_helm(),
-            has_directory: meta::annotation(description, fleet_api::attachments::DIRECTORY).is_some(),
+            has_directory: meta::annotation(description, fleet_api::annotations::DIRECTORY).is_some(),
             is_deleting: meta::is_deleting(description),
             is_paused: fleet_api::pause::in_effect(description).is_some(),
             is_success: view.is_success(),

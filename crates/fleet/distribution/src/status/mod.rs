@@ -25,7 +25,8 @@ use std::sync::Arc;
 use fleet_api::apps::Subscription;
 use fleet_api::base_state::BaseState;
 use fleet_api::cause::{Cause, Message, Reason};
-use fleet_api::{apps, attachments, labels, reasons, revisions};
+use fleet_api::resolver;
+use fleet_api::{apps, labels, reasons, revisions};
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::{conditions, meta};
@@ -331,9 +332,7 @@ impl Aggregate {
         let mut entries = Vec::new();
         for (index, feed) in feeds.iter().enumerate() {
             let reports = Vec::from_iter(by_group.iter().map(|it| &it[index]));
-            if attachments::is_attachment(feed)
-                || !reports.is_empty() && reports.iter().all(|it| it.is_absent)
-            {
+            if !resolver::is_object(feed) || !reports.is_empty() && reports.iter().all(|it| it.is_absent) {
                 continue;
             }
             aggregate.add_feed(view, &clusters, feed, &reports);
@@ -541,7 +540,7 @@ fn unavailable(feed: &Feed, state: String) -> Message {
 fn object_count(feeds: &[Feed]) -> usize {
     feeds
         .iter()
-        .filter(|it| !it.is_chart() && !attachments::is_attachment(it))
+        .filter(|it| !it.is_chart() && resolver::is_object(it))
         .count()
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use fleet_api::apps::{Description, DescriptionPhase, ManifestStatus, ManifestStatusView};
 use fleet_api::cause::{self, Message, Reason};
-use fleet_api::{annotations, attachments, reasons};
+use fleet_api::resolver;
+use fleet_api::{annotations, reasons};
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::workload::{Counts, desired_replicas};
@@ -182,7 +183,7 @@ impl<'a> ClusterReport<'a> {
         }
         let has_directory = self.descriptions.iter().any(|it| it.has_directory);
         let is_listed = || self.descriptions.iter().any(|it| it.content.find(feed).is_some());
-        if attachments::is_attachment(feed) || has_directory && !is_listed() {
+        if !resolver::is_object(feed) || has_directory && !is_listed() {
             return FeedReport {
                 is_absent: true,
                 ..FeedReport::default()

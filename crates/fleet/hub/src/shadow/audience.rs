@@ -5,16 +5,18 @@
 //! Other callers need only the permissions on templates. For a Team's members, [`teams`](super::teams) has the rules.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use extension::delegated::cache;
 use fleet_api::apps::{Manifest, SUBSCRIPTIONS};
 use fleet_api::feed::Feed;
-use fleet_api::{copies, labels, teams};
+use fleet_api::teams;
 use kube_http::UserInfo;
 use kube_http::authz::Attributes;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
 
+use super::subscriptions::{Filter, Row};
 use super::{Context, Shadow};
 
 const OWNED: &str = "the template belongs to that Subscription";
@@ -22,8 +24,8 @@ const OWNED: &str = "the template belongs to that Subscription";
 /// The Subscriptions with objects in the request's namespaces, by whether the caller has a permission on them.
 #[derive(Default)]
 pub(super) struct Audience {
-    allowed: Vec<Value>,
-    denied: Vec<Value>,
+    allowed: Vec<Arc<Row>>,
+    denied: Vec<Arc<Row>>,
     /// The namespaces in which the caller is confined.
     namespaces: BTreeSet<String>,
 }
@@ -34,11 +36,12 @@ impl Audience {
         let is_confined = self
             .namespaces
             .contains(meta::namespace(Manifest::view(manifest).template()));
-        let is_user =
-            |it: &&Value| copies::is_application(it) && delivers(it, manifest) || has_written(it, manifest);
+        let is_user = |it: &&Arc<Row>| {
+            it.content().is_application() && delivers(it, manifest) || has_written(it, manifest)
+        };
         is_confined
             .then(|| self.denied.iter().find(is_user))?
-            .map(meta::namespaced_name)
+            .map(|it| it.key())
     }
 
     /// Returns the application for which a Manifest is withheld from the caller.
@@ -52,17 +55,14 @@ impl Audience {
     }
 }
 
-fn delivers(subscription: &Value, manifest: &Value) -> bool {
-    copies::wants(
-        subscription,
-        &Feed::from_object(Manifest::view(manifest).template()),
-    ) && copies::reads(subscription, manifest)
+fn delivers(subscription: &Row, manifest: &Value) -> bool {
+    subscription.wants(&Feed::from_object(Manifest::view(manifest).template()))
+        && subscription.content().reads(manifest)
 }
 
 /// Whether a Manifest was written through a Subscription's kubeconfig, and the Subscription has no copy instead.
-fn has_written(subscription: &Value, manifest: &Value) -> bool {
-    let label = labels::scope(&meta::namespaced_name(subscription));
-    meta::label(manifest, &label) == Some(labels::SCOPE_WRITTEN) && copies::reads(subscription, manifest)
+fn has_written(subscription: &Row, manifest: &Value) -> bool {
+    subscription.content().has_written(manifest) && subscription.content().reads(manifest)
 }
 
 /// Returns a permission on the Subscription `NAMESPACE/NAME`, or on all of them for an empty key.
@@ -79,28 +79,33 @@ impl Shadow {
             return Ok(audience);
         }
         let spans_namespaces = ctx.resource().namespaced && ctx.namespace().is_empty();
-        for subscription in self.all_subscriptions(ctx).await?.iter() {
-            let mut namespaces = BTreeSet::from_iter(
-                Feed::all_from_spec(subscription)
-                    .into_iter()
-                    .map(|it| it.namespace),
-            );
+        let filter = if spans_namespaces {
+            Filter::All
+        } else {
+            Filter::Namespace(ctx.namespace())
+        };
+        for subscription in self.subscriptions.find(filter, ctx.freshness()).await? {
+            let mut namespaces =
+                BTreeSet::from_iter(subscription.feeds.iter().map(|it| it.namespace.clone()));
             namespaces.retain(|it| spans_namespaces || it == ctx.namespace());
             if namespaces.is_empty() {
                 continue;
             }
-            let key = meta::namespaced_name(subscription);
+            let key = subscription.key();
             let may_patch = self.may_patch(ctx.user, &key).await?;
             if may_patch {
-                let home = self.client.get_namespace(meta::namespace(subscription)).await?;
+                let home = self
+                    .client
+                    .get_namespace(meta::namespace(&subscription.object))
+                    .await?;
                 if home.as_deref().and_then(teams::of).is_none() {
                     audience.namespaces.extend(namespaces);
                 }
             }
             if may_patch || verb != "patch" && self.client.allows(ctx.user, &permission(verb, &key)).await? {
-                audience.allowed.push(subscription.clone());
+                audience.allowed.push(subscription);
             } else {
-                audience.denied.push(subscription.clone());
+                audience.denied.push(subscription);
             }
         }
         Ok(audience)
@@ -121,6 +126,14 @@ impl Shadow {
     /// Refuses a request for a Manifest that is withheld from the caller. An application may still add its own object
     /// of that name, which inherits nothing.
     pub(super) async fn require_audience(&self, ctx: &Context<'_>, manifest: &Value) -> Result<(), ApiError> {
+        // What the caller's own application delivers is never withheld, so the others need no access review.
+        if let Some(scope) = &ctx.application
+            && scope.has_feed(&Feed::from_object(Manifest::view(manifest).template()))
+            && scope.content().reads(manifest)
+            && self.require_reader(ctx, &scope.key).await.is_ok()
+        {
+            return Ok(());
+        }
         match self.audience(ctx, "get").await?.withholder(manifest) {
             Some(key) if !self.is_foreign(ctx, manifest).await? => {
                 Err(permission("get", &key).forbidden(ctx.user, OWNED))
@@ -154,7 +167,7 @@ impl Shadow {
         let reason = "the watch would include its templates; use the kubeconfig of your Subscription";
         match &ctx.application {
             Some(scope) => self.require_reader(ctx, &scope.key).await,
-            None => Err(permission("get", &meta::namespaced_name(other)).forbidden(ctx.user, reason)),
+            None => Err(permission("get", &other.key()).forbidden(ctx.user, reason)),
         }
     }
 

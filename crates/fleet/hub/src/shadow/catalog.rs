@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
 use fleet_api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAMESPACE, CONFIG_VERSION};
+use fleet_api::resolver::Slot;
 use k8s_client::DiscoveredResource;
 use machinery::json::list;
 use machinery::resource::ALL_VERBS;
@@ -319,7 +320,7 @@ pub(crate) fn summary(manifest: Value) -> Value {
         meta::namespace(object),
         meta::name(object),
     );
-    let is_copy = fleet_api::copies::owner(&manifest).is_some();
+    let is_copy = Slot::of_stored(&manifest).is_private();
     let mut summary = json!({
         "metadata": {"name": name, "namespace": metadata["namespace"], "resourceVersion": metadata["resourceVersion"]},
         "group": label(CONFIG_GROUP), "version": meta::annotation(&manifest, CONFIG_VERSION).unwrap_or(label(CONFIG_VERSION)), "kind": label(CONFIG_KIND), "plural": plural,

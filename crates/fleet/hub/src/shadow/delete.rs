@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use fleet_api::apps::Manifest;
+use fleet_api::resolver::Slot;
 use http::{Response, StatusCode};
 use kube_http::Body;
 use kube_http::options::{DeleteOptions, ListOptions};
@@ -120,7 +121,7 @@ impl Shadow {
         if let Some(scope) = ctx
             .application
             .as_ref()
-            .filter(|_| fleet_api::copies::owner(manifest).is_some() && !request.options.dry_run)
+            .filter(|_| Slot::of_stored(manifest).is_private() && !request.options.dry_run)
         {
             self.forget_copy(scope, manifest).await?;
         }

@@ -5,11 +5,13 @@
 //! Subscription also adds each written template to its feeds, and hides all other templates. It labels its Manifests so
 //! that lists and watches can select them. Feeds are written as the caller.
 
+use std::sync::Arc;
+
 use clock::fnv1a;
 use fleet_api::apps::Manifest;
 use fleet_api::apps::Subscription;
-use fleet_api::copies;
 use fleet_api::feed::Feed;
+use fleet_api::resolver::Resolver;
 use kube_http::UserInfo;
 use machinery::{ApiError, ApiResource, Reason, meta};
 use serde_json::{Value, json};
@@ -17,6 +19,7 @@ use serde_json::{Value, json};
 use super::audience::permission;
 use super::hub_client::HubClient;
 use super::ownership::{Placement, content};
+use super::subscriptions::{Freshness, Row};
 use super::{Context, Shadow};
 
 /// The number of attempts at a write that conflicts with another writer, such as the Subscription's controllers.
@@ -30,50 +33,36 @@ pub(super) struct Scope {
     /// The key of the label on its Manifests.
     pub(super) label: String,
     /// `None` if it does not exist or is terminating.
-    pub(super) subscription: Option<Value>,
-    /// The request's [`copies::COMMAND_PARAMETER`].
-    pub(super) command: Option<String>,
+    pub(super) subscription: Option<Arc<Row>>,
+    /// How fresh the other Subscriptions must be for this request.
+    pub(super) freshness: Freshness,
 }
 
 impl Scope {
-    pub(super) async fn load(client: &HubClient, namespace: &str, name: &str) -> Result<Self, ApiError> {
-        let key = format!("{namespace}/{name}");
-        let subscription = client.get_subscription(namespace, name).await?;
-        Ok(Self {
+    pub(super) fn new(key: String, row: Option<Arc<Row>>, freshness: Freshness) -> Self {
+        Self {
             label: fleet_api::labels::scope(&key),
             key,
-            command: None,
-            subscription: subscription.filter(|it| !meta::is_deleting(it)),
-        })
+            subscription: row.filter(|it| !it.is_deleting),
+            freshness,
+        }
     }
 
-    /// Loads the Subscription `NAMESPACE/NAME` of a query parameter.
-    pub(super) async fn parse(client: &HubClient, key: &str) -> Result<Self, ApiError> {
-        use machinery::names::{is_dns1123_label, is_dns1123_subdomain};
-        let is_valid = |(namespace, name): &(&str, &str)| {
-            is_dns1123_label(namespace).is_ok() && is_dns1123_subdomain(name).is_ok()
-        };
-        let (namespace, name) = key.split_once('/').filter(is_valid).ok_or_else(|| {
-            ApiError::bad_request(format!(
-                "parameter {}: {key:?} is not NAMESPACE/NAME",
-                copies::PARAMETER
-            ))
-        })?;
-        Self::load(client, namespace, name).await
+    /// Reads the whole Subscription, uncached.
+    pub(super) async fn load(client: &HubClient, namespace: &str, name: &str) -> Result<Self, ApiError> {
+        let row = client
+            .get_subscription(namespace, name)
+            .await?
+            .map(|it| Arc::new(Row::whole(it)));
+        Ok(Self::new(format!("{namespace}/{name}"), row, Freshness::Latest))
     }
 
     pub(super) fn has_feed(&self, feed: &Feed) -> bool {
-        self.subscription
-            .iter()
-            .any(|it| Subscription::view(it).has_feed(feed))
+        self.subscription.iter().any(|it| it.has_feed(feed))
     }
 
-    pub(super) fn has_copy(&self, feed: &Feed) -> bool {
-        self.subscription.iter().any(|it| copies::owns(it, feed))
-    }
-
-    pub(super) fn has_copies(&self) -> bool {
-        self.subscription.iter().any(copies::has_any)
+    pub(super) fn content(&self) -> Resolver<'_> {
+        Resolver::new(self.subscription.as_ref().map_or(&Value::Null, |it| &it.object))
     }
 
     /// Returns whether the Manifest was written through this scope or is one of its feeds.
@@ -103,7 +92,7 @@ impl Scope {
 
     /// Returns whether the template is missing from the feeds, or has changed its `apiVersion`.
     fn needs_feed(&self, template: &Value) -> bool {
-        let has_exact_feed = |it: &Value| Feed::all_from_spec(it).contains(&Feed::from_object(template));
+        let has_exact_feed = |it: &Arc<Row>| it.feeds.contains(&Feed::from_object(template));
         !is_release_or_apply_set(template) && !self.subscription.iter().any(has_exact_feed)
     }
 }
@@ -121,8 +110,8 @@ pub(super) fn is_namespace(resource: &ApiResource) -> bool {
     resource.group.is_empty() && resource.plural == "namespaces"
 }
 
-fn has_feed(subscription: &Value, template: &Value) -> bool {
-    Subscription::view(subscription).has_feed(&Feed::from_object(template))
+fn has_feed(subscription: &Row, template: &Value) -> bool {
+    subscription.has_feed(&Feed::from_object(template))
 }
 
 impl Shadow {
@@ -134,7 +123,7 @@ impl Shadow {
         next: &mut Value,
     ) -> Result<Placement, ApiError> {
         let Some(scope) = ctx.scope() else {
-            return self.place(ctx, old, next).await;
+            return self.check_write(ctx, old, next).await;
         };
         let ApiResource { group, plural, .. } = ctx.resource();
         let (template, scope_key) = (Manifest::view(next).template(), &scope.key);
@@ -153,7 +142,7 @@ impl Shadow {
                 return reject("the template is being deleted");
             }
         }
-        let placement = self.place(ctx, old, next).await?;
+        let placement = self.check_write(ctx, old, next).await?;
         // No application uses the template here. Tools create a Namespace that exists, so one is not protected.
         if let Some(old) = old.filter(|old| {
             placement == Placement::InPlace && content(old) != content(next) && !is_namespace(ctx.resource())
@@ -168,7 +157,7 @@ impl Shadow {
                 .subscribers(old)
                 .await?
                 .iter()
-                .map(meta::namespaced_name)
+                .map(|it| it.key())
                 .find(|it| it != scope_key)
             {
                 return reject(&format!(
@@ -206,18 +195,15 @@ impl Shadow {
         &self,
         ctx: &Context<'_>,
         manifest: &Value,
-    ) -> Result<(Vec<Value>, bool), ApiError> {
-        let is_affected = |it: &Value| {
-            ctx.scope()
-                .is_none_or(|scope| scope.key == meta::namespaced_name(it))
-        };
-        let (affected, others): (Vec<Value>, _) = self
+    ) -> Result<(Vec<Arc<Row>>, bool), ApiError> {
+        let is_affected = |it: &Arc<Row>| ctx.scope().is_none_or(|scope| scope.key == it.key());
+        let (affected, others): (Vec<_>, _) = self
             .subscribers(manifest)
             .await?
             .into_iter()
             .partition(is_affected);
         for subscription in &affected {
-            self.require_feed_permission(ctx.user, &meta::namespaced_name(subscription))
+            self.require_feed_permission(ctx.user, &subscription.key())
                 .await?;
         }
         Ok((affected, !others.is_empty()))
@@ -226,7 +212,7 @@ impl Shadow {
     pub(super) async fn unsubscribe(
         &self,
         user: &UserInfo,
-        subscription: &Value,
+        subscription: &Row,
         manifest: &Value,
     ) -> Result<(), ApiError> {
         let feed = Feed::from_object(Manifest::view(manifest).template());
@@ -237,11 +223,14 @@ impl Shadow {
     }
 
     /// Returns the Subscriptions that deliver the content of a Manifest.
-    pub(super) async fn subscribers(&self, manifest: &Value) -> Result<Vec<Value>, ApiError> {
+    pub(super) async fn subscribers(&self, manifest: &Value) -> Result<Vec<Arc<Row>>, ApiError> {
         let mut all = self
-            .subscriptions_with(&Feed::from_object(Manifest::view(manifest).template()))
+            .subscriptions_with(
+                &Feed::from_object(Manifest::view(manifest).template()),
+                Freshness::Latest,
+            )
             .await?;
-        all.retain(|it| copies::reads(it, manifest));
+        all.retain(|it| it.content().reads(manifest));
         Ok(all)
     }
 
@@ -260,15 +249,18 @@ impl Shadow {
     async fn edit_feeds(
         &self,
         user: &UserInfo,
-        subscription: &Value,
+        subscription: &Row,
         edit: impl Fn(&mut Vec<Value>) + Sync,
     ) -> Result<(), ApiError> {
         // Helm writes all objects of a kind at once, which would otherwise conflict with each other.
         let _guard = self.feed_locks
-            [usize::from(fnv1a(meta::namespaced_name(subscription).bytes()) as u8) % self.feed_locks.len()]
+            [usize::from(fnv1a(subscription.key().bytes()) as u8) % self.feed_locks.len()]
         .lock()
         .await;
-        let (namespace, name) = (meta::namespace(subscription), meta::name(subscription));
+        let (namespace, name) = (
+            meta::namespace(&subscription.object),
+            meta::name(&subscription.object),
+        );
         let mut attempt = 1;
         loop {
             let Some(live) = self.client.get_subscription(namespace, name).await? else {

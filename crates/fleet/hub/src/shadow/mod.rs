@@ -20,9 +20,11 @@ mod mirrors;
 mod newer;
 mod output;
 mod ownership;
+mod placement;
 mod read;
 mod revisions;
 mod scale;
+mod subscriptions;
 mod teams;
 pub(crate) mod template;
 mod unknown;
@@ -94,9 +96,7 @@ pub struct Shadow {
     mirrors: Arc<Mirrors>,
     members: Arc<Members>,
     verdicts: Verdicts,
-    copies: ownership::CopyIndex,
-    recent_lists: users::Recent<users::List>,
-    recent_scopes: users::Recent<Scope>,
+    subscriptions: subscriptions::Subscriptions,
     /// Which users may get or patch all Subscriptions.
     fleet_wide: extension::delegated::cache::Cache<()>,
     env: Env,
@@ -253,7 +253,7 @@ impl Shadow {
             client: client.clone(),
             env: env.clone(),
         };
-        let copies = ownership::CopyIndex::start(client.clone(), &config.reserved_namespace);
+        let subscriptions = subscriptions::Subscriptions::start(client.clone());
         let api = HubClient::new(client, config.reserved_namespace.clone());
         Self {
             config,
@@ -262,12 +262,10 @@ impl Shadow {
             mirrors,
             members,
             verdicts: Verdicts::new(),
-            copies,
+            subscriptions,
             env,
             shutdown,
             feed_locks: Default::default(),
-            recent_lists: users::Recent::new(),
-            recent_scopes: users::Recent::new(),
             fleet_wide: extension::delegated::cache::Cache::default(),
         }
     }
@@ -380,7 +378,7 @@ impl Shadow {
                 "",
                 &format!("{}.{}", mirror.resource.plural, mirror.resource.group),
             )
-            && scope.has_copy(&crd)
+            && scope.content().owns(&crd)
         {
             *manifest = template::copy_names(&CUSTOM_RESOURCE_DEFINITIONS, &scope.key, &crd).remove(0);
         }
@@ -433,8 +431,8 @@ impl Shadow {
 
     async fn dispatch(&self, ctx: &mut Context<'_>, body: Body) -> Result<Response<Body>, ApiError> {
         if let Some(scope) = ctx.application.as_ref().filter(|it| {
-            ctx.name().is_empty() && ctx.info.verb != "create" && it.has_copies()
-                || ctx.info.verb == "watch" && it.has_copies()
+            ctx.name().is_empty() && ctx.info.verb != "create" && it.content().owns_any()
+                || ctx.info.verb == "watch" && it.content().owns_any()
         }) {
             self.require_reader(ctx, &scope.key).await?;
         }

@@ -1,22 +1,25 @@
 //! Keeps a write through one application from changing what another delivers, by giving it a [copy](fleet_api::copies).
 //!
-//! An application writes the shared template in place, unless another application uses it. A request that names no
-//! application reaches only shared templates, and may not change one that has copies.
+//! [`placement`] decides where a write goes. This module reads its inputs, checks permissions and stores the copies.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use fleet_api::annotations::UNKNOWN_KIND;
 use fleet_api::apps::{HELM_CHARTS, Manifest};
 use fleet_api::feed::Feed;
+use fleet_api::resolver::Resolver;
 use fleet_api::{copies, labels};
 use jiff::{SignedDuration, Timestamp};
 use kube_http::authz::Attributes;
 use kube_http::{RequestInfo, UserInfo};
 use machinery::{ApiError, ApiResource, Reason, meta};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::catalog::Source;
 use super::feeds::Scope;
+use super::placement::{self, Edit, Others, Outcome, Permission, Writer};
+use super::subscriptions::{Filter, Freshness, Row};
 use super::template::{copy_names, is_manifest_of, to_manifest};
 use super::write::write_parameters;
 use super::{Context, GROUP, Shadow};
@@ -35,23 +38,80 @@ pub(super) enum Placement {
 }
 
 /// The Subscriptions other than the request's that have a feed.
-pub(super) struct Users {
+#[derive(Default)]
+struct Users {
     /// The applications that read the shared template.
-    pub(super) rivals: Vec<Value>,
+    rivals: Vec<Arc<Row>>,
     /// Those that have a copy.
-    owners: Vec<Value>,
+    owners: Vec<Arc<Row>>,
 }
 
 impl Users {
-    fn new(others: Vec<Value>, feed: &Feed, shared: Option<&Value>) -> Self {
-        let (owners, mut rivals): (Vec<Value>, _) = others.into_iter().partition(|it| copies::owns(it, feed));
+    fn new(others: Vec<Arc<Row>>, feed: &Feed, shared: Option<&Value>) -> Self {
+        let (owners, mut rivals): (Vec<_>, _) = others.into_iter().partition(|it| it.content().owns(feed));
         // Only its templates tell that a Subscription was written through its kubeconfig.
-        let has_written = |it: &Value| {
-            let label = labels::scope(&meta::namespaced_name(it));
-            shared.is_some_and(|it| meta::label(it, &label) == Some(labels::SCOPE_WRITTEN))
-        };
-        rivals.retain(|it| copies::is_application(it) || has_written(it));
+        rivals.retain(|it| {
+            it.content().is_application() || shared.is_some_and(|shared| it.content().has_written(shared))
+        });
         Self { rivals, owners }
+    }
+
+    fn summarize(&self, feed: &Feed) -> Others {
+        Others {
+            has_copy: !self.owners.is_empty(),
+            has_rival: !self.rivals.is_empty(),
+            is_delivered: self.rivals.iter().any(|it| it.has_feed(feed)),
+            is_changing: self
+                .rivals
+                .iter()
+                .any(|it| it.is_held && it.content().is_supported()),
+        }
+    }
+
+    /// Returns the error for a request that names no application while applications differ in the template.
+    fn ambiguous(&self, ctx: &Context<'_>, feed: &Feed) -> ApiError {
+        let owner = self.owners.first().map(|it| it.key()).unwrap_or_default();
+        let message = format!(
+            "has other content in subscription {owner:?}; change one application by applying all of its files, through its kubeconfig, or with `tombolo edit --subscription`"
+        );
+        refusal(ctx, feed, &message)
+    }
+
+    /// Returns the error for a write that needs a copy, which the controllers would not deliver.
+    fn unsupported(&self, ctx: &Context<'_>, feed: &Feed) -> ApiError {
+        let user = self
+            .rivals
+            .first()
+            .map_or("another Subscription".to_owned(), |it| {
+                format!("subscription {:?}", it.key())
+            });
+        let message = format!(
+            "it differs from the one of {user}, and the hub's controllers deliver only one template of a name; run those of this release, or use another name"
+        );
+        ApiError::conflict(
+            &ctx.resource().group,
+            &ctx.resource().plural,
+            &feed.name,
+            &message,
+        )
+    }
+}
+
+fn writer_of(ctx: &Context<'_>, feed: &Feed) -> Writer {
+    match &ctx.application {
+        None => Writer::Unscoped,
+        Some(scope) if scope.content().owns(feed) => Writer::Owning,
+        Some(scope) if scope.has_feed(feed) => Writer::Sharing,
+        Some(_) => Writer::Joining,
+    }
+}
+
+fn edit_of(old: Option<&Value>, next: &Value) -> Edit {
+    match old {
+        None => Edit::Create,
+        Some(old) if Manifest::view(old).template() == Manifest::view(next).template() => Edit::Nothing,
+        Some(old) if content(old) == content(next) => Edit::Bookkeeping,
+        Some(_) => Edit::Content,
     }
 }
 
@@ -71,9 +131,9 @@ fn refusal(ctx: &Context<'_>, feed: &Feed, message: &str) -> ApiError {
 }
 
 /// Whether a Manifest is what another kubeconfig stored and no feed names, such as the record of a Helm release.
-fn is_left_by_another(scope: &Scope, manifest: &Value) -> bool {
+fn is_left_by_another(ctx: &Context<'_>, manifest: &Value) -> bool {
     let mut all = meta::labels(manifest).into_iter().flatten();
-    !scope.owns(manifest)
+    ctx.scope().is_some_and(|it| !it.owns(manifest))
         && all.any(|(key, value)| key.starts_with(labels::SCOPE_PREFIX) && value == labels::SCOPE_WRITTEN)
 }
 
@@ -87,7 +147,7 @@ impl Shadow {
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
         let feed = super::template::feed(resource, namespace, name);
-        let Some(scope) = ctx.application.as_ref().filter(|it| it.has_copy(&feed)) else {
+        let Some(scope) = ctx.application.as_ref().filter(|it| it.content().owns(&feed)) else {
             return self.find_manifest(resource, namespace, name).await;
         };
         self.require_reader(ctx, &scope.key).await?;
@@ -113,12 +173,17 @@ impl Shadow {
         self.require_feed_permission(ctx.user, &scope.key).await
     }
 
-    pub(super) async fn users(
-        &self,
-        ctx: &Context<'_>,
-        feed: &Feed,
-        shared: Option<&Value>,
-    ) -> Result<Users, ApiError> {
+    async fn users(&self, ctx: &Context<'_>, feed: &Feed, shared: Option<&Value>) -> Result<Users, ApiError> {
+        // A request that names no application only has to find copies, which few templates have.
+        let has_copies = || {
+            self.subscriptions
+                .cached(Filter::Feed(feed))
+                .iter()
+                .any(|it| it.content().owns(feed))
+        };
+        if ctx.application.is_none() && self.subscriptions.informer().has_synced() && !has_copies() {
+            return Ok(Users::default());
+        }
         Ok(Users::new(
             self.other_subscriptions_with(ctx, feed).await?,
             feed,
@@ -129,104 +194,61 @@ impl Shadow {
     /// Whether a Manifest is the shared template of other applications only. For this one it then does not exist.
     pub(super) async fn is_foreign(&self, ctx: &Context<'_>, manifest: &Value) -> Result<bool, ApiError> {
         let feed = feed_of(manifest);
-        let Some(scope) = ctx
-            .application
-            .as_ref()
-            .filter(|it| !it.has_feed(&feed) && !it.has_copy(&feed))
-        else {
-            return Ok(false);
-        };
-        Ok(ctx.is_endpoint() && is_left_by_another(scope, manifest)
-            || !self.users(ctx, &feed, Some(manifest)).await?.rivals.is_empty())
+        Ok(writer_of(ctx, &feed) == Writer::Joining
+            && (is_left_by_another(ctx, manifest)
+                || !self.users(ctx, &feed, Some(manifest)).await?.rivals.is_empty()))
     }
 
-    /// Decides where the write from `old` to `next` is stored. If that would change nothing but the bookkeeping of another
+    /// Checks the write from `old` to `next`, and returns where it goes. If that would change nothing but the bookkeeping of another
     /// application's template, `next` gets the old template.
-    pub(super) async fn place(
+    pub(super) async fn check_write(
         &self,
         ctx: &Context<'_>,
         old: Option<&Value>,
         next: &mut Value,
     ) -> Result<Placement, ApiError> {
         let feed = feed_of(next);
-        let is_joining = ctx
-            .application
-            .as_ref()
-            .is_some_and(|it| !it.has_feed(&feed) && !it.has_copy(&feed));
-        if !is_joining
-            && old.is_some_and(|it| Manifest::view(it).template() == Manifest::view(next).template())
-        {
-            return Ok(Placement::InPlace);
-        }
-        let Some(scope) = &ctx.application else {
-            if let Some(old) = old {
-                self.require_all_writers(ctx, old).await?;
-            }
-            return self
-                .refuse_if_copied(ctx, &feed)
-                .await
-                .map(|()| Placement::InPlace);
+        let (writer, edit) = (writer_of(ctx, &feed), edit_of(old, next));
+        let users = if placement::needs_others(writer, edit) {
+            self.users(ctx, &feed, old).await?
+        } else {
+            Users::default()
         };
-        if scope.has_copy(&feed) {
-            self.require_writer(ctx, scope).await?;
-            return Ok(old.map_or(Placement::Copy, |_| Placement::InPlace));
+        let mut others = users.summarize(&feed);
+        others.has_rival |= old.is_some_and(|it| is_left_by_another(ctx, it));
+        let (permission, outcome) = placement::place(writer, edit, others);
+        let old = old.unwrap_or(&Value::Null);
+        match (permission, &ctx.application) {
+            (Permission::Nobody, _) => {}
+            (Permission::Own, Some(scope)) => self.require_writer(ctx, scope).await?,
+            (Permission::Own, None) | (Permission::AllUsers, _) => self.require_all_writers(ctx, old).await?,
         }
-        let users = self.users(ctx, &feed, old).await?;
-        let is_left = ctx.is_endpoint() && old.is_some_and(|it| is_left_by_another(scope, it));
-        if users.rivals.is_empty() && !is_left {
-            if !users.owners.is_empty() {
-                self.require_writer(ctx, scope).await?;
+        match outcome {
+            Outcome::CopyOrRefuse | Outcome::CopyOrInPlace if self.controllers_deliver_copies().await? => {
+                Ok(Placement::Copy)
             }
-            return Ok(Placement::InPlace);
+            Outcome::RestoreCopy => Ok(Placement::Copy),
+            Outcome::InPlace | Outcome::CopyOrInPlace => Ok(Placement::InPlace),
+            Outcome::Share => {
+                next["template"] = Manifest::view(old).template().clone();
+                Ok(Placement::InPlace)
+            }
+            Outcome::CopyOrRefuse => Err(users.unsupported(ctx, &feed)),
+            Outcome::Ambiguous => Err(users.ambiguous(ctx, &feed)),
         }
-        // A command that is under way may not know of this application, and change the template in place.
-        let is_changing = is_joining
-            && users
-                .rivals
-                .iter()
-                .any(|it| fleet_api::change_set::held_by(it).is_some() && copies::is_supported(it));
-        if let Some(old) = old.filter(|it| content(it) == content(next) && !is_changing) {
-            next["template"] = Manifest::view(old).template().clone();
-            return Ok(Placement::InPlace);
-        }
-        self.require_writer(ctx, scope).await?;
-        if users.rivals.iter().any(copies::is_supported) || self.controllers_deliver_copies().await? {
-            return Ok(Placement::Copy);
-        }
-        let user = users
-            .rivals
-            .first()
-            .map_or("another Subscription".to_owned(), |it| {
-                format!("subscription {:?}", meta::namespaced_name(it))
-            });
-        // Before either is delivered, the second of two equal applies still finds the template of the first.
-        if old.is_none()
-            && users
-                .rivals
-                .iter()
-                .all(|it| !fleet_api::apps::Subscription::view(it).has_feed(&feed))
-        {
-            return Ok(Placement::InPlace);
-        }
-        let message = format!(
-            "differs from the one of {user}, and the hub's controllers deliver only one template of a name; run those of this release, or use another name"
-        );
-        Err(ApiError::conflict(
-            &ctx.resource().group,
-            &ctx.resource().plural,
-            &feed.name,
-            &format!("it {message}"),
-        ))
     }
 
     pub(super) async fn controllers_deliver_copies(&self) -> Result<bool, ApiError> {
+        if self.subscriptions.has_cached(|it| it.content().is_supported()) {
+            return Ok(true);
+        }
         loop {
             let all = self.client.list_subscriptions().await?;
             let oldest = all
                 .iter()
                 .filter_map(|it| meta::creation_timestamp(it).parse::<Timestamp>().ok())
                 .min();
-            let is_supported = all.iter().any(copies::is_supported);
+            let is_supported = all.iter().any(|it| Resolver::new(it).is_supported());
             if is_supported
                 || oldest.is_none_or(|it| self.env.now().duration_since(it).abs() > ANNOUNCEMENT_DELAY)
             {
@@ -234,21 +256,6 @@ impl Shadow {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Refuses a write that names no application while applications differ in the template.
-    pub(super) async fn refuse_if_copied(&self, ctx: &Context<'_>, feed: &Feed) -> Result<(), ApiError> {
-        if !self.copies.may_exist(feed) {
-            return Ok(());
-        }
-        let owners = self.users(ctx, feed, None).await?.owners;
-        let Some(owner) = owners.first().map(meta::namespaced_name) else {
-            return Ok(());
-        };
-        let message = format!(
-            "has other content in subscription {owner:?}; change one application by applying all of its files, through its kubeconfig, or with `tombolo edit --subscription`"
-        );
-        Err(refusal(ctx, feed, &message))
     }
 
     /// Refuses a request through the kubeconfig of the Subscription `own` for a shared HelmChart that is not its to change,
@@ -264,22 +271,21 @@ impl Shadow {
         }
         self.client.require(user, &Attributes::from_request(info)).await?;
         let feed = super::template::feed(&HELM_CHARTS, &info.namespace, &info.name);
-        let (own, others): (Vec<Value>, _) = self
-            .subscriptions_with(&feed)
+        let (own, others): (Vec<_>, _) = self
+            .subscriptions_with(&feed, Freshness::Latest)
             .await?
             .into_iter()
-            .partition(|it| meta::namespaced_name(it) == own);
+            .partition(|it| it.key() == own);
         let rival = others
             .iter()
-            .find(|it| copies::is_application(it) && !copies::owns(it, &feed));
+            .find(|it| it.content().is_application() && !it.content().owns(&feed));
         let problem = match rival {
-            _ if own.iter().any(|it| copies::owns(it, &feed)) => {
+            _ if own.iter().any(|it| it.content().owns(&feed)) => {
                 "is not the one that this Subscription delivers".to_owned()
             }
-            Some(rival) if info.verb != "get" => format!(
-                "is delivered by subscription {:?} too",
-                meta::namespaced_name(rival)
-            ),
+            Some(rival) if info.verb != "get" => {
+                format!("is delivered by subscription {:?} too", rival.key())
+            }
             Some(_) | None => return Ok(()),
         };
         Err(ApiError::bad_request(format!(
@@ -299,7 +305,7 @@ impl Shadow {
             Some(_) if ctx.is_endpoint() => Ok(()),
             Some(scope) => {
                 let users = self.users(ctx, &feed, Some(manifest)).await?;
-                match users.rivals.first().map(meta::namespaced_name) {
+                match users.rivals.first().map(|it| it.key()) {
                     Some(user) => Err(refusal(
                         ctx,
                         &feed,
@@ -311,10 +317,13 @@ impl Shadow {
                     None => Ok(()),
                 }
             }
-            None if self.copies.may_exist(&feed) && !self.subscribers(manifest).await?.is_empty() => {
-                self.refuse_if_copied(ctx, &feed).await
+            None => {
+                let users = self.users(ctx, &feed, None).await?;
+                if users.owners.is_empty() || self.subscribers(manifest).await?.is_empty() {
+                    return Ok(());
+                }
+                Err(users.ambiguous(ctx, &feed))
             }
-            None => Ok(()),
         }
     }
 
@@ -384,7 +393,7 @@ impl Shadow {
             Scope::load(&self.client, namespace, name).await?,
             feed_of(manifest),
         );
-        if live.has_copy(&feed) && !live.has_feed(&feed) {
+        if live.content().owns(&feed) && !live.has_feed(&feed) {
             self.list_copy(scope, &feed, false).await?;
         }
         Ok(())
@@ -392,40 +401,13 @@ impl Shadow {
 
     async fn list_copy(&self, scope: &Scope, feed: &Feed, is_listed: bool) -> Result<Value, ApiError> {
         let (namespace, name) = scope.key.split_once('/').unwrap_or_default();
-        let patch =
-            json!({"metadata": {"annotations": {copies::annotation(feed): is_listed.then_some("true")}}});
+        let patch = copies::listing(feed, is_listed);
         let patched = self
             .client
             .patch_subscription(namespace, name, &patch, None)
-            .await;
-        self.recent_scopes.clear();
-        patched
-    }
-}
-
-/// An informer of the copies. It spares a write that names no application the list of all Subscriptions.
-pub(super) struct CopyIndex(k8s_client::Cache);
-
-impl CopyIndex {
-    pub(super) fn start(client: k8s_client::Client, reserved: &str) -> Self {
-        let options = k8s_client::CacheOptions {
-            label_selector: copies::LABEL.to_owned(),
-            project: |manifest: Value| {
-                let metadata =
-                    ["namespace", "name", "resourceVersion"].map(|it| (it, manifest["metadata"][it].clone()));
-                json!({"metadata": Value::from_iter(metadata), "of": feed_of(&manifest).identity_text()})
-            },
-            ..k8s_client::CacheOptions::namespace(reserved)
-        };
-        Self(k8s_client::Cache::start(
-            client,
-            fleet_api::apps::MANIFESTS,
-            options,
-        ))
-    }
-
-    fn may_exist(&self, feed: &Feed) -> bool {
-        let identity = feed.identity_text();
-        !self.0.has_synced() || self.0.list().iter().any(|it| it["of"] == identity)
+            .await?;
+        // The next read of the same command must find the copy.
+        self.subscriptions.informer().put(patched.clone());
+        Ok(patched)
     }
 }

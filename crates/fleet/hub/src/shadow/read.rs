@@ -1,7 +1,6 @@
 //! Getting and listing templates.
 
 use fleet_api::apps::Manifest;
-use fleet_api::copies;
 use fleet_api::feed::Feed;
 use fleet_api::labels::{CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE};
 use http::{Response, StatusCode};
@@ -13,7 +12,7 @@ use serde_json::Value;
 
 use super::feeds::Scope;
 use super::hub_client::Parameters;
-use super::template::label_value;
+use super::template::{label_value, only_shared};
 use super::{Context, Shadow};
 
 impl Shadow {
@@ -85,7 +84,7 @@ pub(super) fn items<'a>(
 
 /// Whether an application's lists have a Manifest. The endpoint has selected those of its feeds by label.
 pub(super) fn is_listed(scope: &Scope, is_endpoint: bool, manifest: &Value) -> bool {
-    copies::reads(scope.subscription.as_ref().unwrap_or(&Value::Null), manifest)
+    scope.content().reads(manifest)
         && (is_endpoint || scope.has_feed(&Feed::from_object(Manifest::view(manifest).template())))
 }
 
@@ -128,7 +127,7 @@ pub(super) fn selector(ctx: &Context<'_>, options: &ListOptions) -> Result<Strin
     Ok(match &ctx.application {
         Some(scope) if ctx.is_endpoint() => format!("{selector},{}", scope.label),
         Some(_) => selector,
-        None => format!("{selector},!{}", copies::LABEL),
+        None => only_shared(&selector),
     })
 }
 

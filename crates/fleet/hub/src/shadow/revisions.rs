@@ -71,7 +71,7 @@ impl Shadow {
     /// operations in quick succession are two revisions. The record of a rollback protects the Subscription's data.
     pub(super) async fn request_revision(&self, ctx: &Context<'_>, manifest: &Value) {
         let template = Manifest::view(manifest).template();
-        let subscription = ctx.scope().and_then(|it| it.subscription.as_ref());
+        let subscription = ctx.scope().and_then(|it| Some(&it.subscription.as_ref()?.object));
         let Some(subscription) =
             subscription.filter(|it| is_release_or_apply_set(template) && revisions::is_supported(it))
         else {

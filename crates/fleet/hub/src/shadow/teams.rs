@@ -1,13 +1,12 @@
 //! The rules for callers who may write a template only because a Team owns its namespace.
 //!
 //! A Team's Subscriptions are applied as its ServiceAccount, so each member's RBAC stands in for the checks on the hub.
-//! That does not hold for a template that an unconfined Subscription delivers. Reads are uncached, as in
+//! That does not hold for a template that an unconfined Subscription delivers. Reads are never stale, as in
 //! [`feeds`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fleet_api::copies;
 use fleet_api::feed::Feed;
 use fleet_api::teams::{self, Team, Tenancy};
 use kube_http::authz::Attributes;
@@ -15,6 +14,7 @@ use machinery::json::text;
 use machinery::{ApiError, Reason, meta};
 use serde_json::Value;
 
+use super::subscriptions::{Freshness, Row};
 use super::validate::RBAC;
 use super::{Context, GROUP, Shadow, feeds};
 
@@ -57,7 +57,7 @@ impl Shadow {
     /// Drops the Subscriptions of Teams that `feed` does not belong to, which neither deliver it nor may block it.
     pub(super) async fn retain_holders(
         &self,
-        subscriptions: &mut Vec<Value>,
+        subscriptions: &mut Vec<Arc<Row>>,
         feed: &Feed,
     ) -> Result<(), ApiError> {
         let target = if feed.kind == "Namespace" {
@@ -67,14 +67,14 @@ impl Shadow {
         };
         let names: BTreeSet<&str> = subscriptions
             .iter()
-            .flat_map(|it| [meta::namespace(it), target])
+            .flat_map(|it| [meta::namespace(&it.object), target])
             .collect();
         let mut namespaces = Vec::new();
         for name in names {
             namespaces.extend(self.client.get_namespace(name).await?);
         }
         let tenancy = Tenancy::new(&[], &namespaces);
-        subscriptions.retain(|it| tenancy.may_hold(meta::namespace(it), feed));
+        subscriptions.retain(|it| tenancy.may_hold(meta::namespace(&it.object), feed));
         Ok(())
     }
 
@@ -95,19 +95,28 @@ impl Shadow {
         object: &Value,
     ) -> Result<(), ApiError> {
         let feed = Feed::from_object(object);
-        let mut affected = self.subscriptions_with(&feed).await?;
-        affected.retain(|it| !copies::owns(it, &feed));
+        // This authorizes the write, so a hold of the caller does not make an older state sufficient.
+        let freshness = if ctx.options.dry_run {
+            ctx.freshness()
+        } else {
+            Freshness::Latest
+        };
+        let mut affected = self.subscriptions_with(&feed, freshness).await?;
+        affected.retain(|it| !it.content().owns(&feed));
         // A copy changes only its own application.
         if let Some(scope) = &ctx.application
-            && (scope.has_copy(&feed)
+            && (scope.content().owns(&feed)
                 || affected
                     .iter()
-                    .any(|it| copies::is_application(it) && meta::namespaced_name(it) != scope.key))
+                    .any(|it| it.content().is_application() && it.key() != scope.key))
         {
             affected = Vec::from_iter(scope.subscription.clone());
         }
         for subscription in affected {
-            let namespace = self.client.get_namespace(meta::namespace(&subscription)).await?;
+            let namespace = self
+                .client
+                .get_namespace(meta::namespace(&subscription.object))
+                .await?;
             if namespace.as_deref().and_then(teams::of) != Some(team) {
                 let reason =
                     format!("it is a feed of a Subscription outside Team {team:?}; ask an administrator");

@@ -7,6 +7,7 @@ use fleet_api::feed::Feed;
 use fleet_api::labels::{
     CONFIG_GROUP, CONFIG_KIND, CONFIG_NAME, CONFIG_NAMESPACE, CONFIG_VERSION, CREATED_BY, CREATED_BY_HUB,
 };
+use fleet_api::resolver;
 use machinery::names::{is_dns1123_subdomain, validate_label_value};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -80,6 +81,11 @@ pub(crate) fn copy_names(resource: &ApiResource, owner: &str, feed: &Feed) -> Ve
         .collect()
 }
 
+/// Narrows a label selector of Manifests to the shared templates.
+pub(crate) fn only_shared(selector: &str) -> String {
+    format!("{selector},!{}", copies::LABEL)
+}
+
 pub(crate) fn feed(resource: &ApiResource, namespace: &str, name: &str) -> Feed {
     Feed {
         kind: resource.kind.to_string(),
@@ -130,7 +136,7 @@ const MANIFEST_METADATA: [&str; 5] = [
 /// removed from the object are dropped.
 pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, old: Option<&Value>) -> Value {
     builtin_kinds::set_field(&mut object, "status", Value::Null);
-    copies::unmark(&mut object);
+    resolver::strip_shown(&mut object);
     meta::ensure_metadata(&mut object).retain(|field, _| !MANIFEST_METADATA.contains(&field.as_str()));
     if let Some(annotations) = object
         .pointer_mut("/metadata/annotations")

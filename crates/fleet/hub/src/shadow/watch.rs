@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fleet_api::copies;
 use fleet_api::feed::Feed;
+use fleet_api::resolver::Slot;
 use futures::stream;
 use http::Response;
 use k8s_client::{WatchEvent, WatchOptions, WatchStream};
@@ -138,17 +138,15 @@ impl WatchState {
         else {
             return true;
         };
-        let is_own_copy = copies::owner(manifest) == Some(&scope.key);
+        let slot = Slot::of_stored(manifest);
+        let is_own_copy = slot.owner() == Some(&scope.key);
         if let (Some(subscription), Some(feed)) = (
             scope.subscription.as_mut().filter(|_| is_own_copy),
             Feed::from_template(manifest),
         ) {
-            let listed = machinery::meta::ensure_annotations(subscription);
-            if matches!(event, WatchEvent::Deleted(_)) {
-                listed.remove(&copies::annotation(&feed));
-            } else {
-                listed.insert(copies::annotation(&feed), "true".into());
-            }
+            let is_deleted = matches!(event, WatchEvent::Deleted(_));
+            let slot = if is_deleted { Slot::Shared } else { slot };
+            slot.assign(&mut std::sync::Arc::make_mut(subscription).object, &feed);
         }
         is_own_copy || read::is_listed(scope, self.is_endpoint, manifest)
     }

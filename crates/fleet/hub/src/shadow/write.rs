@@ -1,6 +1,7 @@
 //! Creating and changing templates.
 
 use fleet_api::apps::Manifest;
+use fleet_api::feed::Feed;
 use http::header::{USER_AGENT, WARNING};
 use http::{HeaderValue, Response, StatusCode};
 use kube_http::authz::Attributes;
@@ -17,6 +18,7 @@ use super::body::Patch;
 use super::catalog::Source;
 use super::hub_client::{Parameters, Reply};
 use super::ownership::Placement;
+use super::subscriptions::Filter;
 use super::template::{is_manifest_of, qualified_name, to_manifest, to_object};
 use super::{Context, GROUP, Shadow, client_apply, conflict, feeds};
 
@@ -299,7 +301,7 @@ impl Shadow {
                     let mut warnings = validated.warnings;
                     if !ctx.options.dry_run
                         && value["template"] != manifest["template"]
-                        && let Err(error) = self.marker.mark_users(&value).await
+                        && let Err(error) = self.mark_users(&value).await
                     {
                         tracing::warn!(error = %Chain(&error), "cannot mark the status of a Subscription as stale");
                         warnings.push(HeaderValue::from_static(STALE_WARNING));
@@ -317,6 +319,13 @@ impl Shadow {
             }
             manifest = newer;
         }
+    }
+
+    async fn mark_users(&self, manifest: &Value) -> Result<(), k8s_client::Error> {
+        let feed = Feed::from_object(Manifest::view(manifest).template());
+        let rows = self.subscriptions.cached(Filter::Feed(&feed));
+        let known = Vec::from_iter(rows.iter().map(|it| &it.object));
+        self.marker.mark_users(manifest, &known).await
     }
 
     /// Checks that an object has the kind, namespace and name in the URL.

@@ -3,7 +3,8 @@
 use distribution::Feed;
 use fleet_api::apps::{Globalization, OverridePolicy};
 use fleet_api::overrides::Override;
-use fleet_api::{annotations, apps, copies, labels};
+use fleet_api::resolver::Resolver;
+use fleet_api::{annotations, apps, labels};
 use k8s_client::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
@@ -19,8 +20,9 @@ impl Deployer {
         // Both jobs visit every cluster, and each of their own writes queues them again.
         let feed = Feed::from_template(change.object()).map(|it| feed_key(&it));
         let all = feed.map_or_else(Vec::new, |it| self.indexes().subscriptions.find(&it));
-        let (users, strangers): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|it| copies::reads(it, change.object()));
+        let (users, strangers): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .partition(|it| Resolver::new(it).reads(change.object()));
         let delay = users
             .iter()
             .map(|it| self.summary_delay(it))
@@ -62,10 +64,10 @@ impl Deployer {
             // Another application's edit must neither delay these nor touch their status.
             for stranger in &strangers {
                 subscriptions.remove(&ObjectKey::from_object(stranger));
-                bases = &bases
-                    - &indexes
-                        .bases
-                        .keys(&[IndexKey::Uid(meta::uid(stranger).to_owned())]);
+                let uid = IndexKey::Uid(meta::uid(stranger).to_owned());
+                for key in indexes.bases.keys(&[uid]) {
+                    bases.remove(&key);
+                }
             }
             let cache = self.shared.cache(&apps::SUBSCRIPTIONS);
             subscriptions

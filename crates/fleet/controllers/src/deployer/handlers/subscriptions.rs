@@ -7,7 +7,8 @@ use clock::MutexExt as _;
 use distribution::Feed;
 use distribution::feed::obsolete;
 use fleet_api::apps::Subscription;
-use fleet_api::{annotations, apps, copies, retention, revisions};
+use fleet_api::resolver::Resolver;
+use fleet_api::{annotations, apps, retention, revisions};
 use k8s_client::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
@@ -132,17 +133,17 @@ impl Deployer {
     /// Handles a change of which templates a Subscription reads.
     fn on_feeds(&self, change: &Change) {
         let (subscription, key) = (change.object(), &change.key);
-        let has_other_copies = differs(change, |it| Vec::from_iter(copies::annotations(it)));
+        let has_other_slots = differs(change, |it| Resolver::new(it).slots());
         let feeds =
             |state: &Option<Arc<Value>>| state.as_deref().map(Feed::all_from_spec).unwrap_or_default();
         let (old, new) = (feeds(&change.old), feeds(&change.new));
         let is_deleted = change.new.as_deref().is_none_or(meta::is_deleting);
         let kept = if is_deleted { &[] } else { &*new };
         let mut affected = [obsolete(&old, kept), obsolete(kept, &old)].concat();
-        if let Some(before) = change.old.as_deref().filter(|_| has_other_copies && !is_deleted) {
+        if let Some(before) = change.old.as_deref().filter(|_| has_other_slots && !is_deleted) {
             affected.extend(
                 new.iter()
-                    .filter(|it| copies::owns(before, it) != copies::owns(subscription, it)),
+                    .filter(|it| Resolver::new(before).owns(it) != Resolver::new(subscription).owns(it)),
             );
             self.settle.edited(subscription);
             let bases = self

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use fleet_api::chart_archive;
 use fleet_api::entry::{self, Digest};
-use fleet_api::{annotations, attachments, kubernetes, reasons};
+use fleet_api::{annotations, kubernetes, reasons};
 use helm_plan::spec::{self, DesiredRelease, Source};
 use helm_plan::status;
 use k8s_client::ObjectKey;
@@ -73,7 +74,7 @@ impl Pass<'_> {
         let object = contents
             .fetch_once(&ObjectKey::from_object(&description), &reference)
             .await;
-        attachments::archive_from_object(&object.map_err(|it| it.to_string())?, digest)
+        chart_archive::archive_from_object(&object.map_err(|it| it.to_string())?, digest)
             .ok_or_else(|| format!("it does not have the digest {digest}"))
     }
 

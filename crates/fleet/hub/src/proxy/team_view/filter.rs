@@ -9,12 +9,13 @@ use fleet_api::apps::{
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_api::feed::Feed;
 use fleet_api::kubernetes::NAMESPACES;
-use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE, CONFIG_VERSION, SUBSCRIPTION_NAMESPACE};
+use fleet_api::labels::SUBSCRIPTION_NAMESPACE;
 use fleet_api::overrides::OVERRIDES;
 use fleet_api::proxies::SOCKETS;
+use fleet_api::resolver::{self, Slot};
 use fleet_api::rollouts::ROLLOUTS;
 use fleet_api::teams::{self, TEAMS};
-use fleet_api::{annotations, copies, reasons};
+use fleet_api::{annotations, reasons};
 use kube_http::RequestInfo;
 use machinery::{ApiResource, Gvk, builtin, meta};
 use serde_json::{Value, json};
@@ -87,7 +88,8 @@ impl TeamScope {
             "HelmRelease" => has_label && owns(HelmRelease::view(object).spec().target_namespace()),
             "Manifest" => {
                 owns_feed()
-                    && copies::owner(object)
+                    && Slot::of_stored(object)
+                        .owner()
                         .and_then(|it| it.split_once('/'))
                         .is_none_or(|it| owns(it.0))
             }
@@ -190,15 +192,12 @@ pub fn redact(resource: &ApiResource, object: &mut Value) {
         return;
     }
     // Tools copy the whole object into annotations of many names.
-    let kept = [
-        CONFIG_NAME,
-        CONFIG_NAMESPACE,
-        CONFIG_VERSION,
-        copies::OWNER,
-        annotations::VERSION,
-        fleet_api::pause::IN_EFFECT,
-    ];
-    meta::ensure_annotations(object).retain(|key, _| kept.contains(&key.as_str()));
+    let kept = [annotations::VERSION, fleet_api::pause::IN_EFFECT];
+    meta::ensure_annotations(object).retain(|key, _| {
+        kept.iter()
+            .chain(&resolver::IDENTITY_ANNOTATIONS)
+            .any(|it| it == key)
+    });
     meta::ensure_metadata(object).remove("managedFields");
     for (section, field) in [("spec", "overrides"), ("spec", "chartRaw"), ("status", "notes")] {
         if let Some(Value::Object(fields)) = object.get_mut(section) {
@@ -223,6 +222,7 @@ pub fn redact(resource: &ApiResource, object: &mut Value) {
 #[cfg(test)]
 mod tests {
     use fleet_api::labels::{CONFIG_KIND, CONFIG_VERSION};
+    use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE};
 
     use super::*;
 

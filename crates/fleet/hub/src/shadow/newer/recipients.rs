@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
+use fleet_api::clusters;
 use fleet_api::feed::Feed;
 use fleet_api::teams::{self, Bounds};
-use fleet_api::{clusters, copies};
 use machinery::selector::LabelSelector;
 use machinery::{ApiError, builtin, meta};
 use serde_json::{Value, json};
@@ -82,12 +82,26 @@ impl Shadow {
                 return Ok(vec![planned]);
             }
         }
-        let Some(scope) = &ctx.application else {
-            let mut readers = self.subscriptions_with(feed).await?;
-            readers.retain(|it| !copies::owns(it, feed));
-            return Ok(readers);
+        let rows = match &ctx.application {
+            Some(scope) if self.may_patch(ctx.user, &scope.key).await? => {
+                Vec::from_iter(scope.subscription.clone())
+            }
+            Some(_) => Vec::new(),
+            None => {
+                let mut readers = self.subscriptions_with(feed, ctx.freshness()).await?;
+                readers.retain(|it| !it.content().owns(feed));
+                readers
+            }
         };
-        let may_deliver = self.may_patch(ctx.user, &scope.key).await?;
-        Ok(Vec::from_iter(scope.subscription.clone().filter(|_| may_deliver)))
+        // A row lacks the subscribers.
+        let mut found = Vec::new();
+        for row in rows {
+            found.extend(
+                self.client
+                    .get_subscription(meta::namespace(&row.object), meta::name(&row.object))
+                    .await?,
+            );
+        }
+        Ok(found)
     }
 }

@@ -10,6 +10,7 @@ use extension::delegated::cache;
 use fleet_api::annotations::{KUBECTL_LAST_APPLIED, SKIP_VALIDATING};
 use fleet_api::clusters::is_ready;
 use fleet_api::feed::Feed;
+use fleet_api::resolver;
 use fleet_api::teams::Bounds;
 use k8s_client::{Client, FieldValidation, Patch};
 use machinery::names::is_dns1123_label;
@@ -174,7 +175,7 @@ fn content(template: &Value) -> Value {
     let mut object = template.clone();
     meta::ensure_annotations(&mut object).remove(KUBECTL_LAST_APPLIED);
     meta::ensure_metadata(&mut object).remove("managedFields");
-    fleet_api::copies::unmark(&mut object);
+    resolver::strip_shown(&mut object);
     object
 }
 

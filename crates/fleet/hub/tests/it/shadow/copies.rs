@@ -1,11 +1,16 @@
 //! Tests the private copies of applications: when one is made, who sees it, and whose permissions apply.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use apiserver::authz::{AllowAll, Authorizer, RoleRef, Rule};
 use distribution::revision::{self, Content, Snapshot, record};
 use fleet_api::annotations::{APPLIED_OBJECTS, CONTROLLER_FEATURES};
 use fleet_api::copies;
 use fleet_api::feed::Feed;
+use fleet_api::resolver::{self, Resolver};
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use http_body_util::{BodyStream, StreamBody};
 use kube_http::authz::{Attributes, Decision, Target};
 use machinery::ApiError;
 
@@ -46,7 +51,7 @@ impl Fixture {
     /// Writes an application with one object as `apply` does: its Subscription, the object, and the feed.
     async fn deliver(&self, application: &str, path: &str, object: &Value) {
         let subscription = json!({
-            "metadata": {"name": application, "annotations": {APPLIED_OBJECTS: "[]", CONTROLLER_FEATURES: copies::FEATURE}},
+            "metadata": {"name": application, "annotations": {APPLIED_OBJECTS: "[]", CONTROLLER_FEATURES: resolver::FEATURE}},
             "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "Subscription",
             "spec": {"subscribers": [{"clusterAffinity": {}}], "feeds": []},
         });
@@ -209,7 +214,7 @@ async fn a_write_that_names_no_application_is_refused_only_while_a_copy_is_deliv
         .get(&apps::SUBSCRIPTIONS, Some("default"), "staging")
         .await
         .unwrap();
-    assert!(!copies::has_any(&staging));
+    assert!(!Resolver::new(&staging).owns_any());
     assert_eq!(fixture.data("prod").await, json!({"k": "1"}));
     assert_eq!(fixture.send_for("", "PATCH", CONFIG_MAP, &edit).await.0, 200);
 }
@@ -468,5 +473,121 @@ async fn a_kubeconfig_does_not_change_the_chart_of_another_application() {
             .request(UserInfo::new("jane", &[]), "PATCH", &path, &MERGE, &patch)
             .await;
         assert_eq!(found, status, "{body}");
+    }
+}
+
+/// Starts a hub with 40 applications whose informers get each event after `lag`, and counts its lists of all Subscriptions.
+async fn start_lagging(lag: Duration) -> (Fixture, Arc<AtomicUsize>) {
+    let mut fixture = Fixture::start().await;
+    fixture
+        .deliver("prod", CONFIG_MAPS, &config_map(json!({"k": "1"})))
+        .await;
+    for name in (1..40).map(|it| format!("other-{it}")) {
+        let object =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "shop", "name": name}});
+        fixture.deliver(&name, CONFIG_MAPS, &object).await;
+    }
+    let lists = Arc::new(AtomicUsize::new(0));
+    let (service, counter) = (
+        fixture.server.client_service(UserInfo::loopback()),
+        Arc::clone(&lists),
+    );
+    let client = Client::from_service(tower::service_fn(move |request: Request<Full<Bytes>>| {
+        let uri = request.uri().to_string();
+        let is_watch = uri.contains("watch=");
+        if uri.contains("/v1alpha1/subscriptions") && !is_watch {
+            counter.fetch_add(1, Ordering::SeqCst);
+        }
+        let is_informer = is_watch && !uri.ends_with("timeoutSeconds=2");
+        let delay = move |frame| async move {
+            if is_informer {
+                tokio::time::sleep(lag).await;
+            }
+            frame
+        };
+        let response = service.clone().oneshot(request);
+        async move {
+            response
+                .await
+                .map(|it| it.map(|body| StreamBody::new(BodyStream::new(body).then(delay))))
+        }
+    }));
+    fixture.hub = Hub::new(client, Env::system(), Config::default(), CancellationToken::new());
+    for group in fixture.hub.groups() {
+        fixture.server.add_group(group);
+    }
+    assert!(fixture.hub.shadow().refresh().await);
+    // Paused time advances once the informers are idle.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    assert_eq!(lists.swap(0, Ordering::SeqCst), 1);
+    (fixture, lists)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_sees_a_new_application_and_lists_only_if_the_informer_is_stuck() {
+    for (lag, is_stuck) in [
+        (Duration::from_millis(10), false),
+        (Duration::from_secs(20), true),
+    ] {
+        for case in ["write", "held write", "dry run", "delete"] {
+            let (fixture, lists) = start_lagging(lag).await;
+            let edit = config_map(json!({"k": "2"}));
+            let patch = async |name: &str, patch: Value| {
+                fixture
+                    .client
+                    .patch(
+                        &apps::SUBSCRIPTIONS,
+                        Some("default"),
+                        name,
+                        None,
+                        k8s_client::Patch::Merge,
+                        &patch,
+                    )
+                    .await
+                    .unwrap()
+            };
+            let rival = patch("other-1", json!({"spec": {"feeds": [Feed::from_object(&edit)]}})).await;
+            if case == "held write" {
+                patch("prod", json!({"metadata": {"annotations": {fleet_api::annotations::CHANGE_SET: "hold.tombolo.apply-1.uid/2"}}})).await;
+            }
+            // The store is now ahead of every Subscription.
+            fixture
+                .client
+                .create(
+                    &kubernetes::NAMESPACES,
+                    None,
+                    &json!({"metadata": {"name": "later"}}),
+                )
+                .await
+                .unwrap();
+            let query = match case {
+                "dry run" => format!(
+                    "prod&command=1&dryRun=All&subscriptionsVersion={}",
+                    meta::resource_version(&rival)
+                ),
+                _ => "prod&command=1&subscriptionsVersion=0".to_owned(),
+            };
+            if case == "delete" {
+                assert_eq!(
+                    fixture
+                        .send_for(&query, "DELETE", CONFIG_MAP, &Value::Null)
+                        .await
+                        .0,
+                    400
+                );
+            } else {
+                let (_, written) = fixture.send_for(&query, "PATCH", CONFIG_MAP, &edit).await;
+                assert_eq!(
+                    meta::annotation(&written, copies::OWNER),
+                    Some("default/prod"),
+                    "{case} {lag:?}: {written}"
+                );
+            }
+            if case.ends_with("write") {
+                let (_, read) = fixture.send_for(&query, "GET", CONFIG_MAP, &Value::Null).await;
+                assert_eq!(read["data"], edit["data"], "{case} {lag:?}");
+            }
+            assert_eq!(lists.load(Ordering::SeqCst) > 0, is_stuck, "{case} {lag:?}");
+        }
     }
 }
