@@ -76,6 +76,7 @@ pub(super) async fn run(shared: &Shared, workers: usize) {
         .run(|job| async move {
             match job {
                 Job::Credential(namespace) => Ok(credential(&namespace)
+                    .filter(|secret| meta::is_deleting(secret))
                     .map(|secret| plan_credential(&secret, &descriptions.list_namespace(&namespace)))
                     .unwrap_or_default()),
                 Job::Namespace { name, cluster_id } => plan_namespace(shared, &name, &cluster_id).await,

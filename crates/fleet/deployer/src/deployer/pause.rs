@@ -61,8 +61,12 @@ impl Deployer {
             plan::entries(description)
         };
         let leftovers = plan::leftovers(description, [], &plan::ids(&entries));
-        let mut others = self.descriptions.list();
-        others.retain(|it| !leftovers.is_empty() && !meta::is_deleting(it));
+        let mut others = if leftovers.is_empty() {
+            Vec::new()
+        } else {
+            self.descriptions.list()
+        };
+        others.retain(|it| !meta::is_deleting(it));
         let needed = Vec::from_iter(others.iter().flat_map(|it| plan::desired_ids(it)));
         let existing = leftovers
             .iter()

@@ -262,8 +262,11 @@ impl Deployer {
         let namespaces =
             run::namespaces_with_old_pods(&pass.preview(work.description), |it| pass.has_problem(it));
         mounted.retain(|it| namespaces.contains(&*it.key.namespace));
-        for other in self.descriptions.list() {
-            if !mounted.is_empty() && ObjectKey::from_object(&other) != *work.key {
+        for key in self.descriptions.keys() {
+            if !mounted.is_empty()
+                && key != *work.key
+                && let Some(other) = self.descriptions.get_key(&key)
+            {
                 let listed = plan::recorded(&other);
                 mounted.retain(|id| !listed.iter().any(|it| it.is_same_object(id)));
             }

@@ -137,11 +137,21 @@ impl Mirrors {
     }
 
     async fn watch_templates(&self, manifests: &Cache) {
-        let mut changes = manifests.subscribe();
+        // A rebuild visits all these Manifests, and a further one of a kind changes nothing.
+        let (mut changes, mut kinds) = (manifests.subscribe(), BTreeSet::new());
         loop {
-            let change = changes.next().await;
-            if change.old.is_none() || change.new.is_none() || change.object()["definition"].is_object() {
-                while changes.try_next().is_some() {}
+            let (first, mut is_due) = (changes.next().await, false);
+            for change in std::iter::once(first).chain(std::iter::from_fn(|| changes.try_next())) {
+                if change.new.is_none() || change.object()["definition"].is_object() {
+                    kinds.clear();
+                    is_due = true;
+                } else if change.old.is_none() {
+                    let mut kind = Value::clone(change.object());
+                    kind["metadata"].take();
+                    is_due |= kinds.insert(kind.to_string());
+                }
+            }
+            if is_due {
                 self.rebuild(&self.discovered.locked());
             }
         }
