@@ -1,6 +1,7 @@
 //! The house rules that no compiler checks: layers, sizes, words, licences, sources, duplicates.
 
 mod application;
+mod boundaries;
 mod libraries;
 mod links;
 mod lookups;
@@ -503,6 +504,7 @@ fn file_problems() -> anyhow::Result<Vec<String>> {
         }
         problems.extend(fields.problems(&path, &content));
         problems.extend(application::problems(&path, &content));
+        problems.extend(boundaries::problems(&path, &content));
         if is_extra_test_binary(&path) {
             problems.push(format!(
                 "{path} is a test binary of its own, and each takes a link: make it a module of tests/it/main.rs"
