@@ -135,7 +135,7 @@ async fn start(
     let config = apiserver::Config::new(store, env.clone(), Arc::new(apiserver::authz::AllowAll));
     let server = ApiServer::start(config).await?;
     let client = Client::from_service(server.client_service(UserInfo::loopback()));
-    for name in [fleet_api::names::SYSTEM_NAMESPACE, NAMESPACE] {
+    for name in [fleet_api::names::SYSTEM_NAMESPACE, NAMESPACE, "default"] {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         client.create(&NAMESPACES, None, &namespace).await?;
     }

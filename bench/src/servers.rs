@@ -85,6 +85,11 @@ impl Process {
         processor_seconds(self.id())
     }
 
+    /// Includes the programs that it has run.
+    pub(crate) fn processor_seconds_with_children(&self) -> anyhow::Result<f64> {
+        Ok(self.processor_seconds()? + cpu_times(self.id(), 13)?)
+    }
+
     /// `VmRSS`: what is resident now; `VmHWM`: what was at most.
     pub(crate) fn memory_kib(&self, line: &str) -> anyhow::Result<f64> {
         memory_kib(self.0.id(), line)
@@ -185,14 +190,22 @@ impl Server {
         })
     }
 
+    /// Adds kube-controller-manager to Kubernetes. No figure includes it.
+    pub(crate) fn start_controller_manager(&self) -> anyhow::Result<()> {
+        script_with(&self.realkube, "up", "api kcm")
+    }
+
+    /// Returns the process ID of a part of Kubernetes: `etcd` or `api`.
+    pub(crate) fn pid(&self, part: &str) -> anyhow::Result<u32> {
+        let path = self.realkube.join(format!("cp/bench/{part}.pid"));
+        Ok(std::fs::read_to_string(path)?.trim().parse()?)
+    }
+
     /// A figure of each of its processes, added up.
     fn sum(&self, figure: impl Fn(u32) -> anyhow::Result<f64>) -> anyhow::Result<f64> {
         let mut pids: Vec<u32> = self.processes.iter().map(Process::id).collect();
         if self.kind == Kind::Kubernetes {
-            for part in ["etcd", "api"] {
-                let path = self.realkube.join(format!("cp/bench/{part}.pid"));
-                pids.push(std::fs::read_to_string(path)?.trim().parse()?);
-            }
+            pids.extend([self.pid("etcd")?, self.pid("api")?]);
         }
         pids.into_iter().map(figure).sum()
     }
@@ -255,6 +268,10 @@ impl Drop for Server {
 }
 
 fn script(realkube: &Path, verb: &str) -> anyhow::Result<()> {
+    script_with(realkube, verb, "api")
+}
+
+fn script_with(realkube: &Path, verb: &str, parts: &str) -> anyhow::Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .context("bench lies in the workspace")?;
@@ -262,7 +279,10 @@ fn script(realkube: &Path, verb: &str) -> anyhow::Result<()> {
         .arg(root.join("tests/realkube/control-plane.sh"))
         .args([verb, "bench", &KUBERNETES_PORT.to_string()])
         .arg(realkube)
-        .envs([("PARTS", "api"), ("FSYNC", "1"), ("PURGE", "1")])
+        .envs([("PARTS", parts), ("FSYNC", "1"), ("PURGE", "1")])
+        .env("KCM_FLAGS", "--kube-api-qps=1000 --kube-api-burst=1000")
+        // With routing, an APIService cannot use an ExternalName Service.
+        .env("API_FLAGS", "--enable-aggregator-routing=false")
         .stdout(Stdio::null())
         .status()?;
     if !status.success() {

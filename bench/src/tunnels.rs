@@ -139,10 +139,14 @@ pub(crate) struct Hub {
 
 impl Hub {
     pub(crate) async fn start(scratch: &Path) -> anyhow::Result<Self> {
-        Self::start_program(&servers::tombolo()?, scratch).await
+        Self::start_program(&servers::tombolo()?, &[], scratch).await
     }
 
-    pub(crate) async fn start_program(program: &Path, scratch: &Path) -> anyhow::Result<Self> {
+    pub(crate) async fn start_program(
+        program: &Path,
+        flags: &[&str],
+        scratch: &Path,
+    ) -> anyhow::Result<Self> {
         let data = scratch.join("hub");
         let kubeconfig = data.join("kubeconfig");
         let mut command = Command::new(program);
@@ -157,7 +161,8 @@ impl Hub {
                 LISTEN,
                 "--data-dir",
             ])
-            .arg(&data);
+            .arg(&data)
+            .args(flags);
         let process = Process::start(&mut command, scratch)?;
         let client = await_ready(&kubeconfig).await?;
         Ok(Self { process, client })

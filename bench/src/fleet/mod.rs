@@ -7,6 +7,7 @@
 
 mod binding;
 pub(crate) mod data;
+mod monorepo;
 mod overrides;
 mod placing;
 mod repositories;
@@ -59,7 +60,7 @@ impl Part {
             .find(|part| format!("{part:?}").eq_ignore_ascii_case(name));
         found.with_context(|| {
             format!(
-                "unknown part \"{name}\": placement, embedded, real, clusternet, teams, overrides, sources or repositories"
+                "unknown part \"{name}\": placement, embedded, real, clusternet, teams, overrides, sources, repositories, or monorepo alone"
             )
         })
     }
@@ -67,6 +68,9 @@ impl Part {
 
 /// Measures the named parts, or all. A run of all with Clusternet writes its section of the performance page.
 pub(crate) async fn run(names: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
+    if let ["monorepo", arguments @ ..] = names {
+        return monorepo::run(arguments, realkube, scratch).await;
+    }
     let clusternet = std::env::var_os("TOMBOLO_CLUSTERNET_BIN").map(PathBuf::from);
     let mut parts = names
         .iter()

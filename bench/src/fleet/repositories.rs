@@ -31,8 +31,8 @@ done; git add .; git commit -qm First";
 const AUDIT_POLICY: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived, ResponseStarted], \
     rules: [{level: Metadata, resources: [{group: proxies.clusternet.io, resources: [sockets/payloads]}]}]}";
 
-/// Starts a hub that counts the runs of kustomize, and the downloads.
-async fn start(realkube: &Path, folder: &Path, members: usize) -> anyhow::Result<(Server, Client)> {
+/// Gives the folder's hub Helm, and a kustomize that appends a line to `builds` for each run.
+pub(super) fn install_programs(realkube: &Path, folder: &Path) -> anyhow::Result<()> {
     let programs = realkube.canonicalize()?.join("bin");
     let wrapper = format!("'#!/bin/sh' 'echo >> {folder:?}/builds' 'exec {programs:?}/kustomize \"$@\"'");
     shell(
@@ -40,7 +40,12 @@ async fn start(realkube: &Path, folder: &Path, members: usize) -> anyhow::Result
         &format!(
             "mkdir bin; touch builds; printf '%s\\n' {wrapper} > bin/kustomize; chmod +x bin/*; ln -s {programs:?}/helm4 bin/helm"
         ),
-    )?;
+    )
+}
+
+/// Starts a hub that counts the runs of kustomize, and the downloads.
+async fn start(realkube: &Path, folder: &Path, members: usize) -> anyhow::Result<(Server, Client)> {
+    install_programs(realkube, folder)?;
     std::fs::write(folder.join("policy.yaml"), AUDIT_POLICY)?;
     let flags = [
         &format!("--audit-policy-file={}", folder.join("policy.yaml").display()),
@@ -66,7 +71,7 @@ async fn label(client: &Client, cluster: usize, directory: usize) -> anyhow::Res
     Ok(())
 }
 
-fn count_lines(folder: &Path, file: &str) -> anyhow::Result<f64> {
+pub(super) fn count_lines(folder: &Path, file: &str) -> anyhow::Result<f64> {
     Ok(std::fs::read_to_string(folder.join(file))?.lines().count() as f64)
 }
 
@@ -106,7 +111,7 @@ async fn deliver(
     ))
 }
 
-fn command(server: &Server, folder: &Path, line: &str) -> anyhow::Result<()> {
+pub(super) fn command(server: &Server, folder: &Path, line: &str) -> anyhow::Result<()> {
     shell(
         folder,
         &format!(

@@ -74,7 +74,7 @@ impl Fleet {
             std::fs::remove_dir_all(scratch)?;
         }
         std::fs::create_dir(scratch)?;
-        let hub = Hub::start_program(program, scratch).await?;
+        let hub = Hub::start_program(program, &[], scratch).await?;
         write_ca(&scratch.join("hub/kubeconfig"), &scratch.join("ca.pem"))?;
         let (token, listener) = (
             bootstrap_token(&hub.client).await?,

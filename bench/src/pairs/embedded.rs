@@ -125,7 +125,7 @@ pub(super) async fn run(size: usize, scratch: &Path) -> anyhow::Result<Figures> 
 }
 
 /// Waits for a second in which the hub uses less than a quarter of a core.
-pub(super) async fn await_quiet(hub: &Hub) -> anyhow::Result<()> {
+pub(crate) async fn await_quiet(hub: &Hub) -> anyhow::Result<()> {
     await_all(|| async {
         let before = hub.process.processor_seconds()?;
         sleep(Duration::from_secs(1)).await;

@@ -20,6 +20,7 @@ use k8s_client::Client;
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
+pub(crate) use self::embedded::await_quiet;
 use self::kubernetes::Workload;
 pub(crate) use self::shape::deployment_status;
 use crate::agents::VERSION;
@@ -135,7 +136,7 @@ fn application(index: usize, selector: &Value) -> [Value; 3] {
     [namespace, map, subscription]
 }
 
-async fn each<T>(
+pub(crate) async fn each<T>(
     range: std::ops::Range<usize>,
     request: impl AsyncFn(usize) -> Result<T, k8s_client::Error>,
 ) -> anyhow::Result<()> {
@@ -198,6 +199,6 @@ async fn await_one(
     .await
 }
 
-fn peak_mb(process: &Process) -> anyhow::Result<f64> {
+pub(crate) fn peak_mb(process: &Process) -> anyhow::Result<f64> {
     Ok(process.memory_kib("VmHWM")? * 1_024.0 / 1e6)
 }
