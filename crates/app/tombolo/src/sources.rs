@@ -28,7 +28,7 @@ pub(crate) async fn controller(
         } else {
             LocalRepositories::Only(demo_repository)
         },
-        helm: helm.clone(),
+        backend: Arc::new(gitops::Tools { helm: helm.clone() }),
         webhooks: webhooks.into(),
     }))
 }

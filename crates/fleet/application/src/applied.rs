@@ -3,12 +3,14 @@
 //! An override is listed until it is dropped from the files, which deletes it. A template, HelmChart or Rollout is
 //! listed until the application is deleted.
 
+use std::collections::BTreeSet;
+
 use fleet_api::apps::{self, Globalization, MANIFESTS, SUBSCRIPTIONS};
-use fleet_api::feed::Feed;
+use fleet_api::feed::{Feed, obsolete};
 use fleet_api::overrides::{belongs_to, resource_of};
 use fleet_api::resolver::{Resolver, Slot};
 use fleet_api::rollouts::ROLLOUTS;
-use k8s_client::ListOptions;
+use k8s_client::{ListOptions, ObjectKey};
 use machinery::meta::namespaced_name;
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -67,14 +69,12 @@ pub fn objects_of(subscription: &Value) -> Vec<Feed> {
 /// Returns the annotation value with `added` appended and `removed` left out. Beyond [`MAX_ANNOTATION_BYTES`], the
 /// oldest entries are dropped.
 pub fn updated_annotation(subscription: &Value, added: &[Feed], removed: &[Feed]) -> String {
-    let mut all = objects_of(subscription);
-    all.retain(|it| !contains_feed(removed, it));
-    for feed in added.iter().filter(|it| can_belong(it)) {
-        all.retain(|it| !it.is_same(feed));
-        all.push(feed.clone());
-    }
-    let (mut entries, mut size) = (Vec::new(), 1);
-    for feed in all.iter().rev() {
+    let listed = objects_of(subscription);
+    let all = obsolete(&listed, removed)
+        .into_iter()
+        .chain(added.iter().filter(|it| can_belong(it)));
+    let (mut entries, mut size, mut seen) = (Vec::new(), 1, BTreeSet::new());
+    for feed in all.rev().filter(|it| seen.insert(it.identity_text())) {
         let entry = json!([feed.api_version, feed.kind, feed.namespace, feed.name]).to_string();
         size += entry.len() + 1;
         entries.extend((size <= MAX_ANNOTATION_BYTES).then_some(entry));
@@ -220,7 +220,8 @@ pub fn is_template(resource: &ApiResource) -> bool {
     resource.group == SHADOW || *resource == apps::HELM_CHARTS
 }
 
-/// Lists the Subscriptions that are not being deleted. A user who may not list them gets only the `named` one.
+/// Lists the Subscriptions that are not being deleted. A user who may not list them gets only the `named` one, and a
+/// controller only those that are related to it.
 pub async fn subscriptions(hub: &Hub, named: Option<&SubscriptionName>) -> Result<Vec<Value>, Error> {
     let mut all = list_subscriptions(hub, named)
         .await
@@ -233,6 +234,18 @@ pub(crate) async fn list_subscriptions(
     hub: &Hub,
     named: Option<&SubscriptionName>,
 ) -> Result<Vec<Value>, k8s_client::Error> {
+    if let Some((cached, name)) = hub.cached.as_ref().zip(named) {
+        let own = hub
+            .client
+            .get_opt(&SUBSCRIPTIONS, Some(&name.namespace), &name.name)
+            .await?;
+        if let Some(related) = cached
+            .related_subscriptions(ObjectKey::new(&*name.namespace, &*name.name), own)
+            .await
+        {
+            return Ok(related);
+        }
+    }
     let options = ListOptions {
         omit: apps::AVAILABLE_DETAILS,
         ..ListOptions::default()

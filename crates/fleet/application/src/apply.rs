@@ -1,6 +1,8 @@
 //! Applies and creates objects. An apply dry-runs every write before making the first, and writes under a
 //! [`Hold`].
 
+use std::collections::BTreeSet;
+
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{self, Hold, Verb};
 use fleet_api::feed::Feed;
@@ -14,6 +16,7 @@ use machinery::meta::namespaced_name;
 use serde_json::Value;
 
 use crate::applied;
+use crate::cached::Unchanged;
 use crate::confinement::Confinement;
 use crate::dangling::{self, KnownFeeds};
 use crate::data_loss::DataLoss;
@@ -74,7 +77,7 @@ pub(crate) async fn apply_from(
 ) -> Result<(), Error> {
     let name = options.subscribe.as_ref().map(|it| &it.name);
     let hub = &hub.for_application_if(name);
-    let all = resolve(&hub.discover().await?, &hub.scope, objects);
+    let all = resolve(&*hub.discover_for(&objects).await?, &hub.scope, objects);
     let mut failures = Failures::default();
     let hub = &for_recipients(hub, options.subscribe.as_ref(), &all);
     let confinement = Confinement::read(hub, name).await?;
@@ -124,7 +127,7 @@ pub(crate) async fn apply_from(
     }
     hold.release(hub, writes).await?;
     recorder.finish(after_writes).await;
-    Ok(())
+    owner.map_or(Ok(()), |it| plan.unchanged.confirm(hub, &it))
 }
 
 /// One object from the files, and the result of its dry run.
@@ -155,19 +158,20 @@ impl Step {
 }
 
 /// The most objects that are sent at a time. Concurrent writes share a sync of the hub's disk.
-const BATCH_SIZE: usize = 16;
+pub(crate) const BATCH_SIZE: usize = 16;
+
+/// The hub checks other templates against CRDs and roles, and its own objects against each other.
+pub(crate) fn is_independent(desired: &DesiredObject) -> bool {
+    applied::is_template(&desired.resource)
+        && desired.crd.is_none()
+        && !matches!(
+            &*meta::gvk(&desired.object).group,
+            "apiextensions.k8s.io" | "rbac.authorization.k8s.io"
+        )
+}
 
 /// Splits the objects, in order, into batches in which none depends on another.
 fn batches<T>(items: Vec<T>, size: usize, desired: impl Fn(&T) -> &DesiredObject) -> Vec<Vec<T>> {
-    // The hub checks other templates against CRDs and roles, and its own objects against each other.
-    let is_independent = |it: &DesiredObject| {
-        applied::is_template(&it.resource)
-            && it.crd.is_none()
-            && !matches!(
-                &*meta::gvk(&it.object).group,
-                "apiextensions.k8s.io" | "rbac.authorization.k8s.io"
-            )
-    };
     let mut batches: Vec<Vec<T>> = Vec::new();
     for item in items {
         let feed = Feed::from_object(&desired(&item).object);
@@ -191,6 +195,8 @@ fn batches<T>(items: Vec<T>, size: usize, desired: impl Fn(&T) -> &DesiredObject
 struct ApplyPlan {
     /// In the order of the files, but with Subscriptions last.
     steps: Vec<Step>,
+    /// The objects that need no step.
+    unchanged: Unchanged,
     /// The objects of the files.
     objects: Vec<Feed>,
     /// For an application, the Subscription's feeds and the result of its dry run.
@@ -240,6 +246,9 @@ impl ApplyPlan {
                 (None, _) => {}
             }
             plan.subscription = Some(subscribe.write(hub, &plan.feeds, dry_run, observer).await?);
+        }
+        if let Some(owner) = owner {
+            plan.unchanged = Unchanged::take_from(hub, owner, &mut known);
         }
         for batch in batches(known, BATCH_SIZE, |it| it) {
             let steps = batch
@@ -320,6 +329,7 @@ impl ApplyPlan {
         let own_role = self
             .objects
             .iter()
+            .take_while(|_| role.is_object())
             .find(|it| role["kind"] == it.kind && role["name"] == it.name);
         let binds_own_role =
             own_role.is_some_and(|it| earlier(&it.kind, &it.name).is_none_or(Step::is_change));
@@ -410,7 +420,7 @@ impl ApplyPlan {
         observer: &mut dyn Observer,
         seen: &mut Request,
     ) -> Result<(), Error> {
-        let (mut discovery, mut written) = (None, Vec::new());
+        let (mut discovery, mut written) = (None, BTreeSet::new());
         // Only an application's hold hides the order of the writes from the clusters.
         let size = options.subscribe.as_ref().map_or(1, |_| BATCH_SIZE);
         for mut batch in batches(std::mem::take(&mut self.steps), size, |it| &it.desired) {
@@ -419,10 +429,10 @@ impl ApplyPlan {
                 let feed = Feed::from_object(&step.desired.object);
                 let is_unchanged = step.dry_run_result.action == "unchanged"
                     && !step.is_change()
-                    && !applied::contains_feed(&written, &feed);
+                    && !written.contains(&feed.identity_text());
                 if !is_unchanged {
                     use_served_name(hub, &mut step.desired, &mut discovery).await?;
-                    written.push(feed);
+                    written.insert(feed.identity_text());
                 }
                 writes.push(OptionFuture::from(
                     (!is_unchanged).then(|| step.write(hub, &options.tracking)),

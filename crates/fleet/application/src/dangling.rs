@@ -64,7 +64,7 @@ pub(crate) async fn warn_of_other_overrides(
             .iter()
             .filter(|it| applied::is_subscription(&Feed::from_object(it))),
     );
-    if subscriptions.is_empty() {
+    if subscriptions.is_empty() || !hub.shows_warnings() {
         return;
     }
     let shown = Vec::from_iter(

@@ -264,8 +264,11 @@ async fn wait(
     deadline: Instant,
     is_done: impl Fn(&Value) -> bool,
 ) -> Result<(), Error> {
-    while Instant::now() < deadline && applied::read(hub, object).await?.is_some_and(|it| !is_done(&it)) {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    while Instant::now() < deadline
+        && let Some(live) = applied::read(hub, object).await?
+        && !is_done(&live)
+    {
+        crate::cached::next_poll(hub, &live, deadline).await;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 
 pub mod applied;
 pub mod apply;
+mod cached;
 mod charts;
 pub mod clusters;
 pub mod confinement;

@@ -1,13 +1,14 @@
 //! Writes the Subscription of an application, which delivers all templates in the files to the clusters that
 //! match a selector.
 
+use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use fleet_api::annotations::{APPLIED_OBJECTS, DEPENDS_ON};
 use fleet_api::apps::{HELM_CHARTS, SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::Hold;
 use fleet_api::clusters::MANAGED_CLUSTERS;
-use fleet_api::feed::Feed;
+use fleet_api::feed::{Feed, obsolete};
 use fleet_api::resolver;
 use fleet_client::SubscriptionName;
 use k8s_client::{ListOptions, Patch};
@@ -149,7 +150,7 @@ impl SubscriptionArgs {
         &self,
         objects: impl Iterator<Item = &'a DesiredObject>,
     ) -> Result<Vec<Value>, Error> {
-        let mut feeds = Vec::new();
+        let (mut feeds, mut seen) = (Vec::new(), BTreeSet::new());
         for desired in objects {
             let feed = Feed::from_object(&desired.object);
             if desired.resource == SUBSCRIPTIONS
@@ -158,11 +159,10 @@ impl SubscriptionArgs {
             {
                 return Err(self.error(Problem::AmongTheObjects));
             }
-            let feed = feed.to_value();
             let is_template =
                 desired.resource.group == SHADOW && !hub::shadow::is_release_or_apply_set(&desired.object);
-            if (is_template || desired.resource == HELM_CHARTS) && !feeds.contains(&feed) {
-                feeds.push(feed);
+            if (is_template || desired.resource == HELM_CHARTS) && seen.insert(feed.clone()) {
+                feeds.push(feed.to_value());
             }
         }
         Ok(feeds)
@@ -198,15 +198,20 @@ impl SubscriptionArgs {
         observer: &mut dyn Observer,
     ) -> Result<(), Error> {
         let (name, feeds) = (self.name.to_string(), Feed::all_from_spec(desired));
-        for feed in live.map(Feed::all_from_spec).unwrap_or_default() {
-            if !feeds.iter().any(|other| other.is_same(&feed)) && resolver::is_object(&feed) {
+        for feed in obsolete(&live.map(Feed::all_from_spec).unwrap_or_default(), &feeds) {
+            if resolver::is_object(feed) {
                 observer.notify(Event::FeedDropped {
-                    feed: &feed,
+                    feed,
                     subscription: &self.name,
                 })?;
             }
         }
-        let Some(selector) = self.to.as_ref().and_then(ClusterSelector::parsed) else {
+        let Some(selector) = self
+            .to
+            .as_ref()
+            .filter(|_| hub.shows_warnings())
+            .and_then(ClusterSelector::parsed)
+        else {
             return Ok(());
         };
         // A user who may not list clusters may still subscribe.

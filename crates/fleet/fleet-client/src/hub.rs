@@ -88,6 +88,8 @@ pub struct Hub {
     pub scoped_to: Option<String>,
     application: Option<SubscriptionName>,
     warn: Option<Warnings>,
+    /// A controller's informers.
+    pub cached: Option<crate::informers::Cached>,
 }
 
 /// Prints each distinct warning once, as kubectl does.
@@ -172,6 +174,7 @@ impl Hub {
             application: None,
             validation: FieldValidation::Warn,
             warn: None,
+            cached: None,
         }
     }
 
@@ -323,6 +326,11 @@ impl Hub {
         Ok(Self { selector, ..self })
     }
 
+    /// If not, a request that can only lead to a warning is wasted.
+    pub fn shows_warnings(&self) -> bool {
+        self.warn.is_some()
+    }
+
     pub fn warn(&self, text: &str) {
         if let Some(warnings) = &self.warn {
             warnings.warn(text);
@@ -332,9 +340,18 @@ impl Hub {
     pub async fn discover(&self) -> Result<ApiDiscovery, Error> {
         let discovery = self.client.discover().await;
         let discovery = discovery.map_err(Error::hub("API discovery failed"))?;
-        // If the shadow group is unavailable, the fleet's own kinds are still usable.
-        let shadow = self.client.get_path("/apis/shadow/v1alpha1").await;
-        Ok(ApiDiscovery::new(discovery.resources, shadow.unwrap_or_default()))
+        Ok(ApiDiscovery::new(
+            discovery.resources,
+            self.shadow_resources().await,
+        ))
+    }
+
+    /// Is null if the shadow group is unavailable, since the fleet's own kinds are still usable.
+    pub(crate) async fn shadow_resources(&self) -> Value {
+        self.client
+            .get_path("/apis/shadow/v1alpha1")
+            .await
+            .unwrap_or_default()
     }
 }
 

@@ -4,6 +4,7 @@
 pub mod clusters;
 mod error;
 mod hub;
+pub mod informers;
 mod lister;
 pub mod resolve;
 mod scope;

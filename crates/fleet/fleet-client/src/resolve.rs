@@ -126,6 +126,7 @@ impl Selection {
 }
 
 /// The resources that a hub serves.
+#[derive(Debug)]
 pub struct ApiDiscovery {
     /// Preferred groups and versions first.
     pub resources: Vec<DiscoveredResource>,

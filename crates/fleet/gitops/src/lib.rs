@@ -1,34 +1,20 @@
-//! Delivers from Git and OCI: the controller of Sources and their webhook. It also keeps the history of what other tools
-//! deliver through a Subscription's kubeconfig. The entry type is [`Sources`].
+//! Delivers from Git and OCI: the controller of Sources and their webhook. The entry type is [`Sources`].
 //!
-//! `git`, `ssh`, `kustomize` and `helm` do the fetching and rendering. A revision is written by the code of `tombolo apply`, with
-//! the permissions of the Source's Team.
+//! To follow a commit, read `plan::next`, which makes every decision, and then `reconcile`, which runs it. `fetch` and
+//! `build` are behind the trait [`Backend`]. `controller` has the watches and caches. Objects are written by the code of
+//! `tombolo apply`, with the permissions of the Source's Team.
 
-mod charts;
-mod checkout;
-mod commits;
+mod backend;
+mod build;
 mod controller;
-mod credentials;
-mod git;
-mod github;
-mod handover;
-mod inputs;
-mod kustomization;
-mod marks;
-mod oci;
-mod pack;
-mod per_cluster;
+mod fetch;
+mod plan;
 mod reconcile;
-mod refs;
-mod render;
-mod repository;
-mod ssh_key;
-mod status;
 mod tool;
 mod webhook;
 
 use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
@@ -37,9 +23,13 @@ use k8s_client::{Cache, Client};
 use machinery::ApiResource;
 use tokio::net::TcpListener;
 
-pub use crate::handover::sibling_feeds;
-pub use crate::pack::{Chart, Packed};
-pub use crate::render::render_checkout;
+pub use crate::backend::{Backend, Checkout, Remote, Response, Tools};
+pub use crate::build::pack::{Chart, Packed};
+pub use crate::build::working_copy::{render_checkout, sibling_feeds};
+pub use crate::build::{Build, build};
+pub use crate::fetch::commits::Logged;
+pub use crate::fetch::refs::{Refs, Target};
+pub use crate::fetch::tree::Tree;
 
 /// The repositories on this machine that Sources outside Teams may read.
 #[derive(Debug, Clone)]
@@ -61,15 +51,14 @@ impl LocalRepositories {
 #[derive(Debug)]
 pub struct Sources {
     pub local: LocalRepositories,
-    /// Pulls the dependencies of charts.
-    pub helm: helm::Helm,
+    pub backend: Arc<dyn Backend>,
     /// The socket of the webhook, until it is served.
     pub webhooks: Mutex<Option<TcpListener>>,
 }
 
 impl controllers::Extension for Sources {
     fn lead(&self, context: &Context, informer: &dyn Fn(&ApiResource) -> Cache) -> BoxFuture<'static, ()> {
-        Box::pin(controller::Reconciler::new(context, informer, self).run())
+        controller::run(context, informer, self)
     }
 
     fn serve(&self, client: Client, env: Env) -> BoxFuture<'static, ()> {

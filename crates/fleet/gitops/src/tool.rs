@@ -5,14 +5,24 @@ use std::time::Duration;
 
 use runtime::CancellationToken;
 use runtime::subprocess::{Error, Limits, Workspace};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
-use crate::checkout::MAX_BYTES;
+use crate::fetch::tree::MAX_BYTES;
+
+fn find(program: &str) -> Option<std::fs::Metadata> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).find_map(|it| it.join(program).metadata().ok().filter(|it| it.is_file()))
+}
+
+/// Returns a text that changes when a program is upgraded, without running it.
+pub(crate) fn identity(program: &str) -> String {
+    format!("{:?}", find(program).map(|it| (it.len(), it.modified().ok())))
+}
 
 /// Checks that a program is on `PATH`.
 pub(crate) fn require(program: &str) -> Result<(), String> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
     let origin = match program {
-        _ if std::env::split_paths(&path).any(|it| it.join(program).is_file()) => return Ok(()),
+        _ if find(program).is_some() => return Ok(()),
         "git" => "the package git, 2.32 or later",
         "ssh" => "the package openssh-client",
         _ => "it from https://kubectl.docs.kubernetes.io/installation/kustomize/",
@@ -63,6 +73,10 @@ pub(crate) async fn run(
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
+    // A runtime with one thread is a simulation, whose order of events another thread would upset.
+    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+        return work();
+    }
     tokio::task::spawn_blocking(work)
         .await
         .map_err(|error| error.to_string())?

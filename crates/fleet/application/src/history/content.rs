@@ -1,6 +1,8 @@
 //! Reads what a Subscription currently delivers.
 
 use distribution::revision::{Content, pin};
+use fleet_api::apps::Subscription;
+use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use fleet_api::overrides::{OVERRIDES, belongs_to};
 use fleet_client::resolve::ApiDiscovery;
@@ -16,14 +18,62 @@ use crate::applied::{self, is_override};
 /// How many templates are read at a time.
 const CONCURRENCY: usize = 8;
 
-/// Gets those of the objects that exist.
-async fn get_all(hub: &Hub, discovery: &ApiDiscovery, feeds: &[Feed]) -> Result<Vec<Value>, Error> {
-    let reads = Vec::from_iter(feeds.iter().map(|feed| applied::get(hub, discovery, feed)));
+/// Gets those of a Subscription's objects that exist.
+async fn get_all(
+    hub: &Hub,
+    discovery: &ApiDiscovery,
+    subscription: &Value,
+    feeds: &[Feed],
+) -> Result<Vec<Value>, Error> {
+    let informers = crate::cached::current(hub, subscription);
+    let reads = Vec::from_iter(feeds.iter().map(|feed| async move {
+        match informers.and_then(|it| it.template(subscription, feed)) {
+            Some(cached) => Ok(Some(cached)),
+            None => Box::pin(applied::get(hub, discovery, feed)).await,
+        }
+    }));
     let found: Vec<Option<Value>> = futures::stream::iter(reads)
         .buffered(CONCURRENCY)
         .try_collect()
         .await?;
     Ok(found.into_iter().flatten().collect())
+}
+
+/// Reads a Subscription's templates, and the overrides that were applied with it.
+async fn read_applied(
+    hub: &Hub,
+    discovery: &ApiDiscovery,
+    subscription: &Value,
+) -> Result<[Vec<Value>; 2], Error> {
+    let hub = &hub.for_application(&SubscriptionName::of(subscription));
+    let mut overrides = applied::objects_of(subscription);
+    overrides.retain(is_override);
+    Ok([
+        get_all(hub, discovery, subscription, &Feed::all_from_spec(subscription)).await?,
+        get_all(hub, discovery, subscription, &overrides).await?,
+    ])
+}
+
+/// Returns a digest of what was applied with a Subscription. Sources have stored digests of this form.
+pub(crate) async fn applied_digest(hub: &Hub, subscription: &Value) -> Result<Digest, Error> {
+    let discovery = hub
+        .discover_for(Subscription::view(subscription).spec().feeds().as_slice())
+        .await?;
+    let [templates, overrides] = read_applied(hub, &discovery, subscription).await?;
+    let Content {
+        feeds,
+        overrides,
+        templates,
+        ..
+    } = Content::new(subscription, templates, overrides, Vec::new());
+    let content = Value::from_iter([
+        ("feeds", feeds),
+        ("overrides", overrides.into()),
+        ("templates", templates.into()),
+    ]);
+    Ok(Digest::from_bytes(
+        machinery::json::serialize(&content).as_bytes(),
+    ))
 }
 
 /// Reads a Subscription's content. For a user who may not list Overrides, it has only those that were applied with it.
@@ -32,11 +82,7 @@ pub(crate) async fn read_content(
     discovery: &ApiDiscovery,
     subscription: &Value,
 ) -> Result<Content, Error> {
-    let hub = &hub.for_application(&SubscriptionName::of(subscription));
-    let mut applied = applied::objects_of(subscription);
-    applied.retain(is_override);
-    let applied = get_all(hub, discovery, &applied).await?;
-    let templates = get_all(hub, discovery, &Feed::all_from_spec(subscription)).await?;
+    let [templates, applied] = read_applied(hub, discovery, subscription).await?;
     let listed = hub
         .client
         .list_all(

@@ -229,7 +229,7 @@ impl Target {
             if !self.has_controllers || has_other_controllers || Instant::now() >= deadline {
                 return Ok(Some(live));
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            crate::cached::next_poll(hub, &live, deadline).await;
         }
     }
 }

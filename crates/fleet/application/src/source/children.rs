@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use fleet_api::feed::Feed;
 use fleet_api::sources::{PARENT, SOURCES, Source};
 use fleet_api::teams::{Bounds, TEAMS};
+use futures::future::try_join_all;
 use machinery::meta;
 use serde_json::Value;
 
 use super::Application;
-use crate::desired::{DesiredObject, resolve};
+use crate::apply::BATCH_SIZE;
+use crate::desired::DesiredObject;
 use crate::error::Failures;
 use crate::write::apply_client_side;
 use crate::{DryRunMode, Error};
@@ -47,7 +49,7 @@ impl Application<'_> {
         objects: Vec<Value>,
         team: Option<&Bounds>,
         dry_run: DryRunMode,
-    ) -> Result<Vec<Feed>, Error> {
+    ) -> Result<BTreeSet<Feed>, Error> {
         let (mut failures, mut all) = (Failures::default(), Vec::new());
         for object in &objects {
             let problem = problem(object, self.source, team);
@@ -55,31 +57,45 @@ impl Application<'_> {
                 .record(problem.map_or(Ok(()), |it| Err(Error::invalid(&Feed::from_object(object), it))))?;
         }
         std::mem::take(&mut failures).finish()?;
-        for desired in resolve(&self.hub.discover().await?, &self.hub.scope, objects) {
+        for desired in self.resolve(objects).await? {
             all.push(desired?);
         }
         all.sort_by_key(|it| it.resource != TEAMS);
         let (has_teams, mut feeds) = (all.iter().any(|it| it.resource == TEAMS), BTreeSet::new());
-        for desired in &mut all {
+        let mut changed = Vec::new();
+        for mut desired in all {
             meta::set_annotation(&mut desired.object, PARENT, &self.name.to_string());
             let feed = Feed::from_object(&desired.object);
-            failures.record(match self.apply_child(desired, DryRunMode::Server).await {
-                _ if !feeds.insert(feed.clone()) => {
-                    Err(Error::invalid(&feed, "it is defined more than once"))
+            if !feeds.insert(feed.clone()) {
+                failures.record(Err(Error::invalid(&feed, "it is defined more than once")))?;
+            } else if !self.is_unchanged(&desired) {
+                match self.apply_child(&desired, DryRunMode::Server).await {
+                    Err(error)
+                        if has_teams
+                            && error.request_error().is_some_and(k8s_client::Error::is_not_found) => {}
+                    result => failures.record(result)?,
                 }
-                Err(error)
-                    if has_teams && error.request_error().is_some_and(k8s_client::Error::is_not_found) =>
-                {
-                    Ok(())
-                }
-                result => result,
-            })?;
+                changed.push(desired);
+            }
         }
         failures.finish()?;
-        for desired in all.iter().filter(|_| dry_run == DryRunMode::No) {
-            self.apply_child(desired, dry_run).await?;
+        if dry_run == DryRunMode::No {
+            // Teams are checked against each other, and create the namespaces of Sources.
+            let (teams, sources) = changed.split_at(changed.partition_point(|it| it.resource == TEAMS));
+            for batch in teams.chunks(1).chain(sources.chunks(BATCH_SIZE)) {
+                try_join_all(batch.iter().map(|it| self.apply_child(it, dry_run))).await?;
+            }
         }
-        Ok(Vec::from_iter(feeds))
+        Ok(feeds)
+    }
+
+    /// If the informer lags, the change that it receives later has the parent apply again.
+    fn is_unchanged(&self, desired: &DesiredObject) -> bool {
+        let cached = self
+            .hub
+            .informers()
+            .and_then(|it| it.sources.get(desired.namespace.as_deref(), desired.name()));
+        cached.is_some_and(|it| crate::cached::is_applied(desired, &it))
     }
 
     async fn apply_child(&self, desired: &DesiredObject, dry_run: DryRunMode) -> Result<(), Error> {

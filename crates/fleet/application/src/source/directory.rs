@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use super::{Application, Refusal, is_setting};
 use crate::confinement::Confinement;
-use crate::desired::{DesiredObject, resolve_in_order};
+use crate::desired::DesiredObject;
 use crate::write::apply_client_side;
 use crate::{DryRunMode, Error, applied};
 
@@ -77,15 +77,15 @@ impl Directory {
 
     /// Returns a digest of what was read. Sources have stored digests of one directory in this form.
     pub fn digest(&self) -> Digest {
-        let mut content = json!(self.objects);
-        if let Some(all) = &self.per_cluster {
-            let members = |it: &Result<Members, String>| json!(it.as_ref().map(|it| &it.objects));
-            content = json!([
-                content,
-                Value::from_iter(all.iter().map(|it| (it.0, members(it.1))))
-            ]);
-        }
-        Digest::from_bytes(content.to_string().as_bytes())
+        let members = |it: &Result<Members, String>| json!(it.as_ref().map(|it| &it.objects));
+        let content = match &self.per_cluster {
+            Some(all) => serde_json::to_vec(&(
+                &self.objects,
+                Value::from_iter(all.iter().map(|it| (it.0, members(it.1)))),
+            )),
+            None => serde_json::to_vec(&self.objects),
+        };
+        Digest::from_bytes(&content.expect("JSON values can be serialized"))
     }
 }
 
@@ -237,7 +237,7 @@ impl Application<'_> {
         all: &BTreeMap<String, Result<Members, String>>,
         objects: Vec<Value>,
     ) -> Result<Checked, Error> {
-        let resolved = resolve_in_order(&self.hub.discover().await?, &self.hub.scope, objects);
+        let resolved = self.resolve(objects).await?;
         let admit = |desired: Result<DesiredObject, Error>| {
             let desired = desired.and_then(|it| self.check_kind(&it).map(|()| it));
             desired.map_err(|error| Chain(&error).to_string())
@@ -284,11 +284,7 @@ impl Application<'_> {
         objects: Vec<Value>,
     ) -> Result<(Vec<Value>, Directories), Error> {
         let checked = self.check(all, objects).await?;
-        let skipped = resolve_in_order(
-            &self.hub.discover().await?,
-            &self.hub.scope,
-            directory.skipped.clone(),
-        );
+        let skipped = self.resolve(directory.skipped.clone()).await?;
         let (mut union, mut ordered, mut results) = (Union::default(), Vec::from_iter(all), BTreeMap::new());
         ordered.sort_by_key(|it| !directory.selected.contains(it.0));
         for (path, members) in ordered {
@@ -368,11 +364,7 @@ impl Application<'_> {
     /// # Errors
     /// If the hub does not respond, or the kind or name of an object of the only directory is invalid.
     pub async fn feeds(&self, directory: &Directory) -> Result<Feeds, Error> {
-        let resolved = resolve_in_order(
-            &self.hub.discover().await?,
-            &self.hub.scope,
-            self.place(directory).await?,
-        );
+        let resolved = self.resolve(self.place(directory).await?).await?;
         let feeds = resolved.into_iter().map(|it| Ok(Feed::from_object(&it?.object)));
         let Some(all) = &directory.per_cluster else {
             let feeds: Vec<Feed> = feeds.collect::<Result<_, Error>>()?;
@@ -425,7 +417,7 @@ impl Application<'_> {
 
     /// Returns whether a HelmChart's namespace is not on the hub. A dry run tells, without a permission for Namespaces.
     async fn is_missing(&self, chart: &Value) -> Result<bool, Error> {
-        let resolved = resolve_in_order(&self.hub.discover().await?, &self.hub.scope, vec![chart.clone()]);
+        let resolved = self.resolve(vec![chart.clone()]).await?;
         let Some(desired) = resolved.into_iter().flatten().next() else {
             return Ok(false);
         };

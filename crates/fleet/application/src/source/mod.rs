@@ -2,6 +2,7 @@
 
 mod children;
 mod directory;
+mod locks;
 mod operation;
 
 use std::collections::BTreeSet;
@@ -10,12 +11,13 @@ use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{Verb, held_by};
 use fleet_api::entry::Digest;
-use fleet_api::feed::Feed;
+use fleet_api::feed::{Feed, obsolete};
 use fleet_api::resolver::Resolver;
 use fleet_api::retention::{self, SOURCE_PERIOD};
 use fleet_api::revisions::Origin;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
-use fleet_api::sources::{COMMIT, MANAGED, SOURCES};
+use fleet_api::sources::{COMMIT, MANAGED, RENDERED_DIGEST, SOURCES};
+use fleet_client::informers::objects_of;
 use fleet_client::resolve::Selection;
 use k8s_client::{FieldValidation, Patch};
 use machinery::meta;
@@ -25,7 +27,7 @@ use crate::Unattended;
 use crate::applied::{self, contains_feed};
 use crate::apply::{Apply, Prune, apply_from};
 use crate::delete::{Delete, delete};
-use crate::desired::{DesiredObject, resolve};
+use crate::desired::{DesiredObject, resolve_in_order};
 use crate::subscription::{ClusterSelector, SubscriptionArgs};
 use crate::write::Tracking;
 use crate::{DryRunMode, Error, history, hold};
@@ -33,6 +35,7 @@ use fleet_client::Scope;
 use fleet_client::{Hub, Namespaces, SubscriptionName};
 
 pub use self::directory::{Directory, Feeds, Members};
+pub use self::locks::ObjectLocks;
 pub use self::operation::{Operation, change, of_same_team, of_subscription};
 
 /// Why the application of a Source cannot be written.
@@ -70,6 +73,8 @@ pub struct Application<'a> {
     hub: Hub,
     source: &'a Value,
     name: SubscriptionName,
+    /// The digest of the build that is being applied.
+    rendered_digest: Option<Digest>,
 }
 
 impl<'a> Application<'a> {
@@ -95,6 +100,7 @@ impl<'a> Application<'a> {
             hub: hub.for_application(&name),
             source,
             name,
+            rendered_digest: None,
         }
     }
 
@@ -110,6 +116,9 @@ impl<'a> Application<'a> {
         let mut metadata =
             json!({"ownerReferences": [owner], "annotations": {MANAGED: "true", HEALTH_CHECKS: rules}});
         metadata["annotations"][SOURCE_PERIOD] = json!(retention::period(self.source));
+        if let Some(digest) = &self.rendered_digest {
+            metadata["annotations"][RENDERED_DIGEST] = json!(digest.to_string());
+        }
         if let Some(commit) = commit {
             metadata["annotations"][COMMIT] = json!(commit);
         }
@@ -135,11 +144,19 @@ impl<'a> Application<'a> {
         }
     }
 
+    /// Pairs objects with their resources, in their order.
+    async fn resolve(&self, objects: Vec<Value>) -> Result<Vec<Result<DesiredObject, Error>>, Error> {
+        Ok(resolve_in_order(
+            &*self.hub.discover_for(&objects).await?,
+            &self.hub.scope,
+            objects,
+        ))
+    }
+
     /// Refuses the hub's own kinds, except those of this application, and objects that occur twice.
-    async fn admit(&self, directory: &Directory) -> Result<(Vec<Value>, Vec<Feed>), Error> {
+    async fn admit(&self, directory: &Directory, live: &Value) -> Result<(Vec<Value>, Vec<Feed>), Error> {
         let objects = self.flatten(directory).await?;
-        let live = self.subscription().await?.unwrap_or_default();
-        for feed in applied::objects_of(&live).into_iter().filter(applied::is_rollout) {
+        for feed in applied::objects_of(live).into_iter().filter(applied::is_rollout) {
             let found = self
                 .hub
                 .client
@@ -153,10 +170,7 @@ impl<'a> Application<'a> {
             }
         }
         let mut seen = BTreeSet::new();
-        for desired in resolve(&self.hub.discover().await?, &self.hub.scope, objects.clone())
-            .into_iter()
-            .flatten()
-        {
+        for desired in self.resolve(objects.clone()).await?.into_iter().flatten() {
             self.check_kind(&desired)?;
             let feed = Feed::from_object(&desired.object);
             if !seen.insert(feed.clone()) {
@@ -210,20 +224,58 @@ impl<'a> Application<'a> {
             let feed = Feed::from_object(&it.object);
             contains_feed(&delivered, &feed) && !contains_feed(feeds, &feed)
         };
-        let resolved = resolve(&self.hub.discover().await?, &self.hub.scope, skipped);
+        let resolved = self.resolve(skipped).await?;
         Ok(resolved.into_iter().flatten().filter(is_released).collect())
     }
 
-    /// Applies a revision, whole or not at all.
+    /// Applies a build, whole or not at all. With [`Prune::No`], the objects that it drops stay.
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
-    pub async fn apply(&self, directory: Directory, origin: Origin) -> Result<(), Error> {
-        let (objects, kept) = self.admit(&directory).await?;
-        let released = self.released(directory.skipped, &kept).await?;
+    pub async fn apply(
+        mut self,
+        directory: Directory,
+        origin: Origin,
+        prune: Prune,
+        locks: &ObjectLocks,
+    ) -> Result<(), Error> {
+        let live = self.subscription().await?.unwrap_or_default();
+        let (objects, feeds) = self.admit(&directory, &live).await?;
+        let _locked = locks.lock(&[feeds.clone(), objects_of(&live)].concat()).await;
+        self.rendered_digest = Some(directory.digest());
+        if let Some(cached) = &mut self.hub.cached {
+            cached.objects = feeds.clone().into();
+        }
+        if prune == Prune::Yes {
+            self.keep_skipped(directory.skipped, &objects, &feeds).await?;
+        }
+        self.write(objects, origin, prune, DryRunMode::No).await?;
+        let live = self.subscription().await?.unwrap_or_default();
+        if let Some(informers) = self.hub.informers() {
+            // The next holder of the locks reads this Subscription from the informer.
+            informers.observe(&live).await;
+        }
+        let mut rollouts = applied::objects_of(&live);
+        rollouts.retain(|it| prune == Prune::Yes && applied::is_rollout(it) && !contains_feed(&feeds, it));
+        self.prune(&live, &rollouts).await
+    }
+
+    /// Marks the objects that were delivered and are now skipped, so that they stay in their clusters.
+    async fn keep_skipped(
+        &self,
+        skipped: Vec<Value>,
+        objects: &[Value],
+        feeds: &[Feed],
+    ) -> Result<(), Error> {
+        let released = self.released(skipped, feeds).await?;
         if !released.is_empty() {
-            self.write(objects.clone(), Origin::default(), Prune::Yes, DryRunMode::Server)
-                .await?;
+            self.write(
+                objects.to_vec(),
+                Origin::default(),
+                Prune::Yes,
+                DryRunMode::Server,
+            )
+            .await?;
         }
         for desired in released {
             let patch = json!({"metadata": {"annotations": {KEEP: "true"}}});
@@ -235,19 +287,7 @@ impl<'a> Application<'a> {
                 .await;
             patched.map_err(Error::hub(format!("cannot annotate {}", desired.title())))?;
         }
-        let is_dropped_rollout = |feed: &Feed| applied::is_rollout(feed) && !contains_feed(&kept, feed);
-
-        self.write(objects, origin, Prune::Yes, DryRunMode::No).await?;
-        self.prune(is_dropped_rollout).await
-    }
-
-    /// Applies a revision, but keeps the objects that it drops.
-    ///
-    /// # Errors
-    /// Returns an [`Error`] for every object that is refused.
-    pub async fn add(&self, directory: &Directory, origin: Origin) -> Result<(), Error> {
-        self.write(self.admit(directory).await?.0, origin, Prune::No, DryRunMode::No)
-            .await
+        Ok(())
     }
 
     /// Checks a revision as [`Self::apply`] does, and returns what a plan of it needs.
@@ -256,7 +296,9 @@ impl<'a> Application<'a> {
     /// Returns an [`Error`] for every object that is refused.
     pub async fn prepare(&self, directory: Directory) -> Result<(Hub, Vec<Value>, SubscriptionArgs), Error> {
         directory.warnings.iter().for_each(|it| self.hub.warn(it));
-        let (objects, feeds) = self.admit(&directory).await?;
+        let (objects, feeds) = self
+            .admit(&directory, &self.subscription().await?.unwrap_or_default())
+            .await?;
         for desired in self.released(directory.skipped, &feeds).await? {
             let feed = Feed::from_object(&desired.object);
             self.hub.warn(&format!(
@@ -269,53 +311,65 @@ impl<'a> Application<'a> {
     }
 
     /// Gives the Subscription the Source's selector, dependencies and health rules. Returns a digest of what it delivers,
-    /// or `None` if a revision must be applied: it does not exist, or an apply was interrupted.
+    /// or `None` if a build must be applied: it does not exist, an apply was interrupted, or the last one was not of the build
+    /// with `rendered_digest`.
     ///
     /// # Errors
     /// Returns an [`Error`] if the hub cannot be read or written.
-    pub async fn configure(&self) -> Result<Option<String>, Error> {
+    pub async fn configure(&self, rendered_digest: &str) -> Result<Option<String>, Error> {
         let is_whole = |it: &Value| held_by(it).is_none_or(|hold| !hold.is_for(Verb::Apply));
-        let Some(live) = self.subscription().await?.filter(is_whole) else {
+        let has_build =
+            |it: &Value| meta::annotation(it, RENDERED_DIGEST).is_none_or(|it| it == rendered_digest);
+        let Some(live) = self.subscription().await?.filter(is_whole).filter(has_build) else {
             return Ok(None);
         };
-        let content = history::read_content(&self.hub, &self.hub.discover().await?, &live).await?;
-        // Sources have stored digests of this form.
-        let content =
-            json!({"feeds": content.feeds, "templates": content.templates, "overrides": content.overrides});
+        let digest = history::applied_digest(&self.hub, &live).await?;
         let feeds = Subscription::view(&live).spec().feeds().as_slice().to_vec();
         self.subscription_args(None)
             .write_over(&self.hub, Some(live), &feeds, DryRunMode::No, &mut Unattended)
             .await?;
-        Ok(Some(
-            Digest::from_bytes(content.to_string().as_bytes()).to_string(),
-        ))
+        Ok(Some(digest.to_string()))
     }
 
     /// Deletes the templates of earlier revisions that no Subscription delivers.
     ///
     /// # Errors
     /// Returns an [`Error`] if the hub cannot be read or written.
-    pub async fn prune_templates(&self) -> Result<(), Error> {
-        self.prune(|it| !applied::is_rollout(it) && !applied::is_override(it))
-            .await
+    pub async fn prune_templates(&self, locks: &ObjectLocks) -> Result<(), Error> {
+        let live = self.subscription().await?.unwrap_or_default();
+        let mut templates = applied::objects_of(&live);
+        templates.retain(|it| !applied::is_rollout(it) && !applied::is_override(it));
+        let dropped = Vec::from_iter(
+            obsolete(&templates, &Feed::all_from_spec(&live))
+                .into_iter()
+                .cloned(),
+        );
+        let _locked = locks.lock(&dropped).await;
+        self.prune(&live, &dropped).await
     }
 
-    async fn prune(&self, is_dropped: impl Fn(&Feed) -> bool) -> Result<(), Error> {
-        let (hub, live) = (&self.hub, self.subscription().await?.unwrap_or_default());
-        let (mut dropped, feeds) = (applied::objects_of(&live), Feed::all_from_spec(&live));
-        dropped.retain(|it| is_dropped(it) && !contains_feed(&feeds, it));
+    async fn prune(&self, live: &Value, dropped: &[Feed]) -> Result<(), Error> {
         if dropped.is_empty() {
             return Ok(());
         }
-        let (all, discovery) = (applied::subscriptions(hub, None).await?, hub.discover().await?);
+        // The hub refuses to delete a template that another application has just added. A HelmChart does not pass the hub,
+        // so its users are not read from an informer.
+        let (hub, own) = (
+            &self.hub,
+            Some(&self.name).filter(|_| !dropped.iter().any(Feed::is_chart)),
+        );
+        let all = applied::subscriptions(hub, own).await?;
+        let discovery = hub
+            .discover_for(&Vec::from_iter(dropped.iter().map(Feed::to_value)))
+            .await?;
         let unused = Vec::from_iter(
             dropped
                 .iter()
-                .filter(|it| Resolver::new(&live).owns(it) || applied::find_user(all.iter(), it).is_none())
+                .filter(|it| Resolver::new(live).owns(it) || applied::find_user(all.iter(), it).is_none())
                 .filter_map(|it| Some((applied::locate(&discovery, it).ok()?, Value::Null))),
         );
         hold::prune(hub, &unused, DryRunMode::No).await?;
-        hold::record_applied(hub, &live, &[], &dropped).await.map(drop)
+        hold::record_applied(hub, live, &[], dropped).await.map(drop)
     }
 
     /// Deletes the application, unless the Source does not own it. Returns whether nothing of the Source's remains.

@@ -68,7 +68,7 @@ pub use self::mirrors::kind_of_template;
 pub use self::newer::recipients::planned_parameter;
 use self::newer::verdict::Verdicts;
 pub use self::revisions::revisions_path;
-pub use self::template::to_manifest;
+pub use self::template::{to_manifest, to_object};
 pub use self::unknown::{UNKNOWN_CATEGORY, assumed_resource, is_custom};
 pub use self::validate::skips_validation;
 use crate::Config;

@@ -186,7 +186,7 @@ pub fn to_manifest(resource: &ApiResource, reserved: &str, mut object: Value, ol
 }
 
 /// Returns the object as the shadow API shows it: the template with the Manifest's metadata.
-pub(crate) fn to_object(manifest: &Value) -> Value {
+pub fn to_object(manifest: &Value) -> Value {
     let mut object = Manifest::view(manifest).template().clone();
     let metadata = meta::ensure_metadata(&mut object);
     for field in MANIFEST_METADATA.into_iter().chain(["uid"]) {

@@ -12,10 +12,9 @@ use fleet_api::sources::Source;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::checkout::resolve;
-use crate::inputs::{Inputs, SETTINGS_FILE, UNREAD_SETTINGS, matches, settings_files};
-use crate::pack::{CHART_FILE, Chart, DEFAULT_VALUES};
-use crate::render::{Reader, is_manifest, read};
+use super::inputs::{Inputs, SETTINGS_FILE, UNREAD_SETTINGS, matches, settings_files};
+use super::pack::{CHART_FILE, Chart, DEFAULT_VALUES};
+use super::{Reader, is_manifest};
 
 /// An object, and the file or the kustomization's directory that it was read from.
 pub(crate) type Located = (Value, PathBuf);
@@ -54,7 +53,7 @@ impl<'a> Charts<'a> {
             let path = HelmChart::view(&located.0).spec().options().chart();
             let directory = charts
                 .base(&located.1, path)
-                .and_then(|it| resolve(&reader.root, &it.join(path)));
+                .and_then(|it| reader.repo.resolve(&it.join(path)));
             let problem = |problem| {
                 format!("without spec.repo, spec.chart is a directory relative to its file: {problem}")
             };
@@ -100,11 +99,11 @@ impl<'a> Charts<'a> {
     /// Returns the directory of the file in which `text` was written. Of a kustomization's output that is not known, so
     /// its files are searched.
     fn base(&self, origin: &Path, text: &str) -> Result<PathBuf, String> {
-        if !origin.is_dir() {
+        if !self.reader.repo.is_dir(origin) {
             return Ok(origin.parent().unwrap_or(origin).to_owned());
         }
         let has_text = |file: &&PathBuf| {
-            let bytes = read(&self.reader.root, file).unwrap_or_default();
+            let bytes = self.reader.repo.read(file).unwrap_or_default();
             application::documents(&bytes, &mut |_| {}).is_ok_and(|all| all.iter().any(|it| names(it, text)))
         };
         let files = self
@@ -114,7 +113,7 @@ impl<'a> Charts<'a> {
             .filter(|it| is_manifest(it))
             .filter(has_text);
         let bases = BTreeSet::from_iter(
-            files.filter_map(|it| resolve(&self.reader.root, it).ok()?.parent().map(Path::to_owned)),
+            files.filter_map(|it| self.reader.repo.resolve(it).ok()?.parent().map(Path::to_owned)),
         );
         // The text that is in effect was written last, and so nearest to the kustomization.
         if bases.is_empty() || bases.contains(origin) {
@@ -124,7 +123,7 @@ impl<'a> Charts<'a> {
             bases
                 .iter()
                 .map(|it| it.join(text))
-                .map(|it| it.canonicalize().unwrap_or(it)),
+                .map(|it| self.reader.repo.resolve(&it).unwrap_or(it)),
         );
         let first = bases.first().filter(|_| meanings.len() == 1).cloned();
         first.ok_or_else(|| {
@@ -147,11 +146,11 @@ impl<'a> Charts<'a> {
             .iter()
             .position(|it| it == target)
             .and_then(|it| self.local.get(&it));
-        let (spec, root, mut contents) = (Override::view(object).spec(), &self.reader.root, BTreeMap::new());
+        let (spec, repo, mut contents) = (Override::view(object).spec(), &self.reader.repo, BTreeMap::new());
         for (path, written) in values_files::paths(spec)?.iter().zip(spec.values_files()) {
             let base = chart.cloned().map_or_else(|| self.base(origin, written), Ok)?;
-            let mut found = matches(root, &base, path, &self.reader.uncommitted)?;
-            found.retain(|it| base.join(it).is_file());
+            let mut found = matches(repo, &base, path)?;
+            found.retain(|it| repo.is_file(&base.join(it)));
             if found.is_empty() {
                 return Err(format!(
                     "spec.valuesFiles: {}: not found in the repository",
@@ -159,9 +158,9 @@ impl<'a> Charts<'a> {
                 ));
             }
             for name in found {
-                let file = resolve(root, &base.join(&name))?;
+                let file = repo.resolve(&base.join(&name))?;
                 let failed = |problem: String| format!("{}: {problem}", file.display());
-                let text = application::decode_text(&read(root, &file)?).map_err(failed)?;
+                let text = application::decode_text(&repo.read(&file)?).map_err(failed)?;
                 values_files::parse(&text).map_err(failed)?;
                 contents.insert(name, text.to_string());
                 self.inputs.files.insert(file.clone());
@@ -181,12 +180,12 @@ impl<'a> Charts<'a> {
                 HelmChart::view(object).spec().options(),
             );
             let mut omitted =
-                BTreeSet::from_iter(self.values_files.iter().chain(&reader.uncommitted).cloned());
+                BTreeSet::from_iter(self.values_files.iter().chain(&*reader.repo.uncommitted).cloned());
             omitted.retain(|it| !it.ends_with(CHART_FILE) && *it != directory.join(DEFAULT_VALUES));
             let settings = directory.join(SETTINGS_FILE);
             if self.inputs.own_chart.as_ref() == Some(&directory) {
-                omitted.extend(settings_files(&directory));
-            } else if settings.is_file() && !omitted.contains(&settings) {
+                omitted.extend(settings_files(&reader.repo, &directory));
+            } else if reader.repo.is_file(&settings) && !omitted.contains(&settings) {
                 self.inputs
                     .warnings
                     .insert(format!("{}: {UNREAD_SETTINGS}", settings.display()));
@@ -195,7 +194,7 @@ impl<'a> Charts<'a> {
             let plain_http = options.plain_http() == Some(true);
             let packed = reader
                 .pack(Chart {
-                    root: reader.root.clone(),
+                    root: reader.repo.root.clone(),
                     directory,
                     omitted,
                     plain_http,

@@ -9,26 +9,39 @@ use std::path::{Path, PathBuf};
 use machinery::json::{entries, items};
 use serde_json::Value;
 
-use crate::checkout::resolve;
-use crate::render::read;
+use super::files::Files;
 
 /// Returns the kustomization file of a directory.
-pub(crate) fn find(directory: &Path) -> Option<PathBuf> {
-    let files = ["kustomization.yaml", "kustomization.yml", "Kustomization"].map(|it| directory.join(it));
-    files.into_iter().find(|it| it.symlink_metadata().is_ok())
+pub(crate) fn find(repo: &Files, directory: &Path) -> Option<PathBuf> {
+    let mut names = ["kustomization.yaml", "kustomization.yml", "Kustomization"].into_iter();
+    Some(directory.join(names.find(|it| repo.has(directory, it))?))
+}
+
+/// Joins paths as kustomize does: `..` removes the name before it, even that of a link.
+fn join(directory: &Path, entry: &str) -> PathBuf {
+    let mut path = directory.to_owned();
+    for part in Path::new(entry) {
+        if part == ".." {
+            path.pop();
+        } else {
+            path.push(part);
+        }
+    }
+    path
 }
 
 /// Checks the kustomization of a canonical directory, and those that it includes. Adds the files that they name to `files`.
-pub(crate) fn check(root: &Path, directory: &Path, files: &mut BTreeSet<PathBuf>) -> Result<(), String> {
+pub(crate) fn check(repo: &Files, directory: &Path, files: &mut BTreeSet<PathBuf>) -> Result<(), String> {
     let (mut pending, mut seen) = (vec![directory.to_owned()], BTreeSet::new());
     while let Some(directory) = pending.pop() {
-        let Some(file) = find(&directory).filter(|it| seen.insert(it.clone())) else {
+        let Some(file) = find(repo, &directory).filter(|it| seen.insert(it.clone())) else {
             continue;
         };
+        repo.include_subtree(&directory);
         let failed = |problem: String| format!("{}: {problem}", file.display());
-        let document = parse(&read(root, &file)?).map_err(failed)?;
-        add_files(root, &directory, &document, files);
-        files.extend(resolve(root, &file));
+        let document = parse(&repo.read(&file)?).map_err(failed)?;
+        add_files(repo, &directory, &document, files);
+        files.extend(repo.resolve(&file));
         // kustomize matches field names regardless of case.
         for (field, value) in items(&document)
             .flat_map(entries)
@@ -43,18 +56,24 @@ pub(crate) fn check(root: &Path, directory: &Path, files: &mut BTreeSet<PathBuf>
                         if is_remote {
                             return Err(failed(remote_error(&field)));
                         }
-                        let missing = |it| failed(format!("{it}; if a plugin generates it, commit it"));
-                        pending.push(resolve(root, &directory.join(entry)).map_err(missing)?);
+                        let missing = |_| {
+                            let entry = directory.join(entry);
+                            failed(format!(
+                                "{}: not found in the repository; if a plugin generates it, commit it",
+                                entry.display()
+                            ))
+                        };
+                        pending.push(repo.resolve(&join(&directory, entry)).map_err(missing)?);
                     }
                     "generators" | "transformers" | "validators" => {
                         let configuration = if entry.contains('\n') {
                             entry.into()
                         } else {
-                            read(root, &directory.join(entry)).map_err(failed)?
+                            repo.read(&join(&directory, entry)).map_err(failed)?
                         };
                         let configuration = parse(&configuration).map_err(failed)?;
                         reject_urls("", &configuration).map_err(failed)?;
-                        add_files(root, &directory, &configuration, files);
+                        add_files(repo, &directory, &configuration, files);
                     }
                     _ => {}
                 }
@@ -71,13 +90,13 @@ pub(crate) fn check(root: &Path, directory: &Path, files: &mut BTreeSet<PathBuf>
 }
 
 /// Adds the files that any string in `value` names, also as `KEY=PATH`.
-fn add_files(root: &Path, directory: &Path, value: &Value, files: &mut BTreeSet<PathBuf>) {
+fn add_files(repo: &Files, directory: &Path, value: &Value, files: &mut BTreeSet<PathBuf>) {
     if let Some(text) = value.as_str() {
-        let path = directory.join(text.split_once('=').map_or(text, |it| it.1));
-        files.extend(resolve(root, &path).ok().filter(|it| it.is_file()));
+        let path = join(directory, text.split_once('=').map_or(text, |it| it.1));
+        files.extend(repo.resolve(&path).ok().filter(|it| repo.is_file(it)));
     }
     for it in items(value).chain(entries(value).map(|it| it.1)) {
-        add_files(root, directory, it, files);
+        add_files(repo, directory, it, files);
     }
 }
 

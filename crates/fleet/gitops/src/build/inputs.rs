@@ -1,16 +1,15 @@
 //! Finds the manifests, kustomizations and charts below a directory of a checkout.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use distribution::cluster_path::ClusterPath;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
-use crate::checkout::resolve;
-use crate::kustomization;
-use crate::pack::CHART_FILE;
-use crate::render::{is_manifest, read};
+use super::files::Files;
+use super::is_manifest;
+use super::kustomization;
+use super::pack::CHART_FILE;
 
 const IGNORE_FILE: &str = ".sourceignore";
 /// In a chart that is a Source's directory, the file with its Overrides and Rollout.
@@ -36,23 +35,30 @@ pub(crate) struct Inputs {
 }
 
 /// Returns a directory's [`SETTINGS_FILE`] in all its spellings, such as `.Tombolo.yml`.
-pub(crate) fn settings_files(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(crate) fn settings_files(repo: &Files, directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let is_settings = |file: &PathBuf| {
         let stem = file.file_stem().unwrap_or_default().to_string_lossy();
         is_manifest(file) && stem.trim_start_matches('.').eq_ignore_ascii_case("tombolo")
     };
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    BTreeSet::from_iter(entries.map(|it| it.path()).filter(is_settings)).into_iter()
+    Vec::from_iter(
+        repo.list(directory)
+            .into_iter()
+            .flatten()
+            .map(|it| directory.join(it))
+            .filter(is_settings),
+    )
+    .into_iter()
 }
 
 /// Reads a file in the format of `.gitignore`, if it exists.
-pub(crate) fn patterns(root: &Path, file: &Path) -> Result<Option<Gitignore>, String> {
-    if file.symlink_metadata().is_err() {
+pub(crate) fn patterns(repo: &Files, directory: &Path, name: &str) -> Result<Option<Gitignore>, String> {
+    if !repo.has(directory, name) {
         return Ok(None);
     }
+    let file = &directory.join(name);
     let failed = |problem: String| format!("{}: {problem}", file.display());
-    let mut patterns = GitignoreBuilder::new(file.parent().unwrap_or(root));
-    for line in application::decode_text(&read(root, file)?)
+    let mut patterns = GitignoreBuilder::new(directory);
+    for line in application::decode_text(&repo.read(file)?)
         .map_err(failed)?
         .lines()
     {
@@ -67,28 +73,25 @@ pub(crate) fn patterns(root: &Path, file: &Path) -> Result<Option<Gitignore>, St
 }
 
 /// Returns the entries that a path can name for any cluster, relative to `base` and as [`ClusterPath::expand`] spells them.
-/// Hidden and `uncommitted` ones are left out.
-pub(crate) fn matches(
-    root: &Path,
-    base: &Path,
-    path: &ClusterPath,
-    uncommitted: &[PathBuf],
-) -> Result<Vec<String>, String> {
+/// Hidden and uncommitted ones are left out.
+pub(crate) fn matches(repo: &Files, base: &Path, path: &ClusterPath) -> Result<Vec<String>, String> {
     let mut found = vec![PathBuf::new()];
     for segment in path.segments() {
         let mut next = Vec::new();
         for parent in found {
-            let Ok(directory) = resolve(root, &base.join(&parent)) else {
+            let Ok(directory) = repo.resolve(&base.join(&parent)) else {
                 continue;
             };
             if let Some(name) = segment.literal() {
                 next.push(parent.join(name));
                 continue;
             }
-            let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-            let names = entries
-                .filter(|it| !uncommitted.contains(&it.path()))
-                .filter_map(|it| it.file_name().into_string().ok());
+            let names = repo
+                .list(&directory)
+                .into_iter()
+                .flatten()
+                .filter(|it| !repo.uncommitted.contains(&directory.join(it)))
+                .filter_map(|it| it.into_string().ok());
             next.extend(
                 names
                     .filter(|it| !it.starts_with('.') && segment.may_match(it))
@@ -103,20 +106,23 @@ pub(crate) fn matches(
         }
         found = next;
     }
-    found.retain(|it| resolve(root, &base.join(it)).is_ok());
+    found.retain(|it| repo.resolve(&base.join(it)).is_ok());
     found.sort();
     Ok(found.iter().map(|it| it.to_string_lossy().into_owned()).collect())
 }
 
 /// Returns whether the `.sourceignore` files above an entry exclude it. As in Git, the nearest one decides.
-fn is_excluded(root: &Path, entry: &Path, files: &mut BTreeSet<PathBuf>) -> Result<bool, String> {
-    for directory in entry.ancestors().skip(1).take_while(|it| it.starts_with(root)) {
-        let file = directory.join(IGNORE_FILE);
-        let Some(patterns) = patterns(root, &file)? else {
+fn is_excluded(repo: &Files, entry: &Path, files: &mut BTreeSet<PathBuf>) -> Result<bool, String> {
+    for directory in entry
+        .ancestors()
+        .skip(1)
+        .take_while(|it| it.starts_with(&repo.root))
+    {
+        let Some(patterns) = patterns(repo, directory, IGNORE_FILE)? else {
             continue;
         };
-        files.insert(file);
-        let matched = patterns.matched_path_or_any_parents(entry, entry.is_dir());
+        files.insert(directory.join(IGNORE_FILE));
+        let matched = patterns.matched_path_or_any_parents(entry, repo.is_dir(entry));
         if !matched.is_none() {
             return Ok(matched.is_ignore());
         }
@@ -136,44 +142,44 @@ fn foreign_file(file: &Path) -> Option<String> {
     Some(format!("{}: {reason}", file.display()))
 }
 
-fn submodules(root: &Path) -> Vec<PathBuf> {
+fn submodules(repo: &Files) -> Vec<PathBuf> {
     let text =
-        String::from_utf8_lossy(&read(root, &root.join(".gitmodules")).unwrap_or_default()).into_owned();
+        String::from_utf8_lossy(&repo.read(&repo.root.join(".gitmodules")).unwrap_or_default()).into_owned();
     let paths = text
         .lines()
         .filter_map(|it| it.split_once('='))
         .filter(|it| it.0.trim() == "path");
-    paths.map(|it| root.join(it.1.trim().trim_matches('"'))).collect()
+    paths
+        .map(|it| repo.root.join(it.1.trim().trim_matches('"')))
+        .collect()
 }
 
 impl Inputs {
-    /// Hidden entries are left out, and so are the `uncommitted` files and directories.
-    pub(crate) fn find(root: &Path, directory: &Path, uncommitted: &[PathBuf]) -> Result<Self, String> {
-        let (mut inputs, submodules) = (Self::default(), submodules(root));
+    /// Hidden entries are left out, and so are the uncommitted files and directories.
+    pub(crate) fn find(repo: &Files, directory: &Path) -> Result<Self, String> {
+        let (mut inputs, submodules) = (Self::default(), submodules(repo));
         let (mut seen, mut pending) = (BTreeSet::new(), vec![directory.to_owned()]);
         while let Some(entry) = pending.pop() {
-            if uncommitted.contains(&entry) {
+            if repo.uncommitted.contains(&entry) {
                 continue;
             }
-            let is_excluded = is_excluded(root, &entry, &mut inputs.files)?;
-            match inputs.visit(root, &entry, is_excluded, &submodules) {
-                Ok(Some(chart)) if !is_excluded && inputs.is_chart(root, &entry)? => {
+            let is_excluded = is_excluded(repo, &entry, &mut inputs.files)?;
+            match inputs.visit(repo, &entry, is_excluded, &submodules) {
+                Ok(Some(chart)) if !is_excluded && inputs.is_chart(repo, &entry)? => {
                     if entry == directory {
-                        pending.extend(settings_files(&chart));
-                        inputs.warn_of_settings(&chart);
+                        pending.extend(settings_files(repo, &chart));
+                        inputs.warn_of_settings(repo, &chart);
                         inputs.own_chart = Some(chart);
                     } else {
                         inputs.charts.insert(chart);
                     }
                 }
                 Ok(Some(directory)) if seen.insert((directory.clone(), is_excluded)) => {
-                    let failed = |error: std::io::Error| format!("{}: {error}", entry.display());
-                    for child in fs::read_dir(&directory).map_err(failed)? {
-                        let child = child.map_err(failed)?;
-                        pending.extend(
-                            (!child.file_name().as_encoded_bytes().starts_with(b".")).then(|| child.path()),
-                        );
-                    }
+                    let names = repo
+                        .list(&directory)?
+                        .into_iter()
+                        .filter(|it| !it.as_encoded_bytes().starts_with(b"."));
+                    pending.extend(names.map(|it| directory.join(it)));
                 }
                 Err(error) if !is_excluded => return Err(error),
                 Ok(_) | Err(_) => {}
@@ -182,31 +188,31 @@ impl Inputs {
         Ok(inputs)
     }
 
-    fn is_chart(&mut self, root: &Path, directory: &Path) -> Result<bool, String> {
+    fn is_chart(&mut self, repo: &Files, directory: &Path) -> Result<bool, String> {
         let file = directory.join(CHART_FILE);
-        Ok(file.is_file() && !is_excluded(root, &file, &mut self.files)?)
+        Ok(repo.is_file(&file) && !is_excluded(repo, &file, &mut self.files)?)
     }
 
-    fn warn_of_settings(&mut self, directory: &Path) {
-        let settings = Some(directory.join("fleet.yaml")).filter(|it| it.exists());
+    fn warn_of_settings(&mut self, repo: &Files, directory: &Path) {
+        let settings = Some(directory.join("fleet.yaml")).filter(|it| repo.is_file(it));
         self.warnings.extend(settings.and_then(|it| foreign_file(&it)));
     }
 
     /// Adds an entry, or returns the directory whose entries must be visited instead.
     fn visit(
         &mut self,
-        root: &Path,
+        repo: &Files,
         entry: &Path,
         is_excluded: bool,
         submodules: &[PathBuf],
     ) -> Result<Option<PathBuf>, String> {
-        let path = resolve(root, entry)?;
+        let path = repo.resolve(entry)?;
         if submodules.iter().any(|it| path.starts_with(it)) {
             return Err(format!(
                 "{}: submodules are not fetched; give it its own Source",
                 entry.display()
             ));
-        } else if !path.is_dir() {
+        } else if !repo.is_dir(&path) {
             if let Some(warning) = foreign_file(entry) {
                 self.warnings.extend((!is_excluded).then_some(warning));
                 return Ok(None);
@@ -214,12 +220,12 @@ impl Inputs {
                 return Ok(None);
             }
             self.files.extend([entry.to_owned(), path.clone()]);
-        } else if kustomization::find(&path).is_some() {
-            kustomization::check(root, &path, &mut self.files)?;
+        } else if kustomization::find(repo, &path).is_some() {
+            kustomization::check(repo, &path, &mut self.files)?;
             if !is_excluded {
-                self.warn_of_settings(&path);
-                let unlisted = settings_files(&path)
-                    .filter(|it| resolve(root, it).is_ok_and(|it| !self.files.contains(&it)));
+                self.warn_of_settings(repo, &path);
+                let unlisted = settings_files(repo, &path)
+                    .filter(|it| repo.resolve(it).is_ok_and(|it| !self.files.contains(&it)));
                 let advice = "it is not read; list it in the kustomization's resources";
                 self.warnings
                     .extend(unlisted.map(|it| format!("{}: {advice}", it.display())));

@@ -12,10 +12,10 @@ use oci_client::secrets::RegistryAuth;
 use oci_client::{Client, Reference, RegistryOperation};
 use runtime::Chain;
 
-use crate::checkout::{Checkout, MAX_BYTES, unpack};
-use crate::credentials::Credentials;
-use crate::refs::{self, Refs, Target};
-use crate::repository::Remote;
+use super::credentials::Credentials;
+use super::refs::{self, Refs, Target};
+use super::tree::{MAX_BYTES, Tree};
+use crate::backend::{Checkout, Remote};
 use crate::tool;
 
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
@@ -241,15 +241,13 @@ pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checko
             .remove(&format!("org.opencontainers.image.{key}"))
             .unwrap_or_default()
     });
-    let files =
-        tool::blocking(move || unpack(MultiGzDecoder::new(File::open(path).map_err(failed)?))).await?;
+    let tree = tool::blocking(move || Tree::from_tar(MultiGzDecoder::new(File::open(path).map_err(failed)?)))
+        .await?;
     Ok(Checkout {
         target: target.clone(),
-        author,
-        subject,
+        commit: super::commits::commit(&target.id, &author, &subject),
         parents: Vec::new(),
-        files,
-        logs: tokio::sync::Mutex::default(),
+        tree: tree.into(),
     })
 }
 

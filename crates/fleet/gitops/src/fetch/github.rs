@@ -15,8 +15,9 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
-use crate::credentials::Credentials;
-use crate::{oci, status};
+use super::credentials::Credentials;
+use super::oci;
+use crate::plan::status;
 
 const KEYS: [&str; 3] = ["githubAppID", "githubAppInstallationID", "githubAppPrivateKey"];
 const DEFAULT_API: &str = "https://api.github.com";

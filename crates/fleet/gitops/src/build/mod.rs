@@ -1,9 +1,18 @@
-//! Reads the objects of a Source's directory in a checkout: its kustomization or chart, or else its manifests and
-//! subdirectories.
+//! Builds the objects of a Source's directory: its kustomization or chart, or else its manifests and subdirectories. The
+//! entry is [`build`].
+
+mod charts;
+mod files;
+mod inputs;
+mod kustomization;
+mod marks;
+pub(crate) mod pack;
+mod per_cluster;
+pub(crate) mod working_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use application::source::Directory;
@@ -12,11 +21,13 @@ use fleet_api::sources::Spec;
 use helm::Helm;
 use serde_json::Value;
 
-use crate::charts::{Charts, Located};
-use crate::checkout::resolve;
-use crate::inputs::Inputs;
-use crate::pack::{Chart, Packed};
-use crate::{marks, per_cluster, tool};
+use self::charts::{Charts, Located};
+use self::files::Files;
+pub(crate) use self::files::ReadSet;
+use self::inputs::Inputs;
+use self::pack::{Chart, Packed};
+use crate::fetch::tree::Tree;
+use crate::tool;
 
 /// The limit on the manifests of one revision.
 pub(crate) const MAX_BYTES: usize = 64 << 20;
@@ -24,90 +35,50 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Argo CD does not read a file that has this text.
 const ARGO_SKIP_FILE: &str = "+argocd:skip-file-rendering";
 
-/// Reads a working copy as a Source reads a revision. `directory` is the repository's root, or the Source's path in it.
+/// What a Source's directory yields.
+#[derive(Default)]
+pub struct Build {
+    pub directory: Directory,
+    /// The files that the objects come from, relative to the root. A revision lists the commits that wrote them.
+    pub(crate) files: BTreeSet<PathBuf>,
+    /// `None` if the build must not be cached.
+    pub(crate) read_set: Option<ReadSet>,
+}
+
+/// Builds a Source's directory in a commit.
 ///
 /// # Errors
-/// Names the file that cannot be read.
-pub async fn render_checkout(source: &Value, directory: &Path, helm: &Helm) -> Result<Directory, String> {
-    let root = &checkout_root(source, directory)?;
-    let mut ignored = String::new();
-    if root.join(".git").exists() {
-        let arguments = [
-            "-c",
-            "safe.directory=*",
-            "-c",
-            "core.fsmonitor=",
-            "-C",
-            &root.to_string_lossy(),
-            "ls-files",
-            "-oiz",
-            "--directory",
-            "--exclude-standard",
-        ];
-        ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
-    }
-    let ignored = ignored.split_terminator('\0').map(|it| root.join(it)).collect();
-    Ok(render(root, source, helm, ignored).await?.directory)
+/// Names the file that is invalid.
+pub async fn build(tree: &Arc<Tree>, source: &Value, helm: &Helm) -> Result<Build, String> {
+    let repo = Files::of_commit(tree);
+    let build = build_from(repo.clone(), source, helm).await?;
+    Ok(Build {
+        read_set: repo.read_set(),
+        ..build
+    })
 }
 
-/// Returns the root of a checkout.
-pub(crate) fn checkout_root(source: &Value, directory: &Path) -> Result<PathBuf, String> {
-    let written = Spec::parse(source)?.path;
-    let path = PathBuf::from_iter(Path::new(written).iter().filter(|it| *it != "."));
-    let directory = directory
-        .canonicalize()
-        .map_err(|error| format!("{}: {error}", directory.display()))?;
-    let root = if ClusterPath::parse(written)?.is_template() {
-        let has_start = |it: &&Path| path.iter().next().is_some_and(|start| it.join(start).is_dir());
-        directory
-            .ancestors()
-            .find(|it| it.join(".git").exists() || has_start(it))
-    } else if directory.join(".git").exists() || !directory.ends_with(&path) {
-        None
-    } else {
-        directory.ancestors().nth(path.iter().count())
-    };
-    Ok(root.unwrap_or(&directory).to_owned())
-}
-
-#[derive(Default)]
-pub(crate) struct Rendered {
-    pub(crate) directory: Directory,
-    /// The files that were read, relative to the root.
-    pub(crate) files: BTreeSet<PathBuf>,
-}
-
-/// `uncommitted` are the files and directories that a commit would not have.
-pub(crate) async fn render(
-    root: &Path,
-    source: &Value,
-    helm: &Helm,
-    uncommitted: Vec<PathBuf>,
-) -> Result<Rendered, String> {
-    let root = root.canonicalize().map_err(|error| error.to_string())?;
+async fn build_from(repo: Files, source: &Value, helm: &Helm) -> Result<Build, String> {
     let reader = Reader {
-        root,
+        repo,
         source,
         helm,
-        uncommitted,
         packed: tokio::sync::Mutex::default(),
     };
     let written = Spec::parse(source)?.path;
     let path = ClusterPath::parse(written).map_err(|problem| format!("spec.path: {problem}"))?;
     if path.is_template() {
-        per_cluster::render(&reader, &path, written).await
+        per_cluster::build(&reader, &path, written).await
     } else {
-        reader.render(&reader.root.join(written)).await
+        reader.build(&reader.repo.root.join(written)).await
     }
 }
 
 /// Reads the directories of one checkout for a Source.
 pub(crate) struct Reader<'a> {
-    /// A canonical path.
-    pub(crate) root: PathBuf,
+    pub(crate) repo: Files,
     pub(crate) source: &'a Value,
     helm: &'a Helm,
-    pub(crate) uncommitted: Vec<PathBuf>,
     packed: tokio::sync::Mutex<BTreeMap<Chart, Result<Packed, String>>>,
 }
 
@@ -116,35 +87,40 @@ impl Reader<'_> {
     pub(crate) async fn pack(&self, chart: Chart) -> Result<Packed, String> {
         let mut packed = self.packed.lock().await;
         if !packed.contains_key(&chart) {
-            packed.insert(chart.clone(), chart.clone().pack(self.helm).await);
+            packed.insert(
+                chart.clone(),
+                chart.clone().pack_from(self.repo.clone(), self.helm).await,
+            );
         }
         packed[&chart].clone()
     }
 
     /// Reads one directory. Its errors and warnings name files relative to the root.
-    pub(crate) async fn render(&self, path: &Path) -> Result<Rendered, String> {
-        let mut rendered = render_directory(self, path.to_owned())
+    pub(crate) async fn build(&self, path: &Path) -> Result<Build, String> {
+        let mut built = build_directory(self, path.to_owned())
             .await
             .map_err(|it| self.relative(&it))?;
-        rendered
+        built
             .directory
             .warnings
             .iter_mut()
             .for_each(|it| *it = self.relative(it));
-        Ok(rendered)
+        Ok(built)
     }
 
     pub(crate) fn relative(&self, text: &str) -> String {
-        let root = self.root.display().to_string();
+        let root = self.repo.root.display().to_string();
         text.replace(&format!("{root}/"), "").replace(&root, ".")
     }
 }
 
 /// Returns the text of a manifest, or the output of a kustomization.
-async fn load(root: &Path, input: &Path) -> Result<Vec<u8>, String> {
-    if !input.is_dir() {
-        return read(root, input);
+async fn load(repo: &Files, input: &Path) -> Result<Vec<u8>, String> {
+    if !repo.is_dir(input) {
+        return repo.read(input);
     }
+    let repo = repo.clone();
+    tool::blocking(move || repo.extract()).await?;
     let mut workspace = tool::workspace()?;
     workspace.set("GIT_ALLOW_PROTOCOL", "none");
     match tool::run(
@@ -163,19 +139,19 @@ async fn load(root: &Path, input: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-async fn render_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Rendered, String> {
-    let (root, mut directory, mut size) = (&reader.root, Directory::default(), 0);
-    let (owned_root, uncommitted) = (root.clone(), reader.uncommitted.clone());
-    let mut inputs = tool::blocking(move || Inputs::find(&owned_root, &path, &uncommitted)).await?;
+async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, String> {
+    let (repo, mut directory, mut size) = (&reader.repo, Directory::default(), 0);
+    let shared = repo.clone();
+    let mut inputs = tool::blocking(move || Inputs::find(&shared, &path)).await?;
     let (mut objects, mut invalid) = (Vec::<Located>::new(), Vec::new());
     for input in std::mem::take(&mut inputs.found) {
-        let (name, bytes) = (input.display().to_string(), load(root, &input).await?);
+        let (name, bytes) = (input.display().to_string(), load(repo, &input).await?);
         size += bytes.len();
         if size > MAX_BYTES {
             return Err(too_large(&input));
         }
-        let is_skipped =
-            !input.is_dir() && application::decode_text(&bytes).is_ok_and(|it| it.contains(ARGO_SKIP_FILE));
+        let is_skipped = !repo.is_dir(&input)
+            && application::decode_text(&bytes).is_ok_and(|it| it.contains(ARGO_SKIP_FILE));
         match tool::blocking(move || parse(&name, &bytes)).await {
             parsed if is_skipped => directory.skipped.extend(parsed.unwrap_or_default()),
             Ok(parsed) => objects.extend(parsed.into_iter().map(|it| (it, input.clone()))),
@@ -199,7 +175,7 @@ async fn render_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Rendered
     directory.objects.extend(objects.into_iter().map(|it| it.0));
     // These need not be valid. They are read to tell an object that is skipped from one that was removed.
     for input in inputs.skipped {
-        let bytes = load(root, &input).await.unwrap_or_default();
+        let bytes = load(repo, &input).await.unwrap_or_default();
         size += bytes.len();
         if size > MAX_BYTES {
             break;
@@ -222,9 +198,13 @@ async fn render_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Rendered
     let files = inputs
         .files
         .iter()
-        .filter_map(|it| Some(it.strip_prefix(root).ok()?.to_owned()))
+        .filter_map(|it| Some(it.strip_prefix(&repo.root).ok()?.to_owned()))
         .collect();
-    Ok(Rendered { directory, files })
+    Ok(Build {
+        directory,
+        files,
+        read_set: None,
+    })
 }
 
 fn parse(name: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
@@ -251,14 +231,6 @@ pub(crate) fn too_large(path: &Path) -> String {
     )
 }
 
-pub(crate) fn read(root: &Path, file: &Path) -> Result<Vec<u8>, String> {
-    let resolved = resolve(root, file)?;
-    if resolved.metadata().is_ok_and(|it| it.len() > MAX_BYTES as u64) {
-        return Err(too_large(file));
-    }
-    fs::read(resolved).map_err(|error| format!("{}: {error}", file.display()))
-}
-
 pub(crate) fn is_manifest(file: &Path) -> bool {
     file.extension().is_some_and(|it| {
         ["yaml", "yml", "json"]
@@ -269,6 +241,9 @@ pub(crate) fn is_manifest(file: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use super::working_copy::render_checkout;
     use super::*;
 
     #[tokio::test]
@@ -290,10 +265,9 @@ mod tests {
             }
             let read = async |path: &str| {
                 let source = serde_json::json!({"spec": {"url": "/", "path": path, "clusterSelector": {}}});
-                render(root.path(), &source, &Helm::default(), Vec::new())
+                render_checkout(&source, root.path(), &Helm::default())
                     .await
                     .unwrap()
-                    .directory
             };
             let own = read("web").await;
             assert_eq!((own.objects.len(), own.warnings.len()), (2, 0), "{name}");
@@ -417,10 +391,15 @@ mod tests {
                 None => fs::write(root.join(name), content).unwrap(),
             }
             let source = serde_json::json!({"spec": {"url": "/", "path": "app", "clusterSelector": {}}});
-            let outcome = render(&root, &source, &Helm::default(), Vec::new())
-                .await
-                .map(|it| it.directory)
-                .map_or_else(
+            let commit =
+                files::tests::commit([("app/a.yaml", "apiVersion: v1\nkind: ConfigMap"), (name, content)]);
+            for built in [
+                render_checkout(&source, &root, &Helm::default()).await,
+                build(&commit, &source, &Helm::default())
+                    .await
+                    .map(|it| it.directory),
+            ] {
+                let outcome = built.map_or_else(
                     |it| it,
                     |it| {
                         format!(
@@ -431,7 +410,8 @@ mod tests {
                         )
                     },
                 );
-            assert!(outcome.contains(expected), "{content}: {outcome}");
+                assert!(outcome.contains(expected), "{content}: {outcome}");
+            }
         }
     }
 }

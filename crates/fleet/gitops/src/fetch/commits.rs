@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use fleet_api::revisions::{Commit, MAX_COMMITS, Origin};
 
-use crate::refs::Target;
-use crate::render::is_manifest;
-use crate::status::one_line;
+use super::refs::Target;
+use crate::build::is_manifest;
+use crate::plan::status::one_line;
 
 /// The options of `git log` whose output [`parse_log`] reads.
 pub(crate) const LOG_OPTIONS: [&str; 5] = [
@@ -20,7 +20,7 @@ pub(crate) const LOG_OPTIONS: [&str; 5] = [
 
 /// A commit with its files, relative to the repository's root. A merge has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Logged {
+pub struct Logged {
     commit: Commit,
     /// Is false where a shallow history ends.
     pub(crate) has_parent: bool,

@@ -38,7 +38,7 @@ impl Credentials {
             if matches!(key, "username" | "password" | "bearerToken") && text.contains(char::is_control) {
                 return Err(format!("key {key} must be one line"));
             }
-            let text = crate::ssh_key::to_openssh(&text)
+            let text = super::ssh_key::to_openssh(&text)
                 .filter(|_| key == "identity")
                 .unwrap_or(text);
             values.extend((!text.is_empty()).then_some((key, text)));

@@ -10,10 +10,10 @@ use std::time::Duration;
 use fleet_api::sources::Transport;
 use runtime::subprocess::Workspace;
 
-use crate::checkout::{Checkout, unpack};
-use crate::commits::{self, Logged};
-use crate::refs::{Refs, SHA256_DIGITS, Target};
-use crate::repository::Remote;
+use super::commits::{self, Logged};
+use super::refs::{Refs, SHA256_DIGITS, Target};
+use super::tree::Tree;
+use crate::backend::{Checkout, Remote};
 use crate::tool;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -210,11 +210,11 @@ pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checko
     let archive = File::open(git.0.path().join("files.tar")).map_err(|error| error.to_string())?;
     Ok(Checkout {
         target: Target::new(&target.reference, id),
-        author: author.to_owned(),
-        subject: subject.to_owned(),
+        commit: commits::commit(id, author, subject),
         parents,
-        logs: tokio::sync::Mutex::default(),
-        files: tool::blocking(move || unpack(BufReader::new(archive))).await?,
+        tree: tool::blocking(move || Tree::from_tar(BufReader::new(archive)))
+            .await?
+            .into(),
     })
 }
 

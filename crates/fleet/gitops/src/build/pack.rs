@@ -1,23 +1,22 @@
 //! Packs a chart's directory with its dependencies. Helm is needed only for a dependency from a repository.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fleet_api::chart_archive::{self, MAX_ARCHIVE_BYTES};
 use fleet_api::entry::Digest;
 use helm::Helm;
-use helm_plan::archive::{self, Files, UNPACKED_LIMIT};
+use helm_plan::archive::{self, UNPACKED_LIMIT};
 use helm_plan::spec::Source;
 use machinery::json::{items, text};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 
-use crate::checkout::resolve;
-use crate::inputs::{UNREAD_SETTINGS, patterns, settings_files};
-use crate::render::read;
-use crate::{marks, tool};
+use super::files::Files;
+use super::inputs::{UNREAD_SETTINGS, patterns, settings_files};
+use super::marks;
+use crate::tool;
 
 pub(crate) const CHART_FILE: &str = "Chart.yaml";
 pub(crate) const DEFAULT_VALUES: &str = "values.yaml";
@@ -60,7 +59,8 @@ pub struct Chart {
 
 #[derive(Default)]
 struct Collected {
-    files: Files,
+    repo: Files,
+    files: archive::Files,
     read: BTreeSet<PathBuf>,
     entries: usize,
     bytes: usize,
@@ -70,7 +70,7 @@ struct Collected {
     warnings: BTreeMap<String, PathBuf>,
 }
 
-fn parse(files: &Files, path: &str) -> Result<Value, String> {
+fn parse(files: &archive::Files, path: &str) -> Result<Value, String> {
     let text = application::decode_text(files.get(path).map_or(&[], |it| it))?;
     codec::yaml::parse_one(&text).map_err(|error| error.to_string())
 }
@@ -101,7 +101,7 @@ impl Collected {
 
     /// Adds a directory's files as `helm package` would, under `prefix`.
     fn add_files(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<(), String> {
-        let ignored = patterns(&chart.root, &directory.join(".helmignore"))?;
+        let ignored = patterns(&self.repo, directory, ".helmignore")?;
         let mut pending = vec![(directory.to_owned(), 0)];
         while let Some((entry, depth)) = pending.pop() {
             let name = entry
@@ -115,7 +115,7 @@ impl Collected {
             let is_ignored = depth > 0
                 && ignored
                     .as_ref()
-                    .is_some_and(|it| it.matched(&entry, entry.is_dir()).is_ignore());
+                    .is_some_and(|it| it.matched(&entry, self.repo.is_dir(&entry)).is_ignore());
             if is_ignored || is_hidden_template || entry.ends_with(".git") || chart.omitted.contains(&entry) {
                 continue;
             }
@@ -126,14 +126,16 @@ impl Collected {
                     entry.display()
                 ));
             }
-            let path = resolve(&chart.root, &entry)?;
-            if path.is_dir() {
-                let failed = |error: std::io::Error| format!("{}: {error}", entry.display());
-                for child in fs::read_dir(&path).map_err(failed)? {
-                    pending.push((entry.join(child.map_err(failed)?.file_name()), depth + 1));
-                }
+            let path = self.repo.resolve(&entry)?;
+            if self.repo.is_dir(&path) {
+                pending.extend(
+                    self.repo
+                        .list(&path)?
+                        .iter()
+                        .map(|it| (entry.join(it), depth + 1)),
+                );
             } else if name == DEFAULT_VALUES || !chart.omitted.contains(&path) {
-                let content = read(&chart.root, &path)?;
+                let content = self.repo.read(&path)?;
                 if name.starts_with("templates/") {
                     let found = marks::check_template(&String::from_utf8_lossy(&content));
                     for warning in found.map_err(|it| format!("{}: {it}", entry.display()))? {
@@ -192,7 +194,7 @@ impl Collected {
 
     /// Adds a chart and the dependencies that its `charts` lacks. Returns its `Chart.yaml`.
     fn add_chart(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<Value, String> {
-        if !directory.join(CHART_FILE).is_file() {
+        if !self.repo.is_file(&directory.join(CHART_FILE)) {
             return Err(format!(
                 "{}: not a chart, because it has no {CHART_FILE}",
                 directory.display()
@@ -229,7 +231,7 @@ impl Collected {
             if let Some(path) = repository.strip_prefix("file://") {
                 let added = self.add_chart(
                     chart,
-                    &resolve(&chart.root, &directory.join(path)).map_err(failed)?,
+                    &self.repo.resolve(&directory.join(path)).map_err(failed)?,
                     &place,
                 )?;
                 if added["name"] != name {
@@ -255,6 +257,9 @@ impl Collected {
                 json!({"repo": repository, "chart": name, "version": version, "plainHTTP": chart.plain_http});
             let source =
                 Source::from_object(&json!({"spec": spec})).map_err(|error| failed(error.to_string()))?;
+            if !fleet_api::chart_version::is_exact(version) {
+                self.repo.mark_volatile();
+            }
             self.remote.push((place, source));
         }
         Ok(metadata)
@@ -265,12 +270,21 @@ impl Chart {
     /// # Errors
     /// Names the file or dependency that cannot be read.
     pub async fn pack(self, helm: &Helm) -> Result<Packed, String> {
+        let repo = Files::on_disk(&self.root, Vec::new());
+        self.pack_from(repo, helm).await
+    }
+
+    pub(crate) async fn pack_from(self, repo: Files, helm: &Helm) -> Result<Packed, String> {
         let title = self.directory.display().to_string();
         let failed = |problem: String| format!("{title}: {problem}");
         let (mut collected, metadata) = tool::blocking(move || {
-            let mut collected = Collected::default();
+            let mut collected = Collected {
+                repo,
+                ..Collected::default()
+            };
             let metadata = collected.add_chart(&self, &self.directory, "")?;
-            let mut unread = settings_files(&self.directory).filter(|it| !self.omitted.contains(it));
+            let mut unread =
+                settings_files(&collected.repo, &self.directory).filter(|it| !self.omitted.contains(it));
             collected
                 .warnings
                 .extend(unread.next().map(|it| (UNREAD_SETTINGS.to_owned(), it)));
@@ -328,6 +342,8 @@ impl Chart {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// Returns the paths in the archive of `web` and the warnings, or the error.

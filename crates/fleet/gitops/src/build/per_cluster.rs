@@ -9,9 +9,8 @@ use fleet_api::entry::Digest;
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::Value;
 
-use crate::checkout::resolve;
-use crate::inputs::matches;
-use crate::render::{MAX_BYTES, Reader, Rendered, too_large};
+use super::inputs::matches;
+use super::{Build, MAX_BYTES, Reader, too_large};
 
 const CONCURRENT_BUILDS: usize = 4;
 
@@ -41,40 +40,44 @@ impl Distinct {
 }
 
 /// A directory that cannot be built is no error here, because no cluster may select it.
-pub(crate) async fn render(
-    reader: &Reader<'_>,
-    path: &ClusterPath,
-    written: &str,
-) -> Result<Rendered, String> {
-    let root = &reader.root;
+pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str) -> Result<Build, String> {
+    let repo = &reader.repo;
     // Several names may be links to one directory.
     let mut names: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
-    for name in matches(root, root, path, &reader.uncommitted).map_err(|it| reader.relative(&it))? {
-        if let Some(directory) = resolve(root, &root.join(&name)).ok().filter(|it| it.is_dir()) {
+    for name in matches(repo, &repo.root, path).map_err(|it| reader.relative(&it))? {
+        if let Some(directory) = repo
+            .resolve(&repo.root.join(&name))
+            .ok()
+            .filter(|it| repo.is_dir(it))
+        {
             names.entry(directory).or_default().push(name);
         }
     }
     if names.is_empty() {
         return Err(format!("{written}: it matches no directory of the repository"));
     }
-    let (mut all, mut results, mut warnings) = (Rendered::default(), BTreeMap::new(), BTreeSet::new());
+    let (mut all, mut results, mut warnings) = (Build::default(), BTreeMap::new(), BTreeSet::new());
     let (mut objects, mut skipped) = (Distinct::default(), Distinct::default());
     let builds = Vec::from_iter(
         names
             .iter()
-            .map(|(directory, names)| reader.render(directory).map(move |it| (names, it)).boxed()),
+            .map(|(directory, names)| reader.build(directory).map(move |it| (names, it)).boxed()),
     );
     let mut builds = futures::stream::iter(builds).buffered(CONCURRENT_BUILDS);
     while let Some((names, built)) = builds.next().await {
-        let members = built.map(|Rendered { directory, files }| {
-            all.files.extend(files);
-            all.directory.archives.extend(directory.archives);
-            warnings.extend(directory.warnings);
-            Members {
-                objects: objects.add(directory.objects),
-                skipped: skipped.add(directory.skipped),
-            }
-        });
+        // A failure may be transient, and a cluster may select the directory later.
+        let members =
+            built
+                .inspect_err(|_| repo.mark_volatile())
+                .map(|Build { directory, files, .. }| {
+                    all.files.extend(files);
+                    all.directory.archives.extend(directory.archives);
+                    warnings.extend(directory.warnings);
+                    Members {
+                        objects: objects.add(directory.objects),
+                        skipped: skipped.add(directory.skipped),
+                    }
+                });
         results.extend(names.iter().map(|it| (it.clone(), members.clone())));
         if objects.bytes + skipped.bytes > MAX_BYTES {
             return Err(too_large(written.as_ref()));

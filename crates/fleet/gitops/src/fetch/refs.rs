@@ -7,17 +7,17 @@ const TAGS: &str = "refs/tags/";
 const SHA1_DIGITS: usize = 40;
 pub(crate) const SHA256_DIGITS: usize = 64;
 
-/// A revision to deliver.
+/// A commit or an artifact, with the ref that names it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Target {
+pub struct Target {
     /// The full name of its branch or tag, or empty if it is pinned.
-    pub(crate) reference: String,
+    pub reference: String,
     /// The commit ID or digest.
-    pub(crate) id: String,
+    pub id: String,
 }
 
 impl Target {
-    pub(crate) fn new(reference: &str, id: &str) -> Self {
+    pub fn new(reference: &str, id: &str) -> Self {
         Self {
             reference: reference.to_owned(),
             id: id.to_owned(),
@@ -34,9 +34,9 @@ impl Target {
     }
 }
 
-/// The revisions of a repository, by the full name of their ref. The default one is under the empty name.
+/// The commits of a repository, by the full name of their ref. The default one is under the empty name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Refs(pub(crate) BTreeMap<String, Target>);
+pub struct Refs(pub(crate) BTreeMap<String, Target>);
 
 pub(crate) fn is_range(reference: &str) -> bool {
     reference.contains(['*', '^', '~', '<', '>', '=', '|', ' ']) || reference.ends_with(".x")
@@ -48,7 +48,7 @@ fn is_commit_id(text: &str) -> bool {
 
 impl Refs {
     /// Parses the output of `git ls-remote --symref`.
-    pub(crate) fn parse(listing: &str) -> Self {
+    pub fn parse(listing: &str) -> Self {
         let (mut refs, mut head) = (BTreeMap::new(), "");
         for (value, name) in listing.lines().filter_map(|it| it.split_once('\t')) {
             // The commit of an annotated tag follows the tag.

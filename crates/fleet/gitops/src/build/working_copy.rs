@@ -1,0 +1,116 @@
+//! Builds a working copy as the controller would build its commit, for `tombolo plan`.
+
+use std::path::{Path, PathBuf};
+
+use application::Error;
+use application::source::{Application, Directory};
+use distribution::cluster_path::ClusterPath;
+use fleet_api::feed::Feed;
+use fleet_api::sources::{Source, Spec};
+use fleet_client::Hub;
+use helm::Helm;
+use machinery::meta;
+use serde_json::Value;
+
+use super::files::Files;
+use super::{TIMEOUT, build_from};
+use crate::plan::siblings::{SourceInfo, new_children};
+use crate::tool;
+
+/// Reads a working copy as a Source reads a revision. `directory` is the repository's root, or the Source's path in it.
+///
+/// # Errors
+/// Names the file that cannot be read.
+pub async fn render_checkout(source: &Value, directory: &Path, helm: &Helm) -> Result<Directory, String> {
+    let root = &checkout_root(source, directory)?;
+    let mut ignored = String::new();
+    if root.join(".git").exists() {
+        let arguments = [
+            "-c",
+            "safe.directory=*",
+            "-c",
+            "core.fsmonitor=",
+            "-C",
+            &root.to_string_lossy(),
+            "ls-files",
+            "-oiz",
+            "--directory",
+            "--exclude-standard",
+        ];
+        ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
+    }
+    let ignored = ignored.split_terminator('\0').map(|it| root.join(it)).collect();
+    Ok(build_from(Files::on_disk(root, ignored), source, helm)
+        .await?
+        .directory)
+}
+
+/// Returns the root of a checkout.
+fn checkout_root(source: &Value, directory: &Path) -> Result<PathBuf, String> {
+    let written = Spec::parse(source)?.path;
+    let path = PathBuf::from_iter(Path::new(written).iter().filter(|it| *it != "."));
+    let directory = directory
+        .canonicalize()
+        .map_err(|error| format!("{}: {error}", directory.display()))?;
+    let root = if ClusterPath::parse(written)?.is_template() {
+        let has_start = |it: &&Path| path.iter().next().is_some_and(|start| it.join(start).is_dir());
+        directory
+            .ancestors()
+            .find(|it| it.join(".git").exists() || has_start(it))
+    } else if directory.join(".git").exists() || !directory.ends_with(&path) {
+        None
+    } else {
+        directory.ancestors().nth(path.iter().count())
+    };
+    Ok(root.unwrap_or(&directory).to_owned())
+}
+
+/// Returns the Sources that can take over objects from `source`, with the feeds that a checkout gives them. That includes
+/// those that the checkout creates. A Source that cannot be rendered from it is left out.
+///
+/// # Errors
+/// If the hub cannot be read.
+pub async fn sibling_feeds(
+    hub: &Hub,
+    source: &Value,
+    directory: &Path,
+    helm: &Helm,
+) -> Result<Vec<(Value, Vec<Feed>)>, Error> {
+    let Ok(root) = checkout_root(source, directory) else {
+        return Ok(Vec::new());
+    };
+    let own = SourceInfo::new(source);
+    let is_sibling = |it: &Value| SourceInfo::new(it).is_sibling_of(&own, &own.applied.reference);
+    let (mut all, mut found) = (application::source::of_same_team(hub, source).await?, Vec::new());
+    for parent in all
+        .clone()
+        .iter()
+        .filter(|it| is_sibling(it) && Source::view(it).targets_hub())
+    {
+        if let Ok(read) = render_checkout(parent, &root, helm).await {
+            let exists = |child: &Value| {
+                all.iter()
+                    .any(|it| meta::namespaced_name(it) == meta::namespaced_name(child))
+            };
+            all.extend(new_children(parent, read.objects, exists));
+        }
+    }
+    let tenancy = fleet_client::teams::tenancy(&hub.client).await?;
+    let team = |it: &Value| {
+        tenancy
+            .owner(meta::namespace(it))
+            .team()
+            .map(|it| it.team.clone())
+    };
+    for other in all {
+        if is_sibling(&other)
+            && !Source::view(&other).targets_hub()
+            && team(&other) == team(source)
+            && let Ok(read) = render_checkout(&other, &root, helm).await
+            && let Ok(feeds) = Application::new(hub, &other).feeds(&read).await
+        {
+            found.push((Value::clone(&other), feeds.anywhere));
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,89 @@
+//! Runs builds, and caches what each has read, so that a commit starts a build only for the Sources that it touches.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use clock::MutexExt as _;
+use fleet_api::feed::Feed;
+use k8s_client::ObjectKey;
+use serde_json::Value;
+
+use super::{Reconciler, key_of};
+use crate::backend::Checkout;
+use crate::build::{Build, ReadSet};
+use crate::fetch::tree::Tree;
+use crate::plan::siblings::SourceInfo;
+use crate::plan::{BuildSummary, settings_digest};
+
+/// A build without its objects, which would not fit in memory for all Sources.
+pub(crate) struct CachedBuild {
+    settings_digest: String,
+    read_set: Option<ReadSet>,
+    pub(crate) summary: BuildSummary,
+    /// Set when a sibling first needs them.
+    pub(crate) feeds: OnceLock<Arc<[Feed]>>,
+}
+
+/// The last successful build of each Source.
+#[derive(Default)]
+pub(crate) struct BuildCache(Mutex<BTreeMap<ObjectKey, Arc<CachedBuild>>>);
+
+impl BuildCache {
+    /// Returns a Source's last build, if one with these settings and files would have the same result.
+    pub(crate) fn get(
+        &self,
+        source: &ObjectKey,
+        settings_digest: &str,
+        tree: &Tree,
+    ) -> Option<Arc<CachedBuild>> {
+        let cached = self.0.locked().get(source).cloned()?;
+        (cached.settings_digest == settings_digest && cached.read_set.as_ref()?.is_unchanged_in(tree))
+            .then_some(cached)
+    }
+
+    pub(crate) fn forget(&self, source: &ObjectKey) {
+        self.0.locked().remove(source);
+    }
+}
+
+impl Reconciler {
+    /// Builds a Source's directory. Of a directory for each cluster, only those that clusters select must be valid.
+    pub(crate) async fn build(
+        &self,
+        source: &Value,
+        checkout: &Checkout,
+    ) -> Result<(Build, Arc<CachedBuild>), String> {
+        let _permit = self.build_permits.acquire().await;
+        let mut build = self.backend.build(&checkout.tree, source).await?;
+        let (directory, owner) = (&mut build.directory, self.owner(source).map_err(|it| it.message)?);
+        let clusters = self.clusters.list();
+        let own = clusters
+            .iter()
+            .filter(|it| owner.bounds().is_none_or(|bounds| bounds.selects(it)));
+        directory.select(source, own.map(|it| &**it));
+        directory.failure().map_or(Ok(()), Err)?;
+        let cached = Arc::new(CachedBuild {
+            settings_digest: settings_digest(source),
+            read_set: build.read_set.take(),
+            summary: BuildSummary {
+                digest: directory.digest().to_string(),
+                warnings: directory.warnings.clone(),
+                is_per_cluster: directory.per_cluster.is_some(),
+            },
+            feeds: OnceLock::new(),
+        });
+        self.builds
+            .0
+            .locked()
+            .insert(ObjectKey::from_object(source), Arc::clone(&cached));
+        Ok((build, cached))
+    }
+
+    /// Is false only if the cache shows that a commit gives a Source the objects that it has applied.
+    pub(crate) fn is_changed_by(&self, source: &SourceInfo, checkout: &Checkout) -> bool {
+        let cached = self
+            .builds
+            .get(&key_of(source), &source.settings_digest, &checkout.tree);
+        cached.is_none_or(|it| it.summary.digest != source.rendered_digest)
+    }
+}

@@ -1,0 +1,222 @@
+//! The controller's informers and queue, and what its reconciles share.
+
+mod builds;
+mod handlers;
+pub(crate) mod repositories;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use application::source::{Application, ObjectLocks};
+use clock::MutexExt as _;
+use fleet_api::overrides::OVERRIDES;
+use fleet_api::rollouts::{ROLLOUTS, Rollout};
+use fleet_api::sources::{self, SOURCES, Source};
+use fleet_api::teams::{self, Owner, Tenancy};
+use fleet_api::{apps, kubernetes};
+use fleet_client::Hub;
+use fleet_client::informers::{Cached, Informers};
+use futures::future::{BoxFuture, FutureExt as _, ready};
+use k8s_client::controller::{Context, Controller, Index};
+use k8s_client::{Cache, CacheOptions, ObjectKey, Outcome, Queue, QueueOptions};
+use machinery::{ApiResource, meta};
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use self::builds::BuildCache;
+use self::handlers::Signals;
+use self::repositories::SharedRepository;
+use crate::backend::Backend;
+use crate::fetch::github;
+use crate::fetch::repository::RemoteKey;
+use crate::plan::siblings::{SourceInfo, repository_of};
+use crate::plan::status::{Reason, Unsynced};
+use crate::reconcile::State;
+use crate::{LocalRepositories, Sources};
+
+const WORKERS: usize = 32;
+const CONCURRENT_BUILDS: usize = 4;
+
+/// An item of the queue. Each names a Source.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Job {
+    Reconcile(ObjectKey),
+    /// A timer that queues a reconcile with low priority.
+    Resync(ObjectKey),
+    /// A timer that queues a reconcile once the edits of the Source's application have paused.
+    Debounce(ObjectKey),
+}
+
+/// What Sources are looked up by.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SourceKey {
+    Repository(String),
+    DependsOn(ObjectKey),
+}
+
+pub(crate) fn dependencies(source: &Value) -> impl Iterator<Item = ObjectKey> {
+    Source::view(source).spec().depends_on().iter().map(|it| {
+        let (namespace, name) = it.split_once('/').unwrap_or((meta::namespace(source), it));
+        ObjectKey::new(namespace, name)
+    })
+}
+
+pub(crate) fn key_of(source: &SourceInfo) -> ObjectKey {
+    ObjectKey::new(&*source.namespace, &*source.name)
+}
+
+fn subscription_of(rollout: &Value) -> ObjectKey {
+    ObjectKey::new(
+        meta::namespace(rollout),
+        Rollout::view(rollout).spec().subscription(),
+    )
+}
+
+pub(crate) struct Reconciler {
+    pub(crate) context: Context,
+    pub(crate) local: LocalRepositories,
+    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) queue: Queue<Job>,
+
+    pub(crate) sources: Cache,
+    pub(crate) source_index: Index<SourceKey, Arc<SourceInfo>>,
+    /// A Source's Subscription has the Source's name.
+    pub(crate) subscriptions: Cache,
+    /// By their Subscription.
+    pub(crate) rollouts: Index<ObjectKey>,
+    pub(crate) teams: Cache,
+    team_namespaces: Cache,
+    /// Computed from those two, until one changes.
+    tenancy: Mutex<Option<Tenancy>>,
+    clusters: Cache,
+    /// What applies read instead of the API server.
+    informers: Arc<Informers>,
+
+    pub(crate) states: Mutex<BTreeMap<ObjectKey, State>>,
+    pub(crate) signals: Mutex<BTreeMap<ObjectKey, Signals>>,
+    repositories: Mutex<BTreeMap<RemoteKey, Weak<SharedRepository>>>,
+    pub(crate) github: github::Tokens,
+    pub(crate) builds: BuildCache,
+    build_permits: Semaphore,
+    pub(crate) locks: ObjectLocks,
+}
+
+/// Runs the controller until its context stops. `informer` returns the informers of the other controllers.
+pub(crate) fn run(
+    context: &Context,
+    informer: &dyn Fn(&ApiResource) -> Cache,
+    config: &Sources,
+) -> BoxFuture<'static, ()> {
+    let reconciler = Reconciler::new(context, informer, config);
+    let [rollouts, manifests, charts, overrides] =
+        [&ROLLOUTS, &apps::MANIFESTS, &apps::HELM_CHARTS, &OVERRIDES].map(informer);
+    Box::pin(async move {
+        let work = |job| match job {
+            Job::Reconcile(key) => reconciler.reconcile(key).boxed(),
+            Job::Debounce(key) => ready(reconciler.debounce(key)).boxed(),
+            Job::Resync(key) => {
+                reconciler.queue.add_to_backlog(Job::Reconcile(key));
+                ready(Outcome::Done).boxed()
+            }
+        };
+        Controller::for_queue(&reconciler.queue, WORKERS)
+            .on_change(&reconciler.sources, |it| reconciler.on_source(it))
+            .on_change(&reconciler.teams, |it| reconciler.on_team(it))
+            .on_change(&reconciler.team_namespaces, |_| {
+                *reconciler.tenancy.locked() = None
+            })
+            .on_change(&reconciler.subscriptions, |it| reconciler.on_subscription(it))
+            .on_change(&rollouts, |it| reconciler.on_rollout(it))
+            .on_change(&manifests, |it| reconciler.on_template(it))
+            .on_change(&charts, |it| reconciler.on_template(it))
+            .on_change(&overrides, |it| reconciler.on_override(it))
+            .serve(reconciler.context.stop(), work)
+            .await;
+    })
+}
+
+impl Reconciler {
+    fn new(context: &Context, informer: &dyn Fn(&ApiResource) -> Cache, config: &Sources) -> Self {
+        let project = |mut source: Value| {
+            meta::ensure_metadata(&mut source).remove("managedFields");
+            source
+        };
+        let sources = context.informer(
+            SOURCES,
+            CacheOptions {
+                project,
+                is_packed: true,
+                ..CacheOptions::default()
+            },
+        );
+        let keys = |source: &Value| {
+            let repository = SourceKey::Repository(repository_of(source).to_owned());
+            dependencies(source)
+                .map(SourceKey::DependsOn)
+                .chain([repository])
+                .collect()
+        };
+        let retries = QueueOptions {
+            base: Duration::from_millis(100),
+            max: Duration::from_secs(300),
+        };
+        Self {
+            context: context.clone(),
+            local: config.local.clone(),
+            backend: Arc::clone(&config.backend),
+            queue: context.queue("source", retries),
+            source_index: Index::with_values(&sources, keys, |it| Arc::new(SourceInfo::new(it))),
+            informers: Arc::new(Informers::new(sources.clone(), informer)),
+            sources,
+            subscriptions: informer(&apps::SUBSCRIPTIONS),
+            rollouts: Index::new(&informer(&ROLLOUTS), |it| vec![subscription_of(it)]),
+            teams: informer(&teams::TEAMS),
+            team_namespaces: context.informer(kubernetes::NAMESPACES, CacheOptions::labels(teams::LABEL)),
+            tenancy: Mutex::default(),
+            clusters: informer(&fleet_api::clusters::MANAGED_CLUSTERS),
+            states: Mutex::default(),
+            signals: Mutex::default(),
+            repositories: Mutex::default(),
+            github: github::Tokens::default(),
+            builds: BuildCache::default(),
+            build_permits: Semaphore::new(CONCURRENT_BUILDS),
+            locks: ObjectLocks::default(),
+        }
+    }
+
+    pub(crate) fn team(&self, namespace: &str) -> Option<String> {
+        teams::of(&*self.team_namespaces.get(None, namespace)?).map(str::to_owned)
+    }
+
+    /// Returns the owner of a Source's namespace, or why that is frozen.
+    pub(crate) fn owner(&self, source: &Value) -> Result<Owner, Unsynced> {
+        let compute = || Tenancy::new(&self.teams.list(), &self.team_namespaces.list());
+        match self
+            .tenancy
+            .locked()
+            .get_or_insert_with(compute)
+            .owner(meta::namespace(source))
+        {
+            Owner::Frozen(reason) => Err(Reason::NamespaceFrozen.with(reason)),
+            owner @ (Owner::Admin | Owner::Team(_)) => Ok(owner),
+        }
+    }
+
+    /// Connects to a Source's application with the Source's permissions.
+    pub(crate) fn application<'a>(&self, source: &'a Value) -> Result<Application<'a>, Unsynced> {
+        let team = self.owner(source)?.team().cloned();
+        let user = match team.as_deref() {
+            None if Source::view(source).targets_hub() => sources::hub_account_user(),
+            team => sources::account_user(team),
+        };
+        let mut hub = Hub::from_client(self.context.client().impersonating(&user, &[]));
+        hub.cached = Some(Cached {
+            informers: Arc::clone(&self.informers),
+            team,
+            dependencies: dependencies(source).collect(),
+            objects: Arc::default(),
+        });
+        Ok(Application::new(&hub, source))
+    }
+}

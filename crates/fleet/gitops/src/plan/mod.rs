@@ -1,0 +1,293 @@
+//! Decides what a Source does next. Pure: [`next`] maps a [`Snapshot`] to a [`Step`].
+//!
+//! Facts are expensive here, so a snapshot starts with few of them. The plan asks for the one that it needs
+//! ([`Step::Gather`]), and is called again with it, until it has a [`Decision`].
+
+pub(crate) mod siblings;
+pub(crate) mod status;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use fleet_api::feed::{Feed, obsolete};
+use fleet_api::revisions::Commit;
+use fleet_api::sources::{FORCE, Revision, Source, Spec, Transport};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use self::siblings::{Sibling, SourceInfo};
+use self::status::{Reason, Unsynced};
+use crate::LocalRepositories;
+use crate::fetch::refs::{HEADS, Target};
+
+/// What is known of one Source. A field that names a [`Fact`] is empty until that has been gathered.
+pub(crate) struct Snapshot<'a> {
+    pub(crate) source: &'a Value,
+    /// `status.revision`: the commit that the hub has.
+    pub(crate) applied: Option<Revision>,
+    /// The commit that `spec.ref` resolves to.
+    pub(crate) target: Target,
+    /// The Sources in `spec.dependsOn`.
+    pub(crate) dependencies: Vec<Arc<SourceInfo>>,
+    pub(crate) has_dependents: bool,
+    /// The objects that its Subscription delivers now.
+    pub(crate) delivered: Vec<Feed>,
+    /// [`Fact::Content`].
+    pub(crate) content: Option<Content>,
+    /// [`Fact::Commit`].
+    pub(crate) commit: Option<Commit>,
+    /// [`Fact::Commit`].
+    pub(crate) parents: Vec<String>,
+    /// [`Fact::Ancestry`].
+    pub(crate) is_fast_forward: Option<bool>,
+    /// [`Fact::Build`], or with [`Fact::Commit`] from the build cache.
+    pub(crate) build: Option<BuildSummary>,
+    /// [`Fact::Build`]. The build cache does not hold the objects.
+    pub(crate) has_objects: bool,
+    /// [`Fact::Feeds`].
+    pub(crate) feeds: Option<Vec<Feed>>,
+    /// [`Fact::Siblings`].
+    pub(crate) siblings: Option<Vec<Sibling>>,
+}
+
+/// What the hub has of a Source's application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// Nothing, or the result of an interrupted apply.
+    Incomplete,
+    /// Templates and Overrides with this digest.
+    Complete(String),
+}
+
+/// What the plan needs of a build.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct BuildSummary {
+    /// Of the objects.
+    pub(crate) digest: String,
+    pub(crate) warnings: Vec<String>,
+    /// Whether `spec.path` depends on the cluster.
+    pub(crate) is_per_cluster: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Step {
+    Gather(Fact),
+    Decide(Box<Decision>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fact {
+    /// What the hub has of the application.
+    Content,
+    /// The target, downloaded.
+    Commit,
+    /// Whether the applied commit precedes the target.
+    Ancestry,
+    /// The objects of the Source's directory.
+    Build,
+    /// Those that all of its clusters get, with their namespaces resolved.
+    Feeds,
+    /// The other Sources that the commit changes, and that have yet to apply it.
+    Siblings,
+}
+
+#[derive(Debug)]
+pub(crate) enum Decision {
+    /// The hub has the commit.
+    Keep,
+    /// The commit changes none of the objects, so only the status moves to it. That leaves a rollback in effect.
+    Advance(Revision),
+    /// Apply the objects as an application.
+    Apply(Revision),
+    /// Apply the Sources and Teams of a Source with `target: hub`.
+    ApplyToHub(Revision),
+    /// Apply the objects, but remove none yet, and try again later.
+    ApplyWithoutPruning(Revision, Unsynced),
+    /// This Source must apply the commit first. While it is only busy, there is nothing to report.
+    AwaitDependency(Arc<SourceInfo>, Option<Unsynced>),
+    /// Write nothing, and try again later.
+    Refuse(Unsynced),
+}
+
+impl From<Decision> for Step {
+    fn from(decision: Decision) -> Self {
+        Self::Decide(Box::new(decision))
+    }
+}
+
+/// Returns what a Source fetches, or why it must not. `team` owns its namespace.
+pub(crate) fn admit<'a>(
+    source: &'a Value,
+    local: &LocalRepositories,
+    team: Option<&str>,
+) -> Result<Spec<'a>, Unsynced> {
+    if Source::view(source).spec().suspend() == Some(true) {
+        return Err(Reason::Suspended.with("it is suspended, so new revisions are not delivered"));
+    }
+    let spec = Spec::parse(source).map_err(|problem| Reason::InvalidSpec.with(problem))?;
+    if spec.transport == Transport::File && (!local.allows(spec.url) || team.is_some()) {
+        return Err(Reason::InvalidSpec.with(
+            "spec.url: a local repository needs --allow-local-sources for `tombolo up` or `controllers`, and a namespace of no Team",
+        ));
+    }
+    Ok(spec)
+}
+
+pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
+    let Snapshot { source, target, .. } = snapshot;
+    let (view, settings) = (Source::view(source), settings_digest(source));
+    let is_forced =
+        meta::annotation(source, FORCE).is_some_and(|it| view.status().last_handled_force() != Some(it));
+    // `source sync --force` disregards what was applied, and waits for no other Source.
+    let applied = snapshot.applied.as_ref().filter(|_| !is_forced);
+    let on_same_ref = applied.filter(|it| it.url == view.spec().url() && it.resolved_ref == target.reference);
+
+    if on_same_ref.is_some_and(|it| it.id == target.id && it.settings_digest == settings)
+        && let Some(step) = snapshot.if_complete(Decision::Keep)
+    {
+        return step;
+    }
+    let Some(commit) = &snapshot.commit else {
+        return Step::Gather(Fact::Commit);
+    };
+    if let Some(step) = on_same_ref.and_then(|it| snapshot.check_force_push(it)) {
+        return step;
+    }
+    let Some(build) = &snapshot.build else {
+        return Step::Gather(Fact::Build);
+    };
+    let revision = Revision {
+        name: target.name(),
+        id: target.id.clone(),
+        resolved_ref: target.reference.clone(),
+        url: view.spec().url().to_owned(),
+        author: commit.author.clone(),
+        subject: commit.subject.clone(),
+        settings_digest: settings,
+        rendered_digest: build.digest.clone(),
+        warnings: build.warnings.clone(),
+        // An apply replaces `applied_at` and `content_digest`.
+        ..snapshot.applied.clone().unwrap_or_default()
+    };
+    if applied.is_some_and(|it| {
+        it.settings_digest == revision.settings_digest && it.rendered_digest == build.digest
+    }) && let Some(step) = snapshot.if_complete(Decision::Advance(revision.clone()))
+    {
+        return step;
+    }
+    if !is_forced && let Some(decision) = siblings::await_dependency(snapshot) {
+        return decision.into();
+    }
+    if !snapshot.has_objects {
+        Step::Gather(Fact::Build)
+    } else if view.targets_hub() {
+        Decision::ApplyToHub(revision).into()
+    } else if is_forced || snapshot.delivered.is_empty() {
+        Decision::Apply(revision).into()
+    } else {
+        snapshot.apply_after_handover(revision, build)
+    }
+}
+
+impl<'a> Snapshot<'a> {
+    /// Returns the snapshot of a Source that has applied nothing, and has no related Sources.
+    pub(crate) fn new(source: &'a Value, target: Target) -> Self {
+        Self {
+            source,
+            applied: None,
+            target,
+            dependencies: Vec::new(),
+            has_dependents: false,
+            delivered: Vec::new(),
+            content: None,
+            commit: None,
+            parents: Vec::new(),
+            is_fast_forward: None,
+            build: None,
+            has_objects: false,
+            feeds: None,
+            siblings: None,
+        }
+    }
+
+    /// Takes a decision that writes no objects, unless the hub lacks some.
+    fn if_complete(&self, decision: Decision) -> Option<Step> {
+        match self.content {
+            None => Some(Step::Gather(Fact::Content)),
+            Some(Content::Complete(_)) => Some(decision.into()),
+            Some(Content::Incomplete) => None,
+        }
+    }
+
+    /// Returns `None` if the target may follow the applied commit.
+    fn check_force_push(&self, applied: &Revision) -> Option<Step> {
+        let may_follow = !self.target.reference.starts_with(HEADS)
+            || Source::view(self.source).spec().allow_force_push() == Some(true)
+            || applied.id == self.target.id
+            || self.parents.contains(&applied.id);
+        match self.is_fast_forward {
+            _ if may_follow => None,
+            Some(true) => None,
+            None => Some(Step::Gather(Fact::Ancestry)),
+            Some(false) => {
+                let message = format!(
+                    "the branch was force-pushed and no longer has {}; accept that with `source sync --force` or spec.allowForcePush",
+                    applied.name
+                );
+                Some(Decision::Refuse(Reason::ForcePushed.with(message)).into())
+            }
+        }
+    }
+
+    /// Lets an object move between two Sources in one commit. The Source that loses it waits for the one that gains it,
+    /// because the clusters would delete it in between.
+    fn apply_after_handover(&self, revision: Revision, build: &BuildSummary) -> Step {
+        let Some(feeds) = &self.feeds else {
+            return Step::Gather(Fact::Feeds);
+        };
+        let (dropped, gained) = (obsolete(&self.delivered, feeds), obsolete(feeds, &self.delivered));
+        if dropped.is_empty() {
+            return Decision::Apply(revision).into();
+        }
+        let Some(siblings) = &self.siblings else {
+            return Step::Gather(Fact::Siblings);
+        };
+        let Some(cause) = siblings::pending_handover(siblings, &dropped, &self.target) else {
+            return Decision::Apply(revision).into();
+        };
+        // Others may be waiting for this Source in turn, as in a swap.
+        let is_awaited = self.has_dependents
+            || siblings
+                .iter()
+                .any(|it| gained.iter().any(|feed| it.delivers(feed)));
+        // With a directory for each cluster, any apply removes the objects at once.
+        if is_awaited && !build.is_per_cluster {
+            Decision::ApplyWithoutPruning(revision, cause).into()
+        } else {
+            Decision::Refuse(cause).into()
+        }
+    }
+}
+
+/// Reports an application that no longer is as it was applied.
+pub(crate) fn check_unmodified(
+    applied: Option<&Revision>,
+    content: Option<&Content>,
+) -> Result<(), Unsynced> {
+    let Some(applied) = applied else { return Ok(()) };
+    if matches!(content, Some(Content::Complete(digest)) if *digest == applied.content_digest) {
+        return Ok(());
+    }
+    Err(Reason::Modified.with(format!(
+        "it was edited or rolled back on the hub since {}; the next change in the repository or `source sync --force` replaces that",
+        applied.name
+    )))
+}
+
+/// Digests the fields that decide which objects a commit yields. Sources have stored digests of this form.
+pub(crate) fn settings_digest(source: &Value) -> String {
+    let spec = Source::view(source).spec();
+    let settings = json!([spec.path(), spec.default_namespace()]);
+    format!("{:016x}", clock::fnv1a(settings.to_string().bytes()))
+}

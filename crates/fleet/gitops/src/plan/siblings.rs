@@ -1,0 +1,213 @@
+//! The order among *siblings*: the Sources that follow the same commits.
+
+use std::sync::Arc;
+
+use application::applied::contains_feed;
+use fleet_api::feed::Feed;
+use fleet_api::sources::{FETCH, MODIFIED, Pending, SOURCES, SYNCED, Source};
+use machinery::{conditions, meta};
+use serde_json::Value;
+
+use super::status::{Reason, Unsynced};
+use super::{Decision, Snapshot, settings_digest};
+use crate::fetch::refs::{HEADS, Target};
+
+/// What other Sources need to know of a Source.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SourceInfo {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    /// The result of [`repository_of`].
+    pub(crate) repository: String,
+    reference: Option<String>,
+    pub(crate) settings_digest: String,
+    pub(crate) targets_hub: bool,
+    is_deleting: bool,
+    /// Whether `source sync` or a webhook awaits its status.
+    pub(crate) has_request: bool,
+    pub(crate) applied: Target,
+    /// The digest of the objects that it has applied.
+    pub(crate) rendered_digest: String,
+    progress: Progress,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Progress {
+    /// It applies new commits.
+    Following,
+    /// A user has suspended it, or has changed its application.
+    Stopped,
+    /// Only the removals of this commit are left.
+    AwaitsHandover(String),
+    Failed,
+}
+
+/// Returns a Source's URL without the suffixes that make no difference.
+pub(crate) fn repository_of(source: &Value) -> &str {
+    Source::view(source)
+        .spec()
+        .url()
+        .trim_end_matches('/')
+        .trim_end_matches(".git")
+}
+
+impl SourceInfo {
+    pub(crate) fn new(source: &Value) -> Self {
+        let view = Source::view(source);
+        let (revision, pending) = (view.status().revision(), view.status().pending());
+        let synced = conditions::condition(source, SYNCED).unwrap_or(&Value::Null);
+        Self {
+            namespace: meta::namespace(source).to_owned(),
+            name: meta::name(source).to_owned(),
+            repository: repository_of(source).to_owned(),
+            reference: view.spec().reference().map(str::to_owned),
+            settings_digest: settings_digest(source),
+            targets_hub: view.targets_hub(),
+            is_deleting: meta::is_deleting(source),
+            has_request: meta::annotation(source, FETCH) != view.status().last_handled_fetch(),
+            applied: Target::new(revision.resolved_ref(), revision.id()),
+            rendered_digest: revision.rendered_digest().to_owned(),
+            progress: if view.spec().suspend() == Some(true) || synced["reason"] == MODIFIED {
+                Progress::Stopped
+            } else if synced["status"] != "False" {
+                Progress::Following
+            } else if pending.object().is_some() {
+                Progress::AwaitsHandover(pending.id().to_owned())
+            } else {
+                Progress::Failed
+            },
+        }
+    }
+
+    pub(crate) fn namespaced_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Returns whether this follows the same commits as `other`, whose ref resolves to `reference`.
+    pub(crate) fn is_sibling_of(&self, other: &Self, reference: &str) -> bool {
+        let is_same_branch = reference.starts_with(HEADS) && self.applied.reference == reference;
+        self.repository == other.repository
+            && (is_same_branch || self.reference == other.reference)
+            && (&self.namespace, &self.name) != (&other.namespace, &other.name)
+            && !self.is_deleting
+    }
+
+    /// Returns whether this is a sibling that has yet to apply the commit that `other` is about to.
+    pub(crate) fn is_behind(&self, other: &Self, target: &Target) -> bool {
+        self.is_sibling_of(other, &target.reference) && self.applied.id != target.id
+    }
+}
+
+/// Decides to wait for a dependency that has yet to apply the same commit.
+pub(super) fn await_dependency(snapshot: &Snapshot<'_>) -> Option<Decision> {
+    let (own, target) = (SourceInfo::new(snapshot.source), &snapshot.target);
+    let dependency = snapshot.dependencies.iter().find(|other| {
+        let is_due = match &other.progress {
+            Progress::Following | Progress::Failed => true,
+            Progress::AwaitsHandover(id) => *id != target.id,
+            Progress::Stopped => false,
+        };
+        is_due && !other.targets_hub && other.is_behind(&own, target)
+    })?;
+    let source = dependency.namespaced_name();
+    let message = format!("it depends on Source {source}, which must apply this revision first");
+    let cause = Unsynced {
+        pending: Some(Pending {
+            id: target.id.clone(),
+            source,
+            object: None,
+        }),
+        ..Reason::WaitingForDependency.with(message).at(target)
+    };
+    Some(Decision::AwaitDependency(
+        Arc::clone(dependency),
+        (dependency.progress != Progress::Following).then_some(cause),
+    ))
+}
+
+/// A sibling of the same Team that a commit changes, and that has yet to apply it.
+#[derive(Debug, Clone)]
+pub(crate) struct Sibling {
+    /// `NAMESPACE/NAME`.
+    pub(crate) name: String,
+    /// What its Subscription delivers now.
+    pub(crate) delivered: Vec<Feed>,
+    /// What it has in the commit, or `None` if that cannot be built.
+    pub(crate) built: Option<Arc<[Feed]>>,
+}
+
+impl Sibling {
+    pub(super) fn delivers(&self, feed: &Feed) -> bool {
+        contains_feed(&self.delivered, feed)
+    }
+
+    /// One that cannot be built is assumed to take over whatever holds data.
+    fn may_take_over(&self, feed: &Feed) -> bool {
+        let may_have = match &self.built {
+            Some(built) => contains_feed(built, feed),
+            None => fleet_api::data::needs_confirmation(feed),
+        };
+        may_have && !self.delivers(feed)
+    }
+}
+
+/// Returns why a Source must wait, if a sibling has yet to take over an object that it drops.
+pub(super) fn pending_handover(siblings: &[Sibling], dropped: &[&Feed], target: &Target) -> Option<Unsynced> {
+    siblings.iter().find_map(|sibling| {
+        let (feed, source) = (*dropped.iter().find(|it| sibling.may_take_over(it))?, sibling.name.clone());
+        let message = format!(
+            "{feed} may have moved to Source {source}, which must apply this revision first; `source sync --force` deletes it without waiting"
+        );
+        Some(Unsynced {
+            pending: Some(Pending { id: target.id.clone(), source, object: Some(feed.clone()) }),
+            ..Reason::WaitingForHandover.with(message)
+        })
+    })
+}
+
+/// Returns the Sources that a Source with `target: hub` creates when it applies these objects.
+pub(crate) fn new_children(
+    parent: &Value,
+    mut objects: Vec<Value>,
+    exists: impl Fn(&Value) -> bool,
+) -> Vec<Arc<Value>> {
+    let namespace = Source::view(parent)
+        .spec()
+        .default_namespace()
+        .unwrap_or(meta::namespace(parent));
+    objects.retain(|it| meta::kind(it) == SOURCES.kind);
+    for child in objects.iter_mut().filter(|it| meta::namespace(it).is_empty()) {
+        meta::set_text(child, "namespace", namespace);
+    }
+    objects
+        .into_iter()
+        .filter(|it| !exists(it))
+        .map(Arc::new)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_parent_creates_the_sources_that_do_not_exist() {
+        let object =
+            |kind, namespace, name| json!({"kind": kind, "metadata": {"namespace": namespace, "name": name}});
+        let objects = vec![
+            object("Source", "", "old"),
+            object("Source", "", "new"),
+            object("Source", "b", "old"),
+            object("Team", "", "new"),
+        ];
+        let created = new_children(&object("Source", "a", "all"), objects, |it| {
+            meta::namespaced_name(it) == "a/old"
+        });
+        assert_eq!(
+            Vec::from_iter(created.iter().map(|it| meta::namespaced_name(it))),
+            ["a/new", "b/old"]
+        );
+    }
+}

@@ -1,0 +1,263 @@
+use super::status::Report;
+use super::*;
+
+const MAIN: &str = "refs/heads/main";
+
+fn source(name: &str, patch: &Value) -> Value {
+    let mut source = json!({"metadata": {"namespace": "shop", "name": name}, "spec": {"url": "https://h/r"}});
+    machinery::patch::merge_patch(&mut source, patch);
+    source
+}
+
+fn applied() -> Revision {
+    Revision {
+        id: "old".into(),
+        url: "https://h/r".into(),
+        resolved_ref: MAIN.into(),
+        settings_digest: settings_digest(&Value::Null),
+        rendered_digest: "ab".into(),
+        ..Revision::default()
+    }
+}
+
+/// One for each letter. Upper case holds data.
+fn feeds(names: &str) -> Vec<Feed> {
+    let kind = |name: char| {
+        if name.is_uppercase() {
+            "PersistentVolumeClaim"
+        } else {
+            "ConfigMap"
+        }
+    };
+    names
+        .chars()
+        .map(|it| Feed::from_value(&json!({"apiVersion": "v1", "kind": kind(it), "name": it})))
+        .collect()
+}
+
+/// Runs the plan for a Source that has applied the objects `a` and `b` of the commit `old`. `world` has what differs from
+/// a next commit with the same objects. Returns the facts that were asked for, and the decision.
+fn trace(world: &Value) -> String {
+    let text = |key: &str, default: &'static str| world[key].as_str().unwrap_or(default).to_owned();
+    let own = source("web", world.get("source").unwrap_or(&json!({})));
+    let mut snapshot = Snapshot {
+        applied: Some(applied()),
+        delivered: feeds(&text("delivered", "ab")),
+        dependencies: Vec::from_iter(
+            world
+                .get("dependency")
+                .map(|it| Arc::new(SourceInfo::new(&source("db", it)))),
+        ),
+        ..Snapshot::new(&own, Target::new(MAIN, &text("commit", "new")))
+    };
+    let build = BuildSummary {
+        digest: text("objects", "ab"),
+        is_per_cluster: world["perCluster"] == true,
+        ..BuildSummary::default()
+    };
+    let mut steps = Vec::new();
+    let decision = loop {
+        let fact = match next(&snapshot) {
+            Step::Gather(fact) => fact,
+            Step::Decide(decision) => break *decision,
+        };
+        assert!(!steps.contains(&format!("{fact:?}")), "{fact:?} after {steps:?}");
+        steps.push(format!("{fact:?}"));
+        match fact {
+            Fact::Content if world["interrupted"] == true => snapshot.content = Some(Content::Incomplete),
+            Fact::Content => snapshot.content = Some(Content::Complete(String::new())),
+            Fact::Commit => {
+                snapshot.commit = Some(crate::fetch::commits::commit("", "", ""));
+                snapshot.parents = vec![text("parent", "old")];
+                snapshot.build = (world["cached"] == true).then(|| build.clone());
+            }
+            Fact::Ancestry => snapshot.is_fast_forward = Some(world["parent"] != "rewritten"),
+            Fact::Build => (snapshot.build, snapshot.has_objects) = (Some(build.clone()), true),
+            Fact::Feeds => snapshot.feeds = Some(feeds(&build.digest)),
+            Fact::Siblings => {
+                let sibling = world.get("sibling").map(|it| Sibling {
+                    name: "shop/other".into(),
+                    delivered: feeds(it[0].as_str().unwrap()),
+                    built: it[1].as_str().map(|it| feeds(it).into()),
+                });
+                snapshot.siblings = Some(Vec::from_iter(sibling));
+            }
+        }
+    };
+    steps.push(
+        if let Decision::Refuse(cause) | Decision::AwaitDependency(_, Some(cause)) = &decision {
+            format!("{:?}", cause.reason)
+        } else {
+            format!("{decision:?}").split('(').next().unwrap().to_owned()
+        },
+    );
+    steps.join(" ")
+}
+
+#[test]
+fn asks_only_for_the_facts_that_its_decision_needs() {
+    let forced = json!({"metadata": {"annotations": {FORCE: "1"}}});
+    for (world, expected) in [
+        (json!({"commit": "old"}), "Content Keep"),
+        (
+            json!({"commit": "old", "interrupted": true}),
+            "Content Commit Build Feeds Apply",
+        ),
+        (
+            json!({"commit": "old", "source": {"spec": {"path": "x"}}}),
+            "Commit Build Feeds Apply",
+        ),
+        (json!({"cached": true}), "Commit Content Advance"),
+        (
+            json!({"cached": true, "interrupted": true}),
+            "Commit Content Build Feeds Apply",
+        ),
+        (json!({}), "Commit Build Content Advance"),
+        (json!({"objects": "abc"}), "Commit Build Feeds Apply"),
+        (json!({"objects": "a"}), "Commit Build Feeds Siblings Apply"),
+        (
+            json!({"objects": "a", "source": {"spec": {"target": "hub"}}}),
+            "Commit Build ApplyToHub",
+        ),
+        (
+            json!({"parent": "between"}),
+            "Commit Ancestry Build Content Advance",
+        ),
+        (
+            json!({"parent": "rewritten", "cached": true}),
+            "Commit Ancestry ForcePushed",
+        ),
+        (
+            json!({"parent": "rewritten", "source": {"spec": {"allowForcePush": true}}}),
+            "Commit Build Content Advance",
+        ),
+        (
+            json!({"parent": "rewritten", "cached": true, "dependency": {}, "source": forced}),
+            "Commit Build Apply",
+        ),
+    ] {
+        assert_eq!(trace(&world), expected, "{world}");
+    }
+}
+
+#[test]
+fn waits_for_the_sibling_that_takes_over_an_object() {
+    // A sibling is what it delivers, and what it has in the commit.
+    for (world, expected) in [
+        (
+            json!({"objects": "a", "sibling": ["x", "xb"]}),
+            " WaitingForHandover",
+        ),
+        (json!({"objects": "a", "sibling": ["xb", "xb"]}), " Apply"),
+        (json!({"objects": "a", "sibling": ["x", "y"]}), " Apply"),
+        (json!({"objects": "a", "sibling": ["x", null]}), " Apply"),
+        (
+            json!({"objects": "a", "delivered": "aB", "sibling": ["x", null]}),
+            " WaitingForHandover",
+        ),
+        (
+            json!({"objects": "ax", "sibling": ["x", "b"]}),
+            " ApplyWithoutPruning",
+        ),
+        (
+            json!({"objects": "ax", "sibling": ["x", "b"], "perCluster": true}),
+            " WaitingForHandover",
+        ),
+    ] {
+        assert!(trace(&world).ends_with(expected), "{world}: {}", trace(&world));
+    }
+}
+
+/// Writes a Source's status, and returns the number of Events.
+fn report(source: &mut Value, applied: &Revision, unsynced: Option<&Unsynced>) -> usize {
+    let plan = |source: &Value| {
+        let (applied, now) = (Some(applied), jiff::Timestamp::UNIX_EPOCH);
+        Report {
+            source,
+            applied,
+            unsynced,
+            subscription: None,
+            rollouts: &[],
+            now,
+        }
+        .plan()
+        .1
+    };
+    let actions = plan(source);
+    let machinery::reconcile::Action::Patch { patch, .. } = &actions[0] else {
+        panic!("{actions:?}")
+    };
+    machinery::patch::merge_patch(source, patch);
+    assert!(plan(source).is_empty(), "{source}");
+    actions.len() - 1
+}
+
+fn handover(id: &str) -> Option<Unsynced> {
+    let sibling = Sibling {
+        name: "shop/web".into(),
+        delivered: Vec::new(),
+        built: None,
+    };
+    siblings::pending_handover(&[sibling], &[&feeds("B")[0]], &Target::new(MAIN, id))
+}
+
+#[test]
+fn waits_for_a_dependency_that_will_apply_the_same_commit() {
+    for (spec, id, unsynced, expected) in [
+        (json!({}), "old", None, " AwaitDependency"),
+        (json!({}), "new", None, " Apply"),
+        (
+            json!({"url": "https://h/r.git/"}),
+            "old",
+            None,
+            " AwaitDependency",
+        ),
+        (json!({"url": "https://h/other"}), "old", None, " Apply"),
+        (json!({"suspend": true}), "old", None, " Apply"),
+        (json!({}), "old", Some(Reason::Modified.with("")), " Apply"),
+        (
+            json!({}),
+            "old",
+            Some(Reason::RenderFailed.with("")),
+            " WaitingForDependency",
+        ),
+        (json!({}), "old", handover("new"), " Apply"),
+        (json!({}), "old", handover("between"), " WaitingForDependency"),
+    ] {
+        let mut dependency = source("db", &json!({"spec": spec}));
+        report(
+            &mut dependency,
+            &Revision {
+                id: id.into(),
+                ..applied()
+            },
+            unsynced.as_ref(),
+        );
+        let traced = trace(&json!({"objects": "abc", "dependency": dependency}));
+        assert!(traced.ends_with(expected), "{dependency}: {traced}");
+    }
+}
+
+#[test]
+fn a_status_replaces_the_last_and_only_an_unrelated_commit_has_no_event() {
+    let mut source = source("web", &json!({}));
+    for (name, applied_at, warning, unsynced, events) in [
+        ("a", "1", Some("w"), None, 1),
+        ("b", "1", None, None, 0),
+        ("b", "1", None, handover("c"), 1),
+        ("d", "1", None, None, 1),
+        ("e", "2", None, None, 1),
+    ] {
+        let revision = Revision {
+            name: name.into(),
+            applied_at: applied_at.into(),
+            warnings: Vec::from_iter(warning.map(str::to_owned)),
+            ..applied()
+        };
+        assert_eq!(
+            report(&mut source, &revision, unsynced.as_ref()),
+            events,
+            "{name}"
+        );
+    }
+}

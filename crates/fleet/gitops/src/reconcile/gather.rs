@@ -1,0 +1,251 @@
+//! Reads the facts of a [`Snapshot`].
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use fleet_api::feed::Feed;
+use fleet_api::kubernetes::SECRETS;
+use fleet_api::resolver::Resolver;
+use fleet_api::sources::Source;
+use k8s_client::ObjectKey;
+use machinery::meta;
+use runtime::Chain;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::{Pass, Stop, newest_revision};
+use crate::backend::{Checkout, Remote};
+use crate::controller::{Reconciler, SourceKey, dependencies, key_of};
+use crate::fetch::credentials::Credentials;
+use crate::fetch::refs::Target;
+use crate::fetch::repository::{Download, Repository};
+use crate::plan::siblings::{Sibling, SourceInfo, new_children};
+use crate::plan::status::{Reason, Unsynced};
+use crate::plan::{Content, Fact, Snapshot, settings_digest};
+
+impl<'a> Pass<'a> {
+    pub(super) async fn credentials(&self) -> Result<Credentials, Unsynced> {
+        let (spec, context) = (Source::view(self.source).spec(), &self.reconciler.context);
+        if !spec.secret_ref().is_present() {
+            return Ok(Credentials::default());
+        }
+        let (namespace, name) = (&self.key.namespace, spec.secret_ref().name());
+        let read = async {
+            let secret = context.client().get(&SECRETS, Some(namespace), name).await;
+            let credentials = Credentials::from_secret(&secret.map_err(|error| Chain(&error).to_string())?)?;
+            self.reconciler
+                .github
+                .complete(credentials, spec.insecure() == Some(true), context.env().now())
+                .await
+        };
+        read.await
+            .map_err(|problem| Reason::InvalidSecret.with(format!("Secret {namespace}/{name}: {problem}")))
+    }
+
+    fn lock_repository(&mut self, remote: &Remote<'_>) -> Result<&mut Repository, Stop> {
+        let guard = self.repository.take().or_else(|| {
+            let shared = self.state.repository.insert(self.reconciler.repository(remote));
+            shared.try_lock(self.reconciler, self.source)
+        });
+        Ok(&mut self.repository.insert(guard.ok_or(Stop::Waiting)?).repository)
+    }
+
+    /// Resolves `spec.ref` in a listing that has not expired, and is not older than `requested`.
+    pub(super) async fn resolve_ref(
+        &mut self,
+        remote: &Remote<'_>,
+        requested: Option<Instant>,
+    ) -> Result<Target, Stop> {
+        let previous = self
+            .state
+            .applied
+            .as_ref()
+            .map(|it| it.resolved_ref.clone())
+            .unwrap_or_default();
+        let repository = self.lock_repository(remote)?;
+        repository.refresh(remote, requested).await;
+        let target = match &repository.refs {
+            Ok(refs) => refs
+                .resolve(remote.spec.reference, &previous)
+                .map_err(|it| Reason::RefNotFound.with(it)),
+            Err(error) => Err(Reason::FetchFailed.with(error)),
+        };
+        self.next_poll = Some(repository.expires(remote.spec.interval));
+        target.map_err(Stop::Blocked)
+    }
+
+    /// Returns what is known without a request.
+    pub(super) fn snapshot(&mut self, target: Target) -> Snapshot<'a> {
+        let Self {
+            reconciler,
+            source,
+            key,
+            ..
+        } = *self;
+        let subscription = self.cached_subscription();
+        let is_edited = reconciler.with_signals(key, |it| std::mem::take(&mut it.is_edited))
+            || newest_revision(subscription.as_deref()) != self.state.content_revision;
+        self.state
+            .content
+            .take_if(|it| is_edited || *it == Content::Incomplete);
+        Snapshot {
+            applied: self.state.applied.clone(),
+            content: self.state.content.clone(),
+            dependencies: dependencies(source)
+                .filter_map(|it| reconciler.sources.get_key(&it))
+                .map(|it| Arc::new(SourceInfo::new(&it)))
+                .collect(),
+            has_dependents: reconciler.source_index.has(&SourceKey::DependsOn(key.clone())),
+            delivered: reconciler.delivered(key),
+            ..Snapshot::new(source, target)
+        }
+    }
+
+    pub(super) async fn gather(
+        &mut self,
+        fact: Fact,
+        remote: &Remote<'_>,
+        snapshot: &mut Snapshot<'_>,
+    ) -> Result<(), Stop> {
+        let Self {
+            reconciler,
+            source,
+            key,
+            ..
+        } = *self;
+        self.repository
+            .take_if(|_| !matches!(fact, Fact::Commit | Fact::Ancestry));
+        match fact {
+            Fact::Content => {
+                let applied = snapshot.applied.as_ref().map_or("", |it| &it.rendered_digest);
+                snapshot.content = Some(self.read_content(applied).await?);
+            }
+            Fact::Commit => {
+                reconciler.owner(source)?;
+                let download = self
+                    .lock_repository(remote)?
+                    .download(remote, &snapshot.target)
+                    .await;
+                let Checkout {
+                    target,
+                    commit,
+                    parents,
+                    tree,
+                } = &self
+                    .download
+                    .insert(download.map_err(|it| Reason::FetchFailed.with(it))?)
+                    .checkout;
+                (snapshot.target, snapshot.commit, snapshot.parents) =
+                    (target.clone(), Some(commit.clone()), parents.clone());
+                snapshot.build = reconciler
+                    .builds
+                    .get(key, &settings_digest(source), tree)
+                    .map(|it| it.summary.clone());
+            }
+            Fact::Ancestry => {
+                let applied = snapshot.applied.as_ref().map_or("", |it| &it.id);
+                let precedes = self
+                    .lock_repository(remote)?
+                    .has_ancestor(remote, &snapshot.target, applied)
+                    .await;
+                snapshot.is_fast_forward = Some(precedes.map_err(|it| Reason::FetchFailed.with(it))?);
+            }
+            Fact::Build => {
+                let built = reconciler.build(source, &self.download().checkout).await;
+                let (build, cached) = built.map_err(|it| Reason::RenderFailed.with(it))?;
+                (self.build, snapshot.build, snapshot.has_objects) =
+                    (Some(build), Some(cached.summary.clone()), true);
+            }
+            Fact::Feeds => {
+                let build = self.build.as_ref().expect("the plan asks for the build first");
+                snapshot.feeds = Some(self.application()?.feeds(&build.directory).await?.everywhere);
+            }
+            Fact::Siblings => snapshot.siblings = Some(reconciler.siblings(source, self.download()).await),
+        }
+        Ok(())
+    }
+
+    pub(super) fn download(&self) -> &Download {
+        self.download
+            .as_ref()
+            .expect("the plan asks for the commit first")
+    }
+
+    /// Reads the application, which should have the build with this digest.
+    pub(super) async fn read_content(&mut self, rendered_digest: &str) -> Result<Content, Stop> {
+        self.state.content_revision = newest_revision(self.cached_subscription().as_deref());
+        // Sources and Teams are not compared, but applied again.
+        let digest = if Source::view(self.source).targets_hub() {
+            None
+        } else {
+            self.application()?.configure(rendered_digest).await?
+        };
+        Ok(self
+            .state
+            .content
+            .insert(digest.map_or(Content::Incomplete, Content::Complete))
+            .clone())
+    }
+}
+
+impl Reconciler {
+    fn delivered(&self, source: &ObjectKey) -> Vec<Feed> {
+        Resolver::new(&self.subscriptions.get_key(source).unwrap_or_default()).objects()
+    }
+
+    /// Builds the Sources that could take over an object from `source`, including those that the commit creates.
+    async fn siblings(&self, source: &Value, download: &Download) -> Vec<Sibling> {
+        let (_building, checkout) = (download.sibling_builds.lock().await, &download.checkout);
+        let (own, mut candidates, mut siblings) = (SourceInfo::new(source), Vec::new(), Vec::new());
+        let all = self
+            .source_index
+            .find(&SourceKey::Repository(own.repository.clone()));
+        // A child that is created during these builds is not in `all`, and so must count as new.
+        let known = BTreeSet::from_iter(all.iter().map(|it| (&*it.namespace, &*it.name)));
+        let changed = all
+            .iter()
+            .filter(|it| it.is_behind(&own, &checkout.target) && self.is_changed_by(it, checkout));
+        for other in Vec::from_iter(changed.filter_map(|it| self.sources.get_key(&key_of(it)))) {
+            if !Source::view(&other).targets_hub() {
+                candidates.push(other);
+            } else if let Ok((build, _)) = self.build(&other, checkout).await {
+                let exists = |it: &Value| known.contains(&(meta::namespace(it), meta::name(it)));
+                candidates.extend(new_children(&other, build.directory.objects, exists));
+            }
+        }
+        for other in candidates {
+            let info = SourceInfo::new(&other);
+            if info.is_behind(&own, &checkout.target)
+                && !info.targets_hub
+                && self.team(&info.namespace) == self.team(&own.namespace)
+            {
+                siblings.push(Sibling {
+                    name: meta::namespaced_name(&other),
+                    built: self.feeds_in(&other, checkout).await,
+                    delivered: self.delivered(&key_of(&info)),
+                });
+            }
+        }
+        siblings
+    }
+
+    /// Returns the feeds that a Source has in a commit, unless it cannot be built.
+    async fn feeds_in(&self, source: &Value, checkout: &Checkout) -> Option<Arc<[Feed]>> {
+        let cached = self.builds.get(
+            &ObjectKey::from_object(source),
+            &settings_digest(source),
+            &checkout.tree,
+        );
+        if let Some(feeds) = cached.as_ref().and_then(|it| it.feeds.get()) {
+            return Some(Arc::clone(feeds));
+        }
+        let (build, cached) = self.build(source, checkout).await.ok()?;
+        let feeds = self
+            .application(source)
+            .ok()?
+            .feeds(&build.directory)
+            .await
+            .ok()?;
+        Some(Arc::clone(cached.feeds.get_or_init(|| feeds.anywhere.into())))
+    }
+}

@@ -1,0 +1,325 @@
+//! Reconciles one Source. The [plan](crate::plan) decides; `gather` reads the facts that it asks for, and `execute` writes.
+
+mod execute;
+mod gather;
+
+use std::sync::Arc;
+
+use application::source::Application;
+use clock::MutexExt as _;
+use distribution::render::retention;
+use fleet_api::kstatus::Health;
+use fleet_api::kubernetes::NAMESPACES;
+use fleet_api::revisions::Name;
+use fleet_api::sources::{MANAGED, Revision, SOURCES, Source};
+use k8s_client::controller::{Action, Plan};
+use k8s_client::{ObjectKey, Outcome};
+use machinery::meta;
+use runtime::Chain;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::backend::Remote;
+use crate::build::Build;
+use crate::controller::repositories::{RepositoryGuard, SharedRepository};
+use crate::controller::{Job, Reconciler};
+use crate::fetch::refs::Target;
+use crate::fetch::repository::{Download, backoff};
+use crate::plan::status::{Reason, Report, Unsynced};
+use crate::plan::{self, Content, Snapshot, Step};
+
+/// What is remembered of a Source between reconciles. Losing it only costs work.
+#[derive(Default)]
+pub(crate) struct State {
+    uid: String,
+    /// `status.revision`, which may not be written yet.
+    applied: Option<Revision>,
+    /// Keeps the repository's listing and downloads alive.
+    repository: Option<Arc<SharedRepository>>,
+    /// What the hub has of the application, until that is edited.
+    content: Option<Content>,
+    /// The number of the newest SubscriptionRevision when `content` was read.
+    content_revision: Option<u64>,
+    /// The resourceVersion of the Subscription after the last apply.
+    applied_version: Option<u64>,
+    /// Whether the templates that only earlier commits had are deleted.
+    is_pruned: bool,
+    /// With `target: hub`, the warnings about Sources and Teams that have left the directory.
+    orphan_warnings: Vec<String>,
+    failure: Option<Failure>,
+}
+
+/// A commit that could not be applied. It is retried with backoff, since the cause may be on the hub.
+struct Failure {
+    target: Target,
+    cause: Unsynced,
+    count: u32,
+    began: Instant,
+    retry: Instant,
+}
+
+/// Why a sync ends before the hub has the newest commit.
+enum Stop {
+    /// It waits for another Source, which will requeue it. The status stays as it is.
+    Waiting,
+    /// The status reports this, and an attempt at the same commit must back off.
+    Failed(Unsynced),
+    /// The status reports this.
+    Blocked(Unsynced),
+}
+
+impl From<Unsynced> for Stop {
+    fn from(cause: Unsynced) -> Self {
+        Self::Failed(cause)
+    }
+}
+
+impl From<application::Error> for Stop {
+    fn from(error: application::Error) -> Self {
+        Self::Failed(Reason::ApplyFailed.with(Chain(&error).to_string()))
+    }
+}
+
+fn newest_revision(subscription: Option<&Value>) -> Option<u64> {
+    Some(Name::current(subscription?)?.number)
+}
+
+impl Reconciler {
+    pub(crate) async fn reconcile(&self, key: ObjectKey) -> Outcome {
+        let state = self.states.locked().remove(&key);
+        let Some(source) = self.sources.get_key(&key) else {
+            self.signals.locked().remove(&key);
+            self.builds.forget(&key);
+            return Outcome::Done;
+        };
+        // The handler may not have seen this state of the Source yet.
+        self.note_request(&source);
+        let state = state
+            .filter(|it| it.uid == meta::uid(&source))
+            .unwrap_or_else(|| State {
+                uid: meta::uid(&source).to_owned(),
+                applied: serde_json::from_value(Source::view(&source).status().revision().json().clone())
+                    .ok(),
+                ..State::default()
+            });
+        let mut pass = Pass {
+            reconciler: self,
+            key: &key,
+            source: &source,
+            state,
+            began: Instant::now(),
+            next_poll: None,
+            repository: None,
+            download: None,
+            build: None,
+        };
+        let outcome = if meta::is_deleting(&source) {
+            pass.finalize().await
+        } else {
+            pass.run().await
+        };
+        self.states.locked().insert(key.clone(), pass.state);
+        outcome.unwrap_or_else(|error| {
+            self.context
+                .record_error(&source, fleet_api::reasons::FAILED_SYNCED, &error);
+            Outcome::Retry
+        })
+    }
+}
+
+/// One reconcile.
+struct Pass<'a> {
+    reconciler: &'a Reconciler,
+    key: &'a ObjectKey,
+    source: &'a Value,
+    state: State,
+    began: Instant,
+    /// When the repository's listing expires.
+    next_poll: Option<Instant>,
+    /// Held from the listing to the download, so that the other Sources are woken with both.
+    repository: Option<RepositoryGuard<'a>>,
+    download: Option<Arc<Download>>,
+    build: Option<Build>,
+}
+
+impl<'a> Pass<'a> {
+    async fn run(&mut self) -> Result<Outcome, k8s_client::Error> {
+        let Self {
+            reconciler,
+            source,
+            key,
+            ..
+        } = *self;
+        let finalizer = Action::add_finalizer(&SOURCES, source, MANAGED);
+        let period = reconciler
+            .subscriptions
+            .get_key(key)
+            .and_then(|it| retention::plan_from_source(&it, source));
+        reconciler
+            .context
+            .execute(finalizer.into_iter().chain(period).collect())
+            .await?;
+
+        let synced = self.sync().await;
+        self.repository = None;
+        let unsynced = match synced {
+            Ok(()) => None,
+            Err(Stop::Waiting) => return Ok(self.requeue()),
+            Err(Stop::Failed(cause) | Stop::Blocked(cause)) => Some(cause),
+        };
+        let health = self.write_status(unsynced.as_ref()).await?;
+        // Until a revision runs everywhere, some clusters may need the charts of the previous one.
+        if health == Health::Ready
+            && !self.state.is_pruned
+            && let Ok(application) = self.application()
+        {
+            self.state.is_pruned = application.prune_templates(&reconciler.locks).await.is_ok();
+        }
+        Ok(match unsynced.map(|it| it.reason) {
+            Some(Reason::InvalidSpec | Reason::InvalidSecret) => Outcome::Retry,
+            Some(_) | None => self.requeue(),
+        })
+    }
+
+    /// Brings the hub to the commit that `spec.ref` resolves to.
+    async fn sync(&mut self) -> Result<(), Stop> {
+        let (reconciler, team) = (self.reconciler, self.reconciler.team(&self.key.namespace));
+        let spec = plan::admit(self.source, &reconciler.local, team.as_deref())
+            .inspect_err(|_| self.state.repository = None)?;
+        let remote = Remote {
+            spec,
+            credentials: &self.credentials().await?,
+        };
+        let requested = reconciler.with_signals(self.key, |it| it.requested);
+        let target = self.resolve_ref(&remote, requested).await?;
+        if let Some(failure) = &self.state.failure
+            && failure.target == target
+            && requested <= Some(failure.began)
+            && self.began < failure.retry
+        {
+            return Err(failure.cause.clone().into());
+        }
+        let mut snapshot = self.snapshot(target);
+        match self.follow_plan(&remote, &mut snapshot).await {
+            Err(Stop::Failed(cause)) => return Err(self.back_off(snapshot.target, cause).into()),
+            result => result?,
+        }
+        self.state.failure = None;
+        plan::check_unmodified(self.state.applied.as_ref(), self.state.content.as_ref())
+            .map_err(Stop::Blocked)
+    }
+
+    async fn follow_plan(&mut self, remote: &Remote<'_>, snapshot: &mut Snapshot<'_>) -> Result<(), Stop> {
+        loop {
+            match plan::next(snapshot) {
+                Step::Gather(fact) => self.gather(fact, remote, snapshot).await?,
+                Step::Decide(decision) => return self.execute(*decision, remote).await,
+            }
+        }
+    }
+
+    /// Records a failed attempt at a commit, and returns its cause with the commit's name.
+    fn back_off(&mut self, target: Target, cause: Unsynced) -> Unsynced {
+        let earlier = self.state.failure.take().filter(|it| it.target == target);
+        let (cause, count) = (cause.at(&target), earlier.map_or(1, |it| it.count + 1));
+        let retry = Instant::now() + backoff(count);
+        self.state.failure = Some(Failure {
+            target,
+            cause: cause.clone(),
+            count,
+            began: self.began,
+            retry,
+        });
+        cause
+    }
+
+    /// Schedules the next poll of the repository, and the retry of a failure.
+    fn requeue(&self) -> Outcome {
+        if let Some(poll) = self.next_poll {
+            self.reconciler
+                .queue
+                .add_after(Job::Resync(self.key.clone()), poll - Instant::now());
+        }
+        let retry = self
+            .state
+            .failure
+            .as_ref()
+            .map(|it| it.retry)
+            .filter(|it| *it > self.began);
+        retry.map_or(Outcome::Done, |it| Outcome::After(it - Instant::now()))
+    }
+
+    fn application(&self) -> Result<Application<'a>, Unsynced> {
+        self.reconciler.application(self.source)
+    }
+
+    async fn write_status(&self, unsynced: Option<&Unsynced>) -> Result<Health, k8s_client::Error> {
+        let Self {
+            reconciler,
+            source,
+            key,
+            ..
+        } = *self;
+        let has_last_apply = self
+            .state
+            .applied_version
+            .is_none_or(|it| reconciler.subscriptions.has_observed(it));
+        let subscription = self.cached_subscription();
+        // A later revision, such as a rollback, may not have the commit's objects.
+        let is_current = has_last_apply
+            && (unsynced.is_some()
+                || newest_revision(subscription.as_deref()) == self.state.content_revision);
+        if !is_current {
+            reconciler.update_status_soon(key.clone());
+        }
+        let report = Report {
+            source,
+            applied: self.state.applied.as_ref(),
+            unsynced,
+            subscription: subscription.as_deref().filter(|_| is_current),
+            rollouts: &reconciler.rollouts.find(key),
+            now: reconciler.context.env().now(),
+        };
+        let (health, actions) = report.plan();
+        reconciler.context.execute(Plan::from_iter(actions)).await?;
+        Ok(health)
+    }
+
+    fn cached_subscription(&self) -> Option<Arc<Value>> {
+        self.reconciler
+            .subscriptions
+            .get_key(self.key)
+            .filter(|_| !Source::view(self.source).targets_hub())
+    }
+
+    /// Deletes the application, and then removes the Source's finalizer.
+    async fn finalize(&self) -> Result<Outcome, k8s_client::Error> {
+        let context = &self.reconciler.context;
+        // The garbage collector first removes the Subscription's owner reference.
+        if meta::has_finalizer(self.source, "orphan") {
+            return Ok(Outcome::Done);
+        }
+        // Where the Team's permissions are gone, the garbage collector deletes the Subscription.
+        if !Source::view(self.source).targets_hub()
+            && let Ok(application) = self.application()
+        {
+            let obstacle = match application.delete().await {
+                Ok(is_gone) => (!is_gone).then(|| "its Subscription is being deleted".to_owned()),
+                Err(error) => {
+                    let namespace = context
+                        .client()
+                        .get(&NAMESPACES, None, &self.key.namespace)
+                        .await?;
+                    (!meta::is_deleting(&namespace)).then(|| Chain(&error).to_string())
+                }
+            };
+            if let Some(message) = obstacle {
+                self.write_status(Some(&Reason::Deleting.with(message))).await?;
+                return Ok(Outcome::Retry);
+            }
+        }
+        let release = Action::remove_finalizer(&SOURCES, self.source, MANAGED);
+        context.execute(Plan::from_iter(release)).await?;
+        Ok(Outcome::Done)
+    }
+}
