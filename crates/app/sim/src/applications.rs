@@ -145,7 +145,8 @@ pub(crate) fn is_unused(world: &World, manifest: &Value) -> bool {
         Feed::from_template(manifest).is_some_and(|feed| Resolver::new(it).delivers(&feed, manifest))
             && !meta::is_deleting(it)
     };
-    !world.applications.contents.is_empty() && !world.all(HUB, SUBSCRIPTIONS).any(|it| reads(it.1))
+    (world.git.has_begun() || !world.applications.contents.is_empty())
+        && !world.all(HUB, SUBSCRIPTIONS).any(|it| reads(it.1))
 }
 
 #[derive(Debug, Clone, Copy)]

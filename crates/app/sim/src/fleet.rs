@@ -55,6 +55,11 @@ pub(crate) struct Member {
     pub(crate) agent: Arc<Role>,
 }
 
+pub(crate) type Extensions = Vec<Arc<dyn controllers::Extension>>;
+
+/// The index of the controllers in [`Fleet::roles`].
+pub(crate) const CONTROLLERS: usize = 1;
+
 /// Everything that is simulated.
 pub(crate) struct Fleet {
     pub(crate) trace: Trace,
@@ -114,7 +119,12 @@ fn member_objects() -> Vec<Value> {
 
 impl Fleet {
     /// Builds a fleet and starts its control planes; no role runs yet.
-    pub(crate) async fn start(seed: u64, clusters: usize, trace: &Trace) -> Result<Self, BoxError> {
+    pub(crate) async fn start(
+        seed: u64,
+        clusters: usize,
+        trace: &Trace,
+        extensions: Extensions,
+    ) -> Result<Self, BoxError> {
         let mut random = SplitMix::named(seed, "fleet");
         let timing = AgentTiming::for_fleet_size(clusters);
         let hub = Arc::new(Cluster::new(
@@ -128,7 +138,7 @@ impl Fleet {
             trace.clone(),
         )?);
         hub.start().await?;
-        let mut roles = vec![scheduler(seed, &hub), controllers(seed, &hub)];
+        let mut roles = vec![scheduler(seed, &hub), controllers(seed, &hub, extensions)];
         let mut members = Vec::new();
         for index in 1..=clusters {
             let name = format!("member-{index}");
@@ -252,15 +262,22 @@ fn scheduler(seed: u64, hub: &Cluster) -> Arc<Role> {
     })
 }
 
-fn controllers(seed: u64, hub: &Cluster) -> Arc<Role> {
+fn controllers(seed: u64, hub: &Cluster, extensions: Extensions) -> Arc<Role> {
     let names = ("controllers", "controllers");
-    role(seed, hub, names, account(names::CONTROLLERS), |client, env| {
-        let config = controllers::Config {
-            helm: super::helm::helm(),
-            ..controllers::Config::default()
-        };
-        boxed(controllers::run(config, client, env, CancellationToken::new()))
-    })
+    role(
+        seed,
+        hub,
+        names,
+        account(names::CONTROLLERS),
+        move |client, env| {
+            let config = controllers::Config {
+                helm: super::helm::helm(),
+                extensions: extensions.clone(),
+                ..controllers::Config::default()
+            };
+            boxed(controllers::run(config, client, env, CancellationToken::new()))
+        },
+    )
 }
 
 fn workloads(seed: u64, cluster: &Cluster, nodes: usize) -> Arc<Role> {

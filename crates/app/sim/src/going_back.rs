@@ -16,7 +16,6 @@ use fleet_api::apps::{Description, SUBSCRIPTIONS};
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use fleet_api::run::RUN;
 use fleet_client::Hub;
-use futures::FutureExt as _;
 use k8s_client::DeleteOptions;
 use machinery::{ApiResource, conditions, meta};
 use serde_json::{Value, json};
@@ -245,7 +244,7 @@ impl GoingBack<'_> {
 
     /// Deletes both applications, whose data must go in the end.
     async fn end(&mut self) -> Result<(), String> {
-        let faults = self.start_faults().await?;
+        let faults = self.run.start_faults().await?;
         self.want(NAMESPACE, &BTreeSet::new());
         self.want(STORE, &BTreeSet::new());
         for name in [SHOP, STORE] {
@@ -286,21 +285,8 @@ impl GoingBack<'_> {
         }
     }
 
-    /// Starts the faults around a change; one time in three a member is offline for it.
-    async fn start_faults(&mut self) -> Result<JoinSet<()>, String> {
-        let offline = if self.run.config.faults > 0 && self.run.random.below(3) == 0 {
-            self.run.take_offline().await?.1
-        } else {
-            JoinSet::new()
-        };
-        let (when, mut faults) = self.run.next_phase();
-        faults.spawn(offline.join_all().map(drop));
-        tokio::time::sleep(when).await;
-        Ok(faults)
-    }
-
     async fn step(&mut self, step: Step) -> Result<(), String> {
-        let (running, faults) = (self.running(), self.start_faults().await?);
+        let (running, faults) = (self.running(), self.run.start_faults().await?);
         match step {
             Step::Release => {
                 let release = self.next(None);
@@ -356,7 +342,7 @@ impl GoingBack<'_> {
 
     /// Returns to a release that has run everywhere.
     async fn go_back(&mut self, release: &Release) -> Result<(), String> {
-        let faults = self.start_faults().await?;
+        let faults = self.run.start_faults().await?;
         self.expect_no_run(release);
         self.undo(release).await?;
         self.converge(faults, Goal::Earlier(release)).await
@@ -396,7 +382,7 @@ impl GoingBack<'_> {
             Vec::from_iter((!has_begun).then(|| format!("{cluster} has not tried it")))
         })
         .await?;
-        let faults = self.start_faults().await?;
+        let faults = self.run.start_faults().await?;
         self.apply_store(true).await?;
         self.run.wait_for_faults(faults).await?;
         // An attempt that has already asked the hub must fail as well.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fleet_api::{apps, clusters, kubernetes, reasons};
-use futures::FutureExt as _;
 use kube_http::UserInfo;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -322,21 +321,8 @@ impl Handover<'_> {
         Feed::Store(self.run.random.below(STORES.len()))
     }
 
-    /// Starts the faults around a step; one time in three a member is offline for it.
-    async fn start_faults(&mut self) -> Result<JoinSet<()>, String> {
-        let offline = if self.run.config.faults > 0 && self.run.random.below(3) == 0 {
-            self.run.take_offline().await?.1
-        } else {
-            JoinSet::new()
-        };
-        let (when, mut faults) = self.run.next_phase();
-        faults.spawn(offline.join_all().map(drop));
-        tokio::time::sleep(when).await;
-        Ok(faults)
-    }
-
     async fn step(&mut self, step: Step) -> Result<(), String> {
-        let faults = self.start_faults().await?;
+        let faults = self.run.start_faults().await?;
         let member = self.run.random.below(self.run.fleet.members.len());
         let all = &self.intent.subscriptions;
         let chosen = all.iter().nth(self.run.random.below(all.len()));
@@ -379,7 +365,7 @@ impl Handover<'_> {
 
     /// Deletes every Subscription, right after a new one has requested the claim of a release.
     async fn end(&mut self) -> Result<(), String> {
-        let faults = self.start_faults().await?;
+        let faults = self.run.start_faults().await?;
         let names: Vec<String> = self.intent.subscriptions.keys().cloned().collect();
         let (side, feeds) = (side(self.run.random.below(2)), [Feed::StoreClaim].into());
         self.subscribe(Subscription { side, feeds }).await?;

@@ -14,6 +14,7 @@
 //! | An application delivers only its own content, and all of one apply | [`applications::runs_own_content`] |
 //! | A write to one application changes no other | [`applications::changes_no_other_application`] |
 //! | Ready means that every cluster runs the revision | [`applications::is_ready_only_with_its_revision`] |
+//! | A Ready Source's clusters have a fresh build of its commit | [`git::is_ready_only_with_its_commit`] |
 //! | Data that a newest revision has keeps its UID | [`going_back::keeps_the_newest_data`] |
 //! | Retained data is not deleted before its deadline | [`going_back::retains_data`] |
 //! | A revision's `before` Jobs precede its workloads, and going back does not repeat them | [`going_back::migrates_first`], [`going_back::migrates_once`] |
@@ -38,6 +39,7 @@ use machinery::meta;
 use serde_json::Value;
 use storage_api::Key;
 
+use super::git::checks as git;
 use super::going_back::checks as going_back;
 use super::world::{
     BASES, CLUSTERS, Change, DEPLOYMENTS, DESCRIPTIONS, FOREIGN_NAMESPACE, HUB, JOBS, MANIFESTS, NAMESPACES,
@@ -53,7 +55,8 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 22] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 23] = [
+    git::is_ready_only_with_its_commit,
     going_back::keeps_the_newest_data,
     going_back::retains_data,
     going_back::migrates_first,
@@ -263,6 +266,7 @@ fn is_deletion_justified(world: &World, change: &Change<'_>) -> Option<String> {
     match key.resource.as_str() {
         MANIFESTS if applications::is_unused(world, old) => None,
         SUBSCRIPTIONS | CLUSTERS | MANIFESTS => violation("nobody asked for that".to_owned()),
+        DESCRIPTIONS if git::is_unused_for_charts(world, old) => None,
         DESCRIPTIONS => {
             let base = base_uid(old)?;
             let mut bases = world.all(HUB, BASES);
@@ -448,7 +452,7 @@ pub(crate) fn check_clusters(world: &World, goal: &Goal, missing: &mut Vec<Strin
 }
 
 /// Every deletion has finished, with no finalizer left waiting.
-fn check_deletions(world: &World, missing: &mut Vec<String>) {
+pub(crate) fn check_deletions(world: &World, missing: &mut Vec<String>) {
     for ((cluster, key), since) in &world.terminating {
         missing.push(format!("{key} of {cluster} has been going since {since} ms"));
     }

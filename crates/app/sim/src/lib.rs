@@ -12,6 +12,7 @@
 //! Every sixteenth runs that of two Teams (`teams.rs`), as many that of dependencies and gates (`order.rs`), and as many that
 //! of two applications with the same object names (`applications.rs`).
 //! Every sixteenth also goes back by rollbacks, undos and reverts, with claims, Jobs and failing uninstalls (`going_back.rs`).
+//! Every eighth delivers from Git, with random commits (`git.rs`); [`SimConfig::git`] makes every seed do so.
 //! Every 32nd pauses clusters during waves, rollbacks and deletions (`pause.rs`).
 //! Every 64th kills the hub and the agents after each write of an edit whose objects are Payloads (`payloads.rs`).
 //! [`run_paired_edits`] runs another, with edits that belong together. The entry points are [`run`],
@@ -21,6 +22,7 @@ mod applications;
 mod cluster;
 mod fault;
 mod fleet;
+mod git;
 mod going_back;
 mod handover;
 mod helm;
@@ -74,6 +76,8 @@ pub struct SimConfig {
     pub clusters: usize,
     /// How long, in virtual time, the scenario keeps repeating its steps; `None` for only the steps that every run has.
     pub duration: Option<Duration>,
+    /// Whether to run the scenario of Git, whichever the seed would select.
+    pub git: bool,
 }
 
 impl SimConfig {
@@ -89,6 +93,7 @@ impl SimConfig {
             faults: 6,
             clusters: DEFAULT_CLUSTERS,
             duration: None,
+            git: false,
         }
     }
 }
@@ -101,10 +106,14 @@ impl fmt::Display for SimConfig {
             faults,
             clusters,
             duration,
+            git,
         } = self;
         write!(f, "--seed {seed} --faults {faults}")?;
         if *clusters != DEFAULT_CLUSTERS {
             write!(f, " --clusters {clusters}")?;
+        }
+        if *git {
+            f.write_str(" --git")?;
         }
         duration.map_or(Ok(()), |duration| write!(f, " --for {}s", duration.as_secs()))
     }
@@ -246,6 +255,10 @@ fn main_scenario<'a>(
     config: &'a SimConfig,
     trace: &'a Trace,
 ) -> futures::future::LocalBoxFuture<'a, Result<(), String>> {
+    let is_git_seed = matches!(config.seed % 32, 17 | 18 | 20 | 22);
+    if config.git || is_git_seed && config.clusters == DEFAULT_CLUSTERS {
+        return Box::pin(git::run_scenario(config, trace));
+    }
     if config.seed % 4 == 3 && config.clusters == DEFAULT_CLUSTERS {
         return Box::pin(handover::run_scenario(config, trace));
     }

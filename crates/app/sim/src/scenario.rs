@@ -20,7 +20,7 @@ use storage_api::{Key, Resource};
 use tokio::task::JoinSet;
 
 use super::fault::{Fault, FaultWindow, PlannedFault, plan};
-use super::fleet::{Fleet, SIDE, side};
+use super::fleet::{Extensions, Fleet, SIDE, side};
 use super::invariants::{Application, Goal, NOTE, unmet_goals};
 use super::trace::Trace;
 use super::world::{APP_LABEL, CLUSTERS, HUB, MANIFESTS, SUBSCRIPTIONS, World, key_of};
@@ -138,7 +138,16 @@ impl<'a> Run<'a> {
         config: &'a SimConfig,
         trace: &'a Trace,
     ) -> Result<(Self, JoinSet<()>), String> {
-        let fleet = Fleet::start(config.seed, config.clusters, trace).await;
+        Self::start_with(config, trace, Vec::new()).await
+    }
+
+    /// Like [`Self::start`], with further controllers.
+    pub(crate) async fn start_with(
+        config: &'a SimConfig,
+        trace: &'a Trace,
+        extensions: Extensions,
+    ) -> Result<(Self, JoinSet<()>), String> {
+        let fleet = Fleet::start(config.seed, config.clusters, trace, extensions).await;
         let fleet = fleet.map_err(|error| with_context("the fleet does not start", &error))?;
         let mut roles = JoinSet::new();
         fleet.run_roles(config.seed, &mut roles);
@@ -286,7 +295,7 @@ impl Run<'_> {
         }
     }
 
-    fn random_delay(&mut self, millis: usize) -> Duration {
+    pub(crate) fn random_delay(&mut self, millis: usize) -> Duration {
         random_delay(&mut self.random, millis)
     }
 
@@ -311,6 +320,19 @@ impl Run<'_> {
             busy: &[when],
         };
         (when, self.faults(self.config.faults / 2, window))
+    }
+
+    /// Starts the faults around a step; one time in three a member is offline for it.
+    pub(crate) async fn start_faults(&mut self) -> Result<JoinSet<()>, String> {
+        let offline = if self.config.faults > 0 && self.random.below(3) == 0 {
+            self.take_offline().await?.1
+        } else {
+            JoinSet::new()
+        };
+        let (when, mut faults) = self.next_phase();
+        faults.spawn(offline.join_all().map(drop));
+        tokio::time::sleep(when).await;
+        Ok(faults)
     }
 
     /// Changes the template's replicas.

@@ -164,6 +164,11 @@ impl Trace {
         if key.resource.as_str().starts_with("apps.") || key.namespace == super::world::APP_NAMESPACE {
             self.inner().delivery_writes.send_modify(|it| *it += 1);
         }
+        if key.resource.as_str() == super::world::SOURCES
+            && let Some(Ok(source)) = new.map(serde_json::from_slice)
+        {
+            self.line(cluster, &super::git::checks::describe(&source));
+        }
         let mut violations = Vec::new();
         self.inner().world.write(
             &Write {

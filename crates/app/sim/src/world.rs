@@ -24,6 +24,7 @@ pub(crate) const APP_NAMESPACE: &str = "web";
 pub(crate) const APP_LABEL: (&str, &str) = ("demo", "nginx");
 
 pub(crate) const SUBSCRIPTIONS: &str = "apps.clusternet.io/subscriptions";
+pub(crate) const SOURCES: &str = "apps.tombolo.io/sources";
 pub(crate) const REVISIONS: &str = "apps.tombolo.io/subscriptionrevisions";
 pub(crate) const BASES: &str = "apps.clusternet.io/bases";
 pub(crate) const DESCRIPTIONS: &str = "apps.clusternet.io/descriptions";
@@ -39,7 +40,8 @@ pub(crate) const PODS: &str = "pods";
 pub(crate) const SECRETS: &str = "secrets";
 
 /// The resources that are tracked in the hub, and those tracked in a member.
-const TRACKED_IN_HUB: [&str; 10] = [
+const TRACKED_IN_HUB: [&str; 11] = [
+    SOURCES,
     PAYLOADS,
     REVISIONS,
     SECRETS,
@@ -191,6 +193,7 @@ pub(crate) struct World {
     pub(crate) approvals: super::order::Approvals,
     pub(crate) applications: super::applications::Applied,
     pub(crate) going_back: super::going_back::checks::Past,
+    pub(crate) git: super::git::checks::Round,
     /// The availability of each Deployment.
     pub(crate) availability: BTreeMap<Key, Availability>,
     /// The objects in members that have been desired continuously since the last convergence.

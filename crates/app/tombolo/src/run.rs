@@ -554,6 +554,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
             .faults
             .unwrap_or_else(|| SimConfig::default_faults(args.clusters)),
         clusters: args.clusters,
+        git: args.git,
         duration: args
             .duration
             .map(|duration| Duration::try_from(duration).unwrap_or_default()),

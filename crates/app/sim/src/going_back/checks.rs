@@ -12,7 +12,7 @@ use crate::world::{CLAIMS, Change, DEPLOYMENTS, HUB, JOBS, World};
 /// The label with the serial number of the release that a Deployment or Job belongs to.
 pub(super) const SERIAL: &str = "serial";
 pub(super) const RETAIN_DATA: &str = "apps.tombolo.io/retain-data";
-pub(super) const RETAINED_UNTIL: &str = "apps.tombolo.io/retained-until";
+pub(crate) const RETAINED_UNTIL: &str = "apps.tombolo.io/retained-until";
 
 /// The state of the scenario that the invariants read.
 #[derive(Debug, Default)]

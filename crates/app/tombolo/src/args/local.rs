@@ -233,6 +233,9 @@ pub(crate) struct SimArgs {
     /// Keep generating changes for this much virtual time, such as `1h` [default: one short scenario].
     #[arg(long = "for", value_name = "DURATION")]
     pub(crate) duration: Option<SignedDuration>,
+    /// Deliver from a simulated Git repository with every seed, instead of one in eight.
+    #[arg(long)]
+    pub(crate) git: bool,
     /// Print the trace: every write and fault, up to the last million.
     #[arg(long)]
     pub(crate) trace: bool,

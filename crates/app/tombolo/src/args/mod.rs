@@ -110,6 +110,9 @@ pub(crate) enum Command {
     /// the fleet must have converged: each object is where it belongs and nowhere else, deletions have finished,
     /// statuses are correct, and there are no needless writes.
     ///
+    /// Some seeds deliver from Git instead, with random commits, reverts and force-pushes. When a Source is
+    /// Ready, each of its clusters must have exactly what a fresh build of its commit gives.
+    ///
     /// Exit code 0 means that every invariant held. Otherwise the seed, the violation, the faults and the command that
     /// replays the run are printed.
     Sim(SimArgs),
