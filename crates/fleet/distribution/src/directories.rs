@@ -4,7 +4,7 @@
 //! each directory has, and holds each distinct object. A commit builds all directories that the
 //! path can name, so a join, a relabel or a rollback needs no repository.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
@@ -35,7 +35,7 @@ pub struct Directories {
 }
 
 /// An object as one or more directories have it.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Variant {
     pub feed: Feed,
     /// `None` for a HelmChart that is equal in all directories, because only a stored one has its version range resolved.
@@ -83,6 +83,61 @@ impl Directories {
             .map(String::as_str)
             .collect()
     }
+}
+
+/// Makes each directory of a Source's new `templates` keep the objects that it has in the `live` ones. Returns `None` if
+/// the two have no directories that correspond.
+pub fn keep_dropped(
+    mut templates: Vec<Value>,
+    live: &[Value],
+    namespace: &str,
+    name: &str,
+) -> Option<Vec<Value>> {
+    let read = |all: &[Value]| Directories::from_chunks(&Chunks::of_directories(all.iter())?);
+    let (mut new, old) = (read(&templates)?, read(live)?);
+    let [new_path, old_path] = [&new, &old].map(|it| it.path.clone());
+    // A commit may rename the fixed part of the path.
+    let variable_part = |path: &str, template: &str| {
+        Vec::from_iter(
+            path.split('/')
+                .filter(|it| new_path == old_path || !template.split('/').any(|fixed| fixed == *it)),
+        )
+        .join("/")
+    };
+    let mut before = BTreeMap::from_iter(
+        old.directories
+            .iter()
+            .map(|it| (variable_part(it.0, &old_path), it.1)),
+    );
+    let mut positions = BTreeMap::new();
+    for (path, listing) in &mut new.directories {
+        let present = BTreeSet::from_iter(
+            listing
+                .objects
+                .iter()
+                .map(|it| new.objects[*it].feed.identity_text()),
+        );
+        for index in before
+            .remove(&variable_part(path, &new_path))
+            .into_iter()
+            .flat_map(|it| &it.objects)
+        {
+            let variant = old.objects.get(*index)?;
+            if !present.contains(&variant.feed.identity_text()) {
+                listing.objects.push(*positions.entry(index).or_insert_with(|| {
+                    new.objects.push(variant.clone());
+                    new.objects.len() - 1
+                }));
+            }
+        }
+    }
+    let is_chunk = |it: &Value| attachments::is_directories(&Feed::from_object(it));
+    let chunks = new.to_templates(namespace, name);
+    // An apply that prunes nothing would leave a surplus chunk.
+    let replaces_all = chunks.len() >= live.iter().filter(|it| is_chunk(it)).count();
+    templates.retain(|it| !is_chunk(it));
+    templates.extend(chunks);
+    (replaces_all && (new_path == old_path || before.is_empty())).then_some(templates)
 }
 
 /// Names what has changed, if that is an input of rendering and not an object. The first directories that differ are
@@ -219,5 +274,53 @@ impl Loaded {
             Some((feed, own.as_ref().unwrap_or(shared)))
         };
         listing.objects.iter().filter_map(template).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_keeps_only_its_own_dropped_objects() {
+        // Each directory has one object.
+        let templates = |path: &str, all: [(&str, &str); 2]| {
+            let variant = |name| Variant {
+                feed: Feed::from_value(&json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name})),
+                content: None,
+            };
+            let listing = |index: usize| {
+                (
+                    all[index].0.to_owned(),
+                    Listing {
+                        objects: vec![index],
+                        ..Listing::default()
+                    },
+                )
+            };
+            Directories {
+                path: path.to_owned(),
+                objects: all.map(|it| variant(it.1)).into(),
+                directories: [0, 1].map(listing).into(),
+            }
+            .to_templates("shop", "web")
+        };
+        let live = templates("a/{{x}}", [("a/1", "p"), ("a/2", "q")]);
+        for (path, new, expected) in [
+            ("a/{{x}}", [("a/1", "r"), ("a/2", "q")], Some("rp q")),
+            ("a/{{x}}", [("a/1", "q"), ("a/3", "r")], Some("qp r")),
+            ("b/{{x}}", [("b/1", "r"), ("b/2", "s")], Some("rp sq")),
+            ("a/{{y}}", [("a/3", "r"), ("a/4", "s")], None),
+        ] {
+            let kept = keep_dropped(templates(path, new), &live, "shop", "web").map(|it| {
+                let all = Directories::from_chunks(&Chunks::of_directories(it.iter()).unwrap()).unwrap();
+                let names = |it: &Listing| {
+                    String::from_iter(it.objects.iter().map(|it| &*all.objects[*it].feed.name))
+                };
+                Vec::from_iter(all.directories.values().map(names)).join(" ")
+            });
+            assert_eq!(kept.as_deref(), expected, "{new:?}");
+        }
+        assert_eq!(keep_dropped(live, &[], "shop", "web"), None);
     }
 }

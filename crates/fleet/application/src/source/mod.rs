@@ -7,6 +7,7 @@ mod operation;
 
 use std::collections::BTreeSet;
 
+use distribution::directories::keep_dropped;
 use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{Verb, held_by};
@@ -228,7 +229,8 @@ impl<'a> Application<'a> {
         Ok(resolved.into_iter().flatten().filter(is_released).collect())
     }
 
-    /// Applies a build, whole or not at all. With [`Prune::No`], the objects that it drops stay.
+    /// Applies a build, whole or not at all. With [`Prune::No`], the objects that it drops stay. If new directories
+    /// for each cluster cannot keep them, nothing is written.
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
@@ -240,7 +242,15 @@ impl<'a> Application<'a> {
         locks: &ObjectLocks,
     ) -> Result<(), Error> {
         let live = self.subscription().await?.unwrap_or_default();
-        let (objects, feeds) = self.admit(&directory, &live).await?;
+        let (mut objects, feeds) = self.admit(&directory, &live).await?;
+        if prune == Prune::No && directory.per_cluster.is_some() {
+            let content = history::read_content(&self.hub, &self.hub.discover().await?, &live).await?;
+            let Some(kept) = keep_dropped(objects, &content.templates, &self.name.namespace, &self.name.name)
+            else {
+                return Ok(());
+            };
+            objects = kept;
+        }
         let _locked = locks.lock(&[feeds.clone(), objects_of(&live)].concat()).await;
         self.rendered_digest = Some(directory.digest());
         if let Some(cached) = &mut self.hub.cached {

@@ -68,7 +68,6 @@ impl Reconciler {
             summary: BuildSummary {
                 digest: directory.digest().to_string(),
                 warnings: directory.warnings.clone(),
-                is_per_cluster: directory.per_cluster.is_some(),
             },
             feeds: OnceLock::new(),
         });

@@ -10,6 +10,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use application::source::Feeds;
 use fleet_api::feed::{Feed, obsolete};
 use fleet_api::revisions::Commit;
 use fleet_api::sources::{FORCE, Revision, Source, Spec, Transport};
@@ -46,7 +47,7 @@ pub(crate) struct Snapshot<'a> {
     /// [`Fact::Build`]. The build cache does not hold the objects.
     pub(crate) has_objects: bool,
     /// [`Fact::Feeds`].
-    pub(crate) feeds: Option<Vec<Feed>>,
+    pub(crate) feeds: Option<Feeds>,
     /// [`Fact::Siblings`].
     pub(crate) siblings: Option<Vec<Sibling>>,
 }
@@ -66,8 +67,6 @@ pub(crate) struct BuildSummary {
     /// Of the objects.
     pub(crate) digest: String,
     pub(crate) warnings: Vec<String>,
-    /// Whether `spec.path` depends on the cluster.
-    pub(crate) is_per_cluster: bool,
 }
 
 #[derive(Debug)]
@@ -86,7 +85,7 @@ pub(crate) enum Fact {
     Ancestry,
     /// The objects of the Source's directory.
     Build,
-    /// Those that all of its clusters get, with their namespaces resolved.
+    /// Their identities, with the namespaces resolved.
     Feeds,
     /// The other Sources that the commit changes, and that have yet to apply it.
     Siblings,
@@ -186,7 +185,7 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
     } else if is_forced || snapshot.delivered.is_empty() {
         Decision::Apply(revision).into()
     } else {
-        snapshot.apply_after_handover(revision, build)
+        snapshot.apply_after_handover(revision)
     }
 }
 
@@ -242,11 +241,14 @@ impl<'a> Snapshot<'a> {
 
     /// Lets an object move between two Sources in one commit. The Source that loses it waits for the one that gains it,
     /// because the clusters would delete it in between.
-    fn apply_after_handover(&self, revision: Revision, build: &BuildSummary) -> Step {
+    fn apply_after_handover(&self, revision: Revision) -> Step {
         let Some(feeds) = &self.feeds else {
             return Step::Gather(Fact::Feeds);
         };
-        let (dropped, gained) = (obsolete(&self.delivered, feeds), obsolete(feeds, &self.delivered));
+        let (dropped, gained) = (
+            obsolete(&self.delivered, &feeds.everywhere),
+            obsolete(&feeds.anywhere, &self.delivered),
+        );
         if dropped.is_empty() {
             return Decision::Apply(revision).into();
         }
@@ -261,8 +263,7 @@ impl<'a> Snapshot<'a> {
             || siblings
                 .iter()
                 .any(|it| gained.iter().any(|feed| it.delivers(feed)));
-        // With a directory for each cluster, any apply removes the objects at once.
-        if is_awaited && !build.is_per_cluster {
+        if is_awaited {
             Decision::ApplyWithoutPruning(revision, cause).into()
         } else {
             Decision::Refuse(cause).into()

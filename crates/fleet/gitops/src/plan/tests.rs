@@ -52,7 +52,7 @@ fn trace(world: &Value) -> String {
     };
     let build = BuildSummary {
         digest: text("objects", "ab"),
-        is_per_cluster: world["perCluster"] == true,
+
         ..BuildSummary::default()
     };
     let mut steps = Vec::new();
@@ -73,7 +73,12 @@ fn trace(world: &Value) -> String {
             }
             Fact::Ancestry => snapshot.is_fast_forward = Some(world["parent"] != "rewritten"),
             Fact::Build => (snapshot.build, snapshot.has_objects) = (Some(build.clone()), true),
-            Fact::Feeds => snapshot.feeds = Some(feeds(&build.digest)),
+            Fact::Feeds => {
+                snapshot.feeds = Some(Feeds {
+                    anywhere: feeds(&build.digest),
+                    everywhere: feeds(world["everywhere"].as_str().unwrap_or(&build.digest)),
+                })
+            }
             Fact::Siblings => {
                 let sibling = world.get("sibling").map(|it| Sibling {
                     name: "shop/other".into(),
@@ -160,8 +165,8 @@ fn waits_for_the_sibling_that_takes_over_an_object() {
             " ApplyWithoutPruning",
         ),
         (
-            json!({"objects": "ax", "sibling": ["x", "b"], "perCluster": true}),
-            " WaitingForHandover",
+            json!({"objects": "ax", "sibling": ["x", "b"], "everywhere": "a"}),
+            " ApplyWithoutPruning",
         ),
     ] {
         assert!(trace(&world).ends_with(expected), "{world}: {}", trace(&world));

@@ -158,7 +158,7 @@ impl<'a> Pass<'a> {
             }
             Fact::Feeds => {
                 let build = self.build.as_ref().expect("the plan asks for the build first");
-                snapshot.feeds = Some(self.application()?.feeds(&build.directory).await?.everywhere);
+                snapshot.feeds = Some(self.application()?.feeds(&build.directory).await?);
             }
             Fact::Siblings => snapshot.siblings = Some(reconciler.siblings(source, self.download()).await),
         }
