@@ -120,10 +120,10 @@ pub(crate) async fn apply_from(
         recorder = Recorder::new(hub, owner.as_ref(), &subscriptions, &planned.changes, origin).await;
         recorder.record_before(hub, &subscriptions, &seen).await;
     }
-    let hold = Held::begin(hub, &subscriptions, &planned).await?;
+    let mut hold = Held::begin(hub, &subscriptions, &planned).await?;
     let writes = plan.write(hub, options, observer, &mut seen).await;
     if writes.is_ok() {
-        recorder.request(hub, &seen).await;
+        recorder.request(hub, &seen, &mut hold).await;
     }
     hold.release(hub, writes).await?;
     recorder.finish(after_writes).await;
@@ -241,7 +241,7 @@ impl ApplyPlan {
                     plan.pruned =
                         applied::exclusive_overrides(hub, subscriptions, owner, &plan.dropped, &plan.objects)
                             .await?;
-                    failures.record(hold::prune(hub, &plan.pruned, dry_run).await)?;
+                    failures.record(hold::delete_and_wait(hub, &plan.pruned, dry_run).await)?;
                 }
                 (None, _) => {}
             }
@@ -454,7 +454,7 @@ impl ApplyPlan {
         let Some(subscribe) = &options.subscribe else {
             return Ok(());
         };
-        hold::prune(hub, &self.pruned, DryRunMode::No).await?;
+        hold::delete_and_wait(hub, &self.pruned, DryRunMode::No).await?;
         seen.deleted
             .extend(self.pruned.iter().map(|it| meta::uid(&it.1).to_owned()));
         let mut written = subscribe

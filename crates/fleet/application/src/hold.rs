@@ -5,6 +5,7 @@
 //! command that is killed leaves it in place, and the same command removes it when it runs again. A released hold
 //! leaves no trace on any object, so controllers without change set support have nothing to record.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use fleet_api::annotations::{APPLIED_OBJECTS, OVERRIDES_REVISION};
@@ -117,7 +118,8 @@ impl PlannedWrites<'_> {
         is_waiting || self.exempt.contains(&namespaced_name(subscription))
     }
 
-    /// Whether a Subscription's clusters could otherwise get a part of the writes.
+    /// Whether a Subscription's clusters could otherwise get a part of the writes. A Source that edits one object makes
+    /// two changes, because it also annotates its Subscription.
     fn needs_hold(&self, subscription: &Value) -> bool {
         self.changes_overrides_of(subscription)
             || match self.count_changes(subscription) {
@@ -144,6 +146,8 @@ pub(crate) struct Held {
     held: Vec<Value>,
     /// The Subscription whose overrides take effect on release.
     overridden: Option<Value>,
+    /// Annotations to write with the release, by `NAMESPACE/NAME`.
+    on_release: BTreeMap<String, Value>,
 }
 
 impl Held {
@@ -158,6 +162,13 @@ impl Held {
         let (owner, others): (Vec<&Value>, _) = subscriptions.iter().partition(|it| plan.is_owner(it));
         for subscription in others.into_iter().chain(owner) {
             match plan.decide(subscription) {
+                // It was created with the hold.
+                Decision::Hold
+                    if held_by(subscription).as_ref() == Some(&plan.hold)
+                        && !has_tombolo_controllers(subscription) =>
+                {
+                    held.push(subscription.clone())
+                }
                 Decision::Hold => {
                     held.extend(annotate(hub, subscription, &plan.hold.annotations(subscription)).await?);
                 }
@@ -180,7 +191,17 @@ impl Held {
         let must_apply =
             |it: &&Value| plan.changes_overrides_of(it) || held_by(it).is_some() && has_feeds(it);
         let overridden = plan.owner.filter(must_apply).cloned();
-        Ok(Self { held, overridden })
+        Ok(Self {
+            held,
+            overridden,
+            on_release: BTreeMap::new(),
+        })
+    }
+
+    /// Has the release of a Subscription write these annotations too. Returns `false` if it is not held.
+    pub(crate) fn annotate_on_release(&mut self, name: &str, annotations: &Value) -> bool {
+        self.on_release.insert(name.to_owned(), annotations.clone());
+        self.held.iter().any(|it| namespaced_name(it) == name)
     }
 
     /// Releases the Subscriptions if all `writes` succeeded.
@@ -210,9 +231,15 @@ impl Held {
         }
         for subscription in &self.held {
             let live = applied::read(hub, &object_ref(subscription)).await?;
+            let mut annotations = self
+                .on_release
+                .get(&namespaced_name(subscription))
+                .and_then(Value::as_object)
+                .cloned()
+                .unwrap_or_default();
             match live.filter(|it| held_by(it).is_some()) {
                 Some(live) if held_by(&live) == held_by(subscription) => {
-                    annotate(hub, subscription, &Hold::removal()).await?;
+                    annotations.extend(Hold::removal().as_object().cloned().unwrap_or_default());
                 }
                 Some(_) => hub.warn(&format!(
                     "another command is changing subscription {:?} at the same time",
@@ -220,25 +247,28 @@ impl Held {
                 )),
                 None => {}
             }
+            if !annotations.is_empty() {
+                annotate(hub, subscription, &annotations.into()).await?;
+            }
         }
         Ok(())
     }
 }
 
-/// Deletes overrides, and waits until the controllers have removed their finalizers.
-pub(crate) async fn prune(
+/// Deletes objects, and waits until the controllers have removed their finalizers.
+pub(crate) async fn delete_and_wait(
     hub: &Hub,
-    overrides: &[(ObjectRef, Value)],
+    objects: &[(ObjectRef, Value)],
     dry_run: DryRunMode,
 ) -> Result<(), Error> {
-    for (object, _) in overrides {
+    for (object, _) in objects {
         match crate::delete::send_delete(hub, object, dry_run).await {
             Err(error) if error.is_not_found() => {}
             outcome => outcome.map_err(Error::hub(format!("cannot delete {}", object.title())))?,
         }
     }
     let deadline = Instant::now() + ACK_TIMEOUT;
-    for (object, _) in overrides.iter().filter(|_| dry_run == DryRunMode::No) {
+    for (object, _) in objects.iter().filter(|_| dry_run == DryRunMode::No) {
         wait(hub, object, deadline, |it| !meta::is_deleting(it)).await?;
     }
     Ok(())

@@ -21,7 +21,7 @@ use super::content::read_content;
 use super::store::{append, history};
 use crate::Error;
 use crate::applied::{self, contains_feed, is_override};
-use crate::hold::{ACK_TIMEOUT, POLL_INTERVAL};
+use crate::hold::{ACK_TIMEOUT, Held, POLL_INTERVAL};
 
 const SELF_REVIEWS: ApiResource = ApiResource::cluster(
     "authentication.k8s.io",
@@ -82,8 +82,12 @@ impl Recorder {
                 limit: 1,
                 ..ListOptions::default()
             };
-            let listed = hub.client.list(&REVISIONS, own.map(meta::namespace), &one).await;
-            targets[0].has_controllers = !listed.is_err_and(|it| it.is_not_found());
+            targets[0].has_controllers = hub.informers().is_some()
+                || !hub
+                    .client
+                    .list(&REVISIONS, own.map(meta::namespace), &one)
+                    .await
+                    .is_err_and(|it| it.is_not_found());
         }
         let objects = Vec::from_iter(changes.iter().map(|it| applied::feed_of(it)));
         let is_reached = |it: &&Value| {
@@ -116,8 +120,11 @@ impl Recorder {
     pub(crate) async fn record_before(&mut self, hub: &Hub, all: &[Value], seen: &Request) {
         let is_whole = |it: &&Target| it.name.find(all).is_some_and(|it| held_by(it).is_none());
         let targets = Vec::from_iter(self.targets.iter().filter(is_whole));
-        for target in &targets {
-            target.request(hub, seen, &Origin::default()).await;
+        // The request of an earlier command has that command's origin.
+        let needs_request =
+            |it: &&&Target| it.has_controllers && !it.name.find(all).is_some_and(Request::is_pending);
+        for target in targets.iter().filter(needs_request) {
+            target.annotate(hub, &annotations(seen, Origin::default())).await;
         }
         let deadline = Instant::now() + ACK_TIMEOUT;
         for target in targets {
@@ -125,10 +132,14 @@ impl Recorder {
         }
     }
 
-    /// Asks for the command's revision. Call this after the last write, while the Subscriptions are still frozen.
-    pub(crate) async fn request(&self, hub: &Hub, written: &Request) {
-        for target in &self.targets {
-            target.request(hub, written, &self.origin_of(target)).await;
+    /// Asks for the command's revision, after its last write. A held Subscription gets the request with its release, so it
+    /// is never delivered without one.
+    pub(crate) async fn request(&self, hub: &Hub, written: &Request, held: &mut Held) {
+        for target in self.targets.iter().filter(|it| it.has_controllers) {
+            let request = annotations(written, self.origin_of(target));
+            if !held.annotate_on_release(&target.name.to_string(), &request) {
+                target.annotate(hub, &request).await;
+            }
         }
     }
 
@@ -184,17 +195,17 @@ impl Recorder {
     }
 }
 
-impl Target {
-    async fn request(&self, hub: &Hub, seen: &Request, origin: &Origin) {
-        if self.has_controllers {
-            let request = Request {
-                origin: origin.clone(),
-                ..seen.clone()
-            };
-            self.annotate(hub, &Value::from_iter(request.annotations())).await;
+fn annotations(seen: &Request, origin: Origin) -> Value {
+    Value::from_iter(
+        Request {
+            origin,
+            ..seen.clone()
         }
-    }
+        .annotations(),
+    )
+}
 
+impl Target {
     /// Without a request, such as of a user who may write only templates, the controllers record when the edits pause.
     async fn annotate(&self, hub: &Hub, annotations: &Value) {
         let SubscriptionName { namespace, name, .. } = &self.name;

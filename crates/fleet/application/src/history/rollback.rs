@@ -63,7 +63,7 @@ impl Rollback<'_> {
             .filter(|it| content.find(it).is_none());
         dropped.extend(others.map(Feed::from_object));
         let pruned = applied::exclusive_overrides(hub, &all, subscription, &dropped, &desired).await?;
-        hold::prune(hub, &pruned, DryRunMode::Server).await?;
+        hold::delete_and_wait(hub, &pruned, DryRunMode::Server).await?;
         let (mut seen, fence) = (Request::default(), Fence::new(hub, &name, &all));
         let after = self.restore(DryRunMode::Server, Some(&fence), &mut seen).await?;
         let mut changed = Vec::from_iter(content.objects().filter(|it| live.find(it) != Some(it)));
@@ -101,18 +101,19 @@ impl Rollback<'_> {
             is_full_apply: true,
             exempt: Vec::new(),
         };
-        let hold = Held::begin(hub, &all, &planned).await?;
+        let mut hold = Held::begin(hub, &all, &planned).await?;
         let (lost, has_consent) = (losses.feeds(), observer.has_consent());
         let writes = async {
             self.protect_data(lost, has_consent).await?;
-            hold::prune(hub, &pruned, DryRunMode::No).await?;
+            hold::delete_and_wait(hub, &pruned, DryRunMode::No).await?;
             seen.deleted
                 .extend(pruned.iter().map(|it| meta::uid(&it.1).to_owned()));
             self.restore(DryRunMode::No, None, &mut seen).await?;
-            recorder.request(hub, &seen).await;
+            recorder.request(hub, &seen, &mut hold).await;
             Ok(())
         };
-        hold.release(hub, writes.await).await?;
+        let writes = writes.await;
+        hold.release(hub, writes).await?;
         let mut after = hold::record_applied(hub, &owner, &[], &dropped).await?;
         recorder.finish(hub).await;
         after["spec"]["feeds"] = content.feeds.clone();

@@ -191,7 +191,7 @@ fn has_range(object: &Value) -> bool {
 }
 
 /// Returns whether a later attempt may succeed.
-fn is_transient(error: &Error) -> bool {
+pub fn is_transient(error: &Error) -> bool {
     error
         .request_error()
         .is_some_and(|it| it.api().is_none_or(|it| it.code >= 500 || it.code == 429))
@@ -431,10 +431,12 @@ impl Application<'_> {
     }
 }
 
-/// The feeds of a revision.
+/// The feeds of a build. The two differ only with a directory for each cluster.
 #[derive(Debug)]
 pub struct Feeds {
+    /// Those of any directory.
     pub anywhere: Vec<Feed>,
+    /// Those that all directories have.
     pub everywhere: Vec<Feed>,
 }
 

@@ -35,7 +35,7 @@ use crate::{DryRunMode, Error, history, hold};
 use fleet_client::Scope;
 use fleet_client::{Hub, Namespaces, SubscriptionName};
 
-pub use self::directory::{Directory, Feeds, Members};
+pub use self::directory::{Directory, Feeds, Members, is_transient};
 pub use self::locks::ObjectLocks;
 pub use self::operation::{Operation, change, of_same_team, of_subscription};
 
@@ -215,7 +215,7 @@ impl<'a> Application<'a> {
         apply_from(origin, &self.hub, objects, &request, &mut Unattended).await
     }
 
-    /// Returns the skipped objects that the Subscription delivers now, and that are not among a revision's `feeds`.
+    /// Returns the skipped objects that the Subscription delivers now, and that are not among a build's `feeds`.
     async fn released(&self, skipped: Vec<Value>, feeds: &[Feed]) -> Result<Vec<DesiredObject>, Error> {
         if skipped.is_empty() {
             return Ok(Vec::new());
@@ -300,7 +300,7 @@ impl<'a> Application<'a> {
         Ok(())
     }
 
-    /// Checks a revision as [`Self::apply`] does, and returns what a plan of it needs.
+    /// Checks a build as [`Self::apply`] does, and returns what a plan of it needs.
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
@@ -326,7 +326,7 @@ impl<'a> Application<'a> {
     ///
     /// # Errors
     /// Returns an [`Error`] if the hub cannot be read or written.
-    pub async fn configure(&self, rendered_digest: &str) -> Result<Option<String>, Error> {
+    pub async fn configure_and_digest(&self, rendered_digest: &str) -> Result<Option<String>, Error> {
         let is_whole = |it: &Value| held_by(it).is_none_or(|hold| !hold.is_for(Verb::Apply));
         let has_build =
             |it: &Value| meta::annotation(it, RENDERED_DIGEST).is_none_or(|it| it == rendered_digest);
@@ -378,7 +378,7 @@ impl<'a> Application<'a> {
                 .filter(|it| Resolver::new(live).owns(it) || applied::find_user(all.iter(), it).is_none())
                 .filter_map(|it| Some((applied::locate(&discovery, it).ok()?, Value::Null))),
         );
-        hold::prune(hub, &unused, DryRunMode::No).await?;
+        hold::delete_and_wait(hub, &unused, DryRunMode::No).await?;
         hold::record_applied(hub, live, &[], dropped).await.map(drop)
     }
 

@@ -45,7 +45,7 @@ impl Deployer {
             Job::RestorePayloads(key) => self.restore_payloads(&key).await,
             Job::Chart(key) => self.protect(&apps::HELM_CHARTS, &key).await,
             Job::Policy(key) => self.sync_policy(&key).await,
-            Job::Revisions(key) => self.sync_rollout(&key).await,
+            Job::Revisions(key) => self.sync_revisions_and_rollouts(&key).await,
             Job::TemplateStatus(key) => self.sync_template_status(&key).await,
             Job::Values(key) => self.sync_values(key).await,
             Job::ClusterPause(key) => self.expire_pauses(&clusters::MANAGED_CLUSTERS, &key).await,

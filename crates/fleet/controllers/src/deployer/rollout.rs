@@ -84,7 +84,7 @@ struct RolloutInputs<'a> {
 }
 
 impl Deployer {
-    pub(super) async fn sync_rollout(&self, key: &ObjectKey) -> Outcome {
+    pub(super) async fn sync_revisions_and_rollouts(&self, key: &ObjectKey) -> Outcome {
         let has_rollout = self
             .indexes()
             .rollouts

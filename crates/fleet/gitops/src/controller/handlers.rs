@@ -74,6 +74,14 @@ impl Reconciler {
             )
         };
         if change.old.is_some() && differs(change, progress) {
+            for waiting in self
+                .source_index
+                .keys(&[SourceKey::WaitsFor(change.key.to_string())])
+            {
+                // This ends its backoff.
+                self.with_signals(&waiting, |it| it.requested = Some(Instant::now()));
+                self.queue.add(Job::Reconcile(waiting));
+            }
             for dependent in self
                 .source_index
                 .keys(&[SourceKey::DependsOn(change.key.clone())])

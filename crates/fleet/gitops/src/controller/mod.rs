@@ -53,6 +53,8 @@ pub(crate) enum Job {
 pub(crate) enum SourceKey {
     Repository(String),
     DependsOn(ObjectKey),
+    /// `status.pending.source`.
+    WaitsFor(String),
 }
 
 pub(crate) fn dependencies(source: &Value) -> impl Iterator<Item = ObjectKey> {
@@ -151,10 +153,16 @@ impl Reconciler {
             },
         );
         let keys = |source: &Value| {
+            let pending = Source::view(source).status().pending();
             let repository = SourceKey::Repository(repository_of(source).to_owned());
             dependencies(source)
                 .map(SourceKey::DependsOn)
                 .chain([repository])
+                .chain(
+                    pending
+                        .object()
+                        .map(|_| SourceKey::WaitsFor(pending.source().to_owned())),
+                )
                 .collect()
         };
         let retries = QueueOptions {

@@ -142,9 +142,14 @@ impl Repository {
         remote: &Remote<'_>,
         target: &Target,
     ) -> Result<Arc<Download>, String> {
-        if let Some((cached, used)) = self.downloads.get_mut(target) {
-            *used = Instant::now();
-            return cached.clone();
+        match self.downloads.get_mut(target) {
+            Some((Ok(download), used)) => {
+                *used = Instant::now();
+                return Ok(Arc::clone(download));
+            }
+            // The Sources that have waited share a failure, and their first retry downloads again.
+            Some((Err(error), failed)) if failed.elapsed() < backoff(1) => return Err(error.clone()),
+            Some(_) | None => {}
         }
         let fetched = remote
             .call(self.backend.fetch(remote, target))

@@ -11,9 +11,9 @@ mod tests;
 use std::sync::Arc;
 
 use application::source::Feeds;
-use fleet_api::feed::{Feed, obsolete};
+use fleet_api::feed::{Feed, obsolete as difference};
 use fleet_api::revisions::Commit;
-use fleet_api::sources::{FORCE, Revision, Source, Spec, Transport};
+use fleet_api::sources::{FORCE, Source, Spec, Transport};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -22,11 +22,14 @@ use self::status::{Reason, Unsynced};
 use crate::LocalRepositories;
 use crate::fetch::refs::{HEADS, Target};
 
+/// `status.revision` of a Source, which is not a SubscriptionRevision.
+pub(crate) type AppliedCommit = fleet_api::sources::Revision;
+
 /// What is known of one Source. A field that names a [`Fact`] is empty until that has been gathered.
 pub(crate) struct Snapshot<'a> {
     pub(crate) source: &'a Value,
     /// `status.revision`: the commit that the hub has.
-    pub(crate) applied: Option<Revision>,
+    pub(crate) applied: Option<AppliedCommit>,
     /// The commit that `spec.ref` resolves to.
     pub(crate) target: Target,
     /// The Sources in `spec.dependsOn`.
@@ -77,7 +80,8 @@ pub(crate) enum Step {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fact {
-    /// What the hub has of the application.
+    /// What the hub has of the application. Gathering it also gives the Subscription the Source's selector, dependencies
+    /// and health rules, which need no commit.
     Content,
     /// The target, downloaded.
     Commit,
@@ -95,14 +99,15 @@ pub(crate) enum Fact {
 pub(crate) enum Decision {
     /// The hub has the commit.
     Keep,
-    /// The commit changes none of the objects, so only the status moves to it. That leaves a rollback in effect.
-    Advance(Revision),
+    /// The commit changes none of the objects, so only the status moves to it. There is no new
+    /// SubscriptionRevision, and a rollback stays in effect.
+    Advance(AppliedCommit),
     /// Apply the objects as an application.
-    Apply(Revision),
+    Apply(AppliedCommit),
     /// Apply the Sources and Teams of a Source with `target: hub`.
-    ApplyToHub(Revision),
-    /// Apply the objects, but remove none yet, and try again later.
-    ApplyWithoutPruning(Revision, Unsynced),
+    ApplyToHub(AppliedCommit),
+    /// A sibling must first take over an object. With a commit, its objects are applied meanwhile, and none is removed.
+    AwaitHandover(Option<AppliedCommit>, Unsynced),
     /// This Source must apply the commit first. While it is only busy, there is nothing to report.
     AwaitDependency(Arc<SourceInfo>, Option<Unsynced>),
     /// Write nothing, and try again later.
@@ -156,7 +161,7 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
     let Some(build) = &snapshot.build else {
         return Step::Gather(Fact::Build);
     };
-    let revision = Revision {
+    let revision = AppliedCommit {
         name: target.name(),
         id: target.id.clone(),
         resolved_ref: target.reference.clone(),
@@ -220,7 +225,7 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Returns `None` if the target may follow the applied commit.
-    fn check_force_push(&self, applied: &Revision) -> Option<Step> {
+    fn check_force_push(&self, applied: &AppliedCommit) -> Option<Step> {
         let may_follow = !self.target.reference.starts_with(HEADS)
             || Source::view(self.source).spec().allow_force_push() == Some(true)
             || applied.id == self.target.id
@@ -241,13 +246,13 @@ impl<'a> Snapshot<'a> {
 
     /// Lets an object move between two Sources in one commit. The Source that loses it waits for the one that gains it,
     /// because the clusters would delete it in between.
-    fn apply_after_handover(&self, revision: Revision) -> Step {
+    fn apply_after_handover(&self, revision: AppliedCommit) -> Step {
         let Some(feeds) = &self.feeds else {
             return Step::Gather(Fact::Feeds);
         };
         let (dropped, gained) = (
-            obsolete(&self.delivered, &feeds.everywhere),
-            obsolete(&feeds.anywhere, &self.delivered),
+            difference(&self.delivered, &feeds.everywhere),
+            difference(&feeds.anywhere, &self.delivered),
         );
         if dropped.is_empty() {
             return Decision::Apply(revision).into();
@@ -263,17 +268,13 @@ impl<'a> Snapshot<'a> {
             || siblings
                 .iter()
                 .any(|it| gained.iter().any(|feed| it.delivers(feed)));
-        if is_awaited {
-            Decision::ApplyWithoutPruning(revision, cause).into()
-        } else {
-            Decision::Refuse(cause).into()
-        }
+        Decision::AwaitHandover(is_awaited.then_some(revision), cause).into()
     }
 }
 
 /// Reports an application that no longer is as it was applied.
 pub(crate) fn check_unmodified(
-    applied: Option<&Revision>,
+    applied: Option<&AppliedCommit>,
     content: Option<&Content>,
 ) -> Result<(), Unsynced> {
     let Some(applied) = applied else { return Ok(()) };

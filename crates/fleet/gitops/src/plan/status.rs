@@ -6,13 +6,14 @@ use fleet_api::kstatus::Health;
 use fleet_api::reasons::{READY, ROLLED_BACK, ROLLING_BACK, ROLLOUT_FAILED};
 use fleet_api::revisions::{self, Name};
 use fleet_api::rollouts::Rollout;
-use fleet_api::sources::{self, FETCH, FORCE, Pending, Revision, SOURCES, SYNCED, Source, SourceStatus};
+use fleet_api::sources::{self, FETCH, FORCE, Pending, SOURCES, SYNCED, Source, SourceStatus};
 use jiff::Timestamp;
 use machinery::json::text;
 use machinery::reconcile::{Action, Target as ObjectTarget};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
+use super::AppliedCommit;
 use crate::fetch::refs::Target;
 
 const MAX_MESSAGE_CHARS: usize = 2_000;
@@ -116,7 +117,7 @@ fn health<'a>(object: &'a Value, subscription: &Value) -> (Health, Option<&'a Va
 /// What a Source's status is computed from.
 pub(crate) struct Report<'a> {
     pub(crate) source: &'a Value,
-    pub(crate) applied: Option<&'a Revision>,
+    pub(crate) applied: Option<&'a AppliedCommit>,
     pub(crate) unsynced: Option<&'a Unsynced>,
     /// Its Subscription, if that is known to have the last apply. Without it, the Source is not ready.
     pub(crate) subscription: Option<&'a Value>,

@@ -9,14 +9,14 @@ fn source(name: &str, patch: &Value) -> Value {
     source
 }
 
-fn applied() -> Revision {
-    Revision {
+fn applied() -> AppliedCommit {
+    AppliedCommit {
         id: "old".into(),
         url: "https://h/r".into(),
         resolved_ref: MAIN.into(),
         settings_digest: settings_digest(&Value::Null),
         rendered_digest: "ab".into(),
-        ..Revision::default()
+        ..AppliedCommit::default()
     }
 }
 
@@ -90,7 +90,10 @@ fn trace(world: &Value) -> String {
         }
     };
     steps.push(
-        if let Decision::Refuse(cause) | Decision::AwaitDependency(_, Some(cause)) = &decision {
+        if let Decision::Refuse(cause)
+        | Decision::AwaitHandover(None, cause)
+        | Decision::AwaitDependency(_, Some(cause)) = &decision
+        {
             format!("{:?}", cause.reason)
         } else {
             format!("{decision:?}").split('(').next().unwrap().to_owned()
@@ -147,7 +150,7 @@ fn asks_only_for_the_facts_that_its_decision_needs() {
 
 #[test]
 fn waits_for_the_sibling_that_takes_over_an_object() {
-    // A sibling is what it delivers, and what it has in the commit.
+    // A sibling is what it delivers, and what it has in the commit. `AwaitHandover` applies the additions meanwhile.
     for (world, expected) in [
         (
             json!({"objects": "a", "sibling": ["x", "xb"]}),
@@ -160,13 +163,10 @@ fn waits_for_the_sibling_that_takes_over_an_object() {
             json!({"objects": "a", "delivered": "aB", "sibling": ["x", null]}),
             " WaitingForHandover",
         ),
-        (
-            json!({"objects": "ax", "sibling": ["x", "b"]}),
-            " ApplyWithoutPruning",
-        ),
+        (json!({"objects": "ax", "sibling": ["x", "b"]}), " AwaitHandover"),
         (
             json!({"objects": "ax", "sibling": ["x", "b"], "everywhere": "a"}),
-            " ApplyWithoutPruning",
+            " AwaitHandover",
         ),
     ] {
         assert!(trace(&world).ends_with(expected), "{world}: {}", trace(&world));
@@ -174,7 +174,7 @@ fn waits_for_the_sibling_that_takes_over_an_object() {
 }
 
 /// Writes a Source's status, and returns the number of Events.
-fn report(source: &mut Value, applied: &Revision, unsynced: Option<&Unsynced>) -> usize {
+fn report(source: &mut Value, applied: &AppliedCommit, unsynced: Option<&Unsynced>) -> usize {
     let plan = |source: &Value| {
         let (applied, now) = (Some(applied), jiff::Timestamp::UNIX_EPOCH);
         Report {
@@ -232,7 +232,7 @@ fn waits_for_a_dependency_that_will_apply_the_same_commit() {
         let mut dependency = source("db", &json!({"spec": spec}));
         report(
             &mut dependency,
-            &Revision {
+            &AppliedCommit {
                 id: id.into(),
                 ..applied()
             },
@@ -253,7 +253,7 @@ fn a_status_replaces_the_last_and_only_an_unrelated_commit_has_no_event() {
         ("d", "1", None, None, 1),
         ("e", "2", None, None, 1),
     ] {
-        let revision = Revision {
+        let revision = AppliedCommit {
             name: name.into(),
             applied_at: applied_at.into(),
             warnings: Vec::from_iter(warning.map(str::to_owned)),

@@ -4,7 +4,7 @@ use application::DryRunMode;
 use application::apply::Prune;
 use fleet_api::feed::Feed;
 use fleet_api::revisions::Origin;
-use fleet_api::sources::{COMMIT, PARENT, Revision};
+use fleet_api::sources::{COMMIT, PARENT};
 use machinery::meta;
 
 use super::{Pass, Stop, newest_revision};
@@ -12,7 +12,7 @@ use crate::backend::Remote;
 use crate::build::Build;
 use crate::controller::key_of;
 use crate::fetch::commits;
-use crate::plan::{Content, Decision, status};
+use crate::plan::{AppliedCommit, Content, Decision, status};
 
 impl Pass<'_> {
     pub(super) async fn execute(&mut self, decision: Decision, remote: &Remote<'_>) -> Result<(), Stop> {
@@ -25,10 +25,12 @@ impl Pass<'_> {
                 self.reconciler
                     .expire_listing(&key_of(&dependency), &self.download().checkout.target.id);
                 self.reconciler.expire_listing(self.key, &dependency.applied.id);
-                return Err(cause.map_or(Stop::Waiting, Stop::Blocked));
+                return Err(cause.map_or(Stop::Busy, Stop::Blocked));
             }
-            Decision::ApplyWithoutPruning(revision, cause) => {
-                self.apply(remote, &revision, Prune::No).await?;
+            Decision::AwaitHandover(revision, cause) => {
+                if let Some(revision) = revision {
+                    self.apply(remote, &revision, Prune::No).await?;
+                }
                 return Err(Stop::Failed(cause));
             }
             Decision::Apply(revision) => {
@@ -53,7 +55,12 @@ impl Pass<'_> {
         format!("{:.3}", self.reconciler.context.env().now())
     }
 
-    async fn apply(&mut self, remote: &Remote<'_>, revision: &Revision, prune: Prune) -> Result<(), Stop> {
+    async fn apply(
+        &mut self,
+        remote: &Remote<'_>,
+        revision: &AppliedCommit,
+        prune: Prune,
+    ) -> Result<(), Stop> {
         let build = self.take_build();
         let origin = self.origin(remote, revision, &build).await;
         (self.state.content, self.state.is_pruned) = (None, false);
@@ -64,8 +71,8 @@ impl Pass<'_> {
     }
 
     /// Completes a revision with what the hub has stored, by which later edits are detected.
-    async fn read_back(&mut self, revision: Revision) -> Result<Revision, Stop> {
-        let content_digest = match self.read_content(&revision.rendered_digest).await? {
+    async fn read_back(&mut self, revision: AppliedCommit) -> Result<AppliedCommit, Stop> {
+        let content_digest = match self.configure_and_read(&revision.rendered_digest).await? {
             Content::Complete(digest) => digest,
             Content::Incomplete => String::new(),
         };
@@ -73,7 +80,7 @@ impl Pass<'_> {
         let subscription = self.application()?.subscription().await?;
         self.state.content_revision = newest_revision(subscription.as_ref());
         self.state.applied_version = subscription.and_then(|it| meta::resource_version(&it).parse().ok());
-        Ok(Revision {
+        Ok(AppliedCommit {
             content_digest,
             applied_at: self.now(),
             ..revision
@@ -81,7 +88,7 @@ impl Pass<'_> {
     }
 
     /// Applies the Sources and Teams of a commit, and warns of those that it no longer has.
-    async fn apply_to_hub(&mut self, mut revision: Revision) -> Result<Revision, Stop> {
+    async fn apply_to_hub(&mut self, mut revision: AppliedCommit) -> Result<AppliedCommit, Stop> {
         let (reconciler, objects) = (self.reconciler, self.take_build().directory.objects);
         let (owner, parent) = (reconciler.owner(self.source)?, self.key.to_string());
         self.state.content = None;
@@ -115,7 +122,7 @@ impl Pass<'_> {
     }
 
     /// Returns the commits that the next revision comes from. If the history cannot be read, that is the newest one.
-    async fn origin(&self, remote: &Remote<'_>, next: &Revision, build: &Build) -> Origin {
+    async fn origin(&self, remote: &Remote<'_>, next: &AppliedCommit, build: &Build) -> Origin {
         let (download, checkout) = (self.download(), &self.download().checkout);
         let from = |touching| commits::origin(&next.resolved_ref, &checkout.commit, touching);
         let previous = self

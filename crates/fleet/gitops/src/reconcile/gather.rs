@@ -47,7 +47,7 @@ impl<'a> Pass<'a> {
             let shared = self.state.repository.insert(self.reconciler.repository(remote));
             shared.try_lock(self.reconciler, self.source)
         });
-        Ok(&mut self.repository.insert(guard.ok_or(Stop::Waiting)?).repository)
+        Ok(&mut self.repository.insert(guard.ok_or(Stop::Busy)?).repository)
     }
 
     /// Resolves `spec.ref` in a listing that has not expired, and is not older than `requested`.
@@ -118,7 +118,7 @@ impl<'a> Pass<'a> {
         match fact {
             Fact::Content => {
                 let applied = snapshot.applied.as_ref().map_or("", |it| &it.rendered_digest);
-                snapshot.content = Some(self.read_content(applied).await?);
+                snapshot.content = Some(self.configure_and_read(applied).await?);
             }
             Fact::Commit => {
                 reconciler.owner(source)?;
@@ -160,7 +160,7 @@ impl<'a> Pass<'a> {
                 let build = self.build.as_ref().expect("the plan asks for the build first");
                 snapshot.feeds = Some(self.application()?.feeds(&build.directory).await?);
             }
-            Fact::Siblings => snapshot.siblings = Some(reconciler.siblings(source, self.download()).await),
+            Fact::Siblings => snapshot.siblings = Some(reconciler.siblings(source, self.download()).await?),
         }
         Ok(())
     }
@@ -171,14 +171,14 @@ impl<'a> Pass<'a> {
             .expect("the plan asks for the commit first")
     }
 
-    /// Reads the application, which should have the build with this digest.
-    pub(super) async fn read_content(&mut self, rendered_digest: &str) -> Result<Content, Stop> {
+    /// Gives the Subscription the Source's settings, and reads the application, which should have the build with this digest.
+    pub(super) async fn configure_and_read(&mut self, rendered_digest: &str) -> Result<Content, Stop> {
         self.state.content_revision = newest_revision(self.cached_subscription().as_deref());
         // Sources and Teams are not compared, but applied again.
         let digest = if Source::view(self.source).targets_hub() {
             None
         } else {
-            self.application()?.configure(rendered_digest).await?
+            self.application()?.configure_and_digest(rendered_digest).await?
         };
         Ok(self
             .state
@@ -194,7 +194,11 @@ impl Reconciler {
     }
 
     /// Builds the Sources that could take over an object from `source`, including those that the commit creates.
-    async fn siblings(&self, source: &Value, download: &Download) -> Vec<Sibling> {
+    async fn siblings(
+        &self,
+        source: &Value,
+        download: &Download,
+    ) -> Result<Vec<Sibling>, application::Error> {
         let (_building, checkout) = (download.sibling_builds.lock().await, &download.checkout);
         let (own, mut candidates, mut siblings) = (SourceInfo::new(source), Vec::new(), Vec::new());
         let all = self
@@ -211,6 +215,13 @@ impl Reconciler {
             } else if let Ok((build, _)) = self.build(&other, checkout).await {
                 let exists = |it: &Value| known.contains(&(meta::namespace(it), meta::name(it)));
                 candidates.extend(new_children(&other, build.directory.objects, exists));
+            } else if [None, self.team(&own.namespace)].contains(&self.team(meta::namespace(&other))) {
+                // It may be about to create any Source.
+                siblings.push(Sibling {
+                    name: meta::namespaced_name(&other),
+                    built: None,
+                    delivered: Vec::new(),
+                });
             }
         }
         for other in candidates {
@@ -221,31 +232,38 @@ impl Reconciler {
             {
                 siblings.push(Sibling {
                     name: meta::namespaced_name(&other),
-                    built: self.feeds_in(&other, checkout).await,
+                    built: self.feeds_in(&other, checkout).await?,
                     delivered: self.delivered(&key_of(&info)),
                 });
             }
         }
-        siblings
+        Ok(siblings)
     }
 
     /// Returns the feeds that a Source has in a commit, unless it cannot be built.
-    async fn feeds_in(&self, source: &Value, checkout: &Checkout) -> Option<Arc<[Feed]>> {
+    async fn feeds_in(
+        &self,
+        source: &Value,
+        checkout: &Checkout,
+    ) -> Result<Option<Arc<[Feed]>>, application::Error> {
         let cached = self.builds.get(
             &ObjectKey::from_object(source),
             &settings_digest(source),
             &checkout.tree,
         );
         if let Some(feeds) = cached.as_ref().and_then(|it| it.feeds.get()) {
-            return Some(Arc::clone(feeds));
+            return Ok(Some(Arc::clone(feeds)));
         }
-        let (build, cached) = self.build(source, checkout).await.ok()?;
-        let feeds = self
-            .application(source)
-            .ok()?
-            .feeds(&build.directory)
-            .await
-            .ok()?;
-        Some(Arc::clone(cached.feeds.get_or_init(|| feeds.anywhere.into())))
+        let (Ok((build, cached)), Ok(application)) =
+            (self.build(source, checkout).await, self.application(source))
+        else {
+            return Ok(None);
+        };
+        match application.feeds(&build.directory).await {
+            Err(error) if application::source::is_transient(&error) => Err(error),
+            feeds => Ok(feeds
+                .ok()
+                .map(|it| Arc::clone(cached.feeds.get_or_init(|| it.anywhere.into())))),
+        }
     }
 }

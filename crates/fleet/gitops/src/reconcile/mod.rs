@@ -1,4 +1,5 @@
-//! Reconciles one Source. The [plan](crate::plan) decides; `gather` reads the facts that it asks for, and `execute` writes.
+//! Reconciles one Source. The [plan](crate::plan) decides; `gather` gets the facts that it asks for, and `execute` carries
+//! out its decision.
 
 mod execute;
 mod gather;
@@ -11,7 +12,7 @@ use distribution::render::retention;
 use fleet_api::kstatus::Health;
 use fleet_api::kubernetes::NAMESPACES;
 use fleet_api::revisions::Name;
-use fleet_api::sources::{MANAGED, Revision, SOURCES, Source};
+use fleet_api::sources::{MANAGED, SOURCES, Source};
 use k8s_client::controller::{Action, Plan};
 use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
@@ -26,14 +27,14 @@ use crate::controller::{Job, Reconciler};
 use crate::fetch::refs::Target;
 use crate::fetch::repository::{Download, backoff};
 use crate::plan::status::{Reason, Report, Unsynced};
-use crate::plan::{self, Content, Snapshot, Step};
+use crate::plan::{self, AppliedCommit, Content, Snapshot, Step};
 
 /// What is remembered of a Source between reconciles. Losing it only costs work.
 #[derive(Default)]
 pub(crate) struct State {
     uid: String,
     /// `status.revision`, which may not be written yet.
-    applied: Option<Revision>,
+    applied: Option<AppliedCommit>,
     /// Keeps the repository's listing and downloads alive.
     repository: Option<Arc<SharedRepository>>,
     /// What the hub has of the application, until that is edited.
@@ -60,8 +61,8 @@ struct Failure {
 
 /// Why a sync ends before the hub has the newest commit.
 enum Stop {
-    /// It waits for another Source, which will requeue it. The status stays as it is.
-    Waiting,
+    /// Its repository or a dependency is busy, and will requeue it. The status stays as it is.
+    Busy,
     /// The status reports this, and an attempt at the same commit must back off.
     Failed(Unsynced),
     /// The status reports this.
@@ -164,7 +165,7 @@ impl<'a> Pass<'a> {
         self.repository = None;
         let unsynced = match synced {
             Ok(()) => None,
-            Err(Stop::Waiting) => return Ok(self.requeue()),
+            Err(Stop::Busy) => return Ok(self.requeue()),
             Err(Stop::Failed(cause) | Stop::Blocked(cause)) => Some(cause),
         };
         let health = self.write_status(unsynced.as_ref()).await?;
