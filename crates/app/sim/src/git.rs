@@ -423,4 +423,26 @@ mod tests {
             "{violation}"
         );
     }
+
+    #[test]
+    fn an_edited_chart_moves_from_a_source_to_its_dependency() {
+        let config = SimConfig {
+            clusters: 1,
+            ..SimConfig::new(11)
+        };
+        let outcome = crate::record(&config, Trace::default(), |config, trace| {
+            Box::pin(async move {
+                let mut git = Git::start(config, trace).await?;
+                let Layout { items, apps, .. } = &mut git.author.layout;
+                let chart = items
+                    .values_mut()
+                    .find(|it| it.kind == layout::Kind::Chart && apps[&it.source].is_dependent)
+                    .unwrap();
+                (chart.source, chart.version) = (layout::BASE.to_owned(), 100);
+                git.commit("move").await?;
+                git.wait("the chart has moved", |it| git.unmet(it)).await
+            })
+        });
+        outcome.unwrap_or_else(|failure| panic!("{failure}"));
+    }
 }

@@ -129,6 +129,17 @@ impl Demand {
     pub fn yields(&self, description: &str) -> bool {
         self.owner(description).is_some_and(|it| !it.selects)
     }
+
+    /// Whether a Description's Subscription has dropped an object or release, so that another may take it over. The Description
+    /// lags while it waits for a wave or a dependency, which in turn may be waiting for that object.
+    pub fn has_dropped(&self, description: &str, id: &ObjectId) -> bool {
+        self.owner(description).is_some_and(|entry| {
+            let mut objects = entry.objects.iter().filter_map(ObjectId::from_json);
+            entry.placement != Placement::No
+                && entry.gone_back.is_none()
+                && !objects.any(|it| it.identity() == id.identity())
+        })
+    }
 }
 
 /// The hub's Subscriptions, reduced to what a demand needs.

@@ -131,6 +131,39 @@ fn a_release_whose_install_was_interrupted_is_uninstalled() {
     });
 }
 
+fn run_git(seed: u64, steps: &[&str]) {
+    let report = run_ok(SimConfig {
+        git: true,
+        ..SimConfig::new(seed)
+    });
+    for step in steps {
+        assert!(report.trace.iter().any(|it| it.contains(step)), "{step}");
+    }
+}
+
+#[test]
+fn a_ready_source_runs_its_commit_through_reverts_force_pushes_and_rollbacks() {
+    run_git(
+        63,
+        &[
+            ": revert",
+            ": force-push",
+            "undo of base: done",
+            "controllers died",
+        ],
+    );
+}
+
+#[test]
+fn sources_with_a_directory_for_each_cluster_swap_objects() {
+    run_git(7, &["PerSide", "swap item-3 of app-2"]);
+}
+
+#[test]
+fn an_edited_claim_moves_from_a_source_to_its_dependency() {
+    run_git(46, &["is_dependent: true", "with item-4 of app-2", "edit item-4"]);
+}
+
 #[test]
 fn a_larger_fleet_runs_for_five_minutes() {
     let report = run_ok(SimConfig {

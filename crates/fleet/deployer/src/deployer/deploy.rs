@@ -82,6 +82,9 @@ impl Pass {
     }
 }
 
+/// A Description that must give up one object or, with `None`, all.
+pub(super) type Yielding = (ObjectKey, Option<ObjectId>);
+
 impl Deployer {
     /// Applies the desired objects, prunes the others and reports the status.
     pub(super) async fn deploy(
@@ -219,37 +222,39 @@ impl Deployer {
     }
 
     /// Returns the Descriptions that own objects this one needs, and must give them up. A Subscription that selects the
-    /// cluster wins over one that does not, and then one of no Team over a Team's.
+    /// cluster wins over one that does not, then one of no Team over a Team's, and then one that has not dropped the object.
     async fn yielding_owners(
         &self,
         key: &ObjectKey,
         description: &Value,
         problems: &[Problem],
-    ) -> Vec<ObjectKey> {
-        let mut owners = Vec::new();
+    ) -> Vec<Yielding> {
+        let mut conflicts = Vec::new();
         for problem in problems {
-            if let Problem::OwnedByAnother { other, .. } = problem {
-                owners.push(other.clone());
+            if let Problem::OwnedByAnother { id, other } = problem {
+                conflicts.push((other, id));
             }
         }
-        if !owners.is_empty() {
-            // If the demand is unavailable, the conflict remains and is retried.
-            let Ok(demand) = self.demand().await else {
-                return Vec::new();
-            };
-            let rank = |it: &Value| (demand.yields(meta::name(it)), teams::of(it).is_some());
-            // A Team keeps its namespaces and bindings.
-            let is_setup = |it: &Value| teams::set_up_by(it).is_some();
-            owners.retain(|it| {
-                it != key
-                    && !self.is_paused(it)
-                    && self
-                        .descriptions
-                        .get_key(it)
-                        .is_some_and(|it| !is_setup(&it) && rank(description) < rank(&it))
-            });
+        if conflicts.is_empty() {
+            return Vec::new();
         }
-        owners
+        // If the demand is unavailable, the conflict remains and is retried.
+        let Ok(demand) = self.demand().await else {
+            return Vec::new();
+        };
+        let rank = |it: &Value| (demand.yields(meta::name(it)), teams::of(it).is_some());
+        let yielding = |(other, id): (&ObjectKey, &ObjectId)| {
+            // A Team keeps its namespaces and bindings.
+            let owner = self
+                .descriptions
+                .get_key(other)
+                .filter(|it| teams::set_up_by(it).is_none())?;
+            let [ours, theirs] =
+                [description, &owner].map(|it| (rank(it), demand.has_dropped(meta::name(it), id)));
+            (other != key && !self.is_paused(other) && ours < theirs)
+                .then(|| (other.clone(), (ours.0 == theirs.0).then(|| id.clone())))
+        };
+        conflicts.into_iter().filter_map(yielding).collect()
     }
 
     /// Resolves entries into desired objects. Failures are appended to `problems`.
@@ -524,7 +529,7 @@ impl Deployer {
         resource: Result<ApiResource, Problem>,
         description: &'a Value,
         record: Option<Record>,
-        yielding: &'a [ObjectKey],
+        yielding: &'a [Yielding],
     ) -> BoxFuture<'a, (&'a ObjectId, Reconciled)> {
         Box::pin(async move {
             let resource = match resource {
@@ -557,7 +562,10 @@ impl Deployer {
                 is_setup(description) && !self.descriptions.get_key(key).is_some_and(|it| is_setup(&it))
             };
             let exists = |key: &ObjectKey| {
-                self.description_exists(key) && !yielding.contains(key) && !is_outranked(key)
+                let yields = |(owner, only): &Yielding| {
+                    owner == key && only.as_ref().is_none_or(|it| *it == desired.id)
+                };
+                self.description_exists(key) && !yielding.iter().any(yields) && !is_outranked(key)
             };
             let merged = self
                 .merge_namespace(desired, &resource, description, &exists)

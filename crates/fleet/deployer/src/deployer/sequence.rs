@@ -9,7 +9,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::Deployer;
-use super::deploy::{Pass, Resolved};
+use super::deploy::{Pass, Resolved, Yielding};
 use crate::desired::Desired;
 use crate::outcome::{self, ObjectState, Observed, Problem};
 use crate::plan::{self, ObjectId};
@@ -24,7 +24,7 @@ pub(super) struct Work<'a> {
     /// Whether every entry of the Description is among the objects.
     pub(super) is_whole: bool,
     /// The Descriptions that must give up the objects that this one needs.
-    pub(super) yielding: &'a [ObjectKey],
+    pub(super) yielding: &'a [Yielding],
 }
 
 impl Pass {

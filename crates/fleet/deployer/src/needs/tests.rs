@@ -410,3 +410,19 @@ fn a_subscription_yields_a_cluster_that_it_no_longer_selects() {
         );
     }
 }
+
+#[test]
+fn a_subscription_yields_only_the_objects_that_it_has_dropped() {
+    for (changes, expected) in [
+        (json!({}), false),
+        (json!({"spec": {"feeds": []}}), true),
+        (deleting(), false),
+    ] {
+        let demand = Hub::new(&[subscription("a", "b", &changes)]).demand();
+        assert_eq!(
+            demand.has_dropped(OWNER, &ObjectId::from_object(&pvc())),
+            expected,
+            "{changes}"
+        );
+    }
+}

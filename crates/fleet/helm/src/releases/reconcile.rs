@@ -328,9 +328,20 @@ impl Pass<'_> {
             .demand()
             .await
             .map_err(PassError::Waiting)?;
+        // Having dropped the release decides only among Subscriptions that are otherwise equal.
+        let rank = |it: &Value| {
+            (
+                meta::controller(it).is_some_and(|owner| demand.yields(&owner.name)),
+                fleet_api::teams::of(it).is_some(),
+            )
+        };
+        let are_equal = all.iter().all(|it| rank(it) == rank(&self.release));
+        let id = deployer::release::id(&desired.target);
         let yields = |it: &Value| {
             self.controller.pauses_of(it).is_none()
-                && meta::controller(it).is_some_and(|owner| demand.yields(&owner.name))
+                && meta::controller(it).is_some_and(|owner| {
+                    demand.yields(&owner.name) || are_equal && demand.has_dropped(&owner.name, &id)
+                })
         };
         let Some(owner) = plan::other_owner(&all, &self.release, desired, yields) else {
             return Ok(());
