@@ -59,6 +59,10 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<()
         Box::pin(git.round()).await?;
         rounds += 1;
     }
+    // Waiting is much of a run's cost.
+    if config.seed.is_multiple_of(3) {
+        git.run.check_quiet().await?;
+    }
     Ok(())
 }
 

@@ -131,9 +131,11 @@ async fn run_controller(controller: Controller, config: &Config, clients: &Clien
                 () = stop.cancelled() => return,
                 sealer = Sealer::load(&shared.client, &shared.env) => Arc::new(sealer),
             };
+            // Like the other controllers, these end when this future is dropped.
+            let mut extensions = tokio::task::JoinSet::new();
             for extension in &config.extensions {
                 let running = extension.lead(&shared.context, &|it| shared.cache(it).clone());
-                tokio::spawn(stop.clone().run_until_cancelled_owned(running));
+                extensions.spawn(stop.clone().run_until_cancelled_owned(running));
             }
             tokio::join!(
                 deployer::run(shared, config, &sealer, stop),
