@@ -6,7 +6,7 @@ use crate::action::Action;
 use crate::owned_objects;
 use crate::replicasets::patch_status_if_changed;
 use crate::snapshot::{
-    DEPLOYMENTS, REPLICA_SETS, Snapshot, controlled_by, is_terminating, name, namespace, number, text,
+    DEPLOYMENTS, REPLICA_SETS, Snapshot, by_controller, is_terminating, name, namespace, number, text, uid,
 };
 
 const HASH_LABEL: &str = "pod-template-hash";
@@ -14,12 +14,13 @@ const HASH_LABEL: &str = "pod-template-hash";
 const REVISION: &str = "deployment.kubernetes.io/revision";
 
 pub(crate) fn plan(snapshot: &Snapshot, now: &str, actions: &mut Vec<Action>) {
+    let mut all_sets = by_controller(&snapshot.replica_sets);
     for deployment in snapshot
         .deployments
         .iter()
         .filter(|deployment| !is_terminating(deployment))
     {
-        let sets = controlled_by(&snapshot.replica_sets, deployment);
+        let sets = all_sets.remove(uid(deployment)).unwrap_or_default();
         let hash = owned_objects::encode_hash(owned_objects::hash(&deployment["spec"]["template"], ""), 10);
         let desired = number(deployment, "/spec/replicas").unwrap_or(1);
         let current = sets.iter().copied().find(|set| template_hash(set) == hash);

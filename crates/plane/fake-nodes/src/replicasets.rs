@@ -1,29 +1,20 @@
 //! The ReplicaSet controller: maintains the number of pods.
 
-use std::sync::Arc;
-
 use serde_json::{Value, json};
 
 use crate::action::Action;
 use crate::owned_objects;
 use crate::plan::{PodQuota, quota_message};
 use crate::snapshot::{
-    PODS, REPLICA_SETS, Snapshot, is_controlled_by, is_pod_active, is_pod_ready, is_terminating, name,
+    PODS, REPLICA_SETS, Snapshot, by_controller, is_pod_active, is_pod_ready, is_terminating, name,
     namespace, number, text, uid,
 };
 
 pub(crate) fn plan(snapshot: &Snapshot, name_seed: u64, quota: &mut PodQuota, actions: &mut Vec<Action>) {
+    let mut all_pods = by_controller(&snapshot.pods);
     for set in snapshot.replica_sets.iter().filter(|set| !is_terminating(set)) {
-        let pods: Vec<&Arc<Value>> = snapshot
-            .pods
-            .iter()
-            .filter(|pod| is_controlled_by(pod, set))
-            .collect();
-        let active: Vec<&Value> = pods
-            .iter()
-            .map(|pod| &***pod)
-            .filter(|pod| is_pod_active(pod))
-            .collect();
+        let pods = all_pods.remove(uid(set)).unwrap_or_default();
+        let active: Vec<&Value> = pods.iter().copied().filter(|pod| is_pod_active(pod)).collect();
         let desired = usize::try_from(number(set, "/spec/replicas").unwrap_or(1)).unwrap_or(0);
         let used_names: Vec<&str> = pods.iter().map(|pod| name(pod)).collect();
         let pods_to_create = desired.saturating_sub(active.len());

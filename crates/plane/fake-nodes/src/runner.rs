@@ -24,6 +24,8 @@ const CONCURRENT_WRITES: usize = 16;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long to wait for a created pod to appear in the cache. One that is deleted immediately never does.
 const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// A pass visits every object, so a large cluster collects changes between two.
+const PAUSE_PER_100_OBJECTS: Duration = Duration::from_millis(15);
 /// The resync interval when there are no events.
 const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 
@@ -117,13 +119,21 @@ pub async fn run(config: Config, client: Client, env: Env, shutdown: Cancellatio
             expected_pods.clear();
             name_seed = env.random_u64();
         }
-        let plan = plan(&config.nodes, &caches.snapshot(), env.now(), name_seed);
+        let snapshot = caches.snapshot();
+        let (plan, pause) = (
+            plan(&config.nodes, &snapshot, env.now(), name_seed),
+            PAUSE_PER_100_OBJECTS * (snapshot.size() / 100) as u32,
+        );
+        drop(snapshot);
         let created = plan.actions.iter().filter_map(Action::created_pod);
         let created: Vec<ObjectKey> = created.collect();
         let needs_retry = apply_all(&client, &caches, plan.actions).await;
         if !created.is_empty() {
             expectation_deadline = env.now() + EXPECTATION_TIMEOUT;
             expected_pods.extend(created);
+        }
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
         }
         let until_due = plan.wake_at.map_or(RESYNC_PERIOD, |due| {
             Duration::try_from(due.duration_since(env.now())).unwrap_or(Duration::from_millis(1))

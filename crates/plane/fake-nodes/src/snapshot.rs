@@ -1,10 +1,12 @@
 //! The objects that one planning pass reads.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use machinery::ApiResource;
 pub(crate) use machinery::conditions::condition;
+pub(crate) use machinery::meta::{name, namespace, uid};
+use machinery::{ApiResource, meta};
 use serde_json::Value;
 
 pub static NODES: ApiResource = ApiResource::cluster("", "v1", "nodes", "Node");
@@ -30,6 +32,24 @@ pub struct Snapshot {
     pub budgets: Vec<Arc<Value>>,
 }
 
+impl Snapshot {
+    /// Returns the number of objects that make up most of a planning pass.
+    pub(crate) fn size(&self) -> usize {
+        self.pods.len() + self.replica_sets.len() + self.deployments.len()
+    }
+}
+
+/// Groups objects by the UID of their controller.
+pub(crate) fn by_controller(objects: &[Arc<Value>]) -> BTreeMap<String, Vec<&Value>> {
+    let mut groups = BTreeMap::<_, Vec<&Value>>::new();
+    for object in objects {
+        if let Some(owner) = meta::controller(object) {
+            groups.entry(owner.uid).or_default().push(object);
+        }
+    }
+    groups
+}
+
 /// A text field by JSON pointer, empty if it is absent.
 pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).map_or("", machinery::json::text)
@@ -43,18 +63,6 @@ pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
 /// A number field by JSON pointer.
 pub(crate) fn number(object: &Value, pointer: &str) -> Option<i64> {
     object.pointer(pointer).and_then(Value::as_i64)
-}
-
-pub(crate) fn name(object: &Value) -> &str {
-    text(object, "/metadata/name")
-}
-
-pub(crate) fn namespace(object: &Value) -> &str {
-    text(object, "/metadata/namespace")
-}
-
-pub(crate) fn uid(object: &Value) -> &str {
-    text(object, "/metadata/uid")
 }
 
 pub(crate) fn is_terminating(object: &Value) -> bool {
