@@ -22,13 +22,15 @@ const QUIET: Duration = Duration::from_secs(2);
 /// Batches the reports of a Source's clusters.
 const STATUS_DELAY: Duration = Duration::from_secs(1);
 
-/// What the handlers tell a Source's next reconcile.
+/// What the handlers and the reconciles of Sources tell each other about a Source.
 #[derive(Default)]
 pub(crate) struct Signals {
     /// The repository's listing must not be older than this.
     pub(crate) requested: Option<Instant>,
     /// Whether the application must be read again.
     pub(crate) is_edited: bool,
+    /// The commit that a running reconcile may apply.
+    pub(crate) in_flight: Option<String>,
     /// A hash of the spec and the annotations with which a user last asked for a sync.
     request: u64,
     /// The commit of another Source for which it last asked for a new listing.

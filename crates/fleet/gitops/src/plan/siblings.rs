@@ -134,6 +134,8 @@ pub(crate) struct Sibling {
     pub(crate) delivered: Vec<Feed>,
     /// What it has in the commit, or `None` if that cannot be built.
     pub(crate) built: Option<Arc<[Feed]>>,
+    /// Whether it may be about to drop what it delivers, such as for a commit that this one reverts.
+    pub(crate) applies_other_commit: bool,
 }
 
 impl Sibling {
@@ -147,7 +149,7 @@ impl Sibling {
             Some(built) => contains_feed(built, feed),
             None => fleet_api::data::needs_confirmation(feed),
         };
-        may_have && !self.delivers(feed)
+        may_have && (self.applies_other_commit || !self.delivers(feed))
     }
 }
 

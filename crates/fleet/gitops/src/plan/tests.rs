@@ -82,6 +82,7 @@ fn trace(world: &Value) -> String {
             Fact::Siblings => {
                 let sibling = world.get("sibling").map(|it| Sibling {
                     name: "shop/other".into(),
+                    applies_other_commit: it[2] == "in flight",
                     delivered: feeds(it[0].as_str().unwrap()),
                     built: it[1].as_str().map(|it| feeds(it).into()),
                 });
@@ -157,6 +158,10 @@ fn waits_for_the_sibling_that_takes_over_an_object() {
             " WaitingForHandover",
         ),
         (json!({"objects": "a", "sibling": ["xb", "xb"]}), " Apply"),
+        (
+            json!({"objects": "a", "sibling": ["xb", "xb", "in flight"]}),
+            " WaitingForHandover",
+        ),
         (json!({"objects": "a", "sibling": ["x", "y"]}), " Apply"),
         (json!({"objects": "a", "sibling": ["x", null]}), " Apply"),
         (
@@ -202,6 +207,7 @@ fn handover(id: &str) -> Option<Unsynced> {
         name: "shop/web".into(),
         delivered: Vec::new(),
         built: None,
+        applies_other_commit: false,
     };
     siblings::pending_handover(&[sibling], &[&feeds("B")[0]], &Target::new(MAIN, id))
 }

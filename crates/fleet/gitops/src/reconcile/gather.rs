@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use clock::MutexExt as _;
 use fleet_api::feed::Feed;
 use fleet_api::kubernetes::SECRETS;
 use fleet_api::resolver::Resolver;
@@ -206,9 +207,17 @@ impl Reconciler {
             .find(&SourceKey::Repository(own.repository.clone()));
         // A child that is created during these builds is not in `all`, and so must count as new.
         let known = BTreeSet::from_iter(all.iter().map(|it| (&*it.namespace, &*it.name)));
-        let changed = all
-            .iter()
-            .filter(|it| it.is_behind(&own, &checkout.target) && self.is_changed_by(it, checkout));
+        let applies_other_commit = |it: &SourceInfo| {
+            self.signals
+                .locked()
+                .get(&key_of(it))
+                .and_then(|it| it.in_flight.as_ref())
+                .is_some_and(|id| *id != checkout.target.id)
+        };
+        let changed = all.iter().filter(|it| {
+            it.is_behind(&own, &checkout.target)
+                && (self.is_changed_by(it, checkout) || applies_other_commit(it))
+        });
         for other in Vec::from_iter(changed.filter_map(|it| self.sources.get_key(&key_of(it)))) {
             if !Source::view(&other).targets_hub() {
                 candidates.push(other);
@@ -221,6 +230,7 @@ impl Reconciler {
                     name: meta::namespaced_name(&other),
                     built: None,
                     delivered: Vec::new(),
+                    applies_other_commit: false,
                 });
             }
         }
@@ -234,6 +244,7 @@ impl Reconciler {
                     name: meta::namespaced_name(&other),
                     built: self.feeds_in(&other, checkout).await?,
                     delivered: self.delivered(&key_of(&info)),
+                    applies_other_commit: applies_other_commit(&info),
                 });
             }
         }

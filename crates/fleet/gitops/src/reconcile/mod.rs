@@ -162,6 +162,7 @@ impl<'a> Pass<'a> {
             .await?;
 
         let synced = self.sync().await;
+        reconciler.with_signals(key, |it| it.in_flight = None);
         self.repository = None;
         let unsynced = match synced {
             Ok(()) => None,
@@ -200,6 +201,7 @@ impl<'a> Pass<'a> {
         {
             return Err(failure.cause.clone().into());
         }
+        reconciler.with_signals(self.key, |it| it.in_flight = Some(target.id.clone()));
         let mut snapshot = self.snapshot(target);
         match self.follow_plan(&remote, &mut snapshot).await {
             Err(Stop::Failed(cause)) => return Err(self.back_off(snapshot.target, cause).into()),
