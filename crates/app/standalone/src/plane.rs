@@ -31,6 +31,18 @@ use crate::{Error, Settings, data_dir, encryption};
 /// The resources that have an object for every application in every cluster.
 pub const PER_PAIR: &[&str] = &["apps.clusternet.io/bases", "apps.clusternet.io/descriptions"];
 
+/// Those, and the resources that have objects for every application.
+const NUMEROUS: &[&str] = &[
+    PER_PAIR[0],
+    PER_PAIR[1],
+    "apps.clusternet.io/manifests",
+    "apps.clusternet.io/subscriptions",
+    "apps.tombolo.io/sources",
+    "apps.tombolo.io/subscriptionrevisions",
+    "events",
+    "secrets",
+];
+
 /// The subdirectories for a control plane's keys and objects.
 pub(crate) const PKI_DIR: &str = "pki";
 pub(crate) const STORE_DIR: &str = "store";
@@ -86,7 +98,7 @@ impl ControlPlane {
         let components = pods.as_ref().map_or(Components::Expected, |_| Components::Absent);
         let pki = Pki::load_or_create(&*keys, &names, env)?;
         let options = Options {
-            compressed: PER_PAIR,
+            compressed: NUMEROUS,
             similarity_label: fleet_api::labels::SUBSCRIPTION_UID,
             encryption: encryption::read(settings.encryption_config.as_deref(), data_dir)?,
             ..Options::new(env.clone())

@@ -148,11 +148,13 @@ fn informer_options(resource: &ApiResource, config: &Config) -> CacheOptions {
         "subscriptions" => project_subscription,
         _ => project,
     };
-    // There is one of each for every application in every cluster.
+    // There is one of each for every application in every cluster, or for every revision.
     let is_packed = [
         fleet_api::apps::BASES,
         fleet_api::apps::DESCRIPTIONS,
         fleet_api::apps::HELM_RELEASES,
+        fleet_api::revisions::REVISIONS,
+        kubernetes::SECRETS,
     ]
     .contains(resource);
     CacheOptions {

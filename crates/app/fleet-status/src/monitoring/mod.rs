@@ -9,12 +9,15 @@ use std::time::Duration;
 use clock::{Env, MutexExt as _};
 use fleet_api::install::Controller;
 use fleet_api::kubernetes::{NAMESPACES, NODES, SECRETS};
+use fleet_api::sources::SOURCES;
 use fleet_client::{Hub, Lister, Objects};
 use futures::future::BoxFuture;
 use k8s_client::controller::Context;
 use k8s_client::{Cache, CacheOptions, Client};
 use machinery::ApiResource;
+use machinery::meta;
 use runtime::Chain;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::read;
@@ -120,6 +123,15 @@ impl Collector {
     }
 }
 
+/// Keeps what the gauges read of a Source.
+fn project_source(mut source: Value) -> Arc<Value> {
+    let metadata = json!({"namespace": meta::namespace(&source), "name": meta::name(&source)});
+    Arc::new(Value::from_iter([
+        ("metadata", metadata),
+        ("status", source["status"].take()),
+    ]))
+}
+
 impl Lister for Collector {
     fn objects<'a>(
         &'a self,
@@ -133,6 +145,14 @@ impl Lister for Collector {
             .find(|it| it.resource() == resource && it.is_ready())
         {
             Some(cache) if namespace.is_none() && selector.is_empty() => Box::pin(async { Ok(cache.list()) }),
+            _ if *resource == SOURCES => Box::pin(async move {
+                let options = k8s_client::ListOptions::labels(selector);
+                Ok(self
+                    .client
+                    .list_mapped(resource, namespace, &options, project_source)
+                    .await?
+                    .0)
+            }),
             _ => self.client.objects(resource, namespace, selector),
         }
     }

@@ -1,5 +1,7 @@
 //! The revisions and problems of Sources.
 
+use std::collections::BTreeMap;
+
 use fleet_api::reasons::READY;
 use fleet_api::sources::{COMMIT, MODIFIED, SUSPENDED, SYNCED, Source, describe};
 use machinery::meta;
@@ -21,6 +23,7 @@ pub fn describe_applied(source: &Value, subscription: Option<&Value>) -> String 
 
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
     let mut all = Vec::new();
+    let subscriptions = BTreeMap::from_iter(snapshot.subscriptions.iter().map(|it| (key(it), it)));
     for source in &snapshot.sources {
         let (name, synced) = (qualified_name(source), condition(source, SYNCED));
         all.push(SourceStatus {
@@ -30,14 +33,7 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
                 .as_str()
                 .unwrap_or("Pending")
                 .to_owned(),
-            revision: describe_applied(
-                source,
-                snapshot
-                    .subscriptions
-                    .iter()
-                    .find(|it| key(it) == key(source))
-                    .map(|it| &**it),
-            ),
+            revision: describe_applied(source, subscriptions.get(&key(source)).copied().map(|it| &**it)),
         });
         let causes = Vec::from_iter(
             Source::view(source)

@@ -261,9 +261,12 @@ impl Deployer {
         );
         let recorded = self.with_progress(subscription, |it| it.recorded);
         let is_named = Name::current(subscription).is_some();
-        if recorded == Some(fingerprint) && request.is_none() && is_named {
+        if recorded == Some(fingerprint) && is_named {
             self.with_progress(subscription, |it| it.edited = None);
-            return Ok(());
+            return match request {
+                Some(_) => self.decline_request(subscription).await,
+                None => Ok(()),
+            };
         }
         let stored = self.stored(&key, Some(subscription));
         let mut history = revision::history(&stored.records, &[]);
@@ -326,7 +329,7 @@ impl Deployer {
         Ok(())
     }
 
-    /// Removes a request that cannot be answered with a revision, so that nobody waits for one.
+    /// Removes a request that leads to no new revision, so that nobody waits for one.
     async fn decline_request(&self, subscription: &Value) -> Result<(), Error> {
         self.shared
             .execute(record::decline(subscription).into_iter().collect())

@@ -48,13 +48,16 @@ impl ObjectChange {
 
 /// Compares two contents.
 pub fn changes(before: &Content, after: &Content) -> Vec<ObjectChange> {
+    let identity = |object: &Value| Feed::from_object(object).identity_text();
+    let [old, new] =
+        [before, after].map(|content| BTreeMap::from_iter(content.objects().map(|it| (identity(it), it))));
     let change = |object: &Value| ObjectChange {
         feed: Feed::from_object(object),
-        before: before.find(object).cloned(),
-        after: after.find(object).cloned(),
+        before: old.get(&identity(object)).copied().cloned(),
+        after: new.get(&identity(object)).copied().cloned(),
     };
-    let written = after.objects().filter(|it| before.find(it) != Some(it));
-    let removed = before.objects().filter(|it| after.find(it).is_none());
+    let written = after.objects().filter(|it| old.get(&identity(it)) != Some(it));
+    let removed = before.objects().filter(|it| !new.contains_key(&identity(it)));
     written.chain(removed).map(change).collect()
 }
 
