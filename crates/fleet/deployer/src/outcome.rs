@@ -129,7 +129,7 @@ pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<Ma
 /// The stage of a pass that a Description's status reports.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Progress<'a> {
-    /// Objects that were not recorded yet are about to be applied.
+    /// Objects that were not recorded yet are about to be applied, or dropped ones to be pruned.
     Started,
     /// The other objects wait for this Job.
     Waiting(&'a ObjectId),

@@ -160,6 +160,11 @@ fn sources_with_a_directory_for_each_cluster_swap_objects() {
 }
 
 #[test]
+fn a_source_is_not_ready_while_a_deletion_waits_for_its_chart() {
+    run_git(100_123, &["move item-3 from app-2 to base", "remove item-4"]);
+}
+
+#[test]
 fn an_edited_claim_moves_from_a_source_to_its_dependency() {
     run_git(46, &["is_dependent: true", "with item-4 of app-2", "edit item-4"]);
 }

@@ -143,6 +143,7 @@ impl Deployer {
         let is_incomplete = problems.iter().any(is_payload_missing) || pass.blocked_by.is_some();
         let mounted = self.mounted_leftovers(work, &pass, &leftovers);
         let is_kept = |id: &ObjectId| is_incomplete || mounted.contains(id) || pass.lacks_successor(id);
+        let awaits_chart = !leftovers.is_empty() && self.awaits_chart(key);
         desired_ids.extend(leftovers.into_iter().filter(is_kept));
         let mut removed = self
             .prune_leftovers(key, description, &desired_ids, candidates)
@@ -165,6 +166,8 @@ impl Deployer {
         let manifests = outcome::manifest_statuses(&observed, description);
         let progress = match &pass.blocked_by {
             Some(job) if problems.is_empty() => Progress::Waiting(job),
+            // Otherwise the chart's success would make the application ready before it is pruned.
+            None if problems.is_empty() && awaits_chart && removal == Outcome::Retry => Progress::Started,
             Some(_) | None => Progress::Done(&problems),
         };
         let reported = self
