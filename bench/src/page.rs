@@ -36,6 +36,7 @@ fn each_benchmark_replaces_only_its_own_section() {
             "fleet teams",
             "fleet overrides",
             "fleet sources",
+            "fleet monorepo",
             "fleet repositories",
             "pairs",
             "pairs realistic",

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::ensure;
-use fleet_api::kubernetes::{CONFIG_MAPS, EVENTS, NODES};
+use fleet_api::kubernetes::{CONFIG_MAPS, EVENTS};
 use fleet_api::sources::SOURCES;
 use k8s_client::{Client, ListOptions};
 use serde_json::json;
@@ -37,10 +37,6 @@ pub(super) async fn run(count: usize, realkube: &Path, folder: &Path) -> anyhow:
         Ok(member)
     })
     .await?;
-    // The member's own nodes have room for a few hundred pods.
-    let room = json!({"cpu": "8", "memory": "32Gi", "pods": count.to_string()});
-    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "large"}, "status": {"capacity": room, "allocatable": room}});
-    member.create(&NODES, None, &node).await?;
     let hub = Client::from_kubeconfig_file(&server.kubeconfig).await?;
     create_webhook_secret(&hub).await?;
     let (syncs, cpu) = (Syncs::sources(&hub).await, || {

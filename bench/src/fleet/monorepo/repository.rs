@@ -94,6 +94,7 @@ impl Repository {
     }
 
     /// Writes a kustomization of a ConfigMap and a Deployment, which both have the application's name.
+    /// Its pods name their node, because the simulated member schedules only a few hundred.
     pub(super) fn write_kustomization(&self, application: usize, replicas: usize) -> anyhow::Result<()> {
         let (name, directory) = (name(application), directory(application));
         let deployment = format!(
@@ -105,7 +106,7 @@ spec:
   selector: {{matchLabels: {{app: {name}}}}}
   template:
     metadata: {{labels: {{app: {name}}}}}
-    spec: {{containers: [{{name: web, image: 'nginx:1'}}]}}
+    spec: {{nodeName: member-1-node-1, containers: [{{name: web, image: 'nginx:1'}}]}}
 "
         );
         self.write_config_map(application, &name, 1)?;
