@@ -214,14 +214,8 @@ impl Run<'_> {
 
     /// Deletes the application, possibly while one member is offline.
     async fn delete_application(&mut self) -> Result<(), String> {
-        let offline = if self.random.coin() && self.config.faults > 0 {
-            self.take_offline().await?.1
-        } else {
-            JoinSet::new()
-        };
-        let (when, mut faults) = self.next_phase();
-        faults.spawn(offline.join_all().map(drop));
-        tokio::time::sleep(when).await;
+        let with_outage = self.random.coin() && self.config.faults > 0;
+        let faults = self.start_phase(with_outage).await?;
         self.delete(&apps::SUBSCRIPTIONS, Some("default"), NAME).await?;
         self.trace.line("-", "subscription deleted");
         self.goal.application = None;
@@ -324,7 +318,13 @@ impl Run<'_> {
 
     /// Starts the faults around a step; one time in three a member is offline for it.
     pub(crate) async fn start_faults(&mut self) -> Result<JoinSet<()>, String> {
-        let offline = if self.config.faults > 0 && self.random.below(3) == 0 {
+        let with_outage = self.config.faults > 0 && self.random.below(3) == 0;
+        self.start_phase(with_outage).await
+    }
+
+    /// Starts a phase's faults, and waits until its step is due.
+    async fn start_phase(&mut self, with_outage: bool) -> Result<JoinSet<()>, String> {
+        let offline = if with_outage {
             self.take_offline().await?.1
         } else {
             JoinSet::new()
