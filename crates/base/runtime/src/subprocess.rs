@@ -6,7 +6,7 @@ use std::fs::{File, Permissions};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
@@ -164,7 +164,8 @@ impl Workspace {
         let inherited = INHERITED_VARIABLES
             .into_iter()
             .filter_map(|name| Some((name, std::env::var_os(name)?)));
-        let spawned = Command::new(program)
+        // With a bare name and another environment, `spawn` forks, which copies this process's page tables.
+        let spawned = Command::new(find(program).as_deref().unwrap_or(program))
             .args(arguments)
             .env_clear()
             .envs(inherited)
@@ -202,6 +203,19 @@ impl Workspace {
             stderr,
         })
     }
+}
+
+/// Looks up a program's name in `PATH`.
+pub fn find(program: &Path) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").filter(|_| program.components().count() == 1)?;
+    let is_executable = |it: &PathBuf| {
+        it.metadata()
+            .is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+    };
+    std::env::split_paths(&path)
+        .filter(|it| it.is_absolute())
+        .map(|it| it.join(program))
+        .find(is_executable)
 }
 
 /// A child process that is killed on drop.

@@ -10,8 +10,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use crate::fetch::tree::MAX_BYTES;
 
 fn find(program: &str) -> Option<std::fs::Metadata> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).find_map(|it| it.join(program).metadata().ok().filter(|it| it.is_file()))
+    runtime::subprocess::find(program.as_ref())?.metadata().ok()
 }
 
 /// Returns a text that changes when a program is upgraded, without running it.
