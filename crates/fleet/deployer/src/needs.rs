@@ -186,7 +186,7 @@ fn of_owner(state: &HubState<'_>) -> Needs {
 }
 
 /// Returns a release of a Helm Description that is not deployed yet. One that moves to another namespace does not wait for itself.
-pub(crate) fn installing(description: &Value, removed: &[ObjectId]) -> Option<Installing> {
+fn installing(description: &Value, removed: &[ObjectId]) -> Option<Installing> {
     let view = Description::view(description);
     if !view.is_helm() || view.is_observed() && view.is_success() {
         return None;

@@ -3,7 +3,7 @@
 use fleet_api::apps::{Description, DescriptionPhase, ManifestStatusView};
 use fleet_api::cause::{self, Cause, Reason};
 use fleet_api::feed::Feed;
-use fleet_api::reasons::{PAUSED, WARNINGS};
+use fleet_api::reasons::{PAUSED, PRUNING, WARNINGS};
 use fleet_api::run::{RUN, When};
 use jiff::Timestamp;
 use k8s_client::ObjectKey;
@@ -129,7 +129,7 @@ pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<Ma
 /// The stage of a pass that a Description's status reports.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Progress<'a> {
-    /// Objects that were not recorded yet are about to be applied, or dropped ones to be pruned.
+    /// Objects that were not recorded yet are about to be applied.
     Started,
     /// The other objects wait for this Job.
     Waiting(&'a ObjectId),
@@ -190,18 +190,33 @@ pub fn status(description: &Value, progress: Progress<'_>, manifests: Vec<Value>
     status
 }
 
-/// Sets or clears the `Warnings` condition, which holds issues that do not block applying.
-pub(crate) fn set_warnings(status: &mut Value, warnings: &[String], now: Timestamp) {
-    let all = &status["conditions"];
-    status["conditions"] = if warnings.is_empty() {
-        items(all).filter(|it| it["type"] != WARNINGS).cloned().collect()
-    } else {
-        let new = json!({
-            "type": WARNINGS, "status": "True", "reason": "MemberWarnings", "message": cause::join_within(warnings, REASON_LIMIT),
-            "observedGeneration": status["observedGeneration"], "lastTransitionTime": conditions::time(now),
-        });
-        conditions::merge(list(all), new).into()
-    };
+/// What does not block applying. Each is a condition that is present only while it is true.
+#[derive(Debug, Default)]
+pub(crate) struct Notices {
+    pub(crate) warnings: Vec<String>,
+    /// The dropped objects whose deletion has not started.
+    pub(crate) unpruned: Vec<ObjectId>,
+}
+
+impl Notices {
+    pub(crate) fn set(&self, status: &mut Value, now: Timestamp) {
+        let unpruned = Vec::from_iter(self.unpruned.iter().map(|id| format!("{id} is not deleted yet")));
+        for (kind, reason, messages) in [
+            (WARNINGS, "MemberWarnings", &self.warnings),
+            (PRUNING, PRUNING, &unpruned),
+        ] {
+            let all = &status["conditions"];
+            status["conditions"] = if messages.is_empty() {
+                items(all).filter(|it| it["type"] != kind).cloned().collect()
+            } else {
+                let new = json!({
+                    "type": kind, "status": "True", "reason": reason, "message": cause::join_within(messages, REASON_LIMIT),
+                    "observedGeneration": status["observedGeneration"], "lastTransitionTime": conditions::time(now),
+                });
+                conditions::merge(list(all), new).into()
+            };
+        }
+    }
 }
 
 fn causes_of(problems: &[Problem]) -> Vec<Cause> {

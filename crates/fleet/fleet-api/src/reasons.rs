@@ -14,6 +14,9 @@ pub const SHORTENED: &str = "Shortened";
 /// Condition type of a Description and its Subscription: the member accepted the objects with warnings. A Tombolo
 /// extension.
 pub const WARNINGS: &str = "Warnings";
+/// Condition of a Description and its Subscription: the deletion of a dropped object has not started. It delays only `Ready`,
+/// because the deletion may wait for what depends on `Available`.
+pub const PRUNING: &str = "Pruning";
 /// Condition of a Description and its Subscription: objects of a Helm release differ from its manifest.
 pub const DRIFTED: &str = "Drifted";
 /// Condition of a Subscription: its dependencies form a cycle, or one does not exist or is not bound to its clusters.

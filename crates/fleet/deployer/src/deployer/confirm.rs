@@ -202,17 +202,6 @@ impl Deployer {
         }
     }
 
-    /// Returns whether a chart of the same application is being deployed, which delays the pruning of a Description.
-    pub(super) fn awaits_chart(&self, key: &ObjectKey) -> bool {
-        let siblings = base_name(&key.name).into_iter().flat_map(description_names);
-        siblings
-            .filter_map(|name| self.descriptions.get(Some(&key.namespace), &name))
-            .any(|it| {
-                !machinery::meta::is_deleting(&it)
-                    && crate::needs::installing(&it, &[]).is_some_and(|it| !it.has_failed)
-            })
-    }
-
     /// Requeues the removals that may have waited for a Description's objects or releases.
     pub(super) fn requeue_waiting(&self, changed: &ObjectKey) {
         let base = base_name(&changed.name);

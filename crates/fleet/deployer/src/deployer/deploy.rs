@@ -20,7 +20,7 @@ use crate::contents::ContentError;
 use crate::desired::Desired;
 use crate::drift::Record;
 use crate::order::Stage;
-use crate::outcome::{self, ObjectState, Observed, Problem, Progress};
+use crate::outcome::{self, Notices, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, DesiredEntry, ObjectId};
 use crate::{fields, finished, namespaces, run, scan, team};
 
@@ -143,7 +143,6 @@ impl Deployer {
         let is_incomplete = problems.iter().any(is_payload_missing) || pass.blocked_by.is_some();
         let mounted = self.mounted_leftovers(work, &pass, &leftovers);
         let is_kept = |id: &ObjectId| is_incomplete || mounted.contains(id) || pass.lacks_successor(id);
-        let awaits_chart = !leftovers.is_empty() && self.awaits_chart(key);
         desired_ids.extend(leftovers.into_iter().filter(is_kept));
         let mut removed = self
             .prune_leftovers(key, description, &desired_ids, candidates)
@@ -153,6 +152,10 @@ impl Deployer {
         problems.append(&mut removed.problems);
         pass.warnings
             .extend(removed.waits.iter().map(ToString::to_string));
+        let notices = Notices {
+            warnings: std::mem::take(&mut pass.warnings),
+            unpruned: removed.unstarted().chain(&mounted).cloned().collect(),
+        };
         let has_shared = pass
             .states
             .values()
@@ -166,13 +169,9 @@ impl Deployer {
         let manifests = outcome::manifest_statuses(&observed, description);
         let progress = match &pass.blocked_by {
             Some(job) if problems.is_empty() => Progress::Waiting(job),
-            // Otherwise the chart's success would make the application ready before it is pruned.
-            None if problems.is_empty() && awaits_chart && removal == Outcome::Retry => Progress::Started,
             Some(_) | None => Progress::Done(&problems),
         };
-        let reported = self
-            .report(key, description, progress, &pass.warnings, manifests)
-            .await;
+        let reported = self.report(key, description, progress, &notices, manifests).await;
         reported.inspect_err(|_| self.orphans.remember(key, &unrecorded))?;
         self.unpark_wanted(key, desired_objects.iter().map(Resolved::id));
         if let Progress::Done(problems) = progress {
@@ -337,8 +336,14 @@ impl Deployer {
                 outcome::last_entry(description, id)
                     .map_or_else(|| id.to_json(), |entry| entry.json().clone())
             });
-            self.report(key, description, Progress::Started, &[], entries.collect())
-                .await
+            self.report(
+                key,
+                description,
+                Progress::Started,
+                &Notices::default(),
+                entries.collect(),
+            )
+            .await
         };
         let mut applying = pin!(self.apply_all(work));
         let is_hidden = |it: &Desired| !scan::can_find(&it.object);

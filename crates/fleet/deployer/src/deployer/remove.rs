@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::orphans::RemovalCandidates;
 use super::{Deployer, Mode, POLL_PERIOD, REMOVAL_PERIOD};
 use crate::metrics::Action;
-use crate::outcome::{self, ObjectState, Observed, Problem, Progress};
+use crate::outcome::{self, Notices, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, ObjectId};
 use crate::release;
 use crate::removal::RemovalResult;
@@ -153,7 +153,7 @@ impl Deployer {
                 key,
                 description,
                 Progress::Removing(&removed.problems),
-                &[],
+                &Notices::default(),
                 manifests,
             )
             .await
@@ -240,6 +240,14 @@ impl Deployer {
 }
 
 impl RemovalPass {
+    /// Returns the objects that are to be deleted, and are not terminating yet.
+    pub(super) fn unstarted(&self) -> impl Iterator<Item = &ObjectId> {
+        self.remaining
+            .iter()
+            .filter(|it| it.state == ObjectState::Unknown)
+            .map(|it| &it.id)
+    }
+
     /// Returns when to requeue the Description.
     pub(super) fn outcome(&self) -> Outcome {
         if !self.problems.is_empty() || self.polls_hub {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{Deployer, Mode, RESYNC_PERIOD};
 use crate::drift::hash_of;
-use crate::outcome::{self, Problem, Progress};
+use crate::outcome::{self, Notices, Problem, Progress};
 use crate::pacing;
 
 /// The delay before rewriting a status that another writer overwrote, since two writers may observe the member at
@@ -38,7 +38,7 @@ impl Deployer {
         key: &ObjectKey,
         description: &Value,
         progress: Progress<'_>,
-        warnings: &[String],
+        notices: &Notices,
         manifests: Vec<Value>,
     ) -> Result<(), k8s_client::Error> {
         // An earlier report from this pass is in the cache, but not in the snapshot that the pass started from.
@@ -48,7 +48,7 @@ impl Deployer {
         }
         let now = self.config.env.now();
         let mut status = outcome::status(&current, progress, manifests, now);
-        outcome::set_warnings(&mut status, warnings, now);
+        notices.set(&mut status, now);
         match outcome::status_patch(&current, status) {
             Some(patch) => self.patch_status(key, &current, &patch).await,
             None => {
@@ -68,12 +68,14 @@ impl Deployer {
                 .iter()
                 .find(|it| it["type"] == reasons::APPLIED);
             let applied = applied.map(|it| &it["status"]);
+            let message = |kind| machinery::conditions::condition(description, kind).map(|it| &it["message"]);
             hash ^= hash_of(&json!([
                 status.phase().as_str(),
                 status.reason(),
                 status.observed_generation(),
                 applied,
-                machinery::conditions::condition(description, reasons::PAUSED).map(|it| &it["message"])
+                message(reasons::PAUSED),
+                message(reasons::PRUNING),
             ]));
         }
         hash

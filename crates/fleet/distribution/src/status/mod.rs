@@ -52,7 +52,8 @@ use crate::rows::{BaseRow, DescriptionRow};
 const MAX_OBJECT_BYTES: usize = 1_400_000;
 
 /// The conditions that are present only while they are `True`.
-const NOTICES: [&str; 5] = [
+const NOTICES: [&str; 6] = [
+    reasons::PRUNING,
     reasons::DRIFTED,
     reasons::INVALID_DEPENDENCIES,
     reasons::SHORTENED,
@@ -319,6 +320,7 @@ struct Aggregate {
     dropped: Causes,
     warnings: Causes,
     drift: Causes,
+    pruning: Causes,
     /// Whether an object has failed in some cluster.
     has_failed: bool,
 }
@@ -405,6 +407,9 @@ impl Aggregate {
                         .add_message(&Reason::Other(format!("dropped {message}")).into(), name);
                     self.dropped.add(message, name);
                 }
+                if let Some(objects) = &notices.pruning {
+                    self.pruning.add(objects, name);
+                }
                 for warning in &notices.warnings {
                     self.warnings.add(warning, name);
                 }
@@ -488,6 +493,10 @@ impl Aggregate {
         own.extend(
             view.dependency_problem
                 .map(|it| causes::condition(reasons::INVALID_DEPENDENCIES, "True", "Unsatisfiable", it, now)),
+        );
+        own.extend(
+            self.pruning
+                .notice(reasons::PRUNING, reasons::PRUNING, self.bound, now),
         );
         let is_cleared = |kind: &Value| {
             NOTICES.iter().any(|notice| kind == notice) && own.iter().all(|it| it["type"] != *kind)

@@ -1,7 +1,7 @@
 //! Summarizes a Subscription's conditions for kstatus.
 
 use fleet_api::kstatus::Health;
-use fleet_api::reasons::{APPLIED, AVAILABLE, INVALID_DEPENDENCIES, SCHEDULED_CONDITION};
+use fleet_api::reasons::{APPLIED, AVAILABLE, INVALID_DEPENDENCIES, PRUNING, SCHEDULED_CONDITION};
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -33,6 +33,8 @@ pub(super) fn set(view: &View<'_>, conditions: &mut Vec<Value>, has_failed: bool
             },
             cause,
         )
+    } else if let Some(cause) = find(PRUNING, "True") {
+        (Health::Reconciling, cause)
     } else if let Some(cause) = find(AVAILABLE, "True") {
         (Health::Ready, cause)
     } else {

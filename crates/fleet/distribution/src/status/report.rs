@@ -89,6 +89,8 @@ pub(crate) struct Notices {
     /// The warnings from the cluster's API server, and those about objects that overrides moved.
     pub(super) warnings: Vec<String>,
     pub(super) drift: Option<String>,
+    /// The dropped objects whose deletion has not started.
+    pub(super) pruning: Option<String>,
     /// Whether its deployer has no `helm` binary.
     pub(super) lacks_helm: bool,
     /// Whether a Job that runs for each revision has failed.
@@ -127,6 +129,7 @@ impl Notices {
                 .map(str::to_owned)
                 .collect(),
             drift: message(reasons::DRIFTED).map(|it| machinery::json::text(it).to_owned()),
+            pruning: message(reasons::PRUNING).map(|it| machinery::json::text(it).to_owned()),
             lacks_helm: conditions
                 .iter()
                 .any(|it| it["reason"] == reasons::CHARTS_NOT_EXECUTED),
