@@ -165,6 +165,16 @@ fn a_source_is_not_ready_while_a_deletion_waits_for_its_chart() {
 }
 
 #[test]
+fn a_source_is_not_ready_while_a_deletion_waits_for_an_uninstall() {
+    run_git(100_400, &["remove item-3; rename item-4", "Ready=False Pruning"]);
+}
+
+#[test]
+fn a_swap_is_reverted_while_half_of_it_is_applied() {
+    run_git(100_528, &[": revert", "WaitingForHandover", "force-push: swap"]);
+}
+
+#[test]
 fn an_edited_claim_moves_from_a_source_to_its_dependency() {
     run_git(46, &["is_dependent: true", "with item-4 of app-2", "edit item-4"]);
 }

@@ -11,7 +11,6 @@ use distribution::directories::keep_dropped;
 use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{Verb, held_by};
-use fleet_api::entry::Digest;
 use fleet_api::feed::{Feed, obsolete};
 use fleet_api::resolver::Resolver;
 use fleet_api::retention::{self, SOURCE_PERIOD};
@@ -75,7 +74,7 @@ pub struct Application<'a> {
     source: &'a Value,
     name: SubscriptionName,
     /// The digest of the build that is being applied.
-    rendered_digest: Option<Digest>,
+    rendered_digest: Option<String>,
 }
 
 impl<'a> Application<'a> {
@@ -118,7 +117,7 @@ impl<'a> Application<'a> {
             json!({"ownerReferences": [owner], "annotations": {MANAGED: "true", HEALTH_CHECKS: rules}});
         metadata["annotations"][SOURCE_PERIOD] = json!(retention::period(self.source));
         if let Some(digest) = &self.rendered_digest {
-            metadata["annotations"][RENDERED_DIGEST] = json!(digest.to_string());
+            metadata["annotations"][RENDERED_DIGEST] = json!(digest);
         }
         if let Some(commit) = commit {
             metadata["annotations"][COMMIT] = json!(commit);
@@ -252,7 +251,11 @@ impl<'a> Application<'a> {
             objects = kept;
         }
         let _locked = locks.lock(&[feeds.clone(), objects_of(&live)].concat()).await;
-        self.rendered_digest = Some(directory.digest());
+        self.rendered_digest = Some(match prune {
+            Prune::Yes => directory.digest().to_string(),
+            // With the objects that stay, this is no commit's build.
+            Prune::No => "partial".to_owned(),
+        });
         if let Some(cached) = &mut self.hub.cached {
             cached.objects = feeds.clone().into();
         }
