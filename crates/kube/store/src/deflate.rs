@@ -75,13 +75,19 @@ fn window(dictionary: Option<&Object>, offset: usize) -> Option<&[u8]> {
 }
 
 impl Deflated {
-    /// Compresses an object against one of the same resource and `group`. Returns `None` if that saves less than a
-    /// quarter.
+    /// Compresses an object against one of the same resource and `group`, or of any group while its own is small. Returns
+    /// `None` if that saves less than a quarter.
     pub(crate) fn new(object: &Arc<Object>, group: &str) -> Option<Self> {
         GROUPS.with_borrow_mut(|groups| {
-            let group = groups.get(&object.key.resource, group);
-            let deflated = Self::with_dictionary(&object.json, group.dictionary_for(object));
-            group.written += deflated.as_ref().map_or(object.json.len(), |it| it.streams.len());
+            let resource = &object.key.resource;
+            let own = groups.get(resource, group).dictionary_for(object);
+            let fallback = (own.is_none() && !group.is_empty()).then_some("");
+            let dictionary = own.or_else(|| groups.get(resource, fallback?).dictionary_for(object));
+            let deflated = Self::with_dictionary(&object.json, dictionary);
+            for name in fallback.into_iter().chain([group]) {
+                groups.get(resource, name).written +=
+                    deflated.as_ref().map_or(object.json.len(), |it| it.streams.len());
+            }
             deflated
         })
     }
@@ -174,6 +180,13 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn small_groups_share_a_dictionary() {
+        let all =
+            Vec::from_iter((0..10).map(|it| Deflated::new(&object(0, it, 4_000), &it.to_string()).unwrap()));
+        assert!(all[9].streams.len() < all[0].streams.len() / 5);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub struct Options {
     pub compressed: &'static [&'static str],
     /// Objects with the same value of this label are nearly equal, and are compressed against each other. Default none.
     pub similarity_label: &'static str,
-    /// Nothing is compressed while all objects together are smaller than this. Default 128 MiB.
+    /// Nothing is compressed while all objects together are smaller than this. Default 32 MiB.
     pub compression_threshold_bytes: u64,
     /// A log segment is closed once it has this many bytes. Default 64 MiB.
     pub segment_bytes: u64,
@@ -49,7 +49,7 @@ impl Options {
             history_bytes: 64 << 20,
             compressed: &[],
             similarity_label: "",
-            compression_threshold_bytes: 128 << 20,
+            compression_threshold_bytes: 32 << 20,
             segment_bytes: 64 << 20,
             snapshot_bytes: 64 << 20,
             reserve_bytes: 512 << 10,

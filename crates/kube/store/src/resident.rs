@@ -7,7 +7,7 @@ use storage_api::Object;
 use crate::deflate::Deflated;
 
 /// The minimum size that is worth compressing.
-const MIN_COMPRESSIBLE_BYTES: usize = 1 << 10;
+const MIN_COMPRESSIBLE_BYTES: usize = 768;
 
 #[derive(Debug, Clone)]
 pub(crate) enum InMemoryObject {
