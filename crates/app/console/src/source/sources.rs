@@ -23,6 +23,9 @@ const RECONNECT_INTERVAL: Duration = Duration::from_hours(6);
 /// The pause between two pings of the hub, and how long one may take. Watches do not notice a frozen server.
 const PING: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
 
+/// With more Subscriptions, the overview's caches take too much memory to keep them for nobody.
+const MAX_PRELOADED: usize = 2_000;
+
 /// The console's own identity.
 #[derive(Debug)]
 pub enum HubAccess {
@@ -118,12 +121,29 @@ impl Sources {
 
     /// Drops idle caches, and prepares for the next visitor. Never returns.
     pub(crate) async fn maintain(&self) {
+        let mut preloads = self.preloads;
         loop {
             sleep(IDLE_TIMEOUT / 6).await;
-            if !self.drop_idle().await && self.preloads {
+            if !self.drop_idle().await && preloads {
                 self.preload().await;
             }
+            preloads = preloads && !self.drop_large_preload(MAX_PRELOADED).await;
         }
+    }
+
+    /// Drops a connection that has had no visitor and caches more than `limit` Subscriptions. Returns whether it did.
+    async fn drop_large_preload(&self, limit: usize) -> bool {
+        let own = self.connection.lock().await.as_ref().map(|it| it.own.clone());
+        let Some(own) = own else { return false };
+        own.objects(&SUBSCRIPTIONS, None, "")
+            .await
+            .is_ok_and(|it| it.len() > limit)
+            && self
+                .connection
+                .lock()
+                .await
+                .take_if(|it| it.last_used.is_none())
+                .is_some()
     }
 
     /// Returns whether the connection remains.
@@ -159,6 +179,31 @@ mod tests {
     use testplane::TestPlane;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_fleet_is_cached_only_for_visitors() {
+        let env = testplane::paused_env();
+        let hub = TestPlane::start_hub(&env).await;
+        let subscription = serde_json::json!({
+            "apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind,
+            "metadata": {"name": "web"}, "spec": {"feeds": [], "subscribers": []},
+        });
+        hub.client
+            .create(&SUBSCRIPTIONS, Some("default"), &subscription)
+            .await
+            .unwrap();
+        let sources = Sources::new(
+            HubAccess::Client(hub.client.clone()),
+            placement::Config::default(),
+            true,
+            env,
+        );
+        sources.preload().await;
+        assert!(!sources.drop_large_preload(1).await);
+        assert!(sources.drop_large_preload(0).await);
+        sources.get(None).await.unwrap();
+        assert!(!sources.drop_large_preload(0).await);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn preloads_before_the_first_visit_and_after_the_last() {
