@@ -1,7 +1,10 @@
 //! What an application consists of, as it was written.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
 use fleet_api::annotations::{FEED_PROTECTION, KUBECTL_LAST_APPLIED};
-use fleet_api::apps::{Globalization, MANIFESTS, Manifest, Subscription};
+use fleet_api::apps::{Globalization, MANIFESTS, Subscription};
 use fleet_api::resolver;
 use machinery::json::strings;
 use machinery::meta;
@@ -63,9 +66,9 @@ pub fn delivered(object: &Value) -> Value {
 }
 
 /// Returns the normalized object in a piece, which for a template is its Manifest.
-fn unwrap(piece: Value) -> Value {
+fn unwrap(mut piece: Value) -> Value {
     if meta::kind(&piece) == MANIFESTS.kind && meta::api_version(&piece) == MANIFESTS.api_version() {
-        return normalize(Manifest::view(&piece).template().clone());
+        return normalize(piece["template"].take());
     }
     normalize(piece)
 }
@@ -144,33 +147,54 @@ impl Content {
     }
 
     /// Returns the hash of this content, and its pieces by name. A template is the piece that `version` has for it.
-    pub(super) fn pieces(
-        &self,
+    pub(super) fn pieces<'a>(
+        &'a self,
         subscription: &Value,
-        version: Option<&Version>,
-    ) -> (String, Vec<(String, Value)>) {
+        version: Option<&'a Version>,
+    ) -> (String, Vec<(String, Cow<'a, Value>)>) {
         let (uid, mut pieces) = (meta::uid(subscription), Vec::new());
-        let mut add = |piece: &Value| {
-            let name = version::digest(uid, piece);
-            pieces.push((name.clone(), piece.clone()));
+        let mut add = |piece: Cow<'a, Value>, name: Option<&String>| {
+            let name = name.cloned().unwrap_or_else(|| version::digest(uid, &piece));
+            pieces.push((name.clone(), piece));
             name
         };
-        let mut shared = version.into_iter().flat_map(Version::templates);
-        let templates = Vec::from_iter(self.templates.iter().map(|template| {
-            let piece = shared.next().filter(|(feed, _)| !feed.is_chart());
-            add(piece.map_or(template, |it| it.1))
+        let mut shared = version
+            .into_iter()
+            .flat_map(|it| it.templates().zip(it.template_pieces()));
+        let templates = Vec::from_iter(self.templates.iter().map(|template| match shared.next() {
+            Some(((feed, piece), name)) if !feed.is_chart() => add(Cow::Borrowed(piece), Some(name)),
+            Some(_) | None => add(Cow::Borrowed(template), None),
         }));
-        let [overrides, others] = [&self.overrides, &self.other_overrides]
-            .map(|all| all.as_ref().map(|it| Vec::from_iter(it.iter().map(&mut add))));
+        let [overrides, others] = [&self.overrides, &self.other_overrides].map(|all| {
+            all.as_ref()
+                .map(|it| Vec::from_iter(it.iter().map(|it| add(Cow::Borrowed(it), None))))
+        });
         let index = json!({"feeds": self.feeds, "templates": templates, "overrides": overrides, "otherOverrides": others});
-        (add(&index), pieces)
+        (add(Cow::Owned(index), None), pieces)
     }
 
-    pub(super) fn load(hash: &str, subscription: &Value, secrets: Secrets<'_>) -> Result<Self, LoadError> {
+    /// Takes the pieces that it shares with `version` from there.
+    pub(super) fn load(
+        hash: &str,
+        subscription: &Value,
+        version: Option<&Version>,
+        secrets: Secrets<'_>,
+    ) -> Result<Self, LoadError> {
+        let shared = version
+            .into_iter()
+            .flat_map(|it| it.template_pieces().iter().zip(it.templates()));
+        let shared = BTreeMap::from_iter(shared.map(|(name, (_, piece))| (name.as_str(), piece)));
         let uid = meta::uid(subscription);
-        let mut index = version::unpack(hash, uid, secrets)?;
+        let unpack = |name: &str| {
+            shared
+                .get(name)
+                .copied()
+                .cloned()
+                .map_or_else(|| version::unpack(name, uid, secrets), Ok)
+        };
+        let mut index = unpack(hash)?;
         let [templates, overrides, others] = LISTS.map(|field| {
-            let pieces = strings(&index[field]).map(|it| version::unpack(it, uid, secrets).map(unwrap));
+            let pieces = strings(&index[field]).map(|it| unpack(it).map(unwrap));
             index[field].is_array().then(|| pieces.collect()).transpose()
         });
         Ok(Self {

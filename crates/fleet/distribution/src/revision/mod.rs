@@ -87,8 +87,8 @@ impl Snapshot {
     /// # Errors
     /// A piece of the content is missing or does not match its digest.
     pub fn load(spec: &RevisionSpec, subscription: &Value, secrets: Secrets<'_>) -> Result<Self, LoadError> {
-        let mut content = Content::load(&spec.content, subscription, secrets)?;
         let version = (spec.version.as_ref()).and_then(|it| Version::load(it, subscription, secrets).ok());
+        let mut content = Content::load(&spec.content, subscription, version.as_ref(), secrets)?;
         let charts = version
             .iter()
             .flat_map(Version::templates)

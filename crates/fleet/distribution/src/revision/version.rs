@@ -198,6 +198,11 @@ impl Version {
         self.index.feeds.iter().zip(self.templates.iter().map(|it| &**it))
     }
 
+    /// Returns the names of the pieces of [`Self::templates`].
+    pub(super) fn template_pieces(&self) -> &[String] {
+        &self.index.templates
+    }
+
     pub fn globalizations(&self) -> &[Arc<Value>] {
         &self.globalizations
     }
@@ -342,9 +347,12 @@ pub(crate) fn digest(uid: &str, content: &Value) -> String {
     hash.update(uid);
     hash.update([0]);
     hash.update(content.to_string());
-    let mut name: String = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-    name.truncate(DIGITS);
-    name
+    let prefix = hash
+        .finalize()
+        .into_iter()
+        .take(DIGITS / 2)
+        .fold(0, |all, it| all << 8 | u128::from(it));
+    format!("{prefix:0DIGITS$x}")
 }
 
 pub(crate) fn pack(content: &Value) -> Vec<u8> {
