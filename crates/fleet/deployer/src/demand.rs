@@ -79,6 +79,9 @@ pub(crate) struct Entry {
     pub(crate) period: Option<String>,
     /// The Subscription's objects and releases as feeds. Empty if the placement is `No`.
     pub(crate) objects: Vec<Value>,
+    /// Likewise, the data that an undo must not delete. It may still be on its way from another Subscription.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) undone: Vec<Value>,
 }
 
 /// Whether a Subscription belongs in a member.
@@ -190,6 +193,14 @@ impl Snapshot {
                 .status()
                 .bound_namespaces()
                 .map(str::to_owned);
+            let permitted = |feeds: Vec<Feed>| {
+                let ids = feeds
+                    .iter()
+                    .filter_map(|it| id(object, it))
+                    .map(|it| it.to_json());
+                ids.filter(|it| tenancy.may_hold(meta::namespace(object), &Feed::from_value(it)))
+                    .collect()
+            };
             SubscriptionInfo {
                 uid: meta::uid(object).to_owned(),
                 entry: Entry {
@@ -204,12 +215,8 @@ impl Snapshot {
                     gone_back: retention::undone(object).map(|confirmed| GoneBack { confirmed }),
                     is_changing: !revisions::is_observed(object) || change_set::held_by(object).is_some(),
                     period: retention::period(object).map(str::to_owned),
-                    objects: Feed::all_from_spec(object)
-                        .iter()
-                        .filter_map(|it| id(object, it))
-                        .map(|it| it.to_json())
-                        .filter(|it| tenancy.may_hold(meta::namespace(object), &Feed::from_value(it)))
-                        .collect(),
+                    objects: permitted(Feed::all_from_spec(object)),
+                    undone: permitted(retention::undone_data(object)),
                     ..Entry::default()
                 },
                 deleting: meta::is_deleting(object),
@@ -336,6 +343,7 @@ impl Snapshot {
                 self.add_rollout(&mut entry);
                 if placement == Placement::No {
                     entry.objects.clear();
+                    entry.undone.clear();
                 } else if let Some(objects) = self.directory_objects(info, member) {
                     entry.objects = objects;
                 }

@@ -1,5 +1,6 @@
 //! The desired state of an object in a member, and the marker annotations that the deployer adds to it. Pure.
 
+use distribution::render::base::base_name;
 use fleet_api::entry::Digest;
 use fleet_api::{annotations, labels, secret};
 use k8s_client::ObjectKey;
@@ -16,12 +17,13 @@ use crate::plan::{self, ObjectId};
 const LAST_APPLIED_LIMIT: usize = 200 << 10;
 
 /// The annotations that the deployer writes.
-pub(crate) const MARKERS: [&str; 5] = [
+pub(crate) const MARKERS: [&str; 6] = [
     annotations::OWNED_BY_DESCRIPTION,
     annotations::LAST_APPLIED,
     annotations::APPLIED_HASH,
     annotations::ORIGIN,
     annotations::ADDED_METADATA,
+    annotations::TAKEN_OVER,
 ];
 
 /// Metadata that the API server owns.
@@ -144,8 +146,7 @@ impl Desired {
                 &self.added_to(live).join(","),
             );
         }
-        let owner = plan::owner_annotation(&self.owner);
-        meta::set_annotation(object, annotations::OWNED_BY_DESCRIPTION, &owner);
+        set_owner(object, live.unwrap_or_default(), &self.owner);
         meta::set_annotation(object, annotations::APPLIED_HASH, &self.hash);
         meta::set_annotation(object, annotations::ORIGIN, origin.as_str());
     }
@@ -166,6 +167,24 @@ impl Desired {
         }
         added
     }
+}
+
+/// Names the owner in a configuration or patch for a live object, and notes if that comes from another application.
+pub(crate) fn set_owner(object: &mut Value, live: &Value, owner: &ObjectKey) {
+    meta::set_annotation(
+        object,
+        annotations::OWNED_BY_DESCRIPTION,
+        &plan::owner_annotation(owner),
+    );
+    if is_taken_over(live)
+        || plan::owner(live).is_some_and(|it| base_name(&it.name) != base_name(&owner.name))
+    {
+        meta::set_annotation(object, annotations::TAKEN_OVER, "true");
+    }
+}
+
+pub(crate) fn is_taken_over(live: &Value) -> bool {
+    meta::annotation(live, annotations::TAKEN_OVER).is_some()
 }
 
 /// Returns the metadata that the deployer added to an adopted object, as pairs of `labels` or `annotations` and a key.

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::desired::{self, MARKERS};
 use crate::order::Stage;
-use crate::plan::{self, ObjectId};
+use crate::plan::ObjectId;
 
 /// Where an object in a member came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -349,14 +349,10 @@ pub(crate) fn release_patch(live: &Value, reason: &KeepReason) -> Value {
 }
 
 /// Returns the merge patch that transfers an object to another Description.
-pub(crate) fn hand_over_patch(new_owner: &ObjectKey) -> Value {
+pub(crate) fn hand_over_patch(live: &Value, new_owner: &ObjectKey) -> Value {
     let mut patch =
         json!({"metadata": {"annotations": Value::from_iter(data::RETAINED.map(|key| (key, Value::Null)))}});
-    meta::set_annotation(
-        &mut patch,
-        annotations::OWNED_BY_DESCRIPTION,
-        &plan::owner_annotation(new_owner),
-    );
+    desired::set_owner(&mut patch, live, new_owner);
     patch
 }
 

@@ -277,6 +277,19 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
         Placement::Possible => &mut needs.undecided,
     };
     list.extend(objects.iter().map(|id| (id.clone(), name.clone())));
+    if entry
+        .base
+        .as_ref()
+        .map_or(!has_moved_away, |it| it.name != owner_base)
+    {
+        list.extend(
+            entry
+                .undone
+                .iter()
+                .filter_map(ObjectId::from_json)
+                .map(|id| (id, name.clone())),
+        );
+    }
     // Overrides may rename its objects, so their names are only known once it is rendered.
     let belongs_to_base = |it: &Arc<Value>| base_name(meta::name(it)) == base.map(|it| it.name.as_str());
     if has_overrides && !(base.is_some() && state.descriptions.iter().any(belongs_to_base)) {

@@ -228,7 +228,7 @@ impl Removal<'_> {
                 return Ok(remaining.map_or(RemovalResult::Deleted, RemovalResult::Pending));
             }
             Disposal::HandOver(new_owner) => (
-                disposal::hand_over_patch(&new_owner),
+                disposal::hand_over_patch(&live, &new_owner),
                 RemovalResult::HandedOver(new_owner),
             ),
             Disposal::Release(reason) => {

@@ -11,7 +11,8 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::clusters::{ManagedCluster, RetainedData};
-use crate::feed::Feed;
+use crate::feed::{Feed, obsolete};
+use crate::resolver::Resolver;
 
 /// In `ManagedCluster.status.features`: the agent retains data.
 pub const FEATURE: &str = "retain-data";
@@ -96,6 +97,19 @@ pub fn deadline(live: &Value) -> Option<Timestamp> {
 /// Returns the feeds whose deletion the user confirmed, if a Subscription's content comes from an undo.
 pub fn undone(subscription: &Value) -> Option<Vec<Feed>> {
     meta::annotation(subscription, UNDONE).map(|it| serde_json::from_str(it).unwrap_or_default())
+}
+
+/// After an undo, returns the feeds of all revisions that may hold data, except those whose deletion the user has confirmed.
+/// One that it still lists may have left a cluster's directory.
+pub fn undone_data(subscription: &Value) -> Vec<Feed> {
+    let Some(confirmed) = undone(subscription) else {
+        return Vec::new();
+    };
+    let applied = Resolver::new(subscription).applied();
+    let kept = obsolete(&applied, &confirmed).into_iter();
+    kept.filter(|it| crate::data::may_hold_data(it))
+        .cloned()
+        .collect()
 }
 
 /// Returns the data that a ManagedCluster reports.

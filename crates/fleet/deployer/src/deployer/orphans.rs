@@ -41,7 +41,7 @@ pub(super) struct Orphans {
 struct State {
     /// Keyed by the owning Description.
     objects: BTreeMap<ObjectKey, BTreeSet<ObjectId>>,
-    /// The objects that were handed to a Description since its last reconcile started.
+    /// The objects that a Description's next reconcile must check, whatever the running one forgets.
     received: BTreeMap<ObjectKey, Vec<ObjectId>>,
     /// The UIDs of finalized Descriptions that left no objects behind.
     released: BTreeSet<String>,
@@ -121,6 +121,11 @@ impl Orphans {
     /// then forgets it, so it is recorded again for the next one.
     pub(super) fn receive(&self, key: &ObjectKey, id: &ObjectId) {
         self.remember(key, std::slice::from_ref(id));
+        self.check_again(key, id);
+    }
+
+    /// Makes an object a suspect in the next reconcile of a Description.
+    pub(super) fn check_again(&self, key: &ObjectKey, id: &ObjectId) {
         self.lock()
             .received
             .entry(key.clone())

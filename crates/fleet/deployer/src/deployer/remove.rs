@@ -82,7 +82,11 @@ impl Deployer {
                     record_kept(format!("{id} is not deleted: {reason}"));
                 }
                 // A newer state of this Description has it again, and may be replaced before it is reconciled.
-                RemovalResult::HandedOver(owner) if owner == *key => removed.deferred.push(id),
+                RemovalResult::HandedOver(owner) if owner == *key => {
+                    // A release may also still have its HelmRelease, whose deletion no event reports here.
+                    removed.polls_hub |= release::is_release(&id);
+                    removed.deferred.push(id);
+                }
                 RemovalResult::HandedOver(_) => {}
                 RemovalResult::Held(subscription) => {
                     record_kept(format!(
@@ -180,6 +184,15 @@ impl Deployer {
             return Ok(Outcome::Done);
         }
         let desired = Some(plan::desired_ids(description)).filter(|_| !meta::is_deleting(description));
+        // The Description may drop a release after its HelmRelease is gone, or before that has claimed it.
+        for id in self
+            .orphans
+            .get(key)
+            .iter()
+            .filter(|id| desired.iter().flatten().any(|it| it.is_same_object(id)))
+        {
+            self.orphans.check_again(key, id);
+        }
         self.unpark_wanted(key, desired.iter().flatten());
         let candidates = self.removal_candidates(key, description).await?;
         let is_held = candidates.held;

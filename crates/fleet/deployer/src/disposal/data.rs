@@ -75,13 +75,15 @@ pub(crate) fn decide(live: &Value, data: &Data, holder: &Holder, needs: &Needs, 
     };
     let is_revocable = needs.rollback.is_some() && deadline.is_none();
     let may_operate = needs.has_held_operand && Stage::for_object(&id) < Stage::CustomResources;
-    if is_data && is_newest() || is_revocable && (is_data || may_operate) {
+    let is_behind = needs.rollback.is_some() || needs.gone_back.is_some();
+    // It ran before the version that failed, and its earlier application no longer has it.
+    let has_moved = is_behind && !is_purged && crate::desired::is_taken_over(live);
+    if (is_data || has_moved) && is_newest() || is_revocable && (is_data || may_operate) {
         return Disposal::Hold(needs.subscription.clone());
     }
     let managed = Vec::from_iter(data.contents.iter().filter(|it| plan::owner(it).is_some()));
     if let Some(until) = deadline {
         // What a chart renders is unknown until it is deployed.
-        let is_behind = needs.rollback.is_some() || needs.gone_back.is_some();
         let may_return =
             needs.installing.is_some() || is_behind && needs.newest.iter().any(release::is_release);
         let is_due =

@@ -266,6 +266,30 @@ fn a_rollout_deletes_data_only_once_it_is_complete() {
 }
 
 #[test]
+fn a_rollback_keeps_what_the_failed_version_has_taken_over() {
+    for (earlier, is_in_newest, expected) in [
+        ("b-yyyyy-generic", true, "hold"),
+        ("b-yyyyy-generic", false, "delete"),
+        (OWNER, true, "delete"),
+    ] {
+        let (mut hub, mut live) = (running(Some("1"), &json!({})), created("Service", "shop", "web"));
+        for owner in [earlier, OWNER, OWNER] {
+            live = merged(
+                live.clone(),
+                &disposal::hand_over_patch(&live, &ObjectKey::new("ns", owner)),
+            );
+        }
+        hub.subscriptions[0]["spec"]["feeds"] =
+            Value::from_iter(is_in_newest.then(|| ObjectId::from_object(&live).to_json()));
+        hub.rollouts.push(
+            json!({"metadata": {"namespace": "default", "name": "a"}, "spec": {"subscription": "a"},
+            "status": {"phase": "RolledBack", "stableVersion": "1"}}),
+        );
+        assert_eq!(hub.decide(&live), expected, "{earlier} {is_in_newest}");
+    }
+}
+
+#[test]
 fn an_undo_deletes_only_confirmed_data_and_retention_applies_to_that() {
     let confirmed = json!([ObjectId::from_object(&pvc()).to_feed()]).to_string();
     for (annotations, expected) in [
@@ -283,6 +307,25 @@ fn an_undo_deletes_only_confirmed_data_and_retention_applies_to_that() {
             expected,
             "{annotations}"
         );
+    }
+}
+
+#[test]
+fn data_that_moves_to_a_subscription_survives_an_undo_of_that_one() {
+    let applied = r#"[["v1","PersistentVolumeClaim","shop","data"],["v1","ConfigMap","shop","conf"]]"#;
+    let confirmed = json!([ObjectId::from_object(&pvc()).to_feed()]).to_string();
+    for (env, undone, expected) in [
+        ("b", Some("[]"), "hold"),
+        ("b", None, "delete"),
+        ("b", Some(&*confirmed), "delete"),
+        ("x", Some("[]"), "delete"),
+    ] {
+        let annotations =
+            json!({retention::UNDONE: undone, fleet_api::annotations::APPLIED_OBJECTS: applied});
+        let changes = json!({"metadata": {"annotations": annotations}, "spec": {"feeds": []}});
+        let hub = Hub::new(&[subscription("b", env, &changes)]);
+        assert_eq!(hub.decide(&pvc()), expected, "{env} {undone:?}");
+        assert_eq!(hub.decide(&created("ConfigMap", "shop", "conf")), "delete");
     }
 }
 

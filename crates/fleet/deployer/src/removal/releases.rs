@@ -34,7 +34,7 @@ impl Removal<'_> {
             Disposal::Hold(subscription) => return Ok(RemovalResult::Held(subscription)),
             Disposal::Wait(blocker) => return Ok(RemovalResult::Waiting(blocker)),
             Disposal::HandOver(new_owner) => (
-                disposal::hand_over_patch(&new_owner),
+                disposal::hand_over_patch(&live, &new_owner),
                 RemovalResult::HandedOver(new_owner),
             ),
             Disposal::Release(reason) => {

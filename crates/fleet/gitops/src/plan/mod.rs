@@ -37,6 +37,8 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) has_dependents: bool,
     /// The objects that its Subscription delivers now.
     pub(crate) delivered: Vec<Feed>,
+    /// The data that an undo has left in the clusters, and that an apply deletes unless it has it.
+    pub(crate) undone: Vec<Feed>,
     /// [`Fact::Content`].
     pub(crate) content: Option<Content>,
     /// [`Fact::Commit`].
@@ -204,6 +206,7 @@ impl<'a> Snapshot<'a> {
             dependencies: Vec::new(),
             has_dependents: false,
             delivered: Vec::new(),
+            undone: Vec::new(),
             content: None,
             commit: None,
             parents: Vec::new(),
@@ -250,8 +253,9 @@ impl<'a> Snapshot<'a> {
         let Some(feeds) = &self.feeds else {
             return Step::Gather(Fact::Feeds);
         };
+        let present = [&self.delivered[..], &self.undone].concat();
         let (dropped, gained) = (
-            difference(&self.delivered, &feeds.everywhere),
+            difference(&present, &feeds.everywhere),
             difference(&feeds.anywhere, &self.delivered),
         );
         if dropped.is_empty() {

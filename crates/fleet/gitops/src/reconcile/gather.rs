@@ -98,6 +98,7 @@ impl<'a> Pass<'a> {
                 .collect(),
             has_dependents: reconciler.source_index.has(&SourceKey::DependsOn(key.clone())),
             delivered: reconciler.delivered(key),
+            undone: fleet_api::retention::undone_data(&subscription.unwrap_or_default()),
             ..Snapshot::new(source, target)
         }
     }
