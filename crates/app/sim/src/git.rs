@@ -219,7 +219,10 @@ impl<'a> Git<'a> {
         let layout = &self.author.layout;
         for (name, _) in layout.apps.iter().filter(|it| !it.1.is_child) {
             let source = layout.source(name);
-            if self.sources().iter().any(|it| meta::name(it) == name) {
+            if let Some(live) = self.sources().iter().find(|it| meta::name(it) == name) {
+                if live["spec"]["path"] != source["spec"]["path"] {
+                    self.record(|it| it.repointed.extend([name.clone()]));
+                }
                 self.run.patch(&SOURCES, DEFAULT, name, &source).await?;
                 continue;
             }

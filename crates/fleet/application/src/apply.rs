@@ -116,8 +116,12 @@ pub(crate) async fn apply_from(
     let (planned, mut seen) = (plan.writes(owner.as_ref(), options.prune), plan.seen());
     let is_recorded = |it: &Value| Name::current(it).is_some() && change_set::held_by(it).is_none();
     let mut recorder = Recorder::default();
-    if !planned.changes.is_empty() || owner.as_ref().is_some_and(|it| !is_recorded(it)) {
+    let is_change = !planned.changes.is_empty() || owner.as_ref().is_some_and(|it| !is_recorded(it));
+    // A Source repeats an apply that was interrupted, perhaps after its last write and before its request.
+    if is_change || origin.commit_id.is_some() {
         recorder = Recorder::new(hub, owner.as_ref(), &subscriptions, &planned.changes, origin).await;
+    }
+    if is_change {
         recorder.record_before(hub, &subscriptions, &seen).await;
     }
     let mut hold = Held::begin(hub, &subscriptions, &planned).await?;

@@ -24,6 +24,8 @@ const SERVICE_RESOURCES: [ApiResource; 3] = [
 /// How long to wait for the Payload cache. A hub set up by an earlier version may not serve the kind.
 const PAYLOADS_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
+const MANY_MANIFESTS: usize = 4_000;
+
 /// The client and the caches.
 pub(crate) struct Shared {
     pub(crate) client: Client,
@@ -148,18 +150,16 @@ fn informer_options(resource: &ApiResource, config: &Config) -> CacheOptions {
         "subscriptions" => project_subscription,
         _ => project,
     };
-    // There is one of each for every application in every cluster, or for every revision.
-    let is_packed = [
-        fleet_api::apps::BASES,
-        fleet_api::apps::DESCRIPTIONS,
-        fleet_api::apps::HELM_RELEASES,
-        fleet_api::revisions::REVISIONS,
-        kubernetes::SECRETS,
-    ]
-    .contains(resource);
+    let pack_from = match &*resource.plural {
+        // There is one of each for every application in every cluster, or for every revision.
+        "bases" | "descriptions" | "helmreleases" | "subscriptionrevisions" | "secrets" => Some(0),
+        // These are read for each cluster, so decoding them pays only on a large hub.
+        "manifests" => Some(MANY_MANIFESTS),
+        _ => None,
+    };
     CacheOptions {
         project,
-        is_packed,
+        pack_from,
         ..selected
     }
 }

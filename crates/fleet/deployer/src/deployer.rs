@@ -140,7 +140,7 @@ impl Deployer {
                 meta::ensure_metadata(&mut it).remove("managedFields");
                 it
             },
-            is_packed: true,
+            pack_from: Some(0),
             ..k8s_client::CacheOptions::namespace(config.namespace.clone())
         };
         let descriptions = Cache::start(config.hub.clone(), apps::DESCRIPTIONS, options);

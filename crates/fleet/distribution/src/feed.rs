@@ -54,29 +54,48 @@ pub(crate) fn blocker(feed: &Feed, template: Option<&Value>) -> Option<Blocker> 
 }
 
 /// An index of Manifests and HelmCharts by feed. The caller updates it from the events of both informers.
-#[derive(Debug, Default)]
-pub struct FeedIndex {
+#[derive(Debug)]
+pub struct FeedIndex<T = Arc<Value>> {
     /// If a feed has several shared templates, which should not happen, the first by namespace and name wins.
-    templates: BTreeMap<Feed, Templates>,
+    templates: BTreeMap<Feed, Templates<T>>,
     /// The templates in private slots.
-    private: Templates,
+    private: Templates<T>,
 }
 
 /// By slot, namespace and name.
-type Templates = BTreeMap<(Slot, String, String), Arc<Value>>;
+type Templates<T> = BTreeMap<(Slot, String, String), T>;
+
+impl<T> Default for FeedIndex<T> {
+    fn default() -> Self {
+        Self {
+            templates: BTreeMap::new(),
+            private: BTreeMap::new(),
+        }
+    }
+}
 
 impl FeedIndex {
     /// Adds or updates a template.
     pub fn insert(&mut self, object: &Arc<Value>) {
+        self.insert_as(object, Arc::clone(object));
+    }
+
+    /// Returns a chart's archive, if it is stored with these feeds.
+    pub fn archive<'a>(&self, feeds: impl Iterator<Item = &'a Feed>, digest: &Digest) -> Option<Vec<u8>> {
+        let templates = feeds.flat_map(|it| self.all(it));
+        Chunks::of_archive(templates.map(|it| Manifest::view(it).template()), digest)?.join()
+    }
+}
+
+impl<T: Clone> FeedIndex<T> {
+    /// Adds or updates a template, for which lookups return `handle`.
+    pub fn insert_as(&mut self, object: &Value, handle: T) {
         if let Some(feed) = Feed::from_template(object) {
             let key = object_key(object);
             if key.0.is_private() {
-                self.private.insert(key.clone(), Arc::clone(object));
+                self.private.insert(key.clone(), handle.clone());
             }
-            self.templates
-                .entry(feed)
-                .or_default()
-                .insert(key, Arc::clone(object));
+            self.templates.entry(feed).or_default().insert(key, handle);
         }
     }
 
@@ -95,37 +114,31 @@ impl FeedIndex {
     }
 
     /// Returns a feed's shared template.
-    pub fn shared(&self, feed: &Feed) -> Option<&Arc<Value>> {
+    pub fn shared(&self, feed: &Feed) -> Option<&T> {
         self.in_slot(feed, Slot::Shared)
     }
 
     /// Returns the template that a Subscription reads for a feed.
-    pub fn get(&self, subscription: &Value, feed: &Feed) -> Option<&Arc<Value>> {
+    pub fn get(&self, subscription: &Value, feed: &Feed) -> Option<&T> {
         self.in_slot(feed, Resolver::new(subscription).slot(feed))
     }
 
-    pub fn in_slot(&self, feed: &Feed, slot: Slot) -> Option<&Arc<Value>> {
+    pub fn in_slot(&self, feed: &Feed, slot: Slot) -> Option<&T> {
         with_slot(self.of_feed(feed)?, slot).next()
     }
 
     /// Returns a feed's templates in all slots.
-    pub fn all(&self, feed: &Feed) -> impl Iterator<Item = &Arc<Value>> + use<'_> {
+    pub fn all(&self, feed: &Feed) -> impl Iterator<Item = &T> + use<'_, T> {
         self.of_feed(feed).into_iter().flat_map(Templates::values)
     }
 
     /// Returns the templates in a Subscription's private slots, whether or not it reads them.
-    pub fn private_to(&self, subscription: &Value) -> impl Iterator<Item = &Arc<Value>> + use<'_> {
+    pub fn private_to(&self, subscription: &Value) -> impl Iterator<Item = &T> + use<'_, T> {
         with_slot(&self.private, Slot::Private(meta::namespaced_name(subscription)))
     }
 
-    /// Returns a chart's archive, if it is stored with these feeds.
-    pub fn archive<'a>(&self, feeds: impl Iterator<Item = &'a Feed>, digest: &Digest) -> Option<Vec<u8>> {
-        let templates = feeds.flat_map(|it| self.all(it));
-        Chunks::of_archive(templates.map(|it| Manifest::view(it).template()), digest)?.join()
-    }
-
     /// A chart's API version is ignored.
-    fn of_feed(&self, feed: &Feed) -> Option<&Templates> {
+    fn of_feed(&self, feed: &Feed) -> Option<&Templates<T>> {
         if !feed.is_chart() {
             return self.templates.get(feed);
         }
@@ -136,7 +149,7 @@ impl FeedIndex {
     }
 }
 
-fn with_slot(templates: &Templates, slot: Slot) -> impl Iterator<Item = &Arc<Value>> {
+fn with_slot<T>(templates: &Templates<T>, slot: Slot) -> impl Iterator<Item = &T> {
     let rest = templates.range((slot.clone(), String::new(), String::new())..);
     rest.take_while(move |(key, _)| key.0 == slot).map(|it| it.1)
 }

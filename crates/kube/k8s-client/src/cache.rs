@@ -28,7 +28,7 @@ pub use changes::{Change, Changes};
 use changes::{OldAndNew, PendingChanges};
 pub use options::CacheOptions;
 use packed::Packer;
-pub(crate) use packed::StoredObject;
+pub use packed::StoredObject;
 use reflector::{MemoryUsage, Reflector};
 
 use crate::client::Client;
@@ -204,6 +204,7 @@ struct EntryBuilder<T> {
     transform: Arc<Transform<T>>,
     /// Set if objects are stored in a compact encoding.
     packer: Option<Arc<Packer<T>>>,
+    pack_from: usize,
     has_size_limit: bool,
 }
 
@@ -218,7 +219,8 @@ impl<T> Clone for EntryBuilder<T> {
 }
 
 impl<T> EntryBuilder<T> {
-    fn entry(&self, mut object: Value) -> Entry<T> {
+    /// `count` is the number of objects that the cache has so far.
+    fn entry(&self, mut object: Value, count: usize) -> Entry<T> {
         crate::page::prune(&mut object, self.omit);
         let revision = parse_revision(&object);
         let object = (self.project)(object);
@@ -228,7 +230,7 @@ impl<T> EntryBuilder<T> {
             0
         };
         let object = Arc::new((self.transform)(object));
-        let object = match &self.packer {
+        let object = match self.packer.as_ref().filter(|_| count >= self.pack_from) {
             Some(packer) => packer.pack(&object),
             None => StoredObject::Plain(object),
         };
@@ -283,7 +285,7 @@ impl<T> fmt::Debug for Cache<T> {
 impl Cache {
     /// Starts a cache on the current runtime.
     pub fn start(client: Client, resource: ApiResource, options: CacheOptions) -> Self {
-        let packer = options.is_packed.then(|| Packer::shared(&resource));
+        let packer = options.pack_from.map(|_| Packer::shared(&resource));
         Self::spawn(client, resource, options, Arc::new(|object| object), packer)
     }
 
@@ -324,6 +326,7 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
             project: options.project,
             transform,
             packer,
+            pack_from: options.pack_from.unwrap_or_default(),
             has_size_limit: client.read_limits().total_bytes < usize::MAX,
         };
         let reflector = Reflector {
@@ -473,7 +476,8 @@ impl<T: PartialEq + Send + Sync + 'static> Cache<T> {
         let new = parse_revision(&object);
         let is_newer = |cached: Option<u64>| cached.is_some() && cached < new;
         if is_newer(self.store.revision(&key)) {
-            self.store.apply(key, self.builder.entry(object), is_newer);
+            self.store
+                .apply(key, self.builder.entry(object, self.count()), is_newer);
         }
     }
 }

@@ -30,7 +30,7 @@ mod watch;
 #[cfg(test)]
 mod fake;
 
-pub use cache::{Cache, CacheOptions, Change, Changes};
+pub use cache::{Cache, CacheOptions, Change, Changes, StoredObject};
 pub use client::{Client, ListResult, ReadLimits};
 pub use elect::{Elector, ElectorConfig, Leadership};
 pub use error::{BoxError, Error};

@@ -25,7 +25,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long to wait for a created pod to appear in the cache. One that is deleted immediately never does.
 const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A pass visits every object, so a large cluster collects changes between two.
-const PAUSE_PER_100_OBJECTS: Duration = Duration::from_millis(15);
+const PAUSE_PER_100_OBJECTS: Duration = Duration::from_millis(40);
 /// The resync interval when there are no events.
 const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 

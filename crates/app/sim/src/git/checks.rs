@@ -36,6 +36,8 @@ pub(crate) struct Round {
     /// The labels that each cluster has had, oldest first.
     pub(super) sides: BTreeMap<String, Vec<&'static str>>,
     pub(super) undone: BTreeSet<String>,
+    /// The Sources that were given a new `spec.path` before the commit that has it.
+    pub(super) repointed: BTreeSet<String>,
     /// The Sources that were synced by force, or deleted while another was waiting. They hand nothing over.
     pub(super) forced: BTreeSet<String>,
 }
@@ -75,8 +77,10 @@ impl Round {
     /// Returns whether a Source can build every commit that has it, with any `spec.path` that it has had.
     fn always_builds(&self, source: &str) -> bool {
         let apps = Vec::from_iter(self.commits.iter().filter_map(|it| it.layout.apps.get(source)));
-        apps.iter()
-            .all(|it| it.flaw != Some(Flaw::Syntax) && it.directory == apps[0].directory)
+        !self.repointed.contains(source)
+            && apps
+                .iter()
+                .all(|it| it.flaw != Some(Flaw::Syntax) && it.directory == apps[0].directory)
     }
 
     /// Returns the objects that must keep their UIDs: those that every commit gives their cluster, through any Source.

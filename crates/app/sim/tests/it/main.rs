@@ -175,6 +175,27 @@ fn a_swap_is_reverted_while_half_of_it_is_applied() {
 }
 
 #[test]
+fn a_source_is_not_ready_before_a_removal_has_reached_its_clusters() {
+    run_git(200_441, &["remove item-4", "PowerLoss"]);
+    run_git(200_471, &["remove item-3", "controllers died"]);
+    run_git(201_479, &["rename item-4", "paused"]);
+}
+
+#[test]
+fn data_that_an_undo_has_left_moves_to_a_source_that_does_not_build() {
+    run_git(
+        201_424,
+        &["undo of base: done", "swap item-7", "break app-2: Syntax"],
+    );
+}
+
+#[test]
+fn a_renamed_release_is_uninstalled_and_blocks_nothing() {
+    run_git(201_609, &["move item-4", "rename item-4"]);
+    run_git(201_629, &["rename item-5", "PowerLoss"]);
+}
+
+#[test]
 fn an_edited_claim_moves_from_a_source_to_its_dependency() {
     run_git(46, &["is_dependent: true", "with item-4 of app-2", "edit item-4"]);
 }

@@ -138,10 +138,12 @@ impl Deployer {
         if is_rendered {
             plan.actions.splice(..0, effective.actions);
         }
+        let awaits_informer = base::adds_or_removes(&plan, &descriptions);
         let outcome = self
             .write_descriptions(&object, reader, &descriptions, plan)
             .await;
-        if let Some(subscription) = reader.filter(|_| !matches!(outcome, Outcome::Retry)) {
+        if let Some(subscription) = reader.filter(|_| !awaits_informer && !matches!(outcome, Outcome::Retry))
+        {
             let content = is_rendered.then(|| super::status::content_id(source.version(), &templates));
             self.finish_rendering(&object, subscription, content);
         }
@@ -187,7 +189,7 @@ impl Deployer {
                     .templates()
                     .get(subscription, feed)
                     .filter(|_| is_dropped())
-                    .cloned()
+                    .map(k8s_client::StoredObject::get)
             })
         }
     }

@@ -13,7 +13,7 @@ use fleet_api::entry::Digest;
 use fleet_api::overrides::{OVERRIDES, Override};
 use fleet_api::rollouts::Rollout;
 use fleet_api::{annotations, apps, entry, kubernetes, labels, rollouts};
-use k8s_client::{Changes, ObjectKey};
+use k8s_client::{Changes, ObjectKey, StoredObject};
 use machinery::meta;
 use serde_json::Value;
 
@@ -50,7 +50,7 @@ pub(crate) struct Indexes {
     /// SubscriptionRevisions, by their Subscription's UID.
     pub(crate) records: Index,
 
-    templates: FeedIndex,
+    templates: FeedIndex<StoredObject<Value>>,
     manifests: Changes,
     charts: Changes,
 }
@@ -124,14 +124,14 @@ impl Indexes {
     }
 
     /// Returns the up-to-date index of Manifests and HelmCharts.
-    pub(crate) fn templates(&mut self) -> &FeedIndex {
+    pub(crate) fn templates(&mut self) -> &FeedIndex<StoredObject<Value>> {
         for changes in [&mut self.manifests, &mut self.charts] {
-            while let Some(change) = changes.try_next() {
-                if let Some(old) = &change.old {
-                    self.templates.remove(old);
+            while let Some((_, [old, new])) = changes.pop() {
+                if let Some(old) = old {
+                    self.templates.remove(&old.get());
                 }
-                if let Some(new) = &change.new {
-                    self.templates.insert(new);
+                if let Some(new) = new {
+                    self.templates.insert_as(&new.get(), new);
                 }
             }
         }
@@ -150,6 +150,12 @@ impl Indexes {
     /// Returns whether any Subscription has recorded a change set as complete.
     pub(crate) fn was_complete(&self, set: &str) -> bool {
         self.subscriptions.has(&IndexKey::ChangeSet(set.to_owned()))
+    }
+
+    /// Returns whether any template or override is part of a change set. A command's hold is only on Subscriptions.
+    pub(crate) fn has_feeds_in_sets(&self) -> bool {
+        let [_, others @ ..] = &self.change_sets;
+        others.iter().any(|it| !it.is_empty())
     }
 
     /// The Localizations and Globalizations of a feed that are part of a change set.
@@ -227,7 +233,7 @@ impl Indexes {
     ) -> Vec<(Feed, Option<Arc<Value>>)> {
         let templates = self.templates();
         let with_template = |feed: Feed| {
-            let template = templates.get(subscription, &feed).cloned();
+            let template = templates.get(subscription, &feed).map(StoredObject::get);
             (feed, template)
         };
         feeds.into_iter().map(with_template).collect()

@@ -17,7 +17,7 @@ use fleet_api::resolver::{Resolver, Slot};
 use fleet_api::{apps, clusters, kubernetes, labels, reasons};
 use jiff::Timestamp;
 use k8s_client::controller::FailedAction;
-use k8s_client::{ObjectKey, Outcome};
+use k8s_client::{ObjectKey, Outcome, StoredObject};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 
@@ -121,10 +121,13 @@ impl Deployer {
             plan.actions
                 .extend(retention::plan_default(object, self.retain_data.as_deref()));
         } else if bases.is_empty() && Resolver::new(object).owns_any() {
-            plan.actions.splice(
-                ..0,
-                copy::delete_all(self.indexes().templates().private_to(object)),
+            let copies = Vec::from_iter(
+                self.indexes()
+                    .templates()
+                    .private_to(object)
+                    .map(StoredObject::get),
             );
+            plan.actions.splice(..0, copy::delete_all(copies.iter()));
         }
         (plan, is_retained.get())
     }
@@ -365,7 +368,7 @@ impl Deployer {
             return Outcome::Done;
         };
         let feed = apps::Globalization::view(&object).target();
-        let template = self.indexes().templates().shared(&feed).cloned();
+        let template = self.indexes().templates().shared(&feed).map(StoredObject::get);
         let plan = policy::plan(&policy::View {
             policy: &object,
             template: template.as_deref(),

@@ -144,9 +144,11 @@ impl Deployer {
     pub(super) fn change_set_state(&self, subscription: &Value) -> ChangeSetState {
         let mut indexes = self.indexes();
         let mut related = indexes.overrides_of(subscription);
-        for feed in Feed::all_from_spec(subscription) {
-            related.extend(indexes.templates().get(subscription, &feed).cloned());
-            related.extend(indexes.policies_in_sets(&feed));
+        if indexes.has_feeds_in_sets() {
+            for (feed, template) in indexes.templates_of(subscription) {
+                related.extend(template);
+                related.extend(indexes.policies_in_sets(&feed));
+            }
         }
         let indexes = std::cell::RefCell::new(indexes);
         change_set::state(

@@ -243,6 +243,14 @@ pub fn add_health_checks(plan: &mut Plan, subscription: &Value) {
     }
 }
 
+/// Returns whether a plan creates or deletes one of a Base's several Descriptions. Until the informer shows that, the others
+/// would pass for all, so the Base counts as rendered only after the reconcile that the watch event starts.
+pub fn adds_or_removes(plan: &Plan, descriptions: &[Arc<Value>]) -> bool {
+    let is_either = |it: &&Action| matches!(it, Action::Create { resource, .. } | Action::Delete { resource, .. } if *resource == apps::DESCRIPTIONS);
+    let count = plan.actions.iter().filter(is_either).count();
+    count > 0 && count + descriptions.len() > 1
+}
+
 /// Returns the only Description that a plan writes, as it will be stored, if the Base needs no reconcile after that.
 pub fn final_description(
     plan: &Plan,
@@ -257,7 +265,7 @@ pub fn final_description(
         Action::Event { .. } => false,
     });
     let written = Arc::new(match (writes.next()?, writes.next(), &plan.next) {
-        (Action::Create { object, .. }, None, Next::Done) => object.clone(),
+        (Action::Create { object, .. }, None, Next::Done) if descriptions.is_empty() => object.clone(),
         (Action::Patch { target, patch, .. }, None, Next::Done) => {
             let mut object = Value::clone(descriptions.iter().find(|it| meta::name(it) == target.name)?);
             machinery::patch::merge_patch(&mut object, patch);

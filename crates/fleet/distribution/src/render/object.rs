@@ -20,7 +20,7 @@ use crate::overrides::{self, Applied, OverrideError, Overrides};
 /// The capacity of a [`RenderCache`], in bytes of JSON.
 const CACHE_BYTES: usize = 32 << 20;
 /// About what a cached object takes besides its JSON.
-const OVERHEAD_BYTES: usize = 1 << 10;
+const OVERHEAD_BYTES: usize = 2_500;
 
 /// An object with its overrides applied, and what packing needs of it.
 #[derive(Debug)]

@@ -179,6 +179,8 @@ impl Reconciler {
 
     pub(crate) fn update_status_soon(&self, key: ObjectKey) {
         if self.signals.locked().contains_key(&key) {
+            self.queue
+                .add_after(Job::RevokeReady(key.clone()), 2 * STATUS_DELAY);
             self.queue.add_after(Job::Reconcile(key), STATUS_DELAY);
         }
     }

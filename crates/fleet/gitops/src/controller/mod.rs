@@ -46,6 +46,8 @@ pub(crate) enum Job {
     Resync(ObjectKey),
     /// A timer that queues a reconcile once the edits of the Source's application have paused.
     Debounce(ObjectKey),
+    /// Reports an unhealthy application, if the reconcile has not got to that.
+    RevokeReady(ObjectKey),
 }
 
 /// What Sources are looked up by.
@@ -117,6 +119,7 @@ pub(crate) fn run(
         let work = |job| match job {
             Job::Reconcile(key) => reconciler.reconcile(key).boxed(),
             Job::Debounce(key) => ready(reconciler.debounce(key)).boxed(),
+            Job::RevokeReady(key) => reconciler.revoke_ready(key).boxed(),
             Job::Resync(key) => {
                 reconciler.queue.add_to_backlog(Job::Reconcile(key));
                 ready(Outcome::Done).boxed()
@@ -148,7 +151,7 @@ impl Reconciler {
             SOURCES,
             CacheOptions {
                 project,
-                is_packed: true,
+                pack_from: Some(0),
                 ..CacheOptions::default()
             },
         );

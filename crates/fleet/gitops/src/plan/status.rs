@@ -114,6 +114,35 @@ fn health<'a>(object: &'a Value, subscription: &Value) -> (Health, Option<&'a Va
     }
 }
 
+/// Returns the worst [`health`] of a Subscription and its Rollouts.
+fn delivery<'a>(subscription: &'a Value, rollouts: &'a [Arc<Value>]) -> (Health, Option<&'a Value>) {
+    let worse = |a, b| std::cmp::max_by_key(a, b, |it: &(Health, Option<_>)| (it.0, it.1.is_some()));
+    rollouts
+        .iter()
+        .map(|it| health(it, subscription))
+        .fold(health(subscription, subscription), worse)
+}
+
+/// Returns the write for a Source that is still Ready although its application is not, because its reconcile waits for a
+/// slow repository.
+pub(crate) fn revoke_ready(
+    source: &Value,
+    subscription: &Value,
+    rollouts: &[Arc<Value>],
+    now: Timestamp,
+) -> Option<Action> {
+    let (view, (health, cause)) = (Source::view(source), delivery(subscription, rollouts));
+    let cause = cause.filter(|_| Health::of(source) == Health::Ready && !view.targets_hub())?;
+    let mut conditions = view.status().conditions().as_slice().to_vec();
+    health.set(&mut conditions, cause, meta::generation(source), now);
+    Some(Action::Patch {
+        resource: SOURCES,
+        target: ObjectTarget::from_object(source),
+        subresource: Some("status"),
+        patch: json!({"metadata": {"resourceVersion": meta::resource_version(source)}, "status": {"conditions": conditions}}),
+    })
+}
+
 /// What a Source's status is computed from.
 pub(crate) struct Report<'a> {
     pub(crate) source: &'a Value,
@@ -177,13 +206,7 @@ impl Report<'_> {
     /// Returns the health, and the condition that explains it.
     fn ready(&self, synced: &Value) -> (Health, Value) {
         let progressing = json!({"reason": "Progressing", "message": self.applied_message()});
-        let delivery = self.subscription.and_then(|subscription| {
-            let all = [subscription]
-                .into_iter()
-                .chain(self.rollouts.iter().map(|it| &**it));
-            all.map(|it| health(it, subscription))
-                .max_by_key(|it| (it.0, it.1.is_some()))
-        });
+        let delivery = self.subscription.map(|it| delivery(it, self.rollouts));
         let (health, cause) = match (self.unsynced.map(|it| it.reason), delivery) {
             (None, _) if Source::view(self.source).targets_hub() => (Health::Ready, synced),
             (None, Some((Health::Ready, _))) => (Health::Ready, synced),

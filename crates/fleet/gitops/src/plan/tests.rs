@@ -272,3 +272,32 @@ fn a_status_replaces_the_last_and_only_an_unrelated_commit_has_no_event() {
         );
     }
 }
+
+#[test]
+fn only_an_unhealthy_application_revokes_ready() {
+    let with = |kind: &str, ready: &str| {
+        let condition = json!({"type": "Ready", "status": ready, "reason": kind});
+        json!({"kind": kind, "metadata": {"generation": 1}, "status": {"observedGeneration": 1, "conditions": [condition]}})
+    };
+    for (source, subscription, rollout, expected) in [
+        ("True", "True", "True", None),
+        ("True", "False", "True", Some("Subscription")),
+        ("True", "True", "False", Some("Rollout")),
+        ("False", "False", "True", None),
+    ] {
+        let rollouts = [Arc::new(with("Rollout", rollout))];
+        let write = status::revoke_ready(
+            &with("Source", source),
+            &with("Subscription", subscription),
+            &rollouts,
+            jiff::Timestamp::UNIX_EPOCH,
+        );
+        let ready = write.map(|it| {
+            let machinery::reconcile::Action::Patch { patch, .. } = it else {
+                panic!("{it:?}")
+            };
+            ["status", "reason"].map(|field| patch["status"]["conditions"][0][field].clone())
+        });
+        assert_eq!(ready, expected.map(|it| [json!("False"), json!(it)]));
+    }
+}

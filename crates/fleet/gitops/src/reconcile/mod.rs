@@ -86,6 +86,16 @@ fn newest_revision(subscription: Option<&Value>) -> Option<u64> {
 }
 
 impl Reconciler {
+    pub(crate) async fn revoke_ready(&self, key: ObjectKey) -> Outcome {
+        let (rollouts, now) = (self.rollouts.find(&key), self.context.env().now());
+        let objects = self.sources.get_key(&key).zip(self.subscriptions.get_key(&key));
+        let write = objects.and_then(|it| plan::status::revoke_ready(&it.0, &it.1, &rollouts, now));
+        self.context
+            .execute(Plan::from_iter(write))
+            .await
+            .map_or(Outcome::Retry, |_| Outcome::Done)
+    }
+
     pub(crate) async fn reconcile(&self, key: ObjectKey) -> Outcome {
         let state = self.states.locked().remove(&key);
         let Some(source) = self.sources.get_key(&key) else {

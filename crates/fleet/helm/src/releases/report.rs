@@ -221,7 +221,9 @@ impl Controller<'_> {
             };
             entries.push((entry, record.map(|it| it.workloads.clone()).unwrap_or_default()));
         }
-        for release in owned.iter().filter(|it| meta::is_deleting(it)) {
+        // The hub deletes a dropped HelmRelease a moment later, or after a pause.
+        let is_dropped = |it: &Value| status::charts(description).all(|(_, name)| name != meta::name(it));
+        for release in owned.iter().filter(|it| meta::is_deleting(it) || is_dropped(it)) {
             let state = record(release)
                 .map(|it| it.state.clone())
                 .filter(|it| *it != State::Deployed);
@@ -234,7 +236,11 @@ impl Controller<'_> {
                         .release_name()
                         .unwrap_or(meta::name(release))
                 ),
-                state: state.unwrap_or(State::Running(helm_plan::command::Operation::Uninstall)),
+                state: if meta::is_deleting(release) {
+                    state.unwrap_or(State::Running(helm_plan::command::Operation::Uninstall))
+                } else {
+                    State::Waiting("not uninstalled yet".to_owned())
+                },
                 workloads: Vec::new(),
                 drift: Vec::new(),
                 warnings: Vec::new(),

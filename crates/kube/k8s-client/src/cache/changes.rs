@@ -112,7 +112,8 @@ impl<T> Changes<T> {
         Some(Change { key, old, new })
     }
 
-    pub(crate) fn pop(&mut self) -> Option<(ObjectKey, OldAndNew<T>)> {
+    /// Like [`Self::try_next`], but does not decode the old and the new state.
+    pub fn pop(&mut self) -> Option<(ObjectKey, OldAndNew<T>)> {
         self.pending.changes.locked().pop_first()
     }
 }

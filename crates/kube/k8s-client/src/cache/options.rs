@@ -15,9 +15,9 @@ pub struct CacheOptions {
     pub omit: &'static [&'static str],
     /// Reduces an object to the fields that readers need.
     pub project: fn(Value) -> Value,
-    /// Stores equal parts of objects once, also across the caches of a resource, and decodes objects on read. Meant for
-    /// kinds with very many objects. Ignored if the cache has a transform.
-    pub is_packed: bool,
+    /// From this number of objects on, stores their equal parts once, also across the caches of a resource, and decodes them
+    /// on read. Meant for kinds with very many objects. Ignored if the cache has a transform.
+    pub pack_from: Option<usize>,
 }
 
 impl Default for CacheOptions {
@@ -28,7 +28,7 @@ impl Default for CacheOptions {
             field_selector: String::new(),
             omit: &[],
             project: no_projection,
-            is_packed: false,
+            pack_from: None,
         }
     }
 }
@@ -48,7 +48,7 @@ impl CacheOptions {
             field_selector,
             omit,
             project,
-            is_packed: _,
+            pack_from: _,
         } = self;
         *namespace == other.namespace
             && *label_selector == other.label_selector

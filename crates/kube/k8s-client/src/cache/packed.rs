@@ -1,6 +1,7 @@
 //! Keeps cached objects as [tokens](super::interner), and builds their JSON trees on demand.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 
 use clock::MutexExt as _;
@@ -12,13 +13,14 @@ use super::interner::{Interner, Token};
 /// The size of the recently used objects that stay decoded in memory, in bytes of JSON.
 const RECENT_BYTES: usize = 1 << 20;
 
-/// One cached version of an object.
-pub(crate) enum StoredObject<T> {
+/// One cached version of an object. Holding it keeps no decoded JSON of a packed one alive.
+#[derive(Debug)]
+pub enum StoredObject<T> {
     Plain(Arc<T>),
     Packed(Arc<Packed<T>>),
 }
 
-pub(crate) struct Packed<T> {
+pub struct Packed<T> {
     token: Token,
     /// The approximate size of its JSON.
     bytes: usize,
@@ -87,7 +89,7 @@ impl<T> Packer<T> {
 }
 
 impl<T> StoredObject<T> {
-    pub(crate) fn get(&self) -> Arc<T> {
+    pub fn get(&self) -> Arc<T> {
         let Packed {
             token,
             bytes,
@@ -105,6 +107,12 @@ impl<T> StoredObject<T> {
             packer.keep_decoded(&decoded, *bytes);
             decoded
         })
+    }
+}
+
+impl<T> fmt::Debug for Packed<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Packed").field(&self.token).finish()
     }
 }
 

@@ -207,7 +207,13 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
     /// Replaces all objects and returns the resource version to watch from.
     async fn list(&self) -> Result<String, Error> {
         let (namespace, options) = (self.options.namespace.as_deref(), self.list_options());
-        let entry = |object: Value| (ObjectKey::from_object(&object), self.builder.entry(object));
+        let count = AtomicUsize::new(0);
+        let entry = |object: Value| {
+            (
+                ObjectKey::from_object(&object),
+                self.builder.entry(object, count.fetch_add(1, Ordering::Relaxed)),
+            )
+        };
         let (entries, resource_version) = self
             .client
             .list_mapped(&self.resource, namespace, &options, entry)
@@ -314,7 +320,8 @@ impl<T: PartialEq + Send + Sync + 'static> Reflector<T> {
                 {
                     return Ok(());
                 }
-                let entry = self.builder.entry(object);
+                let count = self.store.objects.read_locked().len();
+                let entry = self.builder.entry(object, count);
                 let (event_revision, size) = (entry.revision, entry.size);
                 match self
                     .store

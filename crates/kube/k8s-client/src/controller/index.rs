@@ -134,6 +134,10 @@ impl<K: Ord, V: Clone> Index<K, V> {
             .collect()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.synced_state().objects.is_empty()
+    }
+
     pub fn has(&self, key: &K) -> bool {
         self.synced_state().objects.contains_key(key)
     }

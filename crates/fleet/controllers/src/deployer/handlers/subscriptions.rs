@@ -134,6 +134,9 @@ impl Deployer {
     fn on_feeds(&self, change: &Change) {
         let (subscription, key) = (change.object(), &change.key);
         let has_other_slots = differs(change, |it| Resolver::new(it).slots());
+        if !has_other_slots && !changed(change, &["/spec/feeds"]) && !meta::is_deleting(subscription) {
+            return;
+        }
         let feeds =
             |state: &Option<Arc<Value>>| state.as_deref().map(Feed::all_from_spec).unwrap_or_default();
         let (old, new) = (feeds(&change.old), feeds(&change.new));
@@ -160,6 +163,7 @@ impl Deployer {
         let mut indexes = self.indexes();
         let templates = indexes.templates();
         for template in affected.into_iter().flat_map(|it| templates.all(it)) {
+            let template = &template.get();
             self.enqueue_template_status(template, template_status::delay(subscription));
             self.queue.add(template_job(template));
         }
