@@ -188,10 +188,8 @@ mod tests {
             "apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind,
             "metadata": {"name": "web"}, "spec": {"feeds": [], "subscribers": []},
         });
-        hub.client
-            .create(&SUBSCRIPTIONS, Some("default"), &subscription)
-            .await
-            .unwrap();
+        hub.create_namespaces(&["shop"]).await;
+        hub.create(&SUBSCRIPTIONS, Some("shop"), &subscription).await;
         let sources = Sources::new(
             HubAccess::Client(hub.client.clone()),
             placement::Config::default(),
