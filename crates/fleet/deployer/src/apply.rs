@@ -105,7 +105,7 @@ impl Applier {
         let is_visible = |view: &Value| {
             teams::of(description).is_none() || plan::owner(view).as_ref() == Some(&desired.owner)
         };
-        let cached = self.watches.get(id).flatten().filter(|it| is_visible(it));
+        let cached = self.watches.current(id).filter(|it| is_visible(it));
         let is_done = match cached {
             Some(view) if foreign::removal(desired, &view, description).is_some() => false,
             Some(view) if self.skips_write(desired, &view, exists, &mut result) => true,

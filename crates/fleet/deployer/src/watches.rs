@@ -41,6 +41,11 @@ struct Watched {
     _stop: DropGuard,
 }
 
+fn precedes(object: &Value, resource_version: Option<&String>) -> bool {
+    let number = |it: &str| it.parse::<u64>().ok();
+    number(meta::resource_version(object)) < resource_version.and_then(|it| number(it))
+}
+
 impl Watches {
     /// Creates an empty set of watches that adds the owners of changed objects to `queue`.
     pub(crate) fn new(member: Client, queue: Queue<ObjectKey>) -> Self {
@@ -124,7 +129,12 @@ impl Watches {
                     .into_iter()
                     .flatten()
                     .filter_map(|object| plan::owner(object));
-                let (owners, version) = (BTreeSet::from_iter(owners), own.locked().remove(&change.key));
+                let (owners, mut own) = (BTreeSet::from_iter(owners), own.locked());
+                let is_earlier = change
+                    .new
+                    .as_ref()
+                    .is_some_and(|it| precedes(it, own.get(&change.key)));
+                let version = if is_earlier { None } else { own.remove(&change.key) };
                 if owners.len() == 1
                     && version.is_some()
                     && version.as_deref() == change.new.as_deref().map(meta::resource_version)
@@ -166,6 +176,16 @@ impl Watches {
         let watched = self.watched.locked();
         let cache = &watched.get(&id.kind)?.cache;
         cache.is_ready().then(|| cache.get_key(&id.key))
+    }
+
+    /// Returns the cached object, unless the watch has yet to deliver the deployer's last write of it, for any Description.
+    pub(crate) fn current(&self, id: &ObjectId) -> Option<Arc<Value>> {
+        let view = self.get(id)??;
+        let is_stale = precedes(
+            &view,
+            self.watched.locked().get(&id.kind)?.written.locked().get(&id.key),
+        );
+        (!is_stale).then_some(view)
     }
 
     /// Returns the number of times the watch of an object's kind has listed, or `None` if it has not synced.

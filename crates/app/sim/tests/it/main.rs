@@ -196,6 +196,19 @@ fn a_renamed_release_is_uninstalled_and_blocks_nothing() {
 }
 
 #[test]
+fn an_object_moves_back_while_the_watch_of_its_cluster_lags() {
+    run_git(
+        300_161,
+        &["move item-5 from app-2 to base", "agent died", "force-push"],
+    );
+}
+
+#[test]
+fn an_edited_chart_moves_into_one_of_several_directories() {
+    run_git(300_343, &["move item-3 to the new Source", "edit item-3"]);
+}
+
+#[test]
 fn an_edited_claim_moves_from_a_source_to_its_dependency() {
     run_git(46, &["is_dependent: true", "with item-4 of app-2", "edit item-4"]);
 }

@@ -249,8 +249,18 @@ impl Application<'_> {
         }
         let everywhere = all.values().flatten().count();
         let confinement = Confinement::read(&self.hub, Some(&self.name)).await?;
-        let hub = crate::subscription::for_recipients(&self.hub, Some(&self.subscription_args(None)), &[])
-            .for_command(&applied::subscriptions(&self.hub, Some(&self.name)).await?);
+        let mut hub =
+            crate::subscription::for_recipients(&self.hub, Some(&self.subscription_args(None)), &[]);
+        if let Some(cached) = &mut hub.cached {
+            cached.objects = checked
+                .0
+                .iter()
+                .flatten()
+                .map(|it| Feed::from_object(&it.object))
+                .collect();
+        }
+        let subscriptions = applied::subscriptions(&hub, Some(&self.name)).await?;
+        let hub = hub.for_command(&subscriptions);
         let others = checked
             .0
             .iter()

@@ -320,7 +320,7 @@ impl Deployer {
         let view = self
             .applier
             .watches
-            .get(id)?
+            .current(id)
             .filter(|_| !id.is("", "Namespace") && !finished::runs_once(id))
             .filter(|it| super::retention::stamp_patch(id, it, description).is_none())?;
         let is_verified = self.records().get(key)?.get(id)?.is_verified(entry, &view);
