@@ -22,9 +22,10 @@ use machinery::meta;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use super::fixtures::NAMESPACE;
 use super::fleet::{SIDE, side};
 use super::handover::{hub_object, in_namespace};
-use super::scenario::{NAMESPACE, Run};
+use super::run::Run;
 use super::trace::Trace;
 use super::world::{
     Change, DESCRIPTIONS, HUB, MANIFESTS, REVISIONS, SECRETS, SUBSCRIPTIONS, World, deployment, key_of, owner,

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::fault::Fault;
 use super::fleet::{CONTROLLERS, SIDE, side};
-use super::scenario::Run;
+use super::run::Run;
 use super::trace::Trace;
 use super::transport::KillPoint;
 use super::world::{self, HUB, World};

@@ -23,8 +23,9 @@ use storage_api::Key;
 use tokio::task::JoinSet;
 
 use super::applications::subscription_name;
+use super::fixtures::{NAMESPACE, templates};
 use super::handover::{hub_object, in_namespace};
-use super::scenario::{NAMESPACE, Run, error_text, templates};
+use super::run::{Run, error_text};
 use super::trace::Trace;
 use super::world::{CLAIMS, DESCRIPTIONS, HUB, NAMESPACES, World, deployment, key_of};
 use super::{SimConfig, helm, invariants};

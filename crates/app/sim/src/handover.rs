@@ -16,9 +16,10 @@ use serde_json::{Value, json};
 use storage_api::{Key, Resource};
 use tokio::task::JoinSet;
 
+use super::fixtures::{NAME, NAMESPACE, feed, namespace, shadow, templates};
 use super::fleet::{REMOTE_LATENCY, SIDE, bootstrap_token, side};
 use super::link::Link;
-use super::scenario::{NAME, NAMESPACE, Run, feed, namespace, shadow, templates};
+use super::run::Run;
 use super::trace::Trace;
 use super::world::{HUB, SECRETS, SUBSCRIPTIONS, World, deployment, key_of};
 use super::{SimConfig, helm, invariants};

@@ -15,7 +15,7 @@ use k8s_client::{Client, DeleteOptions, ListOptions, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use super::scenario::error_text;
+use super::run::error_text;
 
 /// The chart's name.
 pub(crate) const CHART: &str = "store";

@@ -21,6 +21,7 @@
 mod applications;
 mod cluster;
 mod fault;
+mod fixtures;
 mod fleet;
 mod git;
 mod going_back;
@@ -33,6 +34,7 @@ mod paired_edits;
 mod pause;
 mod payloads;
 mod recorded;
+mod run;
 mod scenario;
 mod teams;
 mod trace;

@@ -13,9 +13,10 @@ use machinery::meta;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use super::fixtures::{feed, shadow, templates};
 use super::fleet::{SIDE, side};
 use super::handover::hub_object;
-use super::scenario::{Run, error_text, feed, shadow, templates};
+use super::run::{Run, error_text};
 use super::trace::Trace;
 use super::world::{BASES, Change, DEPLOYMENTS, DESCRIPTIONS, HUB, World, deployment};
 use super::{SimConfig, invariants};

@@ -12,9 +12,8 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::SimConfig;
-use super::scenario::{
-    NAME, NAMESPACE, Run, Strategy, error_text, namespace, shadow, subscription, templates,
-};
+use super::fixtures::{NAME, NAMESPACE, Strategy, namespace, shadow, subscription, templates};
+use super::run::{Run, error_text};
 use super::trace::Trace;
 use super::transport::KillPoint;
 

@@ -17,8 +17,9 @@ use machinery::meta;
 use serde_json::{Value, json};
 use storage_api::Key;
 
+use super::fixtures::{feed, shadow, templates};
 use super::handover::hub_object;
-use super::scenario::{Run, error_text, feed, shadow, templates};
+use super::run::{Run, error_text};
 use super::trace::Trace;
 use super::world::{DEPLOYMENTS, DESCRIPTIONS, HUB, SECRETS, World, deployment};
 use super::{SimConfig, helm, invariants};

@@ -14,9 +14,10 @@ use storage_api::{Key, Resource};
 
 use super::SimConfig;
 use super::cluster::CrashKind;
+use super::fixtures::{NAME, NAMESPACE, feed, namespace, shadow};
 use super::handover::hub_object;
 use super::invariants;
-use super::scenario::{NAME, NAMESPACE, Run, feed, namespace, shadow};
+use super::run::Run;
 use super::trace::Trace;
 use super::world::{BASES, Change, DESCRIPTIONS, HUB, PAYLOADS, SUBSCRIPTIONS, World, key_of};
 

@@ -11,9 +11,10 @@ use fleet_api::{apps, clusters};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use super::fixtures::{feed, shadow};
 use super::fleet::{SIDE, side};
 use super::handover::{hub_object, in_namespace};
-use super::scenario::{Run, feed, shadow};
+use super::run::Run;
 use super::trace::Trace;
 use super::world::{World, deployment, key_of};
 use super::{SimConfig, helm, invariants};

@@ -21,9 +21,9 @@ use storage_api::Key;
 
 use super::layout::{Flaw, Layout, ROOT};
 use super::server::Commit;
+use crate::fixtures::NAMESPACE;
 use crate::going_back::checks::RETAINED_UNTIL;
 use crate::helm::VERSION;
-use crate::scenario::NAMESPACE;
 use crate::world::{CLAIMS, Change, HUB, SECRETS, SOURCES, SUBSCRIPTIONS, World, deployment, owner};
 
 /// What users have done since the fleet last converged.

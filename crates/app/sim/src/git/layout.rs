@@ -9,10 +9,10 @@ use machinery::meta;
 use serde_json::{Value, json};
 use storage_api::Key;
 
+use crate::fixtures::{NAMESPACE, templates};
 use crate::fleet::{SIDE, side};
 use crate::handover::{hub_object, in_namespace};
 use crate::helm;
-use crate::scenario::{NAMESPACE, templates};
 use crate::world::key_of;
 
 /// The Source with `target: hub`, and its directory.
