@@ -108,6 +108,9 @@ pub struct RevisionSpec {
     /// For a Source, the commits since the last revision that touched its files, newest first, at most 20.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub commits: Vec<Commit>,
+    /// For a Source, the remotes that it was built from, each with the commit or digest that it resolved to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remotes: Vec<String>,
     /// The objects that differ from the revision before, such as `changed Deployment shop/web (nginx:1.29)`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<String>,
@@ -144,6 +147,7 @@ impl RevisionSpec {
             commit: self.commit.clone(),
             commit_id: self.commit_id.clone(),
             commits: self.commits.clone(),
+            remotes: self.remotes.clone(),
         }
     }
 }
@@ -195,6 +199,8 @@ pub struct Origin {
     pub commit: Option<String>,
     pub commit_id: Option<String>,
     pub commits: Vec<Commit>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remotes: Vec<String>,
 }
 
 /// Asks the controllers to record a Subscription's content at once, as soon as their caches have a command's writes.

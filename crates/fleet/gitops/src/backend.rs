@@ -1,4 +1,4 @@
-//! All that the controller does outside the hub: listing, fetching and building. The simulation has its own [`Backend`].
+//! Lists, fetches and builds a Source's repository. The simulation has its own [`Backend`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,9 +8,8 @@ use fleet_api::sources::{Spec, Transport};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use helm::Helm;
-use serde_json::Value;
 
-use crate::build::{Build, build};
+use crate::build::{Build, Context, Problems, Settings, build};
 use crate::fetch::commits::Logged;
 use crate::fetch::credentials::Credentials;
 use crate::fetch::refs::{Refs, Target};
@@ -66,7 +65,15 @@ pub trait Backend: fmt::Debug + Send + Sync {
     ) -> Response<'a, Vec<Logged>>;
 
     /// Builds a Source's directory.
-    fn build<'a>(&'a self, tree: &'a Arc<Tree>, source: &'a Value) -> Response<'a, Build>;
+    fn build<'a>(
+        &'a self,
+        tree: &'a Arc<Tree>,
+        settings: &'a Settings,
+        context: &'a Context,
+    ) -> BoxFuture<'a, Result<Build, Problems>>;
+
+    /// Returns the Helm that builds use.
+    fn helm(&self) -> Helm;
 }
 
 /// The backend that uses `git`, OCI registries, `kustomize` and `helm`.
@@ -111,7 +118,16 @@ impl Backend for Tools {
         git::log(remote, target, since).boxed()
     }
 
-    fn build<'a>(&'a self, tree: &'a Arc<Tree>, source: &'a Value) -> Response<'a, Build> {
-        build(tree, source, &self.helm).boxed()
+    fn helm(&self) -> Helm {
+        self.helm.clone()
+    }
+
+    fn build<'a>(
+        &'a self,
+        tree: &'a Arc<Tree>,
+        settings: &'a Settings,
+        context: &'a Context,
+    ) -> BoxFuture<'a, Result<Build, Problems>> {
+        build(tree, settings, context).boxed()
     }
 }

@@ -10,6 +10,7 @@ mod controller;
 mod fetch;
 mod plan;
 mod reconcile;
+mod remotes;
 mod tool;
 mod webhook;
 
@@ -18,7 +19,6 @@ use std::sync::{Arc, Mutex};
 
 use clock::{Env, MutexExt as _};
 use futures::future::BoxFuture;
-use k8s_client::controller::Context;
 use k8s_client::{Cache, Client};
 use machinery::ApiResource;
 use tokio::net::TcpListener;
@@ -26,7 +26,7 @@ use tokio::net::TcpListener;
 pub use crate::backend::{Backend, Checkout, Remote, Response, Tools};
 pub use crate::build::pack::{Chart, Packed};
 pub use crate::build::working_copy::{render_checkout, sibling_feeds};
-pub use crate::build::{Build, build};
+pub use crate::build::{Build, Context, Problems, Settings, build};
 pub use crate::fetch::commits::Logged;
 pub use crate::fetch::refs::{Refs, Target};
 pub use crate::fetch::tree::Tree;
@@ -57,7 +57,11 @@ pub struct Sources {
 }
 
 impl controllers::Extension for Sources {
-    fn lead(&self, context: &Context, informer: &dyn Fn(&ApiResource) -> Cache) -> BoxFuture<'static, ()> {
+    fn lead(
+        &self,
+        context: &k8s_client::controller::Context,
+        informer: &dyn Fn(&ApiResource) -> Cache,
+    ) -> BoxFuture<'static, ()> {
         controller::run(context, informer, self)
     }
 

@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::{MutexExt as _, SplitMix};
-use gitops::{Backend, Build, Checkout, Logged, Refs, Remote, Response, Target, Tree};
-use serde_json::Value;
+use futures::future::BoxFuture;
+use gitops::{
+    Backend, Build, Checkout, Context, Logged, Problems, Refs, Remote, Response, Settings, Target, Tree,
+};
 use tokio::time::Instant;
 
 use super::layout::Layout;
@@ -174,11 +176,20 @@ impl Backend for Server {
         self.respond(|_| Ok(Vec::new()))
     }
 
-    fn build<'a>(&'a self, tree: &'a Arc<Tree>, source: &'a Value) -> Response<'a, Build> {
+    fn helm(&self) -> ::helm::Helm {
+        crate::helm::helm()
+    }
+
+    fn build<'a>(
+        &'a self,
+        tree: &'a Arc<Tree>,
+        settings: &'a Settings,
+        context: &'a Context,
+    ) -> BoxFuture<'a, Result<Build, Problems>> {
         Box::pin(async move {
             self.delay().await;
             let stale = self.0.locked().stale.as_deref().map(Commit::tree).transpose()?;
-            gitops::build(stale.as_ref().unwrap_or(tree), source, &crate::helm::helm()).await
+            gitops::build(stale.as_ref().unwrap_or(tree), settings, context).await
         })
     }
 }

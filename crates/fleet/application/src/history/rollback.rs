@@ -76,6 +76,7 @@ impl Rollback<'_> {
         let origin = Origin {
             restored: Some(target.number),
             commit: target.commit.clone(),
+            remotes: target.remotes.clone(),
             ..Origin::default()
         };
 

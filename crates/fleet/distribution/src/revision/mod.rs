@@ -145,6 +145,7 @@ fn new_spec(
         commit,
         commit_id,
         commits,
+        remotes,
     } = origin.clone();
     RevisionSpec {
         subscription: meta::name(subscription).to_owned(),
@@ -157,6 +158,7 @@ fn new_spec(
         commit,
         commit_id,
         commits,
+        remotes,
         changes,
     }
 }

@@ -91,9 +91,27 @@ pub struct Spec<'a> {
     pub path: &'a str,
     pub interval: Duration,
     pub insecure: bool,
+    /// Whether `git` follows redirects. Those of a remote must be checked against `spec.remotes` first.
+    pub follows_redirects: bool,
 }
 
 impl<'a> Spec<'a> {
+    /// Validates the URL of another repository that a Source's files name.
+    ///
+    /// # Errors
+    /// If it could not be a Source's URL.
+    pub fn remote(url: &'a str, insecure: bool) -> Result<Self, String> {
+        Ok(Self {
+            url,
+            transport: transport(url)?,
+            reference: "",
+            path: "",
+            interval: Duration::ZERO,
+            insecure,
+            follows_redirects: false,
+        })
+    }
+
     /// Validates a Source.
     ///
     /// # Errors
@@ -122,12 +140,24 @@ impl<'a> Spec<'a> {
         for (field, secret) in [
             ("secretRef", spec.secret_ref()),
             ("webhookSecretRef", spec.webhook_secret_ref()),
+            ("decryption.secretRef", spec.decryption().secret_ref()),
+            ("verify.secretRef", spec.verify().secret_ref()),
         ] {
             if secret.is_present()
                 && let Err(problem) = names::is_dns1123_subdomain(secret.name())
             {
-                return Err(invalid(field, &problem.to_string()));
+                return Err(format!("spec.{field}: {}: {problem}", secret.json()));
             }
+        }
+        for (index, prefix) in spec.remotes().iter().enumerate() {
+            self::transport(&format!("{}/", prefix.trim_end_matches('/')))
+                .and_then(|_| {
+                    let is_plain = !prefix.is_empty() && !prefix.contains('*');
+                    is_plain
+                        .then_some(())
+                        .ok_or("must be the start of a URL, without wildcards")
+                })
+                .map_err(|problem| format!("spec.remotes[{index}]: {problem}"))?;
         }
         if !Source::view(source).targets_hub() {
             LabelSelector::from_value(spec.cluster_selector())
@@ -144,6 +174,7 @@ impl<'a> Spec<'a> {
             path: path.trim_matches('/'),
             interval: interval.unsigned_abs(),
             insecure: spec.insecure() == Some(true),
+            follows_redirects: true,
         })
     }
 }

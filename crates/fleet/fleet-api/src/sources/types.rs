@@ -72,6 +72,18 @@ pub struct SourceSpec {
     /// The namespace of objects that name none. Defaults to the Source's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_namespace: Option<String>,
+    /// The URL prefixes that a build may fetch besides `url`: remote bases and files, charts, submodules and key services.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remotes: Vec<String>,
+    /// Decrypts the files that are encrypted with SOPS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decryption: Option<Decryption>,
+    /// Delivers only signed commits and tags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify: Option<Verification>,
+    /// How charts are delivered. Defaults to `release`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chart_mode: Option<ChartMode>,
     /// How often to check for a new revision, from `1s` to `24h`. Defaults to `1m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval: Option<String>,
@@ -107,6 +119,34 @@ pub enum SourceTarget {
     /// To the hub. They are Sources and Teams.
     #[serde(rename = "hub")]
     Hub,
+}
+
+/// How a Source delivers charts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+pub enum ChartMode {
+    /// As a Helm release in each cluster.
+    #[serde(rename = "release")]
+    Release,
+    /// As the objects of `helm template`, without a release.
+    #[serde(rename = "objects")]
+    Objects,
+}
+
+/// How a Source decrypts.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct Decryption {
+    /// The Secret with the private keys, under the keys that Flux uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_ref: Option<SecretName>,
+}
+
+/// Whose signatures a Source accepts.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct Verification {
+    /// The Secret with SSH signers or OpenPGP public keys.
+    pub secret_ref: SecretName,
 }
 
 impl SourceView<'_> {
@@ -155,6 +195,9 @@ pub struct SourceStatus {
     /// The revision that waits for another Source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<Pending>,
+    /// The problems of the newest commit, if it has several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
     /// The value of the annotation `apps.tombolo.io/fetch` that was last handled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_handled_fetch: Option<String>,
@@ -204,6 +247,9 @@ pub struct Revision {
     pub rendered_digest: String,
     /// A digest of the templates and Overrides as they were applied.
     pub content_digest: String,
+    /// The remotes that it was built from, each with the commit or digest that it resolved to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remotes: Vec<String>,
     /// What the Source does differently from the tool that the directory was written for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,

@@ -8,8 +8,6 @@ use fleet_api::apps::{HELM_CHARTS, HelmChart};
 use fleet_api::chart_archive::Archives;
 use fleet_api::feed::Feed;
 use fleet_api::overrides::{Override, is_override};
-use fleet_api::sources::Source;
-use machinery::meta;
 use serde_json::{Value, json};
 
 use super::inputs::{Inputs, SETTINGS_FILE, UNREAD_SETTINGS, matches, settings_files};
@@ -69,7 +67,7 @@ impl<'a> Charts<'a> {
         {
             let chart = json!({
                 "apiVersion": HELM_CHARTS.api_version(), "kind": HELM_CHARTS.kind,
-                "metadata": {"namespace": meta::namespace(reader.source), "name": meta::name(reader.source)},
+                "metadata": {"namespace": reader.settings.namespace, "name": reader.settings.name},
                 "spec": {"targetNamespace": charts.default_namespace()},
             });
             charts.local.insert(objects.len(), directory.clone());
@@ -89,11 +87,7 @@ impl<'a> Charts<'a> {
     }
 
     fn default_namespace(&self) -> &str {
-        let source = self.reader.source;
-        Source::view(source)
-            .spec()
-            .default_namespace()
-            .unwrap_or(meta::namespace(source))
+        self.reader.settings.default_namespace()
     }
 
     /// Returns the directory of the file in which `text` was written. Of a kustomization's output that is not known, so

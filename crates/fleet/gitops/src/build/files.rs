@@ -1,79 +1,38 @@
-//! A build's only access to the repository. It confines paths to the repository, and records what was read, so that a
-//! commit that changes none of that needs no build.
+//! A build's only access to a repository. It confines paths to the repository, mounts submodules, and records what was read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use clock::MutexExt as _;
-use fleet_api::entry::Digest;
 
-use super::{MAX_BYTES, too_large};
+use super::foreign::Definitions;
+use super::read_set::{Access, Extent, ReadSet, definitions};
+use super::{MAX_BYTES, is_manifest, too_large};
 use crate::fetch::tree::{Entry, Tree};
+use crate::remotes::{Remotes, submodule_url};
 
 /// As in Linux.
 const MAX_LINKS: usize = 40;
+const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1";
 
-/// How much of an entry a build depends on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Extent {
-    /// Whether it exists, its type, and a link's target.
-    Type,
-    /// Also a file's bytes, or the names in a directory.
-    Content,
-    /// The content of everything below it.
-    Subtree,
-}
-
-type Access = (Box<Path>, Extent);
-
-fn entries<'a>(tree: &'a Tree, (path, extent): &'a Access) -> impl Iterator<Item = (&'a Path, &'a Entry)> {
-    tree.subtree(path)
-        .take(if *extent == Extent::Subtree { usize::MAX } else { 1 })
-}
-
-/// What a build has read from a commit, including the files that it looked for and did not find.
-#[derive(Debug)]
-pub(crate) struct ReadSet {
-    accesses: Box<[Access]>,
-    digest: Digest,
-}
-
-impl ReadSet {
-    /// Returns whether the build would read the same from another commit.
-    pub(crate) fn is_unchanged_in(&self, tree: &Tree) -> bool {
-        digest(&self.accesses, tree) == self.digest
-    }
-}
-
-fn digest(accesses: &[Access], tree: &Tree) -> Digest {
-    let mut encoded = tree.tools.clone().into_bytes();
-    let mut push =
-        |tag: u8, bytes: &[u8]| encoded.extend([&[tag], &bytes.len().to_le_bytes()[..], bytes].concat());
-    for access in accesses {
-        push(b'a', b"");
-        for (_, entry) in entries(tree, access) {
-            let has_content = access.1 != Extent::Type;
-            match entry {
-                Entry::Link(target) => push(b'l', target.as_os_str().as_encoded_bytes()),
-                Entry::File { digest, .. } => push(b'f', if has_content { digest } else { b"" }),
-                Entry::Directory(names) if has_content => {
-                    push(b'd', names.join("/".as_ref()).as_encoded_bytes())
-                }
-                Entry::Directory(_) => push(b'd', b""),
-            }
-        }
-    }
-    Digest::from_bytes(&encoded)
+/// A repository or one of its submodules.
+#[derive(Clone)]
+struct Mount {
+    root: PathBuf,
+    url: String,
+    tree: Arc<Tree>,
 }
 
 #[derive(Default)]
 struct Log {
     all: BTreeSet<Access>,
-    unextracted: Vec<Access>,
+    mounts: BTreeMap<PathBuf, Mount>,
+    /// Why an allowed submodule could not be fetched. Its files must not count as absent.
+    unreachable: Option<String>,
     is_volatile: bool,
 }
 
@@ -84,17 +43,41 @@ pub(crate) struct Files {
     pub(crate) root: PathBuf,
     /// The files and directories of a working copy that a commit would not have.
     pub(crate) uncommitted: Arc<[PathBuf]>,
+    pub(crate) remotes: Remotes,
     tree: Option<Arc<Tree>>,
+    /// Of a working copy.
+    definitions: Arc<OnceLock<Definitions>>,
     log: Arc<Mutex<Log>>,
 }
 
+/// Returns the paths and URLs in a `.gitmodules`.
+fn submodules(bytes: &[u8]) -> Vec<(PathBuf, String)> {
+    let module = |section: &str| {
+        let mut fields = BTreeMap::from_iter(
+            section
+                .lines()
+                .filter_map(|it| it.split_once('='))
+                .map(|it| (it.0.trim(), it.1.trim().trim_matches('"'))),
+        );
+        Some((fields.remove("path")?.into(), fields.remove("url")?.to_owned()))
+    };
+    String::from_utf8_lossy(bytes)
+        .split("[submodule")
+        .filter_map(module)
+        .collect()
+}
+
 impl Files {
-    pub(crate) fn of_commit(tree: &Arc<Tree>) -> Self {
-        Self {
+    /// `url` is that of the repository.
+    pub(crate) fn of_commit(tree: &Arc<Tree>, url: &str, remotes: &Remotes) -> Self {
+        let files = Self {
             root: tree.root.clone(),
             tree: Some(Arc::clone(tree)),
+            remotes: remotes.clone(),
             ..Self::default()
-        }
+        };
+        files.add_mount(&tree.root, url.to_owned(), Arc::clone(tree));
+        files
     }
 
     /// `root` must be canonical.
@@ -106,57 +89,142 @@ impl Files {
         }
     }
 
-    /// Looks up a path of the commit that has no links in it, and records that.
-    fn entry(&self, path: &Path, extent: Extent) -> Option<&Entry> {
-        let (tree, path) = (self.tree.as_ref()?, path.strip_prefix(&self.root).ok()?);
+    fn add_mount(&self, root: &Path, url: String, tree: Arc<Tree>) {
+        self.log.locked().mounts.insert(
+            root.to_owned(),
+            Mount {
+                root: root.to_owned(),
+                url,
+                tree,
+            },
+        );
+    }
+
+    /// Looks up a path of a commit that has no links in it, and records that. `read` gets the path within its mount.
+    fn access<T>(&self, path: &Path, extent: Extent, read: impl FnOnce(&Mount, &Path) -> T) -> Option<T> {
         let mut log = self.log.locked();
-        if log.all.insert((path.into(), extent)) {
-            log.unextracted.push((path.into(), extent));
+        let mount = log
+            .mounts
+            .values()
+            .rfind(|it| path.starts_with(&it.root))?
+            .clone();
+        let path = path.strip_prefix(&mount.root).ok()?;
+        if mount.root == self.root {
+            log.all.insert((path.into(), extent));
         }
-        tree.get(path)
+        drop(log);
+        Some(read(&mount, path))
     }
 
     /// Resolves symbolic links in a path, which must stay inside the repository. The error does not reveal what exists
     /// outside.
     pub(crate) fn resolve(&self, path: &Path) -> Result<PathBuf, String> {
-        let resolved = match self.tree {
-            Some(_) => path
-                .strip_prefix(&self.root)
-                .ok()
-                .and_then(|it| self.follow(self.root.clone(), it, &mut 0)),
-            None => path.canonicalize().ok().filter(|it| it.starts_with(&self.root)),
+        let resolved = match (&self.tree, path.strip_prefix(&self.root)) {
+            (Some(_), Ok(rest)) => self.follow(self.root.clone(), rest, &mut 0),
+            (Some(_), Err(_)) => Err(None),
+            (None, _) => self.check_submodules(path).map_err(Some).and_then(|()| {
+                path.canonicalize()
+                    .ok()
+                    .filter(|it| it.starts_with(&self.root))
+                    .ok_or(None)
+            }),
         };
-        resolved.ok_or_else(|| format!("{}: not found in the repository", path.display()))
+        resolved.map_err(|cause| {
+            format!(
+                "{}: {}",
+                path.display(),
+                cause.as_deref().unwrap_or("not found in the repository")
+            )
+        })
     }
 
-    fn follow(&self, mut resolved: PathBuf, rest: &Path, links: &mut usize) -> Option<PathBuf> {
+    /// Fails with `None` if the path does not exist.
+    fn follow(
+        &self,
+        mut resolved: PathBuf,
+        rest: &Path,
+        links: &mut usize,
+    ) -> Result<PathBuf, Option<String>> {
         for component in rest.components() {
             match component {
                 Component::CurDir => continue,
-                Component::ParentDir => resolved = resolved.parent()?.to_owned(),
+                Component::ParentDir => drop(resolved.pop()),
                 Component::Normal(name) => resolved.push(name),
-                Component::RootDir | Component::Prefix(_) => return None,
+                Component::RootDir | Component::Prefix(_) => return Err(None),
             }
-            if let Entry::Link(target) = self.entry(&resolved, Extent::Type)? {
-                *links = Some(*links + 1).filter(|it| *it <= MAX_LINKS)?;
-                resolved = self.follow(resolved.parent()?.to_owned(), target, links)?;
+            let step = |mount: &Mount, path: &Path| match mount.tree.get(path).ok_or(None)? {
+                Entry::Link(target) => Ok(Some(target.clone())),
+                Entry::Submodule(commit) => self.mount(mount, path, commit).map(|()| None).map_err(Some),
+                Entry::File { .. } | Entry::Directory(_) => Ok(None),
+            };
+            if let Some(target) = self.access(&resolved, Extent::Type, step).ok_or(None)?? {
+                *links = Some(*links + 1).filter(|it| *it <= MAX_LINKS).ok_or(None)?;
+                resolved.pop();
+                resolved = self.follow(resolved, &target, links)?;
             }
         }
-        Some(resolved)
+        Ok(resolved)
+    }
+
+    fn mount(&self, parent: &Mount, path: &Path, commit: &str) -> Result<(), String> {
+        let listed = self.access(
+            &parent.root.join(".gitmodules"),
+            Extent::Content,
+            |mount, path| mount.tree.read(path, MAX_BYTES as u64),
+        );
+        let listed = submodules(&listed.and_then(Result::ok).unwrap_or_default())
+            .into_iter()
+            .find(|it| it.0 == path);
+        let failed = |problem: String| format!("submodule {}: {problem}", path.display());
+        let url = submodule_url(
+            &parent.url,
+            &listed
+                .ok_or_else(|| failed("it has no URL in .gitmodules".to_owned()))?
+                .1,
+        );
+        let (_, tree) = self
+            .remotes
+            .repository(&url, commit)
+            .map_err(failed)
+            .inspect_err(|error| {
+                if self.remotes.allows(&url) {
+                    self.log.locked().unreachable = Some(error.clone());
+                }
+            })?;
+        self.add_mount(&parent.root.join(path), url, tree);
+        Ok(())
+    }
+
+    /// Refuses a path of a Source's working copy that is in a submodule which its commit would not have in the same way.
+    fn check_submodules(&self, path: &Path) -> Result<(), String> {
+        let own = self.remotes.own_url();
+        for (module, url) in submodules(&fs::read(self.root.join(".gitmodules")).unwrap_or_default()) {
+            if !own.is_empty() && path.starts_with(self.root.join(&module)) {
+                let failed = |problem: String| format!("submodule {}: {problem}", module.display());
+                self.remotes.check(&submodule_url(own, &url)).map_err(failed)?;
+                if !self.root.join(&module).join(".git").exists() {
+                    return Err(failed(
+                        "it is not checked out; run `git submodule update --init --recursive`".to_owned(),
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Is also true for a link that leads nowhere.
     pub(crate) fn has(&self, directory: &Path, name: &str) -> bool {
-        self.resolve(directory).is_ok_and(|it| match self.tree {
-            Some(_) => self.entry(&it.join(name), Extent::Type).is_some(),
-            None => it.join(name).symlink_metadata().is_ok(),
+        self.resolve(directory).map(|it| it.join(name)).is_ok_and(|it| {
+            self.access(&it, Extent::Type, |mount, path| mount.tree.get(path).is_some())
+                .unwrap_or_else(|| it.symlink_metadata().is_ok())
         })
     }
 
     pub(crate) fn is_dir(&self, path: &Path) -> bool {
-        self.resolve(path).is_ok_and(|it| match self.tree {
-            Some(_) => matches!(self.entry(&it, Extent::Type), Some(Entry::Directory(_))),
-            None => it.is_dir(),
+        let is_dir = |mount: &Mount, path: &Path| matches!(mount.tree.get(path), Some(Entry::Directory(_)));
+        self.resolve(path).is_ok_and(|it| {
+            self.access(&it, Extent::Type, is_dir)
+                .unwrap_or_else(|| it.is_dir())
         })
     }
 
@@ -167,44 +235,65 @@ impl Files {
     /// Returns the names in a directory.
     pub(crate) fn list(&self, directory: &Path) -> Result<BTreeSet<OsString>, String> {
         let path = self.resolve(directory)?;
-        let names = match self.entry(&path, Extent::Content) {
+        let names = self.access(&path, Extent::Content, |mount, path| match mount.tree.get(path) {
             Some(Entry::Directory(names)) => Ok(names.iter().cloned().collect()),
-            Some(_) => Err(io::ErrorKind::NotADirectory.into()),
-            None => fs::read_dir(path).and_then(|all| all.map(|it| Ok(it?.file_name())).collect()),
-        };
+            Some(_) | None => Err(io::Error::from(io::ErrorKind::NotADirectory)),
+        });
+        let names = names.unwrap_or_else(|| fs::read_dir(path)?.map(|it| Ok(it?.file_name())).collect());
         names.map_err(|error| format!("{}: {error}", directory.display()))
     }
 
     pub(crate) fn read(&self, file: &Path) -> Result<Vec<u8>, String> {
-        let (path, limit, mut content) = (self.resolve(file)?, MAX_BYTES as u64 + 1, Vec::new());
-        let opened = match self.tree.as_ref().zip(self.entry(&path, Extent::Content)) {
-            Some((tree, Entry::File { bytes, .. })) => tree.open(bytes),
-            Some(_) => Err(io::ErrorKind::IsADirectory.into()),
-            None => File::open(path).map(|it| it.take(limit)),
+        let (path, limit) = (self.resolve(file)?, MAX_BYTES as u64 + 1);
+        let content = self
+            .access(&path, Extent::Content, |mount, path| mount.tree.read(path, limit))
+            .unwrap_or_else(|| {
+                let mut content = Vec::new();
+                File::open(path)?
+                    .take(limit)
+                    .read_to_end(&mut content)
+                    .map(|_| content)
+            });
+        match content {
+            Ok(content) if content.len() > MAX_BYTES => Err(too_large(file)),
+            Ok(content) if content.starts_with(LFS_POINTER) => Err(format!(
+                "{}: it is a Git LFS pointer; commit the file itself",
+                file.display()
+            )),
+            content => content.map_err(|error| format!("{}: {error}", file.display())),
+        }
+    }
+
+    /// Returns whether the repository has Flux's objects, and the warnings about other tools' settings for a directory.
+    pub(crate) fn foreign_settings(&self, directory: &Path) -> (bool, Vec<String>) {
+        let relative = |it: &Path| it.strip_prefix(&self.root).unwrap_or(it).to_owned();
+        let scan = || {
+            let mut found = Definitions::default();
+            for file in ignore::Walk::new(&self.root)
+                .flatten()
+                .filter(|it| is_manifest(it.path()))
+            {
+                found.add_file(
+                    &relative(file.path()),
+                    &self.read(file.path()).unwrap_or_default(),
+                );
+            }
+            found
         };
-        match opened.and_then(|it| it.take(limit).read_to_end(&mut content)) {
-            Ok(..=MAX_BYTES) => Ok(content),
-            Ok(_) => Err(too_large(file)),
-            Err(error) => Err(format!("{}: {error}", file.display())),
-        }
+        self.log
+            .locked()
+            .all
+            .insert((relative(directory).into(), Extent::Definitions));
+        let found = self
+            .tree
+            .as_deref()
+            .map_or_else(|| self.definitions.get_or_init(scan), definitions);
+        (found.has_flux, found.warnings(&relative(directory)))
     }
 
-    /// Records that another program may read anything below a resolved directory.
-    pub(crate) fn include_subtree(&self, directory: &Path) {
-        self.entry(directory, Extent::Subtree);
-    }
-
-    /// Puts all that is recorded so far on the disk, for another program.
-    pub(crate) fn extract(&self) -> Result<(), String> {
-        let Some(tree) = &self.tree else { return Ok(()) };
-        let mut log = self.log.locked();
-        let recorded = log.unextracted.iter().flat_map(|it| entries(tree, it));
-        for (path, entry) in tree.subtree("".as_ref()).take(1).chain(recorded) {
-            tree.extract(path, entry)
-                .map_err(|error| format!("cannot unpack {}: {error}", path.display()))?;
-        }
-        log.unextracted.clear();
-        Ok(())
+    /// Fails if a submodule that the build has looked into could not be fetched.
+    pub(crate) fn check_complete(&self) -> Result<(), String> {
+        self.log.locked().unreachable.clone().map_or(Ok(()), Err)
     }
 
     /// Records that the result depends on more than the files, such as on a chart repository.
@@ -216,24 +305,17 @@ impl Files {
     pub(crate) fn read_set(&self) -> Option<ReadSet> {
         let log = self.log.locked();
         let tree = self.tree.as_ref().filter(|_| !log.is_volatile)?;
-        let mut accesses = Vec::from_iter(log.all.iter().cloned());
-        accesses.dedup_by(|next, earlier| earlier.1 == Extent::Subtree && next.0.starts_with(&earlier.0));
-        Some(ReadSet {
-            digest: digest(&accesses, tree),
-            accesses: accesses.into(),
-        })
+        Some(ReadSet::new(log.all.iter().cloned().collect(), tree))
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::collections::BTreeMap;
 
-    use helm::Helm;
     use serde_json::json;
 
     use super::*;
-    use crate::build::{build, kustomization};
+    use crate::build::{Context, Settings, build};
 
     /// A content that starts with `-> ` makes a link.
     pub(crate) fn commit<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Arc<Tree> {
@@ -256,7 +338,7 @@ pub(super) mod tests {
 
     const MAP: &str = "apiVersion: v1\nkind: ConfigMap";
     const SECRET: &str = "apiVersion: v1\nkind: Secret";
-    const REPOSITORY: [(&str, &str); 13] = [
+    const REPOSITORY: [(&str, &str); 10] = [
         ("apps/web/a.yaml", MAP),
         ("apps/web/README.md", ""),
         ("apps/web/common", "-> ../../current"),
@@ -270,12 +352,6 @@ pub(super) mod tests {
             "name: web\nversion: 1.0.0\ndependencies: [{name: lib, repository: 'file://../lib'}]",
         ),
         ("lib/Chart.yaml", "name: lib\nversion: 1.0.0"),
-        (
-            "overlay/kustomization.yaml",
-            "resources: [../apps/web/common/../../../base]",
-        ),
-        ("base/kustomization.yaml", "resources: []"),
-        ("base/data/a=b.txt", "1"),
     ];
 
     #[tokio::test]
@@ -292,7 +368,6 @@ pub(super) mod tests {
             ("apps/web", "current", "-> v2", false),
             ("apps/web", "current", "-> current", false),
             ("apps/web", "apps/.sourceignore", "a.yaml", false),
-            ("apps/web", ".gitmodules", "path = v1", false),
             (per_cluster, "clusters/two/db/a.yaml", SECRET, true),
             (per_cluster, "clusters/two/web/a.yaml", MAP, false),
             (per_cluster, "clusters/three/web/a.yaml", MAP, false),
@@ -305,27 +380,13 @@ pub(super) mod tests {
                 commit(REPOSITORY),
                 commit(REPOSITORY.into_iter().chain([(file, content)])),
             );
-            let before = build(&old, &source, &Helm::default()).await.unwrap();
-            let after = build(&new, &source, &Helm::default()).await;
+            let before = build(&old, &Settings::of(&source), &Context::default())
+                .await
+                .unwrap();
+            let after = build(&new, &Settings::of(&source), &Context::default()).await;
             let is_equal = after.is_ok_and(|it| it.directory.digest() == before.directory.digest());
             let is_unchanged = before.read_set.unwrap().is_unchanged_in(&new);
             assert_eq!((is_unchanged, is_equal), (is_reused, is_reused), "{path}: {file}");
-        }
-    }
-
-    #[test]
-    fn kustomize_gets_the_directories_of_its_kustomizations_and_depends_on_all_in_them() {
-        let files = Files::of_commit(&commit(REPOSITORY));
-        kustomization::check(&files, &files.root.join("overlay"), &mut BTreeSet::new()).unwrap();
-        files.extract().unwrap();
-        for (file, is_input) in [("base/data/a=b.txt", true), ("v2/b.yaml", false)] {
-            let edited = commit(REPOSITORY.into_iter().chain([(file, "2")]));
-            assert_eq!(files.root.join(file).is_file(), is_input, "{file}");
-            assert_eq!(
-                files.read_set().unwrap().is_unchanged_in(&edited),
-                !is_input,
-                "{file}"
-            );
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the manifests, kustomizations and charts below a directory of a checkout.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use distribution::cluster_path::ClusterPath;
@@ -8,8 +8,9 @@ use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::files::Files;
 use super::is_manifest;
-use super::kustomization;
+use super::kustomize::{self, Stage};
 use super::pack::CHART_FILE;
+use super::problems::Problems;
 
 const IGNORE_FILE: &str = ".sourceignore";
 /// In a chart that is a Source's directory, the file with its Overrides and Rollout.
@@ -32,6 +33,9 @@ pub(crate) struct Inputs {
     /// All files that decide what is delivered.
     pub(crate) files: BTreeSet<PathBuf>,
     pub(crate) warnings: BTreeSet<String>,
+    /// What each kustomization reads.
+    pub(crate) stages: BTreeMap<PathBuf, Stage>,
+    pub(crate) problems: Problems,
 }
 
 /// Returns a directory's [`SETTINGS_FILE`] in all its spellings, such as `.Tombolo.yml`.
@@ -142,29 +146,18 @@ fn foreign_file(file: &Path) -> Option<String> {
     Some(format!("{}: {reason}", file.display()))
 }
 
-fn submodules(repo: &Files) -> Vec<PathBuf> {
-    let text =
-        String::from_utf8_lossy(&repo.read(&repo.root.join(".gitmodules")).unwrap_or_default()).into_owned();
-    let paths = text
-        .lines()
-        .filter_map(|it| it.split_once('='))
-        .filter(|it| it.0.trim() == "path");
-    paths
-        .map(|it| repo.root.join(it.1.trim().trim_matches('"')))
-        .collect()
-}
-
 impl Inputs {
     /// Hidden entries are left out, and so are the uncommitted files and directories.
     pub(crate) fn find(repo: &Files, directory: &Path) -> Result<Self, String> {
-        let (mut inputs, submodules) = (Self::default(), submodules(repo));
+        let mut inputs = Self::default();
+        inputs.warn_of_argo_source(repo, directory);
         let (mut seen, mut pending) = (BTreeSet::new(), vec![directory.to_owned()]);
         while let Some(entry) = pending.pop() {
             if repo.uncommitted.contains(&entry) {
                 continue;
             }
             let is_excluded = is_excluded(repo, &entry, &mut inputs.files)?;
-            match inputs.visit(repo, &entry, is_excluded, &submodules) {
+            match inputs.visit(repo, &entry, is_excluded) {
                 Ok(Some(chart)) if !is_excluded && inputs.is_chart(repo, &entry)? => {
                     if entry == directory {
                         pending.extend(settings_files(repo, &chart));
@@ -181,7 +174,7 @@ impl Inputs {
                         .filter(|it| !it.as_encoded_bytes().starts_with(b"."));
                     pending.extend(names.map(|it| directory.join(it)));
                 }
-                Err(error) if !is_excluded => return Err(error),
+                Err(error) if !is_excluded => inputs.problems.add(error),
                 Ok(_) | Err(_) => {}
             }
         }
@@ -193,26 +186,27 @@ impl Inputs {
         Ok(repo.is_file(&file) && !is_excluded(repo, &file, &mut self.files)?)
     }
 
+    fn warn_of_argo_source(&mut self, repo: &Files, directory: &Path) {
+        let names = repo
+            .list(directory)
+            .into_iter()
+            .flatten()
+            .filter(|it| it.as_encoded_bytes().starts_with(b".argocd-source"));
+        let advice =
+            "Argo CD's parameter overrides are not applied; move them into the kustomization or an Override";
+        self.warnings
+            .extend(names.map(|it| format!("{}: {advice}", directory.join(it).display())));
+    }
+
     fn warn_of_settings(&mut self, repo: &Files, directory: &Path) {
         let settings = Some(directory.join("fleet.yaml")).filter(|it| repo.is_file(it));
         self.warnings.extend(settings.and_then(|it| foreign_file(&it)));
     }
 
     /// Adds an entry, or returns the directory whose entries must be visited instead.
-    fn visit(
-        &mut self,
-        repo: &Files,
-        entry: &Path,
-        is_excluded: bool,
-        submodules: &[PathBuf],
-    ) -> Result<Option<PathBuf>, String> {
+    fn visit(&mut self, repo: &Files, entry: &Path, is_excluded: bool) -> Result<Option<PathBuf>, Problems> {
         let path = repo.resolve(entry)?;
-        if submodules.iter().any(|it| path.starts_with(it)) {
-            return Err(format!(
-                "{}: submodules are not fetched; give it its own Source",
-                entry.display()
-            ));
-        } else if !repo.is_dir(&path) {
+        if !repo.is_dir(&path) {
             if let Some(warning) = foreign_file(entry) {
                 self.warnings.extend((!is_excluded).then_some(warning));
                 return Ok(None);
@@ -220,8 +214,16 @@ impl Inputs {
                 return Ok(None);
             }
             self.files.extend([entry.to_owned(), path.clone()]);
-        } else if kustomization::find(repo, &path).is_some() {
-            kustomization::check(repo, &path, &mut self.files)?;
+        } else if kustomize::find(repo, &path).is_some() {
+            let stage = Stage::collect(repo, &path)?;
+            self.files.extend(stage.read.iter().cloned());
+            self.warnings
+                .extend(stage.warnings.iter().filter(|_| !is_excluded).cloned());
+            self.stages.insert(path.clone(), stage);
+            if self.stages.values().map(|it| it.bytes).sum::<usize>() > kustomize::MAX_INPUT_BYTES {
+                self.stages.remove(&path);
+                return Err(format!("{}: {}", path.display(), kustomize::too_large()).into());
+            }
             if !is_excluded {
                 self.warn_of_settings(repo, &path);
                 let unlisted = settings_files(repo, &path)

@@ -1,5 +1,7 @@
 //! Translates the annotations of Argo CD, Flux and Helm in a directory's objects, or refuses them by name. Pure.
 
+use std::collections::BTreeMap;
+
 use application::manifest::marks::{ARGO_HOOK, HELM_HOOK, find_text, hooks, names, refuse_ciphertext};
 use application::source::Directory;
 use fleet_api::annotations::{IGNORE_FIELDS, KEEP};
@@ -10,9 +12,11 @@ use machinery::json::entries;
 use machinery::meta;
 use serde_json::Value;
 
+use super::Problems;
+use super::foreign::FLUX_DOMAIN;
+
 const ARGO_WAVE: &str = "argocd.argoproj.io/sync-wave";
 const HELM_WEIGHT: &str = "helm.sh/hook-weight";
-const FLUX_DOMAIN: &str = "toolkit.fluxcd.io/";
 
 /// What a hook asks for. Of several on one object, the greatest counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,17 +54,15 @@ fn hook(object: &Value) -> Result<Hook, String> {
     Ok(hook)
 }
 
-/// Returns the first `${NAME}` in a text, which may have a default as in `${NAME:=1}`.
+/// Returns the first `${NAME}` in a text, which may have a default as in `${NAME:=1}`. Flux changes `$${NAME}` too.
 fn variable(text: &str) -> Option<String> {
-    text.match_indices("${")
-        .filter(|(start, _)| !text[..*start].ends_with('$'))
-        .find_map(|(start, _)| {
-            let (inside, _) = text[start + 2..].split_once('}')?;
-            let name = inside
-                .split(|it: char| !it.is_ascii_alphanumeric() && it != '_')
-                .next()?;
-            (!name.is_empty()).then(|| format!("${{{name}}}"))
-        })
+    text.match_indices("${").find_map(|(start, _)| {
+        let (inside, _) = text[start + 2..].split_once('}')?;
+        let name = inside
+            .split(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+            .next()?;
+        (!name.is_empty()).then(|| format!("${{{name}}}"))
+    })
 }
 
 /// Returns one warning for all objects that a finding applies to.
@@ -150,10 +152,15 @@ fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String
     let order =
         format!("objects are applied by kind; to order them, use {RUN} on a Job, or a Source with dependsOn");
     let waves = summarize(waves, &order);
-    let foreign = objects.iter().find_map(|object| {
-        let advice = foreign_advice(meta::api_version(object), meta::kind(object))?;
-        Some(format!("{}: {advice}", title(object)))
-    });
+    let mut foreign = BTreeMap::<_, Vec<_>>::new();
+    for object in objects {
+        if let Some(advice) = foreign_advice(meta::api_version(object), meta::kind(object)) {
+            foreign.entry(advice).or_default().push(title(object));
+        }
+    }
+    let foreign = foreign
+        .into_iter()
+        .filter_map(|it| summarize(it.1.into_iter(), it.0));
     waves.into_iter().chain(foreign).chain(summarize(
         variables,
         "variables are not substituted; use an Override with `template: true`",
@@ -184,18 +191,24 @@ fn ignore_content(object: &mut Value) {
 /// Translates the marks of a directory's objects.
 ///
 /// # Errors
-/// Names the first object with a mark that cannot be honored.
-pub(crate) fn translate(mut directory: Directory) -> Result<Directory, String> {
-    let (is_for_flux, mut tests) = (directory.objects.iter().any(is_flux_object), Vec::new());
+/// Names every object with a mark that cannot be honored.
+pub(crate) fn translate(mut directory: Directory, has_flux: bool) -> Result<Directory, Problems> {
+    let mut problems = Problems::default();
+    let (is_for_flux, mut tests) = (
+        has_flux || directory.objects.iter().any(is_flux_object),
+        Vec::new(),
+    );
     for mut object in std::mem::take(&mut directory.objects) {
         let name = title(&object);
-        let failed = |problem| format!("{name}: {problem}");
+        let failed = |problem| Problems::of_object(Feed::from_object(&object), format!("{name}: {problem}"));
         let is_disabled =
             has_flux_mark(&object, "reconcile", "disabled") || has_flux_mark(&object, "ssa", "Ignore");
         let hook = if is_disabled {
             Hook::Skip
         } else {
-            hook(&object).map_err(failed)?
+            problems
+                .record(hook(&object).map_err(failed))
+                .unwrap_or(Hook::Ordinary)
         };
         let when = match hook {
             Hook::Skip | Hook::Test => {
@@ -207,7 +220,7 @@ pub(crate) fn translate(mut directory: Directory) -> Result<Directory, String> {
             Hook::After => Some(When::After),
             Hook::Ordinary => None,
         };
-        refuse_ciphertext(&object).map_err(failed)?;
+        problems.record(refuse_ciphertext(&object).map_err(failed));
         if let Some(when) = when.filter(|_| run::is_job(&object) && meta::annotation(&object, RUN).is_none())
         {
             meta::set_annotation(&mut object, RUN, when.as_str());
@@ -226,7 +239,7 @@ pub(crate) fn translate(mut directory: Directory) -> Result<Directory, String> {
     directory
         .warnings
         .extend(warnings(&directory.objects, is_for_flux));
-    Ok(directory)
+    problems.finish().map(|()| directory)
 }
 
 #[cfg(test)]
@@ -234,6 +247,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn translate(directory: Directory) -> Result<Directory, String> {
+        super::translate(directory, false).map_err(|it| it.to_string())
+    }
 
     /// Returns the error, or else whether the object is skipped, our annotations on it, and the warnings.
     fn outcome(object: Value) -> String {

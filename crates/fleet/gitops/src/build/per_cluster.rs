@@ -66,18 +66,18 @@ pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str
     let mut builds = futures::stream::iter(builds).buffered(CONCURRENT_BUILDS);
     while let Some((names, built)) = builds.next().await {
         // A failure may be transient, and a cluster may select the directory later.
-        let members =
-            built
-                .inspect_err(|_| repo.mark_volatile())
-                .map(|Build { directory, files, .. }| {
-                    all.files.extend(files);
-                    all.directory.archives.extend(directory.archives);
-                    warnings.extend(directory.warnings);
-                    Members {
-                        objects: objects.add(directory.objects),
-                        skipped: skipped.add(directory.skipped),
-                    }
-                });
+        let members = built
+            .inspect_err(|_| repo.mark_volatile())
+            .map_err(|it| it.to_string())
+            .map(|Build { directory, files, .. }| {
+                all.files.extend(files);
+                all.directory.archives.extend(directory.archives);
+                warnings.extend(directory.warnings);
+                Members {
+                    objects: objects.add(directory.objects),
+                    skipped: skipped.add(directory.skipped),
+                }
+            });
         results.extend(names.iter().map(|it| (it.clone(), members.clone())));
         if objects.bytes + skipped.bytes > MAX_BYTES {
             return Err(too_large(written.as_ref()));

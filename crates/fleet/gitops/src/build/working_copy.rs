@@ -13,8 +13,10 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::files::Files;
-use super::{TIMEOUT, build_from};
+use super::{Context, Settings, TIMEOUT, build_from, with_downloads};
+use crate::fetch::credentials::Credentials;
 use crate::plan::siblings::{SourceInfo, new_children};
+use crate::remotes::{Attempt, Remotes};
 use crate::tool;
 
 /// Reads a working copy as a Source reads a revision. `directory` is the repository's root, or the Source's path in it.
@@ -40,9 +42,18 @@ pub async fn render_checkout(source: &Value, directory: &Path, helm: &Helm) -> R
         ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
     }
     let ignored = ignored.split_terminator('\0').map(|it| root.join(it)).collect();
-    Ok(build_from(Files::on_disk(root, ignored), source, helm)
-        .await?
-        .directory)
+    let remotes = Remotes::new(source, Credentials::default(), false, Attempt::default());
+    let mut repo = Files::on_disk(root, ignored);
+    repo.remotes = remotes.clone();
+    let (settings, context) = (
+        Settings::of(source),
+        Context {
+            helm: helm.clone(),
+            remotes,
+        },
+    );
+    let built = with_downloads(&context, || build_from(repo.clone(), &settings, &context)).await;
+    Ok(built.map_err(|it| it.to_string())?.directory)
 }
 
 /// Returns the root of a checkout.

@@ -6,19 +6,24 @@ use std::sync::{Arc, Mutex, OnceLock};
 use clock::MutexExt as _;
 use fleet_api::feed::Feed;
 use k8s_client::ObjectKey;
+use machinery::meta;
 use serde_json::Value;
 
 use super::{Reconciler, key_of};
 use crate::backend::Checkout;
-use crate::build::{Build, ReadSet};
+use crate::build::{Build, Context, ReadSet, Settings};
 use crate::fetch::tree::Tree;
 use crate::plan::siblings::SourceInfo;
-use crate::plan::{BuildSummary, settings_digest};
+use crate::plan::status::{Reason, Unsynced};
+use crate::plan::{self, BuildSummary, settings_digest};
+use crate::remotes::{Attempt, Remotes, Resolved};
 
 /// A build without its objects, which would not fit in memory for all Sources.
 pub(crate) struct CachedBuild {
     settings_digest: String,
     read_set: Option<ReadSet>,
+    /// They may have moved, which [`BuildCache::get`] does not check.
+    pub(crate) remotes: Resolved,
     pub(crate) summary: BuildSummary,
     /// Set when a sibling first needs them.
     pub(crate) feeds: OnceLock<Arc<[Feed]>>,
@@ -47,28 +52,56 @@ impl BuildCache {
 }
 
 impl Reconciler {
+    pub(crate) async fn remotes_of(&self, source: &Value, attempt: &Attempt) -> Result<Remotes, Unsynced> {
+        let team = self.team(meta::namespace(source));
+        // A sibling is built without being reconciled.
+        plan::admit_urls(source, &self.local, team.as_deref())?;
+        Ok(Remotes::new(
+            source,
+            self.credentials(source).await?,
+            team.is_some(),
+            attempt.clone(),
+        ))
+    }
+
     /// Builds a Source's directory. Of a directory for each cluster, only those that clusters select must be valid.
     pub(crate) async fn build(
         &self,
         source: &Value,
         checkout: &Checkout,
-    ) -> Result<(Build, Arc<CachedBuild>), String> {
+        attempt: &Attempt,
+    ) -> Result<(Build, Arc<CachedBuild>), Unsynced> {
+        let context = Context {
+            helm: self.backend.helm(),
+            remotes: self.remotes_of(source, attempt).await?,
+        };
         let _permit = self.build_permits.acquire().await;
-        let mut build = self.backend.build(&checkout.tree, source).await?;
-        let (directory, owner) = (&mut build.directory, self.owner(source).map_err(|it| it.message)?);
+        let built = self
+            .backend
+            .build(&checkout.tree, &Settings::of(source), &context)
+            .await;
+        let (mut build, remotes) = (
+            built.map_err(|it| Reason::RenderFailed.with(it.to_string()))?,
+            context.remotes.resolved(),
+        );
+        let (directory, owner) = (&mut build.directory, self.owner(source)?);
         let clusters = self.clusters.list();
         let own = clusters
             .iter()
             .filter(|it| owner.bounds().is_none_or(|bounds| bounds.selects(it)));
         directory.select(source, own.map(|it| &**it));
-        directory.failure().map_or(Ok(()), Err)?;
+        directory
+            .failure()
+            .map_or(Ok(()), |it| Err(Reason::RenderFailed.with(it)))?;
         let cached = Arc::new(CachedBuild {
             settings_digest: settings_digest(source),
             read_set: build.read_set.take(),
             summary: BuildSummary {
                 digest: directory.digest().to_string(),
                 warnings: directory.warnings.clone(),
+                remotes: remotes.describe(),
             },
+            remotes,
             feeds: OnceLock::new(),
         });
         self.builds

@@ -33,7 +33,7 @@ use crate::fetch::repository::RemoteKey;
 use crate::plan::siblings::{SourceInfo, repository_of};
 use crate::plan::status::{Reason, Unsynced};
 use crate::reconcile::State;
-use crate::{LocalRepositories, Sources};
+use crate::{LocalRepositories, Sources, remotes};
 
 const WORKERS: usize = 32;
 const CONCURRENT_BUILDS: usize = 4;
@@ -102,6 +102,7 @@ pub(crate) struct Reconciler {
     repositories: Mutex<BTreeMap<RemoteKey, Weak<SharedRepository>>>,
     pub(crate) github: github::Tokens,
     pub(crate) builds: BuildCache,
+    pub(crate) remotes: Arc<remotes::Cache>,
     build_permits: Semaphore,
     pub(crate) locks: ObjectLocks,
 }
@@ -191,6 +192,7 @@ impl Reconciler {
             repositories: Mutex::default(),
             github: github::Tokens::default(),
             builds: BuildCache::default(),
+            remotes: Arc::default(),
             build_permits: Semaphore::new(CONCURRENT_BUILDS),
             locks: ObjectLocks::default(),
         }

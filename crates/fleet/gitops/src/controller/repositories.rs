@@ -78,6 +78,7 @@ impl Drop for RepositoryGuard<'_> {
             has_new_refs,
             download,
         } = std::mem::take(&mut self.repository.updates);
+        reconciler.remotes.evict_unused();
         if waiting.is_empty() && !has_new_refs && download.is_none() {
             return;
         }

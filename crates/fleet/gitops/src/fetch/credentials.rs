@@ -61,6 +61,19 @@ impl Credentials {
         Self(values)
     }
 
+    /// Returns what may be sent to a host other than the Source's: its entry in `.dockerconfigjson`.
+    pub(crate) fn for_other_host(&self, host: &str) -> Self {
+        let mut listed = self.clone();
+        listed.0.retain(|key, _| *key == ".dockerconfigjson");
+        Self(
+            listed
+                .basic(host)
+                .into_iter()
+                .flat_map(|it| [("username", it.0), ("password", it.1)])
+                .collect(),
+        )
+    }
+
     pub(crate) fn ca(&self) -> Option<&str> {
         self.get("ca.crt").or_else(|| self.get("caFile"))
     }

@@ -116,6 +116,12 @@ fn configure(workspace: &mut Workspace, remote: &Remote<'_>) -> io::Result<()> {
             lines.push(format!("[http] {name} = {}", file(value)?));
         }
     }
+    if !remote.spec.follows_redirects {
+        lines.push(format!(
+            "[http] followRedirects = false\nlowSpeedLimit = 1\nlowSpeedTime = {}",
+            LIST_TIMEOUT.as_secs()
+        ));
+    }
     let protocols = match remote.spec.transport {
         Transport::Http => "http:https",
         Transport::Https | Transport::Oci => "https",
@@ -208,13 +214,23 @@ pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checko
         .collect();
     git.run(&["archive", "--output=files.tar", id]).await?;
     let archive = File::open(git.0.path().join("files.tar")).map_err(|error| error.to_string())?;
+    let mut tree = tool::blocking(move || Tree::from_tar(BufReader::new(archive))).await?;
+    // The archive has a submodule as an empty directory.
+    if tree.has_empty_directory() {
+        for line in git.run(&["ls-tree", "-rdz", id]).await?.split('\0') {
+            if let Some((commit, path)) = line
+                .strip_prefix("160000 commit ")
+                .and_then(|it| it.split_once('\t'))
+            {
+                tree.set_submodule(path.as_ref(), commit);
+            }
+        }
+    }
     Ok(Checkout {
         target: Target::new(&target.reference, id),
         commit: commits::commit(id, author, subject),
         parents,
-        tree: tool::blocking(move || Tree::from_tar(BufReader::new(archive)))
-            .await?
-            .into(),
+        tree: tree.into(),
     })
 }
 

@@ -29,6 +29,10 @@ fn failed(error: impl std::error::Error + 'static) -> String {
 
 /// Returns a client for the requests that `oci_client` does not make.
 pub(crate) fn http_client(credentials: &Credentials) -> Result<reqwest::Client, String> {
+    http_builder(credentials)?.build().map_err(failed)
+}
+
+pub(crate) fn http_builder(credentials: &Credentials) -> Result<reqwest::ClientBuilder, String> {
     let _already_installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let cas = credentials
         .ca()
@@ -36,21 +40,19 @@ pub(crate) fn http_client(credentials: &Credentials) -> Result<reqwest::Client, 
     let builder = reqwest::Client::builder()
         .user_agent("tombolo")
         .timeout(IO_TIMEOUT);
-    builder
-        .tls_certs_merge(cas.transpose().map_err(failed)?.unwrap_or_default())
-        .build()
-        .map_err(failed)
+    Ok(builder.tls_certs_merge(cas.transpose().map_err(failed)?.unwrap_or_default()))
 }
 
-pub(crate) async fn body(mut response: reqwest::Response) -> Result<Vec<u8>, String> {
+pub(crate) async fn body(response: reqwest::Response) -> Result<Vec<u8>, String> {
+    body_within(response, MAX_RESPONSE_BYTES).await
+}
+
+pub(crate) async fn body_within(mut response: reqwest::Response, limit: usize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+    while let Some(chunk) = response.chunk().await.map_err(|it| failed(it.without_url()))? {
         bytes.extend(chunk);
-        if bytes.len() > MAX_RESPONSE_BYTES {
-            return Err(format!(
-                "the response is larger than {} MiB",
-                MAX_RESPONSE_BYTES >> 20
-            ));
+        if bytes.len() > limit {
+            return Err(format!("the response is larger than {} MiB", limit >> 20));
         }
     }
     Ok(bytes)
@@ -119,7 +121,7 @@ async fn list_tags(
 }
 
 /// Returns the highest tag in a range. A tag cannot have a `+`, so Helm and Flux write `_` for it.
-fn highest_tag<'a>(range: &str, tags: &'a BTreeSet<String>) -> Result<&'a str, String> {
+pub(crate) fn highest_tag<'a>(range: &str, tags: &'a BTreeSet<String>) -> Result<&'a str, String> {
     let versions = std::collections::BTreeMap::from_iter(tags.iter().map(|it| (it.replace('_', "+"), it)));
     Ok(versions[refs::highest(range, versions.keys().map(String::as_str))?])
 }

@@ -42,7 +42,7 @@ pub(crate) fn is_range(reference: &str) -> bool {
     reference.contains(['*', '^', '~', '<', '>', '=', '|', ' ']) || reference.ends_with(".x")
 }
 
-fn is_commit_id(text: &str) -> bool {
+pub(crate) fn is_commit_id(text: &str) -> bool {
     [SHA1_DIGITS, SHA256_DIGITS].contains(&text.len()) && text.bytes().all(|it| it.is_ascii_hexdigit())
 }
 

@@ -45,6 +45,7 @@ pub(crate) fn backoff(failures: u32) -> Duration {
 /// A checkout, as the Sources of its repository share it.
 pub(crate) struct Download {
     pub(crate) checkout: Checkout,
+    pub(crate) fetched_at: Instant,
     /// The commits since an earlier one, by its ID.
     logs: tokio::sync::Mutex<BTreeMap<String, Arc<[Logged]>>>,
     /// Held by a Source while it builds its siblings, so that the next one finds them in the cache.
@@ -157,6 +158,7 @@ impl Repository {
             .map(|checkout| {
                 Arc::new(Download {
                     checkout,
+                    fetched_at: Instant::now(),
                     logs: tokio::sync::Mutex::default(),
                     sibling_builds: tokio::sync::Mutex::default(),
                 })

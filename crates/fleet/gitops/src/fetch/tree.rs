@@ -1,26 +1,24 @@
-//! The files of one commit: an index in memory, with their contents in one temporary file. Only what another program
-//! must read is extracted.
+//! The files of one commit: an index in memory, with their contents in one temporary file.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Read, Seek as _, Write as _};
-use std::ops::{Bound, Range};
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Write as _};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Component, Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::OnceLock;
 
 use aws_lc_rs::digest::{Context, SHA256};
-use clock::MutexExt as _;
-use runtime::subprocess::Workspace;
 use tar::EntryType;
 
+use crate::build::Definitions;
 use crate::tool;
 
 /// The limit on a download, and on its files.
 pub(crate) const MAX_BYTES: u64 = 1 << 30;
 const MAX_ENTRIES: usize = 200_000;
 const MAX_PATH_BYTES: usize = 4_096;
-const CONTENTS: &str = "contents";
 
 pub(crate) enum Entry {
     File {
@@ -30,18 +28,24 @@ pub(crate) enum Entry {
     Directory(Vec<OsString>),
     /// A symbolic link, which may point anywhere.
     Link(PathBuf),
+    /// With the ID of its commit.
+    Submodule(String),
 }
 
 /// The files of a commit or an artifact.
 pub struct Tree {
     /// By path from the repository's root. The parent of each is a directory.
     entries: BTreeMap<PathBuf, Entry>,
-    /// The canonical directory that entries are extracted to.
+    /// What the paths of a build start with. It does not exist, so no repository can name it.
     pub(crate) root: PathBuf,
-    /// Identifies the `kustomize` that was installed when this was fetched.
+    /// Identifies the `kustomize` and `helm` that were installed when this was fetched.
     pub(crate) tools: String,
-    workspace: Workspace,
-    extracting: Mutex<()>,
+    /// Unlinked, so that a crash leaves nothing behind.
+    contents: File,
+    /// The size of all files.
+    pub(crate) bytes: u64,
+    /// Set by the first build.
+    pub(crate) definitions: OnceLock<Definitions>,
 }
 
 impl Tree {
@@ -55,9 +59,10 @@ impl Tree {
         let mut tree = Self {
             entries: [(PathBuf::new(), Entry::Directory(Vec::new()))].into(),
             root: workspace.path().canonicalize().map_err(failed)?.join("files"),
-            tools: tool::identity("kustomize"),
-            workspace,
-            extracting: Mutex::default(),
+            tools: ["kustomize", "helm"].map(tool::identity).concat(),
+            contents: File::create_new(workspace.path().join("contents")).map_err(failed)?,
+            bytes: 0,
+            definitions: OnceLock::new(),
         };
         match tree.index(&mut limited) {
             _ if limited.limit() == 0 => Err(format!("the files are larger than {} MiB", MAX_BYTES >> 20)),
@@ -66,7 +71,7 @@ impl Tree {
     }
 
     fn index(&mut self, archive: &mut dyn Read) -> io::Result<()> {
-        let mut contents = BufWriter::new(File::create(self.workspace.path().join(CONTENTS))?);
+        let mut contents = BufWriter::new(self.contents.try_clone()?);
         let (mut end, mut buffer) = (0, vec![0; 64 << 10]);
         for item in tar::Archive::new(archive).entries()? {
             let mut item = item?;
@@ -108,6 +113,7 @@ impl Tree {
             }
             self.insert(&path, entry)?;
         }
+        self.bytes = end;
         contents.flush()
     }
 
@@ -122,7 +128,9 @@ impl Tree {
             }
             (None, _) => match path.parent().and_then(|it| self.entries.get_mut(it)) {
                 Some(Entry::Directory(names)) => names.extend(path.file_name().map(ToOwned::to_owned)),
-                Some(Entry::File { .. } | Entry::Link(_)) | None => return Err(conflict()),
+                Some(Entry::File { .. } | Entry::Link(_) | Entry::Submodule(_)) | None => {
+                    return Err(conflict());
+                }
             },
         }
         self.entries.insert(path.to_owned(), entry);
@@ -134,37 +142,29 @@ impl Tree {
         self.entries.get(path)
     }
 
-    /// Returns an entry and all below it, parents first.
-    pub(crate) fn subtree<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = (&'a Path, &'a Entry)> {
-        let rest = self
-            .entries
-            .range::<Path, _>((Bound::Included(path), Bound::Unbounded));
-        rest.map(|it| (&**it.0, it.1))
-            .take_while(move |it| it.0.starts_with(path))
+    pub(crate) fn has_empty_directory(&self) -> bool {
+        self.entries
+            .values()
+            .any(|it| matches!(it, Entry::Directory(names) if names.is_empty()))
     }
 
-    /// Opens the content of an [`Entry::File`].
-    pub(crate) fn open(&self, bytes: &Range<u64>) -> io::Result<io::Take<File>> {
-        let mut file = File::open(self.workspace.path().join(CONTENTS))?;
-        file.seek(io::SeekFrom::Start(bytes.start))?;
-        Ok(file.take(bytes.end - bytes.start))
+    pub(crate) fn set_submodule(&mut self, path: &Path, commit: &str) {
+        self.entries
+            .insert(path.to_owned(), Entry::Submodule(commit.to_owned()));
     }
 
-    /// Writes an entry below [`Self::root`], unless it is there. Its parent must be.
-    pub(crate) fn extract(&self, path: &Path, entry: &Entry) -> io::Result<()> {
-        let (_extracting, path) = (self.extracting.locked(), self.root.join(path));
-        // Where names are not case-sensitive, a link may have a directory's place. Nothing is written through it.
-        match (entry, path.symlink_metadata()) {
-            (_, Ok(found)) if found.is_symlink() == matches!(entry, Entry::Link(_)) => Ok(()),
-            (Entry::Directory(_), _) => fs::create_dir(path),
-            (Entry::Link(target), _) => std::os::unix::fs::symlink(target, path),
-            (Entry::File { bytes, .. }, _) => {
-                // A full disk must not leave a truncated file for the next build.
-                let partial = self.workspace.path().join("partial");
-                io::copy(&mut self.open(bytes)?, &mut File::create(&partial)?)?;
-                fs::rename(partial, path)
-            }
-        }
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.entries.keys().map(PathBuf::as_path)
+    }
+
+    /// Returns the first `limit` bytes of a file, without following links.
+    pub(crate) fn read(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+        let Some(Entry::File { bytes, .. }) = self.get(path) else {
+            return Err(io::ErrorKind::IsADirectory.into());
+        };
+        let mut content = vec![0; (bytes.end - bytes.start).min(limit) as usize];
+        self.contents.read_exact_at(&mut content, bytes.start)?;
+        Ok(content)
     }
 }
 
@@ -194,7 +194,7 @@ mod tests {
                 error.contains("outside the repository") || error.contains("exists"),
                 "{error}"
             );
-            assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0, "{name}");
+            assert_eq!(std::fs::read_dir(outside.path()).unwrap().count(), 0, "{name}");
         }
     }
 }

@@ -13,13 +13,14 @@ use std::sync::Arc;
 use application::source::Feeds;
 use fleet_api::feed::{Feed, obsolete as difference};
 use fleet_api::revisions::Commit;
-use fleet_api::sources::{FORCE, Source, Spec, Transport};
+use fleet_api::sources::{FORCE, Source, Spec};
 use machinery::meta;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::siblings::{Sibling, SourceInfo};
 use self::status::{Reason, Unsynced};
 use crate::LocalRepositories;
+use crate::Settings;
 use crate::fetch::refs::{HEADS, Target};
 
 /// `status.revision` of a Source, which is not a SubscriptionRevision.
@@ -72,6 +73,7 @@ pub(crate) struct BuildSummary {
     /// Of the objects.
     pub(crate) digest: String,
     pub(crate) warnings: Vec<String>,
+    pub(crate) remotes: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -131,11 +133,27 @@ pub(crate) fn admit<'a>(
     if Source::view(source).spec().suspend() == Some(true) {
         return Err(Reason::Suspended.with("it is suspended, so new revisions are not delivered"));
     }
+    admit_urls(source, local, team)
+}
+
+/// Like [`admit`], also for a suspended Source.
+pub(crate) fn admit_urls<'a>(
+    source: &'a Value,
+    local: &LocalRepositories,
+    team: Option<&str>,
+) -> Result<Spec<'a>, Unsynced> {
     let spec = Spec::parse(source).map_err(|problem| Reason::InvalidSpec.with(problem))?;
-    if spec.transport == Transport::File && (!local.allows(spec.url) || team.is_some()) {
-        return Err(Reason::InvalidSpec.with(
-            "spec.url: a local repository needs --allow-local-sources for `tombolo up` or `controllers`, and a namespace of no Team",
-        ));
+    let remotes = Source::view(source)
+        .spec()
+        .remotes()
+        .iter()
+        .map(|it| ("remotes", it));
+    for (field, url) in remotes.chain([("url", spec.url)]) {
+        if (url.starts_with('/') || url.starts_with("file:")) && (!local.allows(url) || team.is_some()) {
+            return Err(Reason::InvalidSpec.with(format!(
+                "spec.{field}: a local repository needs --allow-local-sources for `tombolo up` or `controllers`, and a namespace of no Team"
+)));
+        }
     }
     Ok(spec)
 }
@@ -173,6 +191,7 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
         settings_digest: settings,
         rendered_digest: build.digest.clone(),
         warnings: build.warnings.clone(),
+        remotes: build.remotes.clone(),
         // An apply replaces `applied_at` and `content_digest`.
         ..snapshot.applied.clone().unwrap_or_default()
     };
@@ -291,9 +310,6 @@ pub(crate) fn check_unmodified(
     )))
 }
 
-/// Digests the fields that decide which objects a commit yields. Sources have stored digests of this form.
 pub(crate) fn settings_digest(source: &Value) -> String {
-    let spec = Source::view(source).spec();
-    let settings = json!([spec.path(), spec.default_namespace()]);
-    format!("{:016x}", clock::fnv1a(settings.to_string().bytes()))
+    Settings::of(source).digest()
 }

@@ -18,6 +18,7 @@ use crate::fetch::refs::Target;
 
 const MAX_MESSAGE_CHARS: usize = 2_000;
 const MAX_WARNINGS: usize = 10;
+const MAX_PROBLEMS: usize = 100;
 
 /// Why the condition `Synced` is false. A variant's name is the condition's reason, and so part of the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,9 +40,15 @@ pub(crate) enum Reason {
 
 impl Reason {
     pub(crate) fn with(self, message: impl AsRef<str>) -> Unsynced {
+        let all = Vec::from_iter(message.as_ref().split("\nerror: ").map(str::to_owned));
         Unsynced {
             reason: self,
-            message: one_line(&message.as_ref().replace("\nerror: ", "; "), MAX_MESSAGE_CHARS),
+            message: one_line(&all.join("; "), MAX_MESSAGE_CHARS),
+            problems: if all.len() > 1 {
+                abbreviate(&all, MAX_PROBLEMS, "problems")
+            } else {
+                Vec::new()
+            },
             pending: None,
         }
     }
@@ -52,6 +59,8 @@ impl Reason {
 pub(crate) struct Unsynced {
     pub(crate) reason: Reason,
     pub(crate) message: String,
+    /// The parts of the message, if it has several. They are complete where the message is cut off.
+    pub(super) problems: Vec<String>,
     /// The other Source that it waits for.
     pub(crate) pending: Option<Pending>,
 }
@@ -61,6 +70,7 @@ impl Unsynced {
     pub(crate) fn at(self, target: &Target) -> Self {
         Self {
             pending: self.pending,
+            problems: self.problems,
             ..self.reason.with(format!("{}: {}", target.name(), self.message))
         }
     }
@@ -76,13 +86,14 @@ pub(crate) fn one_line(text: &str, limit: usize) -> String {
 
 /// Returns a revision's warnings as the status holds them.
 pub(crate) fn warnings(all: &[String]) -> Vec<String> {
-    let more = all.len().saturating_sub(MAX_WARNINGS);
-    let listed = all
-        .iter()
-        .take(MAX_WARNINGS)
-        .map(|it| one_line(it, MAX_MESSAGE_CHARS));
+    abbreviate(all, MAX_WARNINGS, "warnings")
+}
+
+fn abbreviate(all: &[String], limit: usize, noun: &str) -> Vec<String> {
+    let more = all.len().saturating_sub(limit);
+    let listed = all.iter().take(limit).map(|it| one_line(it, MAX_MESSAGE_CHARS));
     listed
-        .chain((more > 0).then(|| format!("{more} more warnings; `tombolo plan` prints all")))
+        .chain((more > 0).then(|| format!("{more} more {noun}; `tombolo plan` prints all")))
         .collect()
 }
 
@@ -166,6 +177,7 @@ impl Report<'_> {
             observed_generation: Some(generation),
             revision: self.applied.cloned(),
             pending: self.unsynced.and_then(|it| it.pending.clone()),
+            problems: self.unsynced.map(|it| it.problems.clone()).unwrap_or_default(),
             last_handled_fetch: meta::annotation(source, FETCH).map(str::to_owned),
             last_handled_force: meta::annotation(source, FORCE).map(str::to_owned),
             conditions: conditions
@@ -244,9 +256,9 @@ impl Report<'_> {
 /// Returns the merge patch that replaces any status, so it also names the fields that are absent.
 fn to_patch(status: &SourceStatus) -> Value {
     let mut patch = json!({
-        "lastHandledFetch": null, "lastHandledForce": null,
+        "lastHandledFetch": null, "lastHandledForce": null, "problems": null,
         "pending": status.pending.as_ref().map(|_| json!({"object": null})),
-        "revision": status.revision.as_ref().map(|_| json!({"warnings": []})),
+        "revision": status.revision.as_ref().map(|_| json!({"warnings": [], "remotes": null})),
     });
     machinery::patch::merge_patch(&mut patch, &json!(status));
     json!({"status": patch})

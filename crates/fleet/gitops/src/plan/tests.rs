@@ -1,5 +1,6 @@
 use super::status::Report;
 use super::*;
+use serde_json::json;
 
 const MAIN: &str = "refs/heads/main";
 

@@ -62,7 +62,10 @@ impl Pass<'_> {
         prune: Prune,
     ) -> Result<(), Stop> {
         let build = self.take_build();
-        let origin = self.origin(remote, revision, &build).await;
+        let origin = Origin {
+            remotes: revision.remotes.clone(),
+            ..self.origin(remote, revision, &build).await
+        };
         (self.state.content, self.state.is_pruned) = (None, false);
         Ok(self
             .application()?

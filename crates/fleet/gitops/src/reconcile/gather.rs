@@ -16,33 +16,16 @@ use tokio::time::Instant;
 
 use super::{Pass, Stop, newest_revision};
 use crate::backend::{Checkout, Remote};
-use crate::controller::{Reconciler, SourceKey, dependencies, key_of};
+use crate::controller::{Job, Reconciler, SourceKey, dependencies, key_of};
 use crate::fetch::credentials::Credentials;
 use crate::fetch::refs::Target;
 use crate::fetch::repository::{Download, Repository};
 use crate::plan::siblings::{Sibling, SourceInfo, new_children};
 use crate::plan::status::{Reason, Unsynced};
 use crate::plan::{Content, Fact, Snapshot, settings_digest};
+use crate::remotes::Attempt;
 
 impl<'a> Pass<'a> {
-    pub(super) async fn credentials(&self) -> Result<Credentials, Unsynced> {
-        let (spec, context) = (Source::view(self.source).spec(), &self.reconciler.context);
-        if !spec.secret_ref().is_present() {
-            return Ok(Credentials::default());
-        }
-        let (namespace, name) = (&self.key.namespace, spec.secret_ref().name());
-        let read = async {
-            let secret = context.client().get(&SECRETS, Some(namespace), name).await;
-            let credentials = Credentials::from_secret(&secret.map_err(|error| Chain(&error).to_string())?)?;
-            self.reconciler
-                .github
-                .complete(credentials, spec.insecure() == Some(true), context.env().now())
-                .await
-        };
-        read.await
-            .map_err(|problem| Reason::InvalidSecret.with(format!("Secret {namespace}/{name}: {problem}")))
-    }
-
     fn lock_repository(&mut self, remote: &Remote<'_>) -> Result<&mut Repository, Stop> {
         let guard = self.repository.take().or_else(|| {
             let shared = self.state.repository.insert(self.reconciler.repository(remote));
@@ -142,6 +125,7 @@ impl<'a> Pass<'a> {
                 snapshot.build = reconciler
                     .builds
                     .get(key, &settings_digest(source), tree)
+                    .filter(|it| it.remotes.is_empty())
                     .map(|it| it.summary.clone());
             }
             Fact::Ancestry => {
@@ -152,19 +136,77 @@ impl<'a> Pass<'a> {
                     .await;
                 snapshot.is_fast_forward = Some(precedes.map_err(|it| Reason::FetchFailed.with(it))?);
             }
-            Fact::Build => {
-                let built = reconciler.build(source, &self.download().checkout).await;
-                let (build, cached) = built.map_err(|it| Reason::RenderFailed.with(it))?;
-                (self.build, snapshot.build, snapshot.has_objects) =
-                    (Some(build), Some(cached.summary.clone()), true);
-            }
+            Fact::Build => self.gather_build(snapshot).await?,
             Fact::Feeds => {
                 let build = self.build.as_ref().expect("the plan asks for the build first");
                 snapshot.feeds = Some(self.application()?.feeds(&build.directory).await?);
             }
-            Fact::Siblings => snapshot.siblings = Some(reconciler.siblings(source, self.download()).await?),
+            Fact::Siblings => {
+                let attempt = self.attempt().without_retries();
+                snapshot.siblings = Some(reconciler.siblings(source, self.download(), &attempt).await?);
+                self.yield_to_downloads(&attempt)?;
+            }
         }
         Ok(())
+    }
+
+    async fn gather_build(&mut self, snapshot: &mut Snapshot<'_>) -> Result<(), Stop> {
+        let (attempt, reconciler, source) = (self.attempt(), self.reconciler, self.source);
+        let checkout = &self.download().checkout;
+        if snapshot.build.is_none()
+            && let Some(cached) = reconciler
+                .builds
+                .get(self.key, &settings_digest(source), &checkout.tree)
+            && reconciler
+                .remotes_of(source, &attempt)
+                .await?
+                .are_unchanged(&cached.remotes)
+        {
+            snapshot.build = Some(cached.summary.clone());
+            return Ok(());
+        }
+        self.yield_to_downloads(&attempt)?;
+        let built = reconciler.build(source, checkout, &attempt).await;
+        self.yield_to_downloads(&attempt)?;
+        let (build, cached) = built?;
+        (self.build, snapshot.build, snapshot.has_objects) =
+            (Some(build), Some(cached.summary.clone()), true);
+        Ok(())
+    }
+
+    /// Remotes are read after the commit, and after the last request for a sync.
+    fn attempt(&mut self) -> Attempt {
+        let (fetched, requested) = (
+            self.download().fetched_at,
+            self.reconciler.with_signals(self.key, |it| it.requested),
+        );
+        let target = self.download().checkout.target.clone();
+        self.state
+            .attempt
+            .take_if(|it| it.0 != target || Some(it.1) < requested);
+        let began = self.state.attempt.get_or_insert((target, Instant::now())).1;
+        Attempt::new(
+            &self.reconciler.remotes,
+            began,
+            requested.unwrap_or(fetched).max(fetched).min(began),
+        )
+    }
+
+    /// Ends the reconcile if remotes are being downloaded, and queues another for when they are done.
+    fn yield_to_downloads(&self, attempt: &Attempt) -> Result<(), Stop> {
+        if !attempt.is_pending() {
+            return Ok(());
+        }
+        let (attempt, queue, job) = (
+            attempt.clone(),
+            self.reconciler.queue.clone(),
+            Job::Reconcile(self.key.clone()),
+        );
+        tokio::spawn(async move {
+            attempt.wait().await;
+            queue.add(job);
+        });
+        Err(Stop::Busy)
     }
 
     pub(super) fn download(&self) -> &Download {
@@ -191,6 +233,23 @@ impl<'a> Pass<'a> {
 }
 
 impl Reconciler {
+    pub(crate) async fn credentials(&self, source: &Value) -> Result<Credentials, Unsynced> {
+        let (spec, context) = (Source::view(source).spec(), &self.context);
+        if !spec.secret_ref().is_present() {
+            return Ok(Credentials::default());
+        }
+        let (namespace, name) = (meta::namespace(source), spec.secret_ref().name());
+        let read = async {
+            let secret = context.client().get(&SECRETS, Some(namespace), name).await;
+            let credentials = Credentials::from_secret(&secret.map_err(|error| Chain(&error).to_string())?)?;
+            self.github
+                .complete(credentials, spec.insecure() == Some(true), context.env().now())
+                .await
+        };
+        read.await
+            .map_err(|problem| Reason::InvalidSecret.with(format!("Secret {namespace}/{name}: {problem}")))
+    }
+
     fn delivered(&self, source: &ObjectKey) -> Vec<Feed> {
         Resolver::new(&self.subscriptions.get_key(source).unwrap_or_default()).objects()
     }
@@ -200,6 +259,7 @@ impl Reconciler {
         &self,
         source: &Value,
         download: &Download,
+        attempt: &Attempt,
     ) -> Result<Vec<Sibling>, application::Error> {
         let (_building, checkout) = (download.sibling_builds.lock().await, &download.checkout);
         let (own, mut candidates, mut siblings) = (SourceInfo::new(source), Vec::new(), Vec::new());
@@ -222,7 +282,7 @@ impl Reconciler {
         for other in Vec::from_iter(changed.filter_map(|it| self.sources.get_key(&key_of(it)))) {
             if !Source::view(&other).targets_hub() {
                 candidates.push(other);
-            } else if let Ok((build, _)) = self.build(&other, checkout).await {
+            } else if let Ok((build, _)) = self.build(&other, checkout, attempt).await {
                 let exists = |it: &Value| known.contains(&(meta::namespace(it), meta::name(it)));
                 candidates.extend(new_children(&other, build.directory.objects, exists));
             } else if [None, self.team(&own.namespace)].contains(&self.team(meta::namespace(&other))) {
@@ -243,7 +303,7 @@ impl Reconciler {
             {
                 siblings.push(Sibling {
                     name: meta::namespaced_name(&other),
-                    built: self.feeds_in(&other, checkout).await?,
+                    built: self.feeds_in(&other, checkout, attempt).await?,
                     delivered: self.delivered(&key_of(&info)),
                     applies_other_commit: applies_other_commit(&info),
                 });
@@ -257,6 +317,7 @@ impl Reconciler {
         &self,
         source: &Value,
         checkout: &Checkout,
+        attempt: &Attempt,
     ) -> Result<Option<Arc<[Feed]>>, application::Error> {
         let cached = self.builds.get(
             &ObjectKey::from_object(source),
@@ -266,9 +327,10 @@ impl Reconciler {
         if let Some(feeds) = cached.as_ref().and_then(|it| it.feeds.get()) {
             return Ok(Some(Arc::clone(feeds)));
         }
-        let (Ok((build, cached)), Ok(application)) =
-            (self.build(source, checkout).await, self.application(source))
-        else {
+        let (Ok((build, cached)), Ok(application)) = (
+            self.build(source, checkout, attempt).await,
+            self.application(source),
+        ) else {
             return Ok(None);
         };
         match application.feeds(&build.directory).await {

@@ -48,6 +48,8 @@ pub(crate) struct State {
     /// With `target: hub`, the warnings about Sources and Teams that have left the directory.
     orphan_warnings: Vec<String>,
     failure: Option<Failure>,
+    /// The commit whose remotes are being downloaded, and since when.
+    attempt: Option<(Target, Instant)>,
 }
 
 /// A commit that could not be applied. It is retried with backoff, since the cause may be on the hub.
@@ -61,7 +63,7 @@ struct Failure {
 
 /// Why a sync ends before the hub has the newest commit.
 enum Stop {
-    /// Its repository or a dependency is busy, and will requeue it. The status stays as it is.
+    /// Its repository, a remote or a dependency is busy, and will requeue it. The status stays as it is.
     Busy,
     /// The status reports this, and an attempt at the same commit must back off.
     Failed(Unsynced),
@@ -179,6 +181,7 @@ impl<'a> Pass<'a> {
             Err(Stop::Busy) => return Ok(self.requeue()),
             Err(Stop::Failed(cause) | Stop::Blocked(cause)) => Some(cause),
         };
+        self.state.attempt = None;
         let health = self.write_status(unsynced.as_ref()).await?;
         // Until a revision runs everywhere, some clusters may need the charts of the previous one.
         if health == Health::Ready
@@ -200,7 +203,7 @@ impl<'a> Pass<'a> {
             .inspect_err(|_| self.state.repository = None)?;
         let remote = Remote {
             spec,
-            credentials: &self.credentials().await?,
+            credentials: &reconciler.credentials(self.source).await?,
         };
         let requested = reconciler.with_signals(self.key, |it| it.requested);
         let target = self.resolve_ref(&remote, requested).await?;

@@ -1,0 +1,96 @@
+//! Puts the charts of a kustomization where kustomize looks for them, so that it pulls none.
+
+use std::path::Path;
+
+use helm_plan::archive;
+use machinery::json::text;
+use serde_json::Value;
+
+use super::collect::{Collector, Scope};
+use super::fields::field;
+use super::{MAX_INPUT_BYTES, too_large};
+use crate::build::files::Files;
+
+const MAX_ENTRIES: usize = 20_000;
+const MAX_DEPTH: usize = 32;
+
+fn read_chart(repo: &Files, directory: &Path) -> Result<archive::Files, String> {
+    let (mut files, mut pending, mut entries, mut bytes) =
+        (archive::Files::new(), vec![directory.to_owned()], 0, 0);
+    while let Some(path) = pending.pop() {
+        let name = path.strip_prefix(directory).unwrap_or(&path);
+        entries += 1;
+        if entries > MAX_ENTRIES || name.iter().count() > MAX_DEPTH {
+            return Err(format!(
+                "{}: links form a cycle, or there are more than {MAX_ENTRIES} files",
+                directory.display()
+            ));
+        } else if bytes > MAX_INPUT_BYTES {
+            return Err(too_large());
+        } else if repo.is_dir(&path) {
+            pending.extend(
+                repo.list(&path)?
+                    .iter()
+                    .filter(|it| *it != ".git")
+                    .map(|it| path.join(it)),
+            );
+        } else {
+            let content = repo.read(&path)?;
+            bytes += content.len();
+            files.insert(name.to_string_lossy().into_owned(), content);
+        }
+    }
+    Ok(files)
+}
+
+impl Collector {
+    /// Adds an entry of `helmCharts`, or the chart of a HelmChartInflationGenerator.
+    pub(super) fn chart(&mut self, scope: &Scope, chart: &Value, globals: &Value) -> Result<(), String> {
+        let globals = if chart["kind"].is_string() { chart } else { globals };
+        let scalar = |it: &Value| {
+            it.as_number()
+                .map_or_else(|| text(it).to_owned(), ToString::to_string)
+        };
+        let [name, repo, version, release] =
+            ["name", "repo", "version", "releasename"].map(|it| scalar(field(chart, it)));
+        let home = Some(text(field(globals, "charthome")))
+            .filter(|it| !it.is_empty())
+            .unwrap_or("charts");
+        if !field(globals, "confighome").is_null() {
+            return Err("configHome is not supported, because Helm would load plugins from it".to_owned());
+        } else if name.is_empty() || release.starts_with('-') {
+            return Err(format!("name {name:?} or releaseName {release:?} is not valid"));
+        }
+        let versioned = if repo.is_empty() || version.is_empty() {
+            String::new()
+        } else {
+            format!("{name}-{version}")
+        };
+        let directory = scope.join(format!("{home}/{versioned}/{name}"))?;
+        let files = if repo.contains("://")
+            && (!scope.repo.is_dir(&directory)
+                || scope.repo.uncommitted.iter().any(|it| directory.starts_with(it)))
+        {
+            let version = if version.is_empty() && *field(chart, "devel") == true {
+                ">0.0.0-0"
+            } else {
+                &version
+            };
+            archive::unpack(&scope.repo.remotes.chart(&repo, &name, version)?).map_err(|it| it.to_string())?
+        } else {
+            read_chart(&scope.repo, &directory)?
+        };
+        self.stage.has_charts = true;
+        for (name, content) in files {
+            if Path::new(&name)
+                .components()
+                .any(|it| !matches!(it, std::path::Component::Normal(_)))
+            {
+                return Err(format!("{name:?} is outside the chart"));
+            }
+            let staged = self.place(scope, &directory.join(name));
+            self.add_file(staged, content)?;
+        }
+        Ok(())
+    }
+}

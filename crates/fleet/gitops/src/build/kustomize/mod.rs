@@ -1,0 +1,98 @@
+//! Runs kustomize on a private copy of the files that a kustomization names. The entry type is [`Stage`].
+//!
+//! kustomize follows a base anywhere, and downloads any path that is a URL. So `collect` checks every path first, and
+//! replaces each URL with the path of its download.
+
+mod collect;
+mod fields;
+mod helm_charts;
+mod remote;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::files::Files;
+use super::{MAX_BYTES, TIMEOUT};
+use crate::tool;
+
+const FILE_NAMES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
+/// The limit on what the kustomizations of one directory read.
+pub(super) const MAX_INPUT_BYTES: usize = 4 * MAX_BYTES;
+
+pub(super) fn too_large() -> String {
+    format!("the kustomizations read more than {} MiB", MAX_INPUT_BYTES >> 20)
+}
+
+/// Returns the kustomization file of a directory.
+pub(crate) fn find(repo: &Files, directory: &Path) -> Option<PathBuf> {
+    Some(directory.join(FILE_NAMES.into_iter().find(|it| repo.has(directory, it))?))
+}
+
+/// All that one run of kustomize may read. Its paths start with the index of a repository or download.
+#[derive(Default)]
+pub(crate) struct Stage {
+    /// The kustomization to build.
+    file: PathBuf,
+    files: BTreeMap<PathBuf, Vec<u8>>,
+    /// The repositories' symbolic links, each with the path that it resolves to.
+    links: BTreeMap<PathBuf, PathBuf>,
+    /// What messages call each repository or download. The first is the Source's own.
+    origins: Vec<String>,
+    /// Whether a kustomization names a file outside its directory, and all paths are known.
+    is_unrestricted: bool,
+    has_charts: bool,
+    pub(super) bytes: usize,
+    /// The files of the Source's repository that it has.
+    pub(super) read: BTreeSet<PathBuf>,
+    pub(super) warnings: BTreeSet<String>,
+}
+
+impl Stage {
+    fn write(&self, root: &Path) -> io::Result<()> {
+        let create_parent = |path: &Path| {
+            fs::create_dir_all(root.join(path.parent().unwrap_or(path))).map(|()| root.join(path))
+        };
+        for (path, content) in &self.files {
+            fs::write(create_parent(path)?, content)?;
+        }
+        for (path, target) in &self.links {
+            std::os::unix::fs::symlink(root.join(target), create_parent(path)?)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the output of `kustomize build`.
+    pub(crate) async fn build(self) -> Result<Vec<u8>, String> {
+        // It is apart from the workspace, whose size is polled.
+        let folder = tool::workspace()?;
+        let root = folder.path().canonicalize().map_err(|error| error.to_string())?;
+        let (stage, root) = tool::blocking(move || {
+            self.write(&root)
+                .map_err(|error| format!("cannot write the files for kustomize: {error}"))?;
+            Ok((self, root))
+        })
+        .await?;
+        let (file, mut workspace) = (root.join(&stage.file), tool::workspace()?);
+        let directory = file.with_file_name("").display().to_string();
+        let mut arguments = vec!["build", &directory];
+        arguments.extend(
+            stage
+                .is_unrestricted
+                .then_some("--load-restrictor=LoadRestrictionsNone"),
+        );
+        arguments.extend(stage.has_charts.then_some("--enable-helm"));
+        workspace.set("GIT_ALLOW_PROTOCOL", "none");
+        let built = tool::run(&workspace, "kustomize", &arguments, TIMEOUT).await;
+        built.map(String::into_bytes).map_err(|error| {
+            let rename = |text: String, (index, name): (usize, &String)| {
+                text.replace(&format!("{}/{index}", root.display()), name)
+            };
+            stage
+                .origins
+                .iter()
+                .enumerate()
+                .rfold(format!("{}: {error}", file.display()), rename)
+        })
+    }
+}

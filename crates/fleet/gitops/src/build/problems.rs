@@ -1,0 +1,135 @@
+//! Collects the problems of a commit, and finds their files and lines.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use fleet_api::feed::Feed;
+
+use super::files::Files;
+use super::is_manifest;
+
+/// Why a commit cannot be built. Each message starts with a file, or is about an object whose file is yet to be found.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Problems(Vec<(Option<Feed>, String)>);
+
+impl From<String> for Problems {
+    fn from(message: String) -> Self {
+        Self(vec![(None, message)])
+    }
+}
+
+impl fmt::Display for Problems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut seen = BTreeSet::new();
+        let messages = Vec::from_iter(self.0.iter().map(|it| &*it.1).filter(|it| seen.insert(*it)));
+        f.write_str(&messages.join("\nerror: "))
+    }
+}
+
+impl Problems {
+    /// The message names the object. The builder adds its file and line.
+    pub(crate) fn of_object(object: Feed, message: String) -> Self {
+        Self(vec![(Some(object), message)])
+    }
+
+    pub(crate) fn add(&mut self, problems: impl Into<Self>) {
+        self.0.extend(problems.into().0);
+    }
+
+    /// Keeps the problems of a result, so that the build can go on.
+    pub(crate) fn record<T>(&mut self, result: Result<T, impl Into<Self>>) -> Option<T> {
+        result.map_err(|it| self.add(it)).ok()
+    }
+
+    pub(crate) fn finish(self) -> Result<(), Self> {
+        if self.0.is_empty() { Ok(()) } else { Err(self) }
+    }
+
+    pub(crate) fn map(self, edit: impl Fn(&str) -> String) -> Self {
+        Self(self.0.into_iter().map(|it| (it.0, edit(&it.1))).collect())
+    }
+
+    pub(crate) fn locate(mut self, locations: &Locations) -> Self {
+        for (object, message) in &mut self.0 {
+            if let Some(position) = object.take().and_then(|it| locations.find(&it)) {
+                *message = format!("{position}: {message}");
+            }
+        }
+        self
+    }
+}
+
+/// Returns `FILE: line N` for a field of a document, such as `.resources[0]`.
+pub(crate) fn position(file: &Path, bytes: &[u8], document: usize, field: &str) -> String {
+    let found = codec::yaml::locate(
+        &application::decode_text(bytes).unwrap_or_default(),
+        document,
+        field,
+    );
+    format!("{}: line {}", file.display(), found.map_or(1, |it| it.0))
+}
+
+struct Document {
+    object: Feed,
+    size: usize,
+    file: PathBuf,
+    index: usize,
+}
+
+/// Where the objects of a build are written.
+pub(crate) struct Locations {
+    repo: Files,
+    documents: Vec<Document>,
+}
+
+impl Locations {
+    pub(crate) fn new(repo: &Files, files: &BTreeSet<PathBuf>) -> Self {
+        let mut documents = Vec::new();
+        for file in files.iter().filter(|it| is_manifest(it)) {
+            let bytes = repo.read(&repo.root.join(file)).unwrap_or_default();
+            for (index, document) in application::documents(&bytes, &mut |_| {})
+                .unwrap_or_default()
+                .iter()
+                .enumerate()
+            {
+                documents.extend(
+                    machinery::json::items(&document["items"])
+                        .chain([document])
+                        .map(|it| Document {
+                            object: Feed::from_object(it),
+                            size: it.to_string().len(),
+                            file: file.clone(),
+                            index,
+                        }),
+                );
+            }
+        }
+        Self {
+            repo: repo.clone(),
+            documents,
+        }
+    }
+
+    /// A kustomization may have changed the namespace, and added to the name. Of an object and its patches, the object is
+    /// taken to be the largest.
+    pub(crate) fn find(&self, object: &Feed) -> Option<String> {
+        let candidates = self
+            .documents
+            .iter()
+            .filter(|it| it.object.kind == object.kind && object.name.contains(&it.object.name));
+        let found = candidates.max_by_key(|it| {
+            (
+                it.object.name.len(),
+                it.object.namespace == object.namespace,
+                it.size,
+            )
+        })?;
+        Some(position(
+            &found.file,
+            &self.repo.read(&self.repo.root.join(&found.file)).ok()?,
+            found.index,
+            "",
+        ))
+    }
+}

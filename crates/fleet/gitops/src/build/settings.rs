@@ -1,0 +1,69 @@
+//! The arguments of a build besides its commit.
+
+use fleet_api::sources::{ChartMode, Source};
+use helm::Helm;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::remotes::Remotes;
+
+/// What decides which objects a commit yields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Settings {
+    /// The application's name and namespace on the hub.
+    pub(crate) name: String,
+    pub(crate) namespace: String,
+    pub(crate) path: Option<String>,
+    pub(crate) default_namespace: Option<String>,
+    pub(crate) remotes: Vec<String>,
+    pub(crate) charts_as_objects: bool,
+    /// The name of the Secret with the keys, which is empty if decryption needs none.
+    pub(crate) decryption: Option<String>,
+}
+
+impl Settings {
+    pub fn of(source: &Value) -> Self {
+        let spec = Source::view(source).spec();
+        Self {
+            name: meta::name(source).to_owned(),
+            namespace: meta::namespace(source).to_owned(),
+            path: spec.path().map(str::to_owned),
+            default_namespace: spec.default_namespace().map(str::to_owned),
+            remotes: spec.remotes().iter().map(str::to_owned).collect(),
+            charts_as_objects: spec.chart_mode() == ChartMode::Objects,
+            decryption: spec
+                .decryption()
+                .is_present()
+                .then(|| spec.decryption().secret_ref().name().to_owned()),
+        }
+    }
+
+    /// Returns the directory, relative to the root.
+    pub(crate) fn path(&self) -> &str {
+        self.path.as_deref().unwrap_or_default().trim_matches('/')
+    }
+
+    pub(crate) fn default_namespace(&self) -> &str {
+        self.default_namespace.as_ref().unwrap_or(&self.namespace)
+    }
+
+    /// Sources have stored these digests, so a new setting must change nothing while it is unset.
+    pub(crate) fn digest(&self) -> String {
+        let optional = [
+            (!self.remotes.is_empty()).then(|| json!({"remotes": self.remotes})),
+            self.charts_as_objects.then(|| json!({"chartMode": "objects"})),
+            self.decryption.as_ref().map(|it| json!({"decryption": it})),
+        ];
+        let all = [json!(self.path), json!(self.default_namespace)]
+            .into_iter()
+            .chain(optional.into_iter().flatten());
+        format!("{:016x}", clock::fnv1a(Value::from_iter(all).to_string().bytes()))
+    }
+}
+
+/// What a build may use outside its commit. The default allows no remote.
+#[derive(Clone, Default)]
+pub struct Context {
+    pub(crate) helm: Helm,
+    pub(crate) remotes: Remotes,
+}

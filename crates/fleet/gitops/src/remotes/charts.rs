@@ -1,0 +1,170 @@
+//! Finds a chart in an HTTP repository or an OCI registry. `helm pull` would go to any host that they name.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleet_api::chart_version::is_exact;
+use fleet_api::entry::Digest;
+use machinery::json::{entries, items, strings, text};
+use reqwest::Url;
+use serde_json::Value;
+
+use super::request::{Fetched, Resource};
+use super::{Address, Input, Registry, Remotes, UNAUTHORIZED, file_of};
+use crate::fetch::oci;
+
+const CHART_LAYERS: [&str; 2] = [
+    "application/vnd.cncf.helm.chart.content.v1.tar+gzip",
+    "application/tar+gzip",
+];
+const MAX_TAGS: usize = 100_000;
+
+/// The URLs of a repository's charts, by name and version.
+pub(super) struct Index(BTreeMap<String, BTreeMap<String, String>>);
+
+impl Index {
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let documents = Value::from(application::documents(bytes, &mut |_| {})?);
+        let release = |it: &Value| (text(&it["version"]).to_owned(), text(&it["urls"][0]).to_owned());
+        Ok(Self(
+            entries(&documents[0]["entries"])
+                .map(|(name, all)| (name.clone(), items(all).map(release).collect()))
+                .collect(),
+        ))
+    }
+
+    fn find(&self, name: &str, range: &str) -> Option<&String> {
+        let versions = self.0.get(name)?;
+        versions.get(range).or_else(|| {
+            versions.get(gotemplate::highest_version(
+                range,
+                versions.keys().map(String::as_str),
+            )?)
+        })
+    }
+}
+
+/// Returns where a registry's challenge says to get a token.
+fn token_url(challenge: &str, repository: &str) -> Option<Url> {
+    let challenges = http_auth::parse_challenges(challenge).ok()?;
+    let bearer = challenges
+        .iter()
+        .find(|it| it.scheme.eq_ignore_ascii_case("bearer"))?;
+    let parameter = |name| {
+        bearer
+            .params
+            .iter()
+            .find(|it| it.0.eq_ignore_ascii_case(name))
+            .map(|it| it.1.to_unescaped())
+    };
+    let service = parameter("service").map(|it| ("service", it));
+    Url::parse_with_params(
+        &parameter("realm")?,
+        service
+            .into_iter()
+            .chain([("scope", format!("repository:{repository}:pull"))]),
+    )
+    .ok()
+}
+
+fn json_of(fetched: Fetched) -> Result<Value, String> {
+    serde_json::from_slice(&file_of(fetched)?.1)
+        .map_err(|error| format!("the registry's response is not JSON: {error}"))
+}
+
+impl Remotes {
+    /// Returns the archive of a chart. `version` may be a range, or empty for the newest.
+    pub(crate) fn chart(&self, repo: &str, name: &str, version: &str) -> Result<Arc<[u8]>, String> {
+        let (repo, version) = (
+            repo.trim_end_matches('/'),
+            if version.is_empty() { "*" } else { version },
+        );
+        let found = if repo.starts_with("oci://") {
+            self.pull(&format!("{repo}/{name}"), version)
+        } else {
+            self.download(repo, name, version)
+        };
+        let (digest, archive) = found.map_err(|error| format!("chart {name} {version}: {error}"))?;
+        let input = Input::Chart {
+            repo: repo.to_owned(),
+            name: name.to_owned(),
+            version: version.to_owned(),
+        };
+        self.record(input, digest.to_string(), archive.len() as u64)?;
+        Ok(archive)
+    }
+
+    fn download(&self, repo: &str, name: &str, version: &str) -> Result<(Digest, Arc<[u8]>), String> {
+        let url = format!("{repo}/index.yaml");
+        let Fetched::Index(index) = self.fetch(&Resource::Index, &url, None)? else {
+            return Err(UNAUTHORIZED.to_owned());
+        };
+        let found = index
+            .find(name, version)
+            .and_then(|it| Url::parse(&url).ok()?.join(it).ok());
+        file_of(self.fetch(
+            &Resource::File,
+            found.ok_or("it is not in the repository's index")?.as_str(),
+            None,
+        )?)
+    }
+
+    fn pull(&self, url: &str, version: &str) -> Result<(Digest, Arc<[u8]>), String> {
+        self.check(url)?;
+        let reference: oci_client::Reference = url["oci://".len()..]
+            .parse()
+            .map_err(|error| format!("invalid reference: {error}"))?;
+        let scheme = if self.access.insecure { "http" } else { "https" };
+        let api = format!(
+            "{scheme}://{}/v2/{}",
+            reference.resolve_registry(),
+            reference.repository()
+        );
+        let mut registry = Registry {
+            origin: Address::parse(&api)?.origin,
+            credentials: self.credentials_for(&Address::parse(url)?),
+            token: None,
+        };
+        let mut get = |path: String| {
+            let url = format!("{api}/{path}");
+            let fetched = self.fetch(&Resource::File, &url, Some(&registry))?;
+            let Fetched::Challenge(challenge) = &fetched else {
+                return Ok(fetched);
+            };
+            let realm = token_url(challenge, reference.repository()).ok_or(UNAUTHORIZED)?;
+            let issuer = Registry {
+                origin: self
+                    .admit(&Resource::File, realm.as_str(), Some(&registry))?
+                    .origin,
+                credentials: registry.credentials.clone(),
+                token: None,
+            };
+            let issued = json_of(self.fetch(&Resource::File, realm.as_str(), Some(&issuer))?)?;
+            registry.token = issued["token"]
+                .as_str()
+                .or(issued["access_token"].as_str())
+                .map(str::to_owned);
+            self.fetch(&Resource::File, &url, Some(&registry))
+        };
+        let mut tag = version.replace('+', "_");
+        if !is_exact(version) {
+            let (mut tags, mut query) = (std::collections::BTreeSet::new(), String::new());
+            loop {
+                let (page, known) = (json_of(get(format!("tags/list{query}"))?)?, tags.len());
+                tags.extend(strings(&page["tags"]).map(str::to_owned));
+                match strings(&page["tags"]).last() {
+                    _ if tags.len() > MAX_TAGS => return Err(format!("it has more than {MAX_TAGS} tags")),
+                    Some(last) if tags.len() > known => query = format!("?last={last}"),
+                    Some(_) | None => break,
+                }
+            }
+            oci::highest_tag(version, &tags)?.clone_into(&mut tag);
+        }
+        let manifest = json_of(get(format!("manifests/{tag}"))?)?;
+        let layer = items(&manifest["layers"]).find(|it| CHART_LAYERS.contains(&text(&it["mediaType"])));
+        let expected = text(&layer.ok_or("the artifact is not a chart")?["digest"]);
+        let blob =
+            Some(file_of(get(format!("blobs/{expected}"))?)?).filter(|it| it.0.to_string() == expected);
+        blob.ok_or_else(|| format!("the download does not have the digest {expected}"))
+    }
+}

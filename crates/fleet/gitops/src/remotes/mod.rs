@@ -1,0 +1,295 @@
+//! What a build fetches besides its own commit: other repositories, files and charts. The entry type is [`Remotes`], which
+//! checks every URL and redirect against `spec.remotes`, and records what each input resolved to.
+
+mod address;
+mod cache;
+mod charts;
+mod request;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use clock::MutexExt as _;
+use fleet_api::chart_version::is_exact;
+use fleet_api::entry::Digest;
+use fleet_api::sources::Source;
+use serde_json::Value;
+
+pub(crate) use self::address::{Address, submodule_url};
+pub(crate) use self::cache::{Attempt, Cache};
+use self::request::{Fetched, Request, Resource};
+use crate::fetch::credentials::Credentials;
+use crate::fetch::refs::{Target, is_commit_id};
+use crate::fetch::tree::{MAX_BYTES, Tree};
+
+const MAX_REDIRECTS: usize = 10;
+/// The limits on one build, with all its directories.
+const MAX_INPUTS: usize = 200;
+const MAX_REQUESTS: usize = 10 * MAX_INPUTS;
+const MAX_TOTAL_BYTES: u64 = 4 * MAX_BYTES;
+const UNAUTHORIZED: &str = "the server responded with 401 Unauthorized; check the Secret of spec.secretRef";
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Input {
+    Repository {
+        url: String,
+        reference: String,
+    },
+    File(String),
+    Chart {
+        repo: String,
+        name: String,
+        version: String,
+    },
+}
+
+/// The remote inputs of a build, each with its commit ID or digest.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Resolved(BTreeMap<Input, String>);
+
+impl Resolved {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns one line for each input.
+    pub(crate) fn describe(&self) -> Vec<String> {
+        let line = |(input, id): (&Input, &String)| {
+            let (url, selector) = match input {
+                Input::Repository { url, reference } if !reference.is_empty() && reference != id => {
+                    (url, format!(" {reference}"))
+                }
+                Input::Repository { url, .. } | Input::File(url) => (url, String::new()),
+                Input::Chart { repo, name, version } => (repo, format!(" {name}:{version}")),
+            };
+            Some(format!("{}{selector} {id}", Address::parse(url).ok()?))
+        };
+        self.0.iter().filter_map(line).collect()
+    }
+}
+
+/// What a Source may reach, and with which credentials.
+#[derive(Default)]
+struct Access {
+    url: String,
+    prefixes: Vec<Address>,
+    credentials: Credentials,
+    insecure: bool,
+    is_team: bool,
+}
+
+/// The server of an allowed `oci://` URL, or its token service.
+struct Registry {
+    origin: String,
+    credentials: Credentials,
+    token: Option<String>,
+}
+
+#[derive(Default)]
+struct Log {
+    resolved: Resolved,
+    requests: BTreeSet<(Resource, String)>,
+    bytes: u64,
+    /// The prefixes that `spec.remotes` lacks.
+    missing: BTreeSet<String>,
+}
+
+/// One build's access to remotes. Clones record together. The default allows nothing.
+#[derive(Clone, Default)]
+pub(crate) struct Remotes {
+    access: Arc<Access>,
+    pub(crate) attempt: Attempt,
+    log: Arc<Mutex<Log>>,
+}
+
+fn file_of(fetched: Fetched) -> Result<(Digest, Arc<[u8]>), String> {
+    let Fetched::File(digest, bytes) = fetched else {
+        return Err(UNAUTHORIZED.to_owned());
+    };
+    Ok((digest, bytes))
+}
+
+impl Remotes {
+    pub(crate) fn new(source: &Value, credentials: Credentials, is_team: bool, attempt: Attempt) -> Self {
+        let spec = Source::view(source).spec();
+        let access = Access {
+            url: spec.url().to_owned(),
+            prefixes: spec.remotes().iter().flat_map(Address::parse).collect(),
+            insecure: spec.insecure() == Some(true),
+            credentials,
+            is_team,
+        };
+        Self {
+            access: access.into(),
+            attempt,
+            log: Arc::default(),
+        }
+    }
+
+    /// Returns the URL of the Source's own repository.
+    pub(crate) fn own_url(&self) -> &str {
+        &self.access.url
+    }
+
+    fn covers(&self, address: &Address) -> bool {
+        self.access.prefixes.iter().any(|it| address.starts_with(it))
+            || Address::parse(self.own_url()).as_ref() == Ok(address)
+    }
+
+    pub(crate) fn allows(&self, url: &str) -> bool {
+        Address::parse(url).is_ok_and(|it| self.covers(&it))
+    }
+
+    /// Refuses a URL that `spec.remotes` does not cover, and names the flag that allows it.
+    pub(crate) fn check(&self, url: &str) -> Result<(), String> {
+        self.admit(&Resource::Refs, url, None).map(drop)
+    }
+
+    fn admit(&self, resource: &Resource, url: &str, registry: Option<&Registry>) -> Result<Address, String> {
+        let (address, is_download) = (
+            Address::parse(url)?,
+            matches!(resource, Resource::File | Resource::Index),
+        );
+        // A Team sets its own `remotes`, and could otherwise read the hub's metadata service into a ConfigMap.
+        if is_download && self.access.is_team && !address.origin.starts_with("https://") {
+            return Err(format!(
+                "{address}: a Team's Source downloads files and charts only over HTTPS"
+            ));
+        } else if self.covers(&address) || registry.is_some_and(|it| it.origin == address.origin) {
+            return Ok(address);
+        }
+        let prefix = if is_download {
+            address.clone().project()
+        } else {
+            address.clone()
+        };
+        self.log.locked().missing.insert(prefix.to_string());
+        Err(format!(
+            "{address} is not in spec.remotes; allow it with --remote {prefix}"
+        ))
+    }
+
+    fn credentials_for(&self, address: &Address) -> Credentials {
+        if Address::parse(self.own_url()).is_ok_and(|it| it.origin == address.origin) {
+            self.access.credentials.clone()
+        } else {
+            self.access.credentials.for_other_host(&address.origin)
+        }
+    }
+
+    /// Returns the response at the end of the redirects.
+    fn fetch(&self, resource: &Resource, url: &str, registry: Option<&Registry>) -> Result<Fetched, String> {
+        let (first, mut url) = (self.admit(resource, url, registry)?, url.to_owned());
+        for _ in 0..=MAX_REDIRECTS {
+            let address = self
+                .admit(resource, &url, registry)
+                .map_err(|error| format!("{first} redirects, and {error}"))?;
+            let mut log = self.log.locked();
+            log.requests.insert((resource.clone(), url.clone()));
+            if log.requests.len() > MAX_REQUESTS {
+                return Err(format!("the remotes need more than {MAX_REQUESTS} requests"));
+            }
+            let registry = registry.filter(|it| it.origin == address.origin);
+            let request = Request {
+                resource: resource.clone(),
+                url,
+                credentials: registry
+                    .map_or_else(|| self.credentials_for(&address), |it| it.credentials.clone()),
+                token: registry.and_then(|it| it.token.clone()),
+                insecure: self.access.insecure,
+            };
+            match self.attempt.get(request, &address.origin) {
+                Some(Ok(Fetched::Redirect(next))) => url = next,
+                Some(result) => return result.map_err(|error| format!("cannot fetch {address}: {error}")),
+                None => return Err(format!("{address} is being fetched")),
+            }
+        }
+        Err(format!("{first} redirects more than {MAX_REDIRECTS} times"))
+    }
+
+    fn record(&self, input: Input, id: String, bytes: u64) -> Result<(), String> {
+        let mut log = self.log.locked();
+        if log.resolved.0.insert(input, id).is_none() {
+            log.bytes += bytes;
+        }
+        if log.resolved.0.len() > MAX_INPUTS || log.bytes > MAX_TOTAL_BYTES {
+            return Err(format!(
+                "there are more than {MAX_INPUTS} remotes, or they are larger than {} GiB",
+                MAX_TOTAL_BYTES >> 30
+            ));
+        }
+        Ok(())
+    }
+
+    fn target(&self, url: &str, reference: &str) -> Result<Target, String> {
+        if is_commit_id(reference) {
+            return Ok(Target::new("", &reference.to_lowercase()));
+        }
+        let (Fetched::Refs(refs), address) = (self.fetch(&Resource::Refs, url, None)?, Address::parse(url)?)
+        else {
+            return Err(UNAUTHORIZED.to_owned());
+        };
+        refs.resolve(reference, "")
+            .map_err(|error| format!("{address}: {error}"))
+    }
+
+    /// Returns a commit of another repository, with the ref that names it. An empty `reference` is the default branch.
+    pub(crate) fn repository(&self, url: &str, reference: &str) -> Result<(Target, Arc<Tree>), String> {
+        let target = self.target(url, reference)?;
+        let Fetched::Commit(id, tree) = self.fetch(&Resource::Commit(target.clone()), url, None)? else {
+            return Err(UNAUTHORIZED.to_owned());
+        };
+        self.record(
+            Input::Repository {
+                url: url.to_owned(),
+                reference: reference.to_owned(),
+            },
+            id,
+            tree.bytes,
+        )?;
+        Ok((target, tree))
+    }
+
+    pub(crate) fn file(&self, url: &str) -> Result<Arc<[u8]>, String> {
+        let (digest, bytes) = file_of(self.fetch(&Resource::File, url, None)?)?;
+        self.record(
+            Input::File(url.to_owned()),
+            digest.to_string(),
+            bytes.len() as u64,
+        )?;
+        Ok(bytes)
+    }
+
+    pub(crate) fn resolved(&self) -> Resolved {
+        self.log.locked().resolved.clone()
+    }
+
+    /// Returns the flags that the build lacked, if there are several.
+    pub(crate) fn missing_flags(&self) -> Option<String> {
+        let flags = Vec::from_iter(
+            self.log
+                .locked()
+                .missing
+                .iter()
+                .map(|it| format!("--remote {it}")),
+        );
+        (flags.len() > 1).then(|| format!("the remotes need {}", flags.join(" ")))
+    }
+
+    /// Returns whether the inputs of an earlier build still resolve as they did. Pinned ones need no request.
+    pub(crate) fn are_unchanged(&self, earlier: &Resolved) -> bool {
+        let has_changed = |(input, id): &(&Input, &String)| {
+            let fetched = match input {
+                Input::Repository { url, reference } => {
+                    return !self.target(url, reference).is_ok_and(|it| it.id == **id);
+                }
+                Input::Chart { version, .. } if is_exact(version) => return false,
+                Input::Chart { repo, name, version } => self.chart(repo, name, version),
+                Input::File(url) => self.file(url),
+            };
+            fetched.is_err() || self.log.locked().resolved.0.get(*input) != Some(*id)
+        };
+        // Counting requests them all at once.
+        earlier.0.iter().filter(has_changed).count() == 0
+    }
+}
