@@ -1,6 +1,9 @@
 //! Runs another program with a clean environment, a private folder, secrets in memory files, and resource limits. The
 //! entry type is [`Workspace`].
 
+mod pipe;
+mod sandbox;
+
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -70,12 +73,20 @@ pub struct Limits {
 
 /// A private folder in which child processes run, and the secret files passed to them. The folder is both their home
 /// and their working directory. Dropping the workspace removes the folder and the secrets.
-#[derive(Debug)]
 pub struct Workspace {
     folder: TempDir,
     /// The in-memory files, which exist only while they are open.
     secret_files: Vec<File>,
     env_vars: Vec<(&'static str, String)>,
+    pipes: Vec<pipe::Pipe>,
+    /// If processes are confined, what they may read besides the folder.
+    readable: Option<Vec<PathBuf>>,
+}
+
+impl std::fmt::Debug for Workspace {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.folder.fmt(formatter)
+    }
 }
 
 impl Workspace {
@@ -94,11 +105,36 @@ impl Workspace {
             folder,
             secret_files: Vec::new(),
             env_vars: Vec::new(),
+            pipes: Vec::new(),
+            readable: None,
         })
     }
 
     pub fn path(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// Confines processes with Landlock, where the kernel has it. They can write only in the folder, also read
+    /// `readable` and the system's programs and libraries, and cannot use TCP.
+    ///
+    /// They cannot open a [secret file](Self::secret_file). Use their input or a [pipe](Self::secret_pipe) instead.
+    pub fn confine(&mut self, readable: &[&Path]) {
+        self.readable = Some(readable.iter().map(PathBuf::from).collect());
+    }
+
+    /// Lets processes read `content` at a private path, any number of times. On Linux that is a named pipe, so a
+    /// crash leaves no content behind.
+    ///
+    /// # Errors
+    /// If the pipe cannot be created.
+    pub fn secret_pipe(&mut self, path: &Path, content: Vec<u8>) -> io::Result<()> {
+        let pipe = pipe::Pipe {
+            path: self.path().join(path),
+            content,
+        };
+        pipe.create()?;
+        self.pipes.push(pipe);
+        Ok(())
     }
 
     /// Returns the path of an in-memory file, which a crash cannot leave behind. The process opens it through
@@ -143,7 +179,7 @@ impl Workspace {
         Ok(())
     }
 
-    /// Sets an environment variable, which must hold no secret.
+    /// Sets an environment variable. A process passes it on to those that it starts, so prefer a file for a secret.
     pub fn set(&mut self, variable: &'static str, value: &str) {
         self.env_vars.push((variable, value.to_owned()));
     }
@@ -160,12 +196,30 @@ impl Workspace {
         limits: Limits,
         stop: &CancellationToken,
     ) -> Result<String, Error> {
+        self.run_binary(program, arguments, input, limits, stop)
+            .await
+            .map(|it| lossy(&it))
+    }
+
+    /// Like [`Self::run`], for output that need not be UTF-8.
+    ///
+    /// # Errors
+    /// If the process does not exit with status 0 within the limits.
+    pub async fn run_binary(
+        &self,
+        program: &Path,
+        arguments: &[impl AsRef<OsStr>],
+        input: &[u8],
+        limits: Limits,
+        stop: &CancellationToken,
+    ) -> Result<Vec<u8>, Error> {
         let (stdout, stderr) = (anonymous_file(b"")?, anonymous_file(b"")?);
         let inherited = INHERITED_VARIABLES
             .into_iter()
             .filter_map(|name| Some((name, std::env::var_os(name)?)));
         // With a bare name and another environment, `spawn` forks, which copies this process's page tables.
-        let spawned = Command::new(find(program).as_deref().unwrap_or(program))
+        let mut command = Command::new(find(program).as_deref().unwrap_or(program));
+        command
             .args(arguments)
             .env_clear()
             .envs(inherited)
@@ -178,8 +232,11 @@ impl Workspace {
             .process_group(0)
             .stdin(anonymous_file(input)?)
             .stdout(stdout.try_clone()?)
-            .stderr(stderr.try_clone()?)
-            .spawn();
+            .stderr(stderr.try_clone()?);
+        let spawned = match &self.readable {
+            Some(readable) => sandbox::spawn(&mut command, self.path(), readable),
+            None => command.spawn(),
+        };
         let mut process = Process(spawned.map_err(Error::Spawn)?);
         let bytes_written = || {
             [&stdout, &stderr]
@@ -189,7 +246,11 @@ impl Workspace {
                 .sum::<u64>()
                 + directory_size(self.path())
         };
-        let status = process.supervise(limits, stop, bytes_written).await?;
+        let status = tokio::select! {
+            biased;
+            status = process.supervise(limits, stop, bytes_written) => status?,
+            Err(error) = pipe::serve(&self.pipes) => return Err(error.into()),
+        };
         let (stdout, stderr) = (
             read_output(stdout, limits.size.unwrap_or(OUTPUT_LIMIT))?,
             read_output(stderr, OUTPUT_LIMIT)?,
@@ -199,8 +260,8 @@ impl Workspace {
         }
         Err(Error::Exit {
             status,
-            stdout,
-            stderr,
+            stdout: lossy(&stdout),
+            stderr: lossy(&stderr),
         })
     }
 }
@@ -311,11 +372,15 @@ fn directory_size(folder: &Path) -> u64 {
         .sum()
 }
 
-fn read_output(mut file: File, limit: u64) -> io::Result<String> {
+fn read_output(mut file: File, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.take(limit).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(bytes)
+}
+
+fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 #[cfg(test)]
@@ -350,6 +415,48 @@ mod tests {
         assert_eq!(folder.metadata().unwrap().permissions().mode() & 0o777, 0o700);
         drop(workspace);
         assert!(!folder.exists());
+    }
+
+    #[tokio::test]
+    #[cfg(target_os = "linux")]
+    async fn a_pipe_can_be_read_repeatedly_and_stores_nothing() {
+        let mut workspace = Workspace::new("test").unwrap();
+        workspace.confine(&[]);
+        workspace
+            .secret_pipe("key".as_ref(), vec![b'x'; 100_000])
+            .unwrap();
+        let read = run_shell(&workspace, "test -p key && cat key key key", GENEROUS_LIMITS).await;
+        assert_eq!(read.unwrap().len(), 300_000);
+    }
+
+    #[tokio::test]
+    #[cfg(target_os = "linux")]
+    async fn a_confined_process_reaches_only_what_it_is_given() {
+        use landlock::{AccessNet, CompatLevel, Compatible as _, Ruleset, RulesetAttr as _};
+        let has_landlock = Ruleset::default()
+            .set_compatibility(CompatLevel::HardRequirement)
+            .handle_access(AccessNet::ConnectTcp)
+            .is_ok();
+        let [given, other] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let [mut confined, mut free] = [(); 2].map(|()| Workspace::new("test").unwrap());
+        confined.confine(&[given.path()]);
+        for (script, is_allowed) in [
+            ("echo >own && cat own /dev/stdin >/dev/null".to_owned(), true),
+            (format!("cat {}", given.path().display()), true),
+            (format!("echo >{}", given.path().display()), false),
+            (format!("cat {}", other.path().display()), false),
+            (format!("cat {}", free.secret_file(b"token").unwrap()), false),
+            ("cat /proc/$PPID/status".to_owned(), false),
+            (format!("bash -c 'echo >/dev/tcp/127.0.0.1/{port}'"), false),
+        ] {
+            if is_allowed || has_landlock {
+                let result = run_shell(&confined, &script, GENEROUS_LIMITS).await;
+                assert_eq!(result.is_ok(), is_allowed, "{script}: {result:?}");
+            }
+            run_shell(&free, &script, GENEROUS_LIMITS).await.unwrap();
+        }
     }
 
     #[tokio::test]
