@@ -32,7 +32,7 @@ const PROGRAMS: &[(Need, &str, &str)] = &[
     (
         Kubernetes,
         "micromamba",
-        "downloads Kubernetes, Helm, Flux and kustomize",
+        "downloads Kubernetes, Helm, Flux, kustomize, sops and age",
     ),
     (
         Kubernetes,
@@ -45,6 +45,7 @@ const PROGRAMS: &[(Need, &str, &str)] = &[
     (Kubernetes, "flock", "is used by those scripts"),
     (Kubernetes, "setsid", "is used by those scripts"),
     (Kubernetes, "openssl", "creates certificates"),
+    (Kubernetes, "gpg", "signs commits, and creates keys for SOPS"),
     (Kubernetes, "curl", "probes servers"),
     (Kubernetes, "ps", "reads the state of processes"),
     (Kubernetes, "kill", "signals processes"),
@@ -82,7 +83,7 @@ const PROBES: [(&str, &str); 6] = [
     ("clippy", "cargo clippy --version"),
     (
         "micromamba",
-        "command -v micromamba || { command -v flux && command -v kustomize; }",
+        "command -v micromamba || { command -v flux && command -v kustomize && command -v sops && command -v age-keygen; }",
     ),
     ("PostgreSQL", "tests/realkube/postgres.sh find"),
     ("MariaDB", "tests/realkube/mysql.sh find"),

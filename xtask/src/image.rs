@@ -23,9 +23,10 @@ const USAGE: &str = "cargo xtask image [OPTIONS]
   --helm FILE         [default: helm on PATH]
   --nft FILE          [default: nft on PATH]
   --kustomize FILE    [default: kustomize on PATH]
+  --sops FILE         [default: sops on PATH]
   --merge FILE        build nothing, and combine archives into one index; repeat it for each architecture
 
-git and ssh come from PATH. If git, ssh or kustomize is missing, it is left out.
+git, ssh, ssh-keygen and gpg come from PATH. If one of them, kustomize or sops is missing, it is left out.
 ";
 
 /// Numeric, because the kubelet can verify `runAsNonRoot` only for a number.
@@ -42,6 +43,7 @@ pub(crate) struct Options {
     pub(crate) helm: Option<PathBuf>,
     pub(crate) nft: Option<PathBuf>,
     pub(crate) kustomize: Option<PathBuf>,
+    pub(crate) sops: Option<PathBuf>,
     pub(crate) merge: Vec<PathBuf>,
 }
 
@@ -63,6 +65,7 @@ pub(crate) fn run(words: &[&str]) -> anyhow::Result<()> {
             "--helm" => options.helm = Some(value()?.into()),
             "--nft" => options.nft = Some(value()?.into()),
             "--kustomize" => options.kustomize = Some(value()?.into()),
+            "--sops" => options.sops = Some(value()?.into()),
             "--merge" => options.merge.push(value()?.into()),
             "--help" | "-h" => {
                 shell::say(USAGE);
@@ -134,7 +137,7 @@ fn programs(options: Options) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
         (in_bin("helm"), tool("helm", options.helm, "Helm 4")?),
         (in_bin("nft"), tool("nft", options.nft, "nftables")?),
     ];
-    programs.extend(source_tools(options.kustomize)?);
+    programs.extend(source_tools(options.kustomize, options.sops)?);
     let (binary, node_binary) = match (options.binary, options.node_binary) {
         (Some(binary), node_binary) => (binary, node_binary),
         (None, Some(_)) => bail!("--node-binary needs --binary"),
@@ -176,13 +179,23 @@ fn in_bin(name: &str) -> PathBuf {
 }
 
 /// The programs that Sources run: each one's path in the image, and on this machine.
-fn source_tools(kustomize: Option<PathBuf>) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
+fn source_tools(
+    kustomize: Option<PathBuf>,
+    sops: Option<PathBuf>,
+) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
     // An askpass script needs sh and cat.
     let mut programs = vec![
         (PathBuf::from("/bin/sh"), PathBuf::from("/bin/sh")),
         (in_bin("cat"), PathBuf::from("/bin/cat")),
     ];
-    for (name, given) in [("git", None), ("ssh", None), ("kustomize", kustomize)] {
+    for (name, given) in [
+        ("git", None),
+        ("ssh", None),
+        ("ssh-keygen", None),
+        ("gpg", None),
+        ("kustomize", kustomize),
+        ("sops", sops),
+    ] {
         match given.or_else(|| installed(name)) {
             Some(program) => programs.push((in_bin(name), program)),
             None => shell::complain(&format!(

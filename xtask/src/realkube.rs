@@ -22,7 +22,7 @@ pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-ap
 pub(crate) const LONG: [&str; 4] = ["agnhost", "sample-apiserver", "converter", "fluxwait"];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 10] = [
+pub(crate) const PROGRAMS: [&str; 12] = [
     "oidc-provider",
     "informer",
     "helm3",
@@ -30,6 +30,8 @@ pub(crate) const PROGRAMS: [&str; 10] = [
     "inventory",
     "flux",
     "kustomize",
+    "sops",
+    "age-keygen",
     "docker-registry",
     "git-server",
     "prometheus",

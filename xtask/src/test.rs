@@ -311,6 +311,7 @@ fn test_image() -> anyhow::Result<Option<PathBuf>> {
         node_binary: Some(binary().with_file_name("tombolo-node")),
         helm: Some(realkube::directory().join("bin/helm4")),
         kustomize: Some(realkube::directory().join("bin/kustomize")),
+        sops: Some(realkube::directory().join("bin/sops")),
         ..image::Options::default()
     };
     shell::step("the image", || image::build(options))?;
