@@ -3,6 +3,7 @@
 mod charts;
 mod going_back;
 mod migration;
+mod remotes;
 mod sources;
 mod transports;
 mod waiting;

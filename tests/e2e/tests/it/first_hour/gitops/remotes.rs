@@ -1,0 +1,115 @@
+//! Remote bases, submodules and `helmCharts` on real servers.
+
+use std::net::TcpListener;
+
+use e2e::Site;
+use e2e::helm::Registry;
+
+use super::{Terminal, expect};
+
+const GIT: &str = "http://127.0.0.1:8080";
+const FUNCTIONS: &str = r#"
+kustomization() { mkdir -p deploy/$1 && echo "$2" > deploy/$1/kustomization.yaml && push $1; }
+library() { kubectl create configmap lib --from-literal=v=$1 --dry-run=client -o yaml > lib/map.yaml && git -C lib add -A && git -C lib commit -qm $1 && git -C lib push -q ~/git/repos/lib.git main; }
+add() { tombolo source add $1 --url http://127.0.0.1:8080/deploy.git --path $1 --to-all "${@:2}"; }"#;
+
+#[test]
+fn sources_read_only_their_remotes() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::remotes::sources_read_only_their_remotes",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut super::open(&site);
+    super::start_hub(terminal);
+    terminal.run(FUNCTIONS);
+    terminal.run("for name in deploy lib; do git init -qb main $name && git init -q --bare -b main git/repos/$name.git; done");
+    terminal.run(
+        "mkdir lib/base && echo 'resources: [../map.yaml]' > lib/base/kustomization.yaml && library one",
+    );
+    terminal.until("git-server.sh git 8080 &", &["git server ready"]);
+    a_base_has_moved(terminal);
+    a_submodule_is_fetched(terminal);
+    a_chart_is_pulled(&site, terminal);
+
+    terminal.run(&format!(
+        "kustomization cycle 'resources: [{GIT}/deploy.git//cycle]'"
+    ));
+    expect(terminal, "! add cycle", "form a cycle");
+
+    // More Sources than the controller has workers wait for a server that never responds.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", silent.local_addr().unwrap());
+    terminal.run(&format!("kustomization stuck 'resources: [{url}/all.yaml]'"));
+    let source = format!(
+        "{{apiVersion: apps.tombolo.io/v1alpha1, kind: Source, metadata: {{name: stuck-%s}}, spec: {{url: '{GIT}/deploy.git', path: stuck, remotes: ['{url}'], clusterSelector: {{}}}}}}"
+    );
+    terminal.run(&format!(
+        "printf -- \"---\\n{source}\\n\" $(seq 40) | kubectl create -f -"
+    ));
+    let _request = silent.accept().unwrap();
+    terminal.run("library two && tombolo source sync base --force");
+    has(terminal, "lib", "two");
+
+    terminal.run("kill $(jobs -p '%git-server') && tombolo rollout undo subscription/base");
+    has(terminal, "lib", "one");
+}
+
+fn has(terminal: &mut Terminal, name: &str, value: &str) {
+    terminal.until(
+        &format!("member 1 get configmap {name} -o jsonpath={{.data.v}}"),
+        &[value],
+    );
+}
+
+fn a_base_has_moved(terminal: &mut Terminal) {
+    let script = format!(
+        "#!/bin/sh\nprintf 'Status: 301 Moved\\r\\nLocation: {GIT}%s?%s\\r\\n\\r\\n' \"$PATH_INFO\" \"$QUERY_STRING\""
+    );
+    terminal.run("mkdir -p old/cgi-bin");
+    std::fs::write(terminal.home.join("old/cgi-bin/git"), script).unwrap();
+    terminal.run("chmod +x old/cgi-bin/git && busybox httpd -p 127.0.0.1:8083 -h old");
+    terminal.run("kustomization base 'resources: [http://127.0.0.1:8083/cgi-bin/git/lib.git//base]'");
+    let mut flags = String::new();
+    for prefix in ["http://127.0.0.1:8083/cgi-bin/git", GIT] {
+        let flag = format!(" --remote {prefix}/lib");
+        expect(
+            terminal,
+            &format!("! add base{flags} && kubectl delete source base"),
+            &flag,
+        );
+        flags += &flag;
+    }
+    expect(terminal, &format!("add base{flags}"), "pin a tag or commit");
+    has(terminal, "lib", "one");
+    terminal
+        .run("kubectl get subscriptionrevisions -o jsonpath={..remotes} | grep $(git -C lib rev-parse HEAD)");
+}
+
+fn a_submodule_is_fetched(terminal: &mut Terminal) {
+    terminal.run(&format!("git -C deploy remote add origin {GIT}/deploy.git && git -C deploy submodule add -q ../lib.git vendor/lib"));
+    terminal.run("kustomization module '{namePrefix: module-, resources: [../vendor/lib/base]}'");
+    expect(
+        terminal,
+        "! add module && kubectl delete source module",
+        "submodule vendor/lib: ",
+    );
+    terminal.run(&format!("add module --remote {GIT}"));
+    has(terminal, "module-lib", "one");
+    terminal.run("tombolo plan -f deploy --subscription module");
+}
+
+fn a_chart_is_pulled(site: &Site, terminal: &mut Terminal) {
+    let registry = Registry::public(&site.bench);
+    let url = &registry.url;
+    terminal.run("mkdir -p web/templates && echo '{apiVersion: v2, name: web, version: 1.2.0}' > web/Chart.yaml && echo 'v: default' > web/values.yaml");
+    terminal.run("kubectl create configmap chart --from-literal='v={{ .Values.v }}' --dry-run=client -o yaml > web/templates/map.yaml");
+    terminal.run(r#"echo '{"$ref": "http://127.0.0.1:1/schema.json"}' > web/values.schema.json"#);
+    terminal.run(&format!(
+        "helm package web && helm push web-1.2.0.tgz {url} --plain-http"
+    ));
+    terminal.run(&format!("kustomization chart 'helmCharts: [{{name: web, version: 1.x, repo: {url}, valuesInline: {{v: inline}}}}]'"));
+    terminal.run(&format!("add chart --insecure --remote {url}"));
+    has(terminal, "chart", "inline");
+}
