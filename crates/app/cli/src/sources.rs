@@ -3,6 +3,9 @@
 use std::io::Write;
 use std::time::Duration;
 
+use application::DryRunMode;
+use application::source::change;
+use application::write::WriteResult;
 use fleet_api::sources::{FETCH, SOURCES, SYNCED, Source};
 use machinery::json::text;
 use machinery::meta;
@@ -28,13 +31,10 @@ pub async fn run(
 ) -> Result<(), Error> {
     let is_suspend = matches!(operation, Operation::Suspend);
     let is_new = matches!(operation, Operation::Add { .. });
-    let action = match operation {
-        Operation::Add { .. } => "created",
-        Operation::Sync { .. } => "sync requested",
-        Operation::Suspend => "suspended",
-        Operation::Resume => "resumed",
-    };
-    let mut source = application::source::change(hub, name, operation).await?;
+    let WriteResult {
+        object: mut source,
+        action,
+    } = change(hub, name, operation, DryRunMode::No).await?;
     let (namespace, name) = (meta::namespace(&source).to_owned(), &*name.name);
     let (title, namespace) = (format!("Source {namespace}/{name}"), Some(&*namespace));
     writeln!(out, "source.{}/{name} {action}", SOURCES.group)?;
@@ -75,8 +75,33 @@ pub async fn run(
             {
                 crate::chart::warn_of_second_release(hub, name, &chart["spec"]).await;
             }
-            Ok(writeln!(out, "{message}")?)
+            writeln!(out, "{message}")?;
+            print_remotes(Source::view(&source).status().revision().remotes().iter(), out)
         }
-        false => Err(Error::Failed(format!("{title} is not synced: {message}"))),
+        false => {
+            let mut errors = Vec::from_iter(
+                Source::view(&source)
+                    .status()
+                    .problems()
+                    .iter()
+                    .map(|it| sanitize(it).into_owned()),
+            );
+            errors.push(match errors.len() {
+                0 => format!("{title} is not synced: {message}"),
+                _ => format!("{title} is not synced, because of these problems"),
+            });
+            let hint =
+                fleet_status::overview::set_command(&source).map(|it| format!("\nTo add a flag: {it}"));
+            Err(Error::Failed(
+                errors.join("\nerror: ") + &hint.unwrap_or_default(),
+            ))
+        }
     }
+}
+
+fn print_remotes<'a>(
+    mut remotes: impl Iterator<Item = &'a str>,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    Ok(remotes.try_for_each(|it| writeln!(out, "  with {}", sanitize(it)))?)
 }

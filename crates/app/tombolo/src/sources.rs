@@ -56,6 +56,7 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
             },
             args.target,
         ),
+        SourceCommand::Set { build, target } => (Operation::Set(build.spec()), target),
         SourceCommand::Sync { force, target } => (
             Operation::Sync {
                 force,

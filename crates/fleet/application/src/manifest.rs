@@ -39,7 +39,7 @@ pub fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>
             let api_version = object["apiVersion"].as_str();
             if api_version.map_or(is_kustomization, |it| it.starts_with("kustomize.config.k8s.io/")) {
                 return Err(failed(
-                    "this is a kustomization; use `tombolo apply -k DIR`, or pipe `kubectl kustomize DIR` into `-f -`"
+                    "this is a kustomization; pass its directory with `-k` instead of `-f`, or pipe `kubectl kustomize DIR` into `-f -`"
                         .into(),
                 ));
             }

@@ -99,6 +99,15 @@ pub(super) fn print(
         more,
         out,
     )?;
+    for source in report.sources.iter().filter(|_| detail.feeds) {
+        let (shown, more) = detail.split(&source.remotes, MAX_ROWS, "remotes");
+        table(
+            &["REMOTE"],
+            shown.iter().map(|it| vec![it.clone()]).collect(),
+            more,
+            out,
+        )?;
+    }
     for subscription in all.iter().filter(|_| detail.feeds) {
         let mut feeds: Vec<_> = subscription.feeds.iter().collect();
         feeds.sort_by_key(|it| (it.available, it.replicas.is_none()));

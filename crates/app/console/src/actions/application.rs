@@ -335,7 +335,7 @@ impl<'a> Application<'a> {
         plan.say(effect);
         let (hub, name) = (&self.source.hub, qualified_name(origin));
         Ok(plan.writing(async move {
-            application::source::change(hub, &name.parse()?, operation)
+            application::source::change(hub, &name.parse()?, operation, application::DryRunMode::No)
                 .await
                 .map(drop)
         }))

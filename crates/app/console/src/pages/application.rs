@@ -192,14 +192,16 @@ fn origin(snapshot: &Snapshot, subscription: &Value) -> Section {
         return Section::default();
     };
     let revision = fleet_api::sources::Source::view(source).status().revision();
+    let synced = commits::cell(revision.name().to_owned(), revision.url(), revision.id());
+    let remotes = revision
+        .remotes()
+        .iter()
+        .map(|it| ("Remote", it.to_owned().into()));
     Section::new(
         "Source",
         [
             Block::Paragraph(overview::describe_applied(source, Some(subscription))),
-            Block::Facts(vec![(
-                "Last synced",
-                commits::cell(revision.name().to_owned(), revision.url(), revision.id()),
-            )]),
+            Block::Facts([("Last synced", synced)].into_iter().chain(remotes).collect()),
         ],
     )
     .subtitled(revision.url())

@@ -190,6 +190,9 @@ pub struct SourceStatus {
     pub state: String,
     /// The commit with its subject and author; empty before the first one.
     pub revision: String,
+    /// The remotes of that commit, each with what it resolved to.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remotes: Vec<String>,
 }
 
 /// The progress of a Rollout.

@@ -21,6 +21,23 @@ pub fn describe_applied(source: &Value, subscription: Option<&Value>) -> String 
     }
 }
 
+/// Returns the command that gives a Source the flag that its failure names.
+pub fn set_command(source: &Value) -> Option<String> {
+    let problems = Source::view(source).status().problems();
+    let all = String::from_iter(
+        problems
+            .iter()
+            .chain([text(&condition(source, SYNCED)["message"])]),
+    );
+    let flags = [
+        ("--remote", "PREFIX"),
+        ("--decryption-secret", "NAME"),
+        ("--chart-mode", "objects"),
+    ];
+    let (flag, value) = flags.into_iter().find(|it| all.contains(it.0))?;
+    Some(format!("tombolo source set {} {flag} {value}", cli_args(source)))
+}
+
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
     let mut all = Vec::new();
     let subscriptions = BTreeMap::from_iter(snapshot.subscriptions.iter().map(|it| (key(it), it)));
@@ -34,6 +51,13 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
                 .unwrap_or("Pending")
                 .to_owned(),
             revision: describe_applied(source, subscriptions.get(&key(source)).copied().map(|it| &**it)),
+            remotes: Source::view(source)
+                .status()
+                .revision()
+                .remotes()
+                .iter()
+                .map(str::to_owned)
+                .collect(),
         });
         let causes = Vec::from_iter(
             Source::view(source)
@@ -71,6 +95,13 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
             ],
             ..Problem::new(severity, "SourceNotSynced", "Source", vec![name], summary)
         };
+        let listed = Source::view(source).status().problems();
+        if !listed.is_empty() {
+            problem.causes = listed.iter().map(str::to_owned).collect();
+        }
+        if let Some(command) = set_command(source) {
+            problem.hint("Add the flag", command);
+        }
         problem.hint(purpose, format!("tombolo source {command} {}", cli_args(source)));
         problems.push(problem);
     }

@@ -14,6 +14,14 @@ use super::fleet::{HubArgs, NamespaceArgs, NamespacesArgs, OutputArgs};
 pub(crate) enum SourceCommand {
     /// Create a Source, which delivers each new revision of a directory.
     Add(Box<AddArgs>),
+    /// Let a Source fetch more remotes, or change how it is built.
+    #[command(mut_group("BuildArgs", |it| it.required(true)))]
+    Set {
+        #[command(flatten)]
+        build: BuildArgs,
+        #[command(flatten)]
+        target: TargetArgs,
+    },
     /// List Sources with their revisions.
     List {
         #[command(flatten)]
@@ -97,6 +105,8 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "[NAMESPACE/]NAME", value_delimiter = ',')]
     depends_on: Option<Vec<String>>,
     #[command(flatten)]
+    build: BuildArgs,
+    #[command(flatten)]
     pub(crate) target: TargetArgs,
 }
 
@@ -104,11 +114,37 @@ impl AddArgs {
     pub(crate) fn spec(&self) -> Value {
         let [secret, webhook] =
             [&self.secret, &self.webhook_secret].map(|it| it.as_ref().map(|name| json!({"name": name})));
-        json!({
+        let mut spec = json!({
             "url": self.url, "ref": self.reference, "path": self.path, "defaultNamespace": self.default_namespace,
             "interval": self.interval, "secretRef": secret, "webhookSecretRef": webhook, "dependsOn": self.depends_on,
             "insecure": self.insecure.then_some(true), "allowForcePush": self.allow_force_push.then_some(true),
-        })
+        });
+        machinery::patch::merge_patch(&mut spec, &self.build.spec());
+        spec
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BuildArgs {
+    /// A URL prefix from which remote bases, files, charts and submodules may be fetched. May be repeated.
+    #[arg(long, value_name = "PREFIX")]
+    remote: Option<Vec<String>>,
+    /// The Secret with the age or OpenPGP keys that decrypt SOPS files.
+    #[arg(long, value_name = "NAME")]
+    decryption_secret: Option<String>,
+    /// The Secret with the SSH signers or OpenPGP keys, one of which must have signed the commit or tag.
+    #[arg(long, value_name = "NAME")]
+    verify_secret: Option<String>,
+    /// Install charts as Helm releases, or deliver the objects that `helm template` renders [default: release].
+    #[arg(long, value_name = "MODE", value_parser = ["release", "objects"])]
+    chart_mode: Option<String>,
+}
+
+impl BuildArgs {
+    pub(crate) fn spec(&self) -> Value {
+        let [decryption, verify] = [&self.decryption_secret, &self.verify_secret]
+            .map(|it| it.as_ref().map(|name| json!({"secretRef": {"name": name}})));
+        json!({"remotes": self.remote, "decryption": decryption, "verify": verify, "chartMode": self.chart_mode})
     }
 }
 

@@ -1,5 +1,6 @@
 //! Reads what the hub has rendered of a Subscription for one cluster.
 
+use fleet_api::annotations::{KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use fleet_api::base_state::BaseState;
 use fleet_client::Hub;
 use machinery::meta;
@@ -42,23 +43,35 @@ pub async fn render(hub: &Hub, name: &str, cluster: &str) -> Result<Rendered, Er
             .map_err(Error::hub("cannot get a Payload"))?;
     }
     contents.iter_mut().for_each(|it| it.resolve(&live.payloads));
-    let printable = |content: &Content| {
-        let feed = content.feed();
-        let is_secret = feed.kind == "Secret" && feed.api_version == "v1";
-        if let (Content::Full(object), false) = (content, is_secret) {
-            return object.clone();
-        }
-        // This is no valid object, so applying the output cannot overwrite the real one.
-        let reason = if is_secret {
-            "(masked)"
-        } else {
-            "(not shown: it is of an earlier revision, and its Payload cannot be read)"
-        };
-        json!({"apiVersion": feed.api_version, "kind": feed.kind, "metadata": {"namespace": feed.namespace, "name": feed.name}, "data": reason})
-    };
     let blocked = live.bases.iter().find_map(|it| BaseState::of(it).blocked());
     Ok(Rendered {
         objects: contents.iter().map(printable).collect(),
         blocked: blocked.map(str::to_owned),
     })
+}
+
+/// Returns an object as it is printed: without a Secret's values, and without the annotation that deployers drop.
+fn printable(content: &Content) -> Value {
+    let feed = content.feed();
+    let mut object = match content {
+        Content::Full(object) => object.clone(),
+        Content::Digest(_) | Content::Sealed(_) => json!({
+            "apiVersion": feed.api_version, "kind": feed.kind, "metadata": {"namespace": feed.namespace, "name": feed.name},
+            "data": "(not shown: it is of an earlier revision, and its Payload cannot be read)",
+        }),
+    };
+    let annotations = meta::ensure_annotations(&mut object);
+    annotations.retain(|key, _| key != KUBECTL_LAST_APPLIED && key != LAST_APPLIED);
+    if annotations.is_empty() {
+        meta::ensure_metadata(&mut object).remove("annotations");
+    }
+    if let Some(secret) = object
+        .as_object_mut()
+        .filter(|_| feed.kind == "Secret" && feed.api_version == "v1")
+    {
+        secret.remove("stringData");
+        // This is no valid object, so applying the output cannot overwrite the real one.
+        secret.insert("data".to_owned(), json!("(masked)"));
+    }
+    object
 }

@@ -2,15 +2,20 @@
 
 use std::sync::Arc;
 
-use fleet_api::sources::{self, FETCH, FORCE, SOURCES};
+use fleet_api::feed::Feed;
+use fleet_api::sources::{self, FETCH, FORCE, SOURCES, Source};
+use fleet_client::resolve::ObjectRef;
 use fleet_client::{Hub, Lister as _, SubscriptionName};
 use jiff::Timestamp;
-use k8s_client::Patch;
+use k8s_client::{FieldValidation, Patch};
+use machinery::json::entries;
 use machinery::meta;
+use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 
-use crate::Error;
 use crate::subscription::ClusterSelector;
+use crate::write::{WriteResult, send_patch, send_post};
+use crate::{DryRunMode, Error};
 
 #[derive(Debug, Clone)]
 pub enum Operation {
@@ -20,6 +25,8 @@ pub enum Operation {
         /// `None` for a Source with `target: hub`.
         to: Option<ClusterSelector>,
     },
+    /// Sets these fields of the `spec`, except the nulls. Its `remotes` are added to the Source's.
+    Set(Value),
     Sync {
         force: bool,
         now: Timestamp,
@@ -71,42 +78,101 @@ pub async fn of_same_team(hub: &Hub, source: &Value) -> Result<Vec<Arc<Value>>, 
     Ok(all)
 }
 
-/// Creates or changes a Source, and returns it.
+/// The fields that [`Operation::Add`] changes in an existing Source, so that a refused command can be repeated with the flag
+/// that it lacked.
+const BUILD_FIELDS: [&str; 4] = ["remotes", "decryption", "verify", "chartMode"];
+
+/// Creates or changes a Source.
 ///
 /// # Errors
-/// Returns an [`Error`] if a new Source is invalid, or the hub refuses the write.
-pub async fn change(hub: &Hub, name: &SubscriptionName, operation: Operation) -> Result<Value, Error> {
+/// Returns an [`Error`] if the Source is invalid, or the hub refuses the write.
+pub async fn change(
+    hub: &Hub,
+    name: &SubscriptionName,
+    operation: Operation,
+    dry_run: DryRunMode,
+) -> Result<WriteResult, Error> {
     let namespace = hub
         .scope
         .namespace_for(&SOURCES, if name.is_bare { "" } else { &name.namespace })?;
-    let name = &*name.name;
-    let title = format!("Source {}/{name}", namespace.unwrap_or_default());
-    let patch = async |patch: Value| {
-        hub.client
-            .patch(&SOURCES, namespace, name, None, Patch::Merge, &patch)
-            .await
+    let target = ObjectRef {
+        resource: SOURCES,
+        namespace: namespace.map(str::to_owned),
+        name: name.name.clone(),
     };
-    let written = match operation {
-        Operation::Add { spec, to } => {
-            let mut source = json!({
-                "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind,
-                "metadata": {"name": name}, "spec": {},
-            });
+    let title = format!("Source {}/{}", namespace.unwrap_or_default(), name.name);
+    let live = async || hub.client.get(&SOURCES, namespace, &name.name).await;
+    let invalid = |problem| fleet_client::Error::Usage(format!("{title}: {problem}"));
+    let (body, action) = match operation {
+        Operation::Add { mut spec, to } => {
             match to {
-                Some(to) => source["spec"]["clusterSelector"] = to.0,
-                None => source["spec"]["target"] = json!(sources::SourceTarget::Hub),
+                Some(to) => spec["clusterSelector"] = to.0,
+                None => spec["target"] = json!(sources::SourceTarget::Hub),
             }
-            machinery::patch::merge_patch(&mut source["spec"], &spec);
-            hub::validate(&Value::Null, &source)
-                .map_err(|problem| fleet_client::Error::Usage(format!("{title}: {problem}")))?;
-            hub.client.create(&SOURCES, namespace, &source).await
+            let mut source = json!({"apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "metadata": {"name": name.name}});
+            merge_patch(&mut source, &json!({"spec": spec}));
+            hub::validate(&Value::Null, &source).map_err(invalid)?;
+            let is_repeated = |live: &Value| {
+                (dry_run != DryRunMode::No || BUILD_FIELDS.iter().any(|it| !spec[it].is_null()))
+                    && entries(&spec)
+                        .all(|(key, it)| BUILD_FIELDS.contains(&&**key) || live["spec"][key] == *it)
+            };
+            match live().await.ok().filter(is_repeated) {
+                Some(live) => (set_patch(&live, &spec), "configured"),
+                None => (source, "created"),
+            }
+        }
+        Operation::Set(spec) => {
+            let mut source = live().await.map_err(Error::hub(format!("cannot get {title}")))?;
+            let patch = set_patch(&source, &spec);
+            merge_patch(&mut source, &patch);
+            hub::validate(&Value::Null, &source).map_err(invalid)?;
+            if let Some(parent) = meta::annotation(&source, sources::PARENT) {
+                hub.warn(&format!(
+                    "Source {parent} applies {title} from Git, so make this change there too"
+                ));
+            }
+            (patch, "configured")
         }
         Operation::Sync { force, now } => {
             let annotations = json!({FETCH: now.to_string(), FORCE: force.then(|| now.to_string())});
-            patch(json!({"metadata": {"annotations": annotations}})).await
+            (
+                json!({"metadata": {"annotations": annotations}}),
+                "sync requested",
+            )
         }
-        Operation::Suspend => patch(json!({"spec": {"suspend": true}})).await,
-        Operation::Resume => patch(json!({"spec": {"suspend": null}})).await,
+        Operation::Suspend => (json!({"spec": {"suspend": true}}), "suspended"),
+        Operation::Resume => (json!({"spec": {"suspend": null}}), "resumed"),
     };
-    written.map_err(Error::hub(format!("cannot write {title}")))
+    let client = hub.client.clone().with_field_validation(FieldValidation::Ignore);
+    let send = async |dry_run| {
+        let written = match action {
+            "created" => send_post(&client, &target, &body, dry_run).await,
+            _ => send_patch(&client, &target, Patch::Merge, &body, dry_run).await,
+        };
+        written.map_err(Error::hub(format!("cannot write {title}")))
+    };
+    let mut object = send(DryRunMode::Server).await?;
+    if let Some((field, _)) =
+        entries(&body["spec"]).find(|(key, it)| !it.is_null() && object["spec"][key].is_null())
+    {
+        let problem = format!("the hub's CRD would drop spec.{field}; upgrade the hub and its CRDs first");
+        return Err(Error::invalid(&Feed::from_object(&object), problem));
+    }
+    if dry_run == DryRunMode::No {
+        object = send(dry_run).await?;
+    }
+    Ok(WriteResult { object, action })
+}
+
+/// Returns the merge patch of [`Operation::Set`].
+fn set_patch(live: &Value, spec: &Value) -> Value {
+    let mut patch = json!({});
+    merge_patch(&mut patch, &json!({"spec": spec}));
+    let [old, new] = [live, &patch].map(|it| Vec::from_iter(Source::view(it).spec().remotes().iter()));
+    if !new.is_empty() {
+        let added = new.iter().filter(|it| !old.contains(it));
+        patch["spec"]["remotes"] = old.iter().chain(added).copied().collect();
+    }
+    patch
 }
