@@ -68,7 +68,7 @@ impl DesiredObject {
             }
         };
         fleet_api::run::name_job(&mut object);
-        fleet_api::run::When::parse(&object)
+        fleet_api::run::Marks::parse(&object)
             .map_err(|problem| Error::invalid(&Feed::from_object(&object), problem))?;
         if meta::name(&object).is_empty() {
             let kind = meta::kind(&object).to_owned();

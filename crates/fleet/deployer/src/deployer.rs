@@ -9,7 +9,9 @@ mod pause;
 mod remove;
 mod report;
 mod retention;
+mod runs;
 mod sequence;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -41,6 +43,7 @@ use crate::drift::Record;
 use crate::metrics::Metrics;
 use crate::namespaces::{self, Contribution, Definition};
 use crate::plan::{self, ObjectId};
+use crate::schedule::Turn;
 use crate::watches::Watches;
 
 /// The interval between checks of objects that are being deleted.
@@ -110,6 +113,8 @@ pub struct Deployer {
     /// The `manifestStatuses` last written to each Description.
     reported: Mutex<BTreeMap<ObjectKey, Reported>>,
     records: Mutex<Records>,
+    /// The last turn that each Description with an order has begun.
+    turns: Mutex<BTreeMap<ObjectKey, (turns::Attempt, Turn)>>,
     orphans: Orphans,
     parking: Parking,
     /// The state of each Helm Description when the objects of its releases were last given its retention period.
@@ -159,6 +164,7 @@ impl Deployer {
             last_event: Mutex::default(),
             reported: Mutex::default(),
             records: Mutex::default(),
+            turns: Mutex::default(),
             orphans: Orphans::default(),
             parking: Parking::default(),
             stamped: Mutex::default(),
@@ -202,6 +208,13 @@ impl Deployer {
         let is_helm = Description::view(change.object()).is_helm();
         if old.is_some() && is_helm || old.map(plan::recorded) != new.map(plan::recorded) {
             self.requeue_waiting(&change.key);
+        }
+        // A step may be waiting for a release.
+        if is_helm
+            && fleet_api::run::is_ordered(change.object())
+            && let Some(generic) = self.sibling(change.object())
+        {
+            self.queue.add(ObjectKey::from_object(&generic));
         }
         // A Team's Descriptions fail until its namespaces and RoleBindings exist.
         if let Some(team) = new

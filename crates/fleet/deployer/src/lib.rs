@@ -2,7 +2,7 @@
 //! member (`Pull`), and the controllers run it on the hub (`Push`).
 //!
 //! - Pure modules: [`plan`] (which objects), `desired` (their content), `step` (the action for one object), `fields`
-//!   (field ownership), `drift`, `finished`, `order`, `run`, `disposal` (the only decision to delete an object or Helm
+//!   (field ownership), `drift`, `finished`, `order`, `run`, `schedule`, `disposal` (the only decision to delete an object or Helm
 //!   release), `needs` and [`demand`] (that decision's input from the hub) and [`outcome`].
 //! - Modules with a client: `apply` and `write` (one object), `claims` (what holds data), [`Removal`], `watches`, [`contents`] (referenced and
 //!   sealed objects), [`find_applied`] (lists all applied objects) and [`Deployer`], the Description controller.
@@ -37,6 +37,7 @@ mod release_moves;
 mod removal;
 mod run;
 mod scan;
+mod schedule;
 mod step;
 pub mod team;
 mod watches;

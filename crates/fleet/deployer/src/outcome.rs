@@ -1,10 +1,9 @@
 //! Builds a Description's status from the state of its objects. Pure.
 
 use fleet_api::apps::{Description, DescriptionPhase, ManifestStatusView};
-use fleet_api::cause::{self, Cause, Reason};
-use fleet_api::feed::Feed;
+use fleet_api::cause::{self, Cause};
 use fleet_api::reasons::{PAUSED, PRUNING, WARNINGS};
-use fleet_api::run::{RUN, When};
+use fleet_api::run::{RUN, WAITING_FOR_JOB, WAITING_FOR_STEP, When};
 use jiff::Timestamp;
 use k8s_client::ObjectKey;
 use machinery::json::{items, list};
@@ -27,7 +26,7 @@ pub enum ObjectState {
     Shared(Value),
     /// It has run and was cleaned up. Holds its last `observedStatus`.
     CleanedUp(Value),
-    /// A Job that waits for its turn, or that a rollback skips. Holds its `observedStatus`.
+    /// A Job that waits for its turn, or that is skipped. Holds its `observedStatus`.
     NotRun(Value),
     /// It does not exist, or has another owner.
     NotOwned,
@@ -131,8 +130,8 @@ pub(crate) fn last_entry<'a>(description: &'a Value, id: &ObjectId) -> Option<Ma
 pub enum Progress<'a> {
     /// Objects that were not recorded yet are about to be applied.
     Started,
-    /// The other objects wait for this Job.
-    Waiting(&'a ObjectId),
+    /// A step waits, for this reason.
+    Waiting(&'a Cause),
     /// Every object was attempted, with these problems.
     Done(&'a [Problem]),
     /// The Description is being deleted, and these problems block it.
@@ -145,15 +144,16 @@ pub fn status(description: &Value, progress: Progress<'_>, manifests: Vec<Value>
     let generation = meta::generation(description);
     let (phase, condition, condition_reason, causes) = match progress {
         Progress::Started => (DescriptionPhase::Pending, "Unknown", "Applying", Vec::new()),
-        Progress::Waiting(job) => (
-            DescriptionPhase::Pending,
-            "Unknown",
-            "WaitingForJob",
-            vec![Cause::about(
-                Feed::from_value(&job.to_json()),
-                Reason::Unavailable("must complete first".to_owned()),
-            )],
-        ),
+        Progress::Waiting(cause) => {
+            let is_job = cause.object.as_ref().is_some_and(|it| it.kind == "Job");
+            let reason = if is_job { WAITING_FOR_JOB } else { WAITING_FOR_STEP };
+            (
+                DescriptionPhase::Pending,
+                "Unknown",
+                reason,
+                within_limit([cause.clone()]),
+            )
+        }
         Progress::Done([]) => (DescriptionPhase::Success, "True", "Applied", Vec::new()),
         Progress::Done(problems) => (
             DescriptionPhase::Failure,
@@ -220,8 +220,12 @@ impl Notices {
 }
 
 fn causes_of(problems: &[Problem]) -> Vec<Cause> {
+    within_limit(problems.iter().map(Cause::from))
+}
+
+fn within_limit(causes: impl IntoIterator<Item = Cause>) -> Vec<Cause> {
     let truncate = |text: &str| text.chars().take(REASON_LIMIT).collect();
-    let mut causes = Vec::from_iter(problems.iter().map(|it| Cause::from(it).edit(truncate)));
+    let mut causes = Vec::from_iter(causes.into_iter().map(|it| it.edit(truncate)));
     cause::keep_within(&mut causes, REASON_LIMIT);
     causes
 }

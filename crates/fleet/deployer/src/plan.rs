@@ -199,6 +199,8 @@ pub fn needs_reconcile(old: Option<&Value>, new: Option<&Value>) -> bool {
         || meta::is_deleting(old) != meta::is_deleting(new)
         || !meta::finalizers(old).eq(meta::finalizers(new))
         || meta::uid(old) != meta::uid(new)
+        || meta::annotation(old, annotations::HEALTH_CHECKS)
+            != meta::annotation(new, annotations::HEALTH_CHECKS)
         || fleet_api::teams::of(old) != fleet_api::teams::of(new)
 }
 

@@ -88,6 +88,8 @@ pub enum Problem {
     },
     /// A Job that runs for each revision has not succeeded.
     JobFailed { id: ObjectId, message: String },
+    /// An object that a step waits for has failed.
+    StepFailed(Box<Cause>),
     /// No deployer can apply or remove objects in the member, for the given reason.
     NoDeployer(String),
 }
@@ -169,6 +171,7 @@ impl Problem {
             Self::Unreachable { .. } => "Unreachable",
             Self::DeletionPending { .. } => "Removing",
             Self::JobFailed { .. } => "JobFailed",
+            Self::StepFailed(_) => fleet_api::run::STEP_FAILED,
             Self::NoDeployer(_) => "NoWay",
         }
     }
@@ -228,6 +231,7 @@ impl From<&Problem> for Cause {
             Problem::Undecodable { index, cause } => {
                 return cause::Reason::Other(format!("spec.raw[{index}] is not an object: {cause}")).into();
             }
+            Problem::StepFailed(cause) => return Self::clone(cause),
             Problem::NoDeployer(cause) => return cause::Reason::Other(cause.clone()).into(),
             Problem::Forbidden { id, verb, resource } => return about(id, forbidden(id, verb, resource)),
             Problem::Immutable { id, message, kept } => {

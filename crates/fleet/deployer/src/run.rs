@@ -7,7 +7,7 @@ use distribution::status;
 use fleet_api::apps::Description;
 use fleet_api::kubernetes::{CONTROLLER_REVISIONS, REPLICA_SETS};
 use fleet_api::outline::covers_workload;
-use fleet_api::run::{RUN_ID, When};
+use fleet_api::run::{Marks, RUN_ID, When};
 use machinery::json::{entries, items, text};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ const REFERENCES: [(&str, &str); 13] = [
 ];
 
 /// Kinds that a Job may depend on without naming them.
-const AMBIENT_KINDS: [&str; 5] = [
+pub(crate) const AMBIENT_KINDS: [&str; 5] = [
     "Namespace",
     "PriorityClass",
     "RuntimeClass",
@@ -53,9 +53,18 @@ pub(crate) fn stamp(object: &mut Value, description: &Value) {
 
 /// Returns whether a live Job is that of an earlier run, and is still at work. One that is stuck without a ready pod is replaced.
 pub(crate) fn is_earlier_run_active(desired: &Desired, live: &Value) -> bool {
+    let status = &live["status"];
+    // A Job completes a moment after its last pod.
+    let is_completing = || {
+        (status["succeeded"].as_i64() > Some(0)
+            || !status["uncountedTerminatedPods"]["succeeded"][0].is_null())
+            && status["active"].as_i64() <= Some(0)
+            && !items(&status["conditions"])
+                .any(|it| it["status"] == "True" && (it["type"] == "Failed" || it["type"] == "Suspended"))
+    };
     When::of(&desired.object).is_some()
         && !desired.was_applied_to(live)
-        && live["status"]["ready"].as_i64() > Some(0)
+        && (status["ready"].as_i64() > Some(0) || Marks::of(&desired.object).is_once && is_completing())
 }
 
 /// Returns the resource in which a cluster keeps the pod templates that a workload has had.
@@ -94,7 +103,7 @@ fn collect_references<'a>(value: &'a Value, found: &mut BTreeSet<(&'a str, &'a s
     items(value).for_each(|it| collect_references(it, found));
 }
 
-/// Returns the objects that a Job needs in order to run.
+/// Returns the objects that a Job or workload needs in order to run.
 pub(crate) fn needs<'a>(job: &Desired, all: &[&'a Desired]) -> Vec<&'a ObjectId> {
     let (namespace, mut named) = (&*job.id.key.namespace, BTreeSet::new());
     collect_references(&job.object["spec"]["template"]["spec"], &mut named);
@@ -153,7 +162,7 @@ pub(crate) fn namespaces_with_old_pods(
                 .any(|it| status[it].as_i64() > Some(0));
             covers_workload(&feed)
                 && has_pods
-                && (unavailable.contains(&feed) || is_outdated(&ObjectId::from_feed(&feed)))
+                && (unavailable.iter().any(|it| it.feed == feed) || is_outdated(&ObjectId::from_feed(&feed)))
         });
     workloads.map(|it| it.feed().namespace.to_string()).collect()
 }

@@ -272,6 +272,26 @@ impl Controller<'_> {
         // An uninstall may be waiting for custom resources of the chart's CRDs to be deleted.
         if !Description::view(change.object()).is_helm() {
             self.requeue_removals();
+            if fleet_api::run::is_ordered(change.object()) {
+                self.requeue_steps(&change.key.name);
+            }
+        }
+    }
+
+    /// Requeues the waiting releases of a generic Description's application. Its status changes when a step begins.
+    fn requeue_steps(&self, generic: &str) {
+        for release in self.releases.list() {
+            let name = meta::name(&release).to_owned();
+            let is_own =
+                meta::controller(&release).is_some_and(|it| deployer::is_same_application(&it.name, generic));
+            if is_own
+                && self
+                    .records()
+                    .get(&name)
+                    .is_none_or(|it| matches!(it.state, State::Waiting(_)))
+            {
+                self.queue.add(name);
+            }
         }
     }
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
-use fleet_api::run::{RUN, RUN_ID, When};
+use fleet_api::cause::Cause;
+use fleet_api::run::{Marks, RUN, When};
 use fleet_api::{annotations, finalizers, reasons, teams};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -65,8 +66,10 @@ pub(super) struct Pass {
     pub(super) warnings: Vec<String>,
     /// The objects that have not appeared in their watches yet.
     pub(super) unwatched: Vec<ObjectId>,
-    /// The Job that the other objects wait for.
-    pub(super) blocked_by: Option<ObjectId>,
+    /// Whether the last main step has yet to begin, so that nothing may be deleted.
+    pub(super) is_blocked: bool,
+    /// What the next of those steps waits for.
+    pub(super) waits_for: Option<Cause>,
     /// Whether the next step depends on the progress of a Job or workload.
     pub(super) is_waiting: bool,
 }
@@ -140,7 +143,7 @@ impl Deployer {
             }
         }
         // What replaces a leftover may be among the objects that could not be fetched.
-        let is_incomplete = problems.iter().any(is_payload_missing) || pass.blocked_by.is_some();
+        let is_incomplete = problems.iter().any(is_payload_missing) || pass.is_blocked;
         let mounted = self.mounted_leftovers(work, &pass, &leftovers);
         let is_kept = |id: &ObjectId| is_incomplete || mounted.contains(id) || pass.lacks_successor(id);
         desired_ids.extend(leftovers.into_iter().filter(is_kept));
@@ -167,8 +170,8 @@ impl Deployer {
         });
         let observed: Vec<Observed> = observed.chain(removed.remaining).collect();
         let manifests = outcome::manifest_statuses(&observed, description);
-        let progress = match &pass.blocked_by {
-            Some(job) if problems.is_empty() => Progress::Waiting(job),
+        let progress = match &pass.waits_for {
+            Some(cause) if problems.is_empty() => Progress::Waiting(cause),
             Some(_) | None => Progress::Done(&problems),
         };
         let reported = self.report(key, description, progress, &notices, manifests).await;
@@ -278,8 +281,7 @@ impl Deployer {
         } in entries
         {
             // A binding tells which role a Job needs.
-            let is_read =
-                id.kind.kind.ends_with("RoleBinding") && meta::annotation(description, RUN_ID).is_some();
+            let is_read = id.kind.kind.ends_with("RoleBinding") && super::turns::has_order(description);
             if let Some(live) = self
                 .unchanged(key, description, &id, fingerprint)
                 .filter(|_| !is_read)
@@ -315,13 +317,14 @@ impl Deployer {
     }
 
     /// Returns what a report needs of an object that is still as it was when it was in sync with this entry. A Namespace also
-    /// depends on other Descriptions, and a Job on its history.
+    /// depends on other Descriptions, a Job on its history, and the order on all objects with marks.
     fn unchanged(&self, key: &ObjectKey, description: &Value, id: &ObjectId, entry: u64) -> Option<Value> {
         let view = self
             .applier
             .watches
             .current(id)
             .filter(|_| !id.is("", "Namespace") && !finished::runs_once(id))
+            .filter(|it| Marks::parse(it).is_ok_and(Marks::is_empty))
             .filter(|it| super::retention::stamp_patch(id, it, description).is_none())?;
         let is_verified = self.records().get(key)?.get(id)?.is_verified(entry, &view);
         is_verified.then(|| serde_json::json!({"metadata": {"generation": meta::generation(&view)}, "status": view["status"]}))
@@ -387,10 +390,18 @@ impl Deployer {
                 .filter(|it| Stage::for_object(it.id()) == stage)
             {
                 let id = resolved.id();
-                if !resources.contains_key(&id.kind) {
+                // An earlier step may install its CRD, and discovery is rate-limited.
+                let is_early = resolved.desired().is_some()
+                    && !is_due(id)
+                    && !id.is_built_in()
+                    && outcome::last_seen(description, id).is_none();
+                if !is_early && !resources.contains_key(&id.kind) {
                     resources.insert(id.kind.clone(), self.resolve_and_watch(key, id).await);
                 }
-                if let Some(state) = resolved.desired().and_then(|it| self.held_state(it, is_due(id))) {
+                if let Some(state) = resolved
+                    .desired()
+                    .and_then(|it| self.held_state(it, description, is_due(id)))
+                {
                     pass.states.insert(id.clone(), state);
                     records.extend(previous.remove_entry(id));
                     continue;
@@ -463,7 +474,7 @@ impl Deployer {
     }
 
     /// Returns the state of an object that must not be written now.
-    fn held_state(&self, desired: &Desired, is_due: bool) -> Option<ObjectState> {
+    fn held_state(&self, desired: &Desired, description: &Value, is_due: bool) -> Option<ObjectState> {
         let when = When::of(&desired.object);
         if is_due && when.is_none() {
             return None;
@@ -473,8 +484,19 @@ impl Deployer {
                 let is_busy = live
                     .flatten()
                     .is_some_and(|it| run::is_earlier_run_active(desired, &it));
-                (!is_due || is_busy).then(|| ObjectState::waiting(when))
+                // The last status is the only record of a run that must not be repeated.
+                let is_record = outcome::last_seen(description, &desired.id).is_some_and(|it| {
+                    Marks::of(&desired.object).is_once || it[annotations::APPLIED_HASH] == desired.hash
+                });
+                (!is_due || is_busy).then(|| {
+                    if is_record {
+                        ObjectState::Unknown
+                    } else {
+                        ObjectState::waiting(when)
+                    }
+                })
             }
+            (None, Some(None)) if finished::runs_once(&desired.id) => Some(ObjectState::Unknown),
             (None, Some(live)) => Some(live.map_or(ObjectState::NotOwned, |it| {
                 ObjectState::from_live(Value::clone(&it), Some(&desired.owner))
             })),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleet_api::entry::Entry;
+use fleet_api::run::{RUN, SKIPPED};
 use k8s_client::{ObjectKey, Outcome};
 use serde_json::{Value, json};
 
@@ -70,7 +71,13 @@ impl Deployer {
                 }
             };
             resources.insert(id.kind.clone(), resource);
+            let is_skipped = || {
+                finished::runs_once(&id)
+                    && outcome::last_seen(description, &id).is_some_and(|it| it[RUN] == SKIPPED)
+            };
             let state = match live {
+                // The Job in the member is of another run or owner.
+                Ok(Some(_)) if is_skipped() => ObjectState::Unknown,
                 Ok(Some(live)) if self.is_shared(key, entry, &live).await => ObjectState::Shared(live),
                 // Only the applying deployer knows whether it has finished.
                 Ok(None) if finished::runs_once(&id) => ObjectState::Unknown,

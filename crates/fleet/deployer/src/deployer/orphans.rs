@@ -240,6 +240,7 @@ impl Deployer {
         self.last_event.locked().remove(key);
         self.reported.locked().remove(key);
         self.records().remove(key);
+        self.turns.locked().remove(key);
         self.config.contents.retain(key, &[]);
         let mut ids = self.orphans.get(key);
         ids.extend(self.applier.watches.owned(key));

@@ -1,7 +1,9 @@
 //! Reconciles a paused Description: reports its objects and what a resume would change, and writes nothing to the member.
 
+use distribution::status::jobs;
 use fleet_api::apps::Description;
 use fleet_api::pause::{self, Confirmation};
+use fleet_api::run::{Marks, When};
 use k8s_client::{ObjectKey, Outcome};
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
@@ -92,6 +94,12 @@ impl Deployer {
 
     async fn pending_change(&self, desired: &Desired, description: &Value) -> Option<String> {
         let (id, member) = (&desired.id, self.applier.client(description));
+        let marks = Marks::of(&desired.object);
+        if marks.when == Some(When::Failure)
+            || marks.is_once && outcome::last_seen(description, id).is_some_and(jobs::has_run)
+        {
+            return None;
+        }
         let resource = match self.applier.resource(id).await {
             Ok(resource) => resource,
             Err(problem) => return Some(format!("cannot compare {problem}")),

@@ -1,10 +1,14 @@
-//! Orders a pass around the [Jobs that run for each revision](fleet_api::run), and keeps what old pods still mount.
+//! Takes a pass through the turns of its [`Schedule`], and keeps what old pods still mount.
 
-use distribution::status::{self, jobs};
+use std::collections::BTreeSet;
+
+use distribution::render::steps;
+use distribution::status::jobs;
 use fleet_api::annotations::APPLIED_HASH;
-use fleet_api::cause::Cause;
-use fleet_api::run::{RUN, RUN_ID, SKIPPED, When, is_unverified, skips};
-use k8s_client::{ListOptions, ObjectKey};
+use fleet_api::cause::{Cause, Reason};
+use fleet_api::run::{RUN_ID, When, is_ordered};
+use k8s_client::ObjectKey;
+use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
@@ -14,6 +18,7 @@ use crate::desired::Desired;
 use crate::outcome::{self, ObjectState, Observed, Problem};
 use crate::plan::{self, ObjectId};
 use crate::run;
+use crate::schedule::{Schedule, Turn};
 
 /// What a pass applies.
 #[derive(Clone, Copy)]
@@ -40,22 +45,24 @@ impl Pass {
         description
     }
 
-    /// Returns whether a Job is done, and records its failure.
-    fn check(&mut self, job: &ObjectId, description: &Value) -> bool {
+    /// Records the failure of this run of a Job.
+    fn check(&mut self, job: &Desired, description: &Value) {
+        let id = job.id.clone();
         let status = self
             .states
-            .get(job)
-            .and_then(|it| it.observed_status(job, description))
+            .get(&id)
+            .and_then(|it| it.observed_status(&id, description));
+        let status = status
+            .filter(|it| it[APPLIED_HASH] == job.hash && !self.has_problem(&id))
             .unwrap_or_default();
-        // The status may be that of an earlier run, if this one could not be applied.
-        let is_applied = !self.has_problem(job);
-        if let Some(message) = jobs::failure(&status).filter(|_| is_applied) {
-            self.problems.push(Problem::JobFailed {
-                id: job.clone(),
-                message,
-            });
+        if let Some(message) = jobs::failure(&status) {
+            self.problems.push(Problem::JobFailed { id, message });
+        } else if items(&status["conditions"]).any(|it| it["type"] == "Failed" && it["status"] == "True") {
+            self.warnings.push(format!(
+                "{id}: it ran because the revision failed, and has failed too"
+            ));
         }
-        is_applied && jobs::is_done(&status)
+        self.is_waiting |= !status.is_null() && !jobs::is_done(&status);
     }
 
     fn has_problem(&self, id: &ObjectId) -> bool {
@@ -68,179 +75,139 @@ impl Pass {
     }
 }
 
-fn skipped_status(description: &Value) -> Value {
-    json!({RUN: SKIPPED, RUN_ID: meta::annotation(description, RUN_ID)})
-}
-
-/// Returns a Job whose entry could not be resolved, and that may therefore be a `before` Job.
-fn unresolved_job(work: Work<'_>) -> Option<ObjectId> {
-    meta::annotation(work.description, RUN_ID).filter(|_| !work.is_whole)?;
+/// Returns whether an entry that could not be resolved may have to precede the others.
+fn lacks_marks(work: Work<'_>) -> bool {
+    if work.is_whole {
+        return false;
+    }
     let is_resolved = |id: &ObjectId| {
         work.objects
             .iter()
             .filter_map(Resolved::desired)
             .any(|it| it.id == *id)
     };
-    plan::desired_ids(work.description)
-        .into_iter()
-        .find(|it| it.is("batch", "Job") && !is_resolved(it))
+    let runs_jobs = meta::annotation(work.description, RUN_ID).is_some()
+        && !fleet_api::run::skips(work.description, When::Before);
+    let is_unresolved_job = |it: &ObjectId| it.is("batch", "Job") && !is_resolved(it);
+    is_ordered(work.description)
+        || runs_jobs && plan::desired_ids(work.description).iter().any(is_unresolved_job)
+}
+
+/// Returns whether a problem lasts until the next revision.
+fn is_failure(problem: &Problem) -> bool {
+    matches!(
+        problem,
+        Problem::JobFailed { .. }
+            | Problem::Invalid { .. }
+            | Problem::Immutable { .. }
+            | Problem::WrongScope(_)
+    )
 }
 
 impl Deployer {
-    /// Applies the `before` Jobs, the other objects and the `after` Jobs, as far as each step has succeeded.
+    /// Applies one step after the other, as far as the lower ones are available.
     pub(super) async fn apply_all(&self, work: Work<'_>) -> Pass {
-        let (description, all) = (
-            work.description,
-            Vec::from_iter(work.objects.iter().filter_map(Resolved::desired)),
-        );
-        let is_overdue = match self.are_jobs_overdue(description, &all).await {
-            Ok(is_overdue) => is_overdue,
-            Err((workload, problem)) => {
-                let mut pass = self.hold_all(work, workload).await;
+        let description = work.description;
+        let all = Vec::from_iter(work.objects.iter().filter_map(Resolved::desired));
+        let skipped = match Box::pin(self.skipped_jobs(description, &all)).await {
+            Ok(skipped) => skipped,
+            Err(problem) => {
+                let mut pass = self.apply_some(work, &|_| false).await;
                 pass.problems.push(problem);
-                return pass;
+                return Pass {
+                    is_blocked: true,
+                    ..pass
+                };
             }
         };
-        let is_skipped = |when| !is_overdue && skips(description, when);
-        if let Some(job) = unresolved_job(work).filter(|_| !is_skipped(When::Before)) {
-            return self.hold_all(work, job).await;
-        }
-        let jobs = |is_chosen: &dyn Fn(When) -> bool| {
-            Vec::from_iter(
-                all.iter()
-                    .copied()
-                    .filter(|it| When::of(&it.object).is_some_and(is_chosen)),
-            )
-        };
-        let [before, after] =
-            [When::Before, When::After].map(|when| jobs(&|it| it == when && !is_skipped(it)));
-        let skipped = jobs(&is_skipped);
-        if let Some(pass) = self.run_before(work, &before, &all).await {
-            return pass;
-        }
-        let is_among = |jobs: &[&Desired], id: &ObjectId| jobs.iter().any(|it| it.id == *id);
-        let unstarted = Vec::from_iter(
-            after
-                .iter()
-                .copied()
-                .filter(|it| !self.has_started(it, description)),
+        let helm = self.linked_releases(description);
+        let schedule = Schedule::new(&all, helm.as_deref(), |it| skipped.contains_key(it));
+        let is_run = |it: &&Desired| When::of(&it.object).is_some() && !skipped.contains_key(&it.id);
+        let jobs = Vec::from_iter(all.iter().copied().filter(is_run));
+        let is_known = !lacks_marks(work) && helm.is_some() == steps::has_link(description);
+        let mut pass = self.apply_turns(work, &schedule, &jobs, is_known).await;
+        pass.states.extend(
+            skipped
+                .into_iter()
+                .map(|(id, status)| (id, ObjectState::NotRun(status))),
         );
-        let mut pass = self
-            .apply_some(work, &|it| !is_among(&unstarted, it) && !is_among(&skipped, it))
-            .await;
-        if !unstarted.is_empty() && work.is_whole && pass.problems.is_empty() {
-            let unavailable = status::unavailable_objects(&pass.preview(description));
-            let is_job = |id: ObjectId| is_among(&after, &id) || is_among(&skipped, &id);
-            if unavailable.iter().map(ObjectId::from_feed).all(is_job) {
-                pass = self.apply_some(work, &|it| !is_among(&skipped, it)).await;
-            }
-        }
-        for job in after {
-            pass.is_waiting |= !pass.check(&job.id, description);
-        }
-        let state = ObjectState::NotRun(skipped_status(description));
-        pass.states
-            .extend(skipped.iter().map(|it| (it.id.clone(), state.clone())));
         pass
     }
 
-    /// Only observes the objects.
-    async fn hold_all(&self, work: Work<'_>, blocked_by: ObjectId) -> Pass {
-        Pass {
-            blocked_by: Some(blocked_by),
-            ..self.apply_some(work, &|_| false).await
-        }
-    }
-
-    /// Returns whether an [unverified](is_unverified) rollback must run its Jobs, because the member shows that one of its
-    /// workloads has never run there, or has none of them.
-    ///
-    /// # Errors
-    /// The workload whose history cannot be read now, and why.
-    async fn are_jobs_overdue(
+    /// Begins as many turns as it can, and starts the `failure` Jobs among `jobs` if the revision fails. No turn begins
+    /// unless the whole order `is_known`.
+    async fn apply_turns(
         &self,
-        description: &Value,
-        all: &[&Desired],
-    ) -> Result<bool, (ObjectId, Problem)> {
-        if !is_unverified(description) {
-            return Ok(false);
-        }
-        let jobs = Vec::from_iter(all.iter().filter(|it| When::of(&it.object) == Some(When::Before)));
-        // Applying the workloads changes their history, so the first answer stands.
-        if jobs.iter().any(|it| self.has_started(it, description)) {
-            return Ok(true);
-        }
-        let skipped = skipped_status(description);
-        if jobs
-            .iter()
-            .all(|it| outcome::last_seen(description, &it.id) == Some(&skipped))
-        {
-            return Ok(false);
-        }
-        let mut workloads = plan::desired_ids(description);
-        workloads.retain(|it| run::history_resource(it).is_some());
-        if !workloads.is_empty()
-            && workloads
-                .iter()
-                .all(|it| outcome::last_seen(description, it).is_none())
-        {
-            return Ok(true);
-        }
-        for (workload, resource) in all
-            .iter()
-            .filter_map(|it| Some((it, run::history_resource(&it.id)?)))
-        {
-            let (id, options) = (&workload.id, ListOptions::default());
-            match self
-                .config
-                .member
-                .list_all(&resource, id.key.namespace(), &options)
-                .await
+        work: Work<'_>,
+        schedule: &Schedule<'_>,
+        jobs: &[&Desired],
+        is_known: bool,
+    ) -> Pass {
+        let description = work.description;
+        let first = || {
+            schedule
+                .next(None)
+                .filter(|_| is_known)
+                .map(|it| schedule.begin(it))
+        };
+        let mut reached = self
+            .reached(description)
+            .or_else(|| self.reported_turn(description, jobs))
+            .or_else(first);
+        // A Job that has started is followed to its end, whichever step waits now.
+        let (started, mut on_failure): (Vec<&Desired>, Vec<_>) =
+            jobs.iter().partition(|it| self.has_started(it, description));
+        let mut out_of_turn = BTreeSet::from_iter(started.iter().map(|it| &it.id));
+        on_failure.retain(|it| When::of(&it.object) == Some(When::Failure));
+        loop {
+            if let Some(turn) =
+                reached.filter(|_| schedule.has_order() || super::turns::has_order(description))
             {
-                Ok(history) if run::has_never_run(workload, &history.items) => return Ok(true),
-                Err(error) if !error.is_forbidden() => {
-                    return Err((id.clone(), Problem::from_error(id, "list", &resource, &error)));
+                self.set_reached(description, turn);
+            }
+            let is_due = |id: &ObjectId| {
+                out_of_turn.contains(id) || schedule.turn(id).is_some_and(|it| Some(it) <= reached)
+            };
+            let mut pass = self.apply_some(work, &is_due).await;
+            let next = schedule.next(reached);
+            let obstacles = reached
+                .filter(|_| next.is_some() || !on_failure.is_empty())
+                .map(|it| schedule.obstacles(&pass.preview(description), it))
+                .unwrap_or_default();
+            let obstacle = next.and_then(|next| obstacles.iter().find(|it| it.position < next.position));
+            let is_applied = is_known && work.is_whole && pass.problems.is_empty();
+            if let Some(next) = next.filter(|_| is_applied && obstacle.is_none()) {
+                reached = Some(schedule.begin(next));
+                continue;
+            }
+            for job in jobs {
+                pass.check(job, description);
+            }
+            let has_failed = pass.problems.iter().any(is_failure)
+                || is_applied && obstacles.iter().any(|it| it.has_failed);
+            if has_failed && !on_failure.is_empty() {
+                out_of_turn.extend(
+                    on_failure
+                        .drain(..)
+                        .flat_map(|it| schedule.needs(it).into_iter().chain([&it.id])),
+                );
+                continue;
+            }
+            pass.is_waiting |= next.is_some() || !obstacles.is_empty();
+            pass.is_blocked = reached < Some(Turn::PRUNE);
+            if pass.is_blocked && pass.problems.is_empty() {
+                let step = next
+                    .map(|it| it.position)
+                    .filter(|_| schedule.has_steps() || is_ordered(description));
+                let cause = obstacle.map_or_else(|| Reason::Outdated.into(), |it| it.cause(step));
+                if obstacle.is_some_and(|it| it.has_failed) {
+                    pass.problems.push(Problem::StepFailed(Box::new(cause)));
+                } else {
+                    pass.waits_for = Some(cause);
                 }
-                Ok(_) | Err(_) => {}
             }
+            return pass;
         }
-        Ok(false)
-    }
-
-    /// Applies the `before` Jobs and what they need. Returns that pass unless all of them are done.
-    async fn run_before(&self, work: Work<'_>, jobs: &[&Desired], all: &[&Desired]) -> Option<Pass> {
-        let first = &jobs.first()?.id;
-        let needs = Vec::from_iter(jobs.iter().flat_map(|it| run::needs(it, all)));
-        if !jobs.iter().all(|it| self.has_started(it, work.description)) {
-            let pass = self.apply_some(work, &|it| needs.contains(&it)).await;
-            if !work.is_whole || !pass.problems.is_empty() {
-                return Some(Pass {
-                    blocked_by: Some(first.clone()),
-                    ..pass
-                });
-            }
-        }
-        let mut pass = self
-            .apply_some(work, &|id| {
-                needs.contains(&id) || jobs.iter().any(|it| it.id == *id)
-            })
-            .await;
-        let unfinished = Vec::from_iter(jobs.iter().filter(|it| !pass.check(&it.id, work.description)));
-        Some(Pass {
-            blocked_by: Some(unfinished.first()?.id.clone()),
-            is_waiting: true,
-            ..pass
-        })
-    }
-
-    /// Returns whether this run of a Job was created in the member.
-    fn has_started(&self, job: &Desired, description: &Value) -> bool {
-        outcome::last_seen(description, &job.id).is_some_and(|it| it[APPLIED_HASH] == job.hash)
-            || self
-                .applier
-                .watches
-                .last_status(&job.id)
-                .is_some_and(|it| it[APPLIED_HASH] == job.hash)
     }
 
     /// Returns the leftovers that the pods of an earlier revision may still mount, and that no other Description needs.

@@ -26,7 +26,8 @@ use crate::revision::version::Version;
 /// The maximum length in bytes of a Base's blocked reason and of a Description's list of overrides.
 const TEXT_LIMIT: usize = 500;
 /// The annotations that are kept in sync on a Description.
-const SYNCED_ANNOTATIONS: [&str; 7] = [
+const SYNCED_ANNOTATIONS: [&str; 8] = [
+    fleet_api::run::ORDERED,
     fleet_api::retention::PERIOD,
     annotations::DIRECTORY,
     chart_archive::CHART_ARCHIVES,
@@ -114,6 +115,11 @@ pub fn base_name(description: &str) -> Option<&str> {
     DescriptionKind::ALL
         .into_iter()
         .find_map(|deployer| description.strip_suffix(deployer.suffix()))
+}
+
+/// Returns the name of the other Description of the same Base.
+pub fn sibling_name(description: &str) -> Option<String> {
+    description_names(base_name(description)?).find(|it| it != description)
 }
 
 /// Reconciles a Base.
@@ -358,7 +364,7 @@ fn render_and_sync(
         chunks,
         grants,
         too_large,
-        runs_jobs,
+        order,
         skipped,
     } = rendered.map_err(|error| {
         let message = error.to_string();
@@ -389,6 +395,7 @@ fn render_and_sync(
         ..view.clone()
     };
     for object in &desired {
+        let runs_jobs = order.runs_jobs && !Description::view(object).is_helm();
         sync_description(view, object, runs_jobs, plan);
     }
     for description in view.descriptions {

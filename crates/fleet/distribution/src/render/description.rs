@@ -9,6 +9,7 @@ use fleet_api::apps::Manifest;
 use fleet_api::chart_archive;
 use fleet_api::chart_values::SealedValues;
 use fleet_api::payloads::Grant;
+use fleet_api::run::{Marks, ORDERED};
 use fleet_api::teams::{self, Owner};
 use fleet_api::{annotations, apps, entry, finalizers};
 use machinery::meta::{self, OwnerReference};
@@ -18,7 +19,7 @@ use super::attached::Attached;
 use super::base::{DescriptionKind, View, current_generic, truncate};
 use super::object::{Input, RenderedObject};
 use super::pack::{self, Item, PackError, TooLarge};
-use super::{retention, run, team};
+use super::{retention, steps, team};
 use crate::feed::Feed;
 use crate::labels as names;
 use crate::overrides::{self, Applied, OverrideError, Overrides, Problem, values_from};
@@ -65,8 +66,7 @@ pub(super) struct Rendered {
     pub(super) grants: Vec<Grant>,
     /// The objects that were left out or not updated.
     pub(super) too_large: Vec<TooLarge>,
-    /// Whether an object is a Job that runs for each revision.
-    pub(super) runs_jobs: bool,
+    pub(super) order: steps::Order,
     /// The objects that stay in the cluster if it has them.
     pub(super) skipped: Vec<Feed>,
 }
@@ -88,10 +88,13 @@ pub(super) fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<R
         rendered.add_charts(view, &owner, &charts, &attached)?;
     }
     // With directories, only this Description, which is written last, tells a Rollout that the cluster has all of its own.
-    if !manifests.is_empty() || selection.directory.is_some() {
+    if !manifests.is_empty() || selection.directory.is_some() || rendered.order.has_steps {
         rendered.add_objects(view, &owner, &manifests)?;
     }
     for description in &mut rendered.descriptions {
+        if rendered.order.has_steps {
+            meta::set_annotation(description, ORDERED, "true");
+        }
         if let Some(bounds) = owner.team() {
             meta::set_label(description, teams::LABEL, &bounds.team);
         }
@@ -132,6 +135,9 @@ impl Rendered {
                         .map_err(RenderError::Attachment)?,
                 );
             }
+            self.order
+                .add(feed, &Marks::parse(&chart), cluster(view))
+                .map_err(RenderError::Run)?;
             raw.push(encode_values(view, feed, template, &values)?);
             chart_raw.push(encode(&chart));
         }
@@ -180,10 +186,11 @@ impl Rendered {
             );
             let share = view.overrides.division.and_then(|it| it.share(feed));
             let divided = share.map(|it| it.path.as_str());
+            self.order
+                .add(&object.feed, &object.marks, cluster(view))
+                .map_err(RenderError::Run)?;
             items.push(Item { object, divided });
         }
-        self.runs_jobs =
-            run::check(&items, !self.descriptions.is_empty(), cluster(view)).map_err(RenderError::Run)?;
         let packed = pack::pack(
             &items,
             view.base,
@@ -194,7 +201,10 @@ impl Rendered {
         self.chunks.extend(packed.chunks);
         self.grants.extend(packed.grant);
         self.too_large = packed.too_large;
-        let spec = Value::from_iter([("raw", packed.raw)]);
+        let mut spec = Value::from_iter([("raw", packed.raw)]);
+        if let Some(helm) = self.descriptions.first().filter(|_| self.order.has_steps) {
+            spec["chartRaw"] = steps::link(helm);
+        }
         let mut generic = description(view, DescriptionKind::Generic, spec, &applied);
         if !moved.is_empty() {
             meta::set_annotation(

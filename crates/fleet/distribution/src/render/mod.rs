@@ -11,5 +11,6 @@ pub mod release;
 pub mod restore;
 pub mod retention;
 pub mod run;
+pub mod steps;
 pub mod subscription;
 pub mod team;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use clock::{LruCache, MutexExt as _};
 use fleet_api::apps::Manifest;
 use fleet_api::entry::{Digest, Entry, Reference};
-use fleet_api::run::When;
+use fleet_api::run::{Marks, When};
 use fleet_api::{outline, payloads, secret, stateful};
 use machinery::meta;
 use serde_json::{Map, Value};
@@ -37,7 +37,7 @@ pub(crate) struct RenderedObject {
     pub(crate) is_workload: bool,
     /// Whether it is of a built-in kind that can be divided.
     pub(crate) is_divisible: bool,
-    pub(crate) run: Result<Option<When>, String>,
+    pub(crate) marks: Result<Marks, String>,
 }
 
 impl RenderedObject {
@@ -65,7 +65,7 @@ impl RenderedObject {
                 || object["spec"]["replicas"].is_u64()
                 || stateful::is_stateful_object(object),
             is_divisible: CustomKinds::default().paths(&feed, object).is_some(),
-            run: When::parse(object),
+            marks: Marks::parse(object),
             reference: Value::Null,
             feed,
             applied,

@@ -16,6 +16,8 @@ use crate::labels as names;
 
 /// The annotations that a HelmRelease takes from its HelmChart.
 const CHART_ANNOTATIONS: [&str; 3] = [annotations::KEEP, annotations::DRIFT, annotations::IGNORE_FIELDS];
+/// Those that it takes from its Description.
+const DESCRIPTION_ANNOTATIONS: [&str; 2] = [annotations::SYNC, fleet_api::run::ORDERED];
 
 /// The inputs of [`plan`].
 #[derive(Clone, Copy)]
@@ -124,7 +126,7 @@ fn update(description: &Value, current: &Value, desired: &Value, plan: &mut Plan
         spec.as_object_mut().and_then(|spec| spec.remove("releaseName"));
     }
     let mut patch = update_patch(current, desired, &spec);
-    for key in CHART_ANNOTATIONS.into_iter().chain([annotations::SYNC]) {
+    for key in CHART_ANNOTATIONS.into_iter().chain(DESCRIPTION_ANNOTATIONS) {
         let value = meta::annotation(desired, key);
         if meta::annotation(current, key) != value {
             patch.get_or_insert_default()["metadata"]["annotations"][key] = json!(value);
@@ -242,7 +244,7 @@ fn release(description: &Value, chart: ChartReferenceView<'_>, values: &[u8], ob
     for (source, key) in CHART_ANNOTATIONS
         .map(|key| (object, key))
         .into_iter()
-        .chain([(description, annotations::SYNC)])
+        .chain(DESCRIPTION_ANNOTATIONS.map(|key| (description, key)))
     {
         if let Some(value) = meta::annotation(source, key) {
             meta::set_annotation(&mut release, key, value);

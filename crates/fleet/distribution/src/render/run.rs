@@ -4,16 +4,13 @@ use std::collections::BTreeSet;
 
 use fleet_api::annotations::SYNC;
 use fleet_api::apps::Description;
-use fleet_api::clusters::ManagedCluster;
-use fleet_api::run::{self, ROLLBACK, RUN, RUN_ID, RUNS, Runs, When};
+use fleet_api::run::{self, ROLLBACK, RUN_ID, RUNS, Runs, When};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::render::pack::Item;
 use crate::revision::Entry;
 use crate::revision::version::Version;
 use crate::status::jobs;
-use crate::sync;
 
 /// How many revisions each list of [`Runs`] holds. A history has far fewer to go back to.
 const MAX_RECORDED: usize = 50;
@@ -49,38 +46,6 @@ pub fn equal_revisions(history: &[Entry], entry: &Entry, version: Option<&Versio
         }
     }
     Vec::from_iter(found)
-}
-
-/// Returns whether any of a cluster's objects is such a Job.
-///
-/// # Errors
-/// Why the Jobs would not run as they ask.
-pub(super) fn check(items: &[Item<'_>], has_charts: bool, cluster: Option<&Value>) -> Result<bool, String> {
-    let mut job = None;
-    for Item { object, .. } in items {
-        let when = object
-            .run
-            .as_ref()
-            .map_err(|problem| format!("{}: {problem}", object.feed))?;
-        job = job.or(when.map(|_| &object.feed));
-    }
-    let Some(job) = job else {
-        return Ok(false);
-    };
-    let is_supported = |it: &Value| {
-        sync::deployer_of(it) == sync::Deployer::Hub || ManagedCluster::view(it).has_feature(run::FEATURE)
-    };
-    if has_charts {
-        Err(format!(
-            "{job}: annotation {RUN} does not order HelmCharts; use a hook of the chart, or a Subscription that depends on another"
-        ))
-    } else if cluster.is_some_and(is_supported) {
-        Ok(true)
-    } else {
-        Err(format!(
-            "{job}: the cluster's agent does not support the annotation {RUN}; upgrade it"
-        ))
-    }
 }
 
 /// Annotations of a Description to set, or to remove.
@@ -197,6 +162,7 @@ pub(super) fn retry_id(subscription: &Value, description: &Value) -> Option<Stri
 #[cfg(test)]
 mod tests {
     use fleet_api::revisions::RevisionSpec;
+    use fleet_api::run::RUN;
 
     use super::*;
 

@@ -62,6 +62,9 @@ pub(super) fn job_failure(status: &Value) -> Option<String> {
 /// A Job is available from its first pod on, unless it fails. One that runs for each revision must complete. A suspended Job
 /// is in its desired state.
 fn job(status: &Value) -> Option<String> {
+    if jobs::is_failure_job(status) {
+        return None;
+    }
     if let Some(failure) = job_failure(status).or_else(|| jobs::failure(status)) {
         return Some(failure);
     }

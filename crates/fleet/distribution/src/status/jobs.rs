@@ -1,9 +1,11 @@
 //! Reads the `observedStatus` of Jobs, for what must wait until they have completed.
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 
 use fleet_api::apps::{Description, DescriptionPhase, ManifestStatus, ManifestStatusView};
 use fleet_api::cause::Message;
+use fleet_api::entry::Entry;
 use fleet_api::run::{self, ACTIVE_DEADLINE, RESULT_UNKNOWN, RUN, RUN_ID, SKIPPED, When};
 use jiff::{SignedDuration, Timestamp};
 use machinery::json::items;
@@ -11,16 +13,26 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::health;
+use crate::feed::Feed;
+
+/// Returns whether a Job has completed, or is skipped because an earlier run has.
+pub fn has_run(status: &Value) -> bool {
+    status[RUN] == SKIPPED || health::with_status(status, "Complete", "True").is_some()
+}
+
+/// A `failure` Job has no effect on the health of its application.
+pub(super) fn is_failure_job(status: &Value) -> bool {
+    status[RUN] == When::Failure.as_str()
+}
 
 /// Returns whether nothing needs to wait for a Job any longer.
 pub fn is_done(status: &Value) -> bool {
-    let is_true = |kind| health::with_status(status, kind, "True").is_some();
-    status[RUN] == SKIPPED || is_true("Complete") || is_true("Suspended")
+    has_run(status) || is_failure_job(status) || health::with_status(status, "Suspended", "True").is_some()
 }
 
 /// Returns how a Job that [runs for each revision](fleet_api::run) has failed.
 pub fn failure(status: &Value) -> Option<String> {
-    status.get(RUN)?;
+    status.get(RUN).filter(|_| !is_failure_job(status))?;
     health::job_failure(status).or_else(|| {
         (status[RESULT_UNKNOWN] == true).then(|| "was deleted before its result was seen".to_owned())
     })
@@ -30,7 +42,7 @@ pub fn failure(status: &Value) -> Option<String> {
 pub(crate) fn end(status: &Value) -> Option<Timestamp> {
     let seconds = status[ACTIVE_DEADLINE]
         .as_i64()
-        .filter(|_| failure(status).is_none())?;
+        .filter(|_| failure(status).is_none() && !is_failure_job(status))?;
     let time = |field: &str| status[field].as_str()?.parse::<Timestamp>().ok();
     time("completionTime").or_else(|| {
         time("startTime")?
@@ -47,13 +59,16 @@ pub(crate) fn of_current_run(description: &Value) -> Cow<'_, Value> {
         return current;
     };
     let entries = Description::view(description).status().manifest_statuses();
-    for (index, status) in entries.iter().map(|it| it.observed_status()).enumerate() {
-        if status[RUN_ID].as_str().is_some_and(|it| it != id) {
-            let when = if status[RUN] == When::After.as_str() {
-                When::After
-            } else {
-                When::Before
-            };
+    let once = LazyCell::new(|| run_once_jobs(description));
+    for (index, entry) in entries.iter().enumerate() {
+        let status = entry.observed_status();
+        if status[RUN_ID].as_str().is_some_and(|it| it != id)
+            && !(has_run(status) && once.contains(&entry.feed()))
+        {
+            let when = status[RUN]
+                .as_str()
+                .and_then(When::from_name)
+                .unwrap_or(When::Before);
             let state = if run::skips(description, when) {
                 SKIPPED
             } else {
@@ -63,6 +78,19 @@ pub(crate) fn of_current_run(description: &Value) -> Cow<'_, Value> {
         }
     }
     current
+}
+
+/// Returns the Jobs for which any run counts. They are always inline.
+fn run_once_jobs(description: &Value) -> Vec<Feed> {
+    if !run::is_ordered(description) {
+        return Vec::new();
+    }
+    let entries = Description::view(description).spec().raw().iter();
+    let objects = entries.filter_map(|it| Entry::read(it).ok()?.into_visible());
+    objects
+        .filter(|it| run::Marks::of(it).is_once)
+        .map(|it| Feed::from_object(&it))
+        .collect()
 }
 
 /// Returns whether a cluster is past the `before` Jobs of a Description's current spec.
@@ -85,8 +113,11 @@ pub(crate) fn has_passed_before(description: &Value) -> bool {
         .manifest_statuses()
         .iter()
         .filter(|it| run::is_job(it.json()));
-    view.is_observed()
-        && (view.is_success() || view.status().phase() == DescriptionPhase::Failure && jobs.all(has_passed))
+    let is_waiting =
+        |it: &Value| it["reason"] == run::WAITING_FOR_JOB || it["reason"] == run::WAITING_FOR_STEP;
+    let has_stopped = view.status().phase() == DescriptionPhase::Failure
+        || run::is_ordered(&description) && view.status().conditions().iter().any(is_waiting);
+    view.is_observed() && (view.is_success() || has_stopped && jobs.all(has_passed))
 }
 
 /// Returns whether a Description reports a Job, also of a chart, that is not [done](is_done).
@@ -148,7 +179,7 @@ mod tests {
             let has_failed = crate::rows::DescriptionRow::new(&description)
                 .state
                 .notices
-                .has_failed_job;
+                .has_failed_step;
             let actual = [
                 has_failed,
                 any_unfinished(&description),

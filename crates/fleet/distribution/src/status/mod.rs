@@ -355,11 +355,11 @@ impl Aggregate {
             .iter()
             .zip(&by_group)
             .filter(|it| it.0.unapplied.is_none());
-        // A Job that fails before the other objects leaves them unapplied.
+        // A step that fails leaves the later ones unapplied.
         let current = clusters.groups.iter().filter(|it| it.stale.is_none());
         aggregate.has_failed = current
             .flat_map(|it| &it.report.descriptions)
-            .any(|it| it.notices.has_failed_job);
+            .any(|it| it.notices.has_failed_step);
         for (group, reports) in applied {
             aggregate.has_failed |= reports.iter().any(|it| it.has_failed);
             if reports.iter().all(FeedReport::is_available) {
@@ -521,23 +521,33 @@ pub(crate) fn first_unavailable(descriptions: &[Arc<DescriptionRow>], feeds: &[F
     feeds.iter().find_map(message)
 }
 
+/// Why an object is unavailable.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unavailable {
+    pub feed: Feed,
+    /// A predicate, such as `has 1 of 2 replicas ready`.
+    pub state: String,
+    /// Whether the object's controller has given up.
+    pub has_failed: bool,
+}
+
 /// Returns the objects in a Description's status that are unavailable.
-pub fn unavailable_objects(description: &Value) -> Vec<Feed> {
+pub fn unavailable_objects(description: &Value) -> Vec<Unavailable> {
     let row = DescriptionRow::new(description);
-    let is_unavailable = |feed: &Feed| {
-        let mut report = row
-            .state
-            .object(feed)
-            .map(|it| it.report.clone())
-            .unwrap_or_default();
-        report.require_replicas(|| row.state.required_replicas(feed));
-        !report.is_available()
+    let judge = |feed: Feed| {
+        let mut report = row.state.object(&feed)?.report.clone();
+        report.require_replicas(|| row.state.required_replicas(&feed));
+        Some(Unavailable {
+            feed,
+            state: report.cause?,
+            has_failed: report.has_failed,
+        })
     };
     let entries = apps::Description::view(description)
         .status()
         .manifest_statuses()
         .iter();
-    entries.map(|it| it.feed()).filter(is_unavailable).collect()
+    entries.map(|it| it.feed()).filter_map(judge).collect()
 }
 
 /// Returns the message for a feed that is in an unhealthy `state`.

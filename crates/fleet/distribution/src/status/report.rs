@@ -93,8 +93,8 @@ pub(crate) struct Notices {
     pub(super) pruning: Option<String>,
     /// Whether its deployer has no `helm` binary.
     pub(super) lacks_helm: bool,
-    /// Whether a Job that runs for each revision has failed.
-    pub(super) has_failed_job: bool,
+    /// Whether an object that a step waits for, or a Job that runs for each revision, has failed.
+    pub(super) has_failed_step: bool,
     /// The latest [end](jobs::end) of such Jobs.
     pub(crate) jobs_end: Option<Timestamp>,
     /// What its deletion waits for.
@@ -116,7 +116,11 @@ impl Notices {
                 .map(|it| it.observed_status())
         };
         Self {
-            has_failed_job: statuses().any(|it| jobs::failure(it).is_some()),
+            has_failed_step: statuses().any(|it| jobs::failure(it).is_some())
+                || !is_outdated(description)
+                    && conditions
+                        .iter()
+                        .any(|it| it["reason"] == fleet_api::run::STEP_FAILED),
             jobs_end: statuses().filter_map(jobs::end).max(),
             unapplied: unapplied(description),
             is_outdated: is_outdated(description),

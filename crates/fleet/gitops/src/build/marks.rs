@@ -7,7 +7,7 @@ use application::source::Directory;
 use fleet_api::annotations::{IGNORE_FIELDS, KEEP};
 use fleet_api::data::{has_flux_mark, has_prune_guard};
 use fleet_api::feed::Feed;
-use fleet_api::run::{self, RUN, When};
+use fleet_api::run::{self, RUN, RUN_ONCE, STEP, When};
 use machinery::json::entries;
 use machinery::meta;
 use serde_json::Value;
@@ -18,6 +18,17 @@ use super::foreign::FLUX_DOMAIN;
 const ARGO_WAVE: &str = "argocd.argoproj.io/sync-wave";
 const HELM_WEIGHT: &str = "helm.sh/hook-weight";
 
+/// The kinds that a `SyncFail` Job may need, and that do nothing by themselves.
+const PASSIVE_KINDS: [&str; 7] = [
+    "ClusterRole",
+    "ClusterRoleBinding",
+    "ConfigMap",
+    "Role",
+    "RoleBinding",
+    "Secret",
+    "ServiceAccount",
+];
+
 /// What a hook asks for. Of several on one object, the greatest counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Hook {
@@ -25,6 +36,7 @@ enum Hook {
     Ordinary,
     Before,
     After,
+    Failure,
     Skip,
 }
 
@@ -35,23 +47,40 @@ fn hook(object: &Value) -> Result<Hook, String> {
     };
     let parse = |name: &str| match (key, name) {
         (ARGO_HOOK, "PreSync") | (HELM_HOOK, "pre-install" | "pre-upgrade") => Ok(Hook::Before),
-        (ARGO_HOOK, "PostSync") | (HELM_HOOK, "post-install" | "post-upgrade") => Ok(Hook::After),
+        (ARGO_HOOK, "PostSync") | (HELM_HOOK, "post-install" | "post-upgrade") => {
+            Ok(if run::is_job(object) {
+                Hook::After
+            } else {
+                Hook::Ordinary
+            })
+        }
         (ARGO_HOOK, "Sync") | (HELM_HOOK, "crd-install") => Ok(Hook::Ordinary),
+        (ARGO_HOOK, "SyncFail") if run::is_job(object) => Ok(Hook::Failure),
+        (ARGO_HOOK, "SyncFail") if PASSIVE_KINDS.contains(&meta::kind(object)) => Ok(Hook::Ordinary),
         (ARGO_HOOK, "Skip") => Ok(Hook::Skip),
         (HELM_HOOK, "test" | "test-success" | "test-failure") => Ok(Hook::Test),
         _ => Err(format!(
-            "annotation {key}: the hook {name:?} is not supported, because a Source runs Jobs only before and after a delivery; \
+            "annotation {key}: the hook {name:?} is not supported, because a Source runs only Jobs, and only around a delivery; \
              remove the hook's object, or annotate it with {ARGO_HOOK}: Skip"
         )),
     };
     let hooks = names(listed).map(parse).collect::<Result<Vec<_>, _>>()?;
     let hook = hooks.iter().max().copied().unwrap_or(Hook::Ordinary);
-    if hook == Hook::After && hooks.contains(&Hook::Before) && run::is_job(object) {
+    if hook == Hook::After && hooks.contains(&Hook::Before)
+        || hook == Hook::Failure && hooks.iter().any(|it| *it != hook)
+    {
         return Err(format!(
-            "annotation {key}: {listed:?} runs it before and after a delivery; make two Jobs of it"
+            "annotation {key}: {listed:?} runs it at two points of a delivery; make two Jobs of it"
         ));
     }
     Ok(hook)
+}
+
+/// Returns whether Helm would run a hook's Job at the install, and at no upgrade.
+fn is_install_only(object: &Value) -> bool {
+    let is_for_install =
+        |(key, listed)| key == HELM_HOOK && !names(listed).any(|it| it.ends_with("-upgrade"));
+    run::is_job(object) && hooks(object).next().is_some_and(is_for_install)
 }
 
 /// Returns the first `${NAME}` in a text, which may have a default as in `${NAME:=1}`. Flux changes `$${NAME}` too.
@@ -130,12 +159,15 @@ pub(crate) fn check_template(text: &str) -> Result<Vec<String>, String> {
 
 /// Returns the warnings about marks that have no equivalent.
 fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String> {
-    let waves = objects.iter().filter_map(|object| {
-        let key = [ARGO_WAVE, HELM_WEIGHT]
-            .into_iter()
-            .find(|it| meta::annotation(object, it).is_some_and(|it| it != "0"))?;
-        Some(format!("{} has {key}", title(object)))
-    });
+    let waves = objects
+        .iter()
+        .filter(|it| meta::annotation(it, STEP).is_none())
+        .filter_map(|object| {
+            let key = [ARGO_WAVE, HELM_WEIGHT]
+                .into_iter()
+                .find(|it| meta::annotation(object, it).is_some_and(|it| it != "0"))?;
+            Some(format!("{} has {key}", title(object)))
+        });
     let substituted = objects
         .iter()
         .filter(|it| is_for_flux && !has_flux_mark(it, "substitute", "disabled"));
@@ -149,8 +181,7 @@ fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String
         };
         Some(format!("{} has {name} in {}", title(object), &path[1..]))
     });
-    let order =
-        format!("objects are applied by kind; to order them, use {RUN} on a Job, or a Source with dependsOn");
+    let order = format!("objects are applied by kind; to order them, add {STEP} with the same number");
     let waves = summarize(waves, &order);
     let mut foreign = BTreeMap::<_, Vec<_>>::new();
     for object in objects {
@@ -218,12 +249,15 @@ pub(crate) fn translate(mut directory: Directory, has_flux: bool) -> Result<Dire
             }
             Hook::Before => Some(When::Before),
             Hook::After => Some(When::After),
+            Hook::Failure => Some(When::Failure),
             Hook::Ordinary => None,
         };
         problems.record(refuse_ciphertext(&object).map_err(failed));
-        if let Some(when) = when.filter(|_| run::is_job(&object) && meta::annotation(&object, RUN).is_none())
-        {
+        if let Some(when) = when.filter(|_| meta::annotation(&object, RUN).is_none()) {
             meta::set_annotation(&mut object, RUN, when.as_str());
+            if is_install_only(&object) && meta::annotation(&object, RUN_ONCE).is_none() {
+                meta::set_annotation(&mut object, RUN_ONCE, "true");
+            }
         }
         if has_prune_guard(&object) {
             meta::set_annotation(&mut object, KEEP, "true");
@@ -316,6 +350,18 @@ mod tests {
     }
 
     #[test]
+    fn a_hook_that_also_runs_at_upgrades_does_not_run_once() {
+        for annotations in [
+            json!({HELM_HOOK: "pre-install,pre-upgrade"}),
+            json!({HELM_HOOK: "pre-install", ARGO_HOOK: "PreSync"}),
+        ] {
+            let job =
+                json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"annotations": annotations}});
+            assert_eq!(outcome(job), "run=before");
+        }
+    }
+
+    #[test]
     fn each_mark_is_honored_or_refused_by_name() {
         let (reconcile, ssa) = (
             "kustomize.toolkit.fluxcd.io/reconcile",
@@ -337,7 +383,24 @@ mod tests {
             ),
             ("Job", json!({ARGO_HOOK: "PreSync", RUN: "after"}), "run=after"),
             ("Job", json!({ARGO_HOOK: "Sync"}), ""),
-            ("Role", json!({HELM_HOOK: "pre-install,post-install"}), ""),
+            (
+                "Role",
+                json!({HELM_HOOK: "pre-install,post-install"}),
+                "run=before",
+            ),
+            ("Store", json!({ARGO_HOOK: "PreSync"}), "run=before"),
+            ("Role", json!({ARGO_HOOK: "PostSync,SyncFail"}), ""),
+            ("Job", json!({ARGO_HOOK: "SyncFail"}), "run=failure"),
+            (
+                "Job",
+                json!({ARGO_HOOK: "PostSync,SyncFail"}),
+                "Job x: annotation argocd",
+            ),
+            (
+                "Job",
+                json!({HELM_HOOK: "post-install"}),
+                "run=after; run-once=true",
+            ),
             (
                 "Job",
                 json!({HELM_HOOK: "pre-install,post-install"}),
@@ -349,9 +412,9 @@ mod tests {
                 "Job x: annotation argocd.argoproj.io/hook: the hook \"PreDelete\"",
             ),
             (
-                "Role",
+                "Pod",
                 json!({ARGO_HOOK: "SyncFail"}),
-                "Role x: annotation argocd.argoproj.io/hook: the hook \"SyncFail\"",
+                "Pod x: annotation argocd.argoproj.io/hook: the hook \"SyncFail\"",
             ),
             (
                 "Job",

@@ -244,6 +244,10 @@ impl Pass<'_> {
                 pulled: chart.as_ref().map(|it| it.version.as_str()),
                 now: config.env.now(),
             });
+            // Every install and upgrade begins with a pull.
+            if matches!(step, Step::Pull(_)) {
+                self.await_step()?;
+            }
             // Remove the release in the previous namespace only once its successor can be installed.
             if !matches!(step, Step::Pull(_) | Step::Conflict(_))
                 && let Some(old) = plan::abandoned(&self.release)

@@ -22,6 +22,7 @@ impl Pass<'_> {
         }
         let Controller { config, releases, .. } = self.controller;
         if let Some(target) = plan::abandoned(&self.release) {
+            self.await_last_step().await?;
             self.remove_release(&target).await?;
         }
         let (namespace, name) = (Some(config.namespace.as_str()), meta::name(&self.release));

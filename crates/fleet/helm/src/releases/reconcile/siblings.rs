@@ -1,22 +1,24 @@
 //! Finds out what an application's other charts render, so that an object can move between them.
 //!
 //! An upgrade deletes nothing until each of the others has been rendered, or has failed. Each publishes its objects before
-//! it waits for the others, so they cannot deadlock.
+//! it waits for the others, so they cannot deadlock. It does not wait for a chart of a later [step](fleet_api::run).
 
 use clock::MutexExt as _;
 use deployer::plan::ObjectId;
+use fleet_api::apps::DESCRIPTIONS;
+use fleet_api::run::is_ordered;
 use helm_plan::spec::Target;
 use helm_plan::status::{self, State};
 use machinery::meta;
 
 use super::guard::ids;
-use super::{Pass, PassError, generation};
+use super::{Mode, Pass, PassError, generation};
 
 /// What the current spec of a HelmRelease renders.
 pub(super) enum Rendering {
     /// These objects; none if its chart has left the Description.
     Known(Vec<ObjectId>),
-    /// It failed before its chart was rendered.
+    /// It failed before its chart was rendered, or its step has not begun.
     Failed,
     /// It has not been tried yet.
     Unknown,
@@ -45,6 +47,52 @@ impl Pass<'_> {
             .iter()
             .position(|it| it.0 == meta::name(&self.release));
         index.is_some_and(|it| status::is_current(&description, it, &self.release))
+    }
+
+    /// Fails until the step of this release has begun.
+    pub(super) fn await_step(&self) -> Result<(), PassError> {
+        let description = self.description().unwrap_or_default();
+        if !is_ordered(&self.release) && !is_ordered(&description) {
+            return Ok(());
+        }
+        let index = status::charts(&description).position(|it| it.1 == meta::name(&self.release));
+        let index = index.filter(|it| status::is_current(&description, *it, &self.release));
+        let index = index.ok_or_else(|| PassError::Waiting("its Description is being updated".to_owned()))?;
+        let step = self.controller.config.deployer.awaited_step(&description, index);
+        step.map_or(Ok(()), |it| {
+            Err(PassError::Waiting(format!("{it} has not begun")))
+        })
+    }
+
+    /// Fails until a release that its application has dropped may be uninstalled.
+    pub(super) async fn await_last_step(&self) -> Result<(), PassError> {
+        let config = self.controller.config;
+        let Some(cached) = self
+            .description()
+            .filter(|_| self.controller.mode == Mode::Deploy)
+        else {
+            return Ok(());
+        };
+        let must_wait = if self.listed().iter().all(|it| it.0 != meta::name(&self.release)) {
+            config.deployer.delays_uninstall(&cached)
+        } else if is_ordered(&self.release) {
+            // Either somebody has deleted the HelmRelease, or the cache lags behind.
+            let stored = config
+                .hub
+                .get_opt(&DESCRIPTIONS, Some(&config.namespace), meta::name(&cached))
+                .await;
+            stored
+                .map_err(PassError::Hub)?
+                .is_some_and(|it| meta::is_deleting(&it) || it["spec"] != cached["spec"])
+        } else {
+            false
+        };
+        if must_wait {
+            return Err(PassError::Waiting(
+                "its uninstall is waiting for the last step".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     pub(super) fn publish_rendered(&self, objects: Vec<ObjectId>) {
@@ -86,6 +134,15 @@ impl Pass<'_> {
         Ok(match (state, Target::from_release(&release)) {
             (Some(State::Deployed), Ok(target)) => Rendering::Known(ids(&self.read(&target).await?)),
             (Some(State::Failed(_)), _) => Rendering::Failed,
+            (Some(State::Waiting(_)), _)
+                if controller
+                    .config
+                    .deployer
+                    .awaited_step(&description, index)
+                    .is_some() =>
+            {
+                Rendering::Failed
+            }
             (Some(State::Deployed | State::Running(_) | State::Waiting(_)) | None, _) => Rendering::Unknown,
         })
     }

@@ -1,0 +1,143 @@
+//! Finds out which [Jobs of a revision](fleet_api::run) have started, and which do not run.
+
+use std::collections::BTreeMap;
+
+use distribution::status::jobs;
+use fleet_api::annotations::APPLIED_HASH;
+use fleet_api::kubernetes::JOBS;
+use fleet_api::run::{Marks, RUN, RUN_ID, SKIPPED, When, is_unverified, skips};
+use k8s_client::ListOptions;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::Deployer;
+use crate::desired::Desired;
+use crate::outcome::{self, Problem};
+use crate::plan::{self, ObjectId};
+use crate::{finished, run};
+
+fn skipped_status(description: &Value) -> Value {
+    json!({RUN: SKIPPED, RUN_ID: meta::annotation(description, RUN_ID)})
+}
+
+impl Deployer {
+    /// Returns the Jobs that do not run for this revision, each with its `observedStatus`.
+    ///
+    /// # Errors
+    /// If the member cannot tell now.
+    pub(super) async fn skipped_jobs(
+        &self,
+        description: &Value,
+        all: &[&Desired],
+    ) -> Result<BTreeMap<ObjectId, Value>, Problem> {
+        let is_overdue = self.are_jobs_overdue(description, all).await?;
+        let mut skipped = BTreeMap::new();
+        for (job, when) in all.iter().filter_map(|it| Some((it, When::of(&it.object)?))) {
+            let mut status = (!is_overdue && skips(description, when)).then(|| skipped_status(description));
+            if Marks::of(&job.object).is_once {
+                // Skipping it counts as its run, so one that is known not to have completed also runs in a rollback.
+                let unknown = status.filter(|_| outcome::last_seen(description, &job.id).is_none());
+                status = self.completed_run(job, description).await?.or(unknown);
+            }
+            skipped.extend(status.map(|it| (job.id.clone(), it)));
+        }
+        Ok(skipped)
+    }
+
+    /// Returns the `observedStatus` of a Job that has completed in the member, from any template and for any owner.
+    async fn completed_run(&self, job: &Desired, description: &Value) -> Result<Option<Value>, Problem> {
+        let id = &job.id;
+        let reported = outcome::last_seen(description, id).unwrap_or_default();
+        if jobs::has_run(reported) {
+            return Ok(Some(reported.clone()));
+        }
+        let live = self
+            .applier
+            .client(description)
+            .get_opt(&JOBS, id.key.namespace(), &id.key.name)
+            .await;
+        let status = match live.map_err(|error| Problem::from_error(id, "get", &JOBS, &error))? {
+            Some(live) if plan::owner(&live).as_ref() == Some(&job.owner) => {
+                Some(finished::observed_status(&live))
+            }
+            Some(live) => jobs::has_run(&live["status"]).then(|| skipped_status(description)),
+            None => self
+                .applier
+                .watches
+                .last_status(id)
+                .filter(|it| it[APPLIED_HASH] == reported[APPLIED_HASH]),
+        };
+        Ok(status.filter(jobs::has_run))
+    }
+
+    /// Returns whether an [unverified](is_unverified) rollback must run its Jobs, because the member shows that one of its
+    /// workloads has never run there, or has none of them.
+    ///
+    /// # Errors
+    /// If a workload's history cannot be read now.
+    async fn are_jobs_overdue(&self, description: &Value, all: &[&Desired]) -> Result<bool, Problem> {
+        if !is_unverified(description) {
+            return Ok(false);
+        }
+        let jobs = Vec::from_iter(
+            all.iter()
+                .filter(|it| When::of(&it.object) == Some(When::Before) && !Marks::of(&it.object).is_once),
+        );
+        // Applying the workloads changes their history, so the first answer stands.
+        if jobs.iter().any(|it| self.has_started(it, description)) {
+            return Ok(true);
+        }
+        let skipped = skipped_status(description);
+        if jobs
+            .iter()
+            .all(|it| outcome::last_seen(description, &it.id) == Some(&skipped))
+        {
+            return Ok(false);
+        }
+        let mut workloads = plan::desired_ids(description);
+        workloads.retain(|it| run::history_resource(it).is_some());
+        if !workloads.is_empty()
+            && workloads
+                .iter()
+                .all(|it| outcome::last_seen(description, it).is_none())
+        {
+            return Ok(true);
+        }
+        for (workload, resource) in all
+            .iter()
+            .filter_map(|it| Some((it, run::history_resource(&it.id)?)))
+        {
+            let (id, options) = (&workload.id, ListOptions::default());
+            match self
+                .config
+                .member
+                .list_all(&resource, id.key.namespace(), &options)
+                .await
+            {
+                Ok(history) if run::has_never_run(workload, &history.items) => return Ok(true),
+                Err(error) if !error.is_forbidden() => {
+                    return Err(Problem::from_error(id, "list", &resource, &error));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns whether this run of a Job was created in the member.
+    pub(super) fn has_started(&self, job: &Desired, description: &Value) -> bool {
+        let is_recorded = self
+            .records()
+            .get(&job.owner)
+            .and_then(|it| it.get(&job.id))
+            .is_some_and(|it| it.hash == job.hash);
+        is_recorded
+            || outcome::last_seen(description, &job.id).is_some_and(|it| it[APPLIED_HASH] == job.hash)
+            || self
+                .applier
+                .watches
+                .get(&job.id)
+                .flatten()
+                .is_some_and(|it| job.was_applied_to(&it))
+    }
+}
