@@ -13,6 +13,7 @@ use crate::build::{Build, Context, Problems, Settings, build};
 use crate::fetch::commits::Logged;
 use crate::fetch::credentials::Credentials;
 use crate::fetch::refs::{Refs, Target};
+use crate::fetch::signatures::Signers;
 use crate::fetch::tree::Tree;
 use crate::fetch::{git, oci};
 
@@ -37,6 +38,8 @@ pub struct Checkout {
     pub commit: Commit,
     /// The IDs of the commit's parents.
     pub parents: Vec<String>,
+    /// The type and content of the commit's object and its tag's, which hold the signatures.
+    pub git_objects: Vec<(&'static str, Vec<u8>)>,
     pub tree: Arc<Tree>,
 }
 
@@ -63,6 +66,11 @@ pub trait Backend: fmt::Debug + Send + Sync {
         target: &'a Target,
         since: &'a str,
     ) -> Response<'a, Vec<Logged>>;
+
+    /// Checks that one of the signers has signed a commit or its tag.
+    fn verify<'a>(&'a self, checkout: &'a Checkout, signers: &'a Signers) -> Response<'a, ()> {
+        signers.verify(checkout).boxed()
+    }
 
     /// Builds a Source's directory.
     fn build<'a>(

@@ -8,9 +8,11 @@ mod backend;
 mod build;
 mod controller;
 mod fetch;
+mod openpgp;
 mod plan;
 mod reconcile;
 mod remotes;
+mod secrets;
 mod tool;
 mod webhook;
 
@@ -25,10 +27,12 @@ use tokio::net::TcpListener;
 
 pub use crate::backend::{Backend, Checkout, Remote, Response, Tools};
 pub use crate::build::pack::{Chart, Packed};
+pub use crate::build::sops::Keys;
 pub use crate::build::working_copy::{render_checkout, sibling_feeds};
 pub use crate::build::{Build, Context, Problems, Settings, build};
 pub use crate::fetch::commits::Logged;
 pub use crate::fetch::refs::{Refs, Target};
+pub use crate::fetch::signatures::Signers;
 pub use crate::fetch::tree::Tree;
 
 /// The repositories on this machine that Sources outside Teams may read.

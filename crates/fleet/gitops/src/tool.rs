@@ -23,7 +23,9 @@ pub(crate) fn require(program: &str) -> Result<(), String> {
     let origin = match program {
         _ if find(program).is_some() => return Ok(()),
         "git" => "the package git, 2.32 or later",
-        "ssh" => "the package openssh-client",
+        "gpg" => "the package gpg",
+        "sops" => "version 3.11 or later from https://getsops.io",
+        "ssh" | "ssh-keygen" => "the package openssh-client",
         _ => "it from https://kubectl.docs.kubernetes.io/installation/kustomize/",
     };
     Err(format!("{program} is not on PATH: install {origin}"))
@@ -31,6 +33,14 @@ pub(crate) fn require(program: &str) -> Result<(), String> {
 
 pub(crate) fn workspace() -> Result<Workspace, String> {
     Workspace::new("source").map_err(|error| error.to_string())
+}
+
+pub(crate) fn limits(time: Duration) -> Limits {
+    Limits {
+        time,
+        memory: 1 << 30,
+        size: Some(MAX_BYTES),
+    }
 }
 
 /// Returns a program's output, or its error on one line.
@@ -41,17 +51,12 @@ pub(crate) async fn run(
     time: Duration,
 ) -> Result<String, String> {
     require(program)?;
-    let limits = Limits {
-        time,
-        memory: 1 << 30,
-        size: Some(MAX_BYTES),
-    };
     match workspace
         .run(
             Path::new(program),
             arguments,
             b"",
-            limits,
+            limits(time),
             &CancellationToken::new(),
         )
         .await

@@ -161,6 +161,7 @@ impl Backend for Server {
                     author: "sim".to_owned(),
                     subject: "Edit".to_owned(),
                 },
+                git_objects: Vec::new(),
                 parents: commit.parent.iter().map(|it| it.id.clone()).collect(),
                 tree: commit.tree()?,
             })

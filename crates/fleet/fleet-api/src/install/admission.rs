@@ -185,26 +185,27 @@ fn sources() -> [Value; 2] {
             ),
         )
     });
-    let rules = [
+    let secrets = ["secretRef", "decryption.secretRef", "verify.secretRef"].map(|field| {
         rule(
             &format!(
-                "!has(object.spec.secretRef) || {is_child} || authorizer.group('').resource('secrets')\
-                 .namespace(request.namespace).name(object.spec.secretRef.name).check('get').allowed()"
+                "!object.spec.?{}.hasValue() || {is_child} || authorizer.group('').resource('secrets')\
+                 .namespace(request.namespace).name(object.spec.{field}.name).check('get').allowed()",
+                field.replace('.', ".?")
             ),
-            "spec.secretRef needs permission to get that Secret",
+            &format!("spec.{field} needs permission to get that Secret"),
+        )
+    });
+    let rules = [rule(
+        &format!(
+            "{is_confined} || {is_child} || authorizer.group('shadow').resource('*').check('*').allowed()"
         ),
-        rule(
-            &format!(
-                "{is_confined} || {is_child} || authorizer.group('shadow').resource('*').check('*').allowed()"
-            ),
-            "outside a Team's namespaces, a Source needs all permissions on templates, which the ClusterRole \
+        "outside a Team's namespaces, a Source needs all permissions on templates, which the ClusterRole \
              tombolo:fleet-admin grants",
-        ),
-    ];
+    )];
     policy(
         "tombolo-sources",
         &resource_rules(&["sources"], &["CREATE", "UPDATE"]),
-        rules.into_iter().chain(for_hub),
+        secrets.into_iter().chain(rules).chain(for_hub),
     )
 }
 

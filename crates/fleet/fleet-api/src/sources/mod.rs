@@ -149,6 +149,12 @@ impl<'a> Spec<'a> {
                 return Err(format!("spec.{field}: {}: {problem}", secret.json()));
             }
         }
+        if spec.verify().is_present() && transport == Transport::Oci {
+            return Err(
+                "spec.verify: signatures of OCI artifacts are not supported; pin a digest in spec.ref"
+                    .to_owned(),
+            );
+        }
         for (index, prefix) in spec.remotes().iter().enumerate() {
             self::transport(&format!("{}/", prefix.trim_end_matches('/')))
                 .and_then(|_| {

@@ -12,6 +12,7 @@ mod per_cluster;
 mod problems;
 mod read_set;
 mod settings;
+pub(crate) mod sops;
 pub(crate) mod working_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ use self::problems::Locations;
 pub use self::problems::Problems;
 pub(crate) use self::read_set::ReadSet;
 pub use self::settings::{Context, Settings};
+use self::sops::Decryptor;
 use crate::fetch::tree::Tree;
 use crate::tool;
 
@@ -92,6 +94,7 @@ async fn build_from(repo: Files, settings: &Settings, context: &Context) -> Resu
         repo,
         settings,
         context,
+        decryptor: Decryptor::new(context),
         packed: tokio::sync::Mutex::default(),
     };
     let (repo, written) = (&reader.repo, settings.path());
@@ -115,6 +118,7 @@ pub(crate) struct Reader<'a> {
     pub(crate) repo: Files,
     pub(crate) settings: &'a Settings,
     pub(crate) context: &'a Context,
+    decryptor: Option<Decryptor<'a>>,
     packed: tokio::sync::Mutex<BTreeMap<Chart, Result<Packed, String>>>,
 }
 
@@ -172,11 +176,14 @@ impl Reader<'_> {
 }
 
 /// Returns the text of a manifest, or the output of a kustomization.
-async fn load(reader: &Reader<'_>, inputs: &mut Inputs, input: &Path) -> Result<Vec<u8>, String> {
-    match inputs.stages.remove(input) {
-        Some(stage) => stage.build().await,
-        None => reader.repo.read(input),
+async fn load(reader: &Reader<'_>, inputs: &mut Inputs, input: &Path) -> Result<Vec<u8>, Problems> {
+    let Some(mut stage) = inputs.stages.remove(input) else {
+        return Ok(reader.repo.read(input)?);
+    };
+    if let Some(decryptor) = &reader.decryptor {
+        stage.decrypt(decryptor, &mut inputs.warnings).await?;
     }
+    Ok(stage.build().await?)
 }
 
 async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Problems> {
@@ -208,6 +215,9 @@ async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Pr
             Ok(parsed) => objects.extend(parsed.into_iter().map(|it| (it, input.clone()))),
             Err(error) => invalid.push((input, error)),
         }
+    }
+    if let Some(decryptor) = &reader.decryptor {
+        problems.add(decryptor.objects(&mut objects, &mut inputs.warnings).await);
     }
     if let Some(charts) = problems.record(Charts::find(reader, &mut inputs, &mut objects)) {
         // A values file is no manifest, but only the manifests say which files are.

@@ -5,6 +5,7 @@ use helm::Helm;
 use machinery::meta;
 use serde_json::{Value, json};
 
+use super::sops::Keys;
 use crate::remotes::Remotes;
 
 /// What decides which objects a commit yields.
@@ -66,4 +67,6 @@ impl Settings {
 pub struct Context {
     pub(crate) helm: Helm,
     pub(crate) remotes: Remotes,
+    /// Without them, ciphertext is refused.
+    pub(crate) keys: Option<Keys>,
 }

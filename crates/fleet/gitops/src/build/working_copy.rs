@@ -49,6 +49,7 @@ pub async fn render_checkout(source: &Value, directory: &Path, helm: &Helm) -> R
         Settings::of(source),
         Context {
             helm: helm.clone(),
+            keys: None,
             remotes,
         },
     );

@@ -17,6 +17,7 @@ use crate::plan::siblings::SourceInfo;
 use crate::plan::status::{Reason, Unsynced};
 use crate::plan::{self, BuildSummary, settings_digest};
 use crate::remotes::{Attempt, Remotes, Resolved};
+use crate::{Keys, secrets};
 
 /// A build without its objects, which would not fit in memory for all Sources.
 pub(crate) struct CachedBuild {
@@ -52,6 +53,16 @@ impl BuildCache {
 }
 
 impl Reconciler {
+    pub(crate) async fn keys(&self, source: &Value) -> Result<Option<Keys>, Unsynced> {
+        let identity = self
+            .cloud_identity
+            .as_ref()
+            .filter(|_| self.team(meta::namespace(source)).is_none());
+        secrets::keys(self.context.client(), source, identity)
+            .await
+            .map_err(|it| Reason::InvalidSecret.with(it))
+    }
+
     pub(crate) async fn remotes_of(&self, source: &Value, attempt: &Attempt) -> Result<Remotes, Unsynced> {
         let team = self.team(meta::namespace(source));
         // A sibling is built without being reconciled.
@@ -73,6 +84,7 @@ impl Reconciler {
     ) -> Result<(Build, Arc<CachedBuild>), Unsynced> {
         let context = Context {
             helm: self.backend.helm(),
+            keys: self.keys(source).await?,
             remotes: self.remotes_of(source, attempt).await?,
         };
         let _permit = self.build_permits.acquire().await;

@@ -33,7 +33,7 @@ use crate::fetch::repository::RemoteKey;
 use crate::plan::siblings::{SourceInfo, repository_of};
 use crate::plan::status::{Reason, Unsynced};
 use crate::reconcile::State;
-use crate::{LocalRepositories, Sources, remotes};
+use crate::{Keys, LocalRepositories, Sources, remotes};
 
 const WORKERS: usize = 32;
 const CONCURRENT_BUILDS: usize = 4;
@@ -80,6 +80,7 @@ fn subscription_of(rollout: &Value) -> ObjectKey {
 pub(crate) struct Reconciler {
     pub(crate) context: Context,
     pub(crate) local: LocalRepositories,
+    cloud_identity: Option<Keys>,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) queue: Queue<Job>,
 
@@ -176,6 +177,7 @@ impl Reconciler {
         Self {
             context: context.clone(),
             local: config.local.clone(),
+            cloud_identity: None,
             backend: Arc::clone(&config.backend),
             queue: context.queue("source", retries),
             source_index: Index::with_values(&sources, keys, |it| Arc::new(SourceInfo::new(it))),

@@ -22,6 +22,17 @@ const KEYS: [&str; 14] = [
     "githubAppBaseURL",
 ];
 
+/// Returns all entries of a Secret as text.
+pub(crate) fn texts(secret: &Value) -> Result<Vec<(&str, String)>, String> {
+    machinery::json::entries(&secret["data"])
+        .map(|(key, value)| {
+            let bytes = fleet_api::secret::decode(value).unwrap_or_default();
+            let text = application::decode_text(&bytes).map_err(|problem| format!("key {key}: {problem}"))?;
+            Ok((&**key, text.to_string()))
+        })
+        .collect()
+}
+
 /// It has no `Debug`, so that it cannot be logged.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Credentials(BTreeMap<&'static str, String>);

@@ -8,10 +8,11 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::time::Duration;
 
 use fleet_api::sources::Transport;
-use runtime::subprocess::Workspace;
+use runtime::CancellationToken;
+use runtime::subprocess::{Error, Workspace};
 
 use super::commits::{self, Logged};
-use super::refs::{Refs, SHA256_DIGITS, Target};
+use super::refs::{Refs, SHA256_DIGITS, TAGS, Target};
 use super::tree::Tree;
 use crate::backend::{Checkout, Remote};
 use crate::tool;
@@ -47,24 +48,32 @@ impl Git {
         Ok(Self(workspace))
     }
 
+    /// Returns the fetched commit or tag byte for byte, as it was signed.
+    async fn object(&self, kind: &str) -> Result<Vec<u8>, Error> {
+        self.0
+            .run_binary(
+                "git".as_ref(),
+                &["cat-file", kind, "FETCH_HEAD"],
+                b"",
+                tool::limits(TIMEOUT),
+                &CancellationToken::new(),
+            )
+            .await
+    }
+
     async fn run(&self, arguments: &[&str]) -> Result<String, String> {
         tool::run(&self.0, "git", arguments, TIMEOUT).await
     }
 
     async fn fetch(remote: &Remote<'_>, target: &Target, options: &[&str]) -> Result<Self, String> {
         let git = Self::new(remote)?;
-        let format = if target.id.len() == SHA256_DIGITS {
-            "sha256"
-        } else {
-            "sha1"
-        };
         git.run(&[
             "init",
             "--quiet",
             "--bare",
             "--template=",
             "--object-format",
-            format,
+            object_format(target),
         ])
         .await?;
         // Not every server serves a commit by its ID.
@@ -86,8 +95,16 @@ impl Git {
     }
 }
 
+pub(super) fn object_format(target: &Target) -> &'static str {
+    if target.id.len() == SHA256_DIGITS {
+        "sha256"
+    } else {
+        "sha1"
+    }
+}
+
 /// Returns this process's user ID if it has no entry in `/etc/passwd`, as on OpenShift. `ssh` does not start without one.
-fn missing_user() -> Option<u32> {
+pub(super) fn missing_user() -> Option<u32> {
     let (uid, users) = (
         fs::metadata("/proc/self").ok()?.uid(),
         fs::read_to_string("/etc/passwd").ok()?,
@@ -206,12 +223,20 @@ pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checko
         .run(&["log", "-1", "--format=%H%n%an%n%s", "FETCH_HEAD", "--"])
         .await?;
     let [id, author, subject] = [0, 1, 2].map(|line| log.lines().nth(line).unwrap_or_default());
-    let commit = git.run(&["cat-file", "commit", id]).await?;
-    let parents = commit
+    let commit = git
+        .object("commit")
+        .await
+        .map_err(|error| format!("git {error}"))?;
+    let parents = String::from_utf8_lossy(&commit)
         .lines()
         .take_while(|it| !it.is_empty())
         .filter_map(|it| Some(it.strip_prefix("parent ")?.to_owned()))
         .collect();
+    let mut git_objects = vec![("commit", commit)];
+    if target.reference.starts_with(TAGS) {
+        // A lightweight tag has no object.
+        git_objects.extend(git.object("tag").await.map(|it| ("tag", it)));
+    }
     git.run(&["archive", "--output=files.tar", id]).await?;
     let archive = File::open(git.0.path().join("files.tar")).map_err(|error| error.to_string())?;
     let mut tree = tool::blocking(move || Tree::from_tar(BufReader::new(archive))).await?;
@@ -230,6 +255,7 @@ pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checko
         target: Target::new(&target.reference, id),
         commit: commits::commit(id, author, subject),
         parents,
+        git_objects,
         tree: tree.into(),
     })
 }

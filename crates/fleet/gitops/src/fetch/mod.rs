@@ -8,5 +8,6 @@ pub(crate) mod github;
 pub(crate) mod oci;
 pub(crate) mod refs;
 pub(crate) mod repository;
+pub(crate) mod signatures;
 mod ssh_key;
 pub(crate) mod tree;

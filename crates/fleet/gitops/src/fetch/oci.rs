@@ -248,6 +248,7 @@ pub(crate) async fn fetch(remote: &Remote<'_>, target: &Target) -> Result<Checko
     Ok(Checkout {
         target: target.clone(),
         commit: super::commits::commit(&target.id, &author, &subject),
+        git_objects: Vec::new(),
         parents: Vec::new(),
         tree: tree.into(),
     })

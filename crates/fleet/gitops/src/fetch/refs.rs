@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 pub(crate) const HEADS: &str = "refs/heads/";
-const TAGS: &str = "refs/tags/";
+pub(crate) const TAGS: &str = "refs/tags/";
 const SHA1_DIGITS: usize = 40;
 pub(crate) const SHA256_DIGITS: usize = 64;
 
@@ -34,7 +34,8 @@ impl Target {
     }
 }
 
-/// The commits of a repository, by the full name of their ref. The default one is under the empty name.
+/// The commits of a repository, by the full name of their ref. The default one is under the empty name. The object of an
+/// annotated tag is under a name that no ref has, so that signing the tag again changes the listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Refs(pub(crate) BTreeMap<String, Target>);
 
@@ -56,7 +57,8 @@ impl Refs {
             if name == "HEAD" {
                 head = value.strip_prefix("ref: ").unwrap_or(head);
             } else if (name.starts_with(HEADS) || name.starts_with(TAGS)) && is_commit_id(value) {
-                refs.insert(name.to_owned(), Target::new(name, value));
+                let tag = refs.insert(name.to_owned(), Target::new(name, value));
+                refs.extend(tag.map(|it| (format!("\0{name}"), it)));
             }
         }
         refs.extend(refs.get(head).cloned().map(|it| (String::new(), it)));

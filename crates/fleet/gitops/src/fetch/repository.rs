@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::commits::Logged;
 use super::credentials::Credentials;
 use super::refs::{Refs, Target};
+use super::signatures::Signers;
 use crate::backend::{Backend, Checkout, Remote, Response};
 
 /// The limit on any exchange with a server, however slowly it sends.
@@ -46,6 +47,8 @@ pub(crate) fn backoff(failures: u32) -> Duration {
 pub(crate) struct Download {
     pub(crate) checkout: Checkout,
     pub(crate) fetched_at: Instant,
+    /// The sets of keys that have verified it.
+    verified_by: tokio::sync::Mutex<Vec<Signers>>,
     /// The commits since an earlier one, by its ID.
     logs: tokio::sync::Mutex<BTreeMap<String, Arc<[Logged]>>>,
     /// Held by a Source while it builds its siblings, so that the next one finds them in the cache.
@@ -53,6 +56,15 @@ pub(crate) struct Download {
 }
 
 impl Download {
+    pub(crate) async fn verify(&self, backend: &dyn Backend, signers: &Signers) -> Result<(), String> {
+        let mut verified_by = self.verified_by.lock().await;
+        if !verified_by.contains(signers) {
+            backend.verify(&self.checkout, signers).await?;
+            verified_by.push(signers.clone());
+        }
+        Ok(())
+    }
+
     /// Returns the commits after `since`.
     pub(crate) async fn log(
         &self,
@@ -159,6 +171,7 @@ impl Repository {
                 Arc::new(Download {
                     checkout,
                     fetched_at: Instant::now(),
+                    verified_by: tokio::sync::Mutex::default(),
                     logs: tokio::sync::Mutex::default(),
                     sibling_builds: tokio::sync::Mutex::default(),
                 })

@@ -46,6 +46,10 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) commit: Option<Commit>,
     /// [`Fact::Commit`].
     pub(crate) parents: Vec<String>,
+    /// [`Fact::Signature`], or from an earlier check of the target with the same signers.
+    pub(crate) signature: Option<Result<(), String>>,
+    /// Whether the applied commit may have been decrypted with other keys than the Source has now.
+    pub(crate) has_new_keys: bool,
     /// [`Fact::Ancestry`].
     pub(crate) is_fast_forward: Option<bool>,
     /// [`Fact::Build`], or with [`Fact::Commit`] from the build cache.
@@ -89,6 +93,8 @@ pub(crate) enum Fact {
     Content,
     /// The target, downloaded.
     Commit,
+    /// Whether a key of `spec.verify` has signed it.
+    Signature,
     /// Whether the applied commit precedes the target.
     Ancestry,
     /// The objects of the Source's directory.
@@ -167,7 +173,15 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
     let applied = snapshot.applied.as_ref().filter(|_| !is_forced);
     let on_same_ref = applied.filter(|it| it.url == view.spec().url() && it.resolved_ref == target.reference);
 
-    if on_same_ref.is_some_and(|it| it.id == target.id && it.settings_digest == settings)
+    match &snapshot.signature {
+        _ if !view.spec().verify().is_present() => {}
+        None if snapshot.commit.is_none() => return Step::Gather(Fact::Commit),
+        None => return Step::Gather(Fact::Signature),
+        Some(Err(problem)) => return Decision::Refuse(Reason::Unverified.with(problem)).into(),
+        Some(Ok(())) => {}
+    }
+    if !snapshot.has_new_keys
+        && on_same_ref.is_some_and(|it| it.id == target.id && it.settings_digest == settings)
         && let Some(step) = snapshot.if_complete(Decision::Keep)
     {
         return step;
@@ -229,6 +243,8 @@ impl<'a> Snapshot<'a> {
             content: None,
             commit: None,
             parents: Vec::new(),
+            signature: None,
+            has_new_keys: false,
             is_fast_forward: None,
             build: None,
             has_objects: false,

@@ -30,6 +30,7 @@ pub(crate) enum Reason {
     FetchFailed,
     RefNotFound,
     ForcePushed,
+    Unverified,
     RenderFailed,
     WaitingForDependency,
     WaitingForHandover,

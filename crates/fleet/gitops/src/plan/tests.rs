@@ -43,6 +43,7 @@ fn trace(world: &Value) -> String {
     let own = source("web", world.get("source").unwrap_or(&json!({})));
     let mut snapshot = Snapshot {
         applied: Some(applied()),
+        has_new_keys: world["newKeys"] == true,
         delivered: feeds(&text("delivered", "ab")),
         dependencies: Vec::from_iter(
             world
@@ -71,6 +72,9 @@ fn trace(world: &Value) -> String {
                 snapshot.commit = Some(crate::fetch::commits::commit("", "", ""));
                 snapshot.parents = vec![text("parent", "old")];
                 snapshot.build = (world["cached"] == true).then(|| build.clone());
+            }
+            Fact::Signature => {
+                snapshot.signature = Some(world.get("signed").map(drop).ok_or_else(String::new))
             }
             Fact::Ancestry => snapshot.is_fast_forward = Some(world["parent"] != "rewritten"),
             Fact::Build => (snapshot.build, snapshot.has_objects) = (Some(build.clone()), true),
@@ -109,6 +113,26 @@ fn asks_only_for_the_facts_that_its_decision_needs() {
     let forced = json!({"metadata": {"annotations": {FORCE: "1"}}});
     for (world, expected) in [
         (json!({"commit": "old"}), "Content Keep"),
+        (
+            json!({"commit": "old", "newKeys": true}),
+            "Commit Build Content Advance",
+        ),
+        (
+            json!({"commit": "old", "source": {"spec": {"verify": {}}}}),
+            "Commit Signature Unverified",
+        ),
+        (
+            json!({"commit": "old", "signed": true, "source": {"spec": {"verify": {}}}}),
+            "Commit Signature Content Keep",
+        ),
+        (
+            json!({"cached": true, "source": {"spec": {"verify": {}}}}),
+            "Commit Signature Unverified",
+        ),
+        (
+            json!({"source": {"metadata": forced["metadata"], "spec": {"verify": {}}}}),
+            "Commit Signature Unverified",
+        ),
         (
             json!({"commit": "old", "interrupted": true}),
             "Content Commit Build Feeds Apply",

@@ -24,8 +24,25 @@ use crate::plan::siblings::{Sibling, SourceInfo, new_children};
 use crate::plan::status::{Reason, Unsynced};
 use crate::plan::{Content, Fact, Snapshot, settings_digest};
 use crate::remotes::Attempt;
+use crate::secrets;
 
 impl<'a> Pass<'a> {
+    /// Reads the keys and the signers, and forgets the results of earlier ones.
+    pub(super) async fn read_secrets(&mut self) -> Result<(), Unsynced> {
+        let (state, keys) = (&mut self.state, self.reconciler.keys(self.source).await?);
+        if keys != state.keys {
+            self.reconciler.builds.forget(self.key);
+            (state.keys, state.has_new_keys, state.failure) = (keys, true, None);
+        }
+        let signers = secrets::signers(self.reconciler.context.client(), self.source)
+            .await
+            .map_err(|it| Reason::InvalidSecret.with(it))?;
+        if signers != state.signers {
+            (state.signers, state.verified, state.failure) = (signers, None, None);
+        }
+        Ok(())
+    }
+
     fn lock_repository(&mut self, remote: &Remote<'_>) -> Result<&mut Repository, Stop> {
         let guard = self.repository.take().or_else(|| {
             let shared = self.state.repository.insert(self.reconciler.repository(remote));
@@ -75,6 +92,8 @@ impl<'a> Pass<'a> {
         Snapshot {
             applied: self.state.applied.clone(),
             content: self.state.content.clone(),
+            signature: (self.state.verified.as_ref() == Some(&target)).then_some(Ok(())),
+            has_new_keys: self.state.has_new_keys,
             dependencies: dependencies(source)
                 .filter_map(|it| reconciler.sources.get_key(&it))
                 .map(|it| Arc::new(SourceInfo::new(&it)))
@@ -99,7 +118,7 @@ impl<'a> Pass<'a> {
             ..
         } = *self;
         self.repository
-            .take_if(|_| !matches!(fact, Fact::Commit | Fact::Ancestry));
+            .take_if(|_| !matches!(fact, Fact::Commit | Fact::Signature | Fact::Ancestry));
         match fact {
             Fact::Content => {
                 let applied = snapshot.applied.as_ref().map_or("", |it| &it.rendered_digest);
@@ -116,10 +135,13 @@ impl<'a> Pass<'a> {
                     commit,
                     parents,
                     tree,
+                    ..
                 } = &self
                     .download
                     .insert(download.map_err(|it| Reason::FetchFailed.with(it))?)
                     .checkout;
+                // The ref may have moved since it was listed.
+                snapshot.signature.take_if(|_| *target != snapshot.target);
                 (snapshot.target, snapshot.commit, snapshot.parents) =
                     (target.clone(), Some(commit.clone()), parents.clone());
                 snapshot.build = reconciler
@@ -127,6 +149,16 @@ impl<'a> Pass<'a> {
                     .get(key, &settings_digest(source), tree)
                     .filter(|it| it.remotes.is_empty())
                     .map(|it| it.summary.clone());
+            }
+            Fact::Signature => {
+                let signers = self
+                    .state
+                    .signers
+                    .as_ref()
+                    .expect("the plan asks only with spec.verify");
+                let result = self.download().verify(&*reconciler.backend, signers).await;
+                self.state.verified = result.is_ok().then(|| snapshot.target.clone());
+                snapshot.signature = Some(result);
             }
             Fact::Ancestry => {
                 let applied = snapshot.applied.as_ref().map_or("", |it| &it.id);

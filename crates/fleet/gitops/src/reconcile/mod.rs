@@ -28,6 +28,7 @@ use crate::fetch::refs::Target;
 use crate::fetch::repository::{Download, backoff};
 use crate::plan::status::{Reason, Report, Unsynced};
 use crate::plan::{self, AppliedCommit, Content, Snapshot, Step};
+use crate::{Keys, Signers};
 
 /// What is remembered of a Source between reconciles. Losing it only costs work.
 #[derive(Default)]
@@ -48,6 +49,13 @@ pub(crate) struct State {
     /// With `target: hub`, the warnings about Sources and Teams that have left the directory.
     orphan_warnings: Vec<String>,
     failure: Option<Failure>,
+    /// The Secrets of `spec.decryption` and `spec.verify`, as they were last read.
+    keys: Option<Keys>,
+    signers: Option<Signers>,
+    /// Whether no sync has succeeded with these keys yet.
+    has_new_keys: bool,
+    /// The last commit that these signers have verified.
+    verified: Option<Target>,
     /// The commit whose remotes are being downloaded, and since when.
     attempt: Option<(Target, Instant)>,
 }
@@ -205,6 +213,7 @@ impl<'a> Pass<'a> {
             spec,
             credentials: &reconciler.credentials(self.source).await?,
         };
+        self.read_secrets().await?;
         let requested = reconciler.with_signals(self.key, |it| it.requested);
         let target = self.resolve_ref(&remote, requested).await?;
         if let Some(failure) = &self.state.failure
@@ -220,7 +229,7 @@ impl<'a> Pass<'a> {
             Err(Stop::Failed(cause)) => return Err(self.back_off(snapshot.target, cause).into()),
             result => result?,
         }
-        self.state.failure = None;
+        (self.state.failure, self.state.has_new_keys) = (None, false);
         plan::check_unmodified(self.state.applied.as_ref(), self.state.content.as_ref())
             .map_err(Stop::Blocked)
     }

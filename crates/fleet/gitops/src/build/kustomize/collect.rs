@@ -6,6 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use machinery::json::text;
 use serde_json::Value;
 
+use super::decrypt::Usage;
 use super::fields::{self, Role};
 use super::remote::{Base, is_http};
 use super::{FILE_NAMES, MAX_INPUT_BYTES, Stage, too_large};
@@ -236,6 +237,12 @@ impl Collector {
                 let Some(value) = document.pointer_mut(&place.pointer) else {
                     continue;
                 };
+                if let Some((file, usage)) = Usage::of(&place.path, role, text(value))
+                    && !is_http(file)
+                    && let Ok(staged) = self.file(scope, &mut file.to_owned())
+                {
+                    self.stage.decryptable.entry(staged).or_insert(usage);
+                }
                 let result = match (role, value) {
                     (Role::Chart, chart) => {
                         self.chart(scope, chart, fields::field(&written[index], "helmglobals"))

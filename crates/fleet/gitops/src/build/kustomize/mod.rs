@@ -4,12 +4,14 @@
 //! replaces each URL with the path of its download.
 
 mod collect;
+mod decrypt;
 mod fields;
 mod helm_charts;
 mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 use super::files::Files;
@@ -35,6 +37,10 @@ pub(crate) struct Stage {
     /// The kustomization to build.
     file: PathBuf,
     files: BTreeMap<PathBuf, Vec<u8>>,
+    /// The files to decrypt before the build, if they are encrypted.
+    decryptable: BTreeMap<PathBuf, decrypt::Usage>,
+    /// What kustomize reads in their place.
+    plaintext: BTreeMap<PathBuf, Vec<u8>>,
     /// The repositories' symbolic links, each with the path that it resolves to.
     links: BTreeMap<PathBuf, PathBuf>,
     /// What messages call each repository or download. The first is the Source's own.
@@ -63,7 +69,32 @@ impl Stage {
     }
 
     /// Returns the output of `kustomize build`.
-    pub(crate) async fn build(self) -> Result<Vec<u8>, String> {
+    pub(crate) async fn build(mut self) -> Result<Vec<u8>, String> {
+        let (plaintext, stage) = (std::mem::take(&mut self.plaintext), Arc::new(self));
+        let has_plaintext = !plaintext.is_empty();
+        let result = Arc::clone(&stage).run(plaintext).await;
+        // An error that the ciphertext causes as well cannot quote plaintext.
+        if has_plaintext && result.is_err() && result != Arc::clone(&stage).run(BTreeMap::new()).await {
+            return Err(format!(
+                "{}: kustomize failed, and its message may quote decrypted values; to see it, decrypt a copy and run `kustomize build`",
+                stage.name(&stage.file)
+            ));
+        }
+        result
+    }
+
+    /// Returns what messages call a file of the stage.
+    fn name(&self, path: &Path) -> String {
+        let origin = self
+            .origins
+            .iter()
+            .enumerate()
+            .find(|it| path.starts_with(it.0.to_string()))
+            .map_or("", |it| it.1);
+        format!("{origin}/{}", PathBuf::from_iter(path.iter().skip(1)).display())
+    }
+
+    async fn run(self: Arc<Self>, plaintext: BTreeMap<PathBuf, Vec<u8>>) -> Result<Vec<u8>, String> {
         // It is apart from the workspace, whose size is polled.
         let folder = tool::workspace()?;
         let root = folder.path().canonicalize().map_err(|error| error.to_string())?;
@@ -83,6 +114,12 @@ impl Stage {
         );
         arguments.extend(stage.has_charts.then_some("--enable-helm"));
         workspace.set("GIT_ALLOW_PROTOCOL", "none");
+        workspace.confine(&[&root]);
+        for (path, content) in plaintext {
+            workspace
+                .secret_pipe(&root.join(path), content)
+                .map_err(|error| format!("cannot pass a file to kustomize: {error}"))?;
+        }
         let built = tool::run(&workspace, "kustomize", &arguments, TIMEOUT).await;
         built.map(String::into_bytes).map_err(|error| {
             let rename = |text: String, (index, name): (usize, &String)| {

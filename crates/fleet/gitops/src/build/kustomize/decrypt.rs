@@ -1,0 +1,68 @@
+//! Decrypts the files that kustomize has to parse or hash: those of a `secretGenerator`, and `patches`.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use machinery::meta;
+
+use super::Stage;
+use super::fields::{Role, fold_case};
+use crate::build::Problems;
+use crate::build::sops::{Decryptor, Format, UNMASKED};
+
+/// How a file that may be encrypted is used.
+pub(super) struct Usage {
+    format: Format,
+    is_patch: bool,
+}
+
+impl Usage {
+    /// Returns the file in an entry of `field`, such as `.patches[0].path`, if Flux would decrypt it.
+    pub(super) fn of<'a>(field: &str, role: Role, entry: &'a str) -> Option<(&'a str, Self)> {
+        let field = fold_case(field);
+        let (key, file) = entry
+            .split_once('=')
+            .filter(|_| role == Role::KeyedFile)
+            .unwrap_or((entry, entry));
+        let is_patch = field.starts_with(".patches[");
+        let is_env = !is_patch && role == Role::File && Format::of_name(key) == Format::Binary;
+        let format = if is_env {
+            Format::Dotenv
+        } else {
+            Format::of_name(key)
+        };
+        (is_patch || field.starts_with(".secretgenerator[")).then_some((file, Self { format, is_patch }))
+    }
+}
+
+impl Stage {
+    pub(crate) async fn decrypt(
+        &mut self,
+        decryptor: &Decryptor<'_>,
+        warnings: &mut BTreeSet<String>,
+    ) -> Result<(), Problems> {
+        let results = join_all(
+            self.decryptable
+                .iter()
+                .map(|(path, it)| decryptor.file(&self.files[path], it.format)),
+        )
+        .await;
+        let mut problems = Problems::default();
+        for ((path, usage), result) in self.decryptable.iter().zip(results) {
+            let name = self.name(path);
+            let Some(plaintext) =
+                result.and_then(|it| problems.record(it.map_err(|it| format!("{name}: {it}"))))
+            else {
+                continue;
+            };
+            if usage.is_patch
+                && application::documents(&plaintext, &mut |_| {})
+                    .is_ok_and(|all| all.iter().any(|it| meta::kind(it) != "Secret"))
+            {
+                warnings.insert(format!("{name}: {UNMASKED}"));
+            }
+            self.plaintext.insert(path.clone(), plaintext);
+        }
+        problems.finish()
+    }
+}
