@@ -10,6 +10,7 @@
 //! | Foreign objects are not deleted or changed | [`keeps_foreign_objects`] |
 //! | Nothing of a Team reaches another's namespaces or clusters | [`stays_in_its_team`] |
 //! | Dependencies go first and leave last | [`order::follows_dependencies`], [`order::leaves_in_reverse`] |
+//! | Steps go in order, and deletions last | [`order::steps::follows_steps`] |
 //! | Approvals and windows hold | [`order::is_approved`], [`order::starts_in_a_window`] |
 //! | An application delivers only its own content, and all of one apply | [`applications::runs_own_content`] |
 //! | A write to one application changes no other | [`applications::changes_no_other_application`] |
@@ -69,6 +70,7 @@ pub(crate) const WRITE_CHECKS: [WriteCheck; 23] = [
     order::leaves_in_reverse,
     order::is_approved,
     order::starts_in_a_window,
+    order::steps::follows_steps,
     stays_in_its_team,
     keeps_identity,
     stays_bound,

@@ -1,5 +1,8 @@
 //! The scenario of a chain of three Subscriptions under faults, with its invariants. The middle one has a Rollout with a
 //! window, and an approval for the clusters on one [`side`]. The chain is installed, upgraded and removed.
+//! An application with [`steps`] follows.
+
+pub(crate) mod steps;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -129,7 +132,8 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<()
     for name in CHAIN {
         run.delete(&SUBSCRIPTIONS, Some(NAMESPACE), name).await?;
     }
-    converge(run, faults, 0, "the chain is removed").await
+    converge(run, faults, 0, "the chain is removed").await?;
+    Box::pin(steps::deliver_revisions(run, config.seed)).await
 }
 
 async fn start_faults(run: &mut Run<'_>) -> JoinSet<()> {

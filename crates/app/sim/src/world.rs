@@ -191,6 +191,7 @@ pub(crate) struct World {
     /// The clusters that each Team may write to. A Team's only namespace has its name.
     pub(crate) teams: BTreeMap<String, BTreeSet<String>>,
     pub(crate) approvals: super::order::Approvals,
+    pub(crate) steps: super::order::steps::Revisions,
     pub(crate) applications: super::applications::Applied,
     pub(crate) going_back: super::going_back::checks::Past,
     pub(crate) git: super::git::checks::Round,

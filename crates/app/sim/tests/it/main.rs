@@ -45,7 +45,7 @@ fn nothing_of_a_team_reaches_anothers_namespaces_or_clusters() {
 }
 
 #[test]
-fn dependencies_approvals_and_windows_hold_under_faults() {
+fn dependencies_steps_approvals_and_windows_hold_under_faults() {
     let report = run_ok(SimConfig::new(12));
     assert!(
         report

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::harness::{Fixture, NAMESPACE, namespace};
 use crate::member::{annotated, config_map, deployment, message, object, with};
 
-fn job(image: &str, ttl: Option<u32>) -> Value {
+pub(crate) fn job(image: &str, ttl: Option<u32>) -> Value {
     let pod = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": image}]}});
     object(
         "batch/v1",
@@ -20,7 +20,7 @@ fn job(image: &str, ttl: Option<u32>) -> Value {
     )
 }
 
-async fn complete(fixture: &Fixture, job: &Value) {
+pub(crate) async fn complete(fixture: &Fixture, job: &Value) {
     let time = "2027-01-01T00:00:00Z";
     let conditions = ["SuccessCriteriaMet", "Complete"].map(|it| json!({"type": it, "status": "True"}));
     let status = json!({"succeeded": 1, "startTime": time, "completionTime": time, "conditions": conditions});
@@ -228,7 +228,7 @@ async fn a_before_job_with_an_unknown_result_does_not_count() {
 }
 
 /// Sets a Description's objects and what the controllers have decided about its Jobs, while no agent runs.
-async fn set_run(fixture: &Fixture, objects: &[Value], id: &str, runs: Option<&str>) {
+pub(crate) async fn set_run(fixture: &Fixture, objects: &[Value], id: &str, runs: Option<&str>) {
     fixture.set_description("app", objects).await;
     let patch = json!({"metadata": {"annotations": {RUN_ID: id, RUNS: runs}}});
     fixture

@@ -19,4 +19,5 @@ mod ownership;
 mod registering;
 mod releases;
 mod retention;
+mod steps;
 mod teams;

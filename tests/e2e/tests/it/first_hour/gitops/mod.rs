@@ -5,6 +5,7 @@ mod going_back;
 mod migration;
 mod remotes;
 mod sources;
+mod steps;
 mod transports;
 mod waiting;
 
