@@ -83,6 +83,12 @@ impl ChartOptions {
         };
         let overriding = overriding.map(|spec| object(OVERRIDES, spec));
         let mut objects = Vec::from_iter(overriding.into_iter().chain([object(HELM_CHARTS, spec)]));
+        let checked =
+            gitops::check_charts(&helm::Helm::new(helm::Options::default()), &objects, &archives).await;
+        checked
+            .map_err(|it| Error::Failed(it.to_string()))?
+            .iter()
+            .for_each(|it| hub.warn(it));
         objects.extend(attachment::for_charts(
             &subscription.namespace,
             objects.iter(),

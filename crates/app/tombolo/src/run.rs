@@ -500,7 +500,8 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             && directory.is_dir()
             && let Some(source) = cli::sources::of_subscription(&hub, name).await?
         {
-            let read = gitops::render_checkout(&source, directory, &helm)
+            let clusters = application::source::list_clusters(&hub, &source).await?;
+            let read = gitops::render_checkout(&source, directory, &helm, clusters)
                 .await
                 .map_err(cli::Error::Failed)?;
             options.siblings = gitops::sibling_feeds(&hub, &source, directory, &helm).await?;

@@ -7,7 +7,7 @@ use clock::{Backoff, Env};
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::{clusters, kubernetes, labels, proxies, teams};
 use http::Request;
-use k8s_client::{Cache, Client, ListOptions, ObjectKey, Patch};
+use k8s_client::{Cache, Client, Discovery, ListOptions, ObjectKey, Patch};
 use machinery::meta;
 use machinery::quantity::Quantity;
 use sealing::KeyRing;
@@ -107,13 +107,14 @@ impl Heartbeat {
                     .filter(|it| has_teams || *it != teams::FEATURE)
                     .chain(is_metered.then_some(proxies::METERED_FEATURE)),
             );
-            let sample = self.sample().await;
+            let mut sample = self.sample().await;
             let changed = last
                 .as_ref()
                 .is_none_or(|(_, key)| *key != sample.fingerprint(&self.config));
             let mut delay = self.config.collect_interval.min(self.interval());
             let is_requested = self.clusters.list().iter().any(|it| clusters::owes_heartbeat(it));
             if due || changed || is_requested {
+                sample.discovery = self.member.discover().await.ok();
                 match self.report(&sample, &cidrs, &announced).await {
                     Ok(true) => {
                         unauthorized = 0;
@@ -154,11 +155,12 @@ impl Heartbeat {
     }
 
     async fn sample(&self) -> Sample {
-        let (healthz, livez, readyz, version) = tokio::join!(
+        let (healthz, livez, readyz, version, groups) = tokio::join!(
             self.probe("/healthz"),
             self.probe("/livez"),
             self.probe("/readyz"),
             self.member.get_path("/version"),
+            self.member.get_path("/apis"),
         );
         let usage = match self.pods() {
             Some(pods) if pods.is_ready() => {
@@ -182,6 +184,8 @@ impl Heartbeat {
                 readyz,
             },
             version: version.unwrap_or_default(),
+            groups: clock::fnv1a(groups.unwrap_or_default().to_string().bytes()),
+            discovery: None,
             nodes: self.informers.nodes().list(),
             usage,
         }
@@ -303,6 +307,10 @@ impl Heartbeat {
             conditions: ManagedCluster::view(cluster).status().conditions().as_slice(),
         };
         let mut status = report::status(&self.config, &snapshot);
+        if let Some(discovery) = &sample.discovery {
+            let reported = ManagedCluster::view(cluster).status().served_apis();
+            status["servedAPIs"] = json!(report::served_apis(discovery, reported.iter()));
+        }
         // The precondition guarantees that the fields which are left out still have these values.
         if let Some(fields) = status.as_object_mut() {
             fields.retain(|field, value| cluster["status"][field] != *value);
@@ -355,6 +363,10 @@ impl Heartbeat {
 struct Sample {
     health: Health,
     version: Value,
+    /// A hash of the API groups, which are much cheaper to poll than their kinds.
+    groups: u64,
+    /// Is read only for a report.
+    discovery: Option<Discovery>,
     nodes: Vec<Arc<Value>>,
     usage: Usage,
 }
@@ -366,6 +378,7 @@ impl Sample {
         json!([
             [self.health.healthz, self.health.livez, self.health.readyz],
             self.version["gitVersion"],
+            self.groups,
             report::statistics(&self.nodes),
             clusters::nodes_at_risk(&self.nodes).count(),
             report::sums(&self.nodes, "allocatable"),

@@ -1,8 +1,9 @@
-//! The directories of a Source that has one for each cluster.
+//! The directories of a Source whose clusters get different [variants].
 //!
 //! The application's feeds are the objects of all directories. Its [attachment](fleet_api::attachments) says which of them
 //! each directory has, and holds each distinct object. A commit builds all directories that the
-//! path can name, so a join, a relabel or a rollback needs no repository.
+//! path can name, so a join, a relabel or a rollback needs no repository. Only a directory with parameters
+//! is built for the clusters that exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,38 +13,48 @@ use fleet_api::attachments::{self, DIRECTORIES_PREFIX};
 use fleet_api::entry::Digest;
 use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE};
 use fleet_api::resolver::Resolver;
+use machinery::meta;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::attachment::{self, Chunks};
 use crate::cluster_path::ClusterPath;
 use crate::feed::Feed;
+use crate::overrides::values_files::{self, Detached};
 use crate::revision::ObjectChange;
 use crate::revision::version::{decompress, pack};
+use crate::variants::{self, Parameters};
 
 /// The limit on the attachment's JSON.
 const MAX_BYTES: u64 = 128 << 20;
+const NOT_BUILT: &str = "the charts of this revision are not rendered for the cluster's values, version and APIs; \
+                         the Source does that when it is synced and not rolled back";
 
 /// The content of the attachment.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Directories {
     /// The Source's `spec.path`.
     pub path: String,
-    pub objects: Vec<Variant>,
-    /// By their paths.
+    pub objects: Vec<Object>,
+    /// By the names of the variants.
     pub directories: BTreeMap<String, Listing>,
+    /// By the directories' paths. Controllers that do not know this field find no listing, and hold the clusters.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parameters: BTreeMap<String, Parameters>,
+    #[serde(default, rename = "valuesFiles", skip_serializing_if = "BTreeMap::is_empty")]
+    pub values_files: Detached,
 }
 
 /// An object as one or more directories have it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Variant {
+pub struct Object {
     pub feed: Feed,
     /// `None` for a HelmChart that is equal in all directories, because only a stored one has its version range resolved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content: Option<Value>,
 }
 
-/// One directory.
+/// One variant.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Listing {
@@ -55,6 +66,9 @@ pub struct Listing {
     /// Why it cannot be delivered. No cluster selected it at the time of the commit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// If its directory has parameters, the namespaces of the clusters that it was built for.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub clusters: BTreeSet<String>,
 }
 
 impl Directories {
@@ -63,11 +77,36 @@ impl Directories {
         attachment::split(namespace, DIRECTORIES_PREFIX, name, &pack(&json!(self)))
     }
 
+    /// Reads them from an application's templates, unless one is missing or was edited.
+    pub fn from_templates(templates: &[Value]) -> Option<Self> {
+        Self::from_chunks(&Chunks::of_directories(templates.iter())?)
+    }
+
+    /// Returns whether building the same commit again would add a variant for one of these ManagedClusters.
+    pub fn lacks_variant(&self, clusters: &[Arc<Value>]) -> bool {
+        let name = |path: &ClusterPath, cluster: &Value| {
+            let directory = path.expand(cluster).ok()?;
+            Some(
+                self.parameters
+                    .get(&directory)?
+                    .settings(Some(cluster))
+                    .ok()?
+                    .name(&directory),
+            )
+        };
+        ClusterPath::parse(&self.path).is_ok_and(|path| {
+            clusters
+                .iter()
+                .filter_map(|it| name(&path, it))
+                .any(|it| !self.directories.contains_key(&it))
+        })
+    }
+
     fn from_chunks(chunks: &Chunks<'_>) -> Option<Self> {
         serde_json::from_value(decompress(&chunks.join()?, MAX_BYTES)?).ok()
     }
 
-    fn variants(&self, directory: &str) -> Option<Vec<Option<&Variant>>> {
+    fn objects_of(&self, directory: &str) -> Option<Vec<Option<&Object>>> {
         let indexes = self.directories.get(directory)?.objects.iter();
         Some(indexes.map(|it| self.objects.get(*it)).collect())
     }
@@ -79,9 +118,8 @@ impl Directories {
             .keys()
             .filter(|it| !self.directories.contains_key(*it));
         let all = self.directories.keys().chain(removed);
-        all.filter(|it| self.variants(it) != before.variants(it))
-            .map(String::as_str)
-            .collect()
+        let changed = all.filter(|it| self.objects_of(it) != before.objects_of(it));
+        Vec::from_iter(BTreeSet::from_iter(changed.map(|it| variants::directory(it))))
     }
 }
 
@@ -93,8 +131,10 @@ pub fn keep_dropped(
     namespace: &str,
     name: &str,
 ) -> Option<Vec<Value>> {
-    let read = |all: &[Value]| Directories::from_chunks(&Chunks::of_directories(all.iter())?);
-    let (mut new, old) = (read(&templates)?, read(live)?);
+    let (mut new, old) = (
+        Directories::from_templates(&templates)?,
+        Directories::from_templates(live)?,
+    );
     let [new_path, old_path] = [&new, &old].map(|it| it.path.clone());
     // A commit may rename the fixed part of the path.
     let variable_part = |path: &str, template: &str| {
@@ -117,15 +157,20 @@ pub fn keep_dropped(
                 .iter()
                 .map(|it| new.objects[*it].feed.identity_text()),
         );
-        for index in before
-            .remove(&variable_part(path, &new_path))
-            .into_iter()
-            .flat_map(|it| &it.objects)
-        {
-            let variant = old.objects.get(*index)?;
-            if !present.contains(&variant.feed.identity_text()) {
+        let mut previous = before.remove(&variable_part(path, &new_path));
+        // A variant's name changes with its settings.
+        if previous.is_none() && !listing.clusters.is_empty() {
+            let mut related = old
+                .directories
+                .values()
+                .filter(|it| !it.clusters.is_disjoint(&listing.clusters));
+            previous = Some(related.next().filter(|_| related.next().is_none())?);
+        }
+        for index in previous.into_iter().flat_map(|it| &it.objects) {
+            let object = old.objects.get(*index)?;
+            if !present.contains(&object.feed.identity_text()) {
                 listing.objects.push(*positions.entry(index).or_insert_with(|| {
-                    new.objects.push(variant.clone());
+                    new.objects.push(object.clone());
                     new.objects.len() - 1
                 }));
             }
@@ -137,7 +182,8 @@ pub fn keep_dropped(
     let replaces_all = chunks.len() >= live.iter().filter(|it| is_chunk(it)).count();
     templates.retain(|it| !is_chunk(it));
     templates.extend(chunks);
-    (replaces_all && (new_path == old_path || before.is_empty())).then_some(templates)
+    let is_same_layout = new_path == old_path && new.parameters.keys().eq(old.parameters.keys());
+    (replaces_all && (is_same_layout || before.is_empty())).then_some(templates)
 }
 
 /// Names what has changed, if that is an input of rendering and not an object. The first directories that differ are
@@ -165,9 +211,11 @@ pub(crate) fn describe_input(change: &ObjectChange) -> Option<String> {
 #[derive(Debug)]
 pub struct Loaded {
     path: ClusterPath,
-    /// Each variant's feed, and its Manifest or HelmChart unless it has the feed's template.
+    /// Each object's feed, and its Manifest or HelmChart unless it has the feed's template.
     objects: Vec<(Feed, Option<Value>)>,
     directories: BTreeMap<String, Listing>,
+    parameters: BTreeMap<String, Parameters>,
+    values_files: Detached,
     /// About how many bytes of JSON it holds.
     pub(crate) size: usize,
 }
@@ -179,7 +227,7 @@ impl Loaded {
             .into_iter()
             .filter(attachments::is_directories);
         let names = Vec::from_iter(feeds.map(|it| it.name)).join(",");
-        let namespace = machinery::meta::namespace(subscription);
+        let namespace = meta::namespace(subscription);
         (!names.is_empty()).then(|| format!("{CONFIG_NAMESPACE}={namespace},{CONFIG_NAME} in ({names})"))
     }
 
@@ -199,12 +247,15 @@ impl Loaded {
             path,
             objects,
             directories,
+            parameters,
+            values_files,
         } = Directories::from_chunks(chunks)?;
         let mut size: usize = directories
             .iter()
             .map(|(path, it)| path.len() + it.objects.len())
             .sum();
-        let load = |Variant { feed, content }| {
+        size += json!([parameters, values_files]).to_string().len();
+        let load = |Object { feed, content }| {
             let Some(content) = content else {
                 return Some((feed, None));
             };
@@ -231,33 +282,62 @@ impl Loaded {
             path: ClusterPath::parse(&path).ok()?,
             objects,
             directories,
+            parameters,
+            values_files,
             size,
         }))
     }
 
-    /// Returns the directory of a ManagedCluster.
+    /// Returns the policies with the detached values files that a ManagedCluster reads.
+    pub fn with_values_files(&self, policies: &[Arc<Value>], cluster: &Value) -> Vec<Arc<Value>> {
+        policies
+            .iter()
+            .map(|it| values_files::attach(it, &self.values_files, cluster))
+            .collect()
+    }
+
+    /// Returns the directory and variant of a ManagedCluster. An earlier revision is never built again, so a cluster that
+    /// was upgraded since goes back to the variant that it had.
     ///
     /// # Errors
     /// Why it has none that can be delivered.
-    pub(crate) fn select(&self, cluster: &Value) -> Result<(&str, &Listing), String> {
+    pub(crate) fn select(
+        &self,
+        cluster: &Value,
+        is_going_back: &dyn Fn() -> bool,
+    ) -> Result<(&str, &Listing), String> {
         let path = self.path.expand(cluster);
         let path = path
             .map_err(|problem| format!("the Source's path names no directory for the cluster: {problem}"))?;
-        match self.directories.get_key_value(&path) {
-            None => Err(format!("the directory {path} does not exist in this revision")),
-            Some((
-                _,
-                Listing {
-                    error: Some(error), ..
-                },
-            )) => Err(format!("the directory {path} cannot be delivered: {error}")),
-            Some((path, listing)) => Ok((path, listing)),
+        let (name, listing) = if let Some(parameters) = self.parameters.get(&path) {
+            let name = parameters.settings(Some(cluster))?.name(&path);
+            let earlier = || {
+                let mut family = self
+                    .directories
+                    .iter()
+                    .filter(|it| variants::family(it.0) == variants::family(&name));
+                family
+                    .find(|it| it.1.clusters.contains(meta::namespace(cluster)))
+                    .filter(|_| is_going_back())
+            };
+            self.directories
+                .get_key_value(&name)
+                .or_else(earlier)
+                .ok_or(NOT_BUILT)?
+        } else {
+            let found = self.directories.get_key_value(&path);
+            found.ok_or_else(|| format!("the directory {path} does not exist in this revision"))?
+        };
+        let directory = variants::directory(name);
+        match &listing.error {
+            Some(error) => Err(format!("the directory {directory} cannot be delivered: {error}")),
+            None => Ok((directory, listing)),
         }
     }
 
     /// Returns the feeds of a ManagedCluster's directory, each with the directory's own Manifest or HelmChart if it has one.
     pub fn feeds(&self, cluster: &Value) -> Option<impl Iterator<Item = &(Feed, Option<Value>)>> {
-        let (_, listing) = self.select(cluster).ok()?;
+        let (_, listing) = self.select(cluster, &|| false).ok()?;
         Some(listing.objects.iter().map(|it| &self.objects[*it]))
     }
 
@@ -285,7 +365,7 @@ mod tests {
     fn a_directory_keeps_only_its_own_dropped_objects() {
         // Each directory has one object.
         let templates = |path: &str, all: [(&str, &str); 2]| {
-            let variant = |name| Variant {
+            let object = |name| Object {
                 feed: Feed::from_value(&json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name})),
                 content: None,
             };
@@ -300,8 +380,9 @@ mod tests {
             };
             Directories {
                 path: path.to_owned(),
-                objects: all.map(|it| variant(it.1)).into(),
+                objects: all.map(|it| object(it.1)).into(),
                 directories: [0, 1].map(listing).into(),
+                ..Directories::default()
             }
             .to_templates("shop", "web")
         };

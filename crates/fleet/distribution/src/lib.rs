@@ -27,6 +27,7 @@ pub mod rows;
 pub mod services;
 pub mod status;
 pub mod sync;
+pub mod variants;
 
 #[cfg(test)]
 mod world;

@@ -95,6 +95,8 @@ pub const HOLD_ORPHANS: &str = "clusters.tombolo.io/hold-orphans";
 pub const VERSION: &str = "apps.tombolo.io/version";
 /// On a Description: the directory that it was rendered from. The cluster does not get the other directories' feeds.
 pub const DIRECTORY: &str = "apps.tombolo.io/directory";
+/// On an object of a chart that the hub renders: a digest of its inputs, and the fields that differ in every rendering.
+pub const GENERATED: &str = "apps.tombolo.io/generated";
 /// On a Description: the Globalizations and Localizations that were applied to it, in order, along with their overrides
 /// that had no effect.
 pub const OVERRIDES: &str = "apps.tombolo.io/overrides";

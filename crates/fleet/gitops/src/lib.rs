@@ -29,7 +29,7 @@ pub use crate::backend::{Backend, Checkout, Remote, Response, Tools};
 pub use crate::build::pack::{Chart, Packed};
 pub use crate::build::sops::Keys;
 pub use crate::build::working_copy::{render_checkout, sibling_feeds};
-pub use crate::build::{Build, Context, Problems, Settings, build};
+pub use crate::build::{Build, Context, Problems, Settings, build, check_charts};
 pub use crate::fetch::commits::Logged;
 pub use crate::fetch::refs::{Refs, Target};
 pub use crate::fetch::signatures::Signers;

@@ -11,6 +11,7 @@ mod gateway;
 mod program;
 mod pull;
 mod releases;
+mod render;
 
 pub use helm_plan::command::Schema;
 
@@ -19,3 +20,4 @@ pub use crate::error::Error;
 pub use crate::program::{Helm, Invocation, Model, Options};
 pub use crate::pull::Chart;
 pub use crate::releases::{Approval, Mode, Releases};
+pub use crate::render::Render;

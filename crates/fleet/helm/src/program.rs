@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Env;
-use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use helm_plan::command::{self, Major, Operation, Schema};
 use helm_plan::spec::{self, Target};
 use k8s_client::{CancellationToken, Client};
-use runtime::subprocess::{Limits, Workspace};
+use runtime::subprocess::{self, Limits, Workspace};
 use serde_json::Value;
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -20,13 +19,14 @@ use crate::admission::Admission;
 use crate::error::Error;
 use crate::gateway::Gateway;
 use crate::pull::{Chart, PullCache};
+use crate::render::{MAX_OUTPUT_BYTES, Render, RenderCache};
 
 /// After this time a process is assumed to be waiting for pods or a repository, and frees its busy slot.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ratio of all processes to busy ones.
 const WAITING_FACTOR: usize = 4;
 /// The time that a process gets beyond its own timeouts.
-const MARGIN: Duration = Duration::from_mins(1);
+pub(crate) const MARGIN: Duration = Duration::from_mins(1);
 
 /// How Helm is run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +63,14 @@ impl Default for Options {
 pub trait Model: Send + Sync {
     /// Simulates one run of the binary.
     fn execute<'a>(&'a self, invocation: Invocation<'a>) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Simulates `helm template`.
+    ///
+    /// # Errors
+    /// The chart's error.
+    fn render(&self, _: &Render<'_>) -> Result<String, String> {
+        Ok(String::new())
+    }
 }
 
 /// One run of a [`Model`].
@@ -88,6 +96,7 @@ pub struct Helm(pub(crate) Arc<Shared>);
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) pulls: PullCache,
+    pub(crate) renders: RenderCache,
     pub(crate) model: Option<Arc<dyn Model>>,
     major: OnceCell<Major>,
     running: Semaphore,
@@ -128,6 +137,7 @@ impl Helm {
         }
         Self(Arc::new(Shared {
             pulls: PullCache::default(),
+            renders: RenderCache::default(),
             major: OnceCell::new_with(model.as_ref().map(|_| Major::Four)),
             model,
             running: Semaphore::new(options.concurrency * WAITING_FACTOR),
@@ -171,6 +181,22 @@ impl Helm {
         timeout: Duration,
         stop: &CancellationToken,
     ) -> Result<String, Error> {
+        let result = self
+            .run_within(workspace, arguments, input, timeout, None, stop)
+            .await;
+        result.map_err(|error| Error::from_process(&self.0.options.binary, &error))
+    }
+
+    /// Like [`Self::run`]. Without a `size`, a long output is truncated.
+    pub(crate) async fn run_within(
+        &self,
+        workspace: &Workspace,
+        arguments: &[String],
+        input: &[u8],
+        timeout: Duration,
+        size: Option<u64>,
+        stop: &CancellationToken,
+    ) -> Result<String, subprocess::Error> {
         let Shared {
             options,
             running,
@@ -181,15 +207,15 @@ impl Helm {
         let (_running, busy) = stop
             .run_until_cancelled(permits)
             .await
-            .ok_or(Error::Interrupted)?;
+            .ok_or(subprocess::Error::Interrupted)?;
         tracing::debug!(?arguments, "running helm");
         let limits = Limits {
-            size: None,
+            size,
             time: timeout,
             memory: options.memory_limit,
         };
         let process = workspace.run(&options.binary, arguments, input, limits, stop);
-        let mut process = pin!(process.map_err(|error| Error::from_process(&options.binary, &error)));
+        let mut process = pin!(process);
         if let Ok(result) = tokio::time::timeout(BUSY_TIMEOUT, &mut process).await {
             return result;
         }
@@ -219,8 +245,16 @@ impl Helm {
         );
         let values = values_file(&release.values);
         let manifest = self
-            .run(&workspace, &arguments, values.as_bytes(), MARGIN, &stop)
-            .await?;
+            .run_within(
+                &workspace,
+                &arguments,
+                values.as_bytes(),
+                MARGIN,
+                Some(MAX_OUTPUT_BYTES),
+                &stop,
+            )
+            .await
+            .map_err(|error| Error::from_process(&self.0.options.binary, &error))?;
         Ok(helm_plan::manifest::all_objects(
             &manifest,
             &release.target.namespace,
@@ -278,7 +312,7 @@ impl Helm {
 
 /// Encodes values so that Helm reads them back unchanged. It parses them as YAML, and Helm 4 drops a last line that has
 /// no line break if its length is a multiple of 4,096 bytes.
-fn values_file(values: &Value) -> String {
+pub(crate) fn values_file(values: &Value) -> String {
     flow_yaml(values) + "\n"
 }
 

@@ -19,7 +19,7 @@ use crate::applied::{self, is_override};
 const CONCURRENCY: usize = 8;
 
 /// Gets those of a Subscription's objects that exist.
-async fn get_all(
+pub(crate) async fn get_all(
     hub: &Hub,
     discovery: &ApiDiscovery,
     subscription: &Value,

@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use distribution::attachment;
 use distribution::cluster_path::ClusterPath;
-use distribution::directories::{Directories, Listing, Variant};
+use distribution::directories::{Directories, Listing, Object};
+use distribution::overrides::values_files;
+use distribution::variants::{self, Parameters, generated};
 use fleet_api::apps::HelmChart;
 use fleet_api::chart_archive::{self, Archives};
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
+use fleet_api::resolver;
 use fleet_api::sources::Source;
 use fleet_api::{chart_version, clusters, labels};
 use fleet_client::Hub;
@@ -38,10 +41,14 @@ pub struct Directory {
     pub warnings: Vec<String>,
     /// The archives of the charts that are in the repository.
     pub archives: Archives,
-    /// If the path is a template: each directory by its path, or why it cannot be built.
+    /// If clusters may get different objects: each [variant](variants) by its name, or why it cannot be built.
     pub per_cluster: Option<BTreeMap<String, Result<Members, String>>>,
     /// The directories that clusters select now. One of them that fails stops the revision.
     pub selected: BTreeSet<String>,
+    /// For each directory whose charts are delivered as objects.
+    pub parameters: BTreeMap<String, Parameters>,
+    /// The digest from before the charts were rendered, whose output depends on the clusters and on chance.
+    pub input_digest: Option<Digest>,
 }
 
 /// The objects of one of several directories, as indexes of the fields of [`Directory`].
@@ -49,6 +56,8 @@ pub struct Directory {
 pub struct Members {
     pub objects: Vec<usize>,
     pub skipped: Vec<usize>,
+    /// See [`Listing::clusters`].
+    pub clusters: BTreeSet<String>,
 }
 
 impl Directory {
@@ -72,11 +81,15 @@ impl Directory {
             .iter()
             .filter_map(|(path, it)| Some((path, it.as_ref().err()?)));
         let (path, error) = failed.min_by_key(|it| !self.selected.contains(it.0))?;
-        (is_hopeless || self.selected.contains(path)).then(|| format!("directory {path}: {error}"))
+        (is_hopeless || self.selected.contains(path))
+            .then(|| format!("directory {}: {error}", variants::directory(path)))
     }
 
     /// Returns a digest of what was read. Sources have stored digests of one directory in this form.
     pub fn digest(&self) -> Digest {
+        if let Some(digest) = &self.input_digest {
+            return digest.clone();
+        }
         let members = |it: &Result<Members, String>| json!(it.as_ref().map(|it| &it.objects));
         let content = match &self.per_cluster {
             Some(all) => serde_json::to_vec(&(
@@ -217,8 +230,9 @@ impl Application<'_> {
     pub(super) async fn flatten(&self, directory: &Directory) -> Result<Vec<Value>, Error> {
         let (mut objects, mut variants) = (self.place(directory).await?, Vec::new());
         if let Some(all) = &directory.per_cluster {
-            let directories;
+            let mut directories;
             (objects, directories) = self.unite(directory, all, objects).await?;
+            directories.values_files = values_files::detach(&mut objects);
             objects.extend(directories.to_templates(&self.name.namespace, &self.name.name));
             variants.extend(directories.objects.into_iter().filter_map(|it| it.content));
         }
@@ -229,6 +243,22 @@ impl Application<'_> {
         );
         objects.extend(charts);
         Ok(objects)
+    }
+
+    /// Returns the variants that the hub has, if any.
+    ///
+    /// # Errors
+    /// If the hub cannot be read.
+    pub async fn directories(&self) -> Result<Directories, Error> {
+        let live = self.subscription().await?.unwrap_or_default();
+        let mut feeds = Feed::all_from_spec(&live);
+        feeds.retain(|it| !resolver::is_object(it));
+        let discovery = self
+            .hub
+            .discover_for(&Vec::from_iter(feeds.iter().map(Feed::to_value)))
+            .await?;
+        let templates = crate::history::get_all(&self.hub, &discovery, &live, &feeds).await?;
+        Ok(Directories::from_templates(&templates).unwrap_or_default())
     }
 
     /// Resolves every distinct object, and dry-runs those that only some directories have. The apply checks the others.
@@ -296,18 +326,19 @@ impl Application<'_> {
         let checked = self.check(all, objects).await?;
         let skipped = self.resolve(directory.skipped.clone()).await?;
         let (mut union, mut ordered, mut results) = (Union::default(), Vec::from_iter(all), BTreeMap::new());
-        ordered.sort_by_key(|it| !directory.selected.contains(it.0));
+        let is_selected = |name: &String| {
+            directory.selected.contains(name) || all[name].as_ref().is_ok_and(|it| !it.clusters.is_empty())
+        };
+        ordered.sort_by_key(|it| !is_selected(it.0));
         for (path, members) in ordered {
-            let result = members
-                .clone()
-                .and_then(|it| union.add(path, checked.objects(&it)?).map(|()| it));
-            if let Some(problem) = result
-                .as_ref()
-                .err()
-                .filter(|_| directory.selected.contains(path))
-            {
+            let result = members.clone().and_then(|it| {
+                union
+                    .add(variants::directory(path), checked.objects(&it)?)
+                    .map(|()| it)
+            });
+            if let Some(problem) = result.as_ref().err().filter(|_| is_selected(path)) {
                 return Err(Refusal::Directory {
-                    path: path.clone(),
+                    path: variants::directory(path).to_owned(),
                     problem: problem.clone(),
                 }
                 .into());
@@ -316,7 +347,7 @@ impl Application<'_> {
         }
         if let Some((path, Err(problem))) = results.first_key_value().filter(|_| union.settings.is_none()) {
             return Err(Refusal::Directory {
-                path: (*path).clone(),
+                path: variants::directory(path).to_owned(),
                 problem: problem.clone(),
             }
             .into());
@@ -329,6 +360,7 @@ impl Application<'_> {
         let (mut directories, mut positions) = (
             Directories {
                 path,
+                parameters: directory.parameters.clone(),
                 ..Directories::default()
             },
             BTreeMap::new(),
@@ -337,6 +369,7 @@ impl Application<'_> {
             let (members, error) = result.map_or_else(|it| (Members::default(), Some(it)), |it| (it, None));
             let mut listing = Listing {
                 error,
+                clusters: members.clusters,
                 ..Listing::default()
             };
             let own = members
@@ -351,7 +384,7 @@ impl Application<'_> {
                         Feed::from_object(template),
                         (differs || !Feed::from_object(object).is_chart()).then(|| as_template(object)),
                     );
-                    directories.objects.push(Variant { feed, content });
+                    directories.objects.push(Object { feed, content });
                     directories.objects.len() - 1
                 }));
             }
@@ -406,6 +439,10 @@ impl Application<'_> {
     /// Overrides and the Rollout move to the Source's namespace, and so does a HelmChart whose own is not on the hub.
     async fn place(&self, directory: &Directory) -> Result<Vec<Value>, Error> {
         let (mut objects, mut missing) = (directory.objects.clone(), BTreeMap::new());
+        if objects.iter().any(|it| !generated::marks(it).is_empty()) {
+            let stored = self.directories().await?.objects;
+            generated::restore(&mut objects, stored.iter().filter_map(|it| it.content.as_ref()));
+        }
         let source = Source::view(self.source).spec();
         for object in &mut objects {
             let written = Some(meta::namespace(object)).filter(|it| !it.is_empty());

@@ -1,6 +1,7 @@
 //! Writes the application of a Source, through [`apply`](crate::apply::apply) and [`delete`].
 
 mod children;
+mod clusters;
 mod directory;
 mod locks;
 mod operation;
@@ -34,6 +35,7 @@ use crate::{DryRunMode, Error, history, hold};
 use fleet_client::Scope;
 use fleet_client::{Hub, Namespaces, SubscriptionName};
 
+pub use self::clusters::{list_clusters, selected_clusters};
 pub use self::directory::{Directory, Feeds, Members, is_transient};
 pub use self::locks::ObjectLocks;
 pub use self::operation::{Operation, change, of_same_team, of_subscription};

@@ -265,7 +265,7 @@ pub fn chart(
 }
 
 /// Applies a policy if it is an Override, which has no `spec.overrides`.
-fn apply_scoped(
+pub(crate) fn apply_scoped(
     document: &mut Value,
     policy: &Value,
     overrides: &Overrides<'_>,

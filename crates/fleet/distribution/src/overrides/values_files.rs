@@ -1,13 +1,70 @@
-//! An Override's `valuesFiles`. The Source stores the text of every file that they can name in the Override.
+//! An Override's `valuesFiles`. The Source stores the text of every file that they can name in the Override, or, if
+//! they are too large for that, with its [directories](crate::directories).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_api::overrides::{Override, OverrideSpecView};
+use fleet_api::overrides::{Override, OverrideSpecView, is_override};
+use machinery::meta;
 use serde_json::{Value, json};
 
 use super::Problem;
 use super::scoped::merge_values;
 use crate::cluster_path::ClusterPath;
+
+/// Above this, an Override and its last-applied annotation come near etcd's limit.
+const MAX_INLINE_BYTES: usize = 256 << 10;
+/// The only key of `valuesFileContents` once the files are detached. No relative path equals it.
+const DETACHED: &str = "/";
+
+/// The texts of values files, by the name of their Override and their path.
+pub type Detached = BTreeMap<String, Value>;
+
+/// Returns whether an object is an Override whose files must be detached.
+pub fn is_too_large(object: &Value) -> bool {
+    is_override(object)
+        && Override::view(object)
+            .spec()
+            .values_file_contents()
+            .json()
+            .to_string()
+            .len()
+            > MAX_INLINE_BYTES
+}
+
+/// Takes the files out of the Overrides that are too large.
+pub fn detach(objects: &mut [Value]) -> Detached {
+    let take = |object: &mut Value| {
+        let files = Override::view(object)
+            .spec()
+            .values_file_contents()
+            .json()
+            .clone();
+        object["spec"]["valuesFileContents"] = json!({DETACHED: "stored with the Source's directories"});
+        (meta::name(object).to_owned(), files)
+    };
+    objects
+        .iter_mut()
+        .filter(|it| is_too_large(it))
+        .map(take)
+        .collect()
+}
+
+/// Gives a resolved Override those of its detached files that a cluster reads.
+pub(crate) fn attach(policy: &Arc<Value>, detached: &Detached, cluster: &Value) -> Arc<Value> {
+    let (spec, mut attached) = (Override::view(policy).spec(), Arc::clone(policy));
+    if spec.values_file_contents().at(DETACHED).is_some()
+        && let Some(files) = detached.get(meta::name(policy))
+    {
+        let names = paths(spec)
+            .into_iter()
+            .flatten()
+            .filter_map(|it| it.expand(cluster).ok());
+        Arc::make_mut(&mut attached)["spec"]["valuesFileContents"] =
+            names.map(|it| (it.clone(), files[it].clone())).collect();
+    }
+    attached
+}
 
 /// Parses a values file. As in Helm, a later document wins.
 ///

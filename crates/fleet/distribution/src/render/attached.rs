@@ -66,7 +66,11 @@ impl<'a> Attached<'a> {
 
     /// # Errors
     /// Why the cluster has no directory.
-    pub(super) fn select(&self, cluster: Option<&Value>) -> Result<Selection<'_>, String> {
+    pub(super) fn select(
+        &self,
+        cluster: Option<&Value>,
+        is_going_back: &dyn Fn() -> bool,
+    ) -> Result<Selection<'_>, String> {
         let Some(directories) = &self.directories else {
             let templates = self.templates.iter().filter(|it| resolver::is_object(it.0));
             return Ok(Selection {
@@ -75,12 +79,22 @@ impl<'a> Attached<'a> {
                 skipped: &[],
             });
         };
-        let (path, listing) = directories.select(cluster.ok_or("the cluster is not known yet")?)?;
+        let (path, listing) =
+            directories.select(cluster.ok_or("the cluster is not known yet")?, is_going_back)?;
         Ok(Selection {
             templates: directories.templates(listing, self.templates),
             directory: Some(path),
             skipped: &listing.skipped,
         })
+    }
+
+    /// See [`Loaded::with_values_files`].
+    pub(super) fn with_values_files(
+        &self,
+        policies: &[Arc<Value>],
+        cluster: Option<&Value>,
+    ) -> Option<Vec<Arc<Value>>> {
+        Some(self.directories.as_ref()?.with_values_files(policies, cluster?))
     }
 
     /// Returns the payload of a chart's archive.

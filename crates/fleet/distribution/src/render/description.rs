@@ -77,7 +77,15 @@ pub(super) fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<R
     let owner =
         team::admit(view.tenancy, view.base, feeds, view.overrides.clusters).map_err(RenderError::Team)?;
     let attached = Attached::new(templates, view.packing.cache).map_err(RenderError::Attachment)?;
-    let selection = attached.select(cluster(view)).map_err(RenderError::NoDirectory)?;
+    let is_going_back = || {
+        view.packing
+            .revision
+            .map(|it| it())
+            .is_some_and(|it| it.is_restored || it.is_rolling_back)
+    };
+    let selection = attached
+        .select(cluster(view), &is_going_back)
+        .map_err(RenderError::NoDirectory)?;
     let (charts, manifests): (Vec<_>, Vec<_>) =
         selection.templates.into_iter().partition(|it| it.0.is_chart());
     let mut rendered = Rendered {
@@ -85,7 +93,21 @@ pub(super) fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<R
         ..Rendered::default()
     };
     if !charts.is_empty() {
-        rendered.add_charts(view, &owner, &charts, &attached)?;
+        let policies = attached.with_values_files(view.overrides.globalizations, cluster(view));
+        let overrides = &Overrides {
+            globalizations: policies.as_deref().unwrap_or(view.overrides.globalizations),
+            ..*view.overrides
+        };
+        rendered.add_charts(
+            &View {
+                overrides,
+                content: view.content.clone(),
+                ..*view
+            },
+            &owner,
+            &charts,
+            &attached,
+        )?;
     }
     // With directories, only this Description, which is written last, tells a Rollout that the cluster has all of its own.
     if !manifests.is_empty() || selection.directory.is_some() || rendered.order.has_steps {

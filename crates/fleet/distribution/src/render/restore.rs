@@ -28,7 +28,7 @@ pub fn plan(view: &View<'_>, templates: &[(&Feed, &Value)], is_stored: IsStored<
     let Ok(attached) = Attached::new(templates, view.packing.cache) else {
         return plan;
     };
-    let selected = attached.select(cluster(view));
+    let selected = attached.select(cluster(view), &|| true);
     for (feed, manifest) in selected.as_ref().map_or(templates, |it| &it.templates) {
         for overrides in [view.overrides, &undivided] {
             let rendered = if feed.is_chart() {

@@ -67,6 +67,9 @@ pub struct ManagedClusterStatus {
     /// Kubernetes version of the cluster.
     #[serde(default, rename = "k8sVersion", skip_serializing_if = "Option::is_none")]
     pub k8s_version: Option<String>,
+    /// The API versions that the cluster serves, each followed by its kinds, such as `batch/v1 CronJob Job`.
+    #[serde(default, rename = "servedAPIs", skip_serializing_if = "Vec::is_empty")]
+    pub served_apis: Vec<String>,
     /// Version of the agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent_version: Option<String>,

@@ -1,24 +1,113 @@
 //! Completes a directory's HelmCharts and Overrides with the charts and values files that they name in the checkout.
 
+mod objects;
+mod releases;
+mod render;
+#[cfg(test)]
+mod tests;
+mod untrusted;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use application::source::Directory;
+use distribution::cluster_path::ClusterPath;
 use distribution::overrides::{scoped, values_files};
 use fleet_api::apps::{HELM_CHARTS, HelmChart};
-use fleet_api::chart_archive::Archives;
+use fleet_api::chart_archive::{self, Archives};
+use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
 use fleet_api::overrides::{Override, is_override};
+use helm_plan::spec::Source;
 use serde_json::{Value, json};
 
+pub use self::releases::check_charts;
+pub(crate) use self::untrusted::sanitize;
+use super::files::Files;
 use super::inputs::{Inputs, SETTINGS_FILE, UNREAD_SETTINGS, matches, settings_files};
 use super::pack::{CHART_FILE, Chart, DEFAULT_VALUES};
-use super::{Reader, is_manifest};
+use super::per_cluster::Collector;
+use super::{Problems, Reader, is_manifest};
 
 /// An object, and the file or the kustomization's directory that it was read from.
 pub(crate) type Located = (Value, PathBuf);
 
 fn is_local_chart(object: &Value) -> bool {
     Feed::from_object(object).is_chart() && HelmChart::view(object).spec().options().repo().is_empty()
+}
+
+fn feeds<'a>(objects: impl Iterator<Item = &'a Value>, default_namespace: &str) -> Vec<Feed> {
+    let mut feeds = Vec::from_iter(objects.map(Feed::from_object));
+    for feed in feeds.iter_mut().filter(|it| it.namespace.is_empty()) {
+        default_namespace.clone_into(&mut feed.namespace);
+    }
+    feeds
+}
+
+fn in_object(object: &Value, problem: &str) -> Problems {
+    let feed = Feed::from_object(object);
+    Problems::of_object(feed.clone(), format!("{feed}: {problem}"))
+}
+
+/// Returns whether a template in a values file's path has matched a directory that Helm reads.
+fn is_chart_content(repo: &Files, base: &Path, path: &ClusterPath, matched: &str) -> bool {
+    let mut entry = base.to_owned();
+    path.segments()
+        .iter()
+        .zip(matched.split('/'))
+        .any(|(segment, name)| {
+            entry.push(name);
+            segment.literal().is_none()
+                && ["templates", "charts", "crds"].contains(&name)
+                && repo.is_file(&entry.with_file_name(CHART_FILE))
+        })
+}
+
+/// Renders the charts of all directories, to deliver their objects or to check their marks.
+pub(crate) async fn finish(
+    reader: &Reader<'_>,
+    path: &ClusterPath,
+    build: Directory,
+) -> Result<Directory, Problems> {
+    let build = if build.archives.is_empty() {
+        build
+    } else if reader.settings.charts_as_objects {
+        objects::expand(reader, build).await?
+    } else {
+        releases::check(reader, build).await?
+    };
+    if build.per_cluster.is_some() || !build.objects.iter().any(values_files::is_too_large) {
+        return Ok(build);
+    }
+    // Only a list of directories can hold these files. The digest must not depend on where they are stored.
+    let (mut all, input_digest) = (Collector::default(), Some(build.digest()));
+    all.add(&[path.expand(&Value::Null)?], build, BTreeSet::new())?;
+    Ok(Directory {
+        input_digest,
+        ..all.finish()
+    })
+}
+
+/// Makes a HelmChart from a chart repository refer to its downloaded archive.
+fn download(reader: &Reader<'_>, chart: &mut Value, archives: &mut Archives) -> Result<(), String> {
+    let source = Source::from_object(chart).map_err(|it| it.to_string())?;
+    if HelmChart::view(chart)
+        .spec()
+        .options()
+        .chart_pull_secret()
+        .is_present()
+        || source.credentials.login.is_some()
+    {
+        return Err("spec.chartPullSecret and a login in spec.repo are not supported with chartMode: objects; commit the chart".to_owned());
+    }
+    let archive = reader
+        .context
+        .remotes
+        .chart(&source.repo, &source.chart, &source.version)?;
+    let digest = Digest::from_bytes(&archive);
+    chart["spec"]["repo"] = json!(chart_archive::repo(&digest));
+    archives.insert(digest, archive);
+    Ok(())
 }
 
 /// The charts of one directory.
@@ -37,16 +126,14 @@ impl<'a> Charts<'a> {
         reader: &'a Reader<'a>,
         inputs: &'a mut Inputs,
         objects: &mut Vec<Located>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Problems> {
         let mut charts = Self {
             reader,
             inputs,
             local: BTreeMap::new(),
             values_files: BTreeSet::new(),
         };
-        let in_object = |(object, origin): &Located, problem: String| {
-            format!("{}: {}: {problem}", origin.display(), Feed::from_object(object))
-        };
+        let mut problems = Problems::default();
         for (index, located) in objects.iter().enumerate().filter(|it| is_local_chart(&it.1.0)) {
             let path = HelmChart::view(&located.0).spec().options().chart();
             let directory = charts
@@ -55,9 +142,8 @@ impl<'a> Charts<'a> {
             let problem = |problem| {
                 format!("without spec.repo, spec.chart is a directory relative to its file: {problem}")
             };
-            charts
-                .local
-                .insert(index, directory.map_err(|it| in_object(located, problem(it)))?);
+            let directory = problems.record(directory.map_err(|it| in_object(&located.0, &problem(it))));
+            charts.local.extend(directory.map(|it| (index, it)));
         }
         if let Some(directory) = charts
             .inputs
@@ -79,11 +165,11 @@ impl<'a> Charts<'a> {
             {
                 let contents = charts
                     .read_values(objects, index)
-                    .map_err(|it| in_object(&objects[index], it))?;
-                objects[index].0["spec"]["valuesFileContents"] = json!(contents);
+                    .map_err(|it| in_object(&objects[index].0, &it));
+                objects[index].0["spec"]["valuesFileContents"] = json!(problems.record(contents));
             }
         }
-        Ok(charts)
+        problems.finish().map(|()| charts)
     }
 
     fn default_namespace(&self) -> &str {
@@ -128,13 +214,7 @@ impl<'a> Charts<'a> {
     /// Returns the text of each file that an Override's `valuesFiles` can name.
     fn read_values(&mut self, objects: &[Located], index: usize) -> Result<BTreeMap<String, String>, String> {
         let (object, origin) = &objects[index];
-        let feeds = Vec::from_iter(objects.iter().map(|it| {
-            let mut feed = Feed::from_object(&it.0);
-            if feed.namespace.is_empty() {
-                self.default_namespace().clone_into(&mut feed.namespace);
-            }
-            feed
-        }));
+        let feeds = feeds(objects.iter().map(|it| &it.0), self.default_namespace());
         let target = scoped::check(object, &feeds)?;
         let chart = feeds
             .iter()
@@ -144,7 +224,7 @@ impl<'a> Charts<'a> {
         for (path, written) in values_files::paths(spec)?.iter().zip(spec.values_files()) {
             let base = chart.cloned().map_or_else(|| self.base(origin, written), Ok)?;
             let mut found = matches(repo, &base, path)?;
-            found.retain(|it| repo.is_file(&base.join(it)));
+            found.retain(|it| repo.is_file(&base.join(it)) && !is_chart_content(repo, &base, path, it));
             if found.is_empty() {
                 return Err(format!(
                     "spec.valuesFiles: {}: not found in the repository",
@@ -165,14 +245,17 @@ impl<'a> Charts<'a> {
     }
 
     /// Packs the charts, and makes their HelmCharts refer to the archives.
-    pub(crate) async fn pack(self, objects: &mut [Located]) -> Result<Archives, String> {
+    pub(crate) async fn pack(self, objects: &mut [Located]) -> Result<Archives, Problems> {
         let (mut archives, reader) = (Archives::new(), self.reader);
+        let mut problems = Problems::default();
+        for (object, _) in objects.iter_mut().filter(|_| reader.settings.charts_as_objects) {
+            if Feed::from_object(object).is_chart() && !is_local_chart(object) {
+                problems.record(download(reader, object, &mut archives).map_err(|it| in_object(object, &it)));
+            }
+        }
         for (index, directory) in self.local {
-            let (object, origin) = &mut objects[index];
-            let (title, options) = (
-                Feed::from_object(object),
-                HelmChart::view(object).spec().options(),
-            );
+            let object = &mut objects[index].0;
+            let options = HelmChart::view(object).spec().options();
             let mut omitted =
                 BTreeSet::from_iter(self.values_files.iter().chain(&*reader.repo.uncommitted).cloned());
             omitted.retain(|it| !it.ends_with(CHART_FILE) && *it != directory.join(DEFAULT_VALUES));
@@ -193,7 +276,10 @@ impl<'a> Charts<'a> {
                     omitted,
                     plain_http,
                 })
-                .await?;
+                .await;
+            let Some(packed) = problems.record(packed) else {
+                continue;
+            };
             let problem = match options.version() {
                 Some(version) if version != packed.version => {
                     format!("spec.version is {version:?}, but its directory has {:?}; remove the field", packed.version)
@@ -209,7 +295,7 @@ impl<'a> Charts<'a> {
                     continue;
                 }
             };
-            return Err(format!("{}: {title}: {problem}", origin.display()));
+            problems.add(in_object(object, &problem));
         }
         let unused = self
             .inputs
@@ -219,7 +305,7 @@ impl<'a> Charts<'a> {
         let advice = "this chart is not delivered; name it in a HelmChart's spec.chart, or make it the path of a Source";
         let warnings = Vec::from_iter(unused.map(|it| format!("{}: {advice}", it.display())));
         self.inputs.warnings.extend(warnings);
-        Ok(archives)
+        problems.finish().map(|()| archives)
     }
 }
 

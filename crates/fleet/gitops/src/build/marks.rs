@@ -125,36 +125,38 @@ fn foreign_advice(api_version: &str, kind: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns the warnings about Argo CD's marks in a chart's template, which Helm ignores. The template is read as text,
-/// because it is rendered only in the clusters.
+/// Returns the warnings about Argo CD's marks on the objects of a release, which Helm ignores.
 ///
 /// # Errors
 /// If Helm would install an object that must not be delivered.
-pub(crate) fn check_template(text: &str) -> Result<Vec<String>, String> {
-    let mut warnings = Vec::new();
-    for document in text.replace(['"', '\''], "").split("\n---") {
-        let lines = || document.lines().filter_map(|it| it.split_once(':'));
-        let field = |key: &str| lines().find(|it| it.0 == key).map_or("", |it| it.1.trim());
-        let annotation = |key: &str| lines().find(|it| it.0.trim() == key).map(|it| it.1.trim());
-        let kind = field("kind");
-        warnings.extend(foreign_advice(field("apiVersion"), kind).map(|it| format!("{kind}: {it}")));
-        if let Some(hook) =
-            annotation(ARGO_HOOK).filter(|it| *it != "Sync" && annotation(HELM_HOOK).is_none())
-        {
-            let problem = format!(
-                "Helm ignores {ARGO_HOOK}: {hook}, and installs this {kind} with the rest; add {HELM_HOOK}"
-            );
+pub(crate) fn check_release(objects: &[Value]) -> Result<Vec<String>, Problems> {
+    let (mut found, mut problems) = (BTreeMap::<_, Vec<_>>::new(), Problems::default());
+    let advice = format!("use {HELM_HOOK}, or a Source with chartMode: objects");
+    for object in objects {
+        let mut warn = |text| found.entry(text).or_default().push(title(object));
+        let mark =
+            |key| meta::annotation(object, key).filter(|_| meta::annotation(object, HELM_HOOK).is_none());
+        if let Some(advice) = foreign_advice(meta::api_version(object), meta::kind(object)) {
+            warn(advice.to_owned());
+        }
+        if let Some(hook) = mark(ARGO_HOOK).filter(|it| *it != "Sync") {
+            let problem = format!("Helm ignores {ARGO_HOOK}: {hook}, and installs it with the rest");
             if ["Delete", "Fail", "Skip"].iter().any(|it| hook.contains(it)) {
-                return Err(format!("{problem}, or remove it"));
+                let message = format!("{}: {problem}; add {HELM_HOOK}, or remove it", title(object));
+                problems.add(Problems::of_object(Feed::from_object(object), message));
             }
-            warnings.push(problem);
-        } else if annotation(ARGO_WAVE).is_some_and(|it| it != "0") && annotation(HELM_HOOK).is_none() {
-            warnings.push(format!(
+            warn(format!("{problem}; {advice}"));
+        } else if mark(ARGO_WAVE).is_some_and(|it| it != "0") {
+            warn(format!(
                 "Helm ignores {ARGO_WAVE}, and installs by kind; to order objects, use {HELM_HOOK}"
             ));
         }
     }
-    Ok(warnings)
+    problems.finish()?;
+    Ok(found
+        .into_iter()
+        .filter_map(|it| summarize(it.1.into_iter(), &it.0))
+        .collect())
 }
 
 /// Returns the warnings about marks that have no equivalent.
@@ -314,35 +316,26 @@ mod tests {
 
     #[test]
     fn what_helm_ignores_in_a_chart_is_reported() {
-        let job = |annotations: &str| {
-            format!("kind: Pod\n---\nkind: Job\nmetadata:\n  annotations:\n    {annotations}\r\n")
-        };
-        for (text, expected) in [
+        let job = |annotations| json!({"kind": "Job", "metadata": {"name": "x", "annotations": annotations}});
+        for (object, expected) in [
+            (job(json!({ARGO_HOOK: "PreSync"})), "Ok([\"Job x: Helm ignores"),
+            (job(json!({ARGO_HOOK: "PreDelete"})), "Err("),
             (
-                job("'argocd.argoproj.io/hook': PreSync"),
-                "Ok([\"Helm ignores argocd.argoproj.io/hook: PreSync, and installs this Job",
-            ),
-            (
-                job("argocd.argoproj.io/hook: \"PreDelete\""),
-                "Err(\"Helm ignores",
-            ),
-            (
-                job("argocd.argoproj.io/hook: PreDelete\n    helm.sh/hook: pre-delete"),
+                job(json!({ARGO_HOOK: "PreDelete", HELM_HOOK: "pre-delete"})),
                 "Ok([])",
             ),
-            (job("# argocd.argoproj.io/hook: SyncFail"), "Ok([])"),
-            (job("argocd.argoproj.io/sync-wave: '-1'"), "installs by kind"),
+            (job(json!({ARGO_WAVE: "-1"})), "installs by kind"),
             (
-                "apiVersion: argoproj.io/v1alpha1\nkind: Application".to_owned(),
+                json!({"apiVersion": "argoproj.io/v1alpha1", "kind": "Application"}),
                 "replace it with a Source",
             ),
             (
-                "apiVersion: app.k8s.io/v1beta1\nkind: Application".to_owned(),
+                json!({"apiVersion": "app.k8s.io/v1beta1", "kind": "Application"}),
                 "Ok([])",
             ),
         ] {
-            let found = format!("{:?}", check_template(&text));
-            assert!(found.contains(expected), "{text}: {found}");
+            let found = format!("{:?}", check_release(&[object]));
+            assert!(found.contains(expected), "{expected}: {found}");
         }
         let rollout =
             json!({"apiVersion": "argoproj.io/v1alpha1", "kind": "Rollout", "metadata": {"name": "x"}});

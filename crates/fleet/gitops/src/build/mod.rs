@@ -25,6 +25,7 @@ use distribution::cluster_path::ClusterPath;
 use fleet_api::feed::Feed;
 use serde_json::Value;
 
+pub use self::charts::check_charts;
 use self::charts::{Charts, Located};
 use self::files::Files;
 pub(crate) use self::foreign::Definitions;
@@ -106,7 +107,9 @@ async fn build_from(repo: Files, settings: &Settings, context: &Context) -> Resu
     };
     reader.check_downloaded()?;
     repo.check_complete()?;
+    let directory = Box::pin(charts::finish(&reader, &path, build.directory)).await;
     Ok(Build {
+        directory: directory.map_err(|it| it.locate(&Locations::new(repo, &build.files)))?,
         read_set: repo.read_set(),
         repo: reader.repo,
         ..build
@@ -127,11 +130,17 @@ impl Reader<'_> {
     pub(crate) async fn pack(&self, chart: Chart) -> Result<Packed, String> {
         let mut packed = self.packed.lock().await;
         if !packed.contains_key(&chart) {
+            // A Source from before `remotes` goes on pulling from any chart repository.
+            let is_limited = self.settings.charts_as_objects || !self.settings.remotes.is_empty();
             packed.insert(
                 chart.clone(),
                 chart
                     .clone()
-                    .pack_from(self.repo.clone(), &self.context.helm)
+                    .pack_from(
+                        self.repo.clone(),
+                        &self.context.helm,
+                        is_limited.then_some(&self.context.remotes),
+                    )
                     .await,
             );
         }

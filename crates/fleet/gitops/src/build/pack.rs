@@ -13,9 +13,10 @@ use machinery::json::{items, text};
 use runtime::CancellationToken;
 use serde_json::{Value, json};
 
+use super::Problems;
 use super::files::Files;
 use super::inputs::{UNREAD_SETTINGS, patterns, settings_files};
-use super::marks;
+use crate::remotes::Remotes;
 use crate::tool;
 
 pub(crate) const CHART_FILE: &str = "Chart.yaml";
@@ -66,7 +67,7 @@ struct Collected {
     bytes: usize,
     /// The dependencies to pull, each with its place in the archive.
     remote: Vec<(String, Source)>,
-    /// Each warning, with the first template that has it.
+    /// Each warning, with its file.
     warnings: BTreeMap<String, PathBuf>,
 }
 
@@ -136,13 +137,6 @@ impl Collected {
                 );
             } else if name == DEFAULT_VALUES || !chart.omitted.contains(&path) {
                 let content = self.repo.read(&path)?;
-                if name.starts_with("templates/") {
-                    let found = marks::check_template(&String::from_utf8_lossy(&content));
-                    for warning in found.map_err(|it| format!("{}: {it}", entry.display()))? {
-                        let first = self.warnings.entry(warning).or_insert_with(|| entry.clone());
-                        *first = entry.clone().min(std::mem::take(first));
-                    }
-                }
                 self.add(format!("{prefix}{name}"), content)?;
                 self.read.extend([entry, path]);
             }
@@ -257,9 +251,6 @@ impl Collected {
                 json!({"repo": repository, "chart": name, "version": version, "plainHTTP": chart.plain_http});
             let source =
                 Source::from_object(&json!({"spec": spec})).map_err(|error| failed(error.to_string()))?;
-            if !fleet_api::chart_version::is_exact(version) {
-                self.repo.mark_volatile();
-            }
             self.remote.push((place, source));
         }
         Ok(metadata)
@@ -271,10 +262,16 @@ impl Chart {
     /// Names the file or dependency that cannot be read.
     pub async fn pack(self, helm: &Helm) -> Result<Packed, String> {
         let repo = Files::on_disk(&self.root, Vec::new());
-        self.pack_from(repo, helm).await
+        self.pack_from(repo, helm, None).await
     }
 
-    pub(crate) async fn pack_from(self, repo: Files, helm: &Helm) -> Result<Packed, String> {
+    /// Dependencies come through `remotes`, or else Helm pulls them from any host.
+    pub(crate) async fn pack_from(
+        self,
+        repo: Files,
+        helm: &Helm,
+        remotes: Option<&Remotes>,
+    ) -> Result<Packed, String> {
         let title = self.directory.display().to_string();
         let failed = |problem: String| format!("{title}: {problem}");
         let (mut collected, metadata) = tool::blocking(move || {
@@ -295,6 +292,7 @@ impl Chart {
         if name.is_empty() || version.is_empty() {
             return Err(failed(format!("its {CHART_FILE} needs a name and a version")));
         }
+        let mut problems = Problems::default();
         for (place, source) in std::mem::take(&mut collected.remote) {
             let failed = |problem: String| {
                 failed(format!(
@@ -302,14 +300,25 @@ impl Chart {
                     source.chart, source.repo
                 ))
             };
-            let pulled = helm
-                .pull(&source, &CancellationToken::new())
-                .await
-                .map_err(|it| failed(it.to_string()))?;
-            for (path, content) in archive::unpack(&pulled.archive).map_err(|it| failed(it.to_string()))? {
+            let pulled = if let Some(remotes) = remotes {
+                remotes.chart(&source.repo, &source.chart, &source.version)
+            } else {
+                if !fleet_api::chart_version::is_exact(&source.version) {
+                    collected.repo.mark_volatile();
+                }
+                let pulled = helm.pull(&source, &CancellationToken::new()).await;
+                pulled
+                    .map(|it| it.archive[..].into())
+                    .map_err(|it| it.to_string())
+            };
+            let Some(pulled) = problems.record(pulled.map_err(failed)) else {
+                continue;
+            };
+            for (path, content) in archive::unpack(&pulled).map_err(|it| failed(it.to_string()))? {
                 collected.add(format!("{place}{path}"), content).map_err(failed)?;
             }
         }
+        problems.finish().map_err(|it| it.to_string())?;
         let Collected {
             files,
             read,

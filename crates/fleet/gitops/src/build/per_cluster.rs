@@ -1,10 +1,11 @@
-//! Builds every directory that a Source's path can name, each once.
+//! Builds every directory that a Source's path can name, and collects the distinct objects of a build's variants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use application::source::Members;
+use application::source::{Directory, Members};
 use distribution::cluster_path::ClusterPath;
+use fleet_api::chart_archive::Archives;
 use fleet_api::entry::Digest;
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::Value;
@@ -12,7 +13,7 @@ use serde_json::Value;
 use super::inputs::matches;
 use super::{Build, MAX_BYTES, Reader, too_large};
 
-const CONCURRENT_BUILDS: usize = 4;
+pub(crate) const CONCURRENT_BUILDS: usize = 4;
 
 /// Objects, each once.
 #[derive(Default)]
@@ -39,6 +40,100 @@ impl Distinct {
     }
 }
 
+/// The variants that are built so far.
+#[derive(Default)]
+pub(crate) struct Collector {
+    objects: Distinct,
+    skipped: Distinct,
+    archives: Archives,
+    warnings: BTreeSet<String>,
+    results: BTreeMap<String, Result<Members, String>>,
+}
+
+impl Collector {
+    pub(crate) fn add(
+        &mut self,
+        names: &[String],
+        directory: Directory,
+        clusters: BTreeSet<String>,
+    ) -> Result<(), String> {
+        self.archives.extend(directory.archives);
+        self.warnings.extend(directory.warnings);
+        let members = Members {
+            objects: self.objects.add(directory.objects),
+            skipped: self.skipped.add(directory.skipped),
+            clusters,
+        };
+        self.results
+            .extend(names.iter().map(|it| (it.clone(), Ok(members.clone()))));
+        if self.objects.bytes + self.skipped.bytes > MAX_BYTES {
+            return Err(too_large("spec.path".as_ref()));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add_failure(&mut self, name: &str, error: String) {
+        self.results.insert(name.to_owned(), Err(error));
+    }
+
+    pub(crate) fn finish(self) -> Directory {
+        Directory {
+            objects: self.objects.objects,
+            skipped: self.skipped.objects,
+            archives: self.archives,
+            warnings: Vec::from_iter(self.warnings),
+            per_cluster: Some(self.results),
+            ..Directory::default()
+        }
+    }
+}
+
+/// A directory that was built.
+pub(crate) struct Built<'a> {
+    pub(crate) name: String,
+    pub(crate) objects: Vec<&'a Value>,
+    pub(crate) skipped: Vec<&'a Value>,
+    /// The clusters that select it, or else one `None`.
+    pub(crate) clusters: Vec<Option<&'a Value>>,
+}
+
+/// Returns the directories of a build, which may be only one.
+pub(crate) fn directories<'a>(reader: &Reader<'a>, build: &'a Directory) -> Result<Vec<Built<'a>>, String> {
+    let (path, mut clusters) = (
+        ClusterPath::parse(reader.settings.path())?,
+        BTreeMap::<_, Vec<_>>::new(),
+    );
+    for cluster in &reader.context.clusters {
+        if let Ok(name) = path.expand(cluster) {
+            clusters.entry(name).or_default().push(Some(&**cluster));
+        }
+    }
+    let mut built = |name: String, objects, skipped| Built {
+        clusters: clusters.remove(&name).unwrap_or(vec![None]),
+        name,
+        objects,
+        skipped,
+    };
+    let Some(all) = &build.per_cluster else {
+        return Ok(vec![built(
+            path.expand(&Value::Null)?,
+            Vec::from_iter(&build.objects),
+            Vec::from_iter(&build.skipped),
+        )]);
+    };
+    let pick = |all: &'a [Value], indexes: &[usize]| indexes.iter().map(|it| &all[*it]).collect();
+    let valid = all.iter().filter_map(|it| Some((it.0, it.1.as_ref().ok()?)));
+    Ok(valid
+        .map(|(name, it)| {
+            built(
+                name.clone(),
+                pick(&build.objects, &it.objects),
+                pick(&build.skipped, &it.skipped),
+            )
+        })
+        .collect())
+}
+
 /// A directory that cannot be built is no error here, because no cluster may select it.
 pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str) -> Result<Build, String> {
     let repo = &reader.repo;
@@ -56,8 +151,7 @@ pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str
     if names.is_empty() {
         return Err(format!("{written}: it matches no directory of the repository"));
     }
-    let (mut all, mut results, mut warnings) = (Build::default(), BTreeMap::new(), BTreeSet::new());
-    let (mut objects, mut skipped) = (Distinct::default(), Distinct::default());
+    let (mut all, mut files) = (Collector::default(), BTreeSet::new());
     let builds = Vec::from_iter(
         names
             .iter()
@@ -65,26 +159,23 @@ pub(crate) async fn build(reader: &Reader<'_>, path: &ClusterPath, written: &str
     );
     let mut builds = futures::stream::iter(builds).buffered(CONCURRENT_BUILDS);
     while let Some((names, built)) = builds.next().await {
-        // A failure may be transient, and a cluster may select the directory later.
-        let members = built
-            .inspect_err(|_| repo.mark_volatile())
-            .map_err(|it| it.to_string())
-            .map(|Build { directory, files, .. }| {
-                all.files.extend(files);
-                all.directory.archives.extend(directory.archives);
-                warnings.extend(directory.warnings);
-                Members {
-                    objects: objects.add(directory.objects),
-                    skipped: skipped.add(directory.skipped),
-                }
-            });
-        results.extend(names.iter().map(|it| (it.clone(), members.clone())));
-        if objects.bytes + skipped.bytes > MAX_BYTES {
-            return Err(too_large(written.as_ref()));
+        match built {
+            Ok(built) => {
+                files.extend(built.files);
+                all.add(names, built.directory, BTreeSet::new())?;
+            }
+            Err(problems) => {
+                // A failure may be transient, and a cluster may select the directory later.
+                repo.mark_volatile();
+                names
+                    .iter()
+                    .for_each(|it| all.add_failure(it, problems.to_string()));
+            }
         }
     }
-    let directory = &mut all.directory;
-    (directory.objects, directory.skipped) = (objects.objects, skipped.objects);
-    (directory.per_cluster, directory.warnings) = (Some(results), Vec::from_iter(warnings));
-    Ok(all)
+    Ok(Build {
+        directory: all.finish(),
+        files,
+        ..Build::default()
+    })
 }

@@ -50,9 +50,13 @@ impl Problems {
         Self(self.0.into_iter().map(|it| (it.0, edit(&it.1))).collect())
     }
 
-    pub(crate) fn locate(mut self, locations: &Locations) -> Self {
+    pub(crate) fn locate(self, locations: &Locations) -> Self {
+        self.locate_with(|it| locations.find(it))
+    }
+
+    pub(crate) fn locate_with(mut self, find: impl Fn(&Feed) -> Option<String>) -> Self {
         for (object, message) in &mut self.0 {
-            if let Some(position) = object.take().and_then(|it| locations.find(&it)) {
+            if let Some(position) = object.take().and_then(|it| find(&it)) {
                 *message = format!("{position}: {message}");
             }
         }

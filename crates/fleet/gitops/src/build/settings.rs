@@ -1,5 +1,7 @@
 //! The arguments of a build besides its commit.
 
+use std::sync::Arc;
+
 use fleet_api::sources::{ChartMode, Source};
 use helm::Helm;
 use machinery::meta;
@@ -67,6 +69,8 @@ impl Settings {
 pub struct Context {
     pub(crate) helm: Helm,
     pub(crate) remotes: Remotes,
+    /// The ManagedClusters that the Source selects.
+    pub(crate) clusters: Vec<Arc<Value>>,
     /// Without them, ciphertext is refused.
     pub(crate) keys: Option<Keys>,
 }

@@ -1,9 +1,10 @@
 //! Builds a working copy as the controller would build its commit, for `tombolo plan`.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use application::Error;
-use application::source::{Application, Directory};
+use application::source::{Application, Directory, selected_clusters};
 use distribution::cluster_path::ClusterPath;
 use fleet_api::feed::Feed;
 use fleet_api::sources::{Source, Spec};
@@ -23,7 +24,12 @@ use crate::tool;
 ///
 /// # Errors
 /// Names the file that cannot be read.
-pub async fn render_checkout(source: &Value, directory: &Path, helm: &Helm) -> Result<Directory, String> {
+pub async fn render_checkout(
+    source: &Value,
+    directory: &Path,
+    helm: &Helm,
+    clusters: Vec<Arc<Value>>,
+) -> Result<Directory, String> {
     let root = &checkout_root(source, directory)?;
     let mut ignored = String::new();
     if root.join(".git").exists() {
@@ -49,6 +55,7 @@ pub async fn render_checkout(source: &Value, directory: &Path, helm: &Helm) -> R
         Settings::of(source),
         Context {
             helm: helm.clone(),
+            clusters,
             keys: None,
             remotes,
         },
@@ -99,7 +106,7 @@ pub async fn sibling_feeds(
         .iter()
         .filter(|it| is_sibling(it) && Source::view(it).targets_hub())
     {
-        if let Ok(read) = render_checkout(parent, &root, helm).await {
+        if let Ok(read) = render_checkout(parent, &root, helm, Vec::new()).await {
             let exists = |child: &Value| {
                 all.iter()
                     .any(|it| meta::namespaced_name(it) == meta::namespaced_name(child))
@@ -114,11 +121,24 @@ pub async fn sibling_feeds(
             .team()
             .map(|it| it.team.clone())
     };
+    let owner = tenancy.owner(meta::namespace(source));
+    let clusters = Vec::from_iter(
+        fleet_client::clusters::list(hub, "")
+            .await?
+            .into_iter()
+            .map(Arc::new),
+    );
     for other in all {
         if is_sibling(&other)
             && !Source::view(&other).targets_hub()
             && team(&other) == team(source)
-            && let Ok(read) = render_checkout(&other, &root, helm).await
+            && let Ok(read) = render_checkout(
+                &other,
+                &root,
+                helm,
+                selected_clusters(&other, &owner, clusters.clone()),
+            )
+            .await
             && let Ok(feeds) = Application::new(hub, &other).feeds(&read).await
         {
             found.push((Value::clone(&other), feeds.anywhere));

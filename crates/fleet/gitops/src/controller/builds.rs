@@ -75,6 +75,14 @@ impl Reconciler {
         ))
     }
 
+    pub(crate) fn clusters_of(&self, source: &Value) -> Result<Vec<Arc<Value>>, Unsynced> {
+        Ok(application::source::selected_clusters(
+            source,
+            &self.owner(source)?,
+            self.clusters.list(),
+        ))
+    }
+
     /// Builds a Source's directory. Of a directory for each cluster, only those that clusters select must be valid.
     pub(crate) async fn build(
         &self,
@@ -84,6 +92,7 @@ impl Reconciler {
     ) -> Result<(Build, Arc<CachedBuild>), Unsynced> {
         let context = Context {
             helm: self.backend.helm(),
+            clusters: self.clusters_of(source)?,
             keys: self.keys(source).await?,
             remotes: self.remotes_of(source, attempt).await?,
         };
@@ -96,12 +105,8 @@ impl Reconciler {
             built.map_err(|it| Reason::RenderFailed.with(it.to_string()))?,
             context.remotes.resolved(),
         );
-        let (directory, owner) = (&mut build.directory, self.owner(source)?);
-        let clusters = self.clusters.list();
-        let own = clusters
-            .iter()
-            .filter(|it| owner.bounds().is_none_or(|bounds| bounds.selects(it)));
-        directory.select(source, own.map(|it| &**it));
+        let directory = &mut build.directory;
+        directory.select(source, context.clusters.iter().map(|it| &**it));
         directory
             .failure()
             .map_or(Ok(()), |it| Err(Reason::RenderFailed.with(it)))?;

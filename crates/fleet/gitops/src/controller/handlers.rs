@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clock::MutexExt as _;
+use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
 use fleet_api::kstatus::Health;
 use fleet_api::overrides::Override;
@@ -29,6 +30,8 @@ pub(crate) struct Signals {
     pub(crate) requested: Option<Instant>,
     /// Whether the application must be read again.
     pub(crate) is_edited: bool,
+    /// Whether a cluster may need another variant.
+    pub(crate) has_other_clusters: bool,
     /// The commit that a running reconcile may apply.
     pub(crate) in_flight: Option<String>,
     /// A hash of the spec and the annotations with which a user last asked for a sync.
@@ -99,6 +102,30 @@ impl Reconciler {
     pub(super) fn on_team(&self, change: &Change) {
         *self.tenancy.locked() = None;
         self.on_child(change);
+        if is_edit(change) {
+            self.check_variants();
+        }
+    }
+
+    pub(super) fn on_cluster(&self, change: &Change) {
+        let inputs = |it| {
+            let status = ManagedCluster::view(it).status();
+            (
+                meta::labels(it),
+                status.k8s_version(),
+                status.served_apis().json(),
+            )
+        };
+        if differs(change, inputs) {
+            self.check_variants();
+        }
+    }
+
+    fn check_variants(&self) {
+        for key in self.source_index.keys(&[SourceKey::RendersCharts]) {
+            self.with_signals(&key, |it| it.has_other_clusters = true);
+            self.queue.add_after(Job::Reconcile(key), QUIET);
+        }
     }
 
     /// Has the Source with `target: hub` that created an object apply its commit again, which also updates its warnings.

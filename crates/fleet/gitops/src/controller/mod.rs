@@ -28,6 +28,7 @@ use self::builds::BuildCache;
 use self::handlers::Signals;
 use self::repositories::SharedRepository;
 use crate::backend::Backend;
+use crate::build::Settings;
 use crate::fetch::github;
 use crate::fetch::repository::RemoteKey;
 use crate::plan::siblings::{SourceInfo, repository_of};
@@ -57,6 +58,8 @@ pub(crate) enum SourceKey {
     DependsOn(ObjectKey),
     /// `status.pending.source`.
     WaitsFor(String),
+    /// Its variants depend on its clusters.
+    RendersCharts,
 }
 
 pub(crate) fn dependencies(source: &Value) -> impl Iterator<Item = ObjectKey> {
@@ -134,6 +137,7 @@ pub(crate) fn run(
                 *reconciler.tenancy.locked() = None
             })
             .on_change(&reconciler.subscriptions, |it| reconciler.on_subscription(it))
+            .on_change(&reconciler.clusters, |it| reconciler.on_cluster(it))
             .on_change(&rollouts, |it| reconciler.on_rollout(it))
             .on_change(&manifests, |it| reconciler.on_template(it))
             .on_change(&charts, |it| reconciler.on_template(it))
@@ -163,6 +167,11 @@ impl Reconciler {
             dependencies(source)
                 .map(SourceKey::DependsOn)
                 .chain([repository])
+                .chain(
+                    Settings::of(source)
+                        .charts_as_objects
+                        .then_some(SourceKey::RendersCharts),
+                )
                 .chain(
                     pending
                         .object()

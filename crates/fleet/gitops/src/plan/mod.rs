@@ -40,6 +40,10 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) delivered: Vec<Feed>,
     /// The data that an undo has left in the clusters, and that an apply deletes unless it has it.
     pub(crate) undone: Vec<Feed>,
+    /// Whether its Rollout has failed, and would take any new content for another attempt.
+    pub(crate) has_failed_rollout: bool,
+    /// [`Fact::Variants`].
+    pub(crate) has_variants: Option<bool>,
     /// [`Fact::Content`].
     pub(crate) content: Option<Content>,
     /// [`Fact::Commit`].
@@ -91,6 +95,8 @@ pub(crate) enum Fact {
     /// What the hub has of the application. Gathering it also gives the Subscription the Source's selector, dependencies
     /// and health rules, which need no commit.
     Content,
+    /// Whether the application has a variant for each cluster that can have one.
+    Variants,
     /// The target, downloaded.
     Commit,
     /// Whether a key of `spec.verify` has signed it.
@@ -240,6 +246,8 @@ impl<'a> Snapshot<'a> {
             has_dependents: false,
             delivered: Vec::new(),
             undone: Vec::new(),
+            has_failed_rollout: false,
+            has_variants: Some(true),
             content: None,
             commit: None,
             parents: Vec::new(),
@@ -253,11 +261,18 @@ impl<'a> Snapshot<'a> {
         }
     }
 
-    /// Takes a decision that writes no objects, unless the hub lacks some.
+    /// Takes a decision that writes no objects, unless the hub lacks some. A missing variant does not count while applying
+    /// it would undo a rollback or an edit.
     fn if_complete(&self, decision: Decision) -> Option<Step> {
+        let may_add = !self.has_failed_rollout
+            && check_unmodified(self.applied.as_ref(), self.content.as_ref()).is_ok();
         match self.content {
             None => Some(Step::Gather(Fact::Content)),
-            Some(Content::Complete(_)) => Some(decision.into()),
+            Some(Content::Complete(_)) => match self.has_variants {
+                None if may_add => Some(Step::Gather(Fact::Variants)),
+                Some(false) if may_add => None,
+                Some(_) | None => Some(decision.into()),
+            },
             Some(Content::Incomplete) => None,
         }
     }

@@ -45,6 +45,8 @@ fn trace(world: &Value) -> String {
         applied: Some(applied()),
         has_new_keys: world["newKeys"] == true,
         delivered: feeds(&text("delivered", "ab")),
+        has_variants: world["variants"].is_null().then_some(true),
+        has_failed_rollout: world["failed"] == true,
         dependencies: Vec::from_iter(
             world
                 .get("dependency")
@@ -67,7 +69,8 @@ fn trace(world: &Value) -> String {
         steps.push(format!("{fact:?}"));
         match fact {
             Fact::Content if world["interrupted"] == true => snapshot.content = Some(Content::Incomplete),
-            Fact::Content => snapshot.content = Some(Content::Complete(String::new())),
+            Fact::Content => snapshot.content = Some(Content::Complete(text("content", ""))),
+            Fact::Variants => snapshot.has_variants = world["variants"].as_bool(),
             Fact::Commit => {
                 snapshot.commit = Some(crate::fetch::commits::commit("", "", ""));
                 snapshot.parents = vec![text("parent", "old")];
@@ -113,6 +116,22 @@ fn asks_only_for_the_facts_that_its_decision_needs() {
     let forced = json!({"metadata": {"annotations": {FORCE: "1"}}});
     for (world, expected) in [
         (json!({"commit": "old"}), "Content Keep"),
+        (
+            json!({"commit": "old", "variants": true}),
+            "Content Variants Keep",
+        ),
+        (
+            json!({"commit": "old", "variants": false}),
+            "Content Variants Commit Build Feeds Apply",
+        ),
+        (
+            json!({"commit": "old", "variants": false, "content": "undone"}),
+            "Content Keep",
+        ),
+        (
+            json!({"variants": false, "failed": true}),
+            "Commit Build Content Advance",
+        ),
         (
             json!({"commit": "old", "newKeys": true}),
             "Commit Build Content Advance",

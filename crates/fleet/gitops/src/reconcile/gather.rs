@@ -7,6 +7,7 @@ use clock::MutexExt as _;
 use fleet_api::feed::Feed;
 use fleet_api::kubernetes::SECRETS;
 use fleet_api::resolver::Resolver;
+use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::sources::Source;
 use k8s_client::ObjectKey;
 use machinery::meta;
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{Pass, Stop, newest_revision};
 use crate::backend::{Checkout, Remote};
+use crate::build::Settings;
 use crate::controller::{Job, Reconciler, SourceKey, dependencies, key_of};
 use crate::fetch::credentials::Credentials;
 use crate::fetch::refs::Target;
@@ -75,6 +77,16 @@ impl<'a> Pass<'a> {
         target.map_err(Stop::Blocked)
     }
 
+    fn has_failed_rollout(&self) -> bool {
+        let has_failed = |it: &Arc<Value>| {
+            matches!(
+                Rollout::view(it).status().phase().known(),
+                Some(RolloutPhase::Failed | RolloutPhase::RollingBack | RolloutPhase::RolledBack)
+            )
+        };
+        self.reconciler.rollouts.find(self.key).iter().any(has_failed)
+    }
+
     /// Returns what is known without a request.
     pub(super) fn snapshot(&mut self, target: Target) -> Snapshot<'a> {
         let Self {
@@ -90,6 +102,11 @@ impl<'a> Pass<'a> {
             .content
             .take_if(|it| is_edited || *it == Content::Incomplete);
         Snapshot {
+            has_variants: (self.state.has_variants && self.state.content.is_some()
+                || !Settings::of(source).charts_as_objects
+                || Source::view(source).targets_hub())
+            .then_some(true),
+            has_failed_rollout: self.has_failed_rollout(),
             applied: self.state.applied.clone(),
             content: self.state.content.clone(),
             signature: (self.state.verified.as_ref() == Some(&target)).then_some(Ok(())),
@@ -169,6 +186,11 @@ impl<'a> Pass<'a> {
                 snapshot.is_fast_forward = Some(precedes.map_err(|it| Reason::FetchFailed.with(it))?);
             }
             Fact::Build => self.gather_build(snapshot).await?,
+            Fact::Variants => {
+                let stored = self.application()?.directories().await?;
+                self.state.has_variants = !stored.lacks_variant(&reconciler.clusters_of(source)?);
+                snapshot.has_variants = Some(self.state.has_variants);
+            }
             Fact::Feeds => {
                 let build = self.build.as_ref().expect("the plan asks for the build first");
                 snapshot.feeds = Some(self.application()?.feeds(&build.directory).await?);
@@ -201,6 +223,10 @@ impl<'a> Pass<'a> {
         let built = reconciler.build(source, checkout, &attempt).await;
         self.yield_to_downloads(&attempt)?;
         let (build, cached) = built?;
+        // A rollback may have happened during the build.
+        if snapshot.has_variants == Some(false) {
+            (snapshot.content, snapshot.has_failed_rollout) = (None, self.has_failed_rollout());
+        }
         (self.build, snapshot.build, snapshot.has_objects) =
             (Some(build), Some(cached.summary.clone()), true);
         Ok(())
@@ -250,6 +276,7 @@ impl<'a> Pass<'a> {
     /// Gives the Subscription the Source's settings, and reads the application, which should have the build with this digest.
     pub(super) async fn configure_and_read(&mut self, rendered_digest: &str) -> Result<Content, Stop> {
         self.state.content_revision = newest_revision(self.cached_subscription().as_deref());
+        self.state.has_variants = false;
         // Sources and Teams are not compared, but applied again.
         let digest = if Source::view(self.source).targets_hub() {
             None

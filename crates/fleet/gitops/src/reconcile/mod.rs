@@ -48,6 +48,8 @@ pub(crate) struct State {
     is_pruned: bool,
     /// With `target: hub`, the warnings about Sources and Teams that have left the directory.
     orphan_warnings: Vec<String>,
+    /// Whether `content` is known to have a variant for every cluster.
+    has_variants: bool,
     failure: Option<Failure>,
     /// The Secrets of `spec.decryption` and `spec.verify`, as they were last read.
     keys: Option<Keys>,
@@ -216,7 +218,11 @@ impl<'a> Pass<'a> {
         self.read_secrets().await?;
         let requested = reconciler.with_signals(self.key, |it| it.requested);
         let target = self.resolve_ref(&remote, requested).await?;
+        let has_other_clusters =
+            reconciler.with_signals(self.key, |it| std::mem::take(&mut it.has_other_clusters));
+        self.state.has_variants &= !has_other_clusters;
         if let Some(failure) = &self.state.failure
+            && !has_other_clusters
             && failure.target == target
             && requested <= Some(failure.began)
             && self.began < failure.retry

@@ -22,7 +22,8 @@ impl Deployer {
             let capabilities = serde_json::json!([
                 status.features().json(),
                 status.encryption_key(),
-                status.k8s_version()
+                status.k8s_version(),
+                status.served_apis().json()
             ]);
             let has_reported = status.last_observed_time().is_some();
             (

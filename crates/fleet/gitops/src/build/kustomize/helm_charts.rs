@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::collect::{Collector, Scope};
 use super::fields::field;
 use super::{MAX_INPUT_BYTES, too_large};
+use crate::build::charts::sanitize;
 use crate::build::files::Files;
 
 const MAX_ENTRIES: usize = 20_000;
@@ -81,13 +82,7 @@ impl Collector {
             read_chart(&scope.repo, &directory)?
         };
         self.stage.has_charts = true;
-        for (name, content) in files {
-            if Path::new(&name)
-                .components()
-                .any(|it| !matches!(it, std::path::Component::Normal(_)))
-            {
-                return Err(format!("{name:?} is outside the chart"));
-            }
+        for (name, content) in sanitize(files)? {
             let staged = self.place(scope, &directory.join(name));
             self.add_file(staged, content)?;
         }
