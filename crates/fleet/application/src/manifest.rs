@@ -45,7 +45,9 @@ pub fn parse(path: &str, bytes: &[u8], warn: &dyn Fn(&str)) -> Result<Vec<Value>
             }
             for field in ["apiVersion", "kind"] {
                 if object[field].as_str().is_none_or(str::is_empty) {
-                    return Err(failed(format!("document {} has no {field}", index + 1)));
+                    let start = codec::yaml::locate(&text::decode_text(bytes).map_err(failed)?, index, "");
+                    let line = start.map(|it| format!(" (line {})", it.0)).unwrap_or_default();
+                    return Err(failed(format!("document {} has no {field}{line}", index + 1)));
                 }
             }
             objects.push(object);
@@ -143,6 +145,9 @@ mod tests {
     #[test]
     fn names_the_file_and_the_document_without_a_kind() {
         let error = parse("web.yaml", b"apiVersion: v1\nkind: A\n---\na: 1\n", &|_| {}).expect_err("no kind");
-        assert_eq!(error.to_string(), "web.yaml: document 2 has no apiVersion");
+        assert_eq!(
+            error.to_string(),
+            "web.yaml: document 2 has no apiVersion (line 4)"
+        );
     }
 }

@@ -430,7 +430,7 @@ mod tests {
             ),
             (
                 "Role",
-                json!({ssa: "Merge", "a": "$${NO} ${} ${HOST:=h}"}),
+                json!({ssa: "Merge", "a": "${} $${HOST:=h}"}),
                 "Role x has ${HOST} in metadata.annotations.a",
             ),
             ("Role", json!({"a": "${HOST}"}), ""),

@@ -192,7 +192,7 @@ async fn load(reader: &Reader<'_>, inputs: &mut Inputs, input: &Path) -> Result<
     if let Some(decryptor) = &reader.decryptor {
         stage.decrypt(decryptor, &mut inputs.warnings).await?;
     }
-    Ok(stage.build().await?)
+    stage.build().await
 }
 
 async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Problems> {

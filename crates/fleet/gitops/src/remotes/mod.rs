@@ -5,6 +5,8 @@ mod address;
 mod cache;
 mod charts;
 mod request;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

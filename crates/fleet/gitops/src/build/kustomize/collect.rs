@@ -104,12 +104,16 @@ impl Stage {
                 "{field}: this field is not known, so no file outside a kustomization's directory may be used"
             ));
         }
+        problems.record(stage.check_chart_files());
         let rename = |text: String, it: &Scope| {
             text.replace(&*it.repo.root.to_string_lossy(), &stage.origins[it.origin])
         };
-        problems
-            .finish()
-            .map_err(|all| all.map(|it| repositories.values().fold(it.to_owned(), rename)))?;
+        problems.finish().map_err(|mut all| {
+            if !repo.remotes.attempt.is_pending() {
+                all.add(stage.syntax_errors());
+            }
+            all.map(|it| repositories.values().fold(it.to_owned(), rename))
+        })?;
         // Without its own checks, kustomize must not parse a document differently than it was checked.
         let replaced = checked
             .into_iter()
@@ -339,7 +343,9 @@ impl Collector {
                 ..scope.clone()
             });
         }
-        self.file(scope, entry).map(drop)
+        let staged = self.file(scope, entry)?;
+        self.stage.manifests.insert(staged);
+        Ok(())
     }
 
     fn remote_base(&mut self, scope: &Scope, base: &Base, entry: &mut String) -> Result<(), String> {

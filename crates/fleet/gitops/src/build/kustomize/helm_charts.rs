@@ -1,6 +1,6 @@
 //! Puts the charts of a kustomization where kustomize looks for them, so that it pulls none.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use helm_plan::archive;
 use machinery::json::text;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::collect::{Collector, Scope};
 use super::fields::field;
-use super::{MAX_INPUT_BYTES, too_large};
+use super::{MAX_INPUT_BYTES, Stage, too_large};
 use crate::build::charts::sanitize;
 use crate::build::files::Files;
 
@@ -42,6 +42,31 @@ fn read_chart(repo: &Files, directory: &Path) -> Result<archive::Files, String> 
         }
     }
     Ok(files)
+}
+
+impl Stage {
+    /// Refuses a file that [`sanitize`] has removed from a chart, if another field has added it again.
+    pub(super) fn check_chart_files(&self) -> Result<(), String> {
+        let is_subchart = |it: &Path| {
+            it.parent()
+                .is_some_and(|it| it.ends_with("charts") || self.links.values().any(|target| target == it))
+        };
+        let is_unsafe = |it: &&PathBuf| {
+            it.ends_with("values.schema.json") || it.to_string_lossy().ends_with("tgz") && is_subchart(it)
+        };
+        let found = self
+            .files
+            .keys()
+            .chain(self.links.keys())
+            .filter(|_| self.has_charts)
+            .find(is_unsafe);
+        found.map_or(Ok(()), |it| {
+            Err(format!(
+                "{}: a build with charts cannot use a chart's schema or archive as a file",
+                self.name(it)
+            ))
+        })
+    }
 }
 
 impl Collector {

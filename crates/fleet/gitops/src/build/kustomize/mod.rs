@@ -8,6 +8,8 @@ mod decrypt;
 mod fields;
 mod helm_charts;
 mod remote;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use super::files::Files;
+use super::problems::Problems;
 use super::{MAX_BYTES, TIMEOUT};
 use crate::tool;
 
@@ -37,6 +40,8 @@ pub(crate) struct Stage {
     /// The kustomization to build.
     file: PathBuf,
     files: BTreeMap<PathBuf, Vec<u8>>,
+    /// The files that are listed as resources.
+    manifests: BTreeSet<PathBuf>,
     /// The files to decrypt before the build, if they are encrypted.
     decryptable: BTreeMap<PathBuf, decrypt::Usage>,
     /// What kustomize reads in their place.
@@ -69,18 +74,29 @@ impl Stage {
     }
 
     /// Returns the output of `kustomize build`.
-    pub(crate) async fn build(mut self) -> Result<Vec<u8>, String> {
+    pub(crate) async fn build(mut self) -> Result<Vec<u8>, Problems> {
         let (plaintext, stage) = (std::mem::take(&mut self.plaintext), Arc::new(self));
         let has_plaintext = !plaintext.is_empty();
         let result = Arc::clone(&stage).run(plaintext).await;
+        if result.is_err() {
+            stage.syntax_errors().finish()?;
+        }
         // An error that the ciphertext causes as well cannot quote plaintext.
         if has_plaintext && result.is_err() && result != Arc::clone(&stage).run(BTreeMap::new()).await {
             return Err(format!(
                 "{}: kustomize failed, and its message may quote decrypted values; to see it, decrypt a copy and run `kustomize build`",
-                stage.name(&stage.file)
-            ));
+                stage.name(&stage.file)).into());
         }
-        result
+        Ok(result?)
+    }
+
+    /// kustomize would report only the first, inside a message for each kustomization above it.
+    fn syntax_errors(&self) -> Problems {
+        let mut problems = Problems::default();
+        for path in &self.manifests {
+            problems.record(super::parse(&self.name(path), &self.files[path]));
+        }
+        problems
     }
 
     /// Returns what messages call a file of the stage.

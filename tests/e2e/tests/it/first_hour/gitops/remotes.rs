@@ -1,6 +1,9 @@
 //! Remote bases, submodules and `helmCharts` on real servers.
 
+use std::io::Write as _;
 use std::net::TcpListener;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use e2e::Site;
 use e2e::helm::Registry;
@@ -38,9 +41,9 @@ fn sources_read_only_their_remotes() {
     ));
     expect(terminal, "! add cycle", "form a cycle");
 
-    // More Sources than the controller has workers wait for a server that never responds.
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", silent.local_addr().unwrap());
+    // More Sources than the controller has workers wait for a download that never ends.
+    let slow = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", slow.local_addr().unwrap());
     terminal.run(&format!("kustomization stuck 'resources: [{url}/all.yaml]'"));
     let source = format!(
         "{{apiVersion: apps.tombolo.io/v1alpha1, kind: Source, metadata: {{name: stuck-%s}}, spec: {{url: '{GIT}/deploy.git', path: stuck, remotes: ['{url}'], clusterSelector: {{}}}}}}"
@@ -48,7 +51,15 @@ fn sources_read_only_their_remotes() {
     terminal.run(&format!(
         "printf -- \"---\\n{source}\\n\" $(seq 40) | kubectl create -f -"
     ));
-    let _request = silent.accept().unwrap();
+    let ((mut stream, _), (_running, ended)) = (slow.accept().unwrap(), mpsc::channel::<()>());
+    std::thread::spawn(move || {
+        let mut bytes = &b"HTTP/1.0 200 OK\r\n\r\n"[..];
+        while ended.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout)
+            && stream.write_all(bytes).is_ok()
+        {
+            bytes = b" ";
+        }
+    });
     terminal.run("library two && tombolo source sync base --force");
     has(terminal, "lib", "two");
 
