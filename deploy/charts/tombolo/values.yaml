@@ -17,6 +17,8 @@ fleet:
   enabled: true
   # Serves the webhook of Sources at the Service tombolo-source-webhook.
   sourceWebhook: false
+  # Docker credential helpers in the image, for registries whose passwords expire, such as [registry.example.com=ecr-login].
+  credentialHelpers: []
   # As the flags of `tombolo install`.
   adminNamespaces: []
   childLabelPrefixes: [node.clusternet.io/]

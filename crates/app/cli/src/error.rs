@@ -58,6 +58,7 @@ impl From<application::Error> for Error {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors have a kind")]
         match error {
             Inner::Client(error) => error.into(),
+            Inner::Object(it) => it.error.into(),
             Inner::Several(errors) => Self::Several(errors.into_iter().map(Self::from).collect()),
             // The terminal's own error comes back as it was.
             Inner::Observer(error) => error

@@ -12,6 +12,7 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::Error;
+pub use crate::plan::new_source::dry_run;
 pub use application::source::{Application, Operation, of_subscription};
 use fleet_client::sanitize;
 use fleet_client::{Hub, SubscriptionName};
@@ -99,7 +100,7 @@ pub async fn run(
     }
 }
 
-fn print_remotes<'a>(
+pub(crate) fn print_remotes<'a>(
     mut remotes: impl Iterator<Item = &'a str>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {

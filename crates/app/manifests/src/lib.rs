@@ -28,6 +28,8 @@ pub struct Hub {
     /// The image of the edge component and the console.
     pub image: Option<String>,
     pub has_source_webhook: bool,
+    /// As `HOST=HELPER`.
+    pub credential_helpers: Vec<String>,
     pub workloads: Workloads,
 }
 
@@ -35,21 +37,24 @@ impl Hub {
     /// Returns the objects in creation order.
     pub fn objects(&self) -> Vec<Value> {
         let mut objects = self.fleet.as_ref().map(hub_cluster).unwrap_or_default();
-        if self.has_source_webhook
-            && let Some(controllers) = objects
-                .iter_mut()
-                .find(|it| it["kind"] == "Deployment" && it["metadata"]["name"] == CONTROLLERS)
+        if let Some(controllers) = objects
+            .iter_mut()
+            .find(|it| it["kind"] == "Deployment" && it["metadata"]["name"] == CONTROLLERS)
         {
+            let helpers = self.credential_helpers.join(",");
+            let flags = [
+                (!helpers.is_empty()).then(|| format!("--credential-helper={helpers}")),
+                self.has_source_webhook
+                    .then(|| format!("--source-webhook-address=0.0.0.0:{SOURCE_WEBHOOK_PORT}")),
+            ];
             extend(
                 &mut container(controllers)["args"],
-                [json!(format!(
-                    "--source-webhook-address=0.0.0.0:{SOURCE_WEBHOOK_PORT}"
-                ))],
+                flags.into_iter().flatten().map(Value::from),
             );
-            objects.push(json!({
+            objects.extend(self.has_source_webhook.then(|| json!({
                 "apiVersion": "v1", "kind": "Service", "metadata": {"name": "tombolo-source-webhook", "namespace": SYSTEM_NAMESPACE},
                 "spec": {"selector": {"app": CONTROLLERS}, "ports": [{"port": 80, "targetPort": SOURCE_WEBHOOK_PORT}]},
-            }));
+            })));
         }
         objects.extend(self.search.iter().flat_map(search_api::install::manifests));
         if self.has_edge {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ::helm::{Helm, Options, Schema};
+use ::helm::{CredentialHelper, Helm, Options, Schema};
 use clap::{ArgAction, Args};
 use machinery::quantity::Quantity;
 
@@ -40,15 +40,15 @@ pub struct HelmArgs {
 
 impl HelmArgs {
     pub fn in_member(&self) -> Helm {
-        self.helm(Schema::Validate)
+        self.helm(Schema::Validate, &[])
     }
 
     /// Helm on the hub, whose files no chart may read.
-    pub fn on_hub(&self) -> Helm {
-        self.helm(Schema::Skip)
+    pub fn on_hub(&self, credential_helpers: &[CredentialHelper]) -> Helm {
+        self.helm(Schema::Skip, credential_helpers)
     }
 
-    fn helm(&self, default: Schema) -> Helm {
+    fn helm(&self, default: Schema, credential_helpers: &[CredentialHelper]) -> Helm {
         Helm::new(Options {
             binary: self.helm_binary.clone(),
             concurrency: self.helm_concurrency.into(),
@@ -60,6 +60,7 @@ impl HelmArgs {
                 None => default,
             },
             pull_secret_namespaces: self.helm_pull_secret_namespaces.clone(),
+            credential_helpers: credential_helpers.to_vec(),
         })
     }
 }

@@ -120,6 +120,7 @@ pub(crate) async fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> 
         has_edge: has(Component::Edge),
         image: args.image.clone(),
         has_source_webhook: args.source_webhook,
+        credential_helpers: args.credential_helper.clone(),
         workloads: (&args.workloads).into(),
         fleet: has(Component::Fleet).then(|| args.into()),
     };

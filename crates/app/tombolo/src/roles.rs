@@ -181,7 +181,7 @@ fn controllers_config(args: &ControllersArgs, env: &Env) -> anyhow::Result<::con
         .profile_namespace
         .clone_from(&args.cluster_profile_namespace);
     config.profile_server.clone_from(&args.cluster_profile_server);
-    config.helm = args.helm.on_hub();
+    config.helm = args.helm.on_hub(&args.sources.credential_helper);
     Ok(config)
 }
 

@@ -596,7 +596,7 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
 fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
     Ok(UpConfig {
         search: args.search.config()?,
-        helm: args.helm.on_hub(),
+        helm: args.helm.on_hub(&args.sources.credential_helper),
         shared_payloads: !args.delivery.no_shared_payloads,
         retain_data: args.delivery.retain_data.or(args.demo.then(|| "7d".to_owned())),
         data_dir: args.data_dir,

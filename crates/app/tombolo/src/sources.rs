@@ -49,13 +49,29 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
             let targets = Target::parse(&["sources.apps.tombolo.io".to_owned()])?;
             return Ok(cli::get(&hub_in(&hub, &namespaces).await?, &targets, &options, out).await?);
         }
-        SourceCommand::Add(args) => (
-            Operation::Add {
+        SourceCommand::Add(args) => {
+            let operation = Operation::Add {
                 spec: args.spec(),
                 to: args.to.or(args.to_all.then(ClusterSelector::all)),
-            },
-            args.target,
-        ),
+            };
+            if args.dry_run {
+                let hub = hub_in(&args.target.hub, &args.target.namespace).await?;
+                let helm = helm::Helm::new(helm::Options {
+                    credential_helpers: args.credential_helper,
+                    ..helm::Options::default()
+                });
+                return Ok(cli::sources::dry_run(
+                    &hub,
+                    &args.target.name,
+                    operation,
+                    helm,
+                    Env::system().now(),
+                    out,
+                )
+                .await?);
+            }
+            (operation, args.target)
+        }
         SourceCommand::Set { build, target } => (Operation::Set(build.spec()), target),
         SourceCommand::Sync { force, target } => (
             Operation::Sync {

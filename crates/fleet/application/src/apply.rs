@@ -9,6 +9,7 @@ use fleet_api::feed::Feed;
 use fleet_api::resolver;
 use fleet_api::retention;
 use fleet_api::revisions::{Name, Origin, Request};
+use futures::TryFutureExt as _;
 
 use futures::future::{OptionFuture, join_all};
 use machinery::meta;
@@ -255,9 +256,11 @@ impl ApplyPlan {
             plan.unchanged = Unchanged::take_from(hub, owner, &mut known);
         }
         for batch in batches(known, BATCH_SIZE, |it| it) {
-            let steps = batch
-                .into_iter()
-                .map(|it| plan.dry_run_step(hub, it, &options.tracking, dry_run));
+            let steps = batch.into_iter().map(|it| {
+                let about = Error::about(&it.object);
+                plan.dry_run_step(hub, it, &options.tracking, dry_run)
+                    .map_err(about)
+            });
             for step in join_all(steps).await {
                 failures.record(step.map(|it| plan.steps.push(it)))?;
             }
@@ -286,7 +289,8 @@ impl ApplyPlan {
         }
         for step in &plan.steps {
             if let Some(fence) = fence.as_ref().filter(|_| !step.is_local) {
-                failures.record(fence.check(step.live.as_ref(), &step.dry_run_result.object).await)?;
+                let checked = fence.check(step.live.as_ref(), &step.dry_run_result.object).await;
+                failures.record(checked.map_err(Error::about(&step.desired.object)))?;
             }
             failures.record(dangling::check_target(
                 hub,

@@ -87,7 +87,9 @@ impl<'a> Confinement<'a> {
                 Some(bounds) => refusal(bounds, desired),
                 None => self.own_refusal(desired).await,
             };
-            failures.record(refusal.map_or(Ok(()), |it| Err(Error::OutsideTeam(it))))?;
+            failures.record(refusal.map_or(Ok(()), |it| {
+                Err(Error::about(&desired.object)(Error::OutsideTeam(it)))
+            }))?;
         }
         let to = subscribe
             .and_then(|it| it.to.as_ref())

@@ -57,8 +57,8 @@ impl DesiredObject {
                 namespaced: resource.namespaced,
                 ..served
             },
-            // With its group's CRDs in the files, an unknown kind or version is a typo.
-            (Err(error), None) if crds.iter().any(|it| it["spec"]["group"] == gvk.group) => {
+            // With its own CRD in the files, the version or the kind's case is a typo.
+            (Err(error), None) if crds.iter().any(|it| names_kind(it, &gvk)) => {
                 return Err(error.into());
             }
             (_, None) => {
@@ -200,6 +200,11 @@ fn is_crd(object: &Value) -> bool {
     meta::kind(object) == "CustomResourceDefinition" && meta::gvk(object).group == "apiextensions.k8s.io"
 }
 
+fn names_kind(crd: &Value, gvk: &Gvk) -> bool {
+    let kind = machinery::json::text(&crd["spec"]["names"]["kind"]);
+    crd["spec"]["group"] == gvk.group && kind.eq_ignore_ascii_case(&gvk.kind)
+}
+
 /// Returns the shadow resource of a kind, if `crd` serves it.
 fn defined_by(crd: &Value, gvk: &Gvk) -> Option<ApiResource> {
     let spec = &crd["spec"];
@@ -237,7 +242,10 @@ pub(crate) fn resolve_in_order(
     let crds = Vec::from_iter(objects.iter().filter(|it| is_crd(it)).cloned().map(Arc::new));
     objects
         .into_iter()
-        .map(|object| DesiredObject::new(discovery, scope, &crds, object))
+        .map(|object| {
+            let about = Error::about(&object);
+            DesiredObject::new(discovery, scope, &crds, object).map_err(about)
+        })
         .collect()
 }
 

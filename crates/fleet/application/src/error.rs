@@ -24,6 +24,8 @@ pub enum Error {
     /// Several objects failed, or one did and a note follows. Each has its own line.
     #[error("{}", Self::lines(.0))]
     Several(Vec<Self>),
+    #[error(transparent)]
+    Object(Box<ObjectError>),
     /// The note after the rejections of an apply.
     #[error("nothing was changed")]
     NothingChanged,
@@ -118,6 +120,25 @@ pub enum Error {
     },
 }
 
+/// An error together with the object that it concerns, by which a Source finds the file. It displays as that error.
+#[derive(Debug)]
+pub struct ObjectError {
+    pub object: Feed,
+    pub error: Error,
+}
+
+impl std::fmt::Display for ObjectError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.error.fmt(f)
+    }
+}
+
+impl std::error::Error for ObjectError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.error.source()
+    }
+}
+
 /// What a caller can do about an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -134,6 +155,7 @@ impl Error {
     pub fn kind(&self) -> Option<ErrorKind> {
         Some(match self {
             Self::Client(_) | Self::Observer(_) | Self::Several(_) => return None,
+            Self::Object(it) => return it.error.kind(),
             Self::History(error) => error.kind(),
             Self::Rollout(error) => error.kind(),
             Self::Metadata(error) => error.kind(),
@@ -166,10 +188,35 @@ impl Error {
 
     /// Returns the client's error, if a request failed.
     pub fn request_error(&self) -> Option<&k8s_client::Error> {
+        if let Self::Object(it) = self {
+            return it.error.request_error();
+        }
         let Self::Client(error) = self else {
             return None;
         };
         error.request_error()
+    }
+
+    /// Returns the object that is refused, if that is known.
+    pub fn object(&self) -> Option<&Feed> {
+        if let Self::InvalidObject { object, .. } | Self::ForeignOverride { object, .. } = self {
+            return Some(object);
+        }
+        let Self::Object(it) = self else { return None };
+        Some(&it.object)
+    }
+
+    /// Returns the single errors that this one stands for.
+    pub fn flatten(self) -> Vec<Self> {
+        let Self::Several(all) = self else {
+            return vec![self];
+        };
+        all.into_iter().flat_map(Self::flatten).collect()
+    }
+
+    pub(crate) fn about(object: &serde_json::Value) -> impl FnOnce(Self) -> Self + use<> {
+        let object = Feed::from_object(object);
+        |error| Self::Object(Box::new(ObjectError { object, error }))
     }
 
     pub(crate) fn hub(context: impl Into<String>) -> impl FnOnce(k8s_client::Error) -> Self {

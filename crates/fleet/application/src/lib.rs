@@ -37,7 +37,7 @@ mod text;
 pub mod three_way;
 pub mod write;
 
-pub use error::{Error, ErrorKind};
+pub use error::{Error, ErrorKind, ObjectError};
 pub use observer::{Confirmed, Event, Observer, ObserverError, Unattended};
 pub use text::{decode_text, documents};
 pub use write::DryRunMode;

@@ -29,6 +29,7 @@ mod order;
 pub mod outcome;
 mod pacing;
 pub mod plan;
+pub mod preview;
 mod problem;
 pub mod release;
 mod release_drift;

@@ -87,6 +87,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             stateful_feed: None,
         }),
         release::plan(&release::View {
+            has_helper: &|_| true,
             description: &a_description,
             releases: &bases,
             get_release: &|_| clusters.first().cloned(),

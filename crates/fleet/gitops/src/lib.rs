@@ -7,6 +7,7 @@
 mod backend;
 mod build;
 mod controller;
+mod dry_run;
 mod fetch;
 mod openpgp;
 mod plan;
@@ -30,6 +31,7 @@ pub use crate::build::pack::{Chart, Packed};
 pub use crate::build::sops::Keys;
 pub use crate::build::working_copy::{render_checkout, sibling_feeds};
 pub use crate::build::{Build, Context, Problems, Settings, build, check_charts};
+pub use crate::dry_run::{BuiltCommit, build_newest};
 pub use crate::fetch::commits::Logged;
 pub use crate::fetch::refs::{Refs, Target};
 pub use crate::fetch::signatures::Signers;

@@ -1,12 +1,16 @@
-//! Reads the Secrets of `spec.decryption` and `spec.verify`.
+//! Reads the Secrets of `spec.secretRef`, `spec.decryption` and `spec.verify`.
 
 use fleet_api::kubernetes::SECRETS;
 use fleet_api::sources::Source;
+use helm::Helm;
+use jiff::Timestamp;
 use k8s_client::Client;
 use machinery::meta;
 use runtime::Chain;
 use serde_json::Value;
 
+use crate::fetch::credentials::Credentials;
+use crate::fetch::github::Tokens;
 use crate::{Keys, Signers};
 
 async fn read<T>(
@@ -51,4 +55,44 @@ pub(crate) async fn signers(client: &Client, source: &Value) -> Result<Option<Si
     signers
         .map(Some)
         .map_err(|problem| format!("spec.verify.secretRef: {problem}"))
+}
+
+/// Returns the credentials for a Source's own repository. `helpers` is `None` for a Team's Source.
+pub(crate) async fn credentials(
+    client: &Client,
+    source: &Value,
+    github: &Tokens,
+    helpers: Option<&Helm>,
+    now: Timestamp,
+) -> Result<Credentials, String> {
+    let (spec, mut credentials) = (Source::view(source).spec(), Credentials::default());
+    if spec.secret_ref().is_present() {
+        let name = spec.secret_ref().name();
+        let stored = read(client, source, name, Credentials::from_secret).await?;
+        let completed = github.complete(stored, spec.insecure() == Some(true), now).await;
+        credentials = completed.map_err(|it| format!("Secret {}/{name}: {it}", meta::namespace(source)))?;
+    }
+    if let Some(helm) = helpers.filter(|_| {
+        credentials
+            .get("password")
+            .or(credentials.get("bearerToken"))
+            .is_none()
+    }) {
+        credentials.add_helper_login(helm, spec.url()).await?;
+    }
+    Ok(credentials)
+}
+
+/// Adds the helpers' logins for the registries in `spec.remotes`.
+pub(crate) async fn for_remotes(
+    mut credentials: Credentials,
+    source: &Value,
+    helpers: Option<&Helm>,
+) -> Result<Credentials, String> {
+    if let Some(helm) = helpers {
+        for url in Vec::from_iter(Source::view(source).spec().remotes()) {
+            credentials.add_helper_login(helm, url).await?;
+        }
+    }
+    Ok(credentials)
 }

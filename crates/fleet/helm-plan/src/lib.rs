@@ -5,6 +5,7 @@
 
 pub mod archive;
 pub mod command;
+pub mod docker;
 pub mod manifest;
 pub mod markers;
 pub mod output;

@@ -12,6 +12,8 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::docker;
+
 /// The longest release name that Helm accepts.
 const NAME_LIMIT: usize = 53;
 /// `timeoutSeconds` if it is missing or zero. With zero Helm would wait forever.
@@ -40,11 +42,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Reads a pull secret.
-    ///
-    /// # Errors
-    /// If it has neither a complete login nor only a CA.
-    pub fn from_secret(pull_secret: &Value) -> Result<Self, SpecError> {
+    /// Reads a pull secret for the chart at a URL.
+    fn from_secret(pull_secret: &Value, url: &str) -> Result<Self, SpecError> {
         // `kubectl create secret --from-file` keeps the file's last line break.
         let text = |key| {
             Some(
@@ -55,15 +54,36 @@ impl Credentials {
         };
         let [username, password, ca] = PULL_SECRET_KEYS;
         let ca = secret::bytes(pull_secret, ca);
+        let config = text(docker::CONFIG_KEY).map(|it| docker::login_in_config(&it, url));
         let login = match (text(username), text(password)) {
             (Some(username), Some(password)) => Some((username, password)),
-            (None, None) if ca.is_some() => None,
+            (None, None) if ca.is_some() || matches!(config, Some(Some(_))) => config.flatten(),
             _ => {
-                let rule = "needs the keys username and password, or ca.crt";
+                let rule = match config {
+                    Some(None) => &format!("has no login for {url} in its {}", docker::CONFIG_KEY),
+                    Some(Some(_)) | None => {
+                        "needs the keys username and password, .dockerconfigjson, or ca.crt"
+                    }
+                };
                 return Err(invalid("spec.chartPullSecret", meta::name(pull_secret), rule));
             }
         };
         Ok(Self { login, ca })
+    }
+
+    /// Returns the `data` of a pull secret, in the keys that agents of every release read.
+    pub fn into_secret_data(self) -> Value {
+        let (username, password) = self.login.unzip();
+        let values = [
+            username.map(secret::encode),
+            password.map(secret::encode),
+            self.ca.map(secret::encode),
+        ];
+        PULL_SECRET_KEYS
+            .into_iter()
+            .zip(values)
+            .filter_map(|(key, it)| Some((key, it?)))
+            .collect()
     }
 }
 
@@ -73,8 +93,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The keys of a pull secret that are read.
-pub const PULL_SECRET_KEYS: [&str; 3] = ["username", "password", "ca.crt"];
+const PULL_SECRET_KEYS: [&str; 3] = ["username", "password", "ca.crt"];
 
 /// Where a chart comes from.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,9 +163,10 @@ impl Source {
     /// Adds the credentials from a pull secret.
     ///
     /// # Errors
-    /// See [`Credentials::from_secret`].
+    /// If it has neither a complete login for this repository nor only a CA.
     pub fn add_pull_secret(&mut self, pull_secret: &Value) -> Result<(), SpecError> {
-        let Credentials { login, ca } = Credentials::from_secret(pull_secret)?;
+        let Credentials { login, ca } =
+            Credentials::from_secret(pull_secret, &format!("{}/{}", self.repo, self.chart))?;
         let login = login.or(self.credentials.login.take());
         self.credentials = Credentials { login, ca };
         Ok(())

@@ -6,6 +6,7 @@
 //! caller passes that as a [`Mode`].
 
 mod admission;
+mod credential_helpers;
 mod error;
 mod gateway;
 mod program;
@@ -16,6 +17,7 @@ mod render;
 pub use helm_plan::command::Schema;
 
 pub use crate::admission::{Admission, Verdict, Write};
+pub use crate::credential_helpers::CredentialHelper;
 pub use crate::error::Error;
 pub use crate::program::{Helm, Invocation, Model, Options};
 pub use crate::pull::Chart;

@@ -29,7 +29,7 @@ const WAITING_FACTOR: usize = 4;
 pub(crate) const MARGIN: Duration = Duration::from_mins(1);
 
 /// How Helm is run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Options {
     /// A path, or a name on `PATH`. Default `helm`.
     pub binary: PathBuf,
@@ -43,6 +43,8 @@ pub struct Options {
     pub schema: Schema,
     /// Namespaces whose pull secrets every HelmChart may use. Default none.
     pub pull_secret_namespaces: Vec<String>,
+    /// Default none. No pull asks them by itself.
+    pub credential_helpers: Vec<crate::CredentialHelper>,
 }
 
 impl Default for Options {
@@ -54,6 +56,7 @@ impl Default for Options {
             insecure_skip_tls_verify: false,
             schema: Schema::Skip,
             pull_secret_namespaces: Vec::new(),
+            credential_helpers: Vec::new(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The `plan` and `render` commands: print what an edit would change in the clusters, and what they get now.
 
+pub(crate) mod new_source;
 mod report;
 
 use std::io::Write;

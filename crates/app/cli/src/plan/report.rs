@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use application::plan::fields::Field;
+use application::plan::live::{self, Access};
 use application::plan::{
     ChangeKind, ClusterChange, Note, ObjectChange, Plan, PlannedReplicas, Replicas, SubscriptionPlan,
     Transition,
@@ -191,6 +192,42 @@ impl Report {
         Ok(writeln!(out, "{}", self.conclusion())?)
     }
 
+    /// Prints the plan as text, compared with what the clusters already have.
+    ///
+    /// # Errors
+    /// Returns [`Error::Output`] if writing fails.
+    pub(super) async fn print_against(
+        mut self,
+        members: &BTreeMap<String, Vec<Access>>,
+        out: &mut (dyn Write + Send),
+    ) -> Result<(), Error> {
+        for mut plan in std::mem::take(&mut self.plans) {
+            let remarks = live::compare(&mut plan.clusters, members).await;
+            let (mut all, mut remarked) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+            for (change, remarks) in plan.clusters.iter_mut().zip(remarks) {
+                // Gaining a cluster changes nothing there by itself.
+                change.transition = Transition::Kept;
+                all.push(&change.cluster);
+                for remark in remarks {
+                    remarked.entry(remark).or_default().push(&change.cluster);
+                }
+            }
+            let heading = format!("Delivered to {} cluster(s): {}", all.len(), self.names.list(&all));
+            writeln!(out, "{}", heading.trim_end_matches(": "))?;
+            for (remark, clusters) in remarked {
+                writeln!(
+                    out,
+                    "  {} ({}).",
+                    fleet_client::sanitize(&remark),
+                    self.names.list(&clusters)
+                )?;
+            }
+            self.print_changes(&plan, out)?;
+            self.plans.push(plan);
+        }
+        Ok(writeln!(out, "\n{}", self.conclusion())?)
+    }
+
     /// Prints the conclusion, and the text in a code block, where no name or value is read as Markdown.
     ///
     /// # Errors
@@ -244,6 +281,10 @@ impl Report {
                 writeln!(out, "  {word}: {}", self.names.list(clusters))?;
             }
         }
+        self.print_changes(plan, out)
+    }
+
+    fn print_changes(&self, plan: &SubscriptionPlan, out: &mut (dyn Write + Send)) -> Result<(), Error> {
         for note in sentences(&plan.notes) {
             writeln!(out, "  {note}")?;
         }
@@ -459,6 +500,7 @@ mod tests {
 
     fn cluster_change(name: &str, transition: Transition, objects: Vec<ObjectChange>) -> ClusterChange {
         ClusterChange {
+            added: Vec::new(),
             cluster: ClusterKey::new("ns", name),
             transition,
             replicas: Vec::new(),

@@ -50,7 +50,8 @@ fn fleet(
         has_source_webhook,
         compat_anonymous_proxy,
         admin_namespaces,
-    ]: [bool; 4],
+        has_helpers,
+    ]: [bool; 5],
 ) -> Hub {
     let options = HubClusterOptions {
         image: Some(IMAGE.into()),
@@ -62,6 +63,9 @@ fn fleet(
     };
     Hub {
         fleet: Some(options),
+        credential_helpers: Vec::from_iter(
+            has_helpers.then(|| r#"{{ join "," .Values.fleet.credentialHelpers }}"#.into()),
+        ),
         has_source_webhook,
         ..hub(replicas)
     }
@@ -242,6 +246,7 @@ fn the_charts_are_current() {
             ".Values.fleet.sourceWebhook",
             ".Values.fleet.compatAnonymousProxy",
             ".Values.fleet.adminNamespaces",
+            ".Values.fleet.credentialHelpers",
         ],
         fleet,
     );

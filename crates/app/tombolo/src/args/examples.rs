@@ -98,6 +98,7 @@ tombolo clusters purge edge-7 --object pvc/data"),
 tombolo explain web"),
     ("sync", "tombolo sync web"),
     ("source", "tombolo source add web --url https://git.example.com/shop/deploy.git --path prod --to env=prod
+tombolo source set web --remote https://git.example.com/platform
 tombolo source sync web"),
     ("render", "tombolo render web --cluster edge-7"),
     ("plan", "# Preview `tombolo apply` with the same arguments

@@ -267,6 +267,9 @@ pub(crate) struct InstallArgs {
     /// Serve the webhook of Sources at the Service tombolo-source-webhook.
     #[arg(long, requires = "image")]
     pub(crate) source_webhook: bool,
+    /// The controllers' --credential-helper. The image must contain the helper.
+    #[arg(long, value_name = "HOST=HELPER", requires = "image", value_parser = |it: &str| it.parse::<helm::CredentialHelper>().map(|_| it.to_owned()))]
+    pub(crate) credential_helper: Vec<String>,
     #[command(flatten)]
     pub(crate) workloads: super::workloads::WorkloadArgs,
     /// `tombolo hub` runs outside the cluster, at this DNS name that the cluster's API server can resolve. That server

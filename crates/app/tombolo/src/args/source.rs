@@ -106,6 +106,12 @@ pub(crate) struct AddArgs {
     depends_on: Option<Vec<String>>,
     #[command(flatten)]
     build: BuildArgs,
+    /// Write nothing. Fetch and build on this machine, list all problems, and show what would change in the clusters.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// For the dry run, a Docker credential helper on this machine, in place of the controllers'. May be repeated.
+    #[arg(long, value_name = "HOST=HELPER", requires = "dry_run")]
+    pub(crate) credential_helper: Vec<helm::CredentialHelper>,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }
@@ -153,6 +159,15 @@ pub(crate) struct SourceControllerArgs {
     /// Let Sources outside Teams read Git repositories on this machine.
     #[arg(long, env = "TOMBOLO_ALLOW_LOCAL_SOURCES")]
     pub(crate) allow_local_sources: bool,
+    /// Get an OCI registry's password for Sources and HelmCharts outside Teams from a Docker credential helper: a path, or
+    /// NAME for docker-credential-NAME on PATH. May be repeated.
+    #[arg(
+        long,
+        value_name = "HOST=HELPER",
+        value_delimiter = ',',
+        env = "TOMBOLO_CREDENTIAL_HELPER"
+    )]
+    pub(crate) credential_helper: Vec<helm::CredentialHelper>,
     /// Serve the Sources' webhooks on this address, over plain HTTP.
     #[arg(long, value_name = "IP:PORT", env = "TOMBOLO_SOURCE_WEBHOOK_ADDRESS")]
     pub(crate) source_webhook_address: Option<SocketAddr>,

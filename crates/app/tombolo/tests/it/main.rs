@@ -4,6 +4,7 @@
 
 mod data;
 mod directories;
+mod new_sources;
 mod ownership;
 mod repositories;
 mod revisions;

@@ -16,7 +16,7 @@ use machinery::{builtin, meta};
 use runtime::Chain;
 use serde_json::{Value, json};
 
-use super::compare::{ChangeKind, ClusterChange, Payloads, changes_between, loses_data};
+use super::compare::{ChangeKind, ClusterChange, Interner, Payloads, changes_between, loses_data};
 use super::dry_run::HubObjects;
 use super::{Note, SubscriptionPlan};
 
@@ -34,7 +34,7 @@ pub(super) struct Renderer<'a> {
 
 impl Renderer<'_> {
     pub(super) async fn expand(&mut self, plan: &mut SubscriptionPlan) {
-        let mut notes = BTreeSet::new();
+        let (mut notes, mut interner) = (BTreeSet::new(), Interner::default());
         for cluster in &mut plan.clusters {
             let mut all = self.states.iter().flat_map(|it| &it.clusters);
             let own = all.find(|it| meta::namespace(it) == cluster.cluster.namespace);
@@ -67,6 +67,9 @@ impl Renderer<'_> {
                             it.as_ref()
                                 .map(|it| HelmChart::view(it).spec().target_namespace())
                         });
+                        if old.is_none() {
+                            cluster.added.extend(after.iter().map(|it| interner.intern(it)));
+                        }
                         add_changes(cluster, before, &after, from == to);
                     }
                     (Err(error), _) | (_, Err(error)) => {
@@ -146,6 +149,7 @@ impl Renderer<'_> {
                 .add_pull_secret(&secret.map_err(|it| Chain(&it).to_string())?)
                 .map_err(|it| it.to_string())?;
         }
+        self.helm.add_helper_login(&mut source).await?;
         let pulled = self.helm.pull(&source, &CancellationToken::new()).await;
         Ok(pulled.map_err(|it| it.to_string())?.archive.clone())
     }

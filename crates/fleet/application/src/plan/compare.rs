@@ -1,6 +1,6 @@
 //! Compares what a Subscription delivers to each cluster now with what it would deliver.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -37,6 +37,22 @@ pub struct ClusterChange {
     pub charts: Vec<[Option<Value>; 2]>,
     /// The removed objects that take data with them.
     pub lost_data: Vec<Feed>,
+    /// The content of the added objects, with the values of Secrets.
+    pub added: Vec<Arc<Value>>,
+}
+
+/// Shares equal objects among clusters.
+#[derive(Default)]
+pub(super) struct Interner(HashSet<Arc<Value>>);
+
+impl Interner {
+    pub(super) fn intern(&mut self, object: &Value) -> Arc<Value> {
+        self.0.get(object).cloned().unwrap_or_else(|| {
+            let shared = Arc::new(object.clone());
+            self.0.insert(Arc::clone(&shared));
+            shared
+        })
+    }
 }
 
 /// Whether the Subscription gains, keeps or loses a cluster.
@@ -248,6 +264,7 @@ impl Comparison<'_> {
         let rest = bases.iter().chain(before).map(cluster_key);
         current.extend(rest.filter(|key| !known.contains(&key.namespace)));
         let all: BTreeSet<&ClusterKey> = current.union(&planned).collect();
+        let mut interner = Interner::default();
         let cluster_changes = all.into_iter().map(|cluster| {
             let take =
                 |all: &mut BTreeMap<String, Objects>| all.remove(&cluster.namespace).unwrap_or_default();
@@ -257,7 +274,7 @@ impl Comparison<'_> {
                 (true, true) => Transition::Kept,
                 (true, false) => Transition::Lost,
             };
-            self.cluster_change(cluster, transition, old, new)
+            self.cluster_change(cluster, transition, old, new, &mut interner)
         });
         Ok(cluster_changes.collect())
     }
@@ -268,6 +285,7 @@ impl Comparison<'_> {
         transition: Transition,
         mut old: Objects,
         mut new: Objects,
+        interner: &mut Interner,
     ) -> ClusterChange {
         for content in old.values_mut().chain(new.values_mut()) {
             content.resolve(self.payloads);
@@ -306,7 +324,12 @@ impl Comparison<'_> {
             .iter()
             .filter(|it| it.kind == ChangeKind::Removed)
             .map(|it| &it.object);
+        let added = new.iter().filter_map(|(key, content)| match content {
+            Content::Full(object) if !old.contains_key(key) => Some(interner.intern(object)),
+            Content::Full(_) | Content::Digest(_) | Content::Sealed(_) => None,
+        });
         ClusterChange {
+            added: added.collect(),
             cluster: cluster.clone(),
             transition,
             replicas,

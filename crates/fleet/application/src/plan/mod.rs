@@ -8,6 +8,7 @@ mod compare;
 mod dry_run;
 mod error;
 pub mod fields;
+pub mod live;
 mod note;
 mod remaining;
 mod render;

@@ -155,6 +155,7 @@ mod tests {
             &[(created, removed[..1].to_vec())],
         );
         let mut clusters = ["a", "b"].map(|it| ClusterChange {
+            added: Vec::new(),
             cluster: ClusterKey::new(it, it),
             transition: Transition::Kept,
             replicas: Vec::new(),

@@ -51,14 +51,14 @@ impl Application<'_> {
         dry_run: DryRunMode,
     ) -> Result<BTreeSet<Feed>, Error> {
         let (mut failures, mut all) = (Failures::default(), Vec::new());
-        for object in &objects {
-            let problem = problem(object, self.source, team);
-            failures
-                .record(problem.map_or(Ok(()), |it| Err(Error::invalid(&Feed::from_object(object), it))))?;
-        }
-        std::mem::take(&mut failures).finish()?;
-        for desired in self.resolve(objects).await? {
-            all.push(desired?);
+        let problems = Vec::from_iter(objects.iter().map(|it| {
+            Some(Error::invalid(
+                &Feed::from_object(it),
+                problem(it, self.source, team)?,
+            ))
+        }));
+        for (desired, problem) in self.resolve(objects).await?.into_iter().zip(problems) {
+            failures.record(problem.map_or(desired, Err).map(|it| all.push(it)))?;
         }
         all.sort_by_key(|it| it.resource != TEAMS);
         let (has_teams, mut feeds) = (all.iter().any(|it| it.resource == TEAMS), BTreeSet::new());
@@ -73,7 +73,7 @@ impl Application<'_> {
                     Err(error)
                         if has_teams
                             && error.request_error().is_some_and(k8s_client::Error::is_not_found) => {}
-                    result => failures.record(result)?,
+                    result => failures.record(result.map_err(Error::about(&desired.object)))?,
                 }
                 changed.push(desired);
             }

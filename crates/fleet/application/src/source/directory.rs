@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use super::{Application, Refusal, is_setting};
 use crate::confinement::Confinement;
 use crate::desired::DesiredObject;
+use crate::error::Failures;
 use crate::write::apply_client_side;
 use crate::{DryRunMode, Error, applied};
 
@@ -106,6 +107,27 @@ impl Directory {
 struct Checked(Vec<Result<DesiredObject, String>>);
 
 impl Checked {
+    /// Returns an error for each refused object of a directory, or else its `problem`.
+    fn refusal(&self, directory: &Directory, path: &str, problem: &str) -> Error {
+        let refusal = |problem: &str| {
+            Error::from(Refusal::Directory {
+                path: variants::directory(path).to_owned(),
+                problem: problem.to_owned(),
+            })
+        };
+        let members = directory.per_cluster.iter().flat_map(|it| &it[path]);
+        let errors = Vec::from_iter(members.flat_map(|it| &it.objects).filter_map(|index| {
+            Some(Error::about(&directory.objects[*index])(refusal(
+                self.0[*index].as_ref().err()?,
+            )))
+        }));
+        if errors.is_empty() {
+            refusal(problem)
+        } else {
+            Error::Several(errors)
+        }
+    }
+
     /// Returns a directory's objects by identity, with their indexes.
     fn objects(&self, members: &Members) -> Result<BTreeMap<String, (usize, &DesiredObject)>, String> {
         let mut objects = BTreeMap::new();
@@ -330,6 +352,7 @@ impl Application<'_> {
             directory.selected.contains(name) || all[name].as_ref().is_ok_and(|it| !it.clusters.is_empty())
         };
         ordered.sort_by_key(|it| !is_selected(it.0));
+        let mut failures = Failures::default();
         for (path, members) in ordered {
             let result = members.clone().and_then(|it| {
                 union
@@ -337,20 +360,13 @@ impl Application<'_> {
                     .map(|()| it)
             });
             if let Some(problem) = result.as_ref().err().filter(|_| is_selected(path)) {
-                return Err(Refusal::Directory {
-                    path: variants::directory(path).to_owned(),
-                    problem: problem.clone(),
-                }
-                .into());
+                failures.record(Err(checked.refusal(directory, path, problem)))?;
             }
             results.insert(path, result);
         }
+        failures.finish()?;
         if let Some((path, Err(problem))) = results.first_key_value().filter(|_| union.settings.is_none()) {
-            return Err(Refusal::Directory {
-                path: variants::directory(path).to_owned(),
-                problem: problem.clone(),
-            }
-            .into());
+            return Err(checked.refusal(directory, path, problem));
         }
         let path = Source::view(self.source)
             .spec()

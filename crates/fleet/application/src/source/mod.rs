@@ -29,6 +29,7 @@ use crate::applied::{self, contains_feed};
 use crate::apply::{Apply, Prune, apply_from};
 use crate::delete::{Delete, delete};
 use crate::desired::{DesiredObject, resolve_in_order};
+use crate::error::Failures;
 use crate::subscription::{ClusterSelector, SubscriptionArgs};
 use crate::write::Tracking;
 use crate::{DryRunMode, Error, history, hold};
@@ -171,15 +172,34 @@ impl<'a> Application<'a> {
                 return Err(Refusal::Rollout { feed, problem }.into());
             }
         }
-        let mut seen = BTreeSet::new();
-        for desired in self.resolve(objects.clone()).await?.into_iter().flatten() {
-            self.check_kind(&desired)?;
-            let feed = Feed::from_object(&desired.object);
-            if !seen.insert(feed.clone()) {
-                return Err(Error::invalid(&feed, "it is defined more than once"));
+        let (mut failures, mut seen, mut admitted) = (Failures::default(), BTreeSet::new(), Vec::new());
+        for desired in self.resolve(objects.clone()).await? {
+            failures.record(desired.and_then(|desired| {
+                self.check_kind(&desired)?;
+                let feed = Feed::from_object(&desired.object);
+                if !seen.insert(feed.clone()) {
+                    return Err(Error::invalid(&feed, "it is defined more than once"));
+                }
+                admitted.push(desired.object);
+                Ok(())
+            }))?;
+        }
+        if !failures.is_empty() {
+            // Report the problems of the other objects too. An Override would fail only for lack of its target.
+            admitted.retain(|it| !is_setting(it));
+            let checked = self
+                .write(admitted, Origin::default(), Prune::No, DryRunMode::Server)
+                .await;
+            for error in checked
+                .err()
+                .into_iter()
+                .flat_map(Error::flatten)
+                .filter(|it| it.object().is_some())
+            {
+                failures.record(Err(error))?;
             }
         }
-        Ok((objects, Vec::from_iter(seen)))
+        failures.finish().map(|()| (objects, Vec::from_iter(seen)))
     }
 
     fn check_kind(&self, desired: &DesiredObject) -> Result<(), Error> {

@@ -298,6 +298,7 @@ impl Deployer {
         let plan = release::plan(&release::View {
             description: &object,
             releases: &releases,
+            has_helper: &|url| self.shared.helm.credential_helper(url).is_some(),
             get_release: &|name| {
                 let all = self.shared.cache(&apps::HELM_RELEASES);
                 all.get(Some(&*key.namespace), name)

@@ -26,10 +26,10 @@ fn is_edit(change: &Change) -> bool {
     change.old.as_deref().map(generation) != change.new.as_deref().map(generation)
 }
 
-/// Returns the HelmChart, after overrides, that a HelmRelease was rendered from, or `None` if the release or its
+/// Returns the Base and the overridden HelmChart that a HelmRelease was rendered from, or `None` if the release or its
 /// Description differs from what the controllers wrote. A member can edit both, and could otherwise choose which Secret
 /// the hub copies for it and which chart runs on the hub.
-pub(crate) fn rendered_from(shared: &Shared, helm_release: &Value) -> Option<Value> {
+pub(crate) fn rendered_from(shared: &Shared, helm_release: &Value) -> Option<(Arc<Value>, Value)> {
     let get = |resource: &machinery::ApiResource, name: &str| -> Option<Arc<Value>> {
         shared
             .cache(resource)
@@ -37,5 +37,7 @@ pub(crate) fn rendered_from(shared: &Shared, helm_release: &Value) -> Option<Val
     };
     let description = get(&apps::DESCRIPTIONS, &meta::controller(helm_release)?.name)?;
     let base = get(&apps::BASES, base::base_name(meta::name(&description))?)?;
-    release::rendered_from(&base, &description, helm_release)
+    let has_helper = |url: &str| shared.helm.credential_helper(url).is_some();
+    let chart = release::rendered_from(&base, &description, helm_release, &has_helper)?;
+    Some((base, chart))
 }

@@ -1,12 +1,13 @@
 //! Copies each HelmRelease's pull secret into its namespace, because a member can only read Secrets in its cluster
-//! namespace.
+//! namespace. The copy has only the login for its chart, which may come from a credential helper.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use distribution::render::release::pull_secret_name;
-use fleet_api::{annotations, apps, kubernetes, names, reasons};
-use helm_plan::spec::{self, PULL_SECRET_KEYS};
+use fleet_api::teams::{Owner, TEAMS, Tenancy};
+use fleet_api::{annotations, apps, kubernetes, labels, names, reasons};
+use helm_plan::spec::{self, Source};
 use k8s_client::controller::Controller;
 use k8s_client::{DeleteOptions, ObjectKey, Outcome, Patch, QueueOptions};
 use machinery::meta::{self, OwnerReference};
@@ -18,16 +19,51 @@ use crate::shared::Shared;
 
 /// The interval for rewriting an unchanged copy, in case it was deleted.
 const RESYNC: Duration = Duration::from_mins(30);
+/// The interval for renewing a helper's password while a release is failed. Any other pull follows an edit, which renews it too.
+const RENEWAL: Duration = Duration::from_mins(1);
 const WORKERS: usize = 4;
 
 pub(super) type SecretWatches = ObjectWatches<ObjectKey>;
 
+/// Returns whether a chart gets its login from a credential helper, which serves only namespaces outside Teams.
+pub(super) fn uses_helper<'a>(
+    shared: &Shared,
+    source: &Source,
+    namespaces: impl IntoIterator<Item = &'a str>,
+) -> bool {
+    if source.credentials.login.is_some() || shared.helm.credential_helper(&source.repo).is_none() {
+        return false;
+    }
+    let tenancy = Tenancy::new(&shared.cache(&TEAMS).list(), &shared.team_namespaces.list());
+    namespaces.into_iter().all(|it| tenancy.owner(it) == Owner::Admin)
+}
+
+fn is_failed(release: &Value) -> bool {
+    release["status"]["phase"] == "failed"
+}
+
 impl SecretWatches {
+    /// Returns where a HelmChart is pulled from, with the credentials of its pull secret.
+    pub(super) async fn source(
+        &self,
+        shared: &Shared,
+        dependent: &ObjectKey,
+        chart: &Value,
+    ) -> Result<Source, String> {
+        let mut source = Source::from_object(chart).map_err(|it| it.to_string())?;
+        if source.archive().is_none()
+            && let Some(secret) = self.read(shared, dependent, chart).await?
+        {
+            source.add_pull_secret(&secret).map_err(|it| it.to_string())?;
+        }
+        Ok(source)
+    }
+
     /// Returns the pull secret that a HelmChart names, and queues `dependent` whenever it changes.
     ///
     /// # Errors
     /// A message if the Secret is not allowed, does not exist or cannot be read.
-    pub(super) async fn read(
+    async fn read(
         &self,
         shared: &Shared,
         dependent: &ObjectKey,
@@ -66,7 +102,11 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
     let watches = SecretWatches::new(queue.clone());
     Controller::for_queue(&queue, WORKERS)
         .watches_changes(shared.cache(&apps::HELM_RELEASES), |change| {
-            Vec::from_iter(super::is_edit(change).then(|| change.key.clone()))
+            let [was_failed, has_failed] =
+                [&change.old, &change.new].map(|it| it.as_deref().is_some_and(is_failed));
+            let may_have_expired =
+                has_failed && !was_failed && !shared.helm.options().credential_helpers.is_empty();
+            Vec::from_iter((super::is_edit(change) || may_have_expired).then(|| change.key.clone()))
         })
         .serve(stop, |key| reconcile(shared, &watches, key))
         .await;
@@ -78,30 +118,55 @@ async fn reconcile(shared: &Shared, watches: &SecretWatches, key: ObjectKey) -> 
         watches.retain(&key, &[]);
         return Outcome::Done;
     };
-    let (copy, outcome) = if apps::HelmRelease::view(&release)
+    let (mut copy, mut version, mut outcome) = (None, None, Outcome::Done);
+    if apps::HelmRelease::view(&release)
         .spec()
         .options()
         .chart_pull_secret()
         .name()
         .is_some()
     {
-        let Some(chart) = super::rendered_from(shared, &release) else {
+        let Some((base, chart)) = super::rendered_from(shared, &release) else {
             return Outcome::Retry;
         };
-        let source = watches.read(shared, &key, &chart).await;
-        (Some(copy_of(&release, source)), Outcome::After(RESYNC))
+        let mut source = watches.source(shared, &key, &chart).await;
+        let namespaces = meta::label(&base, labels::SUBSCRIPTION_NAMESPACE)
+            .into_iter()
+            .chain([meta::namespace(&chart)]);
+        outcome = Outcome::After(RESYNC);
+        if let Ok(found) = &mut source
+            && uses_helper(shared, found, namespaces)
+        {
+            if is_failed(&release) {
+                shared.helm.expire_helper_login(&found.repo);
+            }
+            source = shared.helm.add_helper_login(found).await.and(source);
+            // A new password alone must not cut short the backoff of a failing upgrade.
+            version = source
+                .is_ok()
+                .then(|| format!("generation-{}", meta::generation(&release)));
+            if is_failed(&release) || source.is_err() {
+                outcome = Outcome::After(RENEWAL);
+            }
+        }
+        copy = Some(copy_of(&release, source));
     } else {
         watches.retain(&key, &[]);
-        (None, Outcome::Done)
-    };
-    match write(shared, &release, copy.as_ref()).await {
+    }
+    match write(shared, &release, copy.as_ref(), version).await {
         Ok(()) => outcome,
         Err(error) => shared.report_failure(&release, reasons::HELM_RELEASE_FAILURE, &error),
     }
 }
 
 /// Writes or deletes the copy and records its version on the HelmRelease, which requeues the release in its deployer.
-async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result<(), k8s_client::Error> {
+/// `version` defaults to the copy's resource version.
+async fn write(
+    shared: &Shared,
+    release: &Value,
+    copy: Option<&Value>,
+    version: Option<String>,
+) -> Result<(), k8s_client::Error> {
     let (client, secrets) = (&shared.client, &kubernetes::SECRETS);
     let (namespace, name) = (
         Some(meta::namespace(release)),
@@ -121,7 +186,7 @@ async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result
                     copy,
                 )
                 .await?;
-            Some(meta::resource_version(&written).to_owned())
+            version.or_else(|| Some(meta::resource_version(&written).to_owned()))
         }
         None if recorded.is_none() => None,
         None => match client
@@ -150,7 +215,7 @@ async fn write(shared: &Shared, release: &Value, copy: Option<&Value>) -> Result
 }
 
 /// Builds the copy, with either the keys that a pull needs or an annotation that explains their absence.
-fn copy_of(release: &Value, source: Result<Option<Arc<Value>>, String>) -> Value {
+fn copy_of(release: &Value, source: Result<Source, String>) -> Value {
     let mut copy = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "Opaque", "data": {},
         "metadata": {
@@ -159,18 +224,8 @@ fn copy_of(release: &Value, source: Result<Option<Arc<Value>>, String>) -> Value
             "ownerReferences": [OwnerReference::controller_of(release).to_value()],
         },
     });
-    let usable = source.and_then(|secret| {
-        let secret = secret.unwrap_or_default();
-        spec::Credentials::from_secret(&secret).map_err(|error| error.to_string())?;
-        Ok(secret)
-    });
-    match usable {
-        Ok(secret) => {
-            let found = PULL_SECRET_KEYS
-                .into_iter()
-                .filter_map(|key| Some((key, secret["data"].get(key)?.clone())));
-            copy["data"] = found.collect();
-        }
+    match source {
+        Ok(source) => copy["data"] = source.credentials.into_secret_data(),
         Err(error) => drop(meta::set_annotation(
             &mut copy,
             annotations::PULL_SECRET_ERROR,

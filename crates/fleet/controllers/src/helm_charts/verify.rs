@@ -9,7 +9,6 @@ use distribution::{Feed, render::chart};
 use fleet_api::overrides::{OVERRIDES, Override};
 use fleet_api::{apps, reasons};
 use helm_plan::output;
-use helm_plan::spec::Source;
 use k8s_client::controller::Controller;
 use k8s_client::{Change, ObjectKey, Outcome, Patch, QueueOptions};
 use machinery::meta;
@@ -17,7 +16,7 @@ use runtime::CancellationToken;
 use serde_json::{Value, json};
 
 use super::is_edit;
-use super::pull_secrets::SecretWatches;
+use super::pull_secrets::{SecretWatches, uses_helper};
 use crate::shared::Shared;
 
 pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
@@ -186,19 +185,27 @@ impl Verifier<'_> {
     /// Returns the version that a HelmChart's spec resolves to. The error holds whether the chart is absent, and a
     /// message.
     async fn resolve(&self, key: &ObjectKey, object: &Value) -> Result<String, (bool, String)> {
-        let mut source = Source::from_object(object).map_err(|error| (false, error.to_string()))?;
+        let mut source = self
+            .secrets
+            .source(self.shared, key, object)
+            .await
+            .map_err(|it| (false, it))?;
         if source.archive().is_some() {
             return Ok(source.version);
         }
-        let secret = self.secrets.read(self.shared, key, object).await;
-        if let Some(secret) = secret.map_err(|message| (false, message))? {
-            source
-                .add_pull_secret(&secret)
-                .map_err(|error| (false, error.to_string()))?;
+        if uses_helper(self.shared, &source, [meta::namespace(object)]) {
+            self.shared
+                .helm
+                .add_helper_login(&mut source)
+                .await
+                .map_err(|it| (false, it))?;
         }
         match self.shared.helm.pull(&source, self.stop).await {
             Ok(chart) => Ok(chart.version.clone()),
-            Err(helm::Error::Failed(message)) => Err((output::is_absent(&message), message)),
+            Err(helm::Error::Failed(message)) => {
+                self.shared.helm.expire_helper_login(&source.repo);
+                Err((output::is_absent(&message), message))
+            }
             Err(error) => Err((false, format!("not verified: {error}"))),
         }
     }

@@ -27,7 +27,11 @@ pub struct View<'a> {
     pub releases: &'a [Arc<Value>],
     /// Looks up a HelmRelease in the Description's namespace by name, regardless of its labels.
     pub get_release: &'a dyn Fn(&str) -> Option<Arc<Value>>,
+    pub has_helper: HasHelper<'a>,
 }
+
+/// Returns whether the controllers have a credential helper for a repository's URL.
+pub type HasHelper<'a> = &'a dyn Fn(&str) -> bool;
 
 /// Reconciles the HelmReleases of a Description.
 pub fn plan(view: &View<'_>) -> Plan {
@@ -38,7 +42,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     if is_paused || meta::is_deleting(description) || !Description::view(description).is_helm() {
         return plan;
     }
-    let desired = match build(description) {
+    let desired = match build(description, view.has_helper) {
         Ok(desired) => desired,
         Err((reason, message)) => {
             plan.push(Action::warning(description, reason, message.clone()));
@@ -101,11 +105,16 @@ pub(crate) fn digest(description: &Value) -> String {
 
 /// Returns the overridden HelmChart that a HelmRelease was rendered from. Returns `None` unless the Description matches
 /// its Base's digest and the release has the Description's chart and values.
-pub fn rendered_from(base: &Value, description: &Value, release: &Value) -> Option<Value> {
+pub fn rendered_from(
+    base: &Value,
+    description: &Value,
+    release: &Value,
+    has_helper: HasHelper<'_>,
+) -> Option<Value> {
     if BaseState::of(base).charts_digest()? != digest(description) {
         return None;
     }
-    let desired = build(description).ok()?;
+    let desired = build(description, has_helper).ok()?;
     let index = desired
         .iter()
         .position(|it| meta::name(it) == meta::name(release))?;
@@ -140,7 +149,7 @@ fn update(description: &Value, current: &Value, desired: &Value, plan: &mut Plan
 }
 
 /// Returns a Description's desired HelmReleases, or an event reason and message if it is invalid.
-fn build(description: &Value) -> Result<Vec<Value>, (&'static str, String)> {
+fn build(description: &Value, has_helper: HasHelper<'_>) -> Result<Vec<Value>, (&'static str, String)> {
     let spec = Description::view(description).spec();
     let (charts, raw, chart_raw) = (spec.charts(), spec.raw(), spec.chart_raw());
     if charts.len() != raw.len() || charts.len() != chart_raw.len() {
@@ -170,7 +179,7 @@ fn build(description: &Value) -> Result<Vec<Value>, (&'static str, String)> {
                 "a HelmChart without a spec".to_owned(),
             ));
         }
-        let release = release(description, chart, &values, &object);
+        let release = release(description, chart, &values, &object, has_helper);
         // Names can collide, because namespace and name are joined by a hyphen and may both contain one.
         let is_same = |other: &Value| meta::name(other) == meta::name(&release);
         if let Some(other) = releases.iter().position(is_same) {
@@ -193,7 +202,13 @@ fn entry_error(field: &str, index: usize, message: String) -> (&'static str, Str
     )
 }
 
-fn release(description: &Value, chart: ChartReferenceView<'_>, values: &[u8], object: &Value) -> Value {
+fn release(
+    description: &Value,
+    chart: ChartReferenceView<'_>,
+    values: &[u8],
+    object: &Value,
+    has_helper: HasHelper<'_>,
+) -> Value {
     let mut spec = object["spec"].clone();
     // The API server would default these fields, and an override may have removed them.
     for (field, default) in [("createNamespace", json!(true)), ("timeoutSeconds", json!(300))] {
@@ -208,12 +223,12 @@ fn release(description: &Value, chart: ChartReferenceView<'_>, values: &[u8], ob
         chart.namespace(),
         chart.name()
     );
-    if HelmChart::view(object)
-        .spec()
-        .options()
+    let options = HelmChart::view(object).spec().options();
+    if options
         .chart_pull_secret()
         .name()
         .is_some_and(|it| !it.is_empty())
+        || has_helper(options.repo()) && fleet_api::teams::of(description).is_none()
     {
         spec["chartPullSecret"] =
             json!({"namespace": meta::namespace(description), "name": pull_secret_name(&name)});
@@ -296,6 +311,7 @@ mod tests {
             description,
             releases: &world.labelled(&apps::HELM_RELEASES, "apps.clusternet.io/config.uid", "d"),
             get_release: &|name| world.get(&apps::HELM_RELEASES, NAMESPACE, name).cloned(),
+            has_helper: &|_| false,
         })
     }
 
@@ -414,7 +430,7 @@ mod tests {
         let sql = release(&world, "mysql");
         let copy = json!({"namespace": NAMESPACE, "name": format!("{NAME}-foo-mysql-pull")});
         assert_eq!(sql["spec"]["chartPullSecret"], copy);
-        let found = rendered_from(&base, &description, &sql).unwrap();
+        let found = rendered_from(&base, &description, &sql, &|_| false).unwrap();
         assert_eq!(
             (meta::namespace(&found), &found["spec"]),
             ("foo", &private["spec"])
@@ -422,12 +438,12 @@ mod tests {
 
         let mut edited = sql.clone();
         edited["spec"]["repo"] = json!("https://other");
-        assert_eq!(rendered_from(&base, &description, &edited), None);
+        assert_eq!(rendered_from(&base, &description, &edited, &|_| false), None);
         private["spec"]["chartPullSecret"]["name"] = json!("another");
         let mut edited = description.clone();
         edited["spec"]["chartRaw"][0] = json!(BASE64.encode(private.to_string()));
-        assert_eq!(rendered_from(&base, &edited, &sql), None);
-        assert_eq!(rendered_from(&json!({}), &description, &sql), None);
+        assert_eq!(rendered_from(&base, &edited, &sql, &|_| false), None);
+        assert_eq!(rendered_from(&json!({}), &description, &sql, &|_| false), None);
     }
 
     #[test]

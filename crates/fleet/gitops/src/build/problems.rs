@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use fleet_api::feed::Feed;
+use runtime::Chain;
 
 use super::files::Files;
 use super::is_manifest;
@@ -61,6 +62,21 @@ impl Problems {
             }
         }
         self
+    }
+}
+
+impl super::Build {
+    /// Returns the hub's refusals of this build, each with its file and line.
+    pub fn problems(&self, error: application::Error) -> Problems {
+        let errors = error
+            .flatten()
+            .into_iter()
+            .filter(|it| !matches!(it, application::Error::NothingChanged));
+        let located = errors.map(|error| match error.object().and_then(|it| self.locate(it)) {
+            Some(position) => (None, format!("{position}: {}", Chain(&error))),
+            None => (None, Chain(&error).to_string()),
+        });
+        Problems(located.collect())
     }
 }
 

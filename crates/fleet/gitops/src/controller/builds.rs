@@ -67,9 +67,12 @@ impl Reconciler {
         let team = self.team(meta::namespace(source));
         // A sibling is built without being reconciled.
         plan::admit_urls(source, &self.local, team.as_deref())?;
+        let helpers = self.credential_helpers(source);
+        let credentials =
+            secrets::for_remotes(self.credentials(source).await?, source, helpers.as_ref()).await;
         Ok(Remotes::new(
             source,
-            self.credentials(source).await?,
+            credentials.map_err(|it| Reason::InvalidSecret.with(it))?,
             team.is_some(),
             attempt.clone(),
         ))

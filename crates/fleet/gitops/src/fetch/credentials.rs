@@ -1,9 +1,11 @@
-//! The credentials in a Source's Secret, under the keys that Flux uses. Pure.
+//! The credentials in a Source's Secret, under the keys that Flux uses.
 
 use std::collections::BTreeMap;
 
-use machinery::json::entries;
-use serde_json::Value;
+use helm::Helm;
+use helm_plan::docker;
+use machinery::patch::merge_patch;
+use serde_json::{Value, json};
 
 const KEYS: [&str; 14] = [
     "username",
@@ -97,19 +99,27 @@ impl Credentials {
                 password.to_owned(),
             ));
         }
-        let host_of = |url: &str| {
-            url.rsplit("://")
-                .next()
-                .and_then(|it| it.split('/').next())
-                .map(|it| it.replace("index.docker.io", "docker.io"))
-        };
-        let config: Value = serde_json::from_str(self.get(".dockerconfigjson")?).ok()?;
-        let (_, entry) = entries(&config["auths"]).find(|it| host_of(it.0) == host_of(host))?;
-        let pair = String::from_utf8(fleet_api::secret::decode(&entry["auth"]).unwrap_or_default()).ok()?;
-        let (user, password) = pair
-            .split_once(':')
-            .or_else(|| entry["username"].as_str().zip(entry["password"].as_str()))?;
-        Some((user.to_owned(), password.to_owned()))
+        docker::login_in_config(self.get(docker::CONFIG_KEY)?, host)
+    }
+
+    /// Adds the login from the credential helper of an `oci://` URL, unless `.dockerconfigjson` has one for its host.
+    pub(crate) async fn add_helper_login(&mut self, helm: &Helm, url: &str) -> Result<(), String> {
+        let config = self.get(docker::CONFIG_KEY).unwrap_or_default();
+        if let Some(helper) = helm
+            .credential_helper(url)
+            .filter(|_| docker::login_in_config(config, url).is_none())
+        {
+            let ((username, password), mut config) = (
+                helper.login().await?,
+                serde_json::from_str(config).unwrap_or_default(),
+            );
+            merge_patch(
+                &mut config,
+                &json!({"auths": {url: {"username": username, "password": password}}}),
+            );
+            self.0.insert(docker::CONFIG_KEY, config.to_string());
+        }
+        Ok(())
     }
 
     /// Masks the credentials for a host that a server has quoted in an error.
@@ -127,7 +137,6 @@ impl Credentials {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
 
     use super::*;
 

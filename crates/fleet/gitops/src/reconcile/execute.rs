@@ -61,16 +61,21 @@ impl Pass<'_> {
         revision: &AppliedCommit,
         prune: Prune,
     ) -> Result<(), Stop> {
-        let build = self.take_build();
+        let mut build = self.take_build();
         let origin = Origin {
             remotes: revision.remotes.clone(),
             ..self.origin(remote, revision, &build).await
         };
         (self.state.content, self.state.is_pruned) = (None, false);
-        Ok(self
-            .application()?
-            .apply(build.directory, origin, prune, &self.reconciler.locks)
-            .await?)
+        self.application()?
+            .apply(
+                std::mem::take(&mut build.directory),
+                origin,
+                prune,
+                &self.reconciler.locks,
+            )
+            .await
+            .map_err(|it| Stop::refused(&build, it))
     }
 
     /// Completes a revision with what the hub has stored, by which later edits are detected.
@@ -92,13 +97,15 @@ impl Pass<'_> {
 
     /// Applies the Sources and Teams of a commit, and warns of those that it no longer has.
     async fn apply_to_hub(&mut self, mut revision: AppliedCommit) -> Result<AppliedCommit, Stop> {
-        let (reconciler, objects) = (self.reconciler, self.take_build().directory.objects);
+        let (reconciler, mut build) = (self.reconciler, self.take_build());
+        let objects = std::mem::take(&mut build.directory.objects);
         let (owner, parent) = (reconciler.owner(self.source)?, self.key.to_string());
         self.state.content = None;
         let applied = self
             .application()?
             .apply_to_hub(objects, owner.bounds().map(|it| &**it), DryRunMode::No)
-            .await?;
+            .await
+            .map_err(|it| Stop::refused(&build, it))?;
         let sources = reconciler
             .sources
             .keys()

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use clock::MutexExt as _;
 use fleet_api::feed::Feed;
-use fleet_api::kubernetes::SECRETS;
 use fleet_api::resolver::Resolver;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::sources::Source;
+use fleet_api::teams::Owner;
+use helm::Helm;
 use k8s_client::ObjectKey;
 use machinery::meta;
-use runtime::Chain;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -74,6 +74,12 @@ impl<'a> Pass<'a> {
             Err(error) => Err(Reason::FetchFailed.with(error)),
         };
         self.next_poll = Some(repository.expires(remote.spec.interval));
+        if target.is_err() {
+            self.reconciler
+                .backend
+                .helm()
+                .expire_helper_login(remote.spec.url);
+        }
         target.map_err(Stop::Blocked)
     }
 
@@ -193,7 +199,14 @@ impl<'a> Pass<'a> {
             }
             Fact::Feeds => {
                 let build = self.build.as_ref().expect("the plan asks for the build first");
-                snapshot.feeds = Some(self.application()?.feeds(&build.directory).await?);
+                let application = self.application()?;
+                match application.feeds(&build.directory).await {
+                    Ok(feeds) => snapshot.feeds = Some(feeds),
+                    Err(first) => {
+                        let all = application.prepare(build.directory.clone()).await.err();
+                        return Err(Stop::refused(build, all.unwrap_or(first)));
+                    }
+                }
             }
             Fact::Siblings => {
                 let attempt = self.attempt().without_retries();
@@ -293,20 +306,20 @@ impl<'a> Pass<'a> {
 
 impl Reconciler {
     pub(crate) async fn credentials(&self, source: &Value) -> Result<Credentials, Unsynced> {
-        let (spec, context) = (Source::view(source).spec(), &self.context);
-        if !spec.secret_ref().is_present() {
-            return Ok(Credentials::default());
-        }
-        let (namespace, name) = (meta::namespace(source), spec.secret_ref().name());
-        let read = async {
-            let secret = context.client().get(&SECRETS, Some(namespace), name).await;
-            let credentials = Credentials::from_secret(&secret.map_err(|error| Chain(&error).to_string())?)?;
-            self.github
-                .complete(credentials, spec.insecure() == Some(true), context.env().now())
-                .await
-        };
-        read.await
-            .map_err(|problem| Reason::InvalidSecret.with(format!("Secret {namespace}/{name}: {problem}")))
+        let (context, helpers) = (&self.context, self.credential_helpers(source));
+        let read = secrets::credentials(
+            context.client(),
+            source,
+            &self.github,
+            helpers.as_ref(),
+            context.env().now(),
+        );
+        read.await.map_err(|it| Reason::InvalidSecret.with(it))
+    }
+
+    /// The helpers act as the controllers, so only Sources outside Teams get them.
+    pub(crate) fn credential_helpers(&self, source: &Value) -> Option<Helm> {
+        matches!(self.owner(source), Ok(Owner::Admin)).then(|| self.backend.helm())
     }
 
     fn delivered(&self, source: &ObjectKey) -> Vec<Feed> {

@@ -81,6 +81,12 @@ enum Stop {
     Blocked(Unsynced),
 }
 
+impl Stop {
+    fn refused(build: &Build, error: application::Error) -> Self {
+        Self::Failed(Reason::ApplyFailed.with(build.problems(error).to_string()))
+    }
+}
+
 impl From<Unsynced> for Stop {
     fn from(cause: Unsynced) -> Self {
         Self::Failed(cause)
