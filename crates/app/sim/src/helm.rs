@@ -63,11 +63,27 @@ pub(crate) fn resource(object: &Value) -> &'static ApiResource {
     found.expect("the simulation delivers built-in kinds only")
 }
 
+fn render_text(release: &str, version: &str, values: &Value) -> String {
+    let documents = render(release, version, values).map(|it| codec::yaml::to_string(&it));
+    let manifest = documents.map(|it| format!("---\n# Source: {CHART}/templates/all.yaml\n{it}"));
+    manifest.concat()
+}
+
 struct SimHelm;
 
 impl Model for SimHelm {
     fn execute<'a>(&'a self, invocation: Invocation<'a>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move { run(invocation).await.map_err(Error::Failed) })
+    }
+
+    fn render(&self, chart: &helm::Render<'_>) -> Result<String, String> {
+        Ok(render_text(
+            &chart.target.name,
+            fleet_api::apps::HelmOptions::view(chart.spec)
+                .version()
+                .unwrap_or_default(),
+            chart.values,
+        ))
     }
 }
 
@@ -92,10 +108,8 @@ async fn run(invocation: Invocation<'_>) -> Result<(), String> {
         labels[key] = json!(value);
     }
     let rendered = invocation.content.map(|(version, values)| {
-        let documents = render(release.name, version, values).map(|it| codec::yaml::to_string(&it));
-        let manifest = documents.map(|it| format!("---\n# Source: {CHART}/templates/all.yaml\n{it}"));
         json!({
-            "name": release.name, "namespace": release.namespace, "config": values, "manifest": manifest.concat(),
+            "name": release.name, "namespace": release.namespace, "config": values, "manifest": render_text(release.name, version, values),
             "chart": {"metadata": {"name": CHART, "version": version}},
             "labels": labels,
         })

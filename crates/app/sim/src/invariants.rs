@@ -56,7 +56,7 @@ const STALE_READ_WINDOW_MS: u64 = 90_000;
 type WriteCheck = fn(&World, &Change<'_>) -> Option<String>;
 
 /// The checks that run at each write; see the module documentation.
-pub(crate) const WRITE_CHECKS: [WriteCheck; 23] = [
+pub(crate) const WRITE_CHECKS: [WriteCheck; 24] = [
     git::is_ready_only_with_its_commit,
     going_back::keeps_the_newest_data,
     going_back::retains_data,

@@ -70,6 +70,12 @@ fn changes(it: &AppliedOverride<'_>, template: Option<&Value>) -> Cell {
             .note("it is empty, or you may not read it")
             .into();
     }
+    if it.stack.iter().any(|it| overrides::values_files::is_detached(it)) {
+        return Health::Neutral
+            .status("Not shown")
+            .note("the values files are too large; use `tombolo render`")
+            .into();
+    }
     // The message of a patch may quote its values.
     let error_cell = |title: &str, reason: &str| {
         Health::Error

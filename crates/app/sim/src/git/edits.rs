@@ -17,6 +17,7 @@ pub(super) fn pick<T>(random: &mut SplitMix, all: impl IntoIterator<Item = T>) -
 pub(super) struct Author {
     pub(super) layout: Layout,
     random: SplitMix,
+    modes: SplitMix,
     /// The last number that was used in a name or as a version.
     serial: usize,
 }
@@ -33,6 +34,7 @@ impl Author {
         let mut author = Self {
             layout,
             random,
+            modes: SplitMix::named(seed, "chart modes"),
             serial: 0,
         };
         let mut base = App {
@@ -124,7 +126,12 @@ impl Author {
             2..=4 => self.edit_source(),
             _ => self.edit_item(),
         };
-        subject.unwrap_or_else(|| self.add_item())
+        let subject = subject.unwrap_or_else(|| self.add_item());
+        if self.layout.items.values().all(|it| it.kind != Kind::Chart) || self.modes.below(5) > 0 {
+            return subject;
+        }
+        self.layout.charts_as_objects ^= true;
+        format!("{subject}; charts as objects: {}", self.layout.charts_as_objects)
     }
 
     fn edit_item(&mut self) -> Option<String> {

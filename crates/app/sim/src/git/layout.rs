@@ -94,6 +94,7 @@ pub(super) struct Layout {
     pub(super) readme: usize,
     pub(super) allows_force_push: bool,
     pub(super) retains_data: bool,
+    pub(super) charts_as_objects: bool,
 }
 
 fn chart_version(item: &Item) -> String {
@@ -133,6 +134,13 @@ impl Layout {
         });
         let repository = json!({"url": "https://git.sim/fleet.git", "interval": "10s", "allowForcePush": self.allows_force_push});
         machinery::patch::merge_patch(&mut spec, &repository);
+        if name != ROOT {
+            spec["chartMode"] = json!(if self.charts_as_objects {
+                "objects"
+            } else {
+                "release"
+            });
+        }
         let mut source = json!({"apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "metadata": {"name": name}, "spec": spec});
         if self.retains_data {
             meta::set_annotation(&mut source, fleet_api::retention::PERIOD, "7d");
@@ -186,6 +194,7 @@ impl Layout {
 
     pub(super) fn has_chart(&self, source: &str, side: &str) -> bool {
         self.apps.contains_key(source)
+            && !self.charts_as_objects
             && self
                 .manifests(source, side)
                 .iter()

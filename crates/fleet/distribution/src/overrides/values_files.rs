@@ -50,10 +50,19 @@ pub fn detach(objects: &mut [Value]) -> Detached {
         .collect()
 }
 
+/// Returns whether an Override's files are stored elsewhere.
+pub fn is_detached(object: &Value) -> bool {
+    Override::view(object)
+        .spec()
+        .values_file_contents()
+        .at(DETACHED)
+        .is_some()
+}
+
 /// Gives a resolved Override those of its detached files that a cluster reads.
 pub(crate) fn attach(policy: &Arc<Value>, detached: &Detached, cluster: &Value) -> Arc<Value> {
     let (spec, mut attached) = (Override::view(policy).spec(), Arc::clone(policy));
-    if spec.values_file_contents().at(DETACHED).is_some()
+    if is_detached(policy)
         && let Some(files) = detached.get(meta::name(policy))
     {
         let names = paths(spec)

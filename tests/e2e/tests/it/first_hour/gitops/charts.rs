@@ -6,10 +6,10 @@ use e2e::Site;
 
 use super::{Terminal, expect};
 
-const OWN: &str = "apiVersion: apps.tombolo.io/v1alpha1\nkind: Override";
+pub(super) const OWN: &str = "apiVersion: apps.tombolo.io/v1alpha1\nkind: Override";
 const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: web}\n\
                    data: {v: '{{ .Values.v }}', edit: one, lib: '{{ include \"lib\" . }}', files: '{{ .Files.Glob \"values*\" | len }}'}";
-const CLAIM: &str = "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: '{{ .Release.Name }}-data'}\n\
+pub(super) const CLAIM: &str = "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: '{{ .Release.Name }}-data'}\n\
                      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}";
 const SECRET: &str =
     "apiVersion: v1\nkind: Secret\nmetadata: {name: web}\nstringData:\n  kept: hunter2\n  dropped: a\n";
@@ -28,7 +28,7 @@ pub(super) fn helm_chart(name: &str, spec: &str) -> String {
     )
 }
 
-fn has(terminal: &mut Terminal, member: u8, object: &str, text: &str) {
+pub(super) fn has(terminal: &mut Terminal, member: u8, object: &str, text: &str) {
     terminal.until(&format!("member {member} get {object} -o yaml"), &[text]);
 }
 
