@@ -29,6 +29,7 @@ pub(crate) mod checks;
 mod edits;
 mod layout;
 mod server;
+mod signatures;
 
 use self::checks::{Round, commit_of, describe};
 use self::edits::{Author, pick};
@@ -59,6 +60,9 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<()
         Box::pin(git.round()).await?;
         rounds += 1;
     }
+    if clock::SplitMix::named(config.seed, "signatures").below(6) == 0 {
+        Box::pin(git.require_signatures()).await?;
+    }
     // Waiting is much of a run's cost.
     if config.seed.is_multiple_of(3) {
         git.run.check_quiet().await?;
@@ -71,6 +75,7 @@ impl<'a> Git<'a> {
     async fn start(config: &'a SimConfig, trace: &'a Trace) -> Result<Self, String> {
         let server = Arc::new(Server::new(config.seed));
         let sources = gitops::Sources {
+            cloud_identity: None,
             local: gitops::LocalRepositories::Only(None),
             backend: server.clone(),
             webhooks: Mutex::default(),

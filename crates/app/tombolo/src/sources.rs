@@ -29,6 +29,9 @@ pub(crate) async fn controller(
             LocalRepositories::Only(demo_repository)
         },
         backend: Arc::new(gitops::Tools { helm: helm.clone() }),
+        cloud_identity: args
+            .sops_cloud_identity
+            .then(|| gitops::Keys::cloud_identity(|name| std::env::var(name).ok())),
         webhooks: webhooks.into(),
     }))
 }

@@ -59,6 +59,8 @@ struct State {
     /// The last one, and its end.
     outage: Option<(Outage, Instant)>,
     random: SplitMix,
+    /// Only this commit has a valid signature.
+    signed: Option<String>,
     /// The commit that every build reads instead of its own, to test the invariant.
     stale: Option<Arc<Commit>>,
 }
@@ -72,6 +74,7 @@ impl Server {
             outage: None,
             random,
             stale: None,
+            signed: None,
         }))
     }
 
@@ -96,6 +99,10 @@ impl Server {
         state.commits.insert(id, Arc::clone(&commit));
         state.branches.insert(branch, Arc::clone(&commit));
         commit
+    }
+
+    pub(super) fn sign(&self, commit: &Commit) {
+        self.0.locked().signed = Some(commit.id.clone());
     }
 
     pub(super) fn begin_outage(&self, outage: Outage, duration: Duration) {
@@ -170,6 +177,16 @@ impl Backend for Server {
 
     fn has_ancestor<'a>(&'a self, _: &'a Remote<'_>, target: &'a Target, id: &'a str) -> Response<'a, bool> {
         self.respond(move |state| Ok(state.commits[&target.id].history().any(|it| it.id == id)))
+    }
+
+    fn verify<'a>(&'a self, checkout: &'a Checkout, _: &'a gitops::Signers) -> Response<'a, ()> {
+        Box::pin(async {
+            self.delay().await;
+            let is_signed = self.0.locked().signed.as_ref() == Some(&checkout.target.id);
+            is_signed
+                .then_some(())
+                .ok_or_else(|| "it is not signed".to_owned())
+        })
     }
 
     /// The log only names revisions, which no invariant reads.

@@ -159,6 +159,9 @@ pub(crate) struct SourceControllerArgs {
     /// Let Sources outside Teams read Git repositories on this machine.
     #[arg(long, env = "TOMBOLO_ALLOW_LOCAL_SOURCES")]
     pub(crate) allow_local_sources: bool,
+    /// Let Sources outside Teams decrypt SOPS files with this process's AWS, Azure or Google Cloud identity.
+    #[arg(long, env = "TOMBOLO_SOPS_CLOUD_IDENTITY")]
+    pub(crate) sops_cloud_identity: bool,
     /// Get an OCI registry's password for Sources and HelmCharts outside Teams from a Docker credential helper: a path, or
     /// NAME for docker-credential-NAME on PATH. May be repeated.
     #[arg(

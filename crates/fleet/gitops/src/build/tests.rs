@@ -26,7 +26,7 @@ async fn a_settings_file_is_read_in_any_spelling_or_reported() {
         }
         let read = async |path: &str| {
             let source = serde_json::json!({"spec": {"url": "/", "path": path, "clusterSelector": {}}});
-            render_checkout(&source, root.path(), &Helm::default(), Vec::new())
+            render_checkout(&source, root.path(), &Helm::default(), Vec::new(), None)
                 .await
                 .unwrap()
         };
@@ -175,7 +175,7 @@ async fn a_directory_is_read_whole_or_refused() {
         let commit =
             files::tests::commit([("app/a.yaml", "apiVersion: v1\nkind: ConfigMap"), (name, content)]);
         for built in [
-            render_checkout(&source, &root, &Helm::default(), Vec::new()).await,
+            render_checkout(&source, &root, &Helm::default(), Vec::new(), None).await,
             build(&commit, &Settings::of(&source), &Context::default())
                 .await
                 .map_err(|it| it.to_string())

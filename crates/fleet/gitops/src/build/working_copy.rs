@@ -18,7 +18,7 @@ use super::{Context, Settings, TIMEOUT, build_from, with_downloads};
 use crate::fetch::credentials::Credentials;
 use crate::plan::siblings::{SourceInfo, new_children};
 use crate::remotes::{Attempt, Remotes};
-use crate::tool;
+use crate::{Keys, secrets, tool};
 
 /// Reads a working copy as a Source reads a revision. `directory` is the repository's root, or the Source's path in it.
 ///
@@ -29,6 +29,7 @@ pub async fn render_checkout(
     directory: &Path,
     helm: &Helm,
     clusters: Vec<Arc<Value>>,
+    keys: Option<Keys>,
 ) -> Result<Directory, String> {
     let root = &checkout_root(source, directory)?;
     let mut ignored = String::new();
@@ -56,12 +57,39 @@ pub async fn render_checkout(
         Context {
             helm: helm.clone(),
             clusters,
-            keys: None,
+            keys,
             remotes,
         },
     );
     let built = with_downloads(&context, || build_from(repo.clone(), &settings, &context)).await;
     Ok(built.map_err(|it| it.to_string())?.directory)
+}
+
+/// Returns the keys of a Source that decrypts, or else the user's own age keys.
+///
+/// # Errors
+/// If neither can be read.
+pub async fn checkout_keys(
+    hub: &Hub,
+    source: &Value,
+    age_file: Option<PathBuf>,
+) -> Result<Option<Keys>, String> {
+    secrets::keys(&hub.client, source, None).await.or_else(|problem| {
+        let problem = if Source::view(source).spec().decryption().secret_ref().is_present() {
+            &problem
+        } else {
+            "only the controllers have this Source's keys"
+        };
+        let file = age_file.ok_or_else(|| {
+            format!("{problem}; to decrypt with an age key of your own, set SOPS_AGE_KEY_FILE")
+        })?;
+        hub.warn(&format!("{problem}; decrypting with SOPS_AGE_KEY_FILE instead"));
+        let mut keys = Keys::default();
+        let read = std::fs::read(&file).map_err(|error| error.to_string());
+        read.and_then(|it| keys.add(".agekey", &application::decode_text(&it)?))
+            .map_err(|problem| format!("{}: {problem}", file.display()))?;
+        Ok(Some(keys))
+    })
 }
 
 /// Returns the root of a checkout.
@@ -106,7 +134,15 @@ pub async fn sibling_feeds(
         .iter()
         .filter(|it| is_sibling(it) && Source::view(it).targets_hub())
     {
-        if let Ok(read) = render_checkout(parent, &root, helm, Vec::new()).await {
+        if let Ok(read) = render_checkout(
+            parent,
+            &root,
+            helm,
+            Vec::new(),
+            secrets::keys(&hub.client, parent, None).await.unwrap_or_default(),
+        )
+        .await
+        {
             let exists = |child: &Value| {
                 all.iter()
                     .any(|it| meta::namespaced_name(it) == meta::namespaced_name(child))
@@ -137,6 +173,7 @@ pub async fn sibling_feeds(
                 &root,
                 helm,
                 selected_clusters(&other, &owner, clusters.clone()),
+                secrets::keys(&hub.client, &other, None).await.unwrap_or_default(),
             )
             .await
             && let Ok(feeds) = Application::new(hub, &other).feeds(&read).await

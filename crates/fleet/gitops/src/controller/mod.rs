@@ -186,7 +186,7 @@ impl Reconciler {
         Self {
             context: context.clone(),
             local: config.local.clone(),
-            cloud_identity: None,
+            cloud_identity: config.cloud_identity.clone(),
             backend: Arc::clone(&config.backend),
             queue: context.queue("source", retries),
             source_index: Index::with_values(&sources, keys, |it| Arc::new(SourceInfo::new(it))),
