@@ -55,6 +55,7 @@ pub async fn build_newest(
             .await
             .map_err(|it| Chain(&it).to_string())?,
         remotes: Remotes::new(source, for_remotes, team.is_some(), Attempt::default()),
+        ..Context::default()
     };
 
     let backend: Arc<dyn Backend> = Arc::new(Tools { helm: helm.clone() });

@@ -53,6 +53,7 @@ pub struct Build {
     pub(crate) files: BTreeSet<PathBuf>,
     /// `None` if the build must not be cached.
     pub(crate) read_set: Option<ReadSet>,
+    pub(crate) plaintexts: sops::Plaintexts,
     repo: Files,
     locations: OnceLock<Locations>,
 }
@@ -111,6 +112,7 @@ async fn build_from(repo: Files, settings: &Settings, context: &Context) -> Resu
     Ok(Build {
         directory: directory.map_err(|it| it.locate(&Locations::new(repo, &build.files)))?,
         read_set: repo.read_set(),
+        plaintexts: reader.decryptor.map(Decryptor::finish).unwrap_or_default(),
         repo: reader.repo,
         ..build
     })

@@ -7,7 +7,7 @@ use helm::Helm;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::sops::Keys;
+use super::sops::{Keys, Plaintexts};
 use crate::remotes::Remotes;
 
 /// What decides which objects a commit yields.
@@ -73,4 +73,6 @@ pub struct Context {
     pub(crate) clusters: Vec<Arc<Value>>,
     /// Without them, ciphertext is refused.
     pub(crate) keys: Option<Keys>,
+    /// Those of the last build with these keys, so that a commit runs `sops` only for what it changes.
+    pub(crate) plaintexts: Plaintexts,
 }

@@ -59,6 +59,7 @@ pub async fn render_checkout(
             clusters,
             keys,
             remotes,
+            ..Context::default()
         },
     );
     let built = with_downloads(&context, || build_from(repo.clone(), &settings, &context)).await;

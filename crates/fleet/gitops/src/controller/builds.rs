@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::{Reconciler, key_of};
 use crate::backend::Checkout;
+use crate::build::sops::Plaintexts;
 use crate::build::{Build, Context, ReadSet, Settings};
 use crate::fetch::tree::Tree;
 use crate::plan::siblings::SourceInfo;
@@ -23,6 +24,7 @@ use crate::{Keys, secrets};
 pub(crate) struct CachedBuild {
     settings_digest: String,
     read_set: Option<ReadSet>,
+    plaintexts: Plaintexts,
     /// They may have moved, which [`BuildCache::get`] does not check.
     pub(crate) remotes: Resolved,
     pub(crate) summary: BuildSummary,
@@ -45,6 +47,14 @@ impl BuildCache {
         let cached = self.0.locked().get(source).cloned()?;
         (cached.settings_digest == settings_digest && cached.read_set.as_ref()?.is_unchanged_in(tree))
             .then_some(cached)
+    }
+
+    fn plaintexts(&self, source: &ObjectKey) -> Plaintexts {
+        self.0
+            .locked()
+            .get(source)
+            .map(|it| it.plaintexts.clone())
+            .unwrap_or_default()
     }
 
     pub(crate) fn forget(&self, source: &ObjectKey) {
@@ -97,6 +107,7 @@ impl Reconciler {
             helm: self.backend.helm(),
             clusters: self.clusters_of(source)?,
             keys: self.keys(source).await?,
+            plaintexts: self.builds.plaintexts(&ObjectKey::from_object(source)),
             remotes: self.remotes_of(source, attempt).await?,
         };
         let _permit = self.build_permits.acquire().await;
@@ -116,6 +127,7 @@ impl Reconciler {
         let cached = Arc::new(CachedBuild {
             settings_digest: settings_digest(source),
             read_set: build.read_set.take(),
+            plaintexts: std::mem::take(&mut build.plaintexts),
             summary: BuildSummary {
                 digest: directory.digest().to_string(),
                 warnings: directory.warnings.clone(),

@@ -108,7 +108,7 @@ impl Signers {
             .git_objects
             .iter()
             .try_for_each(|it| write(it.0, &it.1))?;
-        write("signers", (self.ssh.join("\n") + "\n").as_bytes())?;
+        write("signers", self.ssh.join("\n").as_bytes())?;
         write("pubring.gpg", &self.openpgp)?;
         write(
             "gpg.conf",

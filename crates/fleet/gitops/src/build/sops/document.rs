@@ -8,6 +8,7 @@ use serde_json::{Deserializer, Value, json};
 
 /// The limit on the entries of a list, and on the depth, in the metadata of a dotenv or INI file.
 const MAX_FLAT: usize = 100;
+const INI_QUOTE: &str = "\"\"\"";
 
 /// A file format of `sops`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,6 +109,9 @@ impl Document {
 
     fn ini(text: &str) -> Option<Self> {
         let (body, metadata) = text.split_once("[sops]")?;
+        // Some versions of `sops` escape line breaks, and others quote the value.
+        let parts = metadata.split(INI_QUOTE).zip(["\n", "\\n"].into_iter().cycle());
+        let metadata = String::from_iter(parts.map(|(part, line_break)| part.replace('\n', line_break)));
         Some(Self {
             format: Format::Ini,
             metadata: unflatten(metadata.lines().filter(|it| !it.is_empty()))?,
@@ -130,7 +134,10 @@ impl Document {
             Format::Yaml => format!("sops: {metadata}\n---\n{body}"),
             Format::Json | Format::Binary => format!("{{{body}\"sops\":{metadata}}}"),
             Format::Dotenv => format!("{body}\n{}", flat("sops_")),
-            Format::Ini => format!("{body}\n[sops]\n{}", flat("")),
+            Format::Ini => format!(
+                "{body}\n[sops]\n{}",
+                String::from_iter(flat("").lines().map(quote_armor))
+            ),
         }
     }
 
@@ -140,6 +147,17 @@ impl Document {
             .strip_prefix(b"{}\n---\n")
             .filter(|_| self.format == Format::Yaml)
             .unwrap_or(output)
+    }
+}
+
+/// Writes an armored key as every version of `sops` reads it. Without an underscore, none of its lines can name a service.
+fn quote_armor(line: &str) -> String {
+    match line
+        .split_once('=')
+        .filter(|it| it.1.starts_with("-----BEGIN") && !it.1.contains('_'))
+    {
+        Some((key, armor)) => format!("{key}={INI_QUOTE}{}{INI_QUOTE}\n", armor.replace("\\n", "\n")),
+        None => format!("{line}\n"),
     }
 }
 

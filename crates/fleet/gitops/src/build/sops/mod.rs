@@ -9,7 +9,7 @@ mod services;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clock::MutexExt as _;
@@ -41,14 +41,17 @@ const FLUX_DECRYPT: &str = "kustomize.toolkit.fluxcd.io/decrypt";
 pub(super) const UNMASKED: &str =
     "its decrypted values are stored and shown in plain text, because it is not a Secret";
 
+/// What a build has decrypted, by the input and output format of `sops`.
+pub(crate) type Plaintexts = BTreeMap<(Digest, Format), Arc<[u8]>>;
+
 /// Decrypts for one build.
 pub(crate) struct Decryptor<'a> {
     keys: &'a Keys,
     remotes: &'a Remotes,
     /// Closed after a timeout, so that a key service that is down does not cost one for each file.
     permits: Semaphore,
-    /// Plaintext by its input, because the directories of clusters share files.
-    cache: Mutex<BTreeMap<(Digest, Format), Vec<u8>>>,
+    earlier: &'a Plaintexts,
+    plaintexts: Mutex<Plaintexts>,
 }
 
 impl<'a> Decryptor<'a> {
@@ -58,8 +61,13 @@ impl<'a> Decryptor<'a> {
             keys: context.keys.as_ref()?,
             remotes: &context.remotes,
             permits: Semaphore::new(CONCURRENT_PROCESSES),
-            cache: Mutex::default(),
+            earlier: &context.plaintexts,
+            plaintexts: Mutex::default(),
         })
+    }
+
+    pub(super) fn finish(self) -> Plaintexts {
+        std::mem::take(&mut self.plaintexts.locked())
     }
 
     /// Decrypts objects, and leaves out those for which that fails.
@@ -144,8 +152,22 @@ impl<'a> Decryptor<'a> {
             .map_err(|_| "sops timed out on another file")?;
         let input = document.render();
         let id = (Digest::from_bytes(input.as_bytes()), output);
-        if let Some(plaintext) = self.cache.locked().get(&id) {
-            return Ok(plaintext.clone());
+        let remember = |plaintext| {
+            Ok(self
+                .plaintexts
+                .locked()
+                .entry(id.clone())
+                .or_insert(plaintext)
+                .to_vec())
+        };
+        let known = self
+            .plaintexts
+            .locked()
+            .get(&id)
+            .or(self.earlier.get(&id))
+            .cloned();
+        if let Some(plaintext) = known {
+            return remember(plaintext);
         }
         tool::require("sops")?;
         let (from, to) = (document.format.name(), output.name());
@@ -170,12 +192,7 @@ impl<'a> Decryptor<'a> {
             )
             .await
         {
-            Ok(printed) => Ok(self
-                .cache
-                .locked()
-                .entry(id)
-                .or_insert(document.plaintext(&printed).to_vec())
-                .clone()),
+            Ok(printed) => remember(document.plaintext(&printed).into()),
             Err(Error::Exit { status, stderr, .. }) if status.code() == Some(NO_DATA_KEY) => {
                 Err(self.no_key(&written, &stderr))
             }
