@@ -17,7 +17,7 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 26] = [
+const LONG_TESTS: [&str; 27] = [
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
     // Three clusters with real kubelets, through crashes and upgrades.
@@ -47,6 +47,7 @@ const LONG_TESTS: [&str; 26] = [
     // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
     "console::shared::two_teams_share_a_console_in_the_browser",
     "edge::certificates::",
+    "first_hour::gitops::chart_objects::",
     "first_hour::gitops::migration::",
     "first_hour::gitops::waiting::",
     "pools::raven_proxy::",

@@ -9,9 +9,9 @@ const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: web}\n\
                    data: {v: '{{ .Values.v }}', api: 'is-{{ .Capabilities.APIVersions.Has \"late.example.com/v1/Widget\" }}'}";
 const SECRET: &str =
     "apiVersion: v1\nkind: Secret\nmetadata: {name: web}\nstringData: {key: '{{ randAlpha 20 }}'}";
-const PASSWORD: &str = "member 1 get secret web -n shop -o jsonpath={.data.key}";
+const PASSWORD: &str = "member 1 get secret web -n store -o jsonpath={.data.key}";
 const UIDS: &str =
-    "member 1 get pvc/web-data crd/widgets.own.example.com ns/shop -n shop -o jsonpath={..uid}";
+    "member 1 get pvc/web-data crd/widgets.own.example.com ns/store -n store -o jsonpath={..uid}";
 
 fn crd(name: &str) -> String {
     format!(
@@ -24,7 +24,7 @@ fn crd(name: &str) -> String {
 fn switch(terminal: &mut Terminal, mode: &str, releases: u8) {
     terminal.run(&format!(r#"kubectl patch source web --type merge -p '{{"spec": {{"chartMode": "{mode}"}}}}' && tombolo source sync web"#));
     terminal.until(
-        "echo releases=$(member 1 get secrets -n shop -l owner=helm -o name | head -1 | wc -l)",
+        "echo releases=$(member 1 get secrets -n store -l owner=helm -o name | head -1 | wc -l)",
         &[&format!("releases={releases}")],
     );
     terminal.run("kubectl wait source web --for=condition=Ready --timeout=90s");
@@ -40,7 +40,12 @@ fn a_chart_is_delivered_as_objects() {
     };
     let terminal = &mut super::open(&site);
     terminal.run("ln -sf $TOMBOLO_REALKUBE/bin/helm4 bin/helm && git init -qb main deploy");
-    super::start_hub(terminal);
+    // The demo's members accept CRDs.
+    terminal.until(
+        "tombolo up --demo --without search,pools --allow-local-sources 2>hub.log &",
+        &["Ctrl-C stops everything"],
+    );
+    terminal.run("export KUBECONFIG=.tombolo/kubeconfig");
     let values = format!(
         "{OWN}\nmetadata: {{name: values}}\nspec: {{subscription: web, valuesFiles: ['{{{{ .cluster.labels.env }}}}/a.yaml']}}\n"
     );
@@ -65,14 +70,14 @@ fn a_chart_is_delivered_as_objects() {
         ],
     );
     terminal.run("tombolo clusters label member-1 env=prod && commit chart");
-    terminal.run("tombolo source add web --url $PWD/deploy --path web --default-namespace shop --to env");
-    has(terminal, 1, "cm web -n shop", "v: first");
+    terminal.run("tombolo source add web --url $PWD/deploy --path web --default-namespace store --to env");
+    has(terminal, 1, "cm web -n store", "v: first");
     expect(
         terminal,
         "kubectl get overrides.apps.tombolo.io values -o yaml",
         "stored with the Source",
     );
-    has(terminal, 1, "pvc web-data -n shop", "uid");
+    has(terminal, 1, "pvc web-data -n store", "uid");
     let uids = terminal.run(UIDS);
     switch(terminal, "objects", 0);
     assert_eq!(terminal.run(UIDS), uids);
@@ -83,13 +88,13 @@ fn a_chart_is_delivered_as_objects() {
     );
     write(terminal, &[("deploy/web/tombolo.yaml", &patch)]);
     terminal.run("commit patch && tombolo source sync web");
-    has(terminal, 1, "cm web -n shop", "by: patch");
-    let revision = terminal.run("kubectl get subscriptionrevisions -o name | wc -l");
+    has(terminal, 1, "cm web -n store", "by: patch");
+    let revision = terminal.run("kubectl get subscriptionrevisions -o name | grep -c /web");
 
     // One cluster joins and another gains an API, without a commit.
     terminal.run("tombolo clusters label member-2 env=test && member 1 apply -f late.yaml");
-    has(terminal, 2, "cm web -n shop", "v: test");
-    has(terminal, 1, "cm web -n shop", "api: is-true");
+    has(terminal, 2, "cm web -n store", "v: test");
+    has(terminal, 1, "cm web -n store", "api: is-true");
     assert_eq!(terminal.run(PASSWORD), password);
     // It exits with 1 for a difference, such as a new password.
     terminal.until(
@@ -102,17 +107,17 @@ fn a_chart_is_delivered_as_objects() {
         "tombolo rollout undo web --to-revision {} --yes",
         revision.trim()
     ));
-    has(terminal, 1, "cm web -n shop", "api: is-false");
+    has(terminal, 1, "cm web -n store", "api: is-false");
     terminal.run("tombolo clusters label member-3 env=dev");
     terminal.until(
         "tombolo source sync web; tombolo status",
         &["are not rendered for the cluster", "rolled back on the hub"],
     );
-    has(terminal, 2, "cm web -n shop", "v: test");
+    has(terminal, 2, "cm web -n store", "v: test");
 
     write(terminal, &[("deploy/web/tombolo.yaml", &values)]);
     terminal.run("commit unpatch && tombolo source sync web");
-    has(terminal, 3, "cm web -n shop", "v: dev");
+    has(terminal, 3, "cm web -n store", "v: dev");
     switch(terminal, "release", 1);
     assert_eq!(terminal.run(UIDS), uids);
     a_remote_chart_reaches_only_its_remote(terminal);
