@@ -49,6 +49,8 @@ pub enum Error {
     GeneratedName { kind: String, prefix: String },
     #[error("{object}: {problem}")]
     InvalidObject { object: Box<Feed>, problem: String },
+    #[error("{0}: it is defined more than once")]
+    Duplicate(Box<Feed>),
     #[error(
         "{kind} {name:?}: {paths} has no value, so the selector would ignore it; give it a value (\"\" for an empty label), or remove it"
     )]
@@ -173,6 +175,7 @@ impl Error {
             | Self::RestNotDeleted
             | Self::LeftFrozen { .. }
             | Self::InvalidObject { .. }
+            | Self::Duplicate(_)
             | Self::NullInSelector { .. }
             | Self::OutsideTeam(_)
             | Self::NoTeamCluster { .. }
@@ -199,11 +202,25 @@ impl Error {
 
     /// Returns the object that is refused, if that is known.
     pub fn object(&self) -> Option<&Feed> {
-        if let Self::InvalidObject { object, .. } | Self::ForeignOverride { object, .. } = self {
+        if let Self::InvalidObject { object, .. }
+        | Self::ForeignOverride { object, .. }
+        | Self::Duplicate(object) = self
+        {
             return Some(object);
         }
         let Self::Object(it) = self else { return None };
         Some(&it.object)
+    }
+
+    /// Returns which of a Source's several directories has the object.
+    pub fn directory(&self) -> Option<&str> {
+        if let Self::Object(it) = self
+            && let Self::Source(refusal) = &it.error
+            && let crate::source::Refusal::Directory { path, .. } = &**refusal
+        {
+            return Some(path);
+        }
+        None
     }
 
     /// Returns the single errors that this one stands for.

@@ -18,8 +18,8 @@ const CRDS: ApiResource = ApiResource::cluster(
 );
 
 /// Returns a hub with a repository, and the command that adds its Source.
-fn start(members: &str) -> (Up, String) {
-    let up = Up::start(&bench(), &["--members", members, "--allow-local-sources"]);
+fn start() -> (Up, String) {
+    let up = Up::start(&bench(), &["--members", "1", "--allow-local-sources"]);
     git(&up, "init -b main deploy");
     let add = format!(
         "source add web --to-all --url {}/deploy",
@@ -40,7 +40,7 @@ fn object(api_version: &str, kind: &str) -> Value {
 
 #[test]
 fn a_dry_run_shows_only_what_differs_from_the_clusters() {
-    let (up, add) = start("1");
+    let (up, add) = start();
     let secret = |value: &str| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"}, "type": "example.com/key", "stringData": {"k": value}});
     write_app(&up, "deploy/app.yaml", "nginx:1");
     commit(&up, &[secret("hunter2")]);
@@ -88,7 +88,7 @@ fn a_dry_run_shows_only_what_differs_from_the_clusters() {
 
 #[test]
 fn all_refusals_are_listed_with_their_lines() {
-    let (up, add) = start("0");
+    let (up, add) = start();
     let crd = json!({"apiVersion": CRDS.api_version(), "kind": CRDS.kind, "metadata": {"name": "gadgets.example.com"},
         "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": "Gadget", "plural": "gadgets"},
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
@@ -106,6 +106,7 @@ fn all_refusals_are_listed_with_their_lines() {
             .lines()
             .filter_map(|it| it.split_once("more.yaml: line ")?.1.get(..1));
         assert_eq!(String::from_iter(lines), "45678", "{line}: {text}");
+        e2e::contains(&text, &["more than once; see also more.yaml: line 3"]);
     };
     let broken = [&valid[..], &invalid].concat();
     commit(&up, &broken);
@@ -116,11 +117,29 @@ fn all_refusals_are_listed_with_their_lines() {
     expect(&up, "source sync web", 0, &["applied"]);
     commit(&up, &broken);
     refuses("source sync web");
+
+    // Both directories have the first object, and each has a variant of the second.
+    let mut typo = settings("a", "1");
+    typo["x"] = json!(1);
+    write(&up, "deploy/per/member-1/a.yaml", &[settings("B_", "1"), typo]);
+    write(
+        &up,
+        "deploy/per/other/a.yaml",
+        &[settings("B_", "1"), settings("a", "a larger object")],
+    );
+    commit(&up, &valid);
+    let line = add.replace("add web", "add per --dry-run --path per/{{.cluster.name}}");
+    expect(
+        &up,
+        &line,
+        1,
+        &["per/member-1/a.yaml: line 1", "per/member-1/a.yaml: line 2"],
+    );
 }
 
 #[test]
 fn a_missing_flag_is_added_or_refused_but_never_dropped() {
-    let (up, add) = start("0");
+    let (up, add) = start();
     commit(&up, &[settings("a", "1")]);
     expect(&up, &add, 0, &["created"]);
     expect(

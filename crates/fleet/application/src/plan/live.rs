@@ -157,20 +157,33 @@ impl Access {
             {
                 Ok(applied) => Some(applied),
                 Err(error) if error.is_forbidden() => None,
-                // The message may quote a value.
-                Err(_) if resource.kind == "Secret" => {
-                    return Err("it exists and cannot be updated in place".to_owned());
-                }
                 Err(error) => {
                     return Err(format!(
-                        "it exists and cannot be updated in place: {}",
-                        Chain(&error)
+                        "it exists, and the cluster refuses {}",
+                        refusal(&error, object)
                     ));
                 }
             },
         };
         let fields = diff(&live, &applied.unwrap_or_else(|| overlay(&live, &desired)));
         Ok(Some((live, fields)))
+    }
+}
+
+/// Says what a cluster refuses. Its message may quote a Secret, or a whole pod template.
+fn refusal(error: &k8s_client::Error, object: &Value) -> String {
+    let fields = Vec::from_iter(
+        error
+            .api()
+            .iter()
+            .flat_map(|it| &it.causes)
+            .map(|it| &*it.field)
+            .filter(|it| !it.is_empty()),
+    );
+    match &fields[..] {
+        [] if meta::kind(object) == "Secret" => "the update".to_owned(),
+        [] => format!("the update: {}", Chain(error)),
+        fields => format!("to update {} in place", fields.join(", ")),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use fleet_api::annotations::{KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use fleet_api::base_state::BaseState;
+use fleet_api::feed::Feed;
 use fleet_client::Hub;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -36,18 +37,32 @@ pub async fn render(hub: &Hub, name: &str, cluster: &str) -> Result<Rendered, Er
         |all: &[std::sync::Arc<Value>]| all.iter().map(|it| decode(it)).collect::<Result<Vec<_>, _>>();
     let mut contents = decode_all(&live.descriptions)?.concat();
     // A Team's member may not read Payloads.
-    if contents.iter().any(|it| matches!(it, Content::Digest(_))) {
+    if contents.iter().any(|it| !matches!(it, Content::Full(_))) {
         live.render(&subscription, &Edits(Vec::new()).hub_objects(hub).await?);
         live.read_payloads(&hub.client)
             .await
             .map_err(Error::hub("cannot get a Payload"))?;
     }
-    contents.iter_mut().for_each(|it| it.resolve(&live.payloads));
+    let rendered = decode_all(&live.unedited)?.concat();
+    for content in &mut contents {
+        content.resolve(&live.payloads);
+        // Only its cluster can read an encrypted Secret, so its type and metadata come from its template.
+        if let Content::Sealed(feed) = content
+            && is_secret(feed)
+            && let Some(plain) = rendered.iter().find(|it| it.feed() == *feed)
+        {
+            content.clone_from(plain);
+        }
+    }
     let blocked = live.bases.iter().find_map(|it| BaseState::of(it).blocked());
     Ok(Rendered {
         objects: contents.iter().map(printable).collect(),
         blocked: blocked.map(str::to_owned),
     })
+}
+
+fn is_secret(feed: &Feed) -> bool {
+    feed.kind == "Secret" && feed.api_version == "v1"
 }
 
 /// Returns an object as it is printed: without a Secret's values, and without the annotation that deployers drop.
@@ -65,10 +80,7 @@ fn printable(content: &Content) -> Value {
     if annotations.is_empty() {
         meta::ensure_metadata(&mut object).remove("annotations");
     }
-    if let Some(secret) = object
-        .as_object_mut()
-        .filter(|_| feed.kind == "Secret" && feed.api_version == "v1")
-    {
+    if let Some(secret) = object.as_object_mut().filter(|_| is_secret(&feed)) {
         secret.remove("stringData");
         // This is no valid object, so applying the output cannot overwrite the real one.
         secret.insert("data".to_owned(), json!("(masked)"));

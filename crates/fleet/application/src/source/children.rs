@@ -67,7 +67,7 @@ impl Application<'_> {
             meta::set_annotation(&mut desired.object, PARENT, &self.name.to_string());
             let feed = Feed::from_object(&desired.object);
             if !feeds.insert(feed.clone()) {
-                failures.record(Err(Error::invalid(&feed, "it is defined more than once")))?;
+                failures.record(Err(Error::Duplicate(feed.into())))?;
             } else if !self.is_unchanged(&desired) {
                 match self.apply_child(&desired, DryRunMode::Server).await {
                     Err(error)

@@ -25,7 +25,6 @@ use serde_json::{Value, json};
 use super::{Application, Refusal, is_setting};
 use crate::confinement::Confinement;
 use crate::desired::DesiredObject;
-use crate::error::Failures;
 use crate::write::apply_client_side;
 use crate::{DryRunMode, Error, applied};
 
@@ -107,25 +106,32 @@ impl Directory {
 struct Checked(Vec<Result<DesiredObject, String>>);
 
 impl Checked {
-    /// Returns an error for each refused object of a directory, or else its `problem`.
-    fn refusal(&self, directory: &Directory, path: &str, problem: &str) -> Error {
-        let refusal = |problem: &str| {
-            Error::from(Refusal::Directory {
-                path: variants::directory(path).to_owned(),
-                problem: problem.to_owned(),
-            })
-        };
-        let members = directory.per_cluster.iter().flat_map(|it| &it[path]);
-        let errors = Vec::from_iter(members.flat_map(|it| &it.objects).filter_map(|index| {
-            Some(Error::about(&directory.objects[*index])(refusal(
-                self.0[*index].as_ref().err()?,
-            )))
-        }));
-        if errors.is_empty() {
-            refusal(problem)
-        } else {
-            Error::Several(errors)
+    /// Returns an error for each refused object of the failed directories, or else for a directory's problem.
+    fn refusals(&self, directory: &Directory, failed: &[(&str, &str)]) -> Error {
+        let (mut errors, mut reported) = (Vec::new(), BTreeSet::new());
+        for (path, problem) in failed {
+            let refusal = |problem: &str| {
+                Error::from(Refusal::Directory {
+                    path: variants::directory(path).to_owned(),
+                    problem: problem.to_owned(),
+                })
+            };
+            let (members, mut seen) = (
+                directory.per_cluster.iter().flat_map(|it| &it[*path]),
+                BTreeSet::new(),
+            );
+            let refused = Vec::from_iter(members.flat_map(|it| &it.objects).filter_map(|index| {
+                match self.0[*index].as_ref().map(|it| Feed::from_object(&it.object)) {
+                    Ok(feed) => (!seen.insert(feed.identity_text()))
+                        .then(|| (*index, Error::Duplicate(feed.into()).to_string())),
+                    Err(problem) => Some((*index, problem.clone())),
+                }
+            }));
+            errors.extend(refused.is_empty().then(|| refusal(problem)));
+            let new = refused.iter().filter(|it| reported.insert(it.0));
+            errors.extend(new.map(|it| Error::about(&directory.objects[it.0])(refusal(&it.1))));
         }
+        Error::Several(errors)
     }
 
     /// Returns a directory's objects by identity, with their indexes.
@@ -135,7 +141,7 @@ impl Checked {
             let desired = self.0[*index].as_ref()?;
             let feed = Feed::from_object(&desired.object);
             if objects.insert(feed.identity_text(), (*index, desired)).is_some() {
-                return Err(format!("{feed}: it is defined more than once"));
+                return Err(Error::Duplicate(feed.into()).to_string());
             }
         }
         Ok(objects)
@@ -283,11 +289,12 @@ impl Application<'_> {
         Ok(Directories::from_templates(&templates).unwrap_or_default())
     }
 
-    /// Resolves every distinct object, and dry-runs those that only some directories have. The apply checks the others.
+    /// Resolves every distinct object, and dry-runs those that fewer than `limit` directories have.
     async fn check(
         &self,
         all: &BTreeMap<String, Result<Members, String>>,
         objects: Vec<Value>,
+        limit: usize,
     ) -> Result<Checked, Error> {
         let resolved = self.resolve(objects).await?;
         let admit = |desired: Result<DesiredObject, Error>| {
@@ -299,7 +306,7 @@ impl Application<'_> {
         for index in all.values().flatten().flat_map(|it| &it.objects) {
             counts[*index] += 1;
         }
-        let everywhere = all.values().flatten().count();
+
         let confinement = Confinement::read(&self.hub, Some(&self.name)).await?;
         let mut hub =
             crate::subscription::for_recipients(&self.hub, Some(&self.subscription_args(None)), &[]);
@@ -319,7 +326,7 @@ impl Application<'_> {
             .enumerate()
             .filter_map(|(index, it)| Some((index, it.as_ref().ok()?)));
         let others = others.filter(|(index, it)| {
-            counts[*index] < everywhere && !is_setting(&it.object) && confinement.provider(it).is_none()
+            counts[*index] < limit && !is_setting(&it.object) && confinement.provider(it).is_none()
         });
         let runs = Vec::from_iter(
             others.map(|(index, it)| futures::FutureExt::map(dry_run(&hub, it), move |it| (index, it))),
@@ -345,28 +352,32 @@ impl Application<'_> {
         all: &BTreeMap<String, Result<Members, String>>,
         objects: Vec<Value>,
     ) -> Result<(Vec<Value>, Directories), Error> {
-        let checked = self.check(all, objects).await?;
+        let checked = self.check(all, objects, all.values().flatten().count()).await?;
         let skipped = self.resolve(directory.skipped.clone()).await?;
         let (mut union, mut ordered, mut results) = (Union::default(), Vec::from_iter(all), BTreeMap::new());
         let is_selected = |name: &String| {
             directory.selected.contains(name) || all[name].as_ref().is_ok_and(|it| !it.clusters.is_empty())
         };
         ordered.sort_by_key(|it| !is_selected(it.0));
-        let mut failures = Failures::default();
+
         for (path, members) in ordered {
             let result = members.clone().and_then(|it| {
                 union
                     .add(variants::directory(path), checked.objects(&it)?)
                     .map(|()| it)
             });
-            if let Some(problem) = result.as_ref().err().filter(|_| is_selected(path)) {
-                failures.record(Err(checked.refusal(directory, path, problem)))?;
-            }
             results.insert(path, result);
         }
-        failures.finish()?;
-        if let Some((path, Err(problem))) = results.first_key_value().filter(|_| union.settings.is_none()) {
-            return Err(checked.refusal(directory, path, problem));
+        let fatal = results
+            .iter()
+            .filter(|it| is_selected(it.0) || union.settings.is_none());
+        let mut failed =
+            Vec::from_iter(fatal.filter_map(|(path, it)| Some((path.as_str(), it.as_ref().err()?.as_str()))));
+        if !failed.is_empty() {
+            failed.sort_by_key(|it| !directory.selected.contains(it.0));
+            // No apply follows, which would check the objects that all directories have.
+            let checked = self.check(all, self.place(directory).await?, usize::MAX).await?;
+            return Err(checked.refusals(directory, &failed));
         }
         let path = Source::view(self.source)
             .spec()

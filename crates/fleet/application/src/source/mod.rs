@@ -178,7 +178,7 @@ impl<'a> Application<'a> {
                 self.check_kind(&desired)?;
                 let feed = Feed::from_object(&desired.object);
                 if !seen.insert(feed.clone()) {
-                    return Err(Error::invalid(&feed, "it is defined more than once"));
+                    return Err(Error::Duplicate(feed.into()));
                 }
                 admitted.push(desired.object);
                 Ok(())

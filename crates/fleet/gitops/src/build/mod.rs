@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use application::source::Directory;
 use distribution::cluster_path::ClusterPath;
-use fleet_api::feed::Feed;
 use serde_json::Value;
 
 pub use self::charts::check_charts;
@@ -59,11 +58,9 @@ pub struct Build {
 }
 
 impl Build {
-    /// Returns the file and line of an object.
-    pub fn locate(&self, object: &Feed) -> Option<String> {
+    fn locations(&self) -> &Locations {
         self.locations
             .get_or_init(|| Locations::new(&self.repo, &self.files))
-            .find(object)
     }
 }
 

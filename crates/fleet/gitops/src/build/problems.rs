@@ -72,9 +72,20 @@ impl super::Build {
             .flatten()
             .into_iter()
             .filter(|it| !matches!(it, application::Error::NothingChanged));
-        let located = errors.map(|error| match error.object().and_then(|it| self.locate(it)) {
-            Some(position) => (None, format!("{position}: {}", Chain(&error))),
-            None => (None, Chain(&error).to_string()),
+        let located = errors.map(|error| {
+            let mut positions = error.object().into_iter().flat_map(|it| {
+                self.locations()
+                    .candidates(it, error.directory().unwrap_or_default())
+            });
+            let mut message = format!(
+                "{}{}",
+                positions.next().map(|it| it + ": ").unwrap_or_default(),
+                Chain(&error)
+            );
+            if matches!(error, application::Error::Duplicate(_)) {
+                message.extend(positions.next().map(|it| format!("; see also {it}")));
+            }
+            (None, message)
         });
         Problems(located.collect())
     }
@@ -131,25 +142,33 @@ impl Locations {
         }
     }
 
-    /// A kustomization may have changed the namespace, and added to the name. Of an object and its patches, the object is
-    /// taken to be the largest.
     pub(crate) fn find(&self, object: &Feed) -> Option<String> {
-        let candidates = self
-            .documents
-            .iter()
-            .filter(|it| it.object.kind == object.kind && object.name.contains(&it.object.name));
-        let found = candidates.max_by_key(|it| {
+        self.candidates(object, "").next()
+    }
+
+    /// Returns the positions of a directory's object, the most likely first. A kustomization may have changed the namespace, and
+    /// added to the name. Of an object and its patches, the object is taken to be the largest.
+    fn candidates(&self, object: &Feed, directory: &str) -> impl Iterator<Item = String> {
+        let mut found = Vec::from_iter(
+            self.documents
+                .iter()
+                .filter(|it| it.object.kind == object.kind && object.name.contains(&it.object.name)),
+        );
+        found.sort_by_key(|it| {
             (
                 it.object.name.len(),
+                it.file.starts_with(directory),
                 it.object.namespace == object.namespace,
                 it.size,
             )
-        })?;
-        Some(position(
-            &found.file,
-            &self.repo.read(&self.repo.root.join(&found.file)).ok()?,
-            found.index,
-            "",
-        ))
+        });
+        found.into_iter().rev().filter_map(|it| {
+            Some(position(
+                &it.file,
+                &self.repo.read(&self.repo.root.join(&it.file)).ok()?,
+                it.index,
+                "",
+            ))
+        })
     }
 }
