@@ -240,7 +240,21 @@ impl<'a> Decryptor<'a> {
         if recipients.services.is_empty() {
             return message;
         }
-        let text = Vec::from_iter(stderr.split_whitespace().filter(|it| !["|", "-"].contains(it))).join(" ");
+        // Each key has a section, and only a service's title has a slash.
+        let mut is_service = false;
+        let lines = stderr.lines().filter(|line| {
+            if line.ends_with(": FAILED") {
+                is_service = line.contains('/');
+                return false;
+            }
+            is_service
+        });
+        let text = Vec::from_iter(
+            lines
+                .flat_map(str::split_whitespace)
+                .filter(|it| !["|", "-"].contains(it)),
+        )
+        .join(" ");
         // These start the body of a response that is not from Vault, and general advice.
         let text = ["Raw Message", "Recovery failed"]
             .iter()
