@@ -5,6 +5,7 @@ mod charts;
 mod going_back;
 mod migration;
 mod remotes;
+mod secrets;
 mod sources;
 mod steps;
 mod transports;
