@@ -17,7 +17,8 @@ pub(super) fn pick<T>(random: &mut SplitMix, all: impl IntoIterator<Item = T>) -
 pub(super) struct Author {
     pub(super) layout: Layout,
     random: SplitMix,
-    modes: SplitMix,
+    /// Is set for the seeds that start with a chart, and switch `chartMode`.
+    modes: Option<SplitMix>,
     /// The last number that was used in a name or as a version.
     serial: usize,
 }
@@ -34,7 +35,7 @@ impl Author {
         let mut author = Self {
             layout,
             random,
-            modes: SplitMix::named(seed, "chart modes"),
+            modes: (seed.is_multiple_of(6)).then(|| SplitMix::named(seed, "chart modes")),
             serial: 0,
         };
         let mut base = App {
@@ -49,6 +50,11 @@ impl Author {
         author.add_source();
         for _ in 0..3 {
             author.add_item();
+        }
+        if author.modes.is_some()
+            && let Some(item) = author.layout.items.values_mut().next()
+        {
+            item.kind = Kind::Chart;
         }
         author
     }
@@ -127,7 +133,7 @@ impl Author {
             _ => self.edit_item(),
         };
         let subject = subject.unwrap_or_else(|| self.add_item());
-        if self.layout.items.values().all(|it| it.kind != Kind::Chart) || self.modes.below(5) > 0 {
+        if self.modes.as_mut().is_none_or(|it| it.below(3) > 0) {
             return subject;
         }
         self.layout.charts_as_objects ^= true;

@@ -155,6 +155,11 @@ fn a_ready_source_runs_its_commit_through_reverts_force_pushes_and_rollbacks() {
 }
 
 #[test]
+fn data_survives_changes_of_the_chart_mode() {
+    run_git(48, &["charts as objects: true", "charts as objects: false"]);
+}
+
+#[test]
 fn sources_with_a_directory_for_each_cluster_swap_objects() {
     run_git(7, &["PerSide", "swap item-3 of app-2"]);
 }

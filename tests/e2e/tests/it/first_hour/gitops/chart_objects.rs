@@ -110,7 +110,7 @@ fn a_chart_is_delivered_as_objects() {
     has(terminal, 1, "cm web -n store", "api: is-false");
     terminal.run("tombolo clusters label member-3 env=dev");
     terminal.until(
-        "tombolo source sync web; tombolo status",
+        "tombolo source sync web; tombolo status || true",
         &["are not rendered for the cluster", "rolled back on the hub"],
     );
     has(terminal, 2, "cm web -n store", "v: test");
