@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use application::subscription::ClusterSelector;
 use cli::GetOptions;
+use cli::sources::DryRunOutput;
 use cli::sources::Operation;
 use clock::Env;
 use fleet_client::resolve::Target;
@@ -63,10 +64,18 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
                     credential_helpers: args.credential_helper,
                     ..helm::Options::default()
                 });
+                let output = if args.build_only {
+                    DryRunOutput::Objects {
+                        show_secrets: args.show_secrets,
+                    }
+                } else {
+                    DryRunOutput::Changes
+                };
                 return Ok(cli::sources::dry_run(
                     &hub,
                     &args.target.name,
                     operation,
+                    output,
                     helm,
                     Env::system().now(),
                     out,

@@ -18,6 +18,15 @@ use machinery::meta;
 use super::report::Report;
 use crate::Error;
 
+/// What a dry run prints.
+#[derive(Debug, Clone, Copy)]
+pub enum DryRunOutput {
+    /// What would change in the clusters.
+    Changes,
+    /// What was built, which the hub has not checked.
+    Objects { show_secrets: bool },
+}
+
 /// Prints what a Source would deliver, and what that would change in each cluster. Nothing is written.
 ///
 /// # Errors
@@ -26,6 +35,7 @@ pub async fn dry_run(
     hub: &Hub,
     name: &SubscriptionName,
     operation: Operation,
+    output: DryRunOutput,
     helm: Helm,
     now: Timestamp,
     out: &mut (dyn Write + Send),
@@ -38,13 +48,25 @@ pub async fn dry_run(
     let mut built = gitops::build_newest(hub, source, &owner, &helm, now)
         .await
         .map_err(|it| failed(&it))?;
+    built.build.directory.warnings.iter().for_each(|it| hub.warn(it));
+    if let DryRunOutput::Objects { show_secrets } = output {
+        for object in built.build.directory.objects {
+            let object = if show_secrets {
+                object
+            } else {
+                application::plan::masked(object)
+            };
+            write!(out, "---\n{}", codec::yaml::to_string(&object))?;
+        }
+        return Ok(());
+    }
     writeln!(out, "built {}", sanitize(&built.description))?;
     crate::sources::print_remotes(built.remotes.iter().map(String::as_str), out)?;
     let (application, directory) = (
         Application::new(hub, source),
         std::mem::take(&mut built.build.directory),
     );
-    directory.warnings.iter().for_each(|it| hub.warn(it));
+
     let refused = |error| failed(&built.build.problems(error).to_string());
     if Source::view(source).targets_hub() {
         let applied = application.apply_to_hub(

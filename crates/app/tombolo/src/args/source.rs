@@ -109,6 +109,12 @@ pub(crate) struct AddArgs {
     /// Write nothing. Fetch and build on this machine, list all problems, and show what would change in the clusters.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// End the dry run after the build, and print its objects as YAML.
+    #[arg(long, requires = "dry_run")]
+    pub(crate) build_only: bool,
+    /// Also print the values of Secrets, decrypted.
+    #[arg(long, requires = "build_only")]
+    pub(crate) show_secrets: bool,
     /// For the dry run, a Docker credential helper on this machine, in place of the controllers'. May be repeated.
     #[arg(long, value_name = "HOST=HELPER", requires = "dry_run")]
     pub(crate) credential_helper: Vec<helm::CredentialHelper>,

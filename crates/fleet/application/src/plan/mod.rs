@@ -18,7 +18,7 @@ pub use self::dry_run::{SubscriptionPlan, read_payload};
 pub use self::error::PlanError;
 pub use self::fields::changed_fields;
 pub use self::note::Note;
-pub use self::render::{Rendered, render};
+pub use self::render::{Rendered, masked, render};
 
 use std::sync::Arc;
 

@@ -65,16 +65,20 @@ fn is_secret(feed: &Feed) -> bool {
     feed.kind == "Secret" && feed.api_version == "v1"
 }
 
-/// Returns an object as it is printed: without a Secret's values, and without the annotation that deployers drop.
 fn printable(content: &Content) -> Value {
     let feed = content.feed();
-    let mut object = match content {
+    masked(match content {
         Content::Full(object) => object.clone(),
         Content::Digest(_) | Content::Sealed(_) => json!({
             "apiVersion": feed.api_version, "kind": feed.kind, "metadata": {"namespace": feed.namespace, "name": feed.name},
             "data": "(not shown: it is of an earlier revision, and its Payload cannot be read)",
         }),
-    };
+    })
+}
+
+/// Returns an object as it is printed: without a Secret's values, and without the annotation that deployers drop.
+pub fn masked(mut object: Value) -> Value {
+    let feed = Feed::from_object(&object);
     let annotations = meta::ensure_annotations(&mut object);
     annotations.retain(|key, _| key != KUBECTL_LAST_APPLIED && key != LAST_APPLIED);
     if annotations.is_empty() {
