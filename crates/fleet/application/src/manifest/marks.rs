@@ -57,7 +57,7 @@ pub fn refuse_ciphertext(object: &Value) -> Result<(), String> {
     let is_ciphertext = |text: &str| text.contains(SOPS_CIPHERTEXT).then_some(());
     let encrypted = |path: &str| {
         Err(format!(
-            "{path}: it is encrypted with SOPS; a Source with spec.decryption (--decryption-secret) decrypts manifests, patches and secretGenerator files, but no Helm values"
+            "{path}: it is encrypted with SOPS; a Source with spec.decryption decrypts manifests, patches and secretGenerator files, but no Helm values"
         ))
     };
     if let Some((path, ())) = find_text(object, &is_ciphertext) {

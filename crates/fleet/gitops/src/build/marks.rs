@@ -254,7 +254,11 @@ pub(crate) fn translate(mut directory: Directory, has_flux: bool) -> Result<Dire
             Hook::Failure => Some(When::Failure),
             Hook::Ordinary => None,
         };
-        problems.record(refuse_ciphertext(&object).map_err(failed));
+        problems.record(
+            refuse_ciphertext(&object)
+                .map_err(|it| format!("{it}; see --decryption-secret"))
+                .map_err(failed),
+        );
         if let Some(when) = when.filter(|_| meta::annotation(&object, RUN).is_none()) {
             meta::set_annotation(&mut object, RUN, when.as_str());
             if is_install_only(&object) && meta::annotation(&object, RUN_ONCE).is_none() {
