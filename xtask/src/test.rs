@@ -17,7 +17,8 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 27] = [
+const LONG_TESTS: [&str; 28] = [
+    "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
     // Three clusters with real kubelets, through crashes and upgrades.

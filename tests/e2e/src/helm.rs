@@ -194,6 +194,13 @@ impl Registry {
         })
     }
 
+    /// Makes a private registry refuse [`PASSWORD`], and returns the new one.
+    pub fn expire_password(&self) -> &'static str {
+        let entry = format!("{USER}:$2b$04$vaWTM9HtvoTaVZFCg2c14uoc/JvN.Voy5CW3KbbeEQSInJAvtWNvm\n");
+        std::fs::write(self.ca.with_file_name("htpasswd"), entry).expect("a file can be written");
+        "renewed-word"
+    }
+
     fn start(bench: &Bench, configure: impl FnOnce(&Path, &mut serde_json::Value) -> String) -> Self {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../realkube/unpack.sh");
         let program = run(Command::new("bash")

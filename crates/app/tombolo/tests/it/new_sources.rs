@@ -105,7 +105,9 @@ fn all_refusals_are_listed_with_their_lines() {
         let lines = text
             .lines()
             .filter_map(|it| it.split_once("more.yaml: line ")?.1.get(..1));
-        assert_eq!(String::from_iter(lines), "45678", "{line}: {text}");
+        let mut lines = Vec::from_iter(lines);
+        lines.sort_unstable();
+        assert_eq!(lines.concat(), "45678", "{line}: {text}");
         e2e::contains(&text, &["more than once; see also more.yaml: line 3"]);
     };
     let broken = [&valid[..], &invalid].concat();

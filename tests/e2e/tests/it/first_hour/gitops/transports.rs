@@ -1,5 +1,7 @@
 //! Sources on real servers, with credentials, a webhook and a Team.
 
+mod registries;
+
 use e2e::Site;
 use e2e::helm::{PASSWORD, Registry, USER};
 
