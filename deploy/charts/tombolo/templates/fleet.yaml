@@ -1035,8 +1035,14 @@ spec:
         resources: ["sources"]
         scope: "*"
   validations:
-    - expression: "oldObject != null && object.spec == oldObject.spec || !has(object.spec.secretRef) || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('').resource('secrets').namespace(request.namespace).name(object.spec.secretRef.name).check('get').allowed()"
+    - expression: "oldObject != null && object.spec == oldObject.spec || !object.spec.?secretRef.hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('').resource('secrets').namespace(request.namespace).name(object.spec.secretRef.name).check('get').allowed()"
       message: "spec.secretRef needs permission to get that Secret"
+      reason: "Forbidden"
+    - expression: "oldObject != null && object.spec == oldObject.spec || !object.spec.?decryption.?secretRef.hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('').resource('secrets').namespace(request.namespace).name(object.spec.decryption.secretRef.name).check('get').allowed()"
+      message: "spec.decryption.secretRef needs permission to get that Secret"
+      reason: "Forbidden"
+    - expression: "oldObject != null && object.spec == oldObject.spec || !object.spec.?verify.?secretRef.hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('').resource('secrets').namespace(request.namespace).name(object.spec.verify.secretRef.name).check('get').allowed()"
+      message: "spec.verify.secretRef needs permission to get that Secret"
       reason: "Forbidden"
     - expression: "oldObject != null && object.spec == oldObject.spec || namespaceObject.metadata.?labels[?'apps.tombolo.io/team'].hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('shadow').resource('*').check('*').allowed()"
       message: "outside a Team's namespaces, a Source needs all permissions on templates, which the ClusterRole tombolo:fleet-admin grants"
@@ -1500,6 +1506,9 @@ spec:
             - "--v=2"
             {{- if .Values.fleet.adminNamespaces }}
             - {{ print "--admin-namespaces=" (join "," .Values.fleet.adminNamespaces) | toJson }}
+            {{- end }}
+            {{- if .Values.fleet.credentialHelpers }}
+            - {{ print "--credential-helper=" (join "," .Values.fleet.credentialHelpers) | toJson }}
             {{- end }}
             {{- if .Values.fleet.sourceWebhook }}
             - "--source-webhook-address=0.0.0.0:9292"
