@@ -457,6 +457,24 @@ mod tests {
             }
             run_shell(&free, &script, GENEROUS_LIMITS).await.unwrap();
         }
+
+        run_shell(
+            &free,
+            "printf '#!/bin/sh\ncat $1' >wrapper && chmod +x wrapper",
+            GENEROUS_LIMITS,
+        )
+        .await
+        .unwrap();
+        confined
+            .run(
+                &free.path().join("wrapper"),
+                &[other.path()],
+                b"",
+                GENEROUS_LIMITS,
+                &CancellationToken::new(),
+            )
+            .await
+            .unwrap();
     }
 
     #[tokio::test]

@@ -80,6 +80,13 @@ fn a_dry_run_shows_only_what_differs_from_the_clusters() {
         0,
         &["nginx:1 -> nginx:2", "data.k: changed", "1 added, 2 changed"],
     );
+    shown += &expect(&up, &format!("{dry_run} --build-only"), 0, &["image: nginx:2"]);
+    expect(
+        &up,
+        &format!("{dry_run} --build-only --show-secrets"),
+        0,
+        &["k: hunter3"],
+    );
     assert!(
         !shown.contains("hunter") && !shown.contains("aHVudGVy"),
         "{shown}"

@@ -28,6 +28,16 @@ pub(super) fn spawn(command: &mut Command, workspace: &Path, readable: &[PathBuf
     ];
     // kustomize starts helm. A whole directory of PATH might hold the hub's data.
     let programs = [Some(command.get_program().into()), super::find("helm".as_ref())];
+    if let Some(script) = programs.iter().flatten().find(|it| is_script(it)) {
+        static WARNED: std::sync::Once = std::sync::Once::new();
+        WARNED.call_once(|| {
+            tracing::warn!(
+                ?script,
+                "builds run without Landlock, because a program on PATH is a script"
+            )
+        });
+        return command.spawn();
+    }
     let readable = SYSTEM
         .iter()
         .map(Path::new)
@@ -52,6 +62,16 @@ pub(super) fn spawn(command: &mut Command, workspace: &Path, readable: &[PathBuf
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
+}
+
+/// What an administrator's wrapper reads and starts is not known.
+#[cfg(target_os = "linux")]
+fn is_script(program: &Path) -> bool {
+    let mut start = [0; 2];
+    std::fs::File::open(program)
+        .and_then(|mut it| io::Read::read_exact(&mut it, &mut start))
+        .is_ok()
+        && start == *b"#!"
 }
 
 #[cfg(not(target_os = "linux"))]

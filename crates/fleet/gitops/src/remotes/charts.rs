@@ -6,6 +6,7 @@ use std::sync::Arc;
 use fleet_api::chart_version::is_exact;
 use fleet_api::entry::Digest;
 use machinery::json::{entries, items, strings, text};
+use oci_client::manifest::OciImageManifest;
 use reqwest::Url;
 use serde_json::Value;
 
@@ -160,9 +161,13 @@ impl Remotes {
             }
             oci::highest_tag(version, &tags)?.clone_into(&mut tag);
         }
-        let manifest = json_of(get(format!("manifests/{tag}"))?)?;
-        let layer = items(&manifest["layers"]).find(|it| CHART_LAYERS.contains(&text(&it["mediaType"])));
-        let expected = text(&layer.ok_or("the artifact is not a chart")?["digest"]);
+        let manifest: OciImageManifest =
+            serde_json::from_value(json_of(get(format!("manifests/{tag}"))?)?).unwrap_or_default();
+        let layer = manifest
+            .layers
+            .iter()
+            .find(|it| CHART_LAYERS.contains(&&*it.media_type));
+        let expected = &*layer.ok_or("the artifact is not a chart")?.digest;
         let blob =
             Some(file_of(get(format!("blobs/{expected}"))?)?).filter(|it| it.0.to_string() == expected);
         blob.ok_or_else(|| format!("the download does not have the digest {expected}"))
