@@ -502,10 +502,10 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
         {
             let clusters = application::source::list_clusters(&hub, &source).await?;
             let age_file = std::env::var_os("SOPS_AGE_KEY_FILE").map(Into::into);
-            let keys = gitops::checkout_keys(&hub, &source, age_file)
+            let context = gitops::checkout_context(&hub, &source, &helm, clusters, age_file)
                 .await
                 .map_err(cli::Error::Failed)?;
-            let read = gitops::render_checkout(&source, directory, &helm, clusters, keys)
+            let read = gitops::render_checkout(&source, directory, &context)
                 .await
                 .map_err(cli::Error::Failed)?;
             options.siblings = gitops::sibling_feeds(&hub, &source, directory, &helm).await?;

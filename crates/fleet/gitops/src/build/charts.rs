@@ -1,5 +1,6 @@
 //! Completes a directory's HelmCharts and Overrides with the charts and values files that they name in the checkout.
 
+mod annotations;
 mod objects;
 mod releases;
 mod render;

@@ -194,10 +194,19 @@ fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String
     let foreign = foreign
         .into_iter()
         .filter_map(|it| summarize(it.1.into_iter(), it.0));
-    waves.into_iter().chain(foreign).chain(summarize(
-        variables,
-        "variables are not substituted; use an Override with `template: true`",
-    ))
+    let is_sync_hook = |it: &&Value| {
+        run::is_job(it) && When::of(it).is_none() && meta::annotation(it, ARGO_HOOK) == Some("Sync")
+    };
+    let repeat =
+        format!("this Sync hook runs again only when it changes; to run it for each revision, add {RUN}");
+    waves
+        .into_iter()
+        .chain(summarize(objects.iter().filter(is_sync_hook).map(title), &repeat))
+        .chain(foreign)
+        .chain(summarize(
+            variables,
+            "variables are not substituted; use an Override with `template: true`",
+        ))
 }
 
 fn is_flux_object(object: &Value) -> bool {
@@ -379,7 +388,11 @@ mod tests {
                 "skipped",
             ),
             ("Job", json!({ARGO_HOOK: "PreSync", RUN: "after"}), "run=after"),
-            ("Job", json!({ARGO_HOOK: "Sync"}), ""),
+            (
+                "Job",
+                json!({ARGO_HOOK: "Sync"}),
+                "Job x: this Sync hook runs again only",
+            ),
             (
                 "Role",
                 json!({HELM_HOOK: "pre-install,post-install"}),

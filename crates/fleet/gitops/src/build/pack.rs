@@ -100,6 +100,25 @@ impl Collected {
         Ok(())
     }
 
+    /// Helm would install ciphertext as it is. Other than in a Secret or ConfigMap, it may be unused, or meant for an operator.
+    fn check_ciphertext(&mut self, file: &Path, name: &str, content: &[u8]) -> Result<(), String> {
+        let text = String::from_utf8_lossy(content);
+        if application::manifest::marks::refuse_ciphertext(&json!({"file": text})).is_ok() {
+            return Ok(());
+        }
+        let problem =
+            "it is encrypted with SOPS, and a chart's files are not decrypted; deliver it beside the chart";
+        if name.contains("templates/")
+            && text
+                .lines()
+                .any(|it| ["kind: Secret", "kind: ConfigMap"].contains(&it.trim_end()))
+        {
+            return Err(format!("{}: {problem}", file.display()));
+        }
+        self.warnings.insert(problem.to_owned(), file.to_owned());
+        Ok(())
+    }
+
     /// Adds a directory's files as `helm package` would, under `prefix`.
     fn add_files(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<(), String> {
         let ignored = patterns(&self.repo, directory, ".helmignore")?;
@@ -137,6 +156,7 @@ impl Collected {
                 );
             } else if name == DEFAULT_VALUES || !chart.omitted.contains(&path) {
                 let content = self.repo.read(&path)?;
+                self.check_ciphertext(&entry, &name, &content)?;
                 self.add(format!("{prefix}{name}"), content)?;
                 self.read.extend([entry, path]);
             }

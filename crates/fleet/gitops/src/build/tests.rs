@@ -2,8 +2,6 @@
 
 use std::fs;
 
-use helm::Helm;
-
 use super::working_copy::render_checkout;
 use super::*;
 
@@ -26,7 +24,7 @@ async fn a_settings_file_is_read_in_any_spelling_or_reported() {
         }
         let read = async |path: &str| {
             let source = serde_json::json!({"spec": {"url": "/", "path": path, "clusterSelector": {}}});
-            render_checkout(&source, root.path(), &Helm::default(), Vec::new(), None)
+            render_checkout(&source, root.path(), &Context::default())
                 .await
                 .unwrap()
         };
@@ -175,7 +173,7 @@ async fn a_directory_is_read_whole_or_refused() {
         let commit =
             files::tests::commit([("app/a.yaml", "apiVersion: v1\nkind: ConfigMap"), (name, content)]);
         for built in [
-            render_checkout(&source, &root, &Helm::default(), Vec::new(), None).await,
+            render_checkout(&source, &root, &Context::default()).await,
             build(&commit, &Settings::of(&source), &Context::default())
                 .await
                 .map_err(|it| it.to_string())
@@ -194,5 +192,22 @@ async fn a_directory_is_read_whole_or_refused() {
             );
             assert!(outcome.contains(expected), "{content}: {outcome}");
         }
+    }
+}
+
+#[tokio::test]
+async fn ciphertext_in_a_chart_is_refused_or_warned_of() {
+    for (file, kind, is_refused) in [
+        ("templates/a.yaml", "Secret", true),
+        ("charts/db/templates/a.yaml", "ConfigMap", true),
+        ("templates/a.yaml", "SopsSecret", false),
+        ("files/a.yaml", "Secret", false),
+    ] {
+        let content = format!("kind: {kind}\r\ndata: {{a: 'ENC[AES256_GCM,data:YQ==]'}}");
+        let commit = files::tests::commit([("Chart.yaml", "name: web\nversion: 1.0.0"), (file, &*content)]);
+        let built = build(&commit, &Settings::default(), &Context::default()).await;
+        assert_eq!(built.is_err(), is_refused, "{file}: {kind}");
+        let message = built.map_or_else(|it| it.to_string(), |it| it.directory.warnings.concat());
+        assert!(message.contains(&format!("{file}: it is encrypted")), "{message}");
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use application::Error;
 use application::source::{Application, Directory, selected_clusters};
+use clock::Env;
 use distribution::cluster_path::ClusterPath;
 use fleet_api::feed::Feed;
 use fleet_api::sources::{Source, Spec};
@@ -16,6 +17,7 @@ use serde_json::Value;
 use super::files::Files;
 use super::{Context, Settings, TIMEOUT, build_from, with_downloads};
 use crate::fetch::credentials::Credentials;
+use crate::fetch::github::Tokens;
 use crate::plan::siblings::{SourceInfo, new_children};
 use crate::remotes::{Attempt, Remotes};
 use crate::{Keys, secrets, tool};
@@ -27,9 +29,7 @@ use crate::{Keys, secrets, tool};
 pub async fn render_checkout(
     source: &Value,
     directory: &Path,
-    helm: &Helm,
-    clusters: Vec<Arc<Value>>,
-    keys: Option<Keys>,
+    context: &Context,
 ) -> Result<Directory, String> {
     let root = &checkout_root(source, directory)?;
     let mut ignored = String::new();
@@ -49,32 +49,41 @@ pub async fn render_checkout(
         ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
     }
     let ignored = ignored.split_terminator('\0').map(|it| root.join(it)).collect();
-    let remotes = Remotes::new(source, Credentials::default(), false, Attempt::default());
-    let mut repo = Files::on_disk(root, ignored);
-    repo.remotes = remotes.clone();
-    let (settings, context) = (
-        Settings::of(source),
-        Context {
-            helm: helm.clone(),
-            clusters,
-            keys,
-            remotes,
-            ..Context::default()
-        },
-    );
-    let built = with_downloads(&context, || build_from(repo.clone(), &settings, &context)).await;
+    let (mut repo, settings) = (Files::on_disk(root, ignored), Settings::of(source));
+    repo.remotes = context.remotes.clone();
+    let built = with_downloads(context, || build_from(repo.clone(), &settings, context)).await;
     Ok(built.map_err(|it| it.to_string())?.directory)
 }
 
-/// Returns the keys of a Source that decrypts, or else the user's own age keys.
+/// Returns what the build of a Source's working copy may use. Its Secrets are read as the user.
 ///
 /// # Errors
-/// If neither can be read.
-pub async fn checkout_keys(
+/// If the Source decrypts, and neither its keys nor `age_file` can be read.
+pub async fn checkout_context(
     hub: &Hub,
     source: &Value,
+    helm: &Helm,
+    clusters: Vec<Arc<Value>>,
     age_file: Option<PathBuf>,
-) -> Result<Option<Keys>, String> {
+) -> Result<Context, String> {
+    let mut credentials = Credentials::default();
+    if !Source::view(source).spec().remotes().is_empty() {
+        match secrets::credentials(&hub.client, source, &Tokens::default(), None, Env::system().now()).await {
+            Ok(read) => credentials = read,
+            Err(problem) => hub.warn(&format!("{problem}; fetching remotes without credentials")),
+        }
+    }
+    Ok(Context {
+        helm: helm.clone(),
+        clusters,
+        keys: checkout_keys(hub, source, age_file).await?,
+        remotes: Remotes::new(source, credentials, false, Attempt::default()),
+        ..Context::default()
+    })
+}
+
+/// Returns the keys of a Source that decrypts, or else the user's own age keys.
+async fn checkout_keys(hub: &Hub, source: &Value, age_file: Option<PathBuf>) -> Result<Option<Keys>, String> {
     secrets::keys(&hub.client, source, None).await.or_else(|problem| {
         let problem = if Source::view(source).spec().decryption().secret_ref().is_present() {
             &problem
@@ -127,6 +136,9 @@ pub async fn sibling_feeds(
     let Ok(root) = checkout_root(source, directory) else {
         return Ok(Vec::new());
     };
+    let render = async |it: &Value, clusters| {
+        render_checkout(it, &root, &checkout_context(hub, it, helm, clusters, None).await?).await
+    };
     let own = SourceInfo::new(source);
     let is_sibling = |it: &Value| SourceInfo::new(it).is_sibling_of(&own, &own.applied.reference);
     let (mut all, mut found) = (application::source::of_same_team(hub, source).await?, Vec::new());
@@ -135,15 +147,7 @@ pub async fn sibling_feeds(
         .iter()
         .filter(|it| is_sibling(it) && Source::view(it).targets_hub())
     {
-        if let Ok(read) = render_checkout(
-            parent,
-            &root,
-            helm,
-            Vec::new(),
-            secrets::keys(&hub.client, parent, None).await.unwrap_or_default(),
-        )
-        .await
-        {
+        if let Ok(read) = render(parent, Vec::new()).await {
             let exists = |child: &Value| {
                 all.iter()
                     .any(|it| meta::namespaced_name(it) == meta::namespaced_name(child))
@@ -169,14 +173,7 @@ pub async fn sibling_feeds(
         if is_sibling(&other)
             && !Source::view(&other).targets_hub()
             && team(&other) == team(source)
-            && let Ok(read) = render_checkout(
-                &other,
-                &root,
-                helm,
-                selected_clusters(&other, &owner, clusters.clone()),
-                secrets::keys(&hub.client, &other, None).await.unwrap_or_default(),
-            )
-            .await
+            && let Ok(read) = render(&other, selected_clusters(&other, &owner, clusters.clone())).await
             && let Ok(feeds) = Application::new(hub, &other).feeds(&read).await
         {
             found.push((Value::clone(&other), feeds.anywhere));

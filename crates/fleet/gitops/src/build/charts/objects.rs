@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use application::manifest::marks::HELM_HOOK;
 use application::source::Directory;
 use distribution::variants::{self, Parameters, Settings, generated};
-use fleet_api::annotations::{IGNORE_FIELDS, KEEP};
+use fleet_api::annotations::KEEP;
 use fleet_api::apps::HelmChart;
 use fleet_api::data;
 use fleet_api::feed::Feed;
@@ -14,6 +14,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use machinery::meta;
 use serde_json::{Value, json};
 
+use super::annotations::{inherit, protect_generated};
 use super::render::{self, Chart, Failure, Library, Renderer};
 use crate::build::per_cluster::{Built, CONCURRENT_BUILDS, Collector, directories};
 use crate::build::{Problems, Reader, marks};
@@ -249,20 +250,15 @@ impl Variant<'_> {
             values
         ]);
         for (object, second) in all.objects.iter_mut().zip(&second) {
-            let fields = generated::mark(object, second, &inputs).join(",");
-            if !fields.is_empty()
-                && meta::kind(object) == "Secret"
-                && meta::annotation(object, IGNORE_FIELDS).is_none()
-            {
-                all.warnings.push(format!(
-"{}: {fields} is generated on the hub, where `lookup` finds nothing. It replaces what a cluster has, and changes \
-                     with the chart or its values; set it in the values, or annotate the Secret with {IGNORE_FIELDS}",
-Feed::from_object(object)));
-            }
+            let fields = generated::mark(object, second, &inputs);
+            all.warnings.extend(protect_generated(object, &fields));
             if is_kept(object) {
                 meta::set_annotation(object, KEEP, "true");
             }
         }
-        Ok(marks::translate(all, false).map_err(|it| output.locate(it))?)
+        let mut all = marks::translate(all, false).map_err(|it| output.locate(it))?;
+        inherit(chart.object, &mut all.objects)
+            .map_err(|it| Problems::of_object(chart.feed.clone(), format!("{}: {it}", chart.feed)))?;
+        Ok(all)
     }
 }

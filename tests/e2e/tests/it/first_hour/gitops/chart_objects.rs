@@ -78,10 +78,10 @@ fn a_chart_is_delivered_as_objects() {
         "stored with the Source",
     );
     has(terminal, 1, "pvc web-data -n store", "uid");
-    let uids = terminal.run(UIDS);
+    let (uids, password) = (terminal.run(UIDS), terminal.run(PASSWORD));
     switch(terminal, "objects", 0);
     assert_eq!(terminal.run(UIDS), uids);
-    let password = terminal.run(PASSWORD);
+    assert_eq!(terminal.run(PASSWORD), password);
 
     let patch = format!(
         "{values}---\n{OWN}\nmetadata: {{name: patch}}\nspec: {{subscription: web, target: {{kind: ConfigMap, name: web}}, patch: {{data: {{by: patch}}}}}}"
