@@ -143,6 +143,26 @@ impl Reconciler {
         Ok((build, cached))
     }
 
+    /// Removes a Source's build from the cache if one of its remotes has moved, or cannot be checked.
+    pub(crate) async fn forget_outdated_build(
+        &self,
+        source: &SourceInfo,
+        checkout: &Checkout,
+        attempt: &Attempt,
+    ) {
+        let key = key_of(source);
+        if let Some(cached) = self.builds.get(&key, &source.settings_digest, &checkout.tree)
+            && let Some(source) = self.sources.get_key(&key)
+            && !self
+                .remotes_of(&source, attempt)
+                .await
+                .is_ok_and(|it| it.are_unchanged(&cached.remotes))
+            && !attempt.is_pending()
+        {
+            self.builds.forget(&key);
+        }
+    }
+
     /// Is false only if the cache shows that a commit gives a Source the objects that it has applied.
     pub(crate) fn is_changed_by(&self, source: &SourceInfo, checkout: &Checkout) -> bool {
         let cached = self

@@ -76,6 +76,7 @@ impl Reconciler {
             (
                 conditions::condition(it, SYNCED),
                 Source::view(it).status().revision().id(),
+                Source::view(it).status().revision().remotes().json(),
             )
         };
         if change.old.is_some() && differs(change, progress) {

@@ -54,6 +54,8 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) signature: Option<Result<(), String>>,
     /// Whether the applied commit may have been decrypted with other keys than the Source has now.
     pub(crate) has_new_keys: bool,
+    /// Whether a sync was requested since the last successful one, which makes it read its remotes again.
+    pub(crate) is_requested: bool,
     /// [`Fact::Ancestry`].
     pub(crate) is_fast_forward: Option<bool>,
     /// [`Fact::Build`], or with [`Fact::Commit`] from the build cache.
@@ -187,7 +189,11 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
         Some(Ok(())) => {}
     }
     if !snapshot.has_new_keys
-        && on_same_ref.is_some_and(|it| it.id == target.id && it.settings_digest == settings)
+        && on_same_ref.is_some_and(|it| {
+            it.id == target.id
+                && it.settings_digest == settings
+                && (it.remotes.is_empty() || !snapshot.is_requested)
+        })
         && let Some(step) = snapshot.if_complete(Decision::Keep)
     {
         return step;
@@ -253,6 +259,7 @@ impl<'a> Snapshot<'a> {
             parents: Vec::new(),
             signature: None,
             has_new_keys: false,
+            is_requested: false,
             is_fast_forward: None,
             build: None,
             has_objects: false,

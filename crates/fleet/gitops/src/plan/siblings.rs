@@ -22,6 +22,8 @@ pub(crate) struct SourceInfo {
     reference: Option<String>,
     pub(crate) settings_digest: String,
     pub(crate) targets_hub: bool,
+    /// Whether its objects can change without a commit.
+    pub(crate) has_remotes: bool,
     is_deleting: bool,
     /// Whether `source sync` or a webhook awaits its status.
     pub(crate) has_request: bool,
@@ -63,6 +65,7 @@ impl SourceInfo {
             reference: view.spec().reference().map(str::to_owned),
             settings_digest: settings_digest(source),
             targets_hub: view.targets_hub(),
+            has_remotes: !revision.remotes().is_empty(),
             is_deleting: meta::is_deleting(source),
             has_request: meta::annotation(source, FETCH) != view.status().last_handled_fetch(),
             applied: Target::new(revision.resolved_ref(), revision.id()),
@@ -90,6 +93,11 @@ impl SourceInfo {
             && (is_same_branch || self.reference == other.reference)
             && (&self.namespace, &self.name) != (&other.namespace, &other.name)
             && !self.is_deleting
+    }
+
+    /// Returns whether this is a sibling that may have other objects, once it has read the commit and its remotes.
+    pub(crate) fn may_change(&self, other: &Self, target: &Target) -> bool {
+        self.is_behind(other, target) || self.has_remotes && self.is_sibling_of(other, &target.reference)
     }
 
     /// Returns whether this is a sibling that has yet to apply the commit that `other` is about to.

@@ -12,6 +12,7 @@ use crate::backend::Remote;
 use crate::build::Build;
 use crate::controller::key_of;
 use crate::fetch::commits;
+use crate::plan::siblings::SourceInfo;
 use crate::plan::{AppliedCommit, Content, Decision, status};
 
 impl Pass<'_> {
@@ -28,6 +29,7 @@ impl Pass<'_> {
                 return Err(cause.map_or(Stop::Busy, Stop::Blocked));
             }
             Decision::AwaitHandover(revision, cause) => {
+                self.request_remotes(&cause);
                 if let Some(revision) = revision {
                     self.apply(remote, &revision, Prune::No).await?;
                 }
@@ -43,6 +45,24 @@ impl Pass<'_> {
         revision.warnings = status::warnings(&[&revision.warnings[..], &self.state.orphan_warnings].concat());
         self.state.applied = Some(revision);
         Ok(())
+    }
+
+    /// Has the sibling that this Source waits for read its remotes, which may have moved without a commit.
+    fn request_remotes(&self, cause: &status::Unsynced) {
+        if let Some((namespace, name)) = cause.pending.as_ref().and_then(|it| it.source.split_once('/'))
+            && let Some(sibling) = self
+                .reconciler
+                .sources
+                .get(Some(namespace), name)
+                .map(|it| SourceInfo::new(&it))
+                .filter(|it| it.has_remotes)
+            && let Some(build) = &self.build
+        {
+            self.reconciler.expire_listing(
+                &key_of(&sibling),
+                &format!("{} {}", build.directory.digest(), sibling.rendered_digest),
+            );
+        }
     }
 
     fn take_build(&mut self) -> Build {

@@ -117,6 +117,7 @@ impl<'a> Pass<'a> {
             content: self.state.content.clone(),
             signature: (self.state.verified.as_ref() == Some(&target)).then_some(Ok(())),
             has_new_keys: self.state.has_new_keys,
+            is_requested: reconciler.with_signals(key, |it| it.requested) > self.state.served_request,
             dependencies: dependencies(source)
                 .filter_map(|it| reconciler.sources.get_key(&it))
                 .map(|it| Arc::new(SourceInfo::new(&it)))
@@ -347,8 +348,16 @@ impl Reconciler {
                 .and_then(|it| it.in_flight.as_ref())
                 .is_some_and(|id| *id != checkout.target.id)
         };
+        for other in &all {
+            if other.has_remotes && other.may_change(&own, &checkout.target) {
+                self.forget_outdated_build(other, checkout, attempt).await;
+            }
+        }
+        if attempt.is_pending() {
+            return Ok(siblings);
+        }
         let changed = all.iter().filter(|it| {
-            it.is_behind(&own, &checkout.target)
+            it.may_change(&own, &checkout.target)
                 && (self.is_changed_by(it, checkout) || applies_other_commit(it))
         });
         for other in Vec::from_iter(changed.filter_map(|it| self.sources.get_key(&key_of(it)))) {
@@ -369,7 +378,7 @@ impl Reconciler {
         }
         for other in candidates {
             let info = SourceInfo::new(&other);
-            if info.is_behind(&own, &checkout.target)
+            if info.may_change(&own, &checkout.target)
                 && !info.targets_hub
                 && self.team(&info.namespace) == self.team(&own.namespace)
             {

@@ -56,6 +56,8 @@ pub(crate) struct State {
     signers: Option<Signers>,
     /// Whether no sync has succeeded with these keys yet.
     has_new_keys: bool,
+    /// The request that the last successful sync has served.
+    served_request: Option<Instant>,
     /// The last commit that these signers have verified.
     verified: Option<Target>,
     /// The commit whose remotes are being downloaded, and since when.
@@ -241,7 +243,11 @@ impl<'a> Pass<'a> {
             Err(Stop::Failed(cause)) => return Err(self.back_off(snapshot.target, cause).into()),
             result => result?,
         }
-        (self.state.failure, self.state.has_new_keys) = (None, false);
+        (
+            self.state.failure,
+            self.state.has_new_keys,
+            self.state.served_request,
+        ) = (None, false, requested);
         plan::check_unmodified(self.state.applied.as_ref(), self.state.content.as_ref())
             .map_err(Stop::Blocked)
     }

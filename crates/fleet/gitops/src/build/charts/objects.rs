@@ -192,6 +192,11 @@ impl Variant<'_> {
         let mut problems = Problems::default();
         for (chart, values) in self.charts.iter().zip(&self.settings.values) {
             problems.record(check_overrides(chart));
+            all.warnings.extend(
+                chart
+                    .has_lookup
+                    .then(|| format!("{}: it uses `lookup`, which finds nothing on the hub", chart.feed)),
+            );
             match self.render(renderer, chart, values).await {
                 Ok(it) => {
                     all.objects.extend(it.objects);

@@ -26,6 +26,7 @@ struct Mentions {
     version: bool,
     apis: bool,
     other_tools: bool,
+    lookup: bool,
 }
 
 impl Mentions {
@@ -34,6 +35,7 @@ impl Mentions {
         let uses_all = text.split("Capabilities").skip(1).any(|it| !it.starts_with('.'));
         self.version |= uses_all || text.contains("KubeVersion") || text.contains("kubeVersion");
         self.apis |= uses_all || text.contains("APIVersions");
+        self.lookup |= text.contains("lookup \"");
         self.other_tools |= ["argocd", "argoproj", "fluxcd", "cattle"]
             .iter()
             .any(|it| text.contains(it));
@@ -64,6 +66,7 @@ pub(super) struct Chart<'a> {
     pub(super) feed: Feed,
     pub(super) overrides: Vec<&'a Value>,
     pub(super) may_have_marks: bool,
+    pub(super) has_lookup: bool,
     archive: Result<&'a [u8], &'a String>,
 }
 
@@ -91,6 +94,7 @@ pub(super) fn find<'a>(
             object,
             feed: feed.clone(),
             overrides,
+            has_lookup: mentions.lookup,
             may_have_marks: mentions.other_tools || found.is_err(),
             archive: found.as_ref().map(|it| &*it.0),
         });

@@ -369,7 +369,7 @@ impl Collector {
             let address = Address::parse(&base.url)?;
             if let Some(branch) = target.reference.strip_prefix(HEADS) {
                 self.stage.warnings.insert(format!(
-                    "{address}: its branch {branch} is read only at this Source's commits and at `source sync --force`; pin a tag or commit"
+                    "{address}: its branch {branch} is read only at this Source's commits and at `source sync`; pin a tag or commit"
                 ));
             }
             let root = Scope {

@@ -35,6 +35,7 @@ fn sources_read_only_their_remotes() {
     a_base_has_moved(terminal);
     a_submodule_is_fetched(terminal);
     a_chart_is_pulled(&site, terminal);
+    an_object_moves_within_a_remote(terminal);
 
     terminal.run(&format!(
         "kustomization cycle 'resources: [{GIT}/deploy.git//cycle]'"
@@ -60,7 +61,7 @@ fn sources_read_only_their_remotes() {
             bytes = b" ";
         }
     });
-    terminal.run("library two && tombolo source sync base --force");
+    terminal.run("library two && tombolo source sync base");
     has(terminal, "lib", "two");
 
     terminal.run("kill $(jobs -p '%git-server') && tombolo rollout undo subscription/base");
@@ -96,6 +97,29 @@ fn a_base_has_moved(terminal: &mut Terminal) {
     has(terminal, "lib", "one");
     terminal
         .run("kubectl get subscriptionrevisions -o jsonpath={..remotes} | grep $(git -C lib rev-parse HEAD)");
+}
+
+fn an_object_moves_within_a_remote(terminal: &mut Terminal) {
+    const UID: &str = "member 1 get configmap moving -o jsonpath={.metadata.uid}";
+    let place = |side: &str| {
+        format!(
+            "for it in left right; do mkdir -p lib/$it && printf 'generatorOptions: {{disableNameSuffixHash: true}}\\nconfigMapGenerator:\\n- name: %s\\n' $it > lib/$it/kustomization.yaml; done \
+         && echo '- {{name: moving, literals: [v={side}]}}' >> lib/{side}/kustomization.yaml && library one"
+        )
+    };
+    terminal.run(&place("left"));
+    terminal.run(&format!("for it in left right; do kustomization $it \"resources: [{GIT}/lib.git//$it]\" && add $it --remote {GIT}; done"));
+    has(terminal, "moving", "left");
+    let uid = terminal.run(UID);
+    for (from, to, commit) in [
+        ("left", "right", "setting other 1 && push Other"),
+        ("right", "left", "true"),
+    ] {
+        terminal.run(&format!("{} && {commit}", place(to)));
+        terminal.until(&format!("tombolo source sync {from}"), &["applied"]);
+        has(terminal, "moving", to);
+        assert_eq!(terminal.run(UID), uid);
+    }
 }
 
 fn a_submodule_is_fetched(terminal: &mut Terminal) {
