@@ -81,6 +81,10 @@ impl Access {
         );
         for object in std::mem::take(&mut cluster.added) {
             let feed = Feed::from_object(&object);
+            // It moves out of a release.
+            cluster
+                .objects
+                .retain(|it| it.kind != ChangeKind::Removed || !it.object.is_same(&feed));
             // Such a Job runs again.
             if feed.is_chart()
                 || fleet_api::run::is_job(&object) && meta::annotation(&object, fleet_api::run::RUN).is_some()

@@ -1,7 +1,9 @@
 //! Applies the disposal decision to a Helm release. The caller runs Helm.
 
 use fleet_api::annotations::ORIGIN;
+use fleet_api::data::is_kept_on_upgrade;
 use fleet_api::kubernetes::SECRETS;
+use fleet_api::outline::covers_workload;
 use fleet_api::retention::UNTIL;
 use helm_plan::markers;
 use helm_plan::stored::{self, StoredRevision};
@@ -96,6 +98,10 @@ impl Removal<'_> {
             }
             decided.push((object_id, live, disposal));
         }
+        // If a workload goes on as a manifest, this is an upgrade to its data.
+        let lives_on = decided.iter().any(|it| {
+            covers_workload(&it.0.to_feed()) && matches!(it.2, Disposal::HandOver(_) | Disposal::Hold(_))
+        });
         // StatefulSets go first, because they may have to wait, and the manifest must still be whole then.
         decided.sort_by_key(|it| !it.0.is("apps", "StatefulSet"));
         let (mut kept, mut withdrawn) = (Vec::new(), Vec::new());
@@ -105,7 +111,9 @@ impl Removal<'_> {
             }
             if let Disposal::Wait(blocker) = disposal {
                 return Ok(RemovalResult::Waiting(blocker));
-            } else if disposal != Disposal::Delete {
+            } else if disposal != Disposal::Delete
+                || lives_on && live.is_some_and(|it| is_kept_on_upgrade(&it.1))
+            {
                 tracing::info!(release = %id.key, object = %object_id, why = ?disposal, "object kept");
                 kept.push(object_id);
             } else if is_withdrawn(discovery, &object_id.kind) {

@@ -191,7 +191,7 @@ async fn load(reader: &Reader<'_>, inputs: &mut Inputs, input: &Path) -> Result<
     if let Some(decryptor) = &reader.decryptor {
         stage.decrypt(decryptor, &mut inputs.warnings).await?;
     }
-    stage.build().await
+    stage.build(&mut inputs.warnings).await
 }
 
 async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Problems> {

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use fleet_api::annotations::IGNORE_FIELDS;
+use fleet_api::feed::Feed;
 use helm_plan::archive;
 use machinery::json::text;
 use serde_json::Value;
@@ -14,6 +16,28 @@ use crate::build::files::Files;
 
 const MAX_ENTRIES: usize = 20_000;
 const MAX_DEPTH: usize = 32;
+/// The beginnings of their names.
+const RANDOM_FUNCTIONS: [&str; 8] = [
+    "randA",
+    "randBytes",
+    "randNumeric",
+    "uuidv4",
+    "genCA",
+    "genPrivateKey",
+    "genSelfSigned",
+    "htpasswd",
+];
+
+/// Returns a warning for each object in which two builds of the same files differ.
+pub(super) fn generated(first: &[u8], second: &[u8]) -> impl Iterator<Item = String> + use<> {
+    let [first, second] = [first, second].map(|it| crate::build::parse("", it).unwrap_or_default());
+    first.into_iter().zip(second).filter(|it| it.0 != it.1).map(|it| {
+        format!(
+            "{}: its chart generates a new value at each build; set it in the values, or use {IGNORE_FIELDS}",
+            Feed::from_object(&it.0)
+        )
+    })
+}
 
 fn read_chart(repo: &Files, directory: &Path) -> Result<archive::Files, String> {
     let (mut files, mut pending, mut entries, mut bytes) =
@@ -108,6 +132,8 @@ impl Collector {
         };
         self.stage.has_charts = true;
         for (name, content) in sanitize(files)? {
+            let text = String::from_utf8_lossy(&content);
+            self.stage.may_generate |= RANDOM_FUNCTIONS.iter().any(|it| text.contains(it));
             let staged = self.place(scope, &directory.join(name));
             self.add_file(staged, content)?;
         }

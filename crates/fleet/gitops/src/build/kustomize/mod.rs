@@ -53,6 +53,8 @@ pub(crate) struct Stage {
     /// Whether a kustomization names a file outside its directory, and all paths are known.
     is_unrestricted: bool,
     has_charts: bool,
+    /// Whether a chart mentions a function with a random result.
+    may_generate: bool,
     pub(super) bytes: usize,
     /// The files of the Source's repository that it has.
     pub(super) read: BTreeSet<PathBuf>,
@@ -74,10 +76,10 @@ impl Stage {
     }
 
     /// Returns the output of `kustomize build`.
-    pub(crate) async fn build(mut self) -> Result<Vec<u8>, Problems> {
+    pub(crate) async fn build(mut self, warnings: &mut BTreeSet<String>) -> Result<Vec<u8>, Problems> {
         let (plaintext, stage) = (std::mem::take(&mut self.plaintext), Arc::new(self));
         let has_plaintext = !plaintext.is_empty();
-        let result = Arc::clone(&stage).run(plaintext).await;
+        let result = Arc::clone(&stage).run(plaintext.clone()).await;
         if result.is_err() {
             stage.syntax_errors().finish()?;
         }
@@ -87,7 +89,14 @@ impl Stage {
                 "{}: kustomize failed, and its message may quote decrypted values; to see it, decrypt a copy and run `kustomize build`",
                 stage.name(&stage.file)).into());
         }
-        Ok(result?)
+        let output = result?;
+        if stage.may_generate {
+            warnings.extend(helm_charts::generated(
+                &output,
+                &stage.run(plaintext).await.unwrap_or_default(),
+            ));
+        }
+        Ok(output)
     }
 
     /// kustomize would report only the first, inside a message for each kustomization above it.

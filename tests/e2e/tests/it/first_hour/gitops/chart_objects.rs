@@ -9,9 +9,12 @@ const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: web}\n\
                    data: {v: '{{ .Values.v }}', api: 'is-{{ .Capabilities.APIVersions.Has \"late.example.com/v1/Widget\" }}'}";
 const SECRET: &str =
     "apiVersion: v1\nkind: Secret\nmetadata: {name: web}\nstringData: {key: '{{ randAlpha 20 }}'}";
+const WORKLOAD: &str = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: web}\nspec:\n  selector: {matchLabels: {app: web}}\n  \
+                        template: {metadata: {labels: {app: web}}, spec: {containers: [{name: web, image: web}]}}";
+const ONLY_IN_CLUSTER: &str = "{{ if lookup \"v1\" \"Namespace\" \"\" \"default\" }}\napiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: looked-up}\n\
+                               spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}\n{{ end }}";
 const PASSWORD: &str = "member 1 get secret web -n store -o jsonpath={.data.key}";
-const UIDS: &str =
-    "member 1 get pvc/web-data crd/widgets.own.example.com ns/store -n store -o jsonpath={..uid}";
+const UIDS: &str = "member 1 get pvc/web-data pvc/looked-up crd/widgets.own.example.com ns/store -n store -o jsonpath={..uid}";
 
 fn crd(name: &str) -> String {
     format!(
@@ -58,7 +61,7 @@ fn a_chart_is_delivered_as_objects() {
             ),
             (
                 "deploy/web/templates/a.yaml",
-                &[MAP, SECRET, CLAIM].join("\n---\n"),
+                &[MAP, SECRET, CLAIM, WORKLOAD, ONLY_IN_CLUSTER].join("\n---\n"),
             ),
             ("deploy/web/crds/a.yaml", &crd("own")),
             ("deploy/web/tombolo.yaml", &values),
@@ -77,7 +80,7 @@ fn a_chart_is_delivered_as_objects() {
         "kubectl get overrides.apps.tombolo.io values -o yaml",
         "stored with the Source",
     );
-    has(terminal, 1, "pvc web-data -n store", "uid");
+    has(terminal, 1, "deployment web -n store", "uid");
     let (uids, password) = (terminal.run(UIDS), terminal.run(PASSWORD));
     switch(terminal, "objects", 0);
     assert_eq!(terminal.run(UIDS), uids);

@@ -139,12 +139,16 @@ fn a_chart_is_pulled(site: &Site, terminal: &mut Terminal) {
     let registry = Registry::public(&site.bench);
     let url = &registry.url;
     terminal.run("mkdir -p web/templates && echo '{apiVersion: v2, name: web, version: 1.2.0}' > web/Chart.yaml && echo 'v: default' > web/values.yaml");
-    terminal.run("kubectl create configmap chart --from-literal='v={{ .Values.v }}' --dry-run=client -o yaml > web/templates/map.yaml");
+    terminal.run("kubectl create configmap chart --from-literal='v={{ .Values.v }}' --from-literal='key={{ randAlpha 20 }}' --dry-run=client -o yaml > web/templates/map.yaml");
     terminal.run(r#"echo '{"$ref": "http://127.0.0.1:1/schema.json"}' > web/values.schema.json"#);
     terminal.run(&format!(
         "helm package web && helm push web-1.2.0.tgz {url} --plain-http"
     ));
     terminal.run(&format!("kustomization chart 'helmCharts: [{{name: web, version: 1.x, repo: {url}, valuesInline: {{v: inline}}}}]'"));
-    terminal.run(&format!("add chart --insecure --remote {url}"));
+    expect(
+        terminal,
+        &format!("add chart --insecure --remote {url}"),
+        "generates a new value",
+    );
     has(terminal, "chart", "inline");
 }
