@@ -48,6 +48,7 @@ const LONG_TESTS: [&str; 28] = [
     // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
     "console::shared::two_teams_share_a_console_in_the_browser",
     "edge::certificates::",
+    "first_hour::gitops::chart_moves::",
     "first_hour::gitops::chart_objects::",
     "first_hour::gitops::migration::",
     "first_hour::gitops::waiting::",

@@ -189,7 +189,8 @@ pub(crate) async fn warn_of_second_release(hub: &Hub, name: &str, spec: &Value) 
         .list_all(&fleet_api::apps::SUBSCRIPTIONS, None, &options)
         .await
     {
-        let feeds = Vec::from_iter(users.items.iter().flat_map(Feed::all_from_spec));
+        let users = users.items.iter().filter(|it| machinery::meta::name(it) != name);
+        let feeds = Vec::from_iter(users.flat_map(Feed::all_from_spec));
         others.retain(|chart| feeds.iter().any(|it| it.is_same(&Feed::from_object(chart))));
     }
     if let Some(other) = others.first() {

@@ -19,7 +19,7 @@ use fleet_api::feed::Feed;
 use fleet_api::resolver::Resolver;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::teams::{Owner, Tenancy};
-use fleet_api::{change_set, labels, retention, revisions};
+use fleet_api::{change_set, labels, retention, revisions, sources};
 use futures::future::BoxFuture;
 use k8s_client::ObjectKey;
 use machinery::meta;
@@ -65,6 +65,9 @@ pub(crate) struct Entry {
     /// Its Team, if the member is not one of that Team's clusters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) excluded_by: Option<String>,
+    /// Set if a Source applies it: that Source's Team, or empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) source_team: Option<String>,
     pub(crate) base: Option<Base>,
     /// Whether its Rollout may yet take the member back to another version, or has done so. Earlier agents know only this.
     pub(crate) may_roll_back: bool,
@@ -103,6 +106,9 @@ pub(crate) enum Placement {
 pub(crate) struct Base {
     pub(crate) name: String,
     pub(crate) terminating: bool,
+    /// Whether its Descriptions cannot be updated now.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) blocked: bool,
     /// The version that a Rollout has assigned to it.
     pub(crate) version: Option<String>,
 }
@@ -113,6 +119,23 @@ impl Demand {
         let base = base_name(description)?;
         let mut all = self.subscriptions.iter();
         all.find(|it| it.base.as_ref().is_some_and(|it| it.name == base))
+    }
+
+    /// Returns the *peers* of a Description's Subscription, to which a commit can move its objects: those of the other
+    /// Sources of its Team.
+    pub(crate) fn peers(&self, description: &str) -> impl Iterator<Item = &Entry> {
+        let own = self
+            .owner(description)
+            .filter(|it| it.source_team.is_some() && it.placement != Placement::No);
+        self.subscriptions
+            .iter()
+            .filter(move |it| own.is_some_and(|own| own.source_team == it.source_team && own != *it))
+    }
+
+    /// Returns whether a commit can move objects from one Description's application to another's.
+    pub fn are_peers(&self, from: &str, to: &str) -> bool {
+        self.owner(to)
+            .is_some_and(|to| self.peers(from).any(|it| it == to))
     }
 
     /// Returns the Team that keeps a Description's Subscription out of the member. Without a Base, only the name tells
@@ -212,6 +235,10 @@ impl Snapshot {
                             || !matches!(it.scheduler_name.as_str(), "" | "default")
                     }),
                     keep: meta::annotation(object, KEEP) == Some("true"),
+                    source_team: meta::annotation(object, sources::MANAGED).map(|_| {
+                        let owner = tenancy.owner(meta::namespace(object));
+                        owner.team().map(|it| it.team.clone()).unwrap_or_default()
+                    }),
                     gone_back: retention::undone(object).map(|confirmed| GoneBack { confirmed }),
                     is_changing: !revisions::is_observed(object) || change_set::held_by(object).is_some(),
                     period: retention::period(object).map(str::to_owned),
@@ -338,6 +365,10 @@ impl Snapshot {
                 entry.base = base.map(|it| Base {
                     name: meta::name(it).to_owned(),
                     terminating: meta::is_deleting(it),
+                    blocked: BaseState::of(it)
+                        .blocked()
+                        .or(BaseState::of(it).waiting_for())
+                        .is_some(),
                     version: BaseState::of(it).version().map(str::to_owned),
                 });
                 self.add_rollout(&mut entry);

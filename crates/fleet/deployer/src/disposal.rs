@@ -154,6 +154,8 @@ pub struct Needs {
     pub(crate) purged: Vec<String>,
     /// A release of the same application that is not deployed yet, and may take objects over.
     pub(crate) installing: Option<Installing>,
+    /// Such releases of [peers](crate::demand::Demand::peers), each with its Subscription.
+    pub(crate) receivers: Vec<(Installing, String)>,
 }
 
 /// A rollback or undo that is in effect.
@@ -170,6 +172,18 @@ pub(crate) struct Installing {
     pub(crate) release: ObjectId,
     /// Whether an attempt has failed, perhaps because of what it replaces.
     pub(crate) has_failed: bool,
+}
+
+impl Installing {
+    /// Returns whether the release is assumed to take an object from another application. A broken chart must not stop
+    /// the deletions in other namespaces.
+    pub(crate) fn may_receive(&self, id: &ObjectId) -> bool {
+        !id.is("", "Namespace")
+            && id
+                .key
+                .namespace()
+                .is_none_or(|it| it == self.release.key.namespace)
+    }
 }
 
 impl Needs {

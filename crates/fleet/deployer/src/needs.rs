@@ -7,6 +7,7 @@ use distribution::render::base::base_name;
 use fleet_api::annotations::{MOVED_OBJECTS, OVERRIDES, VERSION};
 use fleet_api::apps::{Description, DescriptionPhase};
 use fleet_api::clusters::RetainedData;
+use fleet_api::data::may_hold_data;
 use fleet_api::{labels, retention, teams};
 use helm_plan::spec::Target;
 use k8s_client::ObjectKey;
@@ -134,7 +135,51 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
         is_sibling(&key) && is_live(&key, it)
     });
     needs.installing = siblings.find_map(|it| installing(it, state.ids));
+    if !state.ids.iter().any(release::is_release) {
+        needs.receivers = state
+            .demand
+            .peers(&state.owner.name)
+            .flat_map(|it| receivers(state, it))
+            .collect();
+    }
     needs
+}
+
+/// Returns the releases of a peer that may take over removed data, because their newest content is not deployed.
+fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<(Installing, String)> {
+    let base = peer.base.as_ref();
+    let is_behind = peer.is_changing
+        || peer.may_roll_back
+        || peer.gone_back.is_some()
+        || base.is_some_and(|it| it.blocked);
+    let reported = state
+        .descriptions
+        .iter()
+        .filter(|it| base.is_some_and(|base| base_name(meta::name(it)) == Some(&base.name)))
+        .map(|it| Description::view(it))
+        .find(|it| it.is_helm() && it.is_observed());
+    let is_deployed = |id: &ObjectId| {
+        reported.is_some_and(|view| {
+            let mut charts = view.spec().charts().iter().map(|it| it.feed());
+            charts.any(|it| id.is_from_feed(&it) && (view.is_success() || view.status_of(&it).is_some()))
+        })
+    };
+    let is_placed = peer.placement != Placement::Possible || peer.is_changing;
+    let has_failed = peer.gone_back.is_some()
+        || reported.is_some_and(|it| it.status().phase() == DescriptionPhase::Failure);
+    peer.objects
+        .iter()
+        .filter_map(ObjectId::from_json)
+        .filter(|it| is_placed && release::is_release(it) && (is_behind || !is_deployed(it)))
+        .map(|release| Installing { release, has_failed })
+        .filter(|it| {
+            state
+                .ids
+                .iter()
+                .any(|id| it.may_receive(id) && may_hold_data(&id.to_feed()))
+        })
+        .map(|it| (it, format!("{}/{}", peer.namespace, peer.name)))
+        .collect()
 }
 
 /// Returns what the application of the removed objects, and their cluster, say about them.

@@ -36,12 +36,12 @@ pub(crate) async fn take(
     if let Some(stored) = release_with(member, live).await?
         && let Some(owner) = plan::owner(&stored.secret).filter(|it| it.namespace == desired.owner.namespace)
     {
-        if !is_same_application(&owner.name, &desired.owner.name) {
-            return Ok((exists(&owner) && !step::matches_content(desired, live)).then_some(owner));
-        }
         let origin = meta::label(&stored.secret, ORIGIN).unwrap_or(markers::ADOPTED);
         let patch = ownership::origin_patch(live, origin);
         machinery::patch::merge_patch(live, &patch);
+        if !is_same_application(&owner.name, &desired.owner.name) {
+            return Ok((exists(&owner) && !step::matches_content(desired, live)).then_some(owner));
+        }
     }
     if meta::annotation(live, ORIGIN).is_some() {
         fields::helm::inherit(live);
@@ -49,8 +49,8 @@ pub(crate) async fn take(
     Ok(None)
 }
 
-/// Returns the newest revision of the release that a live object names, if that has the object.
-async fn release_with(member: &Client, live: &Value) -> Result<Option<StoredRevision>, k8s_client::Error> {
+/// Returns the newest revision of the release that a live object names.
+async fn named_release(member: &Client, live: &Value) -> Result<Option<StoredRevision>, k8s_client::Error> {
     let Some(target) = ownership::release_of(live) else {
         return Ok(None);
     };
@@ -60,6 +60,34 @@ async fn release_with(member: &Client, live: &Value) -> Result<Option<StoredRevi
         listed => listed?.items,
     };
     markers::inherit(&mut secrets);
+    Ok(StoredRevision::newest(secrets).ok().flatten())
+}
+
+/// Returns whether a live object comes from a release that has run an install hook. If that release was uninstalled
+/// for the move, its hooks are unknown, and all count.
+pub(crate) async fn has_run_hook(
+    member: &Client,
+    live: &Value,
+    hook: &ObjectId,
+) -> Result<bool, k8s_client::Error> {
+    Ok(match named_release(member, live).await? {
+        Some(stored) => {
+            (stored.revision > 1 || stored.info.status != "failed" && !stored.is_pending())
+                && stored
+                    .hooks()
+                    .iter()
+                    .any(|it| ObjectId::from_object(it).is_same_object(hook))
+        }
+        None => {
+            ownership::release_of(live).is_some()
+                && meta::annotation(live, ORIGIN) == Some(markers::CREATED)
+                && fleet_api::retention::deadline(live).is_none()
+        }
+    })
+}
+
+/// Like [`named_release`], if that has the object.
+async fn release_with(member: &Client, live: &Value) -> Result<Option<StoredRevision>, k8s_client::Error> {
     let id = ObjectId::from_object(live);
     let is_same = |it: &Value| {
         (meta::kind(it), meta::name(it)) == (meta::kind(live), meta::name(live))
@@ -68,7 +96,7 @@ async fn release_with(member: &Client, live: &Value) -> Result<Option<StoredRevi
                 .namespace()
                 .is_none_or(|namespace| meta::namespace(it) == namespace)
     };
-    let stored = StoredRevision::newest(secrets).ok().flatten();
+    let stored = named_release(member, live).await?;
     Ok(stored.filter(|it| it.objects().iter().any(is_same)))
 }
 
@@ -170,14 +198,18 @@ impl Deployer {
         listed.collect()
     }
 
-    /// Returns the manifests of a Description's application, including those that have not reached the member.
+    /// Returns the manifests of a Description's application and its peers, including those that have not reached the member.
     ///
     /// # Errors
     /// A message if the hub cannot be queried.
     pub fn manifests_of<'a>(&'a self, description: &'a str) -> BoxFuture<'a, Result<Vec<ObjectId>, String>> {
         Box::pin(async move {
             let demand = self.demand().await?;
-            let fed = demand.owner(description).into_iter().flat_map(|it| &it.objects);
+            let fed = demand
+                .owner(description)
+                .into_iter()
+                .chain(demand.peers(description))
+                .flat_map(|it| &it.objects);
             let listed = self.listed_objects().into_iter();
             let listed = listed.filter(|(_, owner)| is_same_application(owner, description));
             Ok(fed

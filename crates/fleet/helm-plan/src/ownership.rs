@@ -35,10 +35,15 @@ pub fn is_hook(live: &Value) -> bool {
     meta::annotation(live, "helm.sh/hook").is_some()
 }
 
-/// Returns whether a hook is a claim that its chart wants deleted as soon as the hooks have run.
-pub fn is_scratch_claim(live: &Value) -> bool {
+/// Returns whether a chart wants a hook deleted as soon as the hooks have run.
+pub fn is_scratch(live: &Value) -> bool {
     let policy = meta::annotation(live, "helm.sh/hook-delete-policy").unwrap_or_default();
-    meta::kind(live) == "PersistentVolumeClaim" && policy.contains("hook-succeeded") && !is_protected(live)
+    policy.contains("hook-succeeded") && !is_protected(live)
+}
+
+/// Returns whether such a hook is a claim.
+pub fn is_scratch_claim(live: &Value) -> bool {
+    meta::kind(live) == "PersistentVolumeClaim" && is_scratch(live)
 }
 
 /// Returns whether an object existed before, or has a mark against deletion of Tombolo, Flux or Argo CD.

@@ -164,6 +164,7 @@ fn is_retained(layout: &Layout, key: &Key, object: &Value) -> bool {
 
 /// Returns whether a Source may be Ready while it still owns an object that its commit lacks: the object is terminating,
 /// is retained, or waits for another Source that has had it in this round. A Rollout deletes data only after it is complete.
+/// What is removed with a claim waits for the charts of other Sources.
 fn may_stay(
     round: &Round,
     layout: &Layout,
@@ -172,11 +173,21 @@ fn may_stay(
     object: &Value,
 ) -> bool {
     let is_data = key.resource.as_str() == CLAIMS || meta::label(object, "owner") == Some("helm");
+    let (owners, sides) = (round.owners(cluster), &round.sides[cluster]);
+    let is_dropped = |key| owners.iter().any(|it| it.get(key) != Some(&source));
+    let drops_claim = owners
+        .iter()
+        .flatten()
+        .any(|(key, owner)| *owner == source && key.resource.as_str() == CLAIMS && is_dropped(key));
+    let has_other_chart = round.commits.iter().any(|commit| {
+        let mut others = commit.layout.apps.keys().filter(|it| **it != source);
+        others.any(|other| sides.iter().any(|side| commit.layout.has_chart(other, side)))
+    });
     meta::is_deleting(object)
+        || drops_claim && has_other_chart
         || is_retained(layout, key, object)
         || is_data && layout.apps[source].has_rollout
-        || round
-            .owners(cluster)
+        || owners
             .iter()
             .any(|it| it.get(key).is_some_and(|other| *other != source))
 }

@@ -174,6 +174,7 @@ impl Deployer {
         // Clusternet's agent reports nothing about a release that could end the wait.
         if self.mode() != Some(Mode::Deploy) {
             needs.installing = None;
+            needs.receivers.clear();
         }
         if !needs.undecided.is_empty() {
             let mut since = self.waiting_since.locked();

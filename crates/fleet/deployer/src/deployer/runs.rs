@@ -14,7 +14,7 @@ use super::Deployer;
 use crate::desired::Desired;
 use crate::outcome::{self, Problem};
 use crate::plan::{self, ObjectId};
-use crate::{finished, run};
+use crate::{finished, release_moves, run};
 
 fn skipped_status(description: &Value) -> Value {
     json!({RUN: SKIPPED, RUN_ID: meta::annotation(description, RUN_ID)})
@@ -38,6 +38,9 @@ impl Deployer {
                 // Skipping it counts as its run, so one that is known not to have completed also runs in a rollback.
                 let unknown = status.filter(|_| outcome::last_seen(description, &job.id).is_none());
                 status = self.completed_run(job, description).await?.or(unknown);
+                if status.is_none() && self.has_run_in_release(job, description, all).await? {
+                    status = Some(skipped_status(description));
+                }
             }
             skipped.extend(status.map(|it| (job.id.clone(), it)));
         }
@@ -68,6 +71,42 @@ impl Deployer {
                 .filter(|it| it[APPLIED_HASH] == reported[APPLIED_HASH]),
         };
         Ok(status.filter(jobs::has_run))
+    }
+
+    /// Returns whether a new Job is an install hook of a release whose objects arrive with it. Helm may have deleted the Job.
+    async fn has_run_in_release(
+        &self,
+        job: &Desired,
+        description: &Value,
+        all: &[&Desired],
+    ) -> Result<bool, Problem> {
+        let is_new = |it: &Desired| outcome::last_seen(description, &it.id).is_none();
+        if !helm_plan::ownership::is_hook(&job.object) || !is_new(job) || self.has_started(job, description) {
+            return Ok(false);
+        }
+        let member = self.applier.client(description);
+        for desired in all {
+            let id = &desired.id;
+            if !is_new(desired) || id.key.namespace != job.id.key.namespace {
+                continue;
+            }
+            let Some(resource) = fleet_api::kubernetes::ALL
+                .iter()
+                .find(|it| id.is(&it.group, &it.kind))
+            else {
+                continue;
+            };
+            let failed = |error| Problem::from_error(id, "get", resource, &error);
+            let live = member.get_opt(resource, id.key.namespace(), &id.key.name).await;
+            if let Some(live) = live.map_err(failed)?
+                && release_moves::has_run_hook(&member, &live, &job.id)
+                    .await
+                    .map_err(failed)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether an [unverified](is_unverified) rollback must run its Jobs, because the member shows that one of its

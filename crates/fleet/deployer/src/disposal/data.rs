@@ -50,6 +50,7 @@ pub(crate) fn depends_on_data(live: &Value, needs: &Needs) -> bool {
         || needs.rollback.is_some()
         || needs.gone_back.is_some()
         || needs.installing.is_some()
+        || !needs.receivers.is_empty()
         || needs.newest.iter().any(|it| it.is_same_object(&id))
         || period(live, needs).is_some() && !release::is_release(&id)
 }
@@ -103,6 +104,11 @@ pub(crate) fn decide(live: &Value, data: &Data, holder: &Holder, needs: &Needs, 
             "{} to be deployed, which may take it over",
             installing.release
         ));
+    }
+    // Waiting would keep this application from being ready, on which the other may depend.
+    let mut receivers = needs.receivers.iter().filter(|it| is_data || !it.0.has_failed);
+    if let Some((_, subscription)) = receivers.find(|it| it.0.may_receive(&id)) {
+        return Disposal::Hold(subscription.clone());
     }
     let own = period(live, needs)
         .and_then(retention::duration)

@@ -46,6 +46,7 @@ struct Hub {
     cluster: Value,
     subscriptions: Vec<Value>,
     base: Value,
+    other_base: Value,
     descriptions: Vec<Value>,
     releases: Vec<Value>,
     rollouts: Vec<Value>,
@@ -59,6 +60,7 @@ impl Hub {
             cluster: json!({"metadata": {"namespace": "ns", "name": "c", "labels": {"env": "b"}}}),
             subscriptions: subscriptions.to_vec(),
             base: merged(base, &deleting()),
+            other_base: Value::Null,
             descriptions: vec![merged(
                 json!({"metadata": {"namespace": "ns", "name": OWNER}}),
                 &deleting(),
@@ -74,7 +76,7 @@ impl Hub {
             json!({"metadata": {"namespace": "default", "name": "db"}, "spec": {"targetNamespace": "shop"}});
         let demand = Snapshot::new(&self.subscriptions, &[chart], self.tenancy.clone())
             .with_rollouts(self.rollouts.clone())
-            .demand(&self.cluster, std::slice::from_ref(&self.base));
+            .demand(&self.cluster, &[self.base.clone(), self.other_base.clone()]);
         serde_json::from_value(json!(demand)).unwrap()
     }
 
@@ -468,4 +470,45 @@ fn a_subscription_yields_only_the_objects_that_it_has_dropped() {
             "{changes}"
         );
     }
+}
+
+#[test]
+fn data_is_held_until_the_charts_of_other_sources_are_deployed() {
+    let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "namespace": "default", "name": "db"});
+    let source = |name, feeds: &[Value]| {
+        let metadata = json!({"annotations": {fleet_api::sources::MANAGED: "true"}});
+        subscription(
+            name,
+            "b",
+            &json!({"metadata": metadata, "spec": {"feeds": feeds}}),
+        )
+    };
+    let mut hub = Hub::new(&[source("a", &[]), source("b", &[chart])]);
+    assert_eq!(hub.decide(&pvc()), "hold");
+    assert_eq!(
+        hub.decide(&created("PersistentVolumeClaim", "other", "data")),
+        "delete"
+    );
+    assert_eq!(hub.decide(&created("ConfigMap", "shop", "data")), "delete");
+    hub.other_base = json!({"metadata": {"name": "b-xxxxx", "labels": {labels::SUBSCRIPTION_UID: "b"}}});
+    hub.descriptions.push(
+        json!({"metadata": {"namespace": "ns", "name": "b-xxxxx-helm", "generation": 2},
+        "spec": {"deployer": "Helm", "charts": [{"name": "db"}]}}),
+    );
+    for (generation, phase, expected) in [
+        (1, "Success", "hold"),
+        (2, "Failure", "hold"),
+        (2, "Success", "delete"),
+    ] {
+        hub.descriptions[1]["status"] = json!({"observedGeneration": generation, "phase": phase});
+        assert_eq!(hub.decide(&pvc()), expected, "{generation} {phase}");
+    }
+    meta::set_annotation(
+        &mut hub.other_base,
+        fleet_api::annotations::WAITING_FOR,
+        "a dependency",
+    );
+    assert_eq!(hub.decide(&pvc()), "hold");
+    meta::ensure_annotations(&mut hub.subscriptions[1]).clear();
+    assert_eq!(hub.decide(&pvc()), "delete");
 }

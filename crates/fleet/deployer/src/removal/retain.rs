@@ -134,7 +134,12 @@ impl Removal<'_> {
             let is_final = stored.info.status == "deployed" || retention::deadline(live).is_none();
             if is_final
                 && stored.info.status != "uninstalling"
-                && stored.objects().iter().map(ObjectId::from_object).any(is_same)
+                && stored
+                    .objects()
+                    .iter()
+                    .chain(&stored.hooks())
+                    .map(ObjectId::from_object)
+                    .any(is_same)
             {
                 Holder::Present(release.clone())
             } else if stored.info.status == "deployed" {

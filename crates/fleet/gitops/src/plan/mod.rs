@@ -321,14 +321,18 @@ impl<'a> Snapshot<'a> {
         let Some(siblings) = &self.siblings else {
             return Step::Gather(Fact::Siblings);
         };
-        let Some(cause) = siblings::pending_handover(siblings, &dropped, &self.target) else {
+        let Some(cause) = siblings::pending_handover(siblings, &dropped, &feeds.anywhere, &self.target)
+        else {
             return Decision::Apply(revision).into();
         };
         // Others may be waiting for this Source in turn, as in a swap.
         let is_awaited = self.has_dependents
-            || siblings
-                .iter()
-                .any(|it| gained.iter().any(|feed| it.delivers(feed)));
+            || siblings.iter().any(|it| {
+                feeds
+                    .anywhere
+                    .iter()
+                    .any(|feed| it.may_await(feed, gained.contains(&feed)))
+            });
         Decision::AwaitHandover(is_awaited.then_some(revision), cause).into()
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use application::applied::contains_feed;
+use fleet_api::data::may_hold_data;
 use fleet_api::feed::Feed;
 use fleet_api::sources::{FETCH, MODIFIED, Pending, SOURCES, SYNCED, Source};
 use machinery::{conditions, meta};
@@ -86,6 +87,11 @@ impl SourceInfo {
         format!("{}/{}", self.namespace, self.name)
     }
 
+    /// Returns whether it waits for a handover in a commit. It has then applied all that a sibling may wait for.
+    pub(crate) fn awaits_handover(&self, target: &Target) -> bool {
+        matches!(&self.progress, Progress::AwaitsHandover(id) if *id == target.id)
+    }
+
     /// Returns whether this follows the same commits as `other`, whose ref resolves to `reference`.
     pub(crate) fn is_sibling_of(&self, other: &Self, reference: &str) -> bool {
         let is_same_branch = reference.starts_with(HEADS) && self.applied.reference == reference;
@@ -144,27 +150,54 @@ pub(crate) struct Sibling {
     pub(crate) built: Option<Arc<[Feed]>>,
     /// Whether it may be about to drop what it delivers, such as for a commit that this one reverts.
     pub(crate) applies_other_commit: bool,
+    /// See [`SourceInfo::awaits_handover`].
+    pub(crate) awaits_handover: bool,
+}
+
+/// Returns whether data may move between two feeds because one is a chart, whose objects are unknown here.
+fn may_share_data(a: &Feed, b: &Feed) -> bool {
+    a.is_chart() != b.is_chart() && may_hold_data(a) && may_hold_data(b)
 }
 
 impl Sibling {
-    pub(super) fn delivers(&self, feed: &Feed) -> bool {
+    fn delivers(&self, feed: &Feed) -> bool {
         contains_feed(&self.delivered, feed)
     }
 
+    /// Returns whether it may be waiting for another Source to apply a feed.
+    pub(super) fn may_await(&self, feed: &Feed, is_new: bool) -> bool {
+        let mut related = self.delivered.iter().filter(|it| may_share_data(it, feed));
+        if is_new {
+            self.delivers(feed) || related.next().is_some()
+        } else {
+            feed.is_chart() && related.any(|it| !contains_feed(self.built.as_deref().unwrap_or_default(), it))
+        }
+    }
+
     /// One that cannot be built is assumed to take over whatever holds data.
-    fn may_take_over(&self, feed: &Feed) -> bool {
+    fn may_take_over(&self, feed: &Feed, remaining: &[Feed]) -> bool {
+        let is_new = |it| self.applies_other_commit || !self.delivers(it);
+        // What only some directories have counts as dropped in every commit, which must not wait for every chart.
+        let may_gain = |it: &Feed| it.is_chart() && !self.awaits_handover && !contains_feed(remaining, feed);
+        let mut built = self.built.as_deref().unwrap_or_default().iter();
         let may_have = match &self.built {
             Some(built) => contains_feed(built, feed),
             None => fleet_api::data::needs_confirmation(feed),
         };
-        may_have && (self.applies_other_commit || !self.delivers(feed))
+        may_have && is_new(feed) || built.any(|it| may_share_data(feed, it) && (is_new(it) || may_gain(it)))
     }
 }
 
-/// Returns why a Source must wait, if a sibling has yet to take over an object that it drops.
-pub(super) fn pending_handover(siblings: &[Sibling], dropped: &[&Feed], target: &Target) -> Option<Unsynced> {
+/// Returns why a Source must wait, if a sibling has yet to take over an object that it drops. `remaining` is what
+/// any of its directories still has.
+pub(super) fn pending_handover(
+    siblings: &[Sibling],
+    dropped: &[&Feed],
+    remaining: &[Feed],
+    target: &Target,
+) -> Option<Unsynced> {
     siblings.iter().find_map(|sibling| {
-        let (feed, source) = (*dropped.iter().find(|it| sibling.may_take_over(it))?, sibling.name.clone());
+        let (feed, source) = (*dropped.iter().find(|it| sibling.may_take_over(it, remaining))?, sibling.name.clone());
         let message = format!(
             "{feed} may have moved to Source {source}, which must apply this revision first; `source sync --force` deletes it without waiting"
         );

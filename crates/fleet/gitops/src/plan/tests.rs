@@ -21,18 +21,20 @@ fn applied() -> AppliedCommit {
     }
 }
 
-/// One for each letter. Upper case holds data.
+/// One for each letter. Upper case holds data, and a digit is a chart.
 fn feeds(names: &str) -> Vec<Feed> {
     let kind = |name: char| {
-        if name.is_uppercase() {
-            "PersistentVolumeClaim"
+        if name.is_numeric() {
+            ("apps.clusternet.io/v1alpha1", "HelmChart")
+        } else if name.is_uppercase() {
+            ("v1", "PersistentVolumeClaim")
         } else {
-            "ConfigMap"
+            ("v1", "ConfigMap")
         }
     };
     names
         .chars()
-        .map(|it| Feed::from_value(&json!({"apiVersion": "v1", "kind": kind(it), "name": it})))
+        .map(|it| Feed::from_value(&json!({"apiVersion": kind(it).0, "kind": kind(it).1, "name": it})))
         .collect()
 }
 
@@ -91,6 +93,7 @@ fn trace(world: &Value) -> String {
                 let sibling = world.get("sibling").map(|it| Sibling {
                     name: "shop/other".into(),
                     applies_other_commit: it[2] == "in flight",
+                    awaits_handover: it[2] == "waiting",
                     delivered: feeds(it[0].as_str().unwrap()),
                     built: it[1].as_str().map(|it| feeds(it).into()),
                 });
@@ -222,6 +225,27 @@ fn waits_for_the_sibling_that_takes_over_an_object() {
     }
 }
 
+#[test]
+fn data_waits_to_move_into_or_out_of_a_chart() {
+    for (delivered, objects, sibling, expected) in [
+        ("aB", "a", json!(["x", "x1"]), " WaitingForHandover"),
+        ("aB", "a", json!(["1", "1"]), " WaitingForHandover"),
+        ("aB", "aB", json!(["1", "1"]), " Apply"),
+        ("ab", "a", json!(["x", "x1"]), " Apply"),
+        ("a1", "a", json!(["x", "xB"]), " WaitingForHandover"),
+        ("a1", "a", json!(["B", "xB"]), " Apply"),
+        // Swaps.
+        ("a1", "aC", json!(["2", "B"]), " AwaitHandover"),
+        ("aB1", "a1", json!(["C2", "2"]), " AwaitHandover"),
+        ("aB1", "a1", json!(["C2", "2", "waiting"]), " Apply"),
+    ] {
+        let everywhere = objects.replace('B', "");
+        let world =
+            json!({"delivered": delivered, "objects": objects, "everywhere": everywhere, "sibling": sibling});
+        assert!(trace(&world).ends_with(expected), "{world}: {}", trace(&world));
+    }
+}
+
 /// Writes a Source's status, and returns the number of Events.
 fn report(source: &mut Value, applied: &AppliedCommit, unsynced: Option<&Unsynced>) -> usize {
     let plan = |source: &Value| {
@@ -252,8 +276,9 @@ fn handover(id: &str) -> Option<Unsynced> {
         delivered: Vec::new(),
         built: None,
         applies_other_commit: false,
+        awaits_handover: false,
     };
-    siblings::pending_handover(&[sibling], &[&feeds("B")[0]], &Target::new(MAIN, id))
+    siblings::pending_handover(&[sibling], &[&feeds("B")[0]], &[], &Target::new(MAIN, id))
 }
 
 #[test]

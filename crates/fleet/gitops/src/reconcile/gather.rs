@@ -373,6 +373,7 @@ impl Reconciler {
                     built: None,
                     delivered: Vec::new(),
                     applies_other_commit: false,
+                    awaits_handover: false,
                 });
             }
         }
@@ -387,6 +388,7 @@ impl Reconciler {
                     built: self.feeds_in(&other, checkout, attempt).await?,
                     delivered: self.delivered(&key_of(&info)),
                     applies_other_commit: applies_other_commit(&info),
+                    awaits_handover: info.awaits_handover(&checkout.target),
                 });
             }
         }

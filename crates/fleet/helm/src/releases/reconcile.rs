@@ -3,6 +3,7 @@
 
 mod drift;
 mod guard;
+mod hooks;
 mod identity;
 mod import;
 mod leftovers;

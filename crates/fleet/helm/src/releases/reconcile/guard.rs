@@ -37,6 +37,8 @@ pub(super) struct Run<'a> {
     pub(super) left_behind: Vec<Value>,
     /// The objects that joined the release in this run, and existed before it.
     pub(super) existing: Vec<ObjectId>,
+    /// Whether the objects of the release are already running as manifests.
+    pub(super) is_running: bool,
     pub(super) leftovers: Leftovers,
     /// The objects that the application's other charts render.
     of_charts: Vec<ObjectId>,
@@ -58,6 +60,7 @@ impl<'a> Run<'a> {
             refusal: None,
             left_behind: Vec::new(),
             existing: Vec::new(),
+            is_running: false,
             leftovers: Leftovers::default(),
             of_charts: Vec::new(),
             of_manifests: Vec::new(),
@@ -138,6 +141,9 @@ impl Pass<'_> {
         self.publish_rendered(rendered.clone());
         if let Some(obstacle) = obstacle {
             return Err(obstacle);
+        }
+        if run.operation == Operation::Install && !run.existing.is_empty() {
+            Box::pin(self.take_over_hooks(run, &new)).await?;
         }
         run.leftovers = self.find_leftovers(&new, &history, &base).await?;
         if !run.leftovers.dropped.is_empty() || base.iter().any(|it| !lists(&rendered, it)) {

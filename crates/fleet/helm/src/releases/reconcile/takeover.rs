@@ -22,7 +22,7 @@ use super::{Pass, PassError, failed};
 const CONCURRENCY: usize = 8;
 
 /// Whether a release may have an object of another owner.
-enum Claim {
+pub(super) enum Claim {
     /// It may. This is the origin of an object that records none.
     Granted(String),
     /// The object is the application's, and may be about to become free. The text says why it is not yet.
@@ -49,6 +49,11 @@ impl Pass<'_> {
             .buffered(CONCURRENCY)
             .try_collect()
             .await?;
+        run.is_running = found.iter().all(Option::is_some)
+            && found
+                .iter()
+                .flatten()
+                .any(|it| plan::owner(it).is_some() && retention::deadline(it).is_none());
         let mut obstacle = None;
         for (mut object, live) in added.into_iter().zip(found) {
             let Some(live) = live else { continue };
@@ -118,13 +123,32 @@ impl Pass<'_> {
         self.write(&secret).await
     }
 
-    async fn claim(&self, live: &Value, id: &ObjectId) -> Result<Claim, PassError> {
+    pub(super) async fn claim(&self, live: &Value, id: &ObjectId) -> Result<Claim, PassError> {
         let config = self.controller.config;
         let own = meta::controller(&self.release)
             .map(|it| it.name)
             .unwrap_or_default();
         let listed = config.deployer.listed_objects();
-        if let Some((_, description)) = listed.iter().find(|it| it.0.is_same_object(id)) {
+        let mut listed = Vec::from_iter(listed.iter().filter(|it| it.0.is_same_object(id)).map(|it| &it.1));
+        let other = plan::owner(live)
+            .filter(|it| it.namespace == config.namespace && !is_same_application(&it.name, &own));
+        if let Some(other) = other.filter(|_| retention::deadline(live).is_none()) {
+            let demand = config.deployer.demand().await.map_err(PassError::Waiting)?;
+            // A commit reaches the Source that gains an object before the one that loses it.
+            if demand.are_peers(&other.name, &own) {
+                if !demand.has_dropped(&other.name, id) {
+                    return Ok(Claim::Pending(format!(
+                        "belongs to Description {}; remove it from that Source or from the chart",
+                        other.name
+                    )));
+                }
+                listed.retain(|it| **it != other.name);
+                if listed.is_empty() {
+                    return Ok(Claim::Granted(ADOPTED.to_owned()));
+                }
+            }
+        }
+        if let Some(description) = listed.first() {
             // The application's Descriptions are updated one after the other.
             return Ok(if is_same_application(description, &own) {
                 Claim::Pending(

@@ -1,5 +1,6 @@
 //! `docs/fleet/gitops.md`, with real Git servers, a real registry and the tools that wait.
 
+mod chart_moves;
 mod chart_objects;
 mod charts;
 mod going_back;
