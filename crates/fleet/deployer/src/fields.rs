@@ -72,6 +72,10 @@ pub(crate) fn copy_all(object: &mut Value, live: &Value, pointers: &[String]) {
 
 /// Returns the keys and indexes of a JSON pointer.
 pub(crate) fn parse_pointer(pointer: &str) -> Option<Vec<String>> {
+    // A Secret's `stringData` is applied as `data`.
+    let pointer = pointer
+        .strip_prefix("/stringData")
+        .map_or_else(|| pointer.to_owned(), |it| format!("/data{it}"));
     let steps = pointer.strip_prefix('/')?.split('/');
     Some(steps.map(|it| it.replace("~1", "/").replace("~0", "~")).collect())
 }

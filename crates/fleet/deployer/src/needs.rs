@@ -8,9 +8,11 @@ use fleet_api::annotations::{MOVED_OBJECTS, OVERRIDES, VERSION};
 use fleet_api::apps::{Description, DescriptionPhase};
 use fleet_api::clusters::RetainedData;
 use fleet_api::data::may_hold_data;
+use fleet_api::reasons;
 use fleet_api::{labels, retention, teams};
 use helm_plan::spec::Target;
 use k8s_client::ObjectKey;
+use machinery::conditions::condition;
 use machinery::meta;
 use serde_json::Value;
 
@@ -165,8 +167,7 @@ fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<(Installing, String)> {
         })
     };
     let is_placed = peer.placement != Placement::Possible || peer.is_changing;
-    let has_failed = peer.gone_back.is_some()
-        || reported.is_some_and(|it| it.status().phase() == DescriptionPhase::Failure);
+    let has_failed = peer.gone_back.is_some() || reported.is_some_and(|it| has_failed_to_deploy(it.json()));
     peer.objects
         .iter()
         .filter_map(ObjectId::from_json)
@@ -230,6 +231,13 @@ fn of_owner(state: &HubState<'_>) -> Needs {
     }
 }
 
+/// A chart that cannot be pulled does not count, because no deletion helps it.
+fn has_failed_to_deploy(description: &Value) -> bool {
+    Description::view(description).status().phase() == DescriptionPhase::Failure
+        && condition(description, reasons::APPLIED)
+            .is_none_or(|it| it["reason"] != reasons::CHART_LOCATE_FAILURE)
+}
+
 /// Returns a release of a Helm Description that is not deployed yet. One that moves to another namespace does not wait for itself.
 fn installing(description: &Value, removed: &[ObjectId]) -> Option<Installing> {
     let view = Description::view(description);
@@ -244,7 +252,7 @@ fn installing(description: &Value, removed: &[ObjectId]) -> Option<Installing> {
         release: release::for_description(description)
             .into_iter()
             .find(|it| it.is_from_feed(&chart))?,
-        has_failed: view.is_observed() && view.status().phase() == DescriptionPhase::Failure,
+        has_failed: view.is_observed() && has_failed_to_deploy(description),
     })
 }
 

@@ -95,10 +95,13 @@ pub(crate) fn decide(live: &Value, data: &Data, holder: &Holder, needs: &Needs, 
             Disposal::Retain(until)
         };
     }
+    // Another object may be what the release fails on, such as a Service with its port.
+    let is_from_chart =
+        meta::label(live, "app.kubernetes.io/managed-by") == Some("Helm") && !release::is_release(&id);
     if let Some(installing) = needs
         .installing
         .as_ref()
-        .filter(|it| data.exists || !it.has_failed)
+        .filter(|it| data.exists || is_from_chart || !it.has_failed)
     {
         return Disposal::Wait(format!(
             "{} to be deployed, which may take it over",
@@ -106,7 +109,10 @@ pub(crate) fn decide(live: &Value, data: &Data, holder: &Holder, needs: &Needs, 
         ));
     }
     // Waiting would keep this application from being ready, on which the other may depend.
-    let mut receivers = needs.receivers.iter().filter(|it| is_data || !it.0.has_failed);
+    let mut receivers = needs
+        .receivers
+        .iter()
+        .filter(|it| is_data || is_from_chart || !it.0.has_failed);
     if let Some((_, subscription)) = receivers.find(|it| it.0.may_receive(&id)) {
         return Disposal::Hold(subscription.clone());
     }

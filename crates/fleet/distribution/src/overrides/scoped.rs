@@ -216,6 +216,10 @@ fn targets<'a>(object: &Value, feeds: &'a [Feed]) -> Result<Vec<&'a Feed>, Strin
         Some(feed) if feed.is_chart() == has_values => Ok(vec![feed]),
         Some(feed) if has_values => Err(format!("spec.values: {feed} is not a HelmChart; use spec.patch")),
         Some(feed) => Err(format!("spec.patch: {feed} takes only spec.values")),
+        None if has_values && found.is_empty() && !feeds.iter().any(Feed::is_chart) => Err(format!(
+            "spec.values: Subscription {:?} has no HelmChart; with chartMode: objects, the Override must be in the Source's directory",
+            spec.subscription()
+        )),
         None if target.is_null() => Err(
             "spec.target: is required, except for the values of a Subscription's only HelmChart".to_owned(),
         ),

@@ -291,6 +291,17 @@ impl Files {
         (found.has_flux, found.warnings(&relative(directory)))
     }
 
+    /// Returns the paths whose content was read from the commit, relative to the root.
+    pub(crate) fn read_paths(&self) -> BTreeSet<PathBuf> {
+        self.log
+            .locked()
+            .all
+            .iter()
+            .filter(|it| it.1 == Extent::Content)
+            .map(|it| it.0.to_path_buf())
+            .collect()
+    }
+
     /// Fails if a submodule that the build has looked into could not be fetched.
     pub(crate) fn check_complete(&self) -> Result<(), String> {
         self.log.locked().unreachable.clone().map_or(Ok(()), Err)

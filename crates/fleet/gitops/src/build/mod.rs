@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use application::source::Directory;
 use distribution::cluster_path::ClusterPath;
+use fleet_api::feed::Feed;
 use serde_json::Value;
 
 pub use self::charts::check_charts;
@@ -75,6 +76,20 @@ pub async fn build(tree: &Arc<Tree>, settings: &Settings, context: &Context) -> 
         context,
     )
     .await
+}
+
+/// Returns the objects that are written in the files of a directory that does not build.
+pub(crate) fn written_objects(tree: &Arc<Tree>, settings: &Settings) -> Vec<Feed> {
+    let repo = Files::of_commit(tree, "", &crate::remotes::Remotes::default());
+    let directories =
+        ClusterPath::parse(settings.path()).and_then(|it| inputs::matches(&repo, &repo.root, &it));
+    let found = directories
+        .into_iter()
+        .flatten()
+        .flat_map(|it| Inputs::find(&repo, &repo.root.join(it)));
+    let mut files = BTreeSet::from_iter(found.flat_map(|it| it.found));
+    files.extend(repo.read_paths());
+    Locations::new(&repo, &files).into_objects()
 }
 
 /// Repeats a build until it has all its remotes. The controller requeues the Source instead.

@@ -142,6 +142,10 @@ impl Locations {
         }
     }
 
+    pub(crate) fn into_objects(self) -> Vec<Feed> {
+        self.documents.into_iter().map(|it| it.object).collect()
+    }
+
     pub(crate) fn find(&self, object: &Feed) -> Option<String> {
         self.candidates(object, "").next()
     }

@@ -211,3 +211,32 @@ async fn ciphertext_in_a_chart_is_refused_or_warned_of() {
         assert!(message.contains(&format!("{file}: it is encrypted")), "{message}");
     }
 }
+
+#[test]
+fn the_objects_of_a_broken_directory_are_known() {
+    let commit = files::tests::commit([
+        ("a/a.yaml", "kind: A"),
+        ("a/broken.yaml", "["),
+        ("b/kustomization.yaml", "resources: [missing.yaml, ../a/a.yaml]"),
+        ("c/c.yaml", "kind: C"),
+    ]);
+    for (path, has_object) in [
+        ("a", true),
+        ("./b", true),
+        ("", true),
+        ("{{ .cluster.name }}", true),
+        ("c", false),
+    ] {
+        let settings = Settings {
+            path: Some(path.to_owned()),
+            ..Settings::default()
+        };
+        assert_eq!(
+            written_objects(&commit, &settings)
+                .iter()
+                .any(|it| it.kind == "A"),
+            has_object,
+            "{path}"
+        );
+    }
+}

@@ -148,6 +148,8 @@ pub(crate) struct Sibling {
     pub(crate) delivered: Vec<Feed>,
     /// What it has in the commit, or `None` if that cannot be built.
     pub(crate) built: Option<Arc<[Feed]>>,
+    /// If it cannot be built, the objects in its files. Their namespaces may not be final.
+    pub(crate) written: Vec<Feed>,
     /// Whether it may be about to drop what it delivers, such as for a commit that this one reverts.
     pub(crate) applies_other_commit: bool,
     /// See [`SourceInfo::awaits_handover`].
@@ -174,15 +176,18 @@ impl Sibling {
         }
     }
 
-    /// One that cannot be built is assumed to take over whatever holds data.
+    /// One that cannot be built is assumed to take over whatever holds data, or is new in its files.
     fn may_take_over(&self, feed: &Feed, remaining: &[Feed]) -> bool {
         let is_new = |it| self.applies_other_commit || !self.delivers(it);
         // What only some directories have counts as dropped in every commit, which must not wait for every chart.
         let may_gain = |it: &Feed| it.is_chart() && !self.awaits_handover && !contains_feed(remaining, feed);
         let mut built = self.built.as_deref().unwrap_or_default().iter();
+        let names = |all: &[Feed]| all.iter().any(|it| it.kind == feed.kind && it.name == feed.name);
         let may_have = match &self.built {
             Some(built) => contains_feed(built, feed),
-            None => fleet_api::data::needs_confirmation(feed),
+            None => {
+                fleet_api::data::needs_confirmation(feed) || names(&self.written) && !names(&self.delivered)
+            }
         };
         may_have && is_new(feed) || built.any(|it| may_share_data(feed, it) && (is_new(it) || may_gain(it)))
     }

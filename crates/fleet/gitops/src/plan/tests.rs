@@ -95,6 +95,7 @@ fn trace(world: &Value) -> String {
                     applies_other_commit: it[2] == "in flight",
                     awaits_handover: it[2] == "waiting",
                     delivered: feeds(it[0].as_str().unwrap()),
+                    written: feeds(world["written"].as_str().unwrap_or_default()),
                     built: it[1].as_str().map(|it| feeds(it).into()),
                 });
                 snapshot.siblings = Some(Vec::from_iter(sibling));
@@ -212,6 +213,10 @@ fn waits_for_the_sibling_that_takes_over_an_object() {
         (json!({"objects": "a", "sibling": ["x", "y"]}), " Apply"),
         (json!({"objects": "a", "sibling": ["x", null]}), " Apply"),
         (
+            json!({"objects": "a", "sibling": ["x", null], "written": "xb"}),
+            " WaitingForHandover",
+        ),
+        (
             json!({"objects": "a", "delivered": "aB", "sibling": ["x", null]}),
             " WaitingForHandover",
         ),
@@ -275,6 +280,7 @@ fn handover(id: &str) -> Option<Unsynced> {
         name: "shop/web".into(),
         delivered: Vec::new(),
         built: None,
+        written: Vec::new(),
         applies_other_commit: false,
         awaits_handover: false,
     };

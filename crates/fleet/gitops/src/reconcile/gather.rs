@@ -371,6 +371,7 @@ impl Reconciler {
                 siblings.push(Sibling {
                     name: meta::namespaced_name(&other),
                     built: None,
+                    written: Vec::new(),
                     delivered: Vec::new(),
                     applies_other_commit: false,
                     awaits_handover: false,
@@ -383,9 +384,18 @@ impl Reconciler {
                 && !info.targets_hub
                 && self.team(&info.namespace) == self.team(&own.namespace)
             {
+                let built = self.feeds_in(&other, checkout, attempt).await?;
+                let (tree, settings) = (Arc::clone(&checkout.tree), crate::Settings::of(&other));
+                let written =
+                    crate::tool::blocking(move || Ok(crate::build::written_objects(&tree, &settings)));
                 siblings.push(Sibling {
                     name: meta::namespaced_name(&other),
-                    built: self.feeds_in(&other, checkout, attempt).await?,
+                    written: if built.is_none() {
+                        written.await.unwrap_or_default()
+                    } else {
+                        Vec::new()
+                    },
+                    built,
                     delivered: self.delivered(&key_of(&info)),
                     applies_other_commit: applies_other_commit(&info),
                     awaits_handover: info.awaits_handover(&checkout.target),

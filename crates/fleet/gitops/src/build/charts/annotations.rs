@@ -43,14 +43,23 @@ fn has_certificate(object: &Value) -> bool {
 /// Leaves a Secret's generated `fields` to the clusters that have them, as the chart's `lookup` would. A certificate is replaced
 /// instead, together with the CA bundles that trust it. Returns the warning.
 pub(super) fn protect_generated(object: &mut Value, fields: &[String]) -> Option<String> {
+    let own = meta::annotation(object, IGNORE_FIELDS)
+        .unwrap_or_default()
+        .to_owned();
     // A generated annotation only restarts pods.
-    let content = fields.iter().filter(|it| !it.contains("/metadata/"));
-    let pointers = Vec::from_iter(content.map(|it| it.replacen("/stringData", "/data", 1))).join(",");
-    if pointers.is_empty() || meta::annotation(object, IGNORE_FIELDS).is_some() {
+    let content = fields
+        .iter()
+        .filter(|it| !it.contains("/metadata/") && own.split(',').all(|listed| listed.trim() != *it));
+    let pointers = Vec::from_iter(content.map(String::as_str)).join(",");
+    if pointers.is_empty() {
         return None;
     }
     let effect = if meta::kind(object) == "Secret" && !has_certificate(object) {
-        meta::set_annotation(object, IGNORE_FIELDS, &pointers);
+        meta::set_annotation(
+            object,
+            IGNORE_FIELDS,
+            format!("{pointers},{own}").trim_end_matches(','),
+        );
         "A cluster keeps the value that it has, so no commit changes it"
     } else {
         "It replaces what a cluster has, and changes with the chart or its values"
@@ -87,7 +96,7 @@ mod tests {
     #[test]
     fn only_a_generated_password_is_left_to_its_cluster() {
         for (kind, value, ignored) in [
-            ("Secret", "x", Some("/data/key")),
+            ("Secret", "x", Some("/stringData/key")),
             ("Secret", "-----BEGIN CERTIFICATE-----", None),
             ("ConfigMap", "x", None),
         ] {

@@ -135,7 +135,13 @@ async fn a_chart_is_judged_by_what_it_renders_for_its_clusters() {
             Ok("is not checked"),
         ),
         ("objects", "", "values: {hook: PreSync}", prod, Ok("\"before\"")),
-        ("objects", "", "values: {}", &[], Ok("/data/key is generated")),
+        (
+            "objects",
+            "",
+            "values: {}",
+            &[],
+            Ok("/stringData/key is generated"),
+        ),
         (
             "objects",
             "",
