@@ -17,7 +17,7 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 28] = [
+const LONG_TESTS: [&str; 31] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -48,12 +48,14 @@ const LONG_TESTS: [&str; 28] = [
     // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
     "console::shared::two_teams_share_a_console_in_the_browser",
     "edge::certificates::",
+    "first_hour::addons::",
     "first_hour::gitops::chart_moves::",
     "first_hour::gitops::chart_objects::",
     "first_hour::gitops::migration::",
     "first_hour::gitops::waiting::",
     "pools::raven_proxy::",
     "pools::real_nodes::",
+    "pools::regions::",
 ];
 
 /// Delivery, a hub on Kubernetes with exec through its tunnels, Helm, Teams, search and the edge proxy.
