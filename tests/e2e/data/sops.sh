@@ -2,12 +2,12 @@
 # deploy/sealed and plain/ are the same kustomization, with and without encryption. All plaintext has "hunter".
 gpg --batch --passphrase '' --quick-generate-key sops@example.com future-default default never
 gpg --armor --export-secret-keys sops@example.com >pgp.asc
-AGE="--age $(age-keygen -y age.agekey)"
-PGP="--pgp $(gpg --with-colons -k sops@example.com | awk -F: '/^fpr/ && !n++ {print $10}')"
+AGE="--age=$(age-keygen -y age.agekey)"
+PGP="--pgp=$(gpg --with-colons -k sops@example.com | awk -F: '/^fpr/ && !n++ {print $10}')"
 secret() { printf 'apiVersion: v1\nkind: Secret\nmetadata: {name: %s}\nstringData: {password: %s}\n' "$@"; }
 seal() { sops encrypt --in-place --encrypted-regex '^(data|stringData)$' "$@"; }
 
-mkdir plain && cd plain
+mkdir plain && cd plain || return
 cat >kustomization.yaml <<END
 namePrefix: x-
 labels: [{pairs: {test: sops}}]
@@ -27,8 +27,8 @@ printf '[db]\npassword = hunter7\n' >a.ini
 printf '\xff\x00hunter8' >a.bin
 printf 'PASSWORD=hunter9\n' >a.env
 
-cp -r . ../deploy/sealed && cd ../deploy/sealed
-seal $AGE age.yaml && seal $PGP pgp.yaml && seal $AGE patch.yaml
-for file in a.*; do sops encrypt --in-place $AGE $file; done
+cp -r . ../deploy/sealed && cd ../deploy/sealed || return
+seal "$AGE" age.yaml && seal "$PGP" pgp.yaml && seal "$AGE" patch.yaml
+for file in a.*; do sops encrypt --in-place "$AGE" "$file"; done
 sed -i 's/$/\r/' a.env patch.yaml
 cd ../.. && gpgconf --kill gpg-agent

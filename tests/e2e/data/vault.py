@@ -1,4 +1,4 @@
-"""Vault's transit engine without encryption. It logs to vault.log, and redirects while the file `redirect` exists."""
+"""A Vault transit engine that does not encrypt. It redirects while the file `redirect` exists."""
 import json
 import os
 from http.server import BaseHTTPRequestHandler, HTTPServer
