@@ -122,14 +122,24 @@ impl Demand {
     }
 
     /// Returns the *peers* of a Description's Subscription, to which a commit can move its objects: those of the other
-    /// Sources of its Team.
+    /// Sources of its Team. One that is gone may have belonged to any.
     pub(crate) fn peers(&self, description: &str) -> impl Iterator<Item = &Entry> {
-        let own = self
-            .owner(description)
-            .filter(|it| it.source_team.is_some() && it.placement != Placement::No);
-        self.subscriptions
-            .iter()
-            .filter(move |it| own.is_some_and(|own| own.source_team == it.source_team && own != *it))
+        let (own, has_base) = (self.owner(description), base_name(description).is_some());
+        self.subscriptions.iter().filter(move |it| {
+            it.source_team.is_some()
+                && own.map_or(has_base, |own| own.source_team == it.source_team && own != *it)
+        })
+    }
+
+    /// Returns whether a Source's releases can have an object.
+    pub(crate) fn may_reach(&self, peer: &Entry, id: &ObjectId) -> bool {
+        peer.source_team.as_deref() == Some("") || self.team_namespaces.contains(&id.key.namespace)
+    }
+
+    /// Returns whether a Description's Subscription is deleted, or is leaving the member.
+    pub fn has_left(&self, description: &str) -> bool {
+        self.owner(description)
+            .is_none_or(|it| it.placement == Placement::No)
     }
 
     /// Returns whether a commit can move objects from one Description's application to another's.
@@ -195,6 +205,12 @@ struct SubscriptionInfo {
     releases: BTreeMap<Feed, ObjectId>,
 }
 
+/// A Source removes its annotation before it deletes its Subscription.
+fn is_from_source(subscription: &Value) -> bool {
+    meta::annotation(subscription, sources::MANAGED).is_some()
+        || meta::controller(subscription).is_some_and(|it| it.kind == sources::SOURCES.kind)
+}
+
 impl Snapshot {
     pub(crate) fn new(subscriptions: &[Value], charts: &[Value], tenancy: Tenancy) -> Self {
         let charts: BTreeMap<ObjectKey, &Value> =
@@ -235,7 +251,7 @@ impl Snapshot {
                             || !matches!(it.scheduler_name.as_str(), "" | "default")
                     }),
                     keep: meta::annotation(object, KEEP) == Some("true"),
-                    source_team: meta::annotation(object, sources::MANAGED).map(|_| {
+                    source_team: is_from_source(object).then(|| {
                         let owner = tenancy.owner(meta::namespace(object));
                         owner.team().map(|it| it.team.clone()).unwrap_or_default()
                     }),

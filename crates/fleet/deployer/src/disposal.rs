@@ -175,10 +175,11 @@ pub(crate) struct Installing {
 }
 
 impl Installing {
-    /// Returns whether the release is assumed to take an object from another application. A broken chart must not stop
-    /// the deletions in other namespaces.
+    /// Returns whether the release is assumed to take an object without data from another application. A broken chart must
+    /// not stop such deletions in other namespaces.
     pub(crate) fn may_receive(&self, id: &ObjectId) -> bool {
         !id.is("", "Namespace")
+            && !crate::release::is_release(id)
             && id
                 .key
                 .namespace()

@@ -137,13 +137,15 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
         is_sibling(&key) && is_live(&key, it)
     });
     needs.installing = siblings.find_map(|it| installing(it, state.ids));
-    if !state.ids.iter().any(release::is_release) {
-        needs.receivers = state
-            .demand
-            .peers(&state.owner.name)
-            .flat_map(|it| receivers(state, it))
-            .collect();
-    }
+    let peers = state.demand.peers(&state.owner.name).filter(|peer| {
+        let is_data = |id: &&ObjectId| release::is_release(id) || may_hold_data(&id.to_feed());
+        state
+            .ids
+            .iter()
+            .filter(is_data)
+            .any(|id| state.demand.may_reach(peer, id))
+    });
+    needs.receivers = peers.flat_map(|it| receivers(state, it)).collect();
     needs
 }
 
@@ -173,12 +175,6 @@ fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<(Installing, String)> {
         .filter_map(ObjectId::from_json)
         .filter(|it| is_placed && release::is_release(it) && (is_behind || !is_deployed(it)))
         .map(|release| Installing { release, has_failed })
-        .filter(|it| {
-            state
-                .ids
-                .iter()
-                .any(|id| it.may_receive(id) && may_hold_data(&id.to_feed()))
-        })
         .map(|it| (it, format!("{}/{}", peer.namespace, peer.name)))
         .collect()
 }

@@ -429,42 +429,9 @@ impl Application<'_> {
         ))
     }
 
-    /// Returns the feeds of a revision: those that any directory has, and those that all have.
-    ///
-    /// # Errors
-    /// If the hub does not respond, or the kind or name of an object of the only directory is invalid.
-    pub async fn feeds(&self, directory: &Directory) -> Result<Feeds, Error> {
-        let resolved = self.resolve(self.place(directory).await?).await?;
-        let feeds = resolved.into_iter().map(|it| Ok(Feed::from_object(&it?.object)));
-        let Some(all) = &directory.per_cluster else {
-            let feeds: Vec<Feed> = feeds.collect::<Result<_, Error>>()?;
-            return Ok(Feeds {
-                anywhere: feeds.clone(),
-                everywhere: feeds,
-            });
-        };
-        let (feeds, mut counts) = (Vec::from_iter(feeds), BTreeMap::new());
-        for index in all.values().flatten().flat_map(|it| &it.objects) {
-            if let Ok(feed) = &feeds[*index] {
-                counts.entry(feed.identity_text()).or_insert((feed, 0)).1 += 1;
-            }
-        }
-        let with_count = |least| {
-            counts
-                .values()
-                .filter(|it| it.1 >= least)
-                .map(|it| it.0.clone())
-                .collect()
-        };
-        Ok(Feeds {
-            anywhere: with_count(1),
-            everywhere: with_count(all.values().flatten().count()),
-        })
-    }
-
     /// Returns a revision's objects. A kustomization's `namespace` and the Source's default are meant for the members, so
     /// Overrides and the Rollout move to the Source's namespace, and so does a HelmChart whose own is not on the hub.
-    async fn place(&self, directory: &Directory) -> Result<Vec<Value>, Error> {
+    pub(super) async fn place(&self, directory: &Directory) -> Result<Vec<Value>, Error> {
         let (mut objects, mut missing) = (directory.objects.clone(), BTreeMap::new());
         if objects.iter().any(|it| !generated::marks(it).is_empty()) {
             let stored = self.directories().await?.objects;
@@ -503,15 +470,6 @@ impl Application<'_> {
             }
         }
     }
-}
-
-/// The feeds of a build. The two differ only with a directory for each cluster.
-#[derive(Debug)]
-pub struct Feeds {
-    /// Those of any directory.
-    pub anywhere: Vec<Feed>,
-    /// Those that all directories have.
-    pub everywhere: Vec<Feed>,
 }
 
 #[cfg(test)]

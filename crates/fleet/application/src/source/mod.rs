@@ -3,6 +3,7 @@
 mod children;
 mod clusters;
 mod directory;
+mod feeds;
 mod locks;
 mod operation;
 
@@ -37,7 +38,8 @@ use fleet_client::Scope;
 use fleet_client::{Hub, Namespaces, SubscriptionName};
 
 pub use self::clusters::{list_clusters, selected_clusters};
-pub use self::directory::{Directory, Feeds, Members, is_transient};
+pub use self::directory::{Directory, Members, is_transient};
+pub use self::feeds::Feeds;
 pub use self::locks::ObjectLocks;
 pub use self::operation::{Operation, change, of_same_team, of_subscription};
 

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::{Disposal, KeepReason, Needs, contains, protection};
+use super::{Disposal, Installing, KeepReason, Needs, contains, protection};
 use crate::claims::Data;
 use crate::order::Stage;
 use crate::plan::{self, ObjectId};
@@ -109,11 +109,8 @@ pub(crate) fn decide(live: &Value, data: &Data, holder: &Holder, needs: &Needs, 
         ));
     }
     // Waiting would keep this application from being ready, on which the other may depend.
-    let mut receivers = needs
-        .receivers
-        .iter()
-        .filter(|it| is_data || is_from_chart || !it.0.has_failed);
-    if let Some((_, subscription)) = receivers.find(|it| it.0.may_receive(&id)) {
+    let may_take = |it: &Installing| is_data || it.may_receive(&id) && (is_from_chart || !it.has_failed);
+    if let Some((_, subscription)) = needs.receivers.iter().find(|it| may_take(&it.0)) {
         return Disposal::Hold(subscription.clone());
     }
     let own = period(live, needs)

@@ -487,7 +487,7 @@ fn data_is_held_until_the_charts_of_other_sources_are_deployed() {
     assert_eq!(hub.decide(&pvc()), "hold");
     assert_eq!(
         hub.decide(&created("PersistentVolumeClaim", "other", "data")),
-        "delete"
+        "hold"
     );
     assert_eq!(hub.decide(&created("ConfigMap", "shop", "data")), "delete");
     hub.other_base = json!({"metadata": {"name": "b-xxxxx", "labels": {labels::SUBSCRIPTION_UID: "b"}}});
@@ -509,6 +509,35 @@ fn data_is_held_until_the_charts_of_other_sources_are_deployed() {
         "a dependency",
     );
     assert_eq!(hub.decide(&pvc()), "hold");
-    meta::ensure_annotations(&mut hub.subscriptions[1]).clear();
+    let owner = json!({"apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Source", "name": "a", "uid": "s", "controller": true});
+    hub.subscriptions[0] = subscription(
+        "a",
+        "b",
+        &merged(deleting(), &json!({"metadata": {"ownerReferences": [owner]}})),
+    );
+    assert_eq!(hub.decide(&pvc()), "hold");
+    hub.subscriptions.remove(0);
+    assert_eq!(hub.decide(&pvc()), "hold");
+    meta::ensure_annotations(&mut hub.subscriptions[0]).clear();
     assert_eq!(hub.decide(&pvc()), "delete");
+}
+
+#[test]
+fn a_manifest_makes_room_only_for_a_release_that_may_have_failed_on_it() {
+    let of_chart = json!({"metadata": {"labels": {"app.kubernetes.io/managed-by": "Helm"}}});
+    for (reason, changes, expected) in [
+        (reasons::HELM_RELEASE_FAILURE, json!({}), "delete"),
+        (reasons::HELM_RELEASE_FAILURE, of_chart, "wait"),
+        (reasons::CHART_LOCATE_FAILURE, json!({}), "wait"),
+    ] {
+        let mut hub = Hub::new(&[]);
+        hub.descriptions.push(json!({"metadata": {"namespace": "ns", "name": "a-xxxxx-helm", "generation": 1},
+            "spec": {"deployer": "Helm", "charts": [{"name": "db"}], "chartRaw": [secret::encode(r#"{"spec": {"targetNamespace": "shop"}}"#)]},
+            "status": {"observedGeneration": 1, "phase": "Failure", "conditions": [{"type": reasons::APPLIED, "reason": reason}]}}));
+        assert_eq!(
+            hub.decide(&merged(created("Service", "shop", "db"), &changes)),
+            expected,
+            "{reason}"
+        );
+    }
 }

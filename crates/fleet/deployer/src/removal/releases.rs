@@ -183,6 +183,7 @@ impl Removal<'_> {
         }
         // These apply to the release as a whole.
         needs.removing.clear();
+        needs.receivers.clear();
         (needs.gone_back, needs.installing) = (None, None);
         let disposal = if meta::is_deleting(live) {
             Disposal::Delete

@@ -17,6 +17,9 @@ use crate::remotes::{Remotes, submodule_url};
 
 /// As in Linux.
 const MAX_LINKS: usize = 40;
+/// The limits of a walk.
+const MAX_DEPTH: usize = 32;
+const MAX_ENTRIES: usize = 20_000;
 const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1";
 
 /// A repository or one of its submodules.
@@ -241,6 +244,39 @@ impl Files {
         });
         let names = names.unwrap_or_else(|| fs::read_dir(path)?.map(|it| Ok(it?.file_name())).collect());
         names.map_err(|error| format!("{}: {error}", directory.display()))
+    }
+
+    /// Returns the files under a directory, through links. It enters only what `is_wanted`, and never `.git`.
+    pub(crate) fn walk(
+        &self,
+        directory: &Path,
+        is_wanted: impl Fn(&Path) -> bool,
+    ) -> Result<Vec<PathBuf>, String> {
+        let (mut files, mut pending, mut entries) = (Vec::new(), vec![(directory.to_owned(), 0)], 0);
+        while let Some((entry, depth)) = pending.pop() {
+            entries += 1;
+            if depth > MAX_DEPTH || entries > MAX_ENTRIES {
+                return Err(format!(
+                    "{}: links form a cycle, or there are more than {MAX_ENTRIES} files",
+                    entry.display()
+                ));
+            } else if self.is_dir(&entry) {
+                let children = self
+                    .list(&entry)?
+                    .into_iter()
+                    .filter(|it| it != ".git")
+                    .map(|it| entry.join(it));
+                pending.extend(
+                    children
+                        .rev()
+                        .filter(|it| is_wanted(it))
+                        .map(|it| (it, depth + 1)),
+                );
+            } else {
+                files.push(entry);
+            }
+        }
+        Ok(files)
     }
 
     pub(crate) fn read(&self, file: &Path) -> Result<Vec<u8>, String> {

@@ -21,9 +21,9 @@ use crate::tool;
 
 pub(crate) const CHART_FILE: &str = "Chart.yaml";
 pub(crate) const DEFAULT_VALUES: &str = "values.yaml";
-/// Also stops links and dependencies that form a cycle.
+/// Stops dependencies that form a cycle.
 const MAX_DEPTH: usize = 32;
-const MAX_ENTRIES: usize = 20_000;
+const MAX_FILES: usize = 20_000;
 
 /// A chart that is ready to be stored on the hub.
 #[derive(Debug, Clone)]
@@ -63,7 +63,6 @@ struct Collected {
     repo: Files,
     files: archive::Files,
     read: BTreeSet<PathBuf>,
-    entries: usize,
     bytes: usize,
     /// The dependencies to pull, each with its place in the archive.
     remote: Vec<(String, Source)>,
@@ -96,6 +95,8 @@ impl Collected {
         self.files.insert(name, content);
         if self.bytes as u64 > UNPACKED_LIMIT {
             return Err(format!("its files are larger than {} MiB", UNPACKED_LIMIT >> 20));
+        } else if self.files.len() > MAX_FILES {
+            return Err(format!("it has more than {MAX_FILES} files"));
         }
         Ok(())
     }
@@ -122,39 +123,25 @@ impl Collected {
     /// Adds a directory's files as `helm package` would, under `prefix`.
     fn add_files(&mut self, chart: &Chart, directory: &Path, prefix: &str) -> Result<(), String> {
         let ignored = patterns(&self.repo, directory, ".helmignore")?;
-        let mut pending = vec![(directory.to_owned(), 0)];
-        while let Some((entry, depth)) = pending.pop() {
-            let name = entry
+        let name_of = |entry: &Path| {
+            entry
                 .strip_prefix(directory)
-                .unwrap_or(&entry)
+                .unwrap_or(entry)
                 .to_string_lossy()
-                .into_owned();
-            let is_hidden_template = name
+                .into_owned()
+        };
+        let is_wanted = |entry: &Path| {
+            let is_hidden_template = name_of(entry)
                 .strip_prefix("templates/.")
                 .is_some_and(|it| !it.contains('/'));
-            let is_ignored = depth > 0
-                && ignored
-                    .as_ref()
-                    .is_some_and(|it| it.matched(&entry, self.repo.is_dir(&entry)).is_ignore());
-            if is_ignored || is_hidden_template || entry.ends_with(".git") || chart.omitted.contains(&entry) {
-                continue;
-            }
-            self.entries += 1;
-            if depth > MAX_DEPTH || self.entries > MAX_ENTRIES {
-                return Err(format!(
-                    "{}: links form a cycle, or there are more than {MAX_ENTRIES} files",
-                    entry.display()
-                ));
-            }
-            let path = self.repo.resolve(&entry)?;
-            if self.repo.is_dir(&path) {
-                pending.extend(
-                    self.repo
-                        .list(&path)?
-                        .iter()
-                        .map(|it| (entry.join(it), depth + 1)),
-                );
-            } else if name == DEFAULT_VALUES || !chart.omitted.contains(&path) {
+            let is_ignored = ignored
+                .as_ref()
+                .is_some_and(|it| it.matched(entry, self.repo.is_dir(entry)).is_ignore());
+            !(is_ignored || is_hidden_template || chart.omitted.contains(entry))
+        };
+        for entry in self.repo.walk(directory, is_wanted)? {
+            let (name, path) = (name_of(&entry), self.repo.resolve(&entry)?);
+            if name == DEFAULT_VALUES || !chart.omitted.contains(&path) {
                 let content = self.repo.read(&path)?;
                 self.check_ciphertext(&entry, &name, &content)?;
                 self.add(format!("{prefix}{name}"), content)?;

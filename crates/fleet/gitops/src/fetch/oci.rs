@@ -20,7 +20,7 @@ use crate::tool;
 
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 const TAGS_PER_PAGE: usize = 1_000;
-const MAX_PAGES: usize = 1_000;
+pub(crate) const MAX_PAGES: usize = 1_000;
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 fn failed(error: impl std::error::Error + 'static) -> String {
@@ -72,7 +72,31 @@ fn next_page(current: &reqwest::Url, link: &str) -> Option<reqwest::Url> {
         .filter(|it| it.origin() == current.origin())
 }
 
-/// Lists a repository's tags. Registries differ in what `last` may be, so this follows their `Link` headers.
+/// One page of a repository's tags. Registries differ in what `last` may be, so the next one comes from the `Link` header.
+pub(crate) struct TagPage {
+    pub(crate) tags: Vec<String>,
+    pub(crate) next: Option<reqwest::Url>,
+}
+
+impl TagPage {
+    pub(crate) async fn read(response: reqwest::Response) -> Result<Self, String> {
+        let link = response
+            .headers()
+            .get(http::header::LINK)
+            .and_then(|it| it.to_str().ok());
+        let next = link.map(|it| {
+            next_page(response.url(), it).ok_or("the registry's list of tags continues on another host")
+        });
+        let page: serde_json::Value = serde_json::from_slice(&body(response).await?).map_err(failed)?;
+        Ok(Self {
+            tags: machinery::json::strings(&page["tags"])
+                .map(str::to_owned)
+                .collect(),
+            next: next.transpose()?,
+        })
+    }
+}
+
 async fn list_tags(
     remote: &Remote<'_>,
     client: &Client,
@@ -104,16 +128,10 @@ async fn list_tags(
             .await
             .and_then(reqwest::Response::error_for_status)
             .map_err(failed)?;
-        let link = response
-            .headers()
-            .get(http::header::LINK)
-            .and_then(|it| it.to_str().ok());
-        let next =
-            link.map(|it| next_page(&url, it).ok_or("the registry's list of tags continues on another host"));
-        let page: serde_json::Value = serde_json::from_slice(&body(response).await?).map_err(failed)?;
-        tags.extend(machinery::json::strings(&page["tags"]).map(str::to_owned));
-        match next {
-            Some(next) => url = next?,
+        let page = TagPage::read(response).await?;
+        tags.extend(page.tags);
+        match page.next {
+            Some(next) => url = next,
             None => return Ok(tags),
         }
     }

@@ -321,7 +321,7 @@ impl<'a> Snapshot<'a> {
         let Some(siblings) = &self.siblings else {
             return Step::Gather(Fact::Siblings);
         };
-        let Some(cause) = siblings::pending_handover(siblings, &dropped, &feeds.anywhere, &self.target)
+        let Some(cause) = siblings::pending_handover(siblings, &dropped, &feeds.remaining, &self.target)
         else {
             return Decision::Apply(revision).into();
         };

@@ -158,7 +158,7 @@ pub(crate) struct Sibling {
 
 /// Returns whether data may move between two feeds because one is a chart, whose objects are unknown here.
 fn may_share_data(a: &Feed, b: &Feed) -> bool {
-    a.is_chart() != b.is_chart() && may_hold_data(a) && may_hold_data(b)
+    (a.is_chart() || b.is_chart()) && may_hold_data(a) && may_hold_data(b)
 }
 
 impl Sibling {
@@ -194,7 +194,7 @@ impl Sibling {
 }
 
 /// Returns why a Source must wait, if a sibling has yet to take over an object that it drops. `remaining` is what
-/// any of its directories still has.
+/// none of its directories loses.
 pub(super) fn pending_handover(
     siblings: &[Sibling],
     dropped: &[&Feed],

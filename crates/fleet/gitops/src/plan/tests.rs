@@ -86,6 +86,7 @@ fn trace(world: &Value) -> String {
             Fact::Feeds => {
                 snapshot.feeds = Some(Feeds {
                     anywhere: feeds(&build.digest),
+                    remaining: feeds(&build.digest),
                     everywhere: feeds(world["everywhere"].as_str().unwrap_or(&build.digest)),
                 })
             }
@@ -239,6 +240,7 @@ fn data_waits_to_move_into_or_out_of_a_chart() {
         ("ab", "a", json!(["x", "x1"]), " Apply"),
         ("a1", "a", json!(["x", "xB"]), " WaitingForHandover"),
         ("a1", "a", json!(["B", "xB"]), " Apply"),
+        ("a1", "a", json!(["2", "2"]), " WaitingForHandover"),
         // Swaps.
         ("a1", "aC", json!(["2", "B"]), " AwaitHandover"),
         ("aB1", "a1", json!(["C2", "2"]), " AwaitHandover"),

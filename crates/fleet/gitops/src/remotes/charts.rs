@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleet_api::chart_version::is_exact;
 use fleet_api::entry::Digest;
-use machinery::json::{entries, items, strings, text};
+use machinery::json::{entries, items, text};
 use oci_client::manifest::OciImageManifest;
 use reqwest::Url;
 use serde_json::Value;
@@ -18,7 +18,6 @@ const CHART_LAYERS: [&str; 2] = [
     "application/vnd.cncf.helm.chart.content.v1.tar+gzip",
     "application/tar+gzip",
 ];
-const MAX_TAGS: usize = 100_000;
 
 /// The URLs of a repository's charts, by name and version.
 pub(super) struct Index(BTreeMap<String, BTreeMap<String, String>>);
@@ -126,9 +125,8 @@ impl Remotes {
             credentials: self.credentials_for(&Address::parse(url)?),
             token: None,
         };
-        let mut get = |path: String| {
-            let url = format!("{api}/{path}");
-            let fetched = self.fetch(&Resource::File, &url, Some(&registry))?;
+        let mut get = |resource: &Resource, url: String| {
+            let fetched = self.fetch(resource, &url, Some(&registry))?;
             let Fetched::Challenge(challenge) = &fetched else {
                 return Ok(fetched);
             };
@@ -145,31 +143,37 @@ impl Remotes {
                 .as_str()
                 .or(issued["access_token"].as_str())
                 .map(str::to_owned);
-            self.fetch(&Resource::File, &url, Some(&registry))
+            self.fetch(resource, &url, Some(&registry))
         };
         let mut tag = version.replace('+', "_");
         if !is_exact(version) {
-            let (mut tags, mut query) = (std::collections::BTreeSet::new(), String::new());
-            loop {
-                let (page, known) = (json_of(get(format!("tags/list{query}"))?)?, tags.len());
-                tags.extend(strings(&page["tags"]).map(str::to_owned));
-                match strings(&page["tags"]).last() {
-                    _ if tags.len() > MAX_TAGS => return Err(format!("it has more than {MAX_TAGS} tags")),
-                    Some(last) if tags.len() > known => query = format!("?last={last}"),
-                    Some(_) | None => break,
-                }
+            let (mut tags, mut next, mut pages) = (
+                std::collections::BTreeSet::new(),
+                Some(format!("{api}/tags/list")),
+                0..oci::MAX_PAGES,
+            );
+            while let Some(url) = next {
+                pages
+                    .next()
+                    .ok_or_else(|| format!("the list of tags has more than {} pages", oci::MAX_PAGES))?;
+                let Fetched::Tags(page) = get(&Resource::Tags, url)? else {
+                    return Err(UNAUTHORIZED.to_owned());
+                };
+                tags.extend(page.tags.iter().cloned());
+                next = page.next.as_ref().map(Url::to_string);
             }
             oci::highest_tag(version, &tags)?.clone_into(&mut tag);
         }
         let manifest: OciImageManifest =
-            serde_json::from_value(json_of(get(format!("manifests/{tag}"))?)?).unwrap_or_default();
+            serde_json::from_value(json_of(get(&Resource::File, format!("{api}/manifests/{tag}"))?)?)
+                .unwrap_or_default();
         let layer = manifest
             .layers
             .iter()
             .find(|it| CHART_LAYERS.contains(&&*it.media_type));
         let expected = &*layer.ok_or("the artifact is not a chart")?.digest;
-        let blob =
-            Some(file_of(get(format!("blobs/{expected}"))?)?).filter(|it| it.0.to_string() == expected);
+        let blob = Some(file_of(get(&Resource::File, format!("{api}/blobs/{expected}"))?)?)
+            .filter(|it| it.0.to_string() == expected);
         blob.ok_or_else(|| format!("the download does not have the digest {expected}"))
     }
 }

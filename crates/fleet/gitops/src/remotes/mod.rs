@@ -150,7 +150,7 @@ impl Remotes {
     fn admit(&self, resource: &Resource, url: &str, registry: Option<&Registry>) -> Result<Address, String> {
         let (address, is_download) = (
             Address::parse(url)?,
-            matches!(resource, Resource::File | Resource::Index),
+            matches!(resource, Resource::File | Resource::Index | Resource::Tags),
         );
         // A Team sets its own `remotes`, and could otherwise read the hub's metadata service into a ConfigMap.
         if is_download && self.access.is_team && !address.origin.starts_with("https://") {

@@ -28,6 +28,8 @@ pub(super) enum Resource {
     File,
     /// A chart repository's `index.yaml`.
     Index,
+    /// A page of a registry's tags.
+    Tags,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +48,7 @@ pub(super) enum Fetched {
     Commit(String, Arc<Tree>),
     File(Digest, Arc<[u8]>),
     Index(Arc<Index>),
+    Tags(Arc<oci::TagPage>),
     Redirect(String),
     /// The `WWW-Authenticate` header of a refusal.
     Challenge(String),
@@ -60,7 +63,7 @@ impl Request {
         let result = match &self.resource {
             Resource::Refs => self.git(None).await,
             Resource::Commit(target) => self.git(Some(target)).await,
-            Resource::File | Resource::Index => self.get(&self.url).await,
+            Resource::File | Resource::Index | Resource::Tags => self.get(&self.url).await,
         };
         result.map_err(|error| self.credentials.redact(&self.url, error))
     }
@@ -126,6 +129,8 @@ impl Request {
             ));
         } else if status != StatusCode::OK {
             return Err(format!("the server responded with {status}"));
+        } else if self.resource == Resource::Tags {
+            return Ok(Fetched::Tags(oci::TagPage::read(response).await?.into()));
         }
         let (bytes, is_index) = (
             oci::body_within(response, MAX_BYTES).await?,

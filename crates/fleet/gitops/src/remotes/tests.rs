@@ -86,7 +86,8 @@ async fn no_response_leads_a_request_or_a_credential_to_another_host() {
         let url = other.url.clone();
         let own = serve(move |path, head| match path {
             "/index.yaml" => ok(json!({"entries": {"web": [{"version": "1.2.0", "urls": [format!("{url}/web.tgz")]}]}})),
-            "/v2/public/tags/list" => ok(json!({"tags": ["1.0.0", "2.0.0"]})),
+            "/v2/public/tags/list" => "200 OK\r\nLink: <next>; rel=\"next\"\r\n\r\n{\"tags\": [\"0.1.0\"]}".to_owned(),
+            "/v2/public/tags/next" => ok(json!({"tags": ["1.0.0", "2.0.0"]})),
             _ if path.contains("private") && !head.contains("issued") => format!("401 No\r\nWWW-Authenticate: Bearer realm=\"{url}/token\"\r\n\r\n"),
             _ if path.ends_with("manifests/1.0.0") => ok(json!({"schemaVersion": 2, "config": {"mediaType": "", "digest": "", "size": 0},
                 "layers": [{"size": 7, "mediaType": "application/tar+gzip", "digest": Digest::from_bytes(b"content").to_string()}]})),

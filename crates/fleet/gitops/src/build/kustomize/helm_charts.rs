@@ -14,8 +14,6 @@ use super::{MAX_INPUT_BYTES, Stage, too_large};
 use crate::build::charts::sanitize;
 use crate::build::files::Files;
 
-const MAX_ENTRIES: usize = 20_000;
-const MAX_DEPTH: usize = 32;
 /// The beginnings of their names.
 const RANDOM_FUNCTIONS: [&str; 8] = [
     "randA",
@@ -40,30 +38,14 @@ pub(super) fn generated(first: &[u8], second: &[u8]) -> impl Iterator<Item = Str
 }
 
 fn read_chart(repo: &Files, directory: &Path) -> Result<archive::Files, String> {
-    let (mut files, mut pending, mut entries, mut bytes) =
-        (archive::Files::new(), vec![directory.to_owned()], 0, 0);
-    while let Some(path) = pending.pop() {
-        let name = path.strip_prefix(directory).unwrap_or(&path);
-        entries += 1;
-        if entries > MAX_ENTRIES || name.iter().count() > MAX_DEPTH {
-            return Err(format!(
-                "{}: links form a cycle, or there are more than {MAX_ENTRIES} files",
-                directory.display()
-            ));
-        } else if bytes > MAX_INPUT_BYTES {
+    let (mut files, mut bytes) = (archive::Files::new(), 0);
+    for path in repo.walk(directory, |_| true)? {
+        let (name, content) = (path.strip_prefix(directory).unwrap_or(&path), repo.read(&path)?);
+        bytes += content.len();
+        if bytes > MAX_INPUT_BYTES {
             return Err(too_large());
-        } else if repo.is_dir(&path) {
-            pending.extend(
-                repo.list(&path)?
-                    .iter()
-                    .filter(|it| *it != ".git")
-                    .map(|it| path.join(it)),
-            );
-        } else {
-            let content = repo.read(&path)?;
-            bytes += content.len();
-            files.insert(name.to_string_lossy().into_owned(), content);
         }
+        files.insert(name.to_string_lossy().into_owned(), content);
     }
     Ok(files)
 }

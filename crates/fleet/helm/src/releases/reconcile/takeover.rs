@@ -10,7 +10,6 @@ use helm_plan::markers::{self, ADOPTED};
 use helm_plan::ownership;
 use helm_plan::spec::Target;
 use helm_plan::stored::StoredRevision;
-use k8s_client::ObjectKey;
 use machinery::meta;
 use serde_json::Value;
 
@@ -136,7 +135,8 @@ impl Pass<'_> {
             let demand = config.deployer.demand().await.map_err(PassError::Waiting)?;
             // A commit reaches the Source that gains an object before the one that loses it.
             if demand.are_peers(&other.name, &own) {
-                if !demand.has_dropped(&other.name, id) {
+                if !(demand.has_dropped(&other.name, id) || demand.has_left(&other.name) && listed.is_empty())
+                {
                     return Ok(Claim::Pending(format!(
                         "belongs to Description {}; remove it from that Source or from the chart",
                         other.name
@@ -183,6 +183,18 @@ impl Pass<'_> {
         })
     }
 
+    async fn has_peer_dropped(&self, peer: &str, own: &str, release: &Target) -> Result<bool, PassError> {
+        let demand = self
+            .controller
+            .config
+            .deployer
+            .demand()
+            .await
+            .map_err(PassError::Waiting)?;
+        Ok(demand.are_peers(peer, own)
+            && (demand.has_left(peer) || demand.has_dropped(peer, &deployer::release::id(release))))
+    }
+
     /// Decides on an object of another release, unless that is not the application's and does not list it.
     async fn claim_from(
         &self,
@@ -199,11 +211,12 @@ impl Pass<'_> {
         users.retain(|it| Target::claimed_by(it).as_ref() == Some(other));
         let is_sibling = |it: &Value| meta::controller(it).is_some_and(|owner| owner.name == description);
         let Some(sibling) = users.first().filter(|_| users.iter().all(|it| is_sibling(it))) else {
-            // The application has dropped that release, which stays only for a rollback or because of one.
-            let owner = ObjectKey::new(&*self.controller.config.namespace, description);
-            if let Some(left) = stored
-                .as_ref()
-                .filter(|it| users.is_empty() && plan::owner(&it.secret) == Some(owner))
+            let config = self.controller.config;
+            // The application or a peer has dropped that release, which stays only for its data.
+            if let Some(left) = stored.as_ref().filter(|_| users.is_empty())
+                && let Some(owner) = plan::owner(&left.secret).filter(|it| it.namespace == config.namespace)
+                && (owner.name == description
+                    || self.has_peer_dropped(&owner.name, description, other).await?)
             {
                 let origin = meta::label(&left.secret, ORIGIN).unwrap_or(ADOPTED);
                 return Ok(Some(Claim::Granted(origin.to_owned())));

@@ -87,3 +87,87 @@ fn a_chart_moves_in_place_and_is_installed_once() {
         has(terminal, 1, "pvc db-data", "origin: created");
     }
 }
+
+#[test]
+fn a_claim_moves_into_the_release_of_another_source() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::chart_moves::a_claim_moves_into_the_release_of_another_source",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut super::open(&site);
+    terminal.run("ln -sf $TOMBOLO_REALKUBE/bin/helm4 bin/helm && git init -qb main deploy");
+    terminal.until(
+        "tombolo up --demo --without search,pools --allow-local-sources 2>hub.log &",
+        &["Ctrl-C stops everything"],
+    );
+    terminal.run("export KUBECONFIG=.tombolo/kubeconfig");
+    let claim = |name: &str| {
+        format!(
+            "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {{name: {name}, namespace: default}}\n\
+                 spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}"
+        )
+    };
+    let map = |name: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}");
+    write(
+        terminal,
+        &[
+            (
+                "deploy/old/Chart.yaml",
+                "apiVersion: v2\nname: old\nversion: 1.0.0",
+            ),
+            ("deploy/old/templates/release.yaml", &claim("release")),
+            (
+                "deploy/new/Chart.yaml",
+                "apiVersion: v2\nname: new\nversion: 1.0.0",
+            ),
+            ("deploy/new/templates/map.yaml", &map("new")),
+            (
+                "deploy/a/member-1/old.yaml",
+                &helm_chart("old", "chart: ../../old, targetNamespace: default"),
+            ),
+            ("deploy/a/member-1/map.yaml", &map("a")),
+            ("deploy/a/member-1/partial.yaml", &claim("partial")),
+            ("deploy/a/member-1/deleted.yaml", &claim("deleted")),
+            ("deploy/a/other/partial.yaml", &claim("partial")),
+            (
+                "deploy/b/new.yaml",
+                &helm_chart("new", "chart: ../new, targetNamespace: kube-public"),
+            ),
+        ],
+    );
+    terminal.run("commit charts && kubectl label managedclusters -A -l clusters.clusternet.io/cluster-name=member-1 site=one");
+    terminal.run("tombolo source add a --url $PWD/deploy --path 'a/{{ .cluster.name }}' --to site=one");
+    terminal.run("tombolo source add b --url $PWD/deploy --path b --to site=one");
+    terminal.run("kubectl wait source a b --for=condition=Ready --timeout=60s");
+    let read = "member 1 get pvc partial release deleted -o jsonpath={..uid}{..deletionTimestamp}";
+    let uids = terminal.run(read);
+    // The Source that loses a claim reads the commit first.
+    for (name, change) in [
+        ("partial", "mv a/member-1/partial.yaml new/templates"),
+        (
+            "release",
+            "mv old/templates/* new/templates; rm a/member-1/old.yaml",
+        ),
+    ] {
+        terminal.run(&format!(
+            "tombolo source suspend b && (cd deploy; {change}) && commit move"
+        ));
+        terminal.until(
+            "tombolo source sync a 2>&1; true",
+            &["may have moved to Source default/b"],
+        );
+        terminal.run("tombolo source resume b");
+        has(terminal, 1, &format!("pvc {name}"), "release-name: new");
+        terminal.run("kubectl wait source a b --for=condition=Ready --timeout=60s");
+    }
+    terminal.until(
+        "echo old=$(member 1 get secrets -l owner=helm -o name | wc -l)",
+        &["old=0"],
+    );
+    terminal.run("mv deploy/a/member-1/deleted.yaml deploy/new/templates && rm -r deploy/a && commit merge");
+    terminal.run("tombolo source sync b && kubectl delete source a --timeout=60s");
+    has(terminal, 1, "pvc deleted", "release-name: new");
+    assert_eq!(terminal.run(read), uids);
+}
