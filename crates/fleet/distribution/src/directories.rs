@@ -123,19 +123,52 @@ impl Directories {
     }
 }
 
-/// Makes each directory of a Source's new `templates` keep the objects that it has in the `live` ones. Returns `None` if
-/// the two have no directories that correspond.
-pub fn keep_dropped(
-    mut templates: Vec<Value>,
-    live: &[Value],
-    namespace: &str,
-    name: &str,
-) -> Option<Vec<Value>> {
-    let (mut new, old) = (
-        Directories::from_templates(&templates)?,
-        Directories::from_templates(live)?,
-    );
-    let [new_path, old_path] = [&new, &old].map(|it| it.path.clone());
+/// The templates of an application, and the feeds of those that are objects for its clusters.
+pub type Stored<'a> = (&'a [Value], &'a [Feed]);
+
+/// Returns a Source's `new` templates, in which each directory keeps the objects that it has in the `live` ones. Returns `None`
+/// if the two have no directories that correspond.
+pub fn keep_dropped(new: Stored<'_>, live: Stored<'_>, namespace: &str, name: &str) -> Option<Vec<Value>> {
+    let is_chunk = |it: &&Value| attachments::is_directories(&Feed::from_object(it));
+    let live_chunks = live.0.iter().filter(is_chunk).count();
+    let merged = match [new.0, live.0].map(Directories::from_templates) {
+        [_, None] if live_chunks > 0 => return None,
+        [None, None] => return Some(new.0.to_vec()),
+        [Some(directories), None] => add_everywhere(directories, live.1),
+        [None, Some(directories)] => add_everywhere(directories, new.1),
+        [Some(new), Some(old)] => merge(new, &old)?,
+    };
+    let chunks = merged.to_templates(namespace, name);
+    // An apply that prunes nothing would leave a surplus chunk.
+    (chunks.len() >= live_chunks).then(|| {
+        new.0
+            .iter()
+            .filter(|it| !is_chunk(it))
+            .cloned()
+            .chain(chunks)
+            .collect()
+    })
+}
+
+/// Gives each directory those of the feeds that it lacks.
+fn add_everywhere(mut all: Directories, feeds: &[Feed]) -> Directories {
+    let first = all.objects.len();
+    all.objects.extend(feeds.iter().map(|it| Object {
+        feed: it.clone(),
+        content: None,
+    }));
+    let identities = Vec::from_iter(all.objects.iter().map(|it| it.feed.identity_text()));
+    for listing in all.directories.values_mut() {
+        let present = BTreeSet::from_iter(listing.objects.iter().filter_map(|it| identities.get(*it)));
+        listing
+            .objects
+            .extend((first..identities.len()).filter(|it| !present.contains(&identities[*it])));
+    }
+    all
+}
+
+fn merge(mut new: Directories, old: &Directories) -> Option<Directories> {
+    let [new_path, old_path] = [&new, old].map(|it| it.path.clone());
     // A commit may rename the fixed part of the path.
     let variable_part = |path: &str, template: &str| {
         Vec::from_iter(
@@ -176,14 +209,8 @@ pub fn keep_dropped(
             }
         }
     }
-    let is_chunk = |it: &Value| attachments::is_directories(&Feed::from_object(it));
-    let chunks = new.to_templates(namespace, name);
-    // An apply that prunes nothing would leave a surplus chunk.
-    let replaces_all = chunks.len() >= live.iter().filter(|it| is_chunk(it)).count();
-    templates.retain(|it| !is_chunk(it));
-    templates.extend(chunks);
     let is_same_layout = new_path == old_path && new.parameters.keys().eq(old.parameters.keys());
-    (replaces_all && (is_same_layout || before.is_empty())).then_some(templates)
+    (is_same_layout || before.is_empty()).then_some(new)
 }
 
 /// Names what has changed, if that is an input of rendering and not an object. The first directories that differ are
@@ -393,7 +420,7 @@ mod tests {
             ("b/{{x}}", [("b/1", "r"), ("b/2", "s")], Some("rp sq")),
             ("a/{{y}}", [("a/3", "r"), ("a/4", "s")], None),
         ] {
-            let kept = keep_dropped(templates(path, new), &live, "shop", "web").map(|it| {
+            let kept = keep_dropped((&templates(path, new), &[]), (&live, &[]), "shop", "web").map(|it| {
                 let all = Directories::from_chunks(&Chunks::of_directories(it.iter()).unwrap()).unwrap();
                 let names = |it: &Listing| {
                     String::from_iter(it.objects.iter().map(|it| &*all.objects[*it].feed.name))
@@ -402,6 +429,19 @@ mod tests {
             });
             assert_eq!(kept.as_deref(), expected, "{new:?}");
         }
-        assert_eq!(keep_dropped(live, &[], "shop", "web"), None);
+        // Only one side has directories.
+        let feeds = ["p", "r"]
+            .map(|it| Feed::from_value(&json!({"apiVersion": "v1", "kind": "ConfigMap", "name": it})));
+        let sides: [Stored<'_>; 2] = [(&live, &[]), (&[], &feeds)];
+        for index in [0, 1] {
+            let kept = Directories::from_templates(
+                &keep_dropped(sides[index], sides[1 - index], "shop", "web").unwrap(),
+            )
+            .unwrap();
+            assert_eq!(
+                Vec::from_iter(kept.directories.values().map(|it| it.objects.len())),
+                [2, 3]
+            );
+        }
     }
 }

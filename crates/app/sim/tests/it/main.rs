@@ -246,3 +246,8 @@ fn does_not_converge_while_the_hub_reports_unapplied_objects() {
         ..SimConfig::new(1_796_101_213)
     });
 }
+
+#[test]
+fn objects_are_swapped_between_sources_of_which_one_has_variants() {
+    run_git(770_010, &["charts as objects: true", "swap item-7 of base"]);
+}

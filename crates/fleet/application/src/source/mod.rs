@@ -12,9 +12,10 @@ use std::collections::BTreeSet;
 use distribution::directories::keep_dropped;
 use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::attachments;
 use fleet_api::change_set::{Verb, held_by};
 use fleet_api::feed::{Feed, obsolete};
-use fleet_api::resolver::Resolver;
+use fleet_api::resolver::{self, Resolver};
 use fleet_api::retention::{self, SOURCE_PERIOD};
 use fleet_api::revisions::Origin;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
@@ -266,10 +267,19 @@ impl<'a> Application<'a> {
     ) -> Result<(), Error> {
         let live = self.subscription().await?.unwrap_or_default();
         let (mut objects, feeds) = self.admit(&directory, &live).await?;
-        if prune == Prune::No && directory.per_cluster.is_some() {
+        if prune == Prune::No
+            && (directory.per_cluster.is_some()
+                || Feed::all_from_spec(&live).iter().any(attachments::is_directories))
+        {
             let content = history::read_content(&self.hub, &self.hub.discover().await?, &live).await?;
-            let Some(kept) = keep_dropped(objects, &content.templates, &self.name.namespace, &self.name.name)
-            else {
+            let (mut own, delivered) = (feeds.clone(), Resolver::new(&live).objects());
+            own.retain(|it| resolver::is_object(it) && !applied::is_rollout(it) && !applied::is_override(it));
+            let Some(kept) = keep_dropped(
+                (&objects, &own),
+                (&content.templates, &delivered),
+                &self.name.namespace,
+                &self.name.name,
+            ) else {
                 return Ok(());
             };
             objects = kept;
