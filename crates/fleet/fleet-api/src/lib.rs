@@ -40,6 +40,7 @@ pub mod resolver;
 pub mod retention;
 pub mod revisions;
 pub mod rollouts;
+pub mod roots;
 pub mod run;
 pub mod secret;
 pub mod settle;

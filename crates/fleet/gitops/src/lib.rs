@@ -13,6 +13,7 @@ mod openpgp;
 mod plan;
 mod reconcile;
 mod remotes;
+pub mod roots;
 mod secrets;
 mod tool;
 mod webhook;

@@ -58,6 +58,7 @@ pub struct Members {
     pub skipped: Vec<usize>,
     /// See [`Listing::clusters`].
     pub clusters: BTreeSet<String>,
+    pub terms: fleet_api::roots::Terms,
 }
 
 impl Directory {

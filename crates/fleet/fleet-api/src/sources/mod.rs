@@ -79,6 +79,8 @@ pub enum Transport {
     Git,
     File,
     Oci,
+    /// The application of a root fetches nothing.
+    Root,
 }
 
 /// The validated fields of a Source that say what to fetch.
@@ -124,7 +126,11 @@ impl<'a> Spec<'a> {
             spec.reference().unwrap_or_default(),
             spec.path().unwrap_or_default(),
         );
-        let transport = transport(url).map_err(|problem| format!("spec.url: {problem}"))?;
+        check_root_fields(Source::view(source))?;
+        let transport = match Source::view(source).root() {
+            Some(_) => Transport::Root,
+            None => transport(url).map_err(|problem| format!("spec.url: {problem}"))?,
+        };
         if reference.starts_with('-') || reference.contains(char::is_control) {
             return Err(invalid("ref", "not a branch, tag, commit or semver range"));
         }
@@ -183,6 +189,30 @@ impl<'a> Spec<'a> {
             follows_redirects: true,
         })
     }
+}
+
+fn check_root_fields(source: SourceView<'_>) -> Result<(), String> {
+    let (fields, problem): (&[&str], _) = if source.is_root() {
+        (
+            &["chartMode", "defaultNamespace", "definition"],
+            "has no effect with spec.format",
+        )
+    } else {
+        (&["rollout", "flux"], "needs spec.format")
+    };
+    if source.is_root() && source.targets_hub() {
+        return Err("spec.target: \"hub\": a root delivers to clusters".to_owned());
+    } else if source.is_root()
+        && let Err(problem) = names::is_dns1123_label(machinery::meta::name(source.json()))
+    {
+        return Err(format!("metadata.name of a root: {problem}"));
+    }
+    let found = fields
+        .iter()
+        .find_map(|it| Some((it, source.spec().json().get(it)?)));
+    found.map_or(Ok(()), |(field, value)| {
+        Err(format!("spec.{field}: {value}: {problem}"))
+    })
 }
 
 fn transport(url: &str) -> Result<Transport, &'static str> {

@@ -50,6 +50,10 @@ crd::kind! {
         "rule": "has(self.clusterSelector) == has(oldSelf.clusterSelector)",
         "message": "target cannot be changed; create another Source",
     },
+    {
+        "rule": "has(self.format) == has(oldSelf.format) && has(self.definition) == has(oldSelf.definition)",
+        "message": "format and definition cannot be added or removed; create another Source",
+    },
 ]))]
 pub struct SourceSpec {
     /// The repository: `https://`, `http://`, `ssh://`, `USER@HOST:PATH`, `git://` or `oci://`.
@@ -108,6 +112,69 @@ pub struct SourceSpec {
     /// Health rules for custom kinds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub health_check_exprs: Vec<HealthCheck>,
+    /// Makes it a root: it reads this tool's definitions, and has a Source for each.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<SourceFormat>,
+    /// For a root: the flags of Flux's controllers, if the repository does not install them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flux: Option<FluxFlags>,
+    /// For a root: the spec of each application's Rollout, without `subscription`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "rollout_schema")]
+    pub rollout: Option<serde_json::Value>,
+    /// Set by a root on its applications.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<Definition>,
+}
+
+fn rollout_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    let mut schema = crate::rollouts::RolloutSpec::json_schema(generator);
+    schema.remove("required");
+    if let Some(fields) = schema.get_mut("properties").and_then(|it| it.as_object_mut()) {
+        fields.remove("subscription");
+    }
+    schema
+}
+
+/// The tool whose definitions a root reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+pub enum SourceFormat {
+    /// Kustomizations and HelmReleases.
+    #[serde(rename = "flux")]
+    Flux,
+}
+
+/// The flags with which Flux confines tenants.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct FluxFlags {
+    /// The ServiceAccount of a definition that names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_service_account: Option<String>,
+    /// Lets a definition use only the repositories in its own namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_cross_namespace_refs: Option<bool>,
+    /// Refuses the remote bases of kustomizations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_remote_bases: Option<bool>,
+}
+
+/// The object in a root's repository that an application comes from.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct Definition {
+    /// Name of the root, which is in the same namespace.
+    pub root: String,
+    /// Namespace of the object.
+    pub namespace: String,
+    /// Name of the object.
+    pub name: String,
+    /// The applications whose builds lead to it, starting with its parent. It is not removed while one of them fails.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<String>,
+    /// Its objects stay in the clusters if it is removed together with one of these applications, which may be itself.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub orphaned_by: Vec<String>,
 }
 
 /// Where a Source's objects go.
@@ -149,7 +216,21 @@ pub struct Verification {
     pub secret_ref: SecretName,
 }
 
-impl SourceView<'_> {
+impl<'a> SourceView<'a> {
+    pub fn is_root(self) -> bool {
+        self.spec().format().known().is_some()
+    }
+
+    /// Returns the name of the root whose application it is.
+    pub fn root(self) -> Option<&'a str> {
+        Some(self.spec().definition().root()).filter(|it| !it.is_empty())
+    }
+
+    /// Returns whether it applies other Sources, and so has no Subscription.
+    pub fn is_parent(self) -> bool {
+        self.is_root() || self.targets_hub()
+    }
+
     /// Returns whether it applies Sources and Teams to the hub.
     pub fn targets_hub(self) -> bool {
         self.spec().target() == SourceTarget::Hub

@@ -92,6 +92,18 @@ impl Files {
         }
     }
 
+    /// Returns the same files, with a record of their own.
+    pub(crate) fn fork(&self, remotes: &Remotes) -> Self {
+        match &self.tree {
+            Some(tree) => Self::of_commit(tree, remotes.own_url(), remotes),
+            None => Self {
+                remotes: remotes.clone(),
+                log: Arc::default(),
+                ..self.clone()
+            },
+        }
+    }
+
     fn add_mount(&self, root: &Path, url: String, tree: Arc<Tree>) {
         self.log.locked().mounts.insert(
             root.to_owned(),
@@ -357,7 +369,7 @@ impl Files {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
 
     use serde_json::json;
 

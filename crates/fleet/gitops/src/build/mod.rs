@@ -2,15 +2,16 @@
 //! entry is [`build`].
 
 mod charts;
-mod files;
+pub(crate) mod files;
 mod foreign;
-mod inputs;
+pub(crate) mod inputs;
 mod kustomize;
 mod marks;
 pub(crate) mod pack;
 mod per_cluster;
 mod problems;
 mod read_set;
+pub(crate) mod requests;
 mod settings;
 pub(crate) mod sops;
 pub(crate) mod working_copy;
@@ -59,6 +60,16 @@ pub struct Build {
 }
 
 impl Build {
+    /// Returns a build whose objects were made from these files of a commit.
+    pub(crate) fn from_parts(directory: Directory, repo: Files, files: BTreeSet<PathBuf>) -> Self {
+        Self {
+            directory,
+            files,
+            repo,
+            ..Self::default()
+        }
+    }
+
     fn locations(&self) -> &Locations {
         self.locations
             .get_or_init(|| Locations::new(&self.repo, &self.files))

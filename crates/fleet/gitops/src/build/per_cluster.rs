@@ -63,6 +63,7 @@ impl Collector {
             objects: self.objects.add(directory.objects),
             skipped: self.skipped.add(directory.skipped),
             clusters,
+            ..Members::default()
         };
         self.results
             .extend(names.iter().map(|it| (it.clone(), Ok(members.clone()))));

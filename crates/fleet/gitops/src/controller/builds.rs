@@ -96,6 +96,16 @@ impl Reconciler {
         ))
     }
 
+    pub(crate) async fn build_context(&self, source: &Value, attempt: &Attempt) -> Result<Context, Unsynced> {
+        Ok(Context {
+            helm: self.backend.helm(),
+            clusters: self.clusters_of(source)?,
+            keys: self.keys(source).await?,
+            plaintexts: self.builds.plaintexts(&ObjectKey::from_object(source)),
+            remotes: self.remotes_of(source, attempt).await?,
+        })
+    }
+
     /// Builds a Source's directory. Of a directory for each cluster, only those that clusters select must be valid.
     pub(crate) async fn build(
         &self,
@@ -103,13 +113,7 @@ impl Reconciler {
         checkout: &Checkout,
         attempt: &Attempt,
     ) -> Result<(Build, Arc<CachedBuild>), Unsynced> {
-        let context = Context {
-            helm: self.backend.helm(),
-            clusters: self.clusters_of(source)?,
-            keys: self.keys(source).await?,
-            plaintexts: self.builds.plaintexts(&ObjectKey::from_object(source)),
-            remotes: self.remotes_of(source, attempt).await?,
-        };
+        let context = self.build_context(source, attempt).await?;
         let _permit = self.build_permits.acquire().await;
         let built = self
             .backend

@@ -16,6 +16,7 @@ use machinery::{conditions, meta};
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::roots::root_of;
 use super::{Job, Reconciler, SourceKey, subscription_of};
 
 /// Edits of an application count as one change until they pause for this long.
@@ -76,10 +77,17 @@ impl Reconciler {
             (
                 conditions::condition(it, SYNCED),
                 Source::view(it).status().revision().id(),
+                Source::view(it).status().revision().rendered_digest(),
                 Source::view(it).status().revision().remotes().json(),
             )
         };
+        if let Some(root) =
+            root_of(change.object()).filter(|_| changes_health(change) || differs(change, progress))
+        {
+            self.update_status_soon(root);
+        }
         if change.old.is_some() && differs(change, progress) {
+            self.wake_applications(change.object());
             for waiting in self
                 .source_index
                 .keys(&[SourceKey::WaitsFor(change.key.to_string())])
@@ -123,7 +131,7 @@ impl Reconciler {
     }
 
     fn check_variants(&self) {
-        for key in self.source_index.keys(&[SourceKey::RendersCharts]) {
+        for key in self.source_index.keys(&[SourceKey::ReadsClusters]) {
             self.with_signals(&key, |it| it.has_other_clusters = true);
             self.queue.add_after(Job::Reconcile(key), QUIET);
         }
@@ -228,7 +236,7 @@ impl Reconciler {
             if is_new {
                 signals.requested = Some(Instant::now());
                 // A webhook must not have thousands of unchanged Sources applied again.
-                signals.is_edited |= !Source::view(source).targets_hub() || signals.last_edit.is_some();
+                signals.is_edited |= !Source::view(source).is_parent() || signals.last_edit.is_some();
             }
             is_new
         })

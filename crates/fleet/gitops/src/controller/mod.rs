@@ -3,6 +3,7 @@
 mod builds;
 mod handlers;
 pub(crate) mod repositories;
+pub(crate) mod roots;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -58,8 +59,10 @@ pub(crate) enum SourceKey {
     DependsOn(ObjectKey),
     /// `status.pending.source`.
     WaitsFor(String),
-    /// Its variants depend on its clusters.
-    RendersCharts,
+    /// Its variants or applications depend on its clusters.
+    ReadsClusters,
+    /// It is an application of this root.
+    Root(ObjectKey),
 }
 
 pub(crate) fn dependencies(source: &Value) -> impl Iterator<Item = ObjectKey> {
@@ -106,6 +109,8 @@ pub(crate) struct Reconciler {
     repositories: Mutex<BTreeMap<RemoteKey, Weak<SharedRepository>>>,
     pub(crate) github: github::Tokens,
     pub(crate) builds: BuildCache,
+    /// What each root has last given its applications.
+    pub(crate) roots: Mutex<BTreeMap<ObjectKey, Arc<roots::Published>>>,
     pub(crate) remotes: Arc<remotes::Cache>,
     build_permits: Semaphore,
     pub(crate) locks: ObjectLocks,
@@ -167,10 +172,10 @@ impl Reconciler {
             dependencies(source)
                 .map(SourceKey::DependsOn)
                 .chain([repository])
+                .chain(roots::root_of(source).map(SourceKey::Root))
                 .chain(
-                    Settings::of(source)
-                        .charts_as_objects
-                        .then_some(SourceKey::RendersCharts),
+                    (Settings::of(source).charts_as_objects || Source::view(source).is_root())
+                        .then_some(SourceKey::ReadsClusters),
                 )
                 .chain(
                     pending
@@ -203,6 +208,7 @@ impl Reconciler {
             repositories: Mutex::default(),
             github: github::Tokens::default(),
             builds: BuildCache::default(),
+            roots: Mutex::default(),
             remotes: Arc::default(),
             build_permits: Semaphore::new(CONCURRENT_BUILDS),
             locks: ObjectLocks::default(),
@@ -231,7 +237,7 @@ impl Reconciler {
     pub(crate) fn application<'a>(&self, source: &'a Value) -> Result<Application<'a>, Unsynced> {
         let team = self.owner(source)?.team().cloned();
         let user = match team.as_deref() {
-            None if Source::view(source).targets_hub() => sources::hub_account_user(),
+            None if Source::view(source).is_parent() => sources::hub_account_user(),
             team => sources::account_user(team),
         };
         let mut hub = Hub::from_client(self.context.client().impersonating(&user, &[]));

@@ -141,7 +141,7 @@ fn configure(workspace: &mut Workspace, remote: &Remote<'_>) -> io::Result<()> {
     }
     let protocols = match remote.spec.transport {
         Transport::Http => "http:https",
-        Transport::Https | Transport::Oci => "https",
+        Transport::Https | Transport::Oci | Transport::Root => "https",
         Transport::Ssh => "ssh",
         Transport::Git => "git",
         Transport::File => "file",

@@ -124,6 +124,8 @@ pub(crate) enum Decision {
     Apply(AppliedCommit),
     /// Apply the Sources and Teams of a Source with `target: hub`.
     ApplyToHub(AppliedCommit),
+    /// Translate the definitions of a root, and apply their Sources.
+    Expand(AppliedCommit),
     /// A sibling must first take over an object. With a commit, its objects are applied meanwhile, and none is removed.
     AwaitHandover(Option<AppliedCommit>, Unsynced),
     /// This Source must apply the commit first. While it is only busy, there is nothing to report.
@@ -188,7 +190,8 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
         Some(Err(problem)) => return Decision::Refuse(Reason::Unverified.with(problem)).into(),
         Some(Ok(())) => {}
     }
-    if !snapshot.has_new_keys
+    // What a root and its applications deliver can change without a commit.
+    if !(snapshot.has_new_keys || view.is_root() || view.root().is_some())
         && on_same_ref.is_some_and(|it| {
             it.id == target.id
                 && it.settings_digest == settings
@@ -204,7 +207,8 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
     if let Some(step) = on_same_ref.and_then(|it| snapshot.check_force_push(it)) {
         return step;
     }
-    let Some(build) = &snapshot.build else {
+    let none = view.is_root().then(BuildSummary::default);
+    let Some(build) = snapshot.build.as_ref().or(none.as_ref()) else {
         return Step::Gather(Fact::Build);
     };
     let revision = AppliedCommit {
@@ -221,6 +225,9 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
         // An apply replaces `applied_at` and `content_digest`.
         ..snapshot.applied.clone().unwrap_or_default()
     };
+    if view.is_root() {
+        return Decision::Expand(revision).into();
+    }
     if applied.is_some_and(|it| {
         it.settings_digest == revision.settings_digest && it.rendered_digest == build.digest
     }) && let Some(step) = snapshot.if_complete(Decision::Advance(revision.clone()))

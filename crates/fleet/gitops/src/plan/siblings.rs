@@ -5,7 +5,7 @@ use std::sync::Arc;
 use application::applied::contains_feed;
 use fleet_api::data::may_hold_data;
 use fleet_api::feed::Feed;
-use fleet_api::sources::{FETCH, MODIFIED, Pending, SOURCES, SYNCED, Source};
+use fleet_api::sources::{FETCH, MODIFIED, Pending, SOURCES, SUSPENDED, SYNCED, Source};
 use machinery::{conditions, meta};
 use serde_json::Value;
 
@@ -23,6 +23,9 @@ pub(crate) struct SourceInfo {
     reference: Option<String>,
     pub(crate) settings_digest: String,
     pub(crate) targets_hub: bool,
+    pub(crate) is_root: bool,
+    /// For the application of a root, whether it lacks what the root has built for it.
+    pub(crate) is_outdated: bool,
     /// Whether its objects can change without a commit.
     pub(crate) has_remotes: bool,
     is_deleting: bool,
@@ -66,12 +69,17 @@ impl SourceInfo {
             reference: view.spec().reference().map(str::to_owned),
             settings_digest: settings_digest(source),
             targets_hub: view.targets_hub(),
+            is_root: view.is_root(),
+            is_outdated: false,
             has_remotes: !revision.remotes().is_empty(),
             is_deleting: meta::is_deleting(source),
             has_request: meta::annotation(source, FETCH) != view.status().last_handled_fetch(),
             applied: Target::new(revision.resolved_ref(), revision.id()),
             rendered_digest: revision.rendered_digest().to_owned(),
-            progress: if view.spec().suspend() == Some(true) || synced["reason"] == MODIFIED {
+            progress: if view.spec().suspend() == Some(true)
+                || synced["reason"] == MODIFIED
+                || view.root().is_some() && synced["reason"] == SUSPENDED
+            {
                 Progress::Stopped
             } else if synced["status"] != "False" {
                 Progress::Following
@@ -108,7 +116,7 @@ impl SourceInfo {
 
     /// Returns whether this is a sibling that has yet to apply the commit that `other` is about to.
     pub(crate) fn is_behind(&self, other: &Self, target: &Target) -> bool {
-        self.is_sibling_of(other, &target.reference) && self.applied.id != target.id
+        self.is_sibling_of(other, &target.reference) && (self.applied.id != target.id || self.is_outdated)
     }
 }
 
@@ -121,7 +129,7 @@ pub(super) fn await_dependency(snapshot: &Snapshot<'_>) -> Option<Decision> {
             Progress::AwaitsHandover(id) => *id != target.id,
             Progress::Stopped => false,
         };
-        is_due && !other.targets_hub && other.is_behind(&own, target)
+        is_due && !other.targets_hub && !other.is_root && other.is_behind(&own, target)
     })?;
     let source = dependency.namespaced_name();
     let message = format!("it depends on Source {source}, which must apply this revision first");
@@ -140,7 +148,7 @@ pub(super) fn await_dependency(snapshot: &Snapshot<'_>) -> Option<Decision> {
 }
 
 /// A sibling of the same Team that a commit changes, and that has yet to apply it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Sibling {
     /// `NAMESPACE/NAME`.
     pub(crate) name: String,

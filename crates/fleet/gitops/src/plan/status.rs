@@ -32,6 +32,8 @@ pub(crate) enum Reason {
     ForcePushed,
     Unverified,
     RenderFailed,
+    Held,
+    WaitingForRoot,
     WaitingForDependency,
     WaitingForHandover,
     ApplyFailed,
@@ -144,7 +146,7 @@ pub(crate) fn revoke_ready(
     now: Timestamp,
 ) -> Option<Action> {
     let (view, (health, cause)) = (Source::view(source), delivery(subscription, rollouts));
-    let cause = cause.filter(|_| Health::of(source) == Health::Ready && !view.targets_hub())?;
+    let cause = cause.filter(|_| Health::of(source) == Health::Ready && !view.is_parent())?;
     let mut conditions = view.status().conditions().as_slice().to_vec();
     health.set(&mut conditions, cause, meta::generation(source), now);
     Some(Action::Patch {
@@ -155,6 +157,42 @@ pub(crate) fn revoke_ready(
     })
 }
 
+/// Returns the worst health of a root's applications, with a condition that explains it. Each comes with its Source, unless
+/// that has yet to report on what the root has built.
+pub(crate) fn summary(applications: &[(&str, Option<Arc<Value>>)]) -> (Health, Value) {
+    let health = |it: &Option<Arc<Value>>| it.as_deref().map_or(Health::Reconciling, Health::of);
+    let unready = Vec::from_iter(applications.iter().filter(|it| health(&it.1) != Health::Ready));
+    let Some((name, worst)) = unready
+        .iter()
+        .rev()
+        .max_by_key(|it| (health(&it.1), it.1.is_some()))
+    else {
+        return match applications {
+            [] => (
+                Health::Reconciling,
+                json!({"reason": "Progressing", "message": "it selects no cluster"}),
+            ),
+            _ => (Health::Ready, Value::Null),
+        };
+    };
+    let progressing = json!({"reason": "Progressing", "message": "it is being applied"});
+    let cause = worst
+        .as_deref()
+        .and_then(|it| conditions::condition(it, READY))
+        .filter(|it| it["status"] == "False")
+        .unwrap_or(&progressing);
+    let message = format!(
+        "{} of {} application(s) are not ready; {name}: {}",
+        unready.len(),
+        applications.len(),
+        text(&cause["message"])
+    );
+    (
+        health(worst),
+        json!({"reason": cause["reason"], "message": one_line(&message, MAX_MESSAGE_CHARS)}),
+    )
+}
+
 /// What a Source's status is computed from.
 pub(crate) struct Report<'a> {
     pub(crate) source: &'a Value,
@@ -163,6 +201,8 @@ pub(crate) struct Report<'a> {
     /// Its Subscription, if that is known to have the last apply. Without it, the Source is not ready.
     pub(crate) subscription: Option<&'a Value>,
     pub(crate) rollouts: &'a [Arc<Value>],
+    /// For a root, the [`summary`] of its applications.
+    pub(crate) applications: Option<(Health, Value)>,
     pub(crate) now: Timestamp,
 }
 
@@ -219,7 +259,8 @@ impl Report<'_> {
     /// Returns the health, and the condition that explains it.
     fn ready(&self, synced: &Value) -> (Health, Value) {
         let progressing = json!({"reason": "Progressing", "message": self.applied_message()});
-        let delivery = self.subscription.map(|it| delivery(it, self.rollouts));
+        let of_applications = self.applications.as_ref().map(|it| (it.0, Some(&it.1)));
+        let delivery = of_applications.or(self.subscription.map(|it| delivery(it, self.rollouts)));
         let (health, cause) = match (self.unsynced.map(|it| it.reason), delivery) {
             (None, _) if Source::view(self.source).targets_hub() => (Health::Ready, synced),
             (None, Some((Health::Ready, _))) => (Health::Ready, synced),

@@ -258,6 +258,7 @@ fn report(source: &mut Value, applied: &AppliedCommit, unsynced: Option<&Unsynce
     let plan = |source: &Value| {
         let (applied, now) = (Some(applied), jiff::Timestamp::UNIX_EPOCH);
         Report {
+            applications: None,
             source,
             applied,
             unsynced,

@@ -20,6 +20,7 @@ impl Pass<'_> {
         self.repository = None;
         let mut revision = match decision {
             Decision::Keep => return Ok(()),
+            Decision::Expand(revision) => return Box::pin(self.expand(revision, remote)).await,
             Decision::Refuse(cause) => return Err(Stop::Failed(cause)),
             Decision::AwaitDependency(dependency, cause) => {
                 // With other credentials, the two have separate listings, and either may be the older.
@@ -71,7 +72,7 @@ impl Pass<'_> {
             .expect("the plan asks for the build before it applies")
     }
 
-    fn now(&self) -> String {
+    pub(super) fn now(&self) -> String {
         format!("{:.3}", self.reconciler.context.env().now())
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use application::source::Feeds;
 use clock::MutexExt as _;
 use fleet_api::feed::Feed;
 use fleet_api::resolver::Resolver;
@@ -34,6 +35,7 @@ impl<'a> Pass<'a> {
         let (state, keys) = (&mut self.state, self.reconciler.keys(self.source).await?);
         if keys != state.keys {
             self.reconciler.builds.forget(self.key);
+            state.root = None;
             (state.keys, state.has_new_keys, state.failure) = (keys, true, None);
         }
         let signers = secrets::signers(self.reconciler.context.client(), self.source)
@@ -150,10 +152,18 @@ impl<'a> Pass<'a> {
             }
             Fact::Commit => {
                 reconciler.owner(source)?;
-                let download = self
-                    .lock_repository(remote)?
-                    .download(remote, &snapshot.target)
-                    .await;
+                // A root needs its commit at every reconcile, and the repository keeps it only briefly.
+                let download = match reconciler
+                    .published(key)
+                    .filter(|it| it.download.checkout.target == snapshot.target)
+                {
+                    Some(published) => Ok(Arc::clone(&published.download)),
+                    None => {
+                        self.lock_repository(remote)?
+                            .download(remote, &snapshot.target)
+                            .await
+                    }
+                };
                 let Checkout {
                     target,
                     commit,
@@ -202,6 +212,13 @@ impl<'a> Pass<'a> {
                 let build = self.build.as_ref().expect("the plan asks for the build first");
                 let application = self.application()?;
                 match application.feeds(&build.directory).await {
+                    // The application of a root is empty in the directories that do not define it.
+                    Ok(feeds) if self.published.is_some() => {
+                        snapshot.feeds = Some(Feeds {
+                            everywhere: feeds.remaining.clone(),
+                            ..feeds
+                        })
+                    }
                     Ok(feeds) => snapshot.feeds = Some(feeds),
                     Err(first) => {
                         let all = application.prepare(build.directory.clone()).await.err();
@@ -209,16 +226,54 @@ impl<'a> Pass<'a> {
                     }
                 }
             }
-            Fact::Siblings => {
-                let attempt = self.attempt().without_retries();
-                snapshot.siblings = Some(reconciler.siblings(source, self.download(), &attempt).await?);
-                self.yield_to_downloads(&attempt)?;
-            }
+            Fact::Siblings => snapshot.siblings = Some(self.gather_siblings().await?),
         }
         Ok(())
     }
 
+    async fn gather_siblings(&mut self) -> Result<Vec<Sibling>, Stop> {
+        let (attempt, reconciler) = (self.attempt().without_retries(), self.reconciler);
+        let (source, checkout) = (
+            self.published.as_ref().map_or(self.source, |it| &it.root),
+            &self.download().checkout,
+        );
+        let (own, mut siblings) = (
+            SourceInfo::new(source),
+            reconciler.siblings(source, self.download(), &attempt).await?,
+        );
+        self.yield_to_downloads(&attempt)?;
+        let mut roots = Vec::from_iter(self.published.clone());
+        for other in reconciler
+            .source_index
+            .find(&SourceKey::Repository(own.repository.clone()))
+        {
+            if other.is_root
+                && other.is_sibling_of(&own, &checkout.target.reference)
+                && reconciler.team(&other.namespace) == reconciler.team(&own.namespace)
+            {
+                match reconciler
+                    .published(&key_of(&other))
+                    .filter(|it| it.download.checkout.target == checkout.target)
+                {
+                    Some(published) => roots.push(published),
+                    None => siblings.push(Sibling {
+                        name: other.namespaced_name(),
+                        ..Sibling::default()
+                    }),
+                }
+            }
+        }
+        for published in roots {
+            siblings.extend(reconciler.application_siblings(&published, self.key).await?);
+        }
+        Ok(siblings)
+    }
+
     async fn gather_build(&mut self, snapshot: &mut Snapshot<'_>) -> Result<(), Stop> {
+        if let Some(published) = self.published.clone() {
+            snapshot.has_objects = true;
+            return self.build_from_root(&published).await;
+        }
         let (attempt, reconciler, source) = (self.attempt(), self.reconciler, self.source);
         let checkout = &self.download().checkout;
         if snapshot.build.is_none()
@@ -265,7 +320,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Ends the reconcile if remotes are being downloaded, and queues another for when they are done.
-    fn yield_to_downloads(&self, attempt: &Attempt) -> Result<(), Stop> {
+    pub(super) fn yield_to_downloads(&self, attempt: &Attempt) -> Result<(), Stop> {
         if !attempt.is_pending() {
             return Ok(());
         }
@@ -323,7 +378,7 @@ impl Reconciler {
         matches!(self.owner(source), Ok(Owner::Admin)).then(|| self.backend.helm())
     }
 
-    fn delivered(&self, source: &ObjectKey) -> Vec<Feed> {
+    pub(crate) fn delivered(&self, source: &ObjectKey) -> Vec<Feed> {
         Resolver::new(&self.subscriptions.get_key(source).unwrap_or_default()).objects()
     }
 
@@ -357,7 +412,8 @@ impl Reconciler {
             return Ok(siblings);
         }
         let changed = all.iter().filter(|it| {
-            it.may_change(&own, &checkout.target)
+            !it.is_root
+                && it.may_change(&own, &checkout.target)
                 && (self.is_changed_by(it, checkout) || applies_other_commit(it))
         });
         for other in Vec::from_iter(changed.filter_map(|it| self.sources.get_key(&key_of(it)))) {
@@ -370,11 +426,7 @@ impl Reconciler {
                 // It may be about to create any Source.
                 siblings.push(Sibling {
                     name: meta::namespaced_name(&other),
-                    built: None,
-                    written: Vec::new(),
-                    delivered: Vec::new(),
-                    applies_other_commit: false,
-                    awaits_handover: false,
+                    ..Sibling::default()
                 });
             }
         }
@@ -382,6 +434,7 @@ impl Reconciler {
             let info = SourceInfo::new(&other);
             if info.may_change(&own, &checkout.target)
                 && !info.targets_hub
+                && !info.is_root
                 && self.team(&info.namespace) == self.team(&own.namespace)
             {
                 let built = self.feeds_in(&other, checkout, attempt).await?;

@@ -1,8 +1,10 @@
 //! Reconciles one Source. The [plan](crate::plan) decides; `gather` gets the facts that it asks for, and `execute` carries
 //! out its decision.
 
+mod definition;
 mod execute;
 mod gather;
+mod root;
 
 use std::sync::Arc;
 
@@ -14,7 +16,7 @@ use fleet_api::kubernetes::NAMESPACES;
 use fleet_api::revisions::Name;
 use fleet_api::sources::{MANAGED, SOURCES, Source};
 use k8s_client::controller::{Action, Plan};
-use k8s_client::{ObjectKey, Outcome};
+use k8s_client::{ListOptions, ObjectKey, Outcome};
 use machinery::meta;
 use runtime::Chain;
 use serde_json::Value;
@@ -23,6 +25,7 @@ use tokio::time::Instant;
 use crate::backend::Remote;
 use crate::build::Build;
 use crate::controller::repositories::{RepositoryGuard, SharedRepository};
+use crate::controller::roots::{Published, root_of};
 use crate::controller::{Job, Reconciler};
 use crate::fetch::refs::Target;
 use crate::fetch::repository::{Download, backoff};
@@ -62,6 +65,7 @@ pub(crate) struct State {
     verified: Option<Target>,
     /// The commit whose remotes are being downloaded, and since when.
     attempt: Option<(Target, Instant)>,
+    root: Option<Box<root::RootState>>,
 }
 
 /// A commit that could not be applied. It is retried with backoff, since the cause may be on the hub.
@@ -121,6 +125,7 @@ impl Reconciler {
         let Some(source) = self.sources.get_key(&key) else {
             self.signals.locked().remove(&key);
             self.builds.forget(&key);
+            self.roots.locked().remove(&key);
             return Outcome::Done;
         };
         // The handler may not have seen this state of the Source yet.
@@ -143,6 +148,7 @@ impl Reconciler {
             repository: None,
             download: None,
             build: None,
+            published: None,
         };
         let outcome = if meta::is_deleting(&source) {
             pass.finalize().await
@@ -171,6 +177,8 @@ struct Pass<'a> {
     repository: Option<RepositoryGuard<'a>>,
     download: Option<Arc<Download>>,
     build: Option<Build>,
+    /// That of its root.
+    published: Option<Arc<Published>>,
 }
 
 impl<'a> Pass<'a> {
@@ -219,6 +227,9 @@ impl<'a> Pass<'a> {
         let (reconciler, team) = (self.reconciler, self.reconciler.team(&self.key.namespace));
         let spec = plan::admit(self.source, &reconciler.local, team.as_deref())
             .inspect_err(|_| self.state.repository = None)?;
+        if let Some(root) = root_of(self.source) {
+            return Box::pin(self.sync_with_root(&root)).await;
+        }
         let remote = Remote {
             spec,
             credentials: &reconciler.credentials(self.source).await?,
@@ -226,6 +237,16 @@ impl<'a> Pass<'a> {
         self.read_secrets().await?;
         let requested = reconciler.with_signals(self.key, |it| it.requested);
         let target = self.resolve_ref(&remote, requested).await?;
+        self.sync_to(target, &remote, requested).await
+    }
+
+    async fn sync_to(
+        &mut self,
+        target: Target,
+        remote: &Remote<'_>,
+        requested: Option<Instant>,
+    ) -> Result<(), Stop> {
+        let reconciler = self.reconciler;
         let has_other_clusters =
             reconciler.with_signals(self.key, |it| std::mem::take(&mut it.has_other_clusters));
         self.state.has_variants &= !has_other_clusters;
@@ -239,7 +260,10 @@ impl<'a> Pass<'a> {
         }
         reconciler.with_signals(self.key, |it| it.in_flight = Some(target.id.clone()));
         let mut snapshot = self.snapshot(target);
-        match self.follow_plan(&remote, &mut snapshot).await {
+        if let Some(published) = &self.published {
+            self.add_root_facts(published, &mut snapshot);
+        }
+        match self.follow_plan(remote, &mut snapshot).await {
             Err(Stop::Failed(cause)) => return Err(self.back_off(snapshot.target, cause).into()),
             result => result?,
         }
@@ -248,8 +272,12 @@ impl<'a> Pass<'a> {
             self.state.has_new_keys,
             self.state.served_request,
         ) = (None, false, requested);
-        plan::check_unmodified(self.state.applied.as_ref(), self.state.content.as_ref())
-            .map_err(Stop::Blocked)
+        let applied = self
+            .state
+            .applied
+            .as_ref()
+            .filter(|_| !Source::view(self.source).is_root());
+        plan::check_unmodified(applied, self.state.content.as_ref()).map_err(Stop::Blocked)
     }
 
     async fn follow_plan(&mut self, remote: &Remote<'_>, snapshot: &mut Snapshot<'_>) -> Result<(), Stop> {
@@ -321,6 +349,7 @@ impl<'a> Pass<'a> {
             unsynced,
             subscription: subscription.as_deref().filter(|_| is_current),
             rollouts: &reconciler.rollouts.find(key),
+            applications: self.summary(),
             now: reconciler.context.env().now(),
         };
         let (health, actions) = report.plan();
@@ -332,7 +361,7 @@ impl<'a> Pass<'a> {
         self.reconciler
             .subscriptions
             .get_key(self.key)
-            .filter(|_| !Source::view(self.source).targets_hub())
+            .filter(|_| !Source::view(self.source).is_parent())
     }
 
     /// Deletes the application, and then removes the Source's finalizer.
@@ -342,8 +371,35 @@ impl<'a> Pass<'a> {
         if meta::has_finalizer(self.source, "orphan") {
             return Ok(Outcome::Done);
         }
+        self.reconciler.roots.locked().remove(self.key);
+        let mut applications = Vec::from_iter(
+            self.reconciler
+                .applications_of(self.key)
+                .into_values()
+                .map(|it| it.source),
+        );
+        if !applications.is_empty() {
+            // The informer may not show yet that they were orphaned.
+            let options = ListOptions::labels(format!("{}={}", fleet_api::roots::ROOT, self.key.name));
+            applications = Vec::from_iter(
+                context
+                    .client()
+                    .list_all(&SOURCES, Some(&self.key.namespace), &options)
+                    .await?
+                    .items
+                    .into_iter()
+                    .map(Arc::new),
+            );
+            applications.retain(|it| meta::controller(it).is_some_and(|it| it.uid == meta::uid(self.source)));
+        }
+        if !applications.is_empty() {
+            self.delete_sources(&applications).await?;
+            let message = format!("{} application(s) are being deleted", applications.len());
+            self.write_status(Some(&Reason::Deleting.with(message))).await?;
+            return Ok(Outcome::Retry);
+        }
         // Where the Team's permissions are gone, the garbage collector deletes the Subscription.
-        if !Source::view(self.source).targets_hub()
+        if !Source::view(self.source).is_parent()
             && let Ok(application) = self.application()
         {
             let obstacle = match application.delete().await {

@@ -136,6 +136,27 @@ impl Attempt {
         None
     }
 
+    /// Returns an attempt that is pending only for its own downloads.
+    pub(super) fn fork(&self) -> Self {
+        Self {
+            pending: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    /// Becomes pending until the first of these forks has its downloads.
+    pub(crate) fn await_any(&self, forks: Vec<Self>) {
+        let done = CancellationToken::new();
+        self.pending.locked().extend(forks.first().map(|_| done.clone()));
+        for fork in forks {
+            let done = done.clone();
+            tokio::spawn(async move {
+                done.run_until_cancelled(fork.wait()).await;
+                done.cancel();
+            });
+        }
+    }
+
     pub(crate) fn is_pending(&self) -> bool {
         !self.pending.locked().is_empty()
     }

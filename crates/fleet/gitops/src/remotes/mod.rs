@@ -128,6 +128,15 @@ impl Remotes {
         }
     }
 
+    /// Returns the same access for another build of the attempt.
+    pub(crate) fn fork(&self) -> Self {
+        Self {
+            access: Arc::clone(&self.access),
+            attempt: self.attempt.fork(),
+            log: Arc::default(),
+        }
+    }
+
     /// Returns the URL of the Source's own repository.
     pub(crate) fn own_url(&self) -> &str {
         &self.access.url

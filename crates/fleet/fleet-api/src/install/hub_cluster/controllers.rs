@@ -150,6 +150,8 @@ fn deployer() -> Registration {
             &["rollouts", "sources"],
             &["get", "list", "watch", "patch"],
         ),
+        // The applications that have left a root.
+        rule(&[TOMBOLO], &["sources"], &["delete"]),
         rule(&[TOMBOLO], &["rollouts/status", "sources/status"], &["patch"]),
         named_rule(
             &[""],

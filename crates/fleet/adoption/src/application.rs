@@ -1,0 +1,103 @@
+//! The result of a translation.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleet_api::roots::Terms;
+
+use crate::{Built, Fingerprint, Id, Object};
+
+/// The applications of one directory of a root, by the names of their Sources.
+pub type Tree = BTreeMap<String, Application>;
+
+/// An application as one directory defines it.
+#[derive(Debug, Clone)]
+pub struct Application {
+    /// As the other tool would have it in the cluster.
+    pub definition: Object,
+    /// Where that is written, as `FILE: line N` if known.
+    pub position: String,
+    /// See [`fleet_api::sources::Definition`].
+    pub ancestors: Vec<String>,
+    pub orphaned_by: Vec<String>,
+    /// Whether what is removed from it is deleted.
+    pub prunes: bool,
+    /// Empty if it cannot be built. Otherwise its manifests, and then each release that was translated.
+    pub content: Content,
+    /// Why it keeps what it runs.
+    pub holds: Vec<String>,
+    /// Whether the definitions in it are in effect, so that one that is missing has been removed.
+    pub is_read: bool,
+    /// The definition that suspends it in this directory's clusters.
+    pub suspended_by: Option<String>,
+    /// Its health rules.
+    pub health_checks: Vec<serde_json::Value>,
+}
+
+impl Application {
+    pub fn id(&self) -> Id {
+        Id::of(&self.definition)
+    }
+
+    /// Returns whether its manifests and all its releases are known.
+    pub fn is_built(&self) -> bool {
+        self.content
+            .parts
+            .split_first()
+            .is_some_and(|(manifests, releases)| {
+                manifests
+                    .definitions
+                    .iter()
+                    .filter(|it| it.0["kind"] == crate::flux::HELM_RELEASE)
+                    .count()
+                    == releases.len()
+            })
+    }
+}
+
+/// What the clusters of one directory get.
+#[derive(Debug, Clone, Default)]
+pub struct Content {
+    pub parts: Vec<Arc<Part>>,
+    pub terms: Terms,
+    /// Changes if it needs a new revision.
+    pub fingerprint: Fingerprint,
+}
+
+impl Content {
+    pub(crate) fn finish(&mut self) {
+        let parts = Vec::from_iter(self.parts.iter().map(|it| it.fingerprint));
+        let requires = Vec::from_iter(self.terms.requires.iter().filter(|it| !it.initially));
+        self.fingerprint = Fingerprint::of(&(parts, &self.terms.service_account, requires));
+    }
+}
+
+/// What one definition yields.
+#[derive(Debug, Default)]
+pub struct Part {
+    /// Of a release, the first is its HelmChart.
+    pub objects: Vec<Object>,
+    /// These are not delivered. One that was delivered before stays in its clusters.
+    pub skipped: Vec<Object>,
+    /// The definitions in its build, each with its file and line.
+    pub definitions: Vec<(Object, String)>,
+    pub warnings: Vec<String>,
+    pub built: Option<Arc<Built>>,
+    /// Of `objects`.
+    pub fingerprint: Fingerprint,
+}
+
+impl Part {
+    pub(crate) fn finish(mut self, interner: &mut crate::Interner) -> Arc<Self> {
+        let definitions = self.definitions.iter_mut().map(|it| &mut it.0);
+        self.objects
+            .iter_mut()
+            .chain(&mut self.skipped)
+            .chain(definitions)
+            .for_each(|it| interner.share(it));
+        Arc::new(Self {
+            fingerprint: Fingerprint::of(&self.objects),
+            ..self
+        })
+    }
+}

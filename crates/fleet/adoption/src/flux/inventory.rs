@@ -1,0 +1,76 @@
+//! The objects of a directory that its definitions can name.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use machinery::json::{items, text};
+use machinery::meta;
+
+use super::permissions::{Permissions, RBAC_GROUP};
+use super::{KUSTOMIZATION, group, is_flux_kind};
+use crate::{Id, Object};
+
+/// An object, with the kind and name by which it is found.
+#[derive(Debug)]
+pub(super) struct Entry {
+    kind: String,
+    id: Arc<Id>,
+    object: Object,
+}
+
+/// An ExternalArtifact is found as the ArtifactGenerator that makes it.
+pub(super) fn entries<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<Arc<Entry>> {
+    let mut all = Vec::new();
+    for object in objects {
+        let mut add = |kind: &str, name: &str| {
+            all.push(Arc::new(Entry {
+                kind: kind.to_owned(),
+                id: Id::new(meta::namespace(object), name).into(),
+                object: object.clone(),
+            }));
+        };
+        match (group(object), meta::kind(object)) {
+            (RBAC_GROUP, _) => add(RBAC_GROUP, ""),
+            ("", kind @ ("ConfigMap" | "Secret")) => add(kind, meta::name(object)),
+            (_, kind) if !is_flux_kind(object) || kind == KUSTOMIZATION => {}
+            (_, "ArtifactGenerator") => {
+                items(&object["spec"]["artifacts"]).for_each(|it| add("ExternalArtifact", text(&it["name"])))
+            }
+            (_, kind) => add(kind, meta::name(object)),
+        }
+    }
+    all
+}
+
+/// An entry, and the ServiceAccount that applies it.
+type Applied = (Arc<Entry>, Option<Id>);
+
+#[derive(Default)]
+pub(super) struct Inventory {
+    entries: BTreeMap<Arc<Id>, Vec<Applied>>,
+    pub(super) permissions: Permissions,
+}
+
+impl Inventory {
+    pub(super) fn add(&mut self, entries: &[Arc<Entry>], account: Option<&Id>) {
+        for entry in entries {
+            if entry.kind == RBAC_GROUP {
+                self.permissions.add(entry.object.clone(), account);
+            } else {
+                self.entries
+                    .entry(Arc::clone(&entry.id))
+                    .or_default()
+                    .push((Arc::clone(entry), account.cloned()));
+            }
+        }
+    }
+
+    /// Ignores what a tenant lists and may not create.
+    pub(super) fn find(&self, kind: &str, id: &Id) -> Option<Object> {
+        let mut all = self.entries.get(id)?.iter();
+        let found = all.find(|(it, account)| {
+            it.kind == kind && self.permissions.may_create(account.as_ref(), &it.object)
+        })?;
+        Some(found.0.object.clone())
+    }
+}

@@ -1,0 +1,493 @@
+//! Goes through the Kustomizations of one directory of a root, to any depth.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleet_api::data::has_flux_mark;
+use fleet_api::feed::Feed;
+use fleet_api::roots::FLUX_SYSTEM;
+use fleet_api::sources::{FluxFlags, Source, SourceFormat};
+use machinery::json::{items, text};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::inventory::{self, Inventory};
+use super::manifests::{self, Manifests, is_kept};
+use super::order::{Order, Releases};
+use super::permissions::account;
+use super::{KUSTOMIZATION, fields, installation, is_definition, kustomization, release};
+use crate::scope::{Memo, Scope, Stop};
+use crate::{Application, Built, Content, Fingerprint, Id, Inputs, Interner, Object, Part, Tree};
+
+/// The limits on one directory.
+const MAX_DEPTH: usize = 32;
+const MAX_DEFINITIONS: usize = 20_000;
+const PENDING: &str = "its build has not finished";
+
+/// Translates the directories of one root. It remembers its results, so a commit costs what it changes.
+#[derive(Debug, Default)]
+pub struct Translator {
+    manifests: Memo<Arc<Manifests>>,
+    releases: Memo<Arc<Part>>,
+    /// The results of [`fields::check`].
+    checked: BTreeMap<Fingerprint, Vec<String>>,
+    interner: Interner,
+}
+
+/// A Kustomization that is yet to be built.
+struct Found {
+    definition: Object,
+    position: String,
+    parent: Option<String>,
+}
+
+struct Walk<'a> {
+    translator: &'a mut Translator,
+    root: &'a Value,
+    reference: &'a str,
+    inputs: &'a dyn Inputs,
+    flags: FluxFlags,
+    /// Of all that a translation reads without its scope's record.
+    settings: Fingerprint,
+    inventory: Inventory,
+    /// Whether nothing more is going to be delivered, so that values may come from the hub.
+    uses_copies: bool,
+    tree: Tree,
+    queue: Vec<Found>,
+    count: usize,
+}
+
+fn about(position: &str, object: &Value, problem: &str) -> String {
+    format!("{position}: {}: {problem}", Feed::from_object(object))
+}
+
+fn message(stop: Stop) -> String {
+    match stop {
+        Stop::Hold(message) | Stop::Missing(message) => message,
+        Stop::Pending => PENDING.to_owned(),
+    }
+}
+
+fn has_path(definition: &Value, directory: &str) -> bool {
+    let segments = |it| str::split(it, '/').filter(|it| !["", "."].contains(it));
+    segments(text(&definition["spec"]["path"])).eq(segments(directory))
+}
+
+/// Flux does not update the definition of one that has these marks, so the repository may not show what runs.
+fn is_suspended(definition: &Value) -> bool {
+    definition["spec"]["suspend"] == true
+        || has_flux_mark(definition, "reconcile", "disabled")
+        || has_flux_mark(definition, "ssa", "Ignore")
+}
+
+/// Returns the Kustomization that applies a root's directory. Only `flux bootstrap` commits it.
+fn first(built: &Built, directory: &str) -> Found {
+    let all = || {
+        built
+            .objects
+            .iter()
+            .enumerate()
+            .filter(|it| meta::kind(it.1) == KUSTOMIZATION && is_definition(it.1))
+    };
+    let named = all().find(|it| [meta::name(it.1), meta::namespace(it.1)] == [FLUX_SYSTEM; 2]);
+    let found = named.or_else(|| all().find(|it| has_path(it.1, directory) && !directory.is_empty()));
+    let mut definition = found.map_or_else(
+        || {
+            json!({
+                "apiVersion": "kustomize.toolkit.fluxcd.io/v1", "kind": KUSTOMIZATION,
+                "metadata": {"namespace": FLUX_SYSTEM, "name": FLUX_SYSTEM},
+                "spec": {"interval": "10m", "prune": true, "serviceAccountName": installation::CONTROLLERS[0],
+                    "sourceRef": {"kind": "GitRepository", "name": FLUX_SYSTEM}},
+            })
+        },
+        |it| Value::clone(it.1),
+    );
+    // Its path may have its own variables. The result is checked when it has been built.
+    machinery::patch::merge_patch(&mut definition, &json!({"spec": {"path": directory}}));
+    let position = found.and_then(|it| built.positions.get(it.0)?.clone());
+    Found {
+        definition: definition.into(),
+        position: position.unwrap_or(directory.to_owned()),
+        parent: None,
+    }
+}
+
+impl Translator {
+    /// Returns the applications of a directory. They are final if `inputs` had every build. `reference` is the branch or tag of
+    /// the root's commit.
+    ///
+    /// # Errors
+    /// Why none of them is known.
+    pub fn translate(
+        &mut self,
+        root: &Value,
+        reference: &str,
+        directory: &str,
+        inputs: &dyn Inputs,
+    ) -> Result<Tree, String> {
+        let built = kustomization::bootstrap(directory, &Scope::new(root, reference, inputs, &|_, _| None))
+            .map_err(message)?;
+        if !built.objects.iter().any(|it| is_definition(it)) {
+            return Err("it has no Kustomization or HelmRelease of Flux".to_owned());
+        }
+        let spec = Source::view(root).spec();
+        let mut flags = serde_json::from_value(spec.flux().json().clone()).unwrap_or_default();
+        for object in built.objects.iter().filter(|it| installation::starts_flux(it)) {
+            installation::add_flags(&mut flags, object);
+        }
+        let mut walk = Walk {
+            translator: self,
+            root,
+            reference,
+            inputs,
+            settings: Fingerprint::of(&(spec.json(), reference, &flags)),
+            flags,
+            inventory: Inventory::default(),
+            uses_copies: false,
+            tree: Tree::new(),
+            queue: vec![first(&built, directory)],
+            count: 0,
+        };
+        walk.inventory
+            .add(&inventory::entries(built.objects.iter()), None);
+        walk.add_kustomizations();
+        let releases = walk.add_releases();
+        walk.check_flags()?;
+        Ok(walk.finish(&releases))
+    }
+
+    /// Forgets what no translation has used since the last call.
+    pub fn sweep(&mut self) {
+        self.manifests.sweep();
+        self.releases.sweep();
+        (self.checked, self.interner) = Default::default();
+    }
+
+    fn check(&mut self, definition: &Object) -> Vec<String> {
+        self.checked
+            .entry(definition.fingerprint)
+            .or_insert_with(|| fields::check(definition))
+            .clone()
+    }
+}
+
+impl Walk<'_> {
+    fn with_scope<T>(&mut self, translate: impl FnOnce(&mut Translator, &FluxFlags, &Scope<'_>) -> T) -> T {
+        let delivered = |kind: &str, id: &Id| {
+            self.inventory
+                .find(kind, id)
+                .or_else(|| self.inputs.copy(kind, id).filter(|_| self.uses_copies))
+        };
+        translate(
+            self.translator,
+            &self.flags,
+            &Scope::new(self.root, self.reference, self.inputs, &delivered),
+        )
+    }
+
+    fn account_of(&self, application: &str) -> Option<Id> {
+        account(&self.tree[application].definition, &self.flags)
+    }
+
+    fn check_creator(&self, parent: Option<&str>, definition: &Value) -> Result<(), String> {
+        self.inventory
+            .permissions
+            .check(parent.and_then(|it| self.account_of(it)).as_ref(), definition)
+    }
+
+    /// One may need what another delivers, so those that lack something are tried until none succeeds.
+    fn add_kustomizations(&mut self) {
+        let mut is_pending = false;
+        loop {
+            let (count, mut missing) = (self.tree.len(), Vec::new());
+            for found in std::mem::take(&mut self.queue) {
+                match self.build(&found) {
+                    Err(Stop::Missing(problem)) => missing.push((found, problem)),
+                    result => {
+                        is_pending |= matches!(result, Err(Stop::Pending));
+                        self.add(found, result.map_err(message));
+                    }
+                }
+            }
+            let is_stuck = self.tree.len() == count && !self.inventory.permissions.retry();
+            if is_stuck && (self.uses_copies || is_pending) {
+                // A tenant must not take the name of another's definition.
+                missing.sort_by_cached_key(|it| {
+                    self.check_creator(it.0.parent.as_deref(), &it.0.definition)
+                        .is_err()
+                });
+                return missing.into_iter().for_each(|it| self.add(it.0, Err(it.1)));
+            }
+            self.uses_copies = is_stuck;
+            self.queue.extend(missing.into_iter().map(|it| it.0));
+        }
+    }
+
+    fn build(
+        &mut self,
+        Found {
+            definition, parent, ..
+        }: &Found,
+    ) -> Result<Arc<Manifests>, Stop> {
+        self.check_creator(parent.as_deref(), definition)
+            .map_err(Stop::Missing)?;
+        let arguments = [self.settings, definition.fingerprint];
+        self.with_scope(|it, flags, scope| {
+            it.manifests.get(&arguments, scope, || {
+                manifests::translate(definition, flags, scope, &mut it.interner)
+            })
+        })
+    }
+
+    /// Holds an application that is defined again with another spec, or the tenant that tries that.
+    fn add_duplicate(
+        &mut self,
+        name: &str,
+        Found {
+            definition,
+            position,
+            parent,
+        }: Found,
+    ) {
+        let (held, problem) = match self.check_creator(parent.as_deref(), &definition) {
+            Err(problem) => (parent.as_deref().unwrap_or(name), problem),
+            Ok(()) if self.tree[name].definition["spec"] == definition["spec"] => return,
+            Ok(()) => (
+                name,
+                format!("it is defined differently in {}", self.tree[name].position),
+            ),
+        };
+        self.hold(held, about(&position, &definition, &problem));
+    }
+
+    fn hold(&mut self, name: &str, problem: String) {
+        self.tree
+            .entry(name.to_owned())
+            .and_modify(|it| it.holds.push(problem));
+    }
+
+    fn add(&mut self, found: Found, built: Result<Arc<Manifests>, String>) {
+        let name = Id::of(&found.definition).application(meta::name(self.root));
+        if self.tree.contains_key(&name) {
+            return self.add_duplicate(&name, found);
+        }
+        let (mut application, mut problems) = (
+            self.describe(&name, &found),
+            self.translator.check(&found.definition),
+        );
+        let built = built.and_then(|it| self.check_children(&application, &it.part).map(|()| it));
+        problems.extend(built.as_ref().err().cloned());
+        application.holds.extend(
+            problems
+                .iter()
+                .map(|it| about(&found.position, &found.definition, it)),
+        );
+        if let Ok(manifests) = built {
+            application.is_read = application.holds.is_empty() && !manifests.is_incomplete;
+            application.holds.extend_from_slice(&manifests.holds);
+            application.content.parts.push(Arc::clone(&manifests.part));
+            if found.parent.is_none() {
+                self.inventory = Inventory::default();
+            }
+            let creator = account(&found.definition, &self.flags);
+            if application.is_read {
+                self.inventory.add(&manifests.entries, creator.as_ref());
+            }
+            application.content.terms.service_account = creator.map(|it| it.to_string());
+            self.count += manifests.part.definitions.len();
+            let children = manifests
+                .part
+                .definitions
+                .iter()
+                .filter(|it| meta::kind(&it.0) == KUSTOMIZATION);
+            let children = children
+                .filter(|it| found.parent.is_some() || !is_same(&it.0, &found.definition))
+                .cloned();
+            self.queue.extend(children.map(|(definition, position)| Found {
+                definition,
+                position,
+                parent: Some(name.clone()),
+            }));
+        }
+        self.tree.insert(name, application);
+    }
+
+    fn check_children(&self, application: &Application, part: &Part) -> Result<(), String> {
+        let path = text(&application.definition["spec"]["path"]);
+        let mut itself = part
+            .definitions
+            .iter()
+            .filter(|it| is_same(&it.0, &application.definition));
+        if let Some((moved, _)) = itself.find(|it| application.ancestors.is_empty() && !has_path(&it.0, path))
+        {
+            Err(format!(
+                "spec.path: {}: it must be the root's directory {path:?}; change the root's path too",
+                moved["spec"]["path"]
+            ))
+        } else if application.ancestors.len() >= MAX_DEPTH {
+            Err(format!("Kustomizations are nested more than {MAX_DEPTH} deep"))
+        } else if self.count + part.definitions.len() > MAX_DEFINITIONS {
+            Err(format!(
+                "the root's directory has more than {MAX_DEFINITIONS} definitions"
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns an application with what it inherits, and without content.
+    fn describe(
+        &self,
+        name: &str,
+        Found {
+            definition,
+            position,
+            parent: parent_name,
+        }: &Found,
+    ) -> Application {
+        let (spec, parent) = (&definition["spec"], parent_name.as_ref().map(|it| &self.tree[it]));
+        let orphans = match text(&spec["deletionPolicy"]) {
+            "Delete" | "WaitForTermination" => false,
+            policy => policy == "Orphan" || spec["prune"] != true,
+        };
+        let stays = orphans
+            || is_suspended(definition)
+            || parent.is_some_and(|it| is_kept(&it.definition, definition));
+        let mut content = Content::default();
+        content.terms.replaces = Some(SourceFormat::Flux);
+        Application {
+            definition: definition.clone(),
+            position: position.clone(),
+            ancestors: parent_name
+                .iter()
+                .chain(parent.iter().flat_map(|it| &it.ancestors))
+                .cloned()
+                .collect(),
+            orphaned_by: parent
+                .iter()
+                .flat_map(|it| it.orphaned_by.clone())
+                .chain(stays.then(|| name.to_owned()))
+                .collect(),
+            content,
+            holds: Vec::from_iter(
+                parent
+                    .filter(|it| !it.is_read)
+                    .map(|it| format!("Kustomization {}, which defines it, is held", it.id())),
+            ),
+            is_read: false,
+            prunes: spec["prune"] == true,
+            suspended_by: parent
+                .and_then(|it| it.suspended_by.clone())
+                .or_else(|| is_suspended(definition).then(|| Feed::from_object(definition).to_string())),
+            health_checks: items(&spec["healthCheckExprs"]).cloned().collect(),
+        }
+    }
+
+    fn add_releases(&mut self) -> Releases {
+        let (mut releases, mut all) = (Releases::new(), Vec::new());
+        for (name, application) in &self.tree {
+            let definitions = application.content.parts.iter().flat_map(|it| &it.definitions);
+            all.extend(
+                definitions
+                    .filter(|it| meta::kind(&it.0) != KUSTOMIZATION)
+                    .map(|it| (name.clone(), it.clone())),
+            );
+        }
+        for (name, (definition, position)) in all {
+            if let Err(problem) = self.check_creator(Some(&name), &definition) {
+                self.hold(&name, about(&position, &definition, &problem));
+                continue;
+            }
+            let (translated, problems) = self.release(&name, &definition);
+            let chart = translated
+                .as_ref()
+                .and_then(|it| it.objects.first())
+                .map(|it| Feed::from_object(it));
+            releases.insert(Id::of(&definition), (name.clone(), chart));
+            self.tree.entry(name).and_modify(|it| {
+                it.holds
+                    .extend(problems.iter().map(|it| about(&position, &definition, it)));
+                it.content.parts.extend(translated);
+            });
+        }
+        releases
+    }
+
+    fn release(&mut self, application: &str, definition: &Object) -> (Option<Arc<Part>>, Vec<String>) {
+        if installation::installs_flux(definition, &|kind, id| self.inventory.find(kind, id)) {
+            let part = Part {
+                warnings: vec![installation::warning(definition)],
+                ..Part::default()
+            };
+            return (Some(part.into()), Vec::new());
+        }
+        let (is_kept, mut problems) = (
+            is_kept(&self.tree[application].definition, definition),
+            self.translator.check(definition),
+        );
+        let arguments = [self.settings, definition.fingerprint, Fingerprint::of(&is_kept)];
+        let translated = self.with_scope(|it, flags, scope| {
+            it.releases.get(&arguments, scope, || {
+                Ok(release::translate(definition, is_kept, flags, scope)?.finish(&mut it.interner))
+            })
+        });
+        (translated.map_err(|it| problems.push(message(it))).ok(), problems)
+    }
+
+    /// Flags from below the root's directory would be lost whenever their application fails to build.
+    fn check_flags(&self) -> Result<(), String> {
+        for (name, part) in self
+            .tree
+            .iter()
+            .filter_map(|it| Some((it.0, it.1.content.parts.first()?)))
+        {
+            let releases = part
+                .definitions
+                .iter()
+                .map(|it| &it.0)
+                .filter(|it| meta::kind(it) != KUSTOMIZATION);
+            let releases = releases
+                .filter(|it| installation::installs_flux(it, &|kind, id| self.inventory.find(kind, id)));
+            let all = part
+                .skipped
+                .iter()
+                .filter(|it| installation::starts_flux(it))
+                .chain(releases);
+            for object in all.filter(|_| self.account_of(name).is_none()) {
+                let mut flags = self.flags.clone();
+                installation::add_flags(&mut flags, object);
+                if flags != self.flags {
+                    return Err(format!(
+                        "{} confines Flux's tenants; set the root's spec.flux to {}",
+                        Feed::from_object(object),
+                        json!(flags)
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(mut self, releases: &Releases) -> Tree {
+        let order = Order {
+            root: meta::name(self.root),
+            tree: &self.tree,
+            releases,
+        };
+        let all = Vec::from_iter(self.tree.keys().map(|it| order.requirements(it)));
+        for (application, requirements) in self.tree.values_mut().zip(all) {
+            match requirements {
+                Ok(it) => application.content.terms.requires = it,
+                Err(it) => application
+                    .holds
+                    .push(about(&application.position, &application.definition, &it)),
+            }
+            application.content.finish();
+        }
+        self.tree
+    }
+}
+
+fn is_same(a: &Value, b: &Value) -> bool {
+    meta::name(a) == meta::name(b) && meta::namespace(a) == meta::namespace(b) && a["kind"] == b["kind"]
+}

@@ -1,0 +1,14 @@
+//! Translates the definitions of another delivery tool into applications. Pure. The entry is [`flux::Translator`].
+//!
+//! A translation builds nothing itself. It asks its [`Inputs`] with a [`Request`], and is repeated when they have the result.
+
+mod application;
+pub mod flux;
+mod object;
+mod request;
+mod scope;
+
+pub use crate::application::{Application, Content, Part, Tree};
+pub use crate::object::{Fingerprint, Id, Interner, Object};
+pub use crate::request::{Built, Request};
+pub use crate::scope::Inputs;

@@ -1,0 +1,215 @@
+//! What the translation of one definition can read. Each read is recorded, so that a [`Memo`] can reuse the result for other
+//! directories and commits.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleet_api::sources::Source;
+use machinery::meta;
+use serde_json::Value;
+
+use crate::{Built, Fingerprint, Id, Object, Request};
+
+/// What a translation gets from outside.
+pub trait Inputs {
+    /// Returns `None` until the request is built. `key` is its fingerprint.
+    fn built(&self, key: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, String>>;
+
+    /// Returns the hub's copy of a Secret or ConfigMap.
+    fn copy(&self, kind: &str, id: &Id) -> Option<Object>;
+}
+
+/// Why a definition is not translated. A message starts with the field.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Stop {
+    Hold(String),
+    /// Another application may yet turn out to deliver it.
+    Missing(String),
+    /// It waits for a build.
+    Pending,
+}
+
+impl From<String> for Stop {
+    fn from(message: String) -> Self {
+        Self::Hold(message)
+    }
+}
+
+impl Stop {
+    /// Puts a field or object before the message.
+    pub(crate) fn at(self, field: &str) -> Self {
+        match self {
+            Self::Hold(it) => Self::Hold(format!("{field}: {it}")),
+            Self::Missing(it) => Self::Missing(format!("{field}: {it}")),
+            Self::Pending => Self::Pending,
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Read {
+    Delivered(String, Id),
+    Copy(String, Id),
+    Build(Fingerprint, Arc<Request>),
+}
+
+/// Looks up an object of a directory by its kind.
+pub(crate) type Delivered<'a> = &'a dyn Fn(&str, &Id) -> Option<Object>;
+
+pub(crate) struct Scope<'a> {
+    /// The root's Source.
+    pub(crate) root: &'a Value,
+    /// The full name of the branch or tag that its commit is from, if any.
+    pub(crate) reference: &'a str,
+    inputs: &'a dyn Inputs,
+    delivered: Delivered<'a>,
+    reads: RefCell<Vec<(Read, Option<Fingerprint>)>>,
+}
+
+impl<'a> Scope<'a> {
+    pub(crate) fn new(
+        root: &'a Value,
+        reference: &'a str,
+        inputs: &'a dyn Inputs,
+        delivered: Delivered<'a>,
+    ) -> Self {
+        Self {
+            root,
+            reference,
+            inputs,
+            delivered,
+            reads: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn url(&self) -> &str {
+        Source::view(self.root).spec().url()
+    }
+
+    fn record(&self, read: Read, found: Option<Object>) -> Option<Object> {
+        self.reads
+            .borrow_mut()
+            .push((read, found.as_ref().map(|it| it.fingerprint)));
+        found
+    }
+
+    fn copy_command(&self, kind: &str, id: &Id) -> String {
+        let (root, namespace) = (meta::name(self.root), meta::namespace(self.root));
+        format!(
+            "`tombolo source copy {root} {}/{id} -n {namespace}`",
+            kind.to_lowercase()
+        )
+    }
+
+    /// Returns an object that the root delivers or defines. A Secret or ConfigMap may also be a copy on the hub.
+    pub(crate) fn object(&self, kind: &str, id: &Id) -> Result<Object, Stop> {
+        let found = self.record(
+            Read::Delivered(kind.to_owned(), id.clone()),
+            (self.delivered)(kind, id),
+        );
+        found.ok_or_else(|| {
+            Stop::Missing(match kind {
+                "Secret" | "ConfigMap" => format!(
+                    "no application delivers {kind} {id}; copy it from the clusters with {}",
+                    self.copy_command(kind, id)
+                ),
+                _ => format!("no application defines {kind} {id}"),
+            })
+        })
+    }
+
+    /// Returns a Secret with credentials or keys, which never come from Git.
+    pub(crate) fn credentials(&self, id: &Id) -> Result<Object, Stop> {
+        let found = self.record(
+            Read::Copy("Secret".to_owned(), id.clone()),
+            self.inputs.copy("Secret", id),
+        );
+        found.ok_or_else(|| {
+            format!(
+                "the hub does not have Secret {id}; copy it from the clusters with {}",
+                self.copy_command("Secret", id)
+            )
+            .into()
+        })
+    }
+
+    pub(crate) fn build(&self, request: Request) -> Result<Arc<Built>, Stop> {
+        let (key, request) = (Fingerprint::of(&request), Arc::new(request));
+        let built = self.inputs.built(key, &request).ok_or(Stop::Pending)??;
+        self.reads
+            .borrow_mut()
+            .push((Read::Build(key, request), Some(built.fingerprint)));
+        Ok(built)
+    }
+
+    fn repeat(&self, read: &Read) -> Result<Option<Fingerprint>, Stop> {
+        Ok(match read {
+            Read::Delivered(kind, id) => (self.delivered)(kind, id).map(|it| it.fingerprint),
+            Read::Copy(kind, id) => self.inputs.copy(kind, id).map(|it| it.fingerprint),
+            Read::Build(key, request) => self
+                .inputs
+                .built(*key, request)
+                .ok_or(Stop::Pending)?
+                .ok()
+                .map(|it| it.fingerprint),
+        })
+    }
+}
+
+#[derive(Debug)]
+enum Next<T> {
+    Read(Read),
+    Done(T),
+}
+
+/// A translation's arguments, and then what each of its reads has returned so far.
+type Trace = Vec<Option<Fingerprint>>;
+
+/// The results of successful translations.
+#[derive(Debug)]
+pub(crate) struct Memo<T> {
+    /// Each with whether it was used since the last sweep.
+    entries: BTreeMap<Trace, (Next<T>, bool)>,
+}
+
+impl<T> Default for Memo<T> {
+    fn default() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+        }
+    }
+}
+
+impl<T: Clone> Memo<T> {
+    /// Calls `translate`, unless it has run with the same arguments and would read the same.
+    pub(crate) fn get(
+        &mut self,
+        arguments: &[Fingerprint],
+        scope: &Scope<'_>,
+        translate: impl FnOnce() -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
+        let mut trace = Trace::from_iter(arguments.iter().copied().map(Some));
+        while let Some((next, is_used)) = self.entries.get_mut(&trace) {
+            *is_used = true;
+            match next {
+                Next::Done(result) => return Ok(result.clone()),
+                Next::Read(read) => trace.push(scope.repeat(read)?),
+            }
+        }
+        scope.reads.take();
+        let result = translate()?;
+        trace.truncate(arguments.len());
+        for (read, found) in scope.reads.take() {
+            self.entries.insert(trace.clone(), (Next::Read(read), true));
+            trace.push(found);
+        }
+        self.entries.insert(trace, (Next::Done(result.clone()), true));
+        Ok(result)
+    }
+
+    /// Drops what has not been used since the last call.
+    pub(crate) fn sweep(&mut self) {
+        self.entries.retain(|_, it| std::mem::take(&mut it.1));
+    }
+}

@@ -1,0 +1,90 @@
+//! The part of a reconcile that only the application of a root has: its commit and its build come from that root.
+
+use std::sync::Arc;
+
+use fleet_api::sources::{SYNCED, Spec};
+use k8s_client::ObjectKey;
+use machinery::conditions;
+use machinery::json::text;
+
+use super::{Pass, Stop};
+use crate::backend::Remote;
+use crate::controller::roots::Published;
+use crate::plan::Snapshot;
+use crate::plan::status::Reason;
+
+impl Pass<'_> {
+    /// Applies what the root has built for this Source.
+    pub(super) async fn sync_with_root(&mut self, root: &ObjectKey) -> Result<(), Stop> {
+        let published = self
+            .reconciler
+            .published(root)
+            .ok_or_else(|| self.await_root(root))?;
+        let (all, target) = (&published.applications, &published.download.checkout.target);
+        let planned = all
+            .planned
+            .get(&self.key.name)
+            .filter(|it| it.is_written(self.source))
+            .ok_or(Stop::Busy)?;
+        if !all.is_final(&self.key.name) {
+            return Err(Stop::Busy);
+        } else if let Some(definition) = &planned.suspended_by {
+            return Err(Stop::Blocked(
+                Reason::Suspended.with(format!("{definition} is suspended in the repository")),
+            ));
+        } else if !planned.holds.is_empty() {
+            return Err(Stop::Blocked(
+                Reason::Held.with(planned.holds.join("\nerror: ")).at(target),
+            ));
+        }
+        let spec = Spec::parse(&published.root).map_err(|it| Reason::InvalidSpec.with(it))?;
+        (self.download, self.published) = (
+            Some(Arc::clone(&published.download)),
+            Some(Arc::clone(&published)),
+        );
+        let requested = self.reconciler.with_signals(self.key, |it| it.requested);
+        self.sync_to(
+            target.clone(),
+            &Remote {
+                spec,
+                credentials: &published.credentials,
+            },
+            requested,
+        )
+        .await
+    }
+
+    fn await_root(&self, key: &ObjectKey) -> Stop {
+        let Some(root) = self.reconciler.sources.get_key(key) else {
+            return Stop::Blocked(Reason::WaitingForRoot.with(format!("its root {key} does not exist")));
+        };
+        let failure = conditions::condition(&root, SYNCED).filter(|it| it["status"] == "False");
+        failure.map_or(Stop::Busy, |it| {
+            Stop::Blocked(Reason::WaitingForRoot.with(format!("its root {key}: {}", text(&it["message"]))))
+        })
+    }
+
+    /// Adds what the root knows. It has also checked the commit's signature and ancestry.
+    pub(super) fn add_root_facts(&self, published: &Published, snapshot: &mut Snapshot<'_>) {
+        let (all, name) = (&published.applications, &self.key.name);
+        (snapshot.commit, snapshot.is_fast_forward) =
+            (Some(published.download.checkout.commit.clone()), Some(true));
+        snapshot.build = Some(all.summary(name));
+        if self.reconciler.outdated(&all.planned[name]).is_some() {
+            let dependencies = all
+                .prerequisites(name)
+                .filter_map(|it| self.reconciler.outdated(all.planned.get(it)?));
+            snapshot.dependencies.extend(dependencies.map(Arc::new));
+            snapshot.has_dependents |= all
+                .planned
+                .values()
+                .any(|it| it.dependencies.contains(name) && self.reconciler.outdated(it).is_some());
+        }
+    }
+
+    pub(super) async fn build_from_root(&mut self, published: &Published) -> Result<(), Stop> {
+        let stored = self.application()?.directories().await?;
+        self.build = Some(published.applications.build(&self.key.name, &stored));
+        Ok(())
+    }
+}

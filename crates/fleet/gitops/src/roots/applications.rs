@@ -1,0 +1,349 @@
+//! Decides which applications a root has, which clusters each selects, and which are held or removed. Pure.
+//!
+//! An application that leaves a directory first delivers an empty variant there, which takes part in waves and handovers like
+//! any revision. Only when that is done does it lose those clusters, and with the last of them its Source.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use adoption::{Application, Fingerprint};
+use distribution::cluster_path::ClusterPath;
+use fleet_api::apps::Subscription;
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::entry::Digest;
+use fleet_api::kstatus::Health;
+use fleet_api::roots::{RETENTION, ROOT};
+use fleet_api::sources::{Definition, SOURCES, Source};
+use fleet_api::{labels, retention};
+use machinery::json::items;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::Expansion;
+use crate::Settings;
+
+/// What the hub has of an application.
+#[derive(Default)]
+pub struct Live {
+    pub source: Arc<Value>,
+    pub subscription: Arc<Value>,
+}
+
+/// An application in one directory.
+pub(super) enum Presence<'a> {
+    Defined(&'a Application),
+    Absent,
+    /// With the reason.
+    Unknown(String),
+}
+
+/// What a root wants of one application.
+pub struct Planned {
+    pub source: Value,
+    pub definition: Definition,
+    /// Of what it delivers.
+    pub digest: Digest,
+    /// Why it keeps what it runs in all its clusters.
+    pub holds: Vec<String>,
+    /// Set if it is suspended in all directories that have it.
+    pub suspended_by: Option<String>,
+    /// The directories of its clusters.
+    pub directories: BTreeSet<String>,
+    /// The applications that it requires in any of them.
+    pub(crate) dependencies: BTreeSet<String>,
+    /// Whether all its objects are known.
+    pub(crate) is_built: bool,
+}
+
+impl Planned {
+    /// Returns whether its Source has the planned path and clusters.
+    pub(crate) fn is_written(&self, live: &Value) -> bool {
+        let [planned, live] = [&self.source, live].map(|it| Source::view(it).spec());
+        planned.cluster_selector() == live.cluster_selector() && planned.path() == live.path()
+    }
+}
+
+/// The applications of a root at one commit.
+pub struct Applications {
+    pub(super) root: Value,
+    pub expansion: Arc<Expansion>,
+    /// By the names of their Sources.
+    pub planned: BTreeMap<String, Planned>,
+    /// The Sources that have nothing left in any cluster.
+    pub finished: Vec<Arc<Value>>,
+    /// Why clusters have no directory that can be read.
+    pub problems: Vec<String>,
+}
+
+/// The ManagedClusters by their directories.
+type Clusters<'a> = BTreeMap<Result<String, String>, Vec<&'a Value>>;
+
+fn add_new<T: Clone + PartialEq>(list: &mut Vec<T>, more: &[T]) {
+    for it in more {
+        if !list.contains(it) {
+            list.push(it.clone());
+        }
+    }
+}
+
+impl Applications {
+    /// `clusters` are the ManagedClusters that the root selects.
+    pub fn new(
+        root: &Value,
+        expansion: Arc<Expansion>,
+        clusters: &[Arc<Value>],
+        live: &BTreeMap<String, Live>,
+    ) -> Self {
+        let (path, mut by_directory) = (ClusterPath::parse(Settings::of(root).path()), Clusters::new());
+        for cluster in clusters {
+            let directory = path
+                .as_ref()
+                .map_err(String::clone)
+                .and_then(|it| it.expand(cluster));
+            by_directory.entry(directory).or_default().push(cluster);
+        }
+        let (mut names, mut problems) = (BTreeSet::from_iter(live.keys()), Vec::new());
+        for (directory, clusters) in &by_directory {
+            let cluster = meta::name(clusters[0]);
+            match directory.as_ref().map(|it| (it, expansion.directories.get(it))) {
+                Ok((_, Some(Ok(tree)))) => names.extend(tree.keys()),
+                Ok((name, Some(Err(problem)))) => problems.push(format!("directory {name}: {problem}")),
+                Ok((name, None)) => problems.push(format!(
+                    "the directory {name} of cluster {cluster} does not exist"
+                )),
+                Err(problem) => problems.push(format!(
+                    "spec.path names no directory for cluster {cluster}: {problem}"
+                )),
+            }
+        }
+        let mut all = Self {
+            root: root.clone(),
+            expansion: Arc::clone(&expansion),
+            planned: BTreeMap::new(),
+            finished: Vec::new(),
+            problems,
+        };
+        for name in names {
+            match all.plan(name, live.get(name).unwrap_or(&Live::default()), &by_directory) {
+                Some(planned) => drop(all.planned.insert(name.clone(), planned)),
+                None => all
+                    .finished
+                    .extend(live.get(name).map(|it| Arc::clone(&it.source))),
+            }
+        }
+        all
+    }
+
+    /// `ancestors` are those that it had when it was last defined.
+    pub(super) fn presence(&self, directory: &str, name: &str, ancestors: &[String]) -> Presence<'_> {
+        let Some(Ok(tree)) = self.expansion.directories.get(directory) else {
+            return Presence::Unknown(format!("the root cannot read its directory {directory}"));
+        };
+        if let Some(found) = tree.get(name) {
+            return Presence::Defined(found);
+        }
+        let mut ancestors = ancestors.iter().filter_map(|it| tree.get(it));
+        match ancestors.find(|it| !it.is_read || it.suspended_by.is_some()) {
+            Some(held) => Presence::Unknown(format!(
+                "Kustomization {}, which defines it, is held or suspended",
+                held.id()
+            )),
+            None if tree.len() == 1 && tree.values().all(|it| it.content.parts.len() <= 1) => {
+                Presence::Unknown(format!(
+                    "the directory {directory} has lost all its definitions, which deletes nothing; if that is intended, delete this Source"
+                ))
+            }
+            None => Presence::Absent,
+        }
+    }
+
+    /// The variants of an application that are defined, in any directory.
+    pub fn variants<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, &'a Application)> {
+        self.expansion
+            .directories
+            .iter()
+            .filter_map(move |(directory, tree)| Some((&**directory, tree.as_ref().ok()?.get(name)?)))
+    }
+
+    /// Returns whether no pending download can end a hold of a planned application, or bring its definition back.
+    pub(crate) fn is_final(&self, name: &str) -> bool {
+        let planned = &self.planned[name];
+        self.expansion.pending.iter().all(|directory| {
+            match self.presence(directory, name, &planned.definition.ancestors) {
+                Presence::Defined(it) => it.holds.is_empty(),
+                Presence::Absent => !planned.directories.contains(directory),
+                Presence::Unknown(_) => false,
+            }
+        })
+    }
+
+    fn digest(&self, name: &str, ancestors: &[String]) -> Digest {
+        let variants = self.expansion.directories.keys().map(|directory| {
+            let content = match self.presence(directory, name, ancestors) {
+                Presence::Defined(it) if it.holds.is_empty() && it.suspended_by.is_none() => {
+                    Some(it.content.fingerprint)
+                }
+                Presence::Defined(_) | Presence::Unknown(_) => None,
+                Presence::Absent => Some(Fingerprint::default()),
+            };
+            (directory, content)
+        });
+        let all = (
+            Vec::from_iter(variants),
+            Source::view(&self.root).spec().rollout(),
+        );
+        Digest::from_bytes(&serde_json::to_vec(&all).expect("its keys are strings"))
+    }
+
+    /// Returns `None` if no cluster needs the application.
+    fn plan(&self, name: &str, live: &Live, clusters: &Clusters<'_>) -> Option<Planned> {
+        let view = Source::view(&live.source);
+        let stored: Definition =
+            serde_json::from_value(view.spec().definition().json().clone()).unwrap_or_default();
+        let bound = BTreeSet::from_iter(Subscription::view(&live.subscription).status().bound_namespaces());
+        let is_settled = Health::of(&live.source) == Health::Ready
+            && view.status().revision().rendered_digest() == self.digest(name, &stored.ancestors).to_string();
+        let (mut selected, mut defined, mut unknown, mut directories) =
+            (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
+        for (directory, clusters) in clusters {
+            let existing = directory
+                .as_ref()
+                .ok()
+                .filter(|it| self.expansion.directories.contains_key(*it));
+            let mut own = Vec::from_iter(
+                clusters
+                    .iter()
+                    .copied()
+                    .filter(|it| bound.contains(meta::namespace(it))),
+            );
+            match existing.map(|it| self.presence(it, name, &stored.ancestors)) {
+                Some(Presence::Defined(application)) => {
+                    own.clone_from(clusters);
+                    defined.push(application);
+                }
+                Some(Presence::Absent) if is_settled => own.clear(),
+                Some(Presence::Unknown(reason)) if !own.is_empty() => add_new(&mut unknown, &[reason]),
+                Some(Presence::Absent | Presence::Unknown(_)) | None => {}
+            }
+            directories.extend(directory.iter().filter(|_| !own.is_empty()).cloned());
+            selected.extend(own);
+        }
+        if selected.is_empty() {
+            return None;
+        }
+        let definition = self.definition(
+            &defined,
+            stored,
+            defined.len() < directories.len() || defined.is_empty(),
+        );
+        let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
+        let (is_built, mut holds) = (
+            unknown.is_empty() && defined.iter().all(|it| it.is_built()),
+            unknown,
+        );
+        active.iter().for_each(|it| add_new(&mut holds, &it.holds));
+        let requirements = active
+            .iter()
+            .flat_map(|it| &it.content.terms.requires)
+            .filter(|it| !it.initially);
+        let is_everywhere = selected.len() == clusters.values().map(Vec::len).sum::<usize>();
+        let mut source = self.source(name, &definition, (!is_everywhere).then_some(&selected));
+        let mut rules = Source::view(&self.root)
+            .spec()
+            .health_check_exprs()
+            .as_slice()
+            .to_vec();
+        defined
+            .iter()
+            .for_each(|it| add_new(&mut rules, &it.health_checks));
+        if !holds.is_empty() {
+            rules = view.spec().health_check_exprs().as_slice().to_vec();
+        }
+        if !rules.is_empty() {
+            source["spec"]["healthCheckExprs"] = rules.into();
+        }
+        Some(Planned {
+            source,
+            digest: self.digest(name, &definition.ancestors),
+            definition,
+            holds,
+            suspended_by: defined
+                .first()
+                .filter(|_| active.is_empty())
+                .and_then(|it| it.suspended_by.clone()),
+            directories,
+            dependencies: requirements.map(|it| it.subscription.clone()).collect(),
+            is_built,
+        })
+    }
+
+    /// While an application is leaving some clusters, only its Source knows how it was defined there.
+    fn definition(&self, defined: &[&Application], stored: Definition, is_leaving: bool) -> Definition {
+        let Some(id) = defined.first().map(|it| it.id()) else {
+            return stored;
+        };
+        let mut definition = Definition {
+            root: meta::name(&self.root).to_owned(),
+            namespace: id.namespace,
+            name: id.name,
+            ..Definition::default()
+        };
+        let is_stored = is_leaving || defined.iter().any(|it| !it.is_read);
+        let all = defined.iter().map(|it| (&it.ancestors, &it.orphaned_by));
+        for (ancestors, orphaned_by) in
+            all.chain(is_stored.then_some((&stored.ancestors, &stored.orphaned_by)))
+        {
+            add_new(&mut definition.ancestors, ancestors);
+            add_new(&mut definition.orphaned_by, orphaned_by);
+        }
+        definition
+    }
+
+    /// Controllers that know no roots refuse its URL, and so change nothing.
+    fn source(&self, name: &str, definition: &Definition, only: Option<&Vec<&Value>>) -> Value {
+        let (root, spec) = (&self.root, Source::view(&self.root).spec());
+        let mut selector = spec.cluster_selector().clone();
+        if let Some(clusters) = only {
+            let ids = BTreeSet::from_iter(
+                clusters
+                    .iter()
+                    .map(|it| ManagedCluster::view(it).spec().cluster_id()),
+            );
+            let own = json!({"key": labels::CLUSTER_ID, "operator": "In", "values": ids});
+            selector["matchExpressions"] = items(&selector["matchExpressions"])
+                .cloned()
+                .chain([own])
+                .collect();
+        }
+        let owner = json!({
+            "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "name": meta::name(root), "uid": meta::uid(root), "controller": true,
+        });
+        let mut source = json!({
+            "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind,
+            "metadata": {
+                "namespace": meta::namespace(root), "name": name, "labels": {ROOT: meta::name(root)}, "ownerReferences": [owner],
+                "annotations": {retention::PERIOD: retention::period(root).unwrap_or(RETENTION)},
+            },
+            "spec": {
+                "url": format!("root:{}", meta::namespaced_name(root)), "path": spec.path().unwrap_or_default(),
+                "clusterSelector": selector, "definition": definition,
+            },
+        });
+        if !spec.depends_on().is_empty() {
+            source["spec"]["dependsOn"] = spec.depends_on().json().clone();
+        }
+        source
+    }
+
+    /// Returns the dependencies that must apply a commit before an application. Two directories may order them in opposite ways.
+    pub(crate) fn prerequisites<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a String> {
+        let direct = |name: &str| self.planned.get(name).into_iter().flat_map(|it| &it.dependencies);
+        direct(name).filter(move |first| {
+            let (mut reached, mut next) = (BTreeSet::new(), vec![first.as_str()]);
+            while let Some(it) = next.pop() {
+                next.extend(direct(it).map(String::as_str).filter(|it| reached.insert(*it)));
+            }
+            !reached.contains(name)
+        })
+    }
+}

@@ -1,0 +1,176 @@
+//! Translates every directory of a root, and runs the builds that this asks for.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use adoption::flux::Translator;
+use adoption::{Built, Fingerprint, Id, Inputs, Interner, Object, Request, Tree};
+use distribution::cluster_path::ClusterPath;
+use futures::{FutureExt as _, StreamExt as _};
+use serde_json::Value;
+
+use super::Copies;
+use crate::build::files::Files;
+use crate::build::inputs::matches;
+use crate::build::requests::{self, Outcome};
+use crate::remotes::Attempt;
+use crate::{Context, Settings};
+
+const CONCURRENT_BUILDS: usize = 4;
+
+/// What a commit of a root defines.
+#[derive(Default)]
+pub struct Expansion {
+    /// All that the root's path can name, so that a cluster that joins changes no application.
+    pub directories: BTreeMap<String, Result<Tree, String>>,
+    /// The directories that wait for a download, and whose holds are not final.
+    pub(crate) pending: BTreeSet<String>,
+    /// Whether the same commit may have another result later, because a build has remotes or has failed.
+    pub(crate) is_volatile: bool,
+    pub(super) repo: Files,
+}
+
+type Results = BTreeMap<Fingerprint, Result<Outcome, String>>;
+type Requests = BTreeMap<Fingerprint, Arc<Request>>;
+
+/// Expands the commits of one root. It keeps each build for as long as a definition asks for it.
+#[derive(Default)]
+pub(crate) struct Expander {
+    translator: Translator,
+    /// Those that are valid for the current commit and attempt.
+    results: Results,
+    previous: BTreeMap<Fingerprint, Outcome>,
+}
+
+struct Directory<'a> {
+    name: &'a str,
+    results: &'a Results,
+    copies: &'a Copies,
+    lacking: RefCell<Requests>,
+}
+
+impl Inputs for Directory<'_> {
+    fn built(&self, key: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, String>> {
+        let Some(result) = self.results.get(&key) else {
+            self.lacking.borrow_mut().insert(key, Arc::clone(request));
+            return None;
+        };
+        Some(
+            result
+                .as_ref()
+                .map(|it| Arc::clone(&it.built))
+                .map_err(String::clone),
+        )
+    }
+
+    fn copy(&self, kind: &str, id: &Id) -> Option<Object> {
+        self.copies.get(kind, id, self.name)
+    }
+}
+
+impl Expander {
+    /// Must precede another commit or attempt.
+    pub(crate) fn invalidate(&mut self) {
+        let results = std::mem::take(&mut self.results).into_iter();
+        self.previous
+            .extend(results.filter_map(|it| Some((it.0, it.1.ok()?))));
+    }
+
+    /// If a directory is pending, so is the context's attempt. `reference` is the commit's branch or tag.
+    pub(crate) async fn expand(
+        &mut self,
+        root: &Value,
+        reference: &str,
+        repo: Files,
+        context: &Context,
+        copies: &Copies,
+    ) -> Result<Expansion, String> {
+        let settings = Settings::of(root);
+        let path = ClusterPath::parse(settings.path()).map_err(|it| format!("spec.path: {it}"))?;
+        let mut names = matches(&repo, &repo.root, &path)?;
+        names.retain(|it| repo.is_dir(&repo.root.join(it)));
+        if names.is_empty() {
+            return Err(format!(
+                "{}: it matches no directory of the repository",
+                settings.path()
+            ));
+        }
+        let (mut directories, mut pending) = (BTreeMap::new(), BTreeSet::new());
+        let (mut requested, mut downloads) = (BTreeSet::new(), Vec::new());
+        while !names.is_empty() {
+            let mut requests = Requests::new();
+            for name in std::mem::take(&mut names) {
+                let mut lacking = {
+                    let inputs = Directory {
+                        name: &name,
+                        results: &self.results,
+                        copies,
+                        lacking: RefCell::default(),
+                    };
+                    directories.insert(
+                        name.clone(),
+                        self.translator.translate(root, reference, &name, &inputs),
+                    );
+                    inputs.lacking.take()
+                };
+                pending.extend(
+                    lacking
+                        .keys()
+                        .any(|it| requested.contains(it))
+                        .then(|| name.clone()),
+                );
+                lacking.retain(|key, _| !requested.contains(key));
+                names.extend((!lacking.is_empty()).then_some(name));
+                requests.extend(lacking);
+                tokio::task::yield_now().await;
+            }
+            requested.extend(requests.keys().copied());
+            downloads.extend(self.build(requests, &repo, context).await);
+        }
+        context.remotes.attempt.await_any(downloads);
+        if pending.is_empty() {
+            self.previous.clear();
+            self.translator.sweep();
+        }
+        let is_volatile = self
+            .results
+            .values()
+            .any(|it| !it.as_ref().is_ok_and(|it| it.built.remotes.is_empty()));
+        Ok(Expansion {
+            directories,
+            pending,
+            is_volatile,
+            repo,
+        })
+    }
+
+    /// Returns the attempts of those that wait for a download.
+    async fn build(&mut self, requests: Requests, repo: &Files, context: &Context) -> Vec<Attempt> {
+        let builds = Vec::from_iter(requests.into_iter().map(|(key, request)| {
+            let previous = self.previous.get(&key);
+            async move {
+                let context = Context {
+                    remotes: context.remotes.fork(),
+                    ..context.clone()
+                };
+                let result = requests::build(repo.fork(&context.remotes), &request, &context, previous).await;
+                (key, result, context.remotes.attempt)
+            }
+            .boxed()
+        }));
+        let mut builds = futures::stream::iter(builds).buffer_unordered(CONCURRENT_BUILDS);
+        let (mut pending, mut interner) = (Vec::new(), Interner::default());
+        while let Some((key, mut result, attempt)) = builds.next().await {
+            if let Some(built) = result.as_mut().ok().and_then(|it| Arc::get_mut(&mut it.built)) {
+                built.objects.iter_mut().for_each(|it| interner.share(it));
+            }
+            if attempt.is_pending() {
+                pending.push(attempt);
+            } else {
+                self.results.insert(key, result.map_err(|it| it.to_string()));
+            }
+        }
+        pending
+    }
+}

@@ -1,0 +1,14 @@
+//! Turns the commit of a [root](fleet_api::roots) into its applications.
+//!
+//! `expand` translates and builds all directories into an [`Expansion`]. [`Applications`] decides from that what each
+//! application gets, and is pure. The root writes their Sources, and each of those applies its share.
+
+mod applications;
+mod copies;
+mod expand;
+mod variants;
+
+pub use self::applications::{Applications, Live, Planned};
+pub(crate) use self::copies::Copies;
+pub(crate) use self::expand::Expander;
+pub use self::expand::Expansion;

@@ -1,0 +1,174 @@
+//! Makes the build of one application from its variants. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use adoption::{Fingerprint, Object, Part, Tree};
+use application::source::{Directory, Members};
+use distribution::directories::Directories;
+use fleet_api::feed::Feed;
+use fleet_api::rollouts::ROLLOUTS;
+use fleet_api::sources::{Definition, Source};
+use serde_json::{Value, json};
+
+use super::applications::{Applications, Presence};
+use crate::Build;
+use crate::plan::BuildSummary;
+
+/// Objects, each once.
+#[derive(Default)]
+struct Distinct {
+    objects: Vec<Value>,
+    indexes: BTreeMap<Fingerprint, usize>,
+}
+
+impl Distinct {
+    fn add(&mut self, object: &Object) -> usize {
+        *self.indexes.entry(object.fingerprint).or_insert_with(|| {
+            self.objects.push(Value::clone(object));
+            self.objects.len() - 1
+        })
+    }
+}
+
+/// Returns what a stored directory has delivered. It may have been renamed or held.
+fn delivered<'a>(stored: &'a Directories, directory: &str) -> BTreeSet<&'a Feed> {
+    let own = stored.directories.get(directory).filter(|it| it.error.is_none());
+    let listings = own
+        .into_iter()
+        .chain(stored.directories.values().filter(|_| own.is_none()));
+    let feeds = listings.flat_map(|it| {
+        it.objects
+            .iter()
+            .filter_map(|it| Some(&stored.objects.get(*it)?.feed))
+            .chain(&it.skipped)
+    });
+    feeds.collect()
+}
+
+fn stand_in(feed: &Feed) -> Object {
+    json!({"apiVersion": feed.api_version, "kind": feed.kind, "metadata": {"namespace": feed.namespace, "name": feed.name}}).into()
+}
+
+/// Returns whether the objects of a definition that a directory no longer has stay in its clusters.
+fn is_orphaned(definition: &Definition, tree: &Tree) -> bool {
+    definition.orphaned_by.iter().any(|it| !tree.contains_key(it))
+        || definition
+            .ancestors
+            .iter()
+            .find_map(|it| tree.get(it))
+            .is_some_and(|it| !it.prunes)
+}
+
+impl Applications {
+    /// Returns the distinct parts of an application in its clusters' directories.
+    pub(crate) fn parts<'a>(&'a self, name: &'a str) -> Vec<&'a Part> {
+        let (selected, mut seen) = (&self.planned[name].directories, BTreeSet::new());
+        let all = self
+            .variants(name)
+            .filter(|it| selected.contains(it.0))
+            .flat_map(|it| &it.1.content.parts);
+        all.filter(|it| seen.insert(Arc::as_ptr(it)))
+            .map(|it| &**it)
+            .collect()
+    }
+
+    pub(crate) fn summary(&self, name: &str) -> BuildSummary {
+        let parts = self.parts(name);
+        let builds = || parts.iter().flat_map(|it| &it.built);
+        let warnings = parts
+            .iter()
+            .flat_map(|it| &it.warnings)
+            .chain(builds().flat_map(|it| &it.warnings));
+        BuildSummary {
+            digest: self.planned[name].digest.to_string(),
+            warnings: Vec::from_iter(BTreeSet::from_iter(warnings.cloned())),
+            remotes: Vec::from_iter(BTreeSet::from_iter(builds().flat_map(|it| &it.remotes).cloned())),
+        }
+    }
+
+    fn rollout(&self, name: &str) -> Option<Object> {
+        let mut spec = Some(Source::view(&self.root).spec().rollout().clone()).filter(Value::is_object)?;
+        spec["subscription"] = json!(name);
+        Some(json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": {"name": name}, "spec": spec}).into())
+    }
+
+    /// Returns what a planned application applies. `stored` is what the hub has of it.
+    pub fn build(&self, name: &str, stored: &Directories) -> Build {
+        let (planned, rollout) = (&self.planned[name], self.rollout(name));
+        let (mut objects, mut skipped, mut results) =
+            (Distinct::default(), Distinct::default(), BTreeMap::new());
+        let mut all = Directory {
+            warnings: self.summary(name).warnings,
+            input_digest: Some(planned.digest.clone()),
+            ..Directory::default()
+        };
+        for (directory, tree) in &self.expansion.directories {
+            let mut members = Members {
+                objects: Vec::from_iter(rollout.as_ref().map(|it| objects.add(it))),
+                ..Members::default()
+            };
+            let mut is_kept = false;
+            let problem = match self.presence(directory, name, &planned.definition.ancestors) {
+                Presence::Unknown(reason) => Some(reason),
+                Presence::Defined(it) if it.suspended_by.is_some() => {
+                    it.suspended_by.as_ref().map(|it| format!("{it} is suspended"))
+                }
+                Presence::Defined(it) if !it.holds.is_empty() => it.holds.first().cloned(),
+                Presence::Defined(application) => {
+                    for part in &application.content.parts {
+                        members
+                            .objects
+                            .extend(part.objects.iter().map(|it| objects.add(it)));
+                        members
+                            .skipped
+                            .extend(part.skipped.iter().map(|it| skipped.add(it)));
+                        all.archives
+                            .extend(part.built.iter().flat_map(|it| it.archives.clone()));
+                    }
+                    members.terms = application.content.terms.clone();
+                    is_kept = !application.prunes;
+                    None
+                }
+                Presence::Absent => {
+                    is_kept = tree.as_ref().is_ok_and(|it| is_orphaned(&planned.definition, it));
+                    None
+                }
+            };
+            if is_kept {
+                // The commit that removes an object may be the first that keeps it.
+                let own = BTreeSet::from_iter(
+                    members
+                        .objects
+                        .iter()
+                        .map(|it| Feed::from_object(&objects.objects[*it]).identity_text()),
+                );
+                let dropped = delivered(stored, directory)
+                    .into_iter()
+                    .filter(|it| !own.contains(&it.identity_text()));
+                members
+                    .skipped
+                    .extend(dropped.map(|it| skipped.add(&stand_in(it))));
+            }
+            all.selected.extend(
+                planned
+                    .directories
+                    .get(directory)
+                    .filter(|_| problem.is_none())
+                    .cloned(),
+            );
+            results.insert(directory.clone(), problem.map_or(Ok(members), Err));
+        }
+        (all.objects, all.skipped, all.per_cluster) = (objects.objects, skipped.objects, Some(results));
+        let top = self
+            .variants(name)
+            .filter_map(|it| it.1.position.split_once(": line"))
+            .map(|it| it.0.into());
+        let files = self
+            .parts(name)
+            .into_iter()
+            .flat_map(|it| &it.built)
+            .flat_map(|it| it.files.clone());
+        Build::from_parts(all, self.expansion.repo.clone(), files.chain(top).collect())
+    }
+}
