@@ -36,6 +36,7 @@ pub mod pause;
 pub mod payloads;
 pub mod proxies;
 pub mod reasons;
+pub mod releases;
 pub mod resolver;
 pub mod retention;
 pub mod revisions;
