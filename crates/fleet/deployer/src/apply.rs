@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clock::Env;
 use fleet_api::teams;
+use fleet_api::terms;
 use jiff::Timestamp;
 use k8s_client::{Client, Mapper, ObjectKey};
 use machinery::json::items;
@@ -12,6 +13,7 @@ use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
 
+use crate::account;
 use crate::desired::{self, Desired};
 use crate::disposal;
 use crate::drift::{self, Record};
@@ -86,7 +88,11 @@ impl Applier {
 
     /// Returns the client that reads and writes a Description's objects.
     pub(crate) fn client(&self, description: &Value) -> Client {
-        teams::of(description).map_or_else(|| self.member.clone(), |it| team::client(&self.member, it))
+        match (teams::of(description), terms::account(description)) {
+            (Some(team), _) => team::client(&self.member, team),
+            (None, Some(account)) => account::client(&self.member, account),
+            (None, None) => self.member.clone(),
+        }
     }
 
     /// Brings one object to its desired state. `record` is the state from the previous pass.
@@ -101,9 +107,10 @@ impl Applier {
         let id = &desired.id;
         let mut result = Reconciled::new(record.filter(|record| record.hash == desired.hash));
         let list_count = self.watches.list_count(id);
-        // The watches see everything, so they must not answer a Team about objects that it does not own.
+        // The watches see everything, so they must not answer a Team or ServiceAccount about objects that it does not own.
         let is_visible = |view: &Value| {
-            teams::of(description).is_none() || plan::owner(view).as_ref() == Some(&desired.owner)
+            teams::of(description).or(terms::account(description)).is_none()
+                || plan::owner(view).as_ref() == Some(&desired.owner)
         };
         let cached = self.watches.current(id).filter(|it| is_visible(it));
         let is_done = match cached {
@@ -131,6 +138,11 @@ impl Applier {
             }
             result.unwatched |=
                 matches!(result.state, ObjectState::Owned(_)) && self.watches.get(id).flatten().is_none();
+        }
+        if let (Some(Problem::Forbidden { verb, .. }), Some(account)) =
+            (&result.problem, terms::account(description))
+        {
+            result.problem = Some(account::denial(account, verb, resource, id));
         }
         if let ObjectState::Owned(view) = &result.state {
             result.additions = foreign::warnings(desired, view);
@@ -195,7 +207,7 @@ impl Applier {
             };
             Ok((live, holder))
         };
-        let live = match read.await {
+        let mut live = match read.await {
             Ok((live, None)) => live,
             Ok((_, Some(other))) => {
                 (result.state, result.record) = (ObjectState::NotOwned, None);
@@ -236,6 +248,9 @@ impl Applier {
             .and_then(|record| record.repair_backoff(self.env.now()));
         if result.due.is_some() {
             return true;
+        }
+        if let Some(live) = live.as_mut().filter(|_| terms::replaces_flux(description)) {
+            crate::fields::flux::inherit(&desired.object, live);
         }
         let mut desired = Cow::Borrowed(desired);
         if let Some(live) = &live

@@ -68,6 +68,9 @@ pub(crate) struct Entry {
     /// Set if a Source applies it: that Source's Team, or empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) source_team: Option<String>,
+    /// Who applies its manifests in the member, unless the deployer does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) service_account: Option<String>,
     pub(crate) base: Option<Base>,
     /// Whether its Rollout may yet take the member back to another version, or has done so. Earlier agents know only this.
     pub(crate) may_roll_back: bool,
@@ -173,7 +176,7 @@ impl Demand {
             let mut objects = entry.objects.iter().filter_map(ObjectId::from_json);
             entry.placement != Placement::No
                 && entry.gone_back.is_none()
-                && !objects.any(|it| it.identity() == id.identity())
+                && !objects.any(|it| it.is_same_object(id))
         })
     }
 }
@@ -388,6 +391,10 @@ impl Snapshot {
                     version: BaseState::of(it).version().map(str::to_owned),
                 });
                 self.add_rollout(&mut entry);
+                entry.service_account = info
+                    .directories
+                    .as_ref()
+                    .and_then(|it| it.service_account(member));
                 if placement == Placement::No {
                     entry.objects.clear();
                     entry.undone.clear();

@@ -9,6 +9,7 @@ mod pause;
 mod remove;
 mod report;
 mod retention;
+mod roots;
 mod runs;
 mod sequence;
 mod turns;
@@ -40,6 +41,7 @@ use crate::apply::Applier;
 use crate::contents::Contents;
 use crate::demand;
 use crate::drift::Record;
+use crate::flux::FluxWatch;
 use crate::metrics::Metrics;
 use crate::namespaces::{self, Contribution, Definition};
 use crate::plan::{self, ObjectId};
@@ -117,6 +119,7 @@ pub struct Deployer {
     turns: Mutex<BTreeMap<ObjectKey, (turns::Attempt, Turn)>>,
     orphans: Orphans,
     parking: Parking,
+    flux: FluxWatch,
     /// The state of each Helm Description when the objects of its releases were last given its retention period.
     stamped: Mutex<BTreeMap<ObjectKey, u64>>,
     /// By the name of each Namespace.
@@ -167,6 +170,7 @@ impl Deployer {
             turns: Mutex::default(),
             orphans: Orphans::default(),
             parking: Parking::default(),
+            flux: FluxWatch::default(),
             stamped: Mutex::default(),
             waiting_since: Mutex::default(),
             config,
@@ -193,6 +197,7 @@ impl Deployer {
                 .with_background_task(self.watch_mode())
                 .with_background_task(self.run_orphan_scans())
                 .with_background_task(self.report_retained())
+                .with_background_task(self.flux.on_change(|| self.requeue_flux_successors()))
                 .serve(&shutdown, |key| self.reconcile(key))
                 .await;
         })
@@ -317,7 +322,10 @@ impl Deployer {
                 self.prune_releases(&key, &description, mode).await
             }
             Some(description) => match (mode, meta::is_deleting(&description)) {
-                (Mode::Deploy, false) => self.deploy(&key, &description).await,
+                (Mode::Deploy, false) => match self.flux_hold(&description).await {
+                    Some(message) => Box::pin(self.report_flux(&key, &description, message)).await,
+                    None => self.deploy(&key, &description).await,
+                },
                 (Mode::Deploy | Mode::Finalize, true) => self.remove(&key, &description).await,
                 (Mode::Observe | Mode::Finalize, false) => self.observe(&key, &description).await,
                 (Mode::Prune, false) => self.prune_only(&key, &description).await,

@@ -6,6 +6,7 @@
 
 pub(crate) mod data;
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 pub(crate) use distribution::render::kept::{is_annotated, is_marked};
@@ -90,6 +91,8 @@ pub enum KeepReason {
     RolledBack,
     /// It holds data, and the hub does not answer, with the cause.
     Unconfirmed(String),
+    /// The ServiceAccount that would delete it no longer exists.
+    NoAccount(String),
 }
 
 impl fmt::Display for KeepReason {
@@ -102,6 +105,7 @@ impl fmt::Display for KeepReason {
             Self::Unconfirmed(cause) => write!(f, "it holds data, and the hub has not confirmed its deletion: {cause}"),
             Self::Inherited(holder) => write!(f, "{holder} has the annotation {}", annotations::KEEP),
             Self::NoHelm(reason) => f.write_str(reason),
+            Self::NoAccount(account) => write!(f, "its ServiceAccount {account} no longer exists"),
             Self::TeamData(team) => write!(f, "it holds data of Team {team:?}, whose bounds have changed"),
             Self::Adopted => f.write_str("it existed before it was first applied"),
             Self::UnknownOrigin => f.write_str(
@@ -156,6 +160,10 @@ pub struct Needs {
     pub(crate) installing: Option<Installing>,
     /// Such releases of [peers](crate::demand::Demand::peers), each with its Subscription.
     pub(crate) receivers: Vec<(Installing, String)>,
+    /// The ServiceAccounts of other applications, by the names of their Descriptions and Subscriptions in these lists.
+    pub(crate) accounts: BTreeMap<String, String>,
+    /// A custom object that a dependent application has yet to delete. Its operator may be among the removed objects.
+    pub(crate) dependent_operand: Option<ObjectId>,
 }
 
 /// A rollback or undo that is in effect.
@@ -275,9 +283,14 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
             "Subscription {subscription} to be scheduled, which may need it"
         ));
     }
+    let operand = needs
+        .dependent_operand
+        .iter()
+        .filter(|_| Stage::for_object(&id) >= Stage::Workloads);
     match needs
         .removing
         .iter()
+        .chain(operand)
         .find(|it| Stage::for_object(it) > Stage::for_object(&id))
     {
         Some(first) => Disposal::Wait(format!("{first} to be deleted")),
@@ -330,7 +343,7 @@ pub(crate) fn pins_namespace(id: &ObjectId, reason: &KeepReason) -> bool {
         || (id.is("", "ConfigMap") && id.key.name == "kube-root-ca.crt");
     id.key.namespace().is_some()
         && !(is_automatic && *reason == KeepReason::Adopted)
-        && !matches!(reason, KeepReason::TakenOver(_))
+        && !matches!(reason, KeepReason::TakenOver(_) | KeepReason::NoAccount(_))
 }
 
 /// Returns the merge patch that removes the deployer's markers, leaving the object unmanaged.
@@ -354,6 +367,8 @@ pub(crate) fn release_patch(live: &Value, reason: &KeepReason) -> Value {
         for key in [annotations::ORIGIN, retention::PERIOD] {
             meta::ensure_annotations(&mut patch).remove(key);
         }
+    } else if let Some(managed) = crate::fields::flux::given_back(live) {
+        patch["metadata"]["managedFields"] = managed;
     }
     if !matches!(reason, KeepReason::Annotated | KeepReason::Inherited(_)) {
         for (map, key) in desired::added_metadata(live) {

@@ -48,7 +48,8 @@ pub(crate) fn view(live: Value) -> Value {
     let mut managed = managed.unwrap_or_default();
     let ours = items(&managed).position(fields::is_our_apply);
     if let Some(ours) = ours {
-        live["metadata"][SERVER_SIDE_ONLY] = json!(!items(&managed).any(fields::is_client_side));
+        live["metadata"][SERVER_SIDE_ONLY] =
+            json!(!items(&managed).any(|it| fields::is_client_side(it) || fields::flux::is_flux(it)));
         // Clusternet's agent rewrites the last applied configuration even when the hub pushes. That is not drift.
         let mut owned = managed[ours]["fieldsV1"].take();
         if let Some(Value::Object(all)) = owned.pointer_mut("/f:metadata/f:annotations") {

@@ -10,6 +10,7 @@
 //! This crate does not build clients, run Helm or decide who deploys. `distribution::sync` decides that, and the caller
 //! passes the result as a [`Mode`].
 
+pub mod account;
 mod apply;
 mod claims;
 pub mod contents;
@@ -21,6 +22,7 @@ mod drift;
 mod dropped;
 mod fields;
 mod finished;
+mod flux;
 pub mod fuzz;
 mod metrics;
 mod namespaces;

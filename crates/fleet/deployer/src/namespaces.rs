@@ -53,7 +53,11 @@ pub(crate) fn names(description: &Value) -> Vec<String> {
 
 /// Returns the Namespaces that a Description brings to a merge. A Team alone defines its namespaces.
 pub(crate) fn defined_by(description: &Value) -> Vec<Arc<Value>> {
-    if meta::is_deleting(description) || teams::of(description).or(teams::set_up_by(description)).is_some() {
+    // The owner would apply what the ServiceAccount may not.
+    if fleet_api::terms::account(description).is_some()
+        || meta::is_deleting(description)
+        || teams::of(description).or(teams::set_up_by(description)).is_some()
+    {
         return Vec::new();
     }
     let namespace = |entry| match entry {

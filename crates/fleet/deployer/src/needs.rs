@@ -9,7 +9,7 @@ use fleet_api::apps::{Description, DescriptionPhase};
 use fleet_api::clusters::RetainedData;
 use fleet_api::data::may_hold_data;
 use fleet_api::reasons;
-use fleet_api::{labels, retention, teams};
+use fleet_api::{labels, retention, teams, terms};
 use helm_plan::spec::Target;
 use k8s_client::ObjectKey;
 use machinery::conditions::condition;
@@ -79,9 +79,17 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
                     .map(|id| (id, key.clone())),
             );
         }
+        let account = terms::account(description).filter(|_| !is_sibling(&key) && key != *state.owner);
+        needs
+            .accounts
+            .extend(account.map(|it| (key.name.clone(), it.to_owned())));
+        // The status also lists what the ServiceAccount was refused.
+        let is_applied =
+            |id: &ObjectId| account.is_none() || crate::outcome::last_seen(description, id).is_some();
         applied.extend(
             plan::recorded(description)
                 .into_iter()
+                .filter(is_applied)
                 .map(|id| (key.clone(), id)),
         );
     }
@@ -146,7 +154,34 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
             .any(|id| state.demand.may_reach(peer, id))
     });
     needs.receivers = peers.flat_map(|it| receivers(state, it)).collect();
+    needs.dependent_operand = dependent_operand(state, &needs);
     needs
+}
+
+/// Returns a custom object that an application which requires this one is about to delete. If this one is no longer defined,
+/// the other's next revision is certain to come, so all its objects count until then.
+fn dependent_operand(state: &HubState<'_>, needs: &Needs) -> Option<ObjectId> {
+    let own = state.demand.owner(&state.owner.name)?;
+    let is_undefined = state.descriptions.iter().any(|it| {
+        base_name(meta::name(it)) == base_name(&state.owner.name)
+            && meta::annotation(it, terms::LEAVING).is_some()
+    });
+    state.descriptions.iter().find_map(|description| {
+        meta::annotation(description, terms::REQUIRES)?
+            .split(',')
+            .find(|it| *it == own.name)?;
+        let dependent = state.demand.owner(meta::name(description))?;
+        let is_dropped = |id: &ObjectId| {
+            dependent.gone_back.is_none() && !needs.demanded.iter().any(|it| it.0.is_same_object(id))
+        };
+        plan::recorded(description).into_iter().find(|id| {
+            dependent.namespace == own.namespace
+                && Stage::for_object(id) == Stage::CustomResources
+                && !fleet_api::flux::is_flux_group(&id.kind.group)
+                && crate::outcome::last_seen(description, id).is_some()
+                && (is_undefined || is_dropped(id))
+        })
+    })
 }
 
 /// Returns the releases of a peer that may take over removed data, because their newest content is not deployed.
@@ -319,6 +354,13 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
         .is_some_and(|(name, _)| name == entry.name);
     let name = format!("{}/{}", entry.namespace, entry.name);
     let objects: Vec<ObjectId> = entry.objects.iter().filter_map(ObjectId::from_json).collect();
+    needs.accounts.extend(
+        entry
+            .service_account
+            .clone()
+            .filter(|_| name != needs.subscription)
+            .map(|it| (name.clone(), it)),
+    );
     let list = match entry.placement {
         Placement::No => return,
         Placement::Blocked | Placement::Possible if has_moved_away => return,

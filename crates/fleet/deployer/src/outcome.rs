@@ -28,6 +28,8 @@ pub enum ObjectState {
     CleanedUp(Value),
     /// A Job that waits for its turn, or that is skipped. Holds its `observedStatus`.
     NotRun(Value),
+    /// It is optional, and the member does not serve its kind.
+    Unserved,
     /// It does not exist, or has another owner.
     NotOwned,
     /// It could not be read.
@@ -53,6 +55,7 @@ impl ObjectState {
         match self {
             Self::Owned(live) | Self::Shared(live) => Some(finished::observed_status(live)),
             Self::CleanedUp(status) | Self::NotRun(status) => Some(status.clone()),
+            Self::Unserved => Some(json!({})),
             Self::NotOwned => None,
             Self::Unknown => last_seen(description, id).cloned(),
         }
@@ -98,6 +101,7 @@ pub fn manifest_statuses(observed: &[Observed], description: &Value) -> Vec<Valu
                 | ObjectState::Shared(_)
                 | ObjectState::CleanedUp(_)
                 | ObjectState::NotRun(_)
+                | ObjectState::Unserved
                 | ObjectState::NotOwned => Value::Null,
                 ObjectState::Unknown => {
                     last_entry(description, id).map_or(Value::Null, |it| json!(it.generation()))

@@ -90,8 +90,15 @@ impl ObjectId {
     }
 
     /// Returns whether both IDs name the same object, ignoring the API version.
+    /// The hub may give a namespace to an object of a custom kind that has none in the member.
     pub fn is_same_object(&self, other: &Self) -> bool {
-        self.identity() == other.identity()
+        let (own, theirs) = (&self.key.namespace, &other.key.namespace);
+        self.key.name == other.key.name
+            && self.is(&other.kind.group, &other.kind.kind)
+            && (own == theirs
+                || (own.is_empty() || theirs.is_empty())
+                    && !self.is_built_in()
+                    && !crate::release::is_release(self))
     }
 
     /// Returns what is equal in the IDs of one object.
@@ -201,6 +208,9 @@ pub fn needs_reconcile(old: Option<&Value>, new: Option<&Value>) -> bool {
         || meta::uid(old) != meta::uid(new)
         || meta::annotation(old, annotations::HEALTH_CHECKS)
             != meta::annotation(new, annotations::HEALTH_CHECKS)
+        || fleet_api::terms::ANNOTATIONS
+            .iter()
+            .any(|it| meta::annotation(old, it) != meta::annotation(new, it))
         || fleet_api::teams::of(old) != fleet_api::teams::of(new)
 }
 

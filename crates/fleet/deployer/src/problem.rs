@@ -92,6 +92,8 @@ pub enum Problem {
     StepFailed(Box<Cause>),
     /// No deployer can apply or remove objects in the member, for the given reason.
     NoDeployer(String),
+    /// Flux has not stopped in the member. Holds the message.
+    FluxRunning(String),
 }
 
 /// A webhook may refuse an object because of another one, and so may the allocators of ports and addresses.
@@ -116,6 +118,12 @@ impl Problem {
                 Self::Rejected {
                     id,
                     message: format!("{bounds}: {}", api.message),
+                }
+            }
+            Some(api) if api.reason == Reason::Forbidden && api.message.contains("cannot impersonate") => {
+                Self::Rejected {
+                    id,
+                    message: format!("{} (`tombolo join --teams` allows that)", api.message),
                 }
             }
             Some(api) if api.reason == Reason::Forbidden && is_rbac_denial(&api.message) => Self::Forbidden {
@@ -173,6 +181,7 @@ impl Problem {
             Self::JobFailed { .. } => "JobFailed",
             Self::StepFailed(_) => fleet_api::run::STEP_FAILED,
             Self::NoDeployer(_) => "NoWay",
+            Self::FluxRunning(_) => fleet_api::flux::RUNNING,
         }
     }
 }
@@ -232,7 +241,9 @@ impl From<&Problem> for Cause {
                 return cause::Reason::Other(format!("spec.raw[{index}] is not an object: {cause}")).into();
             }
             Problem::StepFailed(cause) => return Self::clone(cause),
-            Problem::NoDeployer(cause) => return cause::Reason::Other(cause.clone()).into(),
+            Problem::NoDeployer(cause) | Problem::FluxRunning(cause) => {
+                return cause::Reason::Other(cause.clone()).into();
+            }
             Problem::Forbidden { id, verb, resource } => return about(id, forbidden(id, verb, resource)),
             Problem::Immutable { id, message, kept } => {
                 return about(id, immutable(id, message, kept.as_ref()));

@@ -3,12 +3,13 @@
 mod collateral;
 mod releases;
 mod retain;
+mod roots;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use fleet_api::annotations::ORIGIN;
-use fleet_api::{kubernetes, stateful};
+use fleet_api::{kubernetes, stateful, terms};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt as _, StreamExt as _};
 use k8s_client::{Client, DeleteOptions, Discovery, Error, ObjectKey, Patch, Propagation};
@@ -19,10 +20,11 @@ use serde_json::{Value, json};
 pub(crate) use self::retain::{Kept, Retainer};
 use crate::claims::Claims;
 use crate::disposal::{self, Disposal, KeepReason, Needs, Origin};
+use crate::flux::FluxWatch;
 use crate::order::Stage;
 use crate::outcome::Problem;
 use crate::plan::{self, ObjectId};
-use crate::{desired, release, team};
+use crate::{account, desired, release, team};
 
 /// The number of objects removed concurrently.
 const CONCURRENCY: usize = 8;
@@ -81,6 +83,9 @@ pub struct Removal<'a> {
     pub(crate) was_applied: &'a (dyn Fn(&ObjectId) -> bool + Sync),
     /// Unset if nobody would delete retained data at its deadline. Such data is released instead.
     pub(crate) retainer: Option<Retainer<'a>>,
+    /// The Description whose terms apply, while it exists.
+    pub(crate) description: Option<&'a Value>,
+    pub(crate) flux: Option<&'a FluxWatch>,
     pub(crate) claims: Claims,
     /// Whether this pass has held a custom object.
     pub(crate) has_held_operand: AtomicBool,
@@ -99,6 +104,8 @@ impl<'a> Removal<'a> {
             confirmed: async { Ok(Arc::new(needs.clone())) }.boxed().shared(),
             was_applied: &|_| true,
             retainer: None,
+            description: None,
+            flux: None,
             claims: Claims::new(member),
             has_held_operand: AtomicBool::new(false),
             kept: Mutex::default(),
@@ -210,7 +217,8 @@ impl Removal<'_> {
             Err(problem) => return Err(problem),
             Ok(None) => return Ok(RemovalResult::Absent),
         };
-        let mut disposal = self.decide(&live, resource, discovery).await?;
+        let disposal = self.decide(&live, resource, discovery).await?;
+        let mut disposal = self.authorize(disposal, &live, resource).await?;
         if let Disposal::Retain(until) = disposal {
             disposal = self.retain(&live, resource, until, None).await?;
         }
@@ -219,9 +227,15 @@ impl Removal<'_> {
             Disposal::Leave => return Ok(self.leave(&live).await),
             Disposal::Hold(subscription) => return Ok(RemovalResult::Held(subscription)),
             Disposal::Wait(blocker) => return Ok(RemovalResult::Waiting(blocker)),
-            Disposal::Delete if meta::is_deleting(&live) => return Ok(RemovalResult::Pending(live)),
+            Disposal::Delete if meta::is_deleting(&live) => {
+                Box::pin(self.remove_flux_finalizers(&live, resource, discovery))
+                    .await
+                    .map_err(failed("patch"))?;
+                return Ok(RemovalResult::Pending(live));
+            }
             Disposal::Delete => {
-                delete(self.member, resource, &live)
+                let actor = self.account().map(|it| account::client(self.member, it));
+                delete(actor.as_ref().unwrap_or(self.member), resource, &live)
                     .await
                     .map_err(failed("delete"))?;
                 let remaining = self.get_owned(resource, &id.key).await.map_err(failed("get"))?;
@@ -232,7 +246,9 @@ impl Removal<'_> {
                 RemovalResult::HandedOver(new_owner),
             ),
             Disposal::Release(reason) => {
-                self.protect_namespace_of(id, &reason).await?;
+                if !terms::is_optional(&live) || matches!(reason, KeepReason::Inherited(_)) {
+                    self.protect_namespace_of(id, &reason).await?;
+                }
                 (
                     disposal::release_patch(&live, &reason),
                     RemovalResult::Released(reason),
@@ -251,7 +267,10 @@ impl Removal<'_> {
         resource: &ApiResource,
         discovery: &Discovery,
     ) -> Result<Disposal, Problem> {
-        let cached = disposal::decide(live, self.needs);
+        if let Some(disposal) = self.decide_for_flux(live).await {
+            return Ok(disposal);
+        }
+        let cached = disposal::decide(live, &*self.permitted(live, self.needs, discovery).await?);
         if matches!(cached, Disposal::HandOver(_) | Disposal::Defer) {
             return Ok(cached);
         }
@@ -274,6 +293,7 @@ impl Removal<'_> {
         needs: &Needs,
         discovery: &Discovery,
     ) -> Result<Disposal, Problem> {
+        let needs = &*self.permitted(live, needs, discovery).await?;
         let disposal = disposal::decide(live, needs);
         if disposal != Disposal::Delete || disposal::is_team_binding(live) {
             return Ok(disposal);

@@ -1,6 +1,7 @@
 //! Chooses the action for one desired object. Pure.
 
 use fleet_api::annotations;
+use fleet_api::flux;
 use jiff::Timestamp;
 use k8s_client::{ObjectKey, Patch};
 use machinery::{ApiError, builtin, meta, patch};
@@ -69,12 +70,27 @@ pub(crate) fn step(
         }
         Some(other)
             if exists(&other)
-                && (is_current || matches_template() || matches_team_namespace(desired, view)) =>
+                && (is_current
+                    || matches_template()
+                    || matches_team_namespace(desired, view)
+                    || matches_other_kustomization(desired, view)) =>
         {
             Step::Share
         }
         Some(other) if exists(&other) => Step::Conflict(other),
         Some(_) | None => Step::Write,
+    }
+}
+
+/// Whether an object matches a template, apart from what their Kustomizations add to all their objects.
+fn matches_other_kustomization(desired: &Desired, view: &Value) -> bool {
+    flux::kustomization_of(&desired.object).is_some() && {
+        let mut desired = desired.clone();
+        meta::ensure_labels(&mut desired.object)
+            .retain(|key, _| key != flux::NAME_LABEL && key != flux::NAMESPACE_LABEL);
+        meta::ensure_annotations(&mut desired.object)
+            .retain(|key, _| key != annotations::KEEP && key != annotations::RECREATE);
+        matches_content(&desired, view)
     }
 }
 

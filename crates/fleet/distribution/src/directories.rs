@@ -13,6 +13,7 @@ use fleet_api::attachments::{self, DIRECTORIES_PREFIX};
 use fleet_api::entry::Digest;
 use fleet_api::labels::{CONFIG_NAME, CONFIG_NAMESPACE};
 use fleet_api::resolver::Resolver;
+use fleet_api::roots::Terms;
 use machinery::meta;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -43,6 +44,9 @@ pub struct Directories {
     pub parameters: BTreeMap<String, Parameters>,
     #[serde(default, rename = "valuesFiles", skip_serializing_if = "BTreeMap::is_empty")]
     pub values_files: Detached,
+    /// The distinct terms of the variants.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub terms: Vec<Terms>,
 }
 
 /// An object as one or more directories have it.
@@ -69,9 +73,21 @@ pub struct Listing {
     /// If its directory has parameters, the namespaces of the clusters that it was built for.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub clusters: BTreeSet<String>,
+    /// An index of [`Directories::terms`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub terms: Option<usize>,
 }
 
 impl Directories {
+    /// Stores a variant's terms, and returns its [`Listing::terms`].
+    pub fn add_terms(&mut self, terms: Terms) -> Option<usize> {
+        (terms != Terms::default()).then(|| intern(&mut self.terms, terms))
+    }
+
+    fn terms_of(&self, directory: &str) -> Option<&Terms> {
+        self.terms.get(self.directories.get(directory)?.terms?)
+    }
+
     /// Returns the templates that store the directories of the Source with this namespace and name.
     pub fn to_templates(&self, namespace: &str, name: &str) -> Vec<Value> {
         attachment::split(namespace, DIRECTORIES_PREFIX, name, &pack(&json!(self)))
@@ -111,14 +127,16 @@ impl Directories {
         Some(indexes.map(|it| self.objects.get(*it)).collect())
     }
 
-    /// Returns the directories whose own objects differ from those in `before`.
+    /// Returns the directories whose own objects or terms differ from those in `before`.
     pub fn changed_since<'a>(&'a self, before: &'a Self) -> Vec<&'a str> {
         let removed = before
             .directories
             .keys()
             .filter(|it| !self.directories.contains_key(*it));
         let all = self.directories.keys().chain(removed);
-        let changed = all.filter(|it| self.objects_of(it) != before.objects_of(it));
+        let changed = all.filter(|it| {
+            self.objects_of(it) != before.objects_of(it) || self.terms_of(it) != before.terms_of(it)
+        });
         Vec::from_iter(BTreeSet::from_iter(changed.map(|it| variants::directory(it))))
     }
 }
@@ -202,6 +220,20 @@ fn merge(mut new: Directories, old: &Directories) -> Option<Directories> {
         for index in previous.into_iter().flat_map(|it| &it.objects) {
             let object = old.objects.get(*index)?;
             if !present.contains(&object.feed.identity_text()) {
+                // An object that stays must not be applied with other permissions.
+                if let Some(had) = previous.and_then(|it| old.terms.get(it.terms?)) {
+                    let inherit = || {
+                        intern(
+                            &mut new.terms,
+                            Terms {
+                                requires: Vec::new(),
+                                ..had.clone()
+                            },
+                        )
+                    };
+                    let own = *listing.terms.get_or_insert_with(inherit);
+                    (new.terms.get(own)?.service_account == had.service_account).then_some(())?;
+                }
                 listing.objects.push(*positions.entry(index).or_insert_with(|| {
                     new.objects.push(object.clone());
                     new.objects.len() - 1
@@ -211,6 +243,13 @@ fn merge(mut new: Directories, old: &Directories) -> Option<Directories> {
     }
     let is_same_layout = new_path == old_path && new.parameters.keys().eq(old.parameters.keys());
     (is_same_layout || before.is_empty()).then_some(new)
+}
+
+fn intern(all: &mut Vec<Terms>, terms: Terms) -> usize {
+    all.iter().position(|it| *it == terms).unwrap_or_else(|| {
+        all.push(terms);
+        all.len() - 1
+    })
 }
 
 /// Names what has changed, if that is an input of rendering and not an object. The first directories that differ are
@@ -243,6 +282,7 @@ pub struct Loaded {
     directories: BTreeMap<String, Listing>,
     parameters: BTreeMap<String, Parameters>,
     values_files: Detached,
+    terms: Vec<Terms>,
     /// About how many bytes of JSON it holds.
     pub(crate) size: usize,
 }
@@ -276,12 +316,13 @@ impl Loaded {
             directories,
             parameters,
             values_files,
+            terms,
         } = Directories::from_chunks(chunks)?;
         let mut size: usize = directories
             .iter()
             .map(|(path, it)| path.len() + it.objects.len())
             .sum();
-        size += json!([parameters, values_files]).to_string().len();
+        size += json!([parameters, values_files, terms]).to_string().len();
         let load = |Object { feed, content }| {
             let Some(content) = content else {
                 return Some((feed, None));
@@ -311,6 +352,7 @@ impl Loaded {
             directories,
             parameters,
             values_files,
+            terms,
             size,
         }))
     }
@@ -360,6 +402,17 @@ impl Loaded {
             Some(error) => Err(format!("the directory {directory} cannot be delivered: {error}")),
             None => Ok((directory, listing)),
         }
+    }
+
+    pub(crate) fn terms(&self, listing: &Listing) -> Option<&Terms> {
+        self.terms.get(listing.terms?)
+    }
+
+    /// Returns the ServiceAccount of a ManagedCluster's directory. One that is held has the feeds of the others, and so one of theirs.
+    pub fn service_account(&self, cluster: &Value) -> Option<String> {
+        let any = self.terms.iter().find_map(|it| it.service_account.clone())?;
+        self.select(cluster, &|| false)
+            .map_or(Some(any), |it| self.terms(it.1)?.service_account.clone())
     }
 
     /// Returns the feeds of a ManagedCluster's directory, each with the directory's own Manifest or HelmChart if it has one.

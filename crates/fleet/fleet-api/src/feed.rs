@@ -139,6 +139,17 @@ impl Feed {
         self.identity() == other.identity()
     }
 
+    /// Like [`Self::is_same`], for an object that a member reports. That has no namespace if its custom kind is
+    /// cluster-scoped, which the hub may not know.
+    pub fn is_reported_as(&self, reported: &Self) -> bool {
+        self.is_same(reported)
+            || !self.distinct_group().is_empty()
+                && Identity {
+                    namespace: "",
+                    ..self.identity()
+                } == reported.identity()
+    }
+
     /// Like [`Self::is_same`] for the JSON of a feed, and cheap where the names differ.
     pub fn is_same_as_json(&self, json: &Value) -> bool {
         json["name"] == self.name && Self::from_value(json).is_same(self)

@@ -22,6 +22,7 @@ pub mod entry;
 pub mod exported;
 pub mod feed;
 pub mod finalizers;
+pub mod flux;
 pub mod gates;
 pub mod install;
 pub mod kstatus;
@@ -50,6 +51,7 @@ pub mod sources;
 pub mod spec_hash;
 pub mod stateful;
 pub mod teams;
+pub mod terms;
 pub mod transitions;
 
 pub use crd::view;

@@ -7,7 +7,13 @@ use serde_json::{Map, Value, json};
 use crate::annotations::{HELM_RESOURCE_POLICY, IGNORE_FIELDS, KEEP, STATEFUL};
 use crate::feed::Feed;
 
-const ANNOTATIONS: [&str; 4] = [KEEP, HELM_RESOURCE_POLICY, IGNORE_FIELDS, STATEFUL];
+const ANNOTATIONS: [&str; 5] = [
+    crate::roots::IF_SERVED,
+    KEEP,
+    HELM_RESOURCE_POLICY,
+    IGNORE_FIELDS,
+    STATEFUL,
+];
 const WORKLOAD_FIELDS: [&str; 2] = ["replicas", "updateStrategy"];
 
 /// Returns whether the outline has all that the hub reads of a workload of this kind.

@@ -19,5 +19,6 @@ mod ownership;
 mod registering;
 mod releases;
 mod retention;
+mod roots;
 mod steps;
 mod teams;

@@ -398,6 +398,7 @@ impl Application<'_> {
             let mut listing = Listing {
                 error,
                 clusters: members.clusters,
+                terms: directories.add_terms(members.terms),
                 ..Listing::default()
             };
             let own = members

@@ -3,17 +3,20 @@
 //! Whether a dependency is at its newest version is decided by rendering it. So the answer depends neither on the order
 //! of reconciles nor on anything that a restart loses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use distribution::ordering::dependencies::{self, Graph, InCluster};
+use distribution::render::terms;
 use distribution::revision::version::Version;
 use distribution::rollout;
 use distribution::rows::BaseRow;
-use fleet_api::apps::Subscription;
+use fleet_api::apps::{Description, Subscription};
+use fleet_api::feed::Feed;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
-use fleet_api::{apps, labels};
+use fleet_api::roots::{RequiredState, Requirement};
+use fleet_api::{apps, attachments, labels, retention};
 use k8s_client::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
@@ -49,8 +52,9 @@ impl Deployer {
         if meta::is_deleting(base) {
             return self.remaining_dependent(subscription, namespace, &job);
         }
-        if !dependencies::has_any(subscription) || self.is_rolling_back(base, subscription) || !has_changes()
-        {
+        let is_independent =
+            !dependencies::has_any(subscription) && self.requirements(subscription, namespace).is_empty();
+        if is_independent || self.is_rolling_back(base, subscription) || !has_changes() {
             return None;
         }
         self.unmet_dependency(subscription, namespace, &job)
@@ -77,13 +81,80 @@ impl Deployer {
             Ok(all) => all,
             Err(problem) => return Some(problem.to_string()),
         };
-        self.wait_for_first(&all, namespace, job, |dependency, base| {
+        self.first_unmet(&all, &[], namespace, job)
+            .or_else(|| self.unmet_requirement(subscription, namespace, job))
+    }
+
+    /// Returns what a cluster's variant requires now. Like the annotation, that is read from the newest revision, because an
+    /// earlier one may name applications that are gone.
+    fn requirements(&self, subscription: &Value, namespace: &str) -> Vec<Requirement> {
+        let feeds = Vec::from_iter(
+            Feed::all_from_spec(subscription)
+                .into_iter()
+                .filter(attachments::is_directories),
+        );
+        let Some(cluster) = feeds.first().and_then(|_| self.clusters_of(namespace).pop()) else {
+            return Vec::new();
+        };
+        let templates = self.indexes().templates_for(subscription, feeds);
+        let mut all = terms::requirements(
+            &BaseSource::Current.templates(&templates),
+            &cluster,
+            &self.render_cache,
+        )
+        .unwrap_or_default();
+        let has_content = |base: Arc<Value>| {
+            self.descriptions_of(&base)
+                .iter()
+                .any(|it| !Description::view(it).spec().raw().is_empty())
+        };
+        if all.iter().any(|it| it.initially) && self.base_in(subscription, namespace).is_some_and(has_content)
+        {
+            all.retain(|it| !it.initially);
+        }
+        all
+    }
+
+    fn unmet_requirement(&self, subscription: &Value, namespace: &str, job: &Job) -> Option<String> {
+        let (all, mut by_name) = (
+            self.requirements(subscription, namespace),
+            BTreeMap::<_, Vec<_>>::new(),
+        );
+        for it in &all {
+            by_name.entry(&*it.subscription).or_default().push(&it.state);
+        }
+        by_name.into_iter().find_map(|(name, states)| {
+            let key = ObjectKey::new(meta::namespace(subscription), name);
+            self.dependency_waits.begin(&key.to_string(), job);
+            let Some(dependency) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key) else {
+                // An undo may restore a revision from before a rename.
+                return retention::undone(subscription)
+                    .is_none()
+                    .then(|| dependencies::Problem::Missing(key.to_string()).to_string());
+            };
+            let unmet = self.first_unmet(&[dependency], &states, namespace, job);
+            if unmet.is_none() {
+                self.dependency_waits.end(&key.to_string(), job);
+            }
+            unmet
+        })
+    }
+
+    fn first_unmet(
+        &self,
+        all: &[Arc<Value>],
+        required: &[&RequiredState],
+        namespace: &str,
+        job: &Job,
+    ) -> Option<String> {
+        self.wait_for_first(all, namespace, job, |dependency, base| {
             let Some(cluster) = self.clusters_of(namespace).pop() else {
                 return Some("the cluster is not known".to_owned());
             };
             let state = InCluster {
                 subscription: dependency,
                 cluster: &cluster,
+                required,
                 base,
                 descriptions: &base.map(|it| self.descriptions_of(it)).unwrap_or_default(),
                 is_newest: &|base| self.is_newest(base, dependency),
@@ -138,23 +209,25 @@ impl Deployer {
         check: impl Fn(&Value, Option<&Value>) -> Option<String>,
     ) -> Option<String> {
         subscriptions.iter().find_map(|subscription| {
-            let uid = meta::uid(subscription);
-            let key = wait_key(uid, namespace);
+            let key = wait_key(meta::uid(subscription), namespace);
             self.dependency_waits.begin(&key, job);
-            let bases = self.shared.cache(&apps::BASES);
-            let mut keys = bases.namespace_keys(namespace);
-            // Reading a Base decodes it, and it is usually named after its Subscription.
-            keys.sort_by_key(|it| !it.name.starts_with(meta::name(subscription)));
-            let base = keys
-                .iter()
-                .filter_map(|it| bases.get_key(it))
-                .find(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(uid));
+            let base = self.base_in(subscription, namespace);
             let objection = check(subscription, base.as_deref());
             if objection.is_none() {
                 self.dependency_waits.end(&key, job);
             }
             objection
         })
+    }
+
+    fn base_in(&self, subscription: &Value, namespace: &str) -> Option<Arc<Value>> {
+        let bases = self.shared.cache(&apps::BASES);
+        let mut keys = bases.namespace_keys(namespace);
+        // Reading a Base decodes it, and it is usually named after its Subscription.
+        keys.sort_by_key(|it| !it.name.starts_with(meta::name(subscription)));
+        keys.iter()
+            .filter_map(|it| bases.get_key(it))
+            .find(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)))
     }
 
     fn is_newest(&self, base: &Value, subscription: &Value) -> bool {
@@ -212,6 +285,9 @@ impl Deployer {
 
     /// Requeues what a change of a Subscription's existence or dependencies can release or block.
     pub(super) fn on_order_change(&self, change: &Change) {
+        for job in self.dependency_waits.take(&change.key.to_string()) {
+            self.queue.add_after(job, WAKE_DELAY);
+        }
         let mut affected = self.all_dependents(change.object());
         if !affected.is_empty() || change.states().any(dependencies::has_any) {
             affected.extend(change.new.clone());

@@ -104,7 +104,10 @@ impl Deployer {
             demand: &Demand::default(),
         };
         let (needs, wakes) = (needs::collect(&cached), self.parking.wakes());
+        let description = self.descriptions.get_key(key);
         let removal = Removal {
+            description: description.as_deref(),
+            flux: Some(&self.flux),
             // A shared release names only one of its Descriptions as the owner.
             owner: Some(key).filter(|_| remover.is_none()),
             confirmed: self.confirm(cached).boxed().shared(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use fleet_api::cause::Cause;
 use fleet_api::run::{Marks, RUN, When};
+use fleet_api::terms;
 use fleet_api::{annotations, finalizers, reasons, teams};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -100,7 +101,7 @@ impl Deployer {
             self.set_finalizer(key, description, true).await?;
             return Ok(Outcome::Done);
         }
-        let (entries, mut problems) = plan::entries(description);
+        let (entries, mut problems) = self.entries(description).await;
         let mut desired_ids = plan::ids(&entries);
         let desired_objects = self
             .resolve_entries(key, description, entries, &mut problems)
@@ -157,12 +158,12 @@ impl Deployer {
             .extend(removed.waits.iter().map(ToString::to_string));
         let notices = Notices {
             warnings: std::mem::take(&mut pass.warnings),
-            unpruned: removed.unstarted().chain(&mounted).cloned().collect(),
+            unpruned: removed.unpruned(description).chain(&mounted).cloned().collect(),
         };
-        let has_shared = pass
+        let has_unwatched = pass
             .states
             .values()
-            .any(|state| matches!(state, ObjectState::Shared(_)));
+            .any(|state| matches!(state, ObjectState::Shared(_) | ObjectState::Unserved));
         // An object whose entry could not be resolved stays unchanged in the member.
         let observed = desired_ids.into_iter().map(|id| {
             let state = pass.states.remove(&id).unwrap_or(ObjectState::Unknown);
@@ -191,7 +192,7 @@ impl Deployer {
             return Ok(Outcome::Retry);
         }
         pass.is_waiting |= !mounted.is_empty();
-        Ok(self.next_pass(key, &pass, held || has_shared || !mounted.is_empty()))
+        Ok(self.next_pass(key, &pass, held || has_unwatched || !mounted.is_empty()))
     }
 
     /// Returns when to repeat a pass that had no problems. `needs_polling` is whether it depends on what no watch shows.
@@ -292,6 +293,9 @@ impl Deployer {
             match self.config.contents.object(key, entry).await {
                 Ok(mut object) => match fields::malformed_ignore(&object) {
                     None => {
+                        if id.key.namespace != meta::namespace(&object) && id.key.namespace.is_empty() {
+                            meta::ensure_metadata(&mut object).remove("namespace");
+                        }
                         run::stamp(&mut object, description);
                         team::keep_pod_security(&self.config.member, &mut object).await?;
                         let mut desired = Desired::new(object, key);
@@ -564,6 +568,19 @@ impl Deployer {
         Box::pin(async move {
             let resource = match resource {
                 Ok(resource) => resource,
+                Err(Problem::NoSuchKind(_))
+                    if resolved
+                        .desired()
+                        .is_some_and(|it| terms::is_optional(&it.object)) =>
+                {
+                    return (
+                        resolved.id(),
+                        Reconciled {
+                            state: ObjectState::Unserved,
+                            ..Reconciled::new(None)
+                        },
+                    );
+                }
                 Err(problem) => {
                     let mut result = Reconciled::new(record);
                     if matches!(problem, Problem::NoSuchKind(_) | Problem::WrongScope(_)) {

@@ -45,7 +45,7 @@ impl Deployer {
 
     /// Returns the `manifestStatuses` of a Description, and when to read them again.
     pub(super) async fn read_statuses(&self, key: &ObjectKey, description: &Value) -> (Value, Outcome) {
-        let entries = plan::entries(description).0;
+        let entries = self.entries(description).await.0;
         // Keep the entries of objects that the applying deployer has yet to remove.
         let leftovers = plan::leftovers(description, [], &plan::ids(&entries));
         self.config.contents.retain(key, &plan::references(&entries));
@@ -61,12 +61,22 @@ impl Deployer {
             };
             let cached = self.applier.watches.get(&id);
             needs_polling |= cached.is_none();
-            let live = match cached.flatten() {
+            // The watches must not show a ServiceAccount what it may not read.
+            let account = fleet_api::terms::account(description);
+            let live = match cached
+                .flatten()
+                .filter(|it| account.is_none() || plan::owner(it).as_ref() == Some(key))
+            {
                 Some(live) => Ok(Some((*live).clone())),
                 // The object is not cached, or lacks the label that the watch selects.
                 None => {
                     let (namespace, name) = (id.key.namespace(), id.key.name.as_str());
-                    let live = self.config.member.get_opt(&resource, namespace, name).await;
+                    let member = account.map(|_| self.applier.client(description));
+                    let live = member
+                        .as_ref()
+                        .unwrap_or(&self.config.member)
+                        .get_opt(&resource, namespace, name)
+                        .await;
                     live.map(|live| live.map(drift::view))
                 }
             };

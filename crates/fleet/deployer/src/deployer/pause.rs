@@ -60,7 +60,7 @@ impl Deployer {
         let (entries, mut problems) = if meta::is_deleting(description) {
             Default::default()
         } else {
-            plan::entries(description)
+            self.entries(description).await
         };
         let leftovers = plan::leftovers(description, [], &plan::ids(&entries));
         let mut others = if leftovers.is_empty() {
@@ -102,6 +102,9 @@ impl Deployer {
         }
         let resource = match self.applier.resource(id).await {
             Ok(resource) => resource,
+            Err(crate::outcome::Problem::NoSuchKind(_)) if fleet_api::terms::is_optional(&desired.object) => {
+                return None;
+            }
             Err(problem) => return Some(format!("cannot compare {problem}")),
         };
         let live = match member.get_opt(&resource, id.key.namespace(), &id.key.name).await {

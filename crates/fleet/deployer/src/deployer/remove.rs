@@ -175,6 +175,7 @@ impl Deployer {
         mode: Mode,
     ) -> Result<Outcome, k8s_client::Error> {
         if mode == Mode::Deploy
+            && self.flux_hold(description).await.is_none()
             && let Err(problem) = Box::pin(self.stamp_releases(key, description)).await
         {
             self.warn(description, reasons::UNSUCCESSFULLY_DEPLOYED, &problem);
@@ -253,11 +254,12 @@ impl Deployer {
 }
 
 impl RemovalPass {
-    /// Returns the objects that are to be deleted, and are not terminating yet.
-    pub(super) fn unstarted(&self) -> impl Iterator<Item = &ObjectId> {
+    /// Returns the objects that are to be deleted, and are not terminating yet. A root also waits for those that are.
+    pub(super) fn unpruned(&self, description: &Value) -> impl Iterator<Item = &ObjectId> {
+        let is_from_root = fleet_api::terms::is_from_root(description);
         self.remaining
             .iter()
-            .filter(|it| it.state == ObjectState::Unknown)
+            .filter(move |it| is_from_root || it.state == ObjectState::Unknown)
             .map(|it| &it.id)
     }
 

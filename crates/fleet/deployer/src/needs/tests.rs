@@ -541,3 +541,34 @@ fn a_manifest_makes_room_only_for_a_release_that_may_have_failed_on_it() {
         );
     }
 }
+
+#[test]
+fn an_operator_outlives_the_custom_objects_that_its_dependents_drop() {
+    let operator = merged(
+        created("Deployment", "shop", "operator"),
+        &json!({"apiVersion": "apps/v1"}),
+    );
+    let queue = json!({"apiVersion": "x.io/v1", "kind": "Queue", "name": "q", "observedStatus": {}});
+    for (requires, is_dropped, is_undefined, expected) in [
+        ("x,a", true, false, "wait"),
+        ("x,a", false, true, "wait"),
+        ("x,a", false, false, "delete"),
+        ("x", true, true, "delete"),
+    ] {
+        let feeds = json!({"spec": {"feeds": Vec::from_iter((!is_dropped).then_some(&queue))}});
+        let mut hub = Hub::new(&[subscription("a", "b", &json!({})), subscription("b", "b", &feeds)]);
+        hub.other_base = json!({"metadata": {"name": "b-xxxxx", "labels": {labels::SUBSCRIPTION_UID: "b"}}});
+        hub.descriptions[0]["metadata"]["annotations"] =
+            json!({terms::LEAVING: is_undefined.then_some("true")});
+        hub.descriptions.push(json!({
+            "metadata": {"namespace": "ns", "name": "b-xxxxx-generic", "annotations": {terms::REQUIRES: requires}},
+            "status": {"manifestStatuses": [queue]},
+        }));
+        assert_eq!(
+            hub.decide(&operator),
+            expected,
+            "{requires} {is_dropped} {is_undefined}"
+        );
+        assert_eq!(hub.decide(&created("Secret", "shop", "other")), "delete");
+    }
+}

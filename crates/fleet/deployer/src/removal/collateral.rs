@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleet_api::kubernetes;
+use fleet_api::{flux, kubernetes};
 use k8s_client::{Discovery, Error, ListOptions};
 use machinery::{Gvk, meta};
 use serde_json::Value;
@@ -24,7 +24,7 @@ impl Removal<'_> {
         discovery: &Discovery,
     ) -> Result<Option<KeepReason>, Error> {
         if ObjectId::from_object(live).is("", "Namespace") {
-            self.find_kept_object(meta::name(live), discovery).await
+            self.find_kept_object(live, discovery).await
         } else {
             self.find_live_instance(live, needs, discovery).await
         }
@@ -60,14 +60,22 @@ impl Removal<'_> {
 
     /// Finds an object with a keep annotation in a namespace, whoever created it, among the kinds that the deployer may
     /// list.
+    /// What Flux has left behind does not count, but its stopped controllers do.
     async fn find_kept_object(
         &self,
-        namespace: &str,
+        live: &Value,
         discovery: &Discovery,
     ) -> Result<Option<KeepReason>, Error> {
-        let mut seen = BTreeSet::new();
+        let (namespace, replaces_flux, mut seen) =
+            (meta::name(live), self.replaces_flux(live), BTreeSet::new());
+        let must_stay = |it: &Value| {
+            disposal::is_marked(it)
+                || replaces_flux && meta::kind(it) == "Deployment" && flux::is_controller(it)
+        };
         for resource in scan::listable(discovery).filter(|it| it.namespaced && it.kind != "Event") {
-            if !seen.insert((&resource.group, &resource.plural)) {
+            if !seen.insert((&resource.group, &resource.plural))
+                || replaces_flux && flux::is_flux_group(&resource.group)
+            {
                 continue;
             }
             let listed = match self
@@ -81,7 +89,7 @@ impl Removal<'_> {
             if let Some(kept) = listed
                 .items
                 .iter()
-                .find(|it| disposal::is_marked(it) && !meta::is_deleting(it))
+                .find(|it| must_stay(it) && !meta::is_deleting(it))
             {
                 return Ok(Some(KeepReason::Instance(
                     ObjectId::from_object(kept).to_string(),
@@ -105,11 +113,11 @@ impl Removal<'_> {
         else {
             return Ok(false);
         };
-        let live = self.get_owned(&kubernetes::NAMESPACES, &id.key).await?;
-        Ok(
-            live.is_some_and(|live| disposal::decide(&live, needs) == Disposal::Delete)
-                && self.find_kept_object(namespace, discovery).await?.is_none(),
-        )
+        let Some(live) = self.get_owned(&kubernetes::NAMESPACES, &id.key).await? else {
+            return Ok(false);
+        };
+        Ok(disposal::decide(&live, needs) == Disposal::Delete
+            && self.find_kept_object(&live, discovery).await?.is_none())
     }
 
     /// Returns the reason to keep a CRD, if deleting it would delete an object that is not being deleted anyway.

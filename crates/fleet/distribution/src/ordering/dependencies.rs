@@ -5,9 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleet_api::annotations::DEPENDS_ON;
-use fleet_api::apps::Subscription;
+use fleet_api::apps::{Description, Subscription};
 use fleet_api::base_state::BaseState;
+use fleet_api::roots::RequiredState;
 use fleet_api::teams::Tenancy;
+use fleet_api::{flux, reasons, run};
+use machinery::conditions::condition;
 use machinery::{meta, names};
 use serde_json::Value;
 
@@ -155,6 +158,54 @@ impl Graph<'_> {
     }
 }
 
+fn applied_reason(description: &Value) -> &str {
+    condition(description, reasons::APPLIED)
+        .and_then(|it| it["reason"].as_str())
+        .unwrap_or_default()
+}
+
+/// A generic Description also waits for the steps of its releases, which do not count here.
+fn has_applied_manifests(description: &Value) -> bool {
+    let view = Description::view(description);
+    let is_between_steps = [run::WAITING_FOR_STEP, run::WAITING_FOR_JOB, run::STEP_FAILED]
+        .contains(&applied_reason(description));
+    let has_all = || {
+        view.status()
+            .manifest_statuses()
+            .iter()
+            .all(|it| it.observed_status().is_object())
+    };
+    !view.is_helm() && view.is_observed() && (view.is_success() || is_between_steps && has_all())
+}
+
+/// Returns a Description's charts, or its reported objects without those that it is removing.
+fn listed(description: &Value) -> impl Iterator<Item = Feed> {
+    let (view, row) = (
+        Description::view(description),
+        crate::rows::DescriptionRow::new(description),
+    );
+    let reported = view.status().manifest_statuses().iter().map(|it| it.feed());
+    view.spec()
+        .charts()
+        .iter()
+        .map(|it| it.feed())
+        .chain(reported.filter(move |it| row.contains_feed(it)))
+}
+
+/// Returns the test of whether one of those is available. A Job must have completed.
+fn availability(description: &Value) -> impl Fn(Feed) -> bool {
+    let (view, unavailable) = (
+        Description::view(description),
+        status::unavailable_objects(description),
+    );
+    move |feed| {
+        let is_done = view.status_of(&feed).map_or(view.is_success(), |it| {
+            !run::is_job(it.json()) || status::jobs::is_done(it.observed_status())
+        });
+        view.is_observed() && is_done && unavailable.iter().all(|it| it.feed != feed)
+    }
+}
+
 /// A dependency in one cluster.
 #[derive(Clone, Copy)]
 pub struct InCluster<'a> {
@@ -162,6 +213,8 @@ pub struct InCluster<'a> {
     pub cluster: &'a Arc<Value>,
     pub base: Option<&'a Value>,
     pub descriptions: &'a [Arc<Value>],
+    /// What the terms of the dependent require of it. Empty for [`DEPENDS_ON`].
+    pub required: &'a [&'a RequiredState],
     /// Returns whether the Descriptions of the Base hold the Subscription's newest content.
     pub is_newest: &'a dyn Fn(&Value) -> bool,
 }
@@ -169,6 +222,13 @@ pub struct InCluster<'a> {
 impl InCluster<'_> {
     /// Returns why dependents must wait. It gives no details, which change often and may be another Team's.
     pub fn unmet(&self) -> Option<String> {
+        // The dependent would get the same answer.
+        if let Some(held) = self
+            .live()
+            .find(|it| !self.required.is_empty() && applied_reason(it) == flux::RUNNING)
+        {
+            return status::unapplied(held).map(|it| it.to_string());
+        }
         let is_bound = Subscription::view(self.subscription)
             .status()
             .bound_namespaces()
@@ -176,8 +236,12 @@ impl InCluster<'_> {
         let cause = match self.base.filter(|it| !meta::is_deleting(it)) {
             _ if meta::is_deleting(self.subscription) => "is being deleted",
             _ if !is_bound => "is not bound to the cluster",
+            Some(_) | None if !self.required.is_empty() && !self.has_reached(&RequiredState::Applied) => {
+                "is not applied"
+            }
             Some(_)
-                if self.is_available()
+                if self.required.is_empty()
+                    && self.is_available()
                     && self
                         .descriptions
                         .iter()
@@ -199,7 +263,33 @@ impl InCluster<'_> {
         ))
     }
 
+    fn live(&self) -> impl Iterator<Item = &Value> {
+        self.descriptions
+            .iter()
+            .map(|it| &**it)
+            .filter(|it| !meta::is_deleting(it))
+    }
+
+    /// What the application is removing does not count, because that may be waiting for the dependent.
+    fn has_reached(&self, state: &RequiredState) -> bool {
+        match state {
+            RequiredState::Applied => self.live().any(has_applied_manifests),
+            RequiredState::Available => self.live().all(|it| listed(it).all(availability(it))),
+            RequiredState::Object(feed) => {
+                let found = self.live().find_map(|it| {
+                    listed(it)
+                        .find(|own| feed.is_reported_as(own))
+                        .map(availability(it))
+                });
+                found.unwrap_or_else(|| self.has_reached(&RequiredState::Available))
+            }
+        }
+    }
+
     fn is_available(&self) -> bool {
+        if !self.required.is_empty() {
+            return self.required.iter().all(|it| self.has_reached(it));
+        }
         let feeds = Feed::all_from_spec(self.subscription);
         self.descriptions.iter().all(|it| status::unapplied(it).is_none())
             && status::feed_states(self.subscription, &feeds, self.cluster, self.descriptions)

@@ -9,6 +9,7 @@ use fleet_api::chart_archive;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::Digest;
 use fleet_api::resolver;
+use fleet_api::roots::Terms;
 use serde_json::Value;
 
 use super::object::{RenderCache, RenderedObject};
@@ -34,6 +35,7 @@ pub(super) struct Selection<'a> {
     pub(super) directory: Option<&'a str>,
     /// The objects that stay in the cluster if it has them.
     pub(super) skipped: &'a [Feed],
+    pub(super) terms: Option<&'a Terms>,
 }
 
 fn objects<'a>(templates: &'a [(&'a Feed, &'a Value)]) -> impl Iterator<Item = &'a Value> {
@@ -77,6 +79,7 @@ impl<'a> Attached<'a> {
                 templates: templates.copied().collect(),
                 directory: None,
                 skipped: &[],
+                terms: None,
             });
         };
         let (path, listing) =
@@ -85,6 +88,7 @@ impl<'a> Attached<'a> {
             templates: directories.templates(listing, self.templates),
             directory: Some(path),
             skipped: &listing.skipped,
+            terms: directories.terms(listing),
         })
     }
 

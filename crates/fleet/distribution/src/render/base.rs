@@ -476,7 +476,10 @@ fn sync_description(view: &View<'_>, object: &Value, runs_jobs: bool, plan: &mut
             patch.get_or_insert_with(|| json!({}))["metadata"]["annotations"][key] = json!(value);
         }
     }
-    for key in SYNCED_ANNOTATIONS {
+    for key in SYNCED_ANNOTATIONS
+        .into_iter()
+        .chain(fleet_api::terms::ANNOTATIONS)
+    {
         let text = meta::annotation(object, key);
         if meta::annotation(current, key) != text {
             let patch = patch.get_or_insert_with(|| json!({"metadata": {}}));

@@ -40,6 +40,8 @@ pub(super) enum RenderError {
     #[error("{0}")]
     Attachment(String),
     #[error("{0}")]
+    Terms(String),
+    #[error("{0}")]
     NoDirectory(String),
 }
 
@@ -86,6 +88,7 @@ pub(super) fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<R
     let selection = attached
         .select(cluster(view), &is_going_back)
         .map_err(RenderError::NoDirectory)?;
+    let terms = super::terms::annotations(view, &owner, &selection).map_err(RenderError::Terms)?;
     let (charts, manifests): (Vec<_>, Vec<_>) =
         selection.templates.into_iter().partition(|it| it.0.is_chart());
     let mut rendered = Rendered {
@@ -114,6 +117,9 @@ pub(super) fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<R
         rendered.add_objects(view, &owner, &manifests)?;
     }
     for description in &mut rendered.descriptions {
+        for (key, value) in &terms {
+            meta::set_annotation(description, key, value);
+        }
         if rendered.order.has_steps {
             meta::set_annotation(description, ORDERED, "true");
         }

@@ -14,3 +14,4 @@ pub mod run;
 pub mod steps;
 pub mod subscription;
 pub mod team;
+pub mod terms;

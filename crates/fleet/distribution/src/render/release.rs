@@ -17,7 +17,11 @@ use crate::labels as names;
 /// The annotations that a HelmRelease takes from its HelmChart.
 const CHART_ANNOTATIONS: [&str; 3] = [annotations::KEEP, annotations::DRIFT, annotations::IGNORE_FIELDS];
 /// Those that it takes from its Description.
-const DESCRIPTION_ANNOTATIONS: [&str; 2] = [annotations::SYNC, fleet_api::run::ORDERED];
+const DESCRIPTION_ANNOTATIONS: [&str; 3] = [
+    fleet_api::terms::REPLACES,
+    annotations::SYNC,
+    fleet_api::run::ORDERED,
+];
 
 /// The inputs of [`plan`].
 #[derive(Clone, Copy)]

@@ -56,7 +56,7 @@ pub(super) enum Stage {
     Pending(String),
     /// The version is applied, but this feed is not available.
     Unavailable(String),
-    /// The version has no directory or values file for the cluster, which keeps what it has and is not waited for.
+    /// The version has no directory or values file for the cluster, or Flux still runs there. It keeps what it has and is not waited for.
     Held,
     Available,
 }
@@ -175,7 +175,9 @@ impl Member {
     pub(super) fn stage(&self, expected: &str, index: &Index) -> Stage {
         let state = BaseState::of(self.base.as_deref().unwrap_or(&Value::Null));
         let blocked = state.blocked();
-        if state.held_version() == Some(expected) {
+        if state.held_version() == Some(expected)
+            || self.descriptions.iter().any(|it| it.state.notices.awaits_flux)
+        {
             return Stage::Held;
         }
         // There is one Description for charts and one for all other feeds. A directory always has the second.

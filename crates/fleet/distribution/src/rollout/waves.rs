@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use fleet_api::apps::Subscription;
 use fleet_api::base_state::BaseState;
-use fleet_api::reasons;
 use fleet_api::rollouts::RolloutPhase::{Complete, Paused, Progressing};
+use fleet_api::{labels, reasons, roots};
 use jiff::Timestamp;
+use machinery::json::items;
+use machinery::meta;
 use serde_json::json;
 
 use super::member::{Member, Stage};
@@ -58,6 +61,19 @@ impl Reconciler<'_> {
     pub(super) fn memberships(&self) -> Vec<(String, Vec<usize>)> {
         let target = self.state.target.as_deref().unwrap_or_default();
         memberships(&self.spec.waves, &self.members, target)
+    }
+
+    /// Returns whether the waves are those of a root, which has narrowed this application to some of its clusters.
+    fn is_part_of_fleet(&self) -> bool {
+        let subscribers = Subscription::view(self.view.subscription.unwrap_or_default())
+            .spec()
+            .subscribers();
+        let mut expressions = subscribers
+            .iter()
+            .flat_map(|it| items(&it.cluster_affinity()["matchExpressions"]));
+        meta::label(self.rollout, roots::ROOT).is_some()
+            && !self.members.is_empty()
+            && expressions.any(|it| it["key"] == labels::CLUSTER_ID)
     }
 
     /// Returns the index of a member's wave.
@@ -201,7 +217,10 @@ impl Reconciler<'_> {
             let (paused, members): (Vec<usize>, Vec<usize>) =
                 members.iter().partition(|it| self.members[**it].is_paused);
             let members = &members;
-            let gate = self.hold_wave(index, members, target);
+            let has_nothing_left = self.is_part_of_fleet() && waves[index..].iter().all(|it| it.1.is_empty());
+            let gate = self
+                .hold_wave(index, members, target)
+                .filter(|_| !has_nothing_left);
             if let Some(gate) = gate.filter(|_| self.state.waves[index].completed.is_none()) {
                 // A wave whose window closes may still complete, if only offline clusters are left.
                 all_completed =
@@ -309,6 +328,7 @@ impl Reconciler<'_> {
         if members.is_empty() {
             // Matching clusters that are in an earlier wave have already run the version.
             let is_unmatched = matches!(wave.selection, Selection::Selector(_))
+                && !self.is_part_of_fleet()
                 && !self.members.iter().any(|it| wave.matches(&it.cluster));
             return is_unmatched.then(|| {
                 format!(

@@ -99,7 +99,7 @@ impl Content {
     pub(crate) fn find(&self, feed: &Feed) -> Option<(&Listed, usize)> {
         let mut candidates = named(&self.entries, |it| &it.0.feed, feed).iter();
         candidates
-            .find(|it| it.0.feed.is_same(feed))
+            .find(|it| it.0.feed.is_reported_as(feed))
             .map(|it| (&*it.0, it.1))
     }
 

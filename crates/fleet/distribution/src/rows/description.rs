@@ -86,7 +86,15 @@ impl DescriptionState {
                 &feed.namespace,
             ]
         }
-        self.named(feed).rfind(|it| identity(&it.feed) == identity(feed))
+        self.named(feed)
+            .rfind(|it| identity(&it.feed) == identity(feed))
+            .or_else(|| {
+                self.named(feed).find(|it| {
+                    it.feed.namespace.is_empty()
+                        && self.content.find(feed).is_some()
+                        && feed.is_reported_as(&it.feed)
+                })
+            })
     }
 
     /// Returns the report of an object that is [the same](Feed::is_same) as this feed's.

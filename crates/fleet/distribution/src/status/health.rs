@@ -7,7 +7,8 @@ use super::jobs;
 use crate::feed::Feed;
 
 /// Returns why an object is unavailable, or `None` if it is available or its status is inconclusive.
-pub(super) fn problem(feed: &Feed, status: &Value) -> Option<String> {
+/// `by_kstatus` judges a custom object as Flux does.
+pub(super) fn problem(feed: &Feed, status: &Value, by_kstatus: bool) -> Option<String> {
     let phase = status["phase"].as_str().unwrap_or_default();
     let (group, _) = resource::split_api_version(&feed.api_version);
     match (group, feed.kind.as_str(), phase) {
@@ -23,6 +24,11 @@ pub(super) fn problem(feed: &Feed, status: &Value) -> Option<String> {
         ("apiextensions.k8s.io", "CustomResourceDefinition", _) => {
             require_true_if_present(status, "NamesAccepted").or_else(|| require_true(status, "Established"))
         }
+        _ if by_kstatus => require_true_if_present(status, "Ready").or_else(|| {
+            ["Stalled", "Reconciling"]
+                .into_iter()
+                .find_map(|kind| Some(format!("is {kind}{}", cause(with_status(status, kind, "True")?))))
+        }),
         _ => {
             require_true_if_present(status, "Ready").or_else(|| require_true_if_present(status, "Available"))
         }
@@ -193,7 +199,7 @@ mod tests {
         ] {
             let feed = Feed::from_value(&json!({"apiVersion": api_version, "kind": kind}));
             assert_eq!(
-                problem(&feed, &status).unwrap_or_default(),
+                problem(&feed, &status, false).unwrap_or_default(),
                 expected,
                 "{kind} {status}"
             );

@@ -93,6 +93,8 @@ pub(crate) struct Notices {
     pub(super) pruning: Option<String>,
     /// Whether its deployer has no `helm` binary.
     pub(super) lacks_helm: bool,
+    /// Whether its deployer waits for Flux to stop.
+    pub(crate) awaits_flux: bool,
     /// Whether an object that a step waits for, or a Job that runs for each revision, has failed.
     pub(super) has_failed_step: bool,
     /// The latest [end](jobs::end) of such Jobs.
@@ -134,6 +136,9 @@ impl Notices {
                 .collect(),
             drift: message(reasons::DRIFTED).map(|it| machinery::json::text(it).to_owned()),
             pruning: message(reasons::PRUNING).map(|it| machinery::json::text(it).to_owned()),
+            awaits_flux: conditions
+                .iter()
+                .any(|it| it["reason"] == fleet_api::flux::RUNNING),
             lacks_helm: conditions
                 .iter()
                 .any(|it| it["reason"] == reasons::CHARTS_NOT_EXECUTED),
@@ -282,6 +287,10 @@ pub(crate) fn parse_entry(
     if feed.is_chart() {
         return chart_report(status, description, content);
     }
+    // No controller may be running for it.
+    if status.is_object() && content.object(&feed).is_some_and(fleet_api::terms::is_optional) {
+        return FeedReport::default();
+    }
     let (group, _) = resource::split_api_version(&feed.api_version);
     let reported = reported_counts(group, &feed.kind, status);
     let counts = reported.or_zero();
@@ -371,7 +380,7 @@ fn replica_numbers(counts: Counts<Option<i64>>) -> ReplicaNumbers {
 fn judge(feed: &Feed, entry: ManifestStatusView<'_>, description: &Value, content: &Content) -> FeedReport {
     super::health_checks::evaluate(feed, entry, description, content).unwrap_or_else(|| {
         let status = entry.observed_status();
-        let cause = health::problem(feed, status);
+        let cause = health::problem(feed, status, fleet_api::terms::replaces_flux(description));
         let is_true = |kind| health::with_status(status, kind, "True").is_some();
         FeedReport {
             has_failed: cause.is_some() && (is_true("Failed") || is_true("Stalled")),

@@ -90,7 +90,9 @@ impl Applications {
     fn rollout(&self, name: &str) -> Option<Object> {
         let mut spec = Some(Source::view(&self.root).spec().rollout().clone()).filter(Value::is_object)?;
         spec["subscription"] = json!(name);
-        Some(json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": {"name": name}, "spec": spec}).into())
+        let metadata =
+            json!({"name": name, "labels": {fleet_api::roots::ROOT: machinery::meta::name(&self.root)}});
+        Some(json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": metadata, "spec": spec}).into())
     }
 
     /// Returns what a planned application applies. `stored` is what the hub has of it.

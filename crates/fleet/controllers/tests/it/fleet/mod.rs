@@ -8,6 +8,7 @@ mod moves;
 mod packing;
 mod policies;
 mod rollouts;
+mod roots;
 mod services;
 
 use std::sync::atomic::Ordering;

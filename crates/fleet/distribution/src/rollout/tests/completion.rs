@@ -258,3 +258,25 @@ fn a_brief_disconnection_late_in_a_wave_skips_no_cluster() {
     fleet.disconnected.clear();
     fleet.check("Complete 1/1 2/2 a=2 b=2");
 }
+
+#[test]
+fn a_roots_wave_may_lack_the_clusters_of_a_narrowed_application() {
+    use fleet_api::{apps::SUBSCRIPTIONS, labels::CLUSTER_ID, rollouts::ROLLOUTS};
+    for (key, expected) in [
+        ("region", "Progressing 1/2 0/2 a=1 b=1"),
+        (CLUSTER_ID, "Complete 2/2 2/2 a=2 b=2"),
+    ] {
+        let mut fleet = stable("ab", &selecting("canary", false));
+        let (mut rollout, mut subscription) = (
+            Value::clone(fleet.world.get(&ROLLOUTS, "default", "ro").unwrap()),
+            fleet.subscription(),
+        );
+        machinery::meta::set_label(&mut rollout, fleet_api::roots::ROOT, "platform");
+        subscription["spec"]["subscribers"] =
+            json!([{"clusterAffinity": {"matchExpressions": [{"key": key}]}}]);
+        fleet.world.put(&ROLLOUTS, rollout);
+        fleet.world.put(&SUBSCRIPTIONS, subscription);
+        fleet.set_image("2");
+        fleet.check(expected);
+    }
+}

@@ -1,0 +1,80 @@
+//! What only the Descriptions of a root need: a hold while Flux runs, and the member's scopes of custom kinds.
+
+use std::collections::BTreeMap;
+
+use fleet_api::apps::Description;
+use fleet_api::terms;
+use futures::future::BoxFuture;
+use k8s_client::{ObjectKey, Outcome};
+use serde_json::Value;
+
+use super::{Deployer, POLL_PERIOD};
+use crate::outcome::{Notices, Problem, Progress};
+use crate::plan::{self, DesiredEntry};
+
+impl Deployer {
+    /// Returns why nothing of a Description or HelmRelease may be written now.
+    pub fn flux_hold<'a>(&'a self, object: &'a Value) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            terms::replaces_flux(object).then_some(())?;
+            Some(format!(
+                "waiting for {}",
+                self.flux.blocker(&self.config.member).await?
+            ))
+        })
+    }
+
+    pub(super) async fn report_flux(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+        message: String,
+    ) -> Result<Outcome, k8s_client::Error> {
+        let manifests = Description::view(description)
+            .status()
+            .manifest_statuses()
+            .as_slice()
+            .to_vec();
+        let problems = [Problem::FluxRunning(message)];
+        self.report(
+            key,
+            description,
+            Progress::Done(&problems),
+            &Notices::default(),
+            manifests,
+        )
+        .await?;
+        self.record_result(key, description, &problems);
+        Ok(Outcome::After(POLL_PERIOD))
+    }
+
+    pub(super) fn requeue_flux_successors(&self) {
+        for description in self
+            .descriptions
+            .list()
+            .iter()
+            .filter(|it| terms::replaces_flux(it))
+        {
+            self.queue.add(ObjectKey::from_object(description));
+        }
+    }
+
+    /// Returns [`plan::entries`]. Those of a root lose their namespace if the member serves their kind without one.
+    pub(super) async fn entries(&self, description: &Value) -> (Vec<DesiredEntry>, Vec<Problem>) {
+        let ((mut entries, problems), mut is_global) = (plan::entries(description), BTreeMap::new());
+        if terms::is_from_root(description) {
+            for DesiredEntry { id, .. } in &mut entries {
+                if !is_global.contains_key(&id.kind) {
+                    is_global.insert(
+                        id.kind.clone(),
+                        !id.is_built_in() && self.applier.resource(id).await.is_ok_and(|it| !it.namespaced),
+                    );
+                }
+                if is_global[&id.kind] {
+                    id.key.namespace.clear();
+                }
+            }
+        }
+        (entries, problems)
+    }
+}

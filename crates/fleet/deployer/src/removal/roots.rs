@@ -1,0 +1,141 @@
+//! What the terms of a root's applications add to a removal: their ServiceAccounts, and Flux.
+
+use std::borrow::Cow;
+
+use fleet_api::{flux, terms};
+use k8s_client::{Discovery, Error, ListOptions};
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
+
+use super::{Removal, RemovalResult, served};
+use crate::disposal::{self, Disposal, KeepReason, Needs};
+use crate::outcome::Problem;
+use crate::plan::ObjectId;
+use crate::{account, scan};
+
+impl Removal<'_> {
+    pub(super) fn account(&self) -> Option<&str> {
+        terms::account(self.description?)
+    }
+
+    /// Only its labels tell that of an orphan, such as retained data.
+    pub(super) fn replaces_flux(&self, live: &Value) -> bool {
+        self.description
+            .map_or_else(|| flux::is_labelled(live), terms::replaces_flux)
+    }
+
+    /// Returns the decision if an object goes back to Flux, or Flux runs. A shared object is not handed over then, because the
+    /// other application may be gone, and its `keep` with it, before it notices.
+    pub(super) async fn decide_for_flux(&self, live: &Value) -> Option<Disposal> {
+        let watch = self.flux.filter(|_| self.replaces_flux(live))?;
+        if self.description.is_some_and(meta::is_deleting)
+            && let Ok(needs) = self.confirmed.clone().await
+            && let Some(reason) = &needs.keep
+        {
+            return Some(Disposal::Release(reason.clone()));
+        }
+        watch.blocker(self.member).await.map(Disposal::Wait)
+    }
+
+    /// Checks that the ServiceAccount may delete an object. A deferred deletion is checked now, because it may outlast the Description.
+    pub(super) async fn authorize(
+        &self,
+        disposal: Disposal,
+        live: &Value,
+        resource: &ApiResource,
+    ) -> Result<Disposal, Problem> {
+        let deletes = matches!(disposal, Disposal::Delete | Disposal::Retain(_) | Disposal::Defer)
+            && !meta::is_deleting(live);
+        let (Some(account), id) = (self.account().filter(|_| deletes), ObjectId::from_object(live)) else {
+            return Ok(disposal);
+        };
+        if account::may(self.member, account, "delete", resource, &id).await? {
+            Ok(disposal)
+        } else if matches!(account::exists(self.member, account).await, Ok(false)) {
+            Ok(Disposal::Release(KeepReason::NoAccount(account.to_owned())))
+        } else {
+            Err(account::denial(account, "delete", resource, &id))
+        }
+    }
+
+    /// Returns the needs without those for an object, or its contents, that an application's ServiceAccount may not write.
+    pub(super) async fn permitted<'n>(
+        &self,
+        live: &Value,
+        needs: &'n Needs,
+        discovery: &Discovery,
+    ) -> Result<Cow<'n, Needs>, Problem> {
+        let (own, mut permitted) = (ObjectId::from_object(live), Cow::Borrowed(needs));
+        let demanded = needs
+            .demanded
+            .iter()
+            .chain(&needs.undecided)
+            .map(|it| (&it.0, &it.1));
+        let all = needs.desired.iter().map(|it| (&it.0, &it.1.name)).chain(demanded);
+        let claims = Vec::from_iter(all.filter(|(id, holder)| {
+            needs.accounts.contains_key(*holder) && (id.is_same_object(&own) || disposal::contains(live, id))
+        }));
+        for (id, holder) in claims {
+            let is_allowed = match served(discovery, &id.kind) {
+                Some(resource) => {
+                    account::may(self.member, &needs.accounts[holder], "patch", resource, id).await?
+                }
+                // A release has a ServiceAccount of its own.
+                None => crate::release::is_release(id),
+            };
+            if !is_allowed {
+                let Needs {
+                    desired,
+                    demanded,
+                    undecided,
+                    ..
+                } = permitted.to_mut();
+                desired.retain(|it| (&it.0, &it.1.name) != (id, holder));
+                for list in [demanded, undecided] {
+                    list.retain(|it| (&it.0, &it.1) != (id, holder));
+                }
+            }
+        }
+        Ok(permitted)
+    }
+
+    /// Removes the finalizer of Flux's stopped controllers from a terminating object, or from the contents of such a Namespace.
+    pub(super) async fn remove_flux_finalizers(
+        &self,
+        live: &Value,
+        resource: &ApiResource,
+        discovery: &Discovery,
+    ) -> Result<(), Error> {
+        if !self.replaces_flux(live) {
+            return Ok(());
+        }
+        let mut all = vec![(resource, live.clone())];
+        let is_namespace = ObjectId::from_object(live).is("", "Namespace");
+        for resource in Vec::from_iter(
+            scan::listable(discovery)
+                .filter(|it| is_namespace && it.namespaced && flux::is_flux_group(&it.group)),
+        ) {
+            match self
+                .member
+                .list_all(resource, Some(meta::name(live)), &ListOptions::default())
+                .await
+            {
+                // If one remains, the Namespace's conditions name it.
+                Err(error) if scan::is_permanent(&error) => {}
+                listed => all.extend(listed?.items.into_iter().map(|it| (resource, it))),
+            }
+        }
+        all.retain(|it| meta::has_finalizer(&it.1, flux::FINALIZER));
+        for (resource, object) in all {
+            let others = Vec::from_iter(meta::finalizers(&object).filter(|it| *it != flux::FINALIZER));
+            self.patch(
+                resource,
+                &object,
+                json!({"metadata": {"finalizers": others}}),
+                RemovalResult::Deleted,
+            )
+            .await?;
+        }
+        Ok(())
+    }
+}
