@@ -30,12 +30,13 @@ const BUILTIN: [(Table, FromApiServer); 2] = [
 ];
 
 /// Pages and tables that a crate's own test writes when it is asked to: name, variable, package.
-const BY_TEST: [(&str, &str, &str); 5] = [
+const BY_TEST: [(&str, &str, &str); 6] = [
     ("crds", "UPDATE_FACTS", "fleet-api"),
     ("search-crds", "UPDATE_FACTS", "search-api"),
     ("edge-crds", "UPDATE_FACTS", "edge-api"),
     ("charts", "UPDATE_CHARTS", "manifests"),
     ("cli", "UPDATE_DOCS", "tombolo"),
+    ("flux", "UPDATE_DOCS", "adoption"),
 ];
 
 /// Names the `clippy.toml` of the crates that decide.

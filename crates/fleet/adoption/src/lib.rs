@@ -5,7 +5,7 @@
 mod application;
 pub mod flux;
 mod object;
-mod request;
+pub mod request;
 mod scope;
 
 pub use crate::application::{Application, Content, Part, Tree};

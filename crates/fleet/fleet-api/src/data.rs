@@ -11,6 +11,7 @@
 use machinery::{meta, resource};
 use serde_json::Value;
 
+use crate::annotations::IGNORE_FIELDS;
 use crate::feed::Feed;
 
 /// Returns whether a command asks before it deletes what a feed delivers. Only the kind is known at that point.
@@ -69,6 +70,23 @@ pub fn has_flux_mark(object: &Value, name: &str, value: &str) -> bool {
         .into_iter()
         .flatten()
         .any(|it| it.eq_ignore_ascii_case(value))
+}
+
+/// Returns whether Flux neither applies nor deletes an object.
+pub fn is_skipped_by_flux(object: &Value) -> bool {
+    has_flux_mark(object, "reconcile", "disabled") || has_flux_mark(object, "ssa", "Ignore")
+}
+
+/// Makes an object one that is created, and then left to its cluster.
+pub fn ignore_content(object: &mut Value) {
+    let content = machinery::json::entries(object)
+        .map(|it| it.0.as_str())
+        .filter(|it| !["apiVersion", "kind", "metadata"].contains(it));
+    // A Secret's `stringData` is applied as `data`.
+    let pointers = content.map(|it| format!("/{}", if it == "stringData" { "data" } else { it }));
+    let own = meta::annotation(object, IGNORE_FIELDS).map(str::to_owned);
+    let pointers = Vec::from_iter(own.into_iter().chain(pointers)).join(",");
+    meta::set_annotation(object, IGNORE_FIELDS, &pointers);
 }
 
 /// Returns whether Flux or Argo CD would not delete an object.

@@ -9,6 +9,9 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
     PAD.with_decode_allow_trailing_bits(true),
 );
 
+/// The start of a value that SOPS has encrypted.
+pub const SOPS_CIPHERTEXT: &str = "ENC[AES256_GCM,data:";
+
 /// Decodes a value, or returns `None` if it is not a base64 string. Like an API server, it ignores line breaks, which
 /// kustomize and `base64` put into long values.
 pub fn decode(value: &Value) -> Option<Vec<u8>> {

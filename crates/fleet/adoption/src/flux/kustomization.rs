@@ -2,33 +2,150 @@
 
 use std::sync::Arc;
 
+use fleet_api::annotations::RECREATE;
+use fleet_api::data::{has_flux_mark, ignore_content, is_skipped_by_flux};
+use fleet_api::feed::Feed;
+use fleet_api::flux::{NAME_LABEL, NAMESPACE_LABEL};
+use fleet_api::secret::{self, SOPS_CIPHERTEXT};
 use fleet_api::sources::FluxFlags;
+use machinery::json::{entries, text};
+use machinery::{builtin, meta};
 use serde_json::Value;
 
+use super::post_build::PostBuild;
+use super::{group, repository};
+use crate::request::{Artifact, Decryption, Output, clean};
 use crate::scope::{Scope, Stop};
-use crate::{Built, Request};
+use crate::{Built, Id, Request};
 
-/// Returns the objects of a root's directory, without any setting. What the root's keys do not decrypt stays encrypted.
+/// The fields that change what kustomize does.
+const SETTINGS: [&str; 8] = [
+    "buildMetadata",
+    "components",
+    "ignoreMissingComponents",
+    "images",
+    "namePrefix",
+    "nameSuffix",
+    "patches",
+    "targetNamespace",
+];
+
+fn request(artifact: Artifact, path: &str, spec: &Value, decryption: Option<Decryption>) -> Request {
+    let is_set =
+        |it: &Value| !it.is_null() && it != false && it != "" && !it.as_array().is_some_and(Vec::is_empty);
+    let settings = Value::from_iter(
+        SETTINGS
+            .into_iter()
+            .filter(|it| is_set(&spec[it]))
+            .map(|it| (it, spec[it].clone())),
+    );
+    Request {
+        artifact,
+        path: clean(path),
+        output: Output::Kustomization {
+            settings: settings.into(),
+            decryption,
+        },
+    }
+}
+
+/// Returns the objects of a root's directory, without any setting. Nothing is decrypted.
 pub(super) fn bootstrap(directory: &str, scope: &Scope<'_>) -> Result<Arc<Built>, Stop> {
-    scope.build(Request {
-        path: directory.to_owned(),
-    })
+    scope.build(request(Artifact::default(), directory, &Value::Null, None))
+}
+
+/// An operator decrypts a SopsSecret in the member.
+pub(super) fn is_encrypted(object: &Value) -> bool {
+    let has_ciphertext = |it: &Value| {
+        text(it).contains(SOPS_CIPHERTEXT)
+            || secret::decode(it).is_some_and(|it| String::from_utf8_lossy(&it).contains(SOPS_CIPHERTEXT))
+    };
+    object["sops"].is_object() && meta::kind(object) != "SopsSecret"
+        || entries(&object["data"])
+            .chain(entries(&object["stringData"]))
+            .any(|it| has_ciphertext(it.1))
 }
 
 /// Returns a build, and in its order the objects that Flux would apply.
 pub(super) fn build(
     definition: &Value,
-    _flags: &FluxFlags,
+    flags: &FluxFlags,
     scope: &Scope<'_>,
 ) -> Result<(Arc<Built>, Vec<Value>), Stop> {
-    let built = bootstrap(machinery::json::text(&definition["spec"]["path"]), scope)?;
-    Ok((
-        Arc::clone(&built),
-        built.objects.iter().map(|it| Value::clone(it)).collect(),
-    ))
+    let (spec, path) = (&definition["spec"], text(&definition["spec"]["path"]));
+    let artifact = repository::artifact(&spec["sourceRef"], definition, flags, scope)
+        .map_err(|it| it.at("spec.sourceRef"))?;
+    let decryption = match spec["decryption"]["secretRef"]["name"].as_str() {
+        Some(name) => Some(Decryption::Secret(
+            scope
+                .credentials(&Id::new(meta::namespace(definition), name))
+                .map_err(|it| it.at("spec.decryption.secretRef"))?,
+        )),
+        None => spec["decryption"].is_object().then_some(Decryption::Root),
+    };
+    let mut built = scope.build(request(artifact, path, spec, decryption))?;
+    if built.has_remote_base && flags.no_remote_bases == Some(true) {
+        return Err(
+            format!("spec.path: {path:?} has a remote base, which Flux's --no-remote-bases forbids").into(),
+        );
+    }
+    let about = |index: usize, problem: &str| {
+        let position = built
+            .positions
+            .get(index)
+            .and_then(Option::as_deref)
+            .unwrap_or(path);
+        format!(
+            "{position}: {}: {problem}",
+            Feed::from_object(&built.objects[index])
+        )
+    };
+    if let Some(index) = built.objects.iter().position(|it| is_encrypted(it)) {
+        return Err(about(index, "it is encrypted with SOPS, and was not decrypted; the Kustomization needs spec.decryption, with a secretRef or the root's --decryption-secret").into());
+    }
+    let (mut post_build, mut objects) = (PostBuild::read(definition, &built, scope)?, Vec::new());
+    for (index, object) in built.objects.iter().enumerate() {
+        let mut object = post_build
+            .apply(object)
+            .map_err(|it| format!("spec.postBuild: {}", about(index, it)))?;
+        repository::check_system_source(&object, scope).map_err(|it| about(index, &it))?;
+        meta::set_label(&mut object, NAME_LABEL, meta::name(definition));
+        meta::set_label(&mut object, NAMESPACE_LABEL, meta::namespace(definition));
+        for field in ["labels", "annotations"] {
+            for (key, value) in entries(&spec["commonMetadata"][field]).filter(|it| it.1.is_string()) {
+                meta::ensure_map(&mut object["metadata"], field).insert(key.clone(), value.clone());
+            }
+        }
+        objects.push(object);
+    }
+    if !post_build.warnings.is_empty() {
+        Arc::make_mut(&mut built).warnings.extend(post_build.warnings);
+    }
+    Ok((built, objects))
 }
 
 /// Translates the marks on one of those objects, and the Kustomization's settings for it. Returns whether it is applied.
-pub(super) fn translate_marks(_definition: &Value, _object: &mut Value) -> Result<bool, String> {
+pub(super) fn translate_marks(definition: &Value, object: &mut Value) -> Result<bool, String> {
+    let is_namespaced = || {
+        builtin::resources()
+            .iter()
+            .any(|it| it.namespaced && it.kind == meta::kind(object) && it.group == group(object))
+    };
+    if is_skipped_by_flux(object) {
+        return Ok(false);
+    } else if meta::name(object).is_empty() {
+        return Err("metadata.name: it is required".to_owned());
+    } else if meta::namespace(object).is_empty() && is_namespaced() {
+        return Err(
+            "metadata.namespace: it is required; set it, or the Kustomization's targetNamespace".to_owned(),
+        );
+    }
+    if has_flux_mark(object, "ssa", "IfNotPresent") {
+        ignore_content(object);
+    } else if (definition["spec"]["force"] == true || has_flux_mark(object, "force", "enabled"))
+        && meta::annotation(object, RECREATE).is_none()
+    {
+        meta::set_annotation(object, RECREATE, "true");
+    }
     Ok(true)
 }

@@ -1,6 +1,7 @@
 //! Reads Flux's Kustomizations and HelmReleases. `walk` goes through the Kustomizations of a directory, and `kustomization` and
 //! `release` each translate one definition.
 
+mod envsubst;
 pub mod fields;
 mod installation;
 mod inventory;
@@ -8,7 +9,9 @@ mod kustomization;
 mod manifests;
 mod order;
 mod permissions;
+mod post_build;
 mod release;
+mod repository;
 mod walk;
 
 use machinery::{meta, resource};

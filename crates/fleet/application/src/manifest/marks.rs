@@ -3,7 +3,7 @@
 use fleet_api::feed::Feed;
 use fleet_api::overrides::{Override, is_override};
 use fleet_api::resolver;
-use fleet_api::secret;
+use fleet_api::secret::{self, SOPS_CIPHERTEXT};
 use machinery::json::{entries, items};
 use machinery::meta;
 use serde_json::Value;
@@ -16,7 +16,6 @@ pub const ARGO_HOOK: &str = "argocd.argoproj.io/hook";
 /// The same for Helm.
 pub const HELM_HOOK: &str = "helm.sh/hook";
 const DELETION_HOOKS: [&str; 4] = ["PreDelete", "PostDelete", "pre-delete", "post-delete"];
-const SOPS_CIPHERTEXT: &str = "ENC[AES256_GCM,data:";
 
 /// Returns an object's hook annotations with their values. As in Argo CD, the first overrides the second.
 pub fn hooks(object: &Value) -> impl Iterator<Item = (&'static str, &str)> {
@@ -79,8 +78,9 @@ pub fn refuse_ciphertext(object: &Value) -> Result<(), String> {
 }
 
 fn refuse(object: &Value) -> Result<(), String> {
-    // Only a Source skips objects.
-    if let Some((key, listed)) = hooks(object).find(|it| !names(it.1).any(|it| it == "Skip"))
+    // Only a Source skips objects. To Flux, a hook is an ordinary object.
+    if meta::label(object, fleet_api::flux::NAME_LABEL).is_none()
+        && let Some((key, listed)) = hooks(object).find(|it| !names(it.1).any(|it| it == "Skip"))
         && let Some(hook) =
             names(listed).find(|name| DELETION_HOOKS.iter().any(|it| it.eq_ignore_ascii_case(name)))
     {

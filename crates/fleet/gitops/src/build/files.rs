@@ -7,10 +7,13 @@ use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use adoption::request::Artifact;
 use clock::MutexExt as _;
 
+use super::filter::{Filter, patterns};
 use super::foreign::Definitions;
-use super::read_set::{Access, Extent, ReadSet, definitions};
+use super::inputs::IGNORE_FILE;
+use super::read_set::{Access, Extent, ReadSet, definitions, has_ignore_patterns};
 use super::{MAX_BYTES, is_manifest, too_large};
 use crate::fetch::tree::{Entry, Tree};
 use crate::remotes::{Remotes, submodule_url};
@@ -20,6 +23,7 @@ const MAX_LINKS: usize = 40;
 /// The limits of a walk.
 const MAX_DEPTH: usize = 32;
 const MAX_ENTRIES: usize = 20_000;
+const HIDDEN: &str = "it is not in Flux's artifact, which has no ignored files or symbolic links, and submodules only with recurseSubmodules";
 const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1";
 
 /// A repository or one of its submodules.
@@ -48,6 +52,7 @@ pub(crate) struct Files {
     pub(crate) uncommitted: Arc<[PathBuf]>,
     pub(crate) remotes: Remotes,
     tree: Option<Arc<Tree>>,
+    filter: Option<Arc<Filter>>,
     /// Of a working copy.
     definitions: Arc<OnceLock<Definitions>>,
     log: Arc<Mutex<Log>>,
@@ -104,6 +109,65 @@ impl Files {
         }
     }
 
+    /// Returns only the files that are in an artifact.
+    pub(super) fn filtered(self, artifact: &Artifact) -> Self {
+        Self {
+            filter: Some(Filter::new(&self, artifact).into()),
+            ..self
+        }
+    }
+
+    /// Returns whether the filter leaves out an entry of a resolved directory.
+    fn hides(&self, path: &Path) -> bool {
+        let Some(filter) = self.filter.as_ref().filter(|_| path != self.root) else {
+            return false;
+        };
+        let by_type = self.access(path, Extent::Type, |mount, path| match mount.tree.get(path) {
+            Some(Entry::File { .. }) => None,
+            Some(Entry::Link(_)) => Some(true),
+            Some(Entry::Submodule(_)) => Some(filter.submodules.is_none()),
+            Some(Entry::Directory(_)) | None => Some(false),
+        });
+        let on_disk = || {
+            let is_hidden = path.is_symlink()
+                || self.uncommitted.iter().any(|it| it == path)
+                || filter.submodules.is_none() && path.join(".git").exists();
+            (is_hidden || !path.is_file()).then_some(is_hidden)
+        };
+        path.starts_with(&self.root)
+            && by_type
+                .unwrap_or_else(on_disk)
+                .unwrap_or_else(|| filter.excludes(path, false))
+    }
+
+    /// Like [`Self::resolve`], but also fails for a directory that the filter leaves out with all its files.
+    pub(super) fn existing(&self, path: &Path) -> Result<PathBuf, String> {
+        let path = self.resolve(path)?;
+        if self.filter.as_ref().is_some_and(|it| it.excludes(&path, true))
+            && self.walk(&path, |_| true)?.is_empty()
+        {
+            return Err(format!("{}: {HIDDEN}", path.display()));
+        }
+        Ok(path)
+    }
+
+    pub(super) fn has_ignore_patterns(&self) -> bool {
+        self.access(&self.root, Extent::IgnorePatterns, |it, _| {
+            has_ignore_patterns(&it.tree)
+        })
+        .unwrap_or_else(|| {
+            ignore::Walk::new(&self.root).flatten().any(|it| {
+                self.read(&it.path().join(IGNORE_FILE))
+                    .is_ok_and(|it| !patterns(&it).is_empty())
+            })
+        })
+    }
+
+    /// Returns whether an earlier build would read the same from these files.
+    pub(super) fn reads_the_same(&self, earlier: &ReadSet) -> bool {
+        self.tree.as_ref().is_some_and(|it| earlier.is_unchanged_in(it))
+    }
+
     fn add_mount(&self, root: &Path, url: String, tree: Arc<Tree>) {
         self.log.locked().mounts.insert(
             root.to_owned(),
@@ -137,6 +201,10 @@ impl Files {
         let resolved = match (&self.tree, path.strip_prefix(&self.root)) {
             (Some(_), Ok(rest)) => self.follow(self.root.clone(), rest, &mut 0),
             (Some(_), Err(_)) => Err(None),
+            (None, Ok(rest)) if self.filter.is_some() => self
+                .check_submodules(path)
+                .map_err(Some)
+                .and_then(|()| self.follow(self.root.clone(), rest, &mut 0)),
             (None, _) => self.check_submodules(path).map_err(Some).and_then(|()| {
                 path.canonicalize()
                     .ok()
@@ -166,6 +234,11 @@ impl Files {
                 Component::ParentDir => drop(resolved.pop()),
                 Component::Normal(name) => resolved.push(name),
                 Component::RootDir | Component::Prefix(_) => return Err(None),
+            }
+            if self.hides(&resolved) {
+                return Err(Some(HIDDEN.to_owned()));
+            } else if self.tree.is_none() && resolved.starts_with(&self.root) && resolved.exists() {
+                continue;
             }
             let step = |mount: &Mount, path: &Path| match mount.tree.get(path).ok_or(None)? {
                 Entry::Link(target) => Ok(Some(target.clone())),
@@ -197,8 +270,9 @@ impl Files {
                 .ok_or_else(|| failed("it has no URL in .gitmodules".to_owned()))?
                 .1,
         );
-        let (_, tree) = self
-            .remotes
+        let remotes = self.filter.as_ref().and_then(|it| it.submodules.as_ref());
+        let (_, tree) = remotes
+            .unwrap_or(&self.remotes)
             .repository(&url, commit)
             .map_err(failed)
             .inspect_err(|error| {
@@ -232,6 +306,7 @@ impl Files {
         self.resolve(directory).map(|it| it.join(name)).is_ok_and(|it| {
             self.access(&it, Extent::Type, |mount, path| mount.tree.get(path).is_some())
                 .unwrap_or_else(|| it.symlink_metadata().is_ok())
+                && !self.hides(&it)
         })
     }
 
@@ -254,8 +329,10 @@ impl Files {
             Some(Entry::Directory(names)) => Ok(names.iter().cloned().collect()),
             Some(_) | None => Err(io::Error::from(io::ErrorKind::NotADirectory)),
         });
-        let names = names.unwrap_or_else(|| fs::read_dir(path)?.map(|it| Ok(it?.file_name())).collect());
-        names.map_err(|error| format!("{}: {error}", directory.display()))
+        let names = names.unwrap_or_else(|| fs::read_dir(&path)?.map(|it| Ok(it?.file_name())).collect());
+        let mut names: BTreeSet<_> = names.map_err(|error| format!("{}: {error}", directory.display()))?;
+        names.retain(|it| !self.hides(&path.join(it)));
+        Ok(names)
     }
 
     /// Returns the files under a directory, through links. It enters only what `is_wanted`, and never `.git`.

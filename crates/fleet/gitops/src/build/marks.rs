@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use application::manifest::marks::{ARGO_HOOK, HELM_HOOK, find_text, hooks, names, refuse_ciphertext};
 use application::source::Directory;
-use fleet_api::annotations::{IGNORE_FIELDS, KEEP};
-use fleet_api::data::{has_flux_mark, has_prune_guard};
+use fleet_api::annotations::KEEP;
+use fleet_api::data::{has_flux_mark, has_prune_guard, ignore_content, is_skipped_by_flux};
 use fleet_api::feed::Feed;
 use fleet_api::run::{self, RUN, RUN_ONCE, STEP, When};
 use machinery::json::entries;
@@ -113,10 +113,11 @@ fn title(object: &Value) -> String {
 /// Returns what to do about an object that only another delivery tool acts on.
 fn foreign_advice(api_version: &str, kind: &str) -> Option<&'static str> {
     match (api_version.split('/').next()?, kind) {
-        ("argoproj.io", "Application" | "ApplicationSet")
-        | ("kustomize.toolkit.fluxcd.io", "Kustomization")
-        | ("fleet.cattle.io", "GitRepo") => Some(
+        ("argoproj.io", "Application" | "ApplicationSet") | ("fleet.cattle.io", "GitRepo") => Some(
             "it goes to the clusters, and does nothing without its tool; replace it with a Source, which one with target: hub can apply",
+        ),
+        ("kustomize.toolkit.fluxcd.io", "Kustomization") => Some(
+            "it goes to the clusters, and does nothing without its tool; a Source with --from flux reads it",
         ),
         ("argoproj.io", "Rollout") => Some(
             "it needs Argo Rollouts in every cluster; install that first, or use a Deployment and a Rollout of apps.tombolo.io",
@@ -205,7 +206,7 @@ fn warnings(objects: &[Value], is_for_flux: bool) -> impl Iterator<Item = String
         .chain(foreign)
         .chain(summarize(
             variables,
-            "variables are not substituted; use an Override with `template: true`",
+            "variables are not substituted; use an Override with `template: true`, or a Source with --from flux",
         ))
 }
 
@@ -216,18 +217,6 @@ fn is_flux_object(object: &Value) -> bool {
     keys.map(|it| it.0.as_str())
         .chain([meta::api_version(object)])
         .any(|it| it.contains(FLUX_DOMAIN))
-}
-
-/// Makes an object one that is created, and then left to its cluster.
-fn ignore_content(object: &mut Value) {
-    let content = entries(object)
-        .map(|it| it.0.as_str())
-        .filter(|it| !["apiVersion", "kind", "metadata"].contains(it));
-    // A Secret's `stringData` is applied as `data`.
-    let pointers = content.map(|it| format!("/{}", if it == "stringData" { "data" } else { it }));
-    let own = meta::annotation(object, IGNORE_FIELDS).map(str::to_owned);
-    let pointers = Vec::from_iter(own.into_iter().chain(pointers)).join(",");
-    meta::set_annotation(object, IGNORE_FIELDS, &pointers);
 }
 
 /// Translates the marks of a directory's objects.
@@ -243,8 +232,7 @@ pub(crate) fn translate(mut directory: Directory, has_flux: bool) -> Result<Dire
     for mut object in std::mem::take(&mut directory.objects) {
         let name = title(&object);
         let failed = |problem| Problems::of_object(Feed::from_object(&object), format!("{name}: {problem}"));
-        let is_disabled =
-            has_flux_mark(&object, "reconcile", "disabled") || has_flux_mark(&object, "ssa", "Ignore");
+        let is_disabled = is_skipped_by_flux(&object);
         let hook = if is_disabled {
             Hook::Skip
         } else {

@@ -3,6 +3,7 @@
 
 mod charts;
 pub(crate) mod files;
+mod filter;
 mod foreign;
 pub(crate) mod inputs;
 mod kustomize;

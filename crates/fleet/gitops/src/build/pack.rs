@@ -279,6 +279,17 @@ impl Chart {
         helm: &Helm,
         remotes: Option<&Remotes>,
     ) -> Result<Packed, String> {
+        self.pack_with_values(None, repo, helm, remotes).await
+    }
+
+    /// `values` replaces the chart's `values.yaml`.
+    pub(crate) async fn pack_with_values(
+        self,
+        values: Option<String>,
+        repo: Files,
+        helm: &Helm,
+        remotes: Option<&Remotes>,
+    ) -> Result<Packed, String> {
         let title = self.directory.display().to_string();
         let failed = |problem: String| format!("{title}: {problem}");
         let (mut collected, metadata) = tool::blocking(move || {
@@ -287,6 +298,9 @@ impl Chart {
                 ..Collected::default()
             };
             let metadata = collected.add_chart(&self, &self.directory, "")?;
+            if let Some(values) = values {
+                collected.add(DEFAULT_VALUES.to_owned(), values.into())?;
+            }
             let mut unread =
                 settings_files(&collected.repo, &self.directory).filter(|it| !self.omitted.contains(it));
             collected

@@ -101,16 +101,26 @@ pub(crate) fn position(file: &Path, bytes: &[u8], document: usize, field: &str) 
     format!("{}: line {}", file.display(), found.map_or(1, |it| it.0))
 }
 
+/// Returns the first line of each document, in one pass.
+fn first_lines(bytes: &[u8]) -> Vec<usize> {
+    let (text, mut lines, mut before) = (application::decode_text(bytes).unwrap_or_default(), Vec::new(), 0);
+    for document in text.split("\n---") {
+        lines.extend(codec::yaml::locate(document, 0, "").map(|it| before + it.0));
+        before += document.split('\n').count();
+    }
+    lines
+}
+
 struct Document {
     object: Feed,
     size: usize,
     file: PathBuf,
-    index: usize,
+    line: usize,
 }
 
 /// Where the objects of a build are written.
 pub(crate) struct Locations {
-    repo: Files,
+    /// Sorted by name.
     documents: Vec<Document>,
 }
 
@@ -119,6 +129,7 @@ impl Locations {
         let mut documents = Vec::new();
         for file in files.iter().filter(|it| is_manifest(it)) {
             let bytes = repo.read(&repo.root.join(file)).unwrap_or_default();
+            let lines = first_lines(&bytes);
             for (index, document) in application::documents(&bytes, &mut |_| {})
                 .unwrap_or_default()
                 .iter()
@@ -131,15 +142,13 @@ impl Locations {
                             object: Feed::from_object(it),
                             size: it.to_string().len(),
                             file: file.clone(),
-                            index,
+                            line: lines.get(index).map_or(1, |it| *it),
                         }),
                 );
             }
         }
-        Self {
-            repo: repo.clone(),
-            documents,
-        }
+        documents.sort_by(|a, b| a.object.name.cmp(&b.object.name));
+        Self { documents }
     }
 
     pub(crate) fn into_objects(self) -> Vec<Feed> {
@@ -153,11 +162,18 @@ impl Locations {
     /// Returns the positions of a directory's object, the most likely first. A kustomization may have changed the namespace, and
     /// added to the name. Of an object and its patches, the object is taken to be the largest.
     fn candidates(&self, object: &Feed, directory: &str) -> impl Iterator<Item = String> {
+        let is_candidate =
+            |it: &&Document| it.object.kind == object.kind && object.name.contains(&it.object.name);
+        let named = &self.documents[self.documents.partition_point(|it| it.object.name < object.name)..];
         let mut found = Vec::from_iter(
-            self.documents
+            named
                 .iter()
-                .filter(|it| it.object.kind == object.kind && object.name.contains(&it.object.name)),
+                .take_while(|it| it.object.name == object.name)
+                .filter(is_candidate),
         );
+        if found.is_empty() {
+            found.extend(self.documents.iter().filter(is_candidate));
+        }
         found.sort_by_key(|it| {
             (
                 it.object.name.len(),
@@ -166,13 +182,9 @@ impl Locations {
                 it.size,
             )
         });
-        found.into_iter().rev().filter_map(|it| {
-            Some(position(
-                &it.file,
-                &self.repo.read(&self.repo.root.join(&it.file)).ok()?,
-                it.index,
-                "",
-            ))
-        })
+        found
+            .into_iter()
+            .rev()
+            .map(|it| format!("{}: line {}", it.file.display(), it.line))
     }
 }

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use fleet_api::entry::Digest;
 
+use super::filter::patterns;
 use super::foreign::Definitions;
+use super::inputs::IGNORE_FILE;
 use super::{MAX_BYTES, is_manifest};
 use crate::fetch::tree::{Entry, Tree};
 
@@ -17,6 +19,8 @@ pub(super) enum Extent {
     Content,
     /// What the objects of Flux and Argo CD say about it, anywhere in the repository.
     Definitions,
+    /// Whether any `.sourceignore` of the repository has a pattern.
+    IgnorePatterns,
 }
 
 pub(super) type Access = (Box<Path>, Extent);
@@ -53,6 +57,15 @@ pub(super) fn definitions(tree: &Tree) -> &Definitions {
     })
 }
 
+pub(super) fn has_ignore_patterns(tree: &Tree) -> bool {
+    tree.paths().any(|it| {
+        it.ends_with(IGNORE_FILE)
+            && tree
+                .read(it, MAX_BYTES as u64)
+                .is_ok_and(|it| !patterns(&it).is_empty())
+    })
+}
+
 fn digest(accesses: &[Access], tree: &Tree) -> Digest {
     let mut encoded = tree.tools.clone().into_bytes();
     let mut push =
@@ -63,6 +76,7 @@ fn digest(accesses: &[Access], tree: &Tree) -> Digest {
                 definitions(tree).has_flux.into(),
                 definitions(tree).warnings(path).concat().as_bytes(),
             ),
+            (Extent::IgnorePatterns, _) => push(has_ignore_patterns(tree).into(), b""),
             (_, None) => push(b'n', b""),
             (_, Some(Entry::Link(target))) => push(b'l', target.as_os_str().as_encoded_bytes()),
             (_, Some(Entry::Submodule(commit))) => push(b's', commit.as_bytes()),

@@ -1,16 +1,41 @@
 //! Builds what the translation of a root asks for.
 
+mod artifact;
+mod kustomization;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use adoption::{Built, Request};
+use adoption::request::{Decryption, Output};
+use adoption::{Built, Object, Request};
+use distribution::overrides::scoped::merge_values;
+use fleet_api::feed::Feed;
+use machinery::meta;
+use serde_json::json;
 
+use self::artifact::Opened;
+use self::kustomization::Prepared;
 use super::files::Files;
-use super::{Context, Problems, Settings, build_from};
+use super::pack::Chart;
+use super::problems::Locations;
+use super::sops::{Decryptor, Keys, Plaintexts};
+use super::{Context, Problems, ReadSet, parse};
+use crate::remotes::Resolved;
+use crate::tool;
 
 /// A build, with what it has read.
 #[derive(Clone)]
 pub(crate) struct Outcome {
     pub(crate) built: Arc<Built>,
+    /// Of its artifact, which may be another repository.
+    read_set: Option<Arc<ReadSet>>,
+    /// What the artifact's files name.
+    remotes: Resolved,
+    keys: Option<Keys>,
+    plaintexts: Plaintexts,
 }
 
 /// Builds a request, or returns its `previous` outcome if that would read the same. `own` is the root's repository. It and the
@@ -19,25 +44,172 @@ pub(crate) async fn build(
     own: Files,
     request: &Request,
     context: &Context,
-    _previous: Option<&Outcome>,
+    previous: Option<&Outcome>,
 ) -> Result<Outcome, Problems> {
-    let settings = Settings {
-        path: Some(request.path.clone()),
-        ..Settings::default()
+    let artifact = request.artifact.clone();
+    let opened = tool::blocking(move || Opened::new(&artifact, &own)).await?;
+    let (mut repo, mut keys) = (opened.files.clone(), None);
+    repo.remotes = repo.remotes.with_own_record();
+    if let Output::Kustomization { decryption, .. } = &request.output {
+        // As in Flux, remote bases get no credentials.
+        repo.remotes = repo.remotes.anonymous();
+        keys = match decryption {
+            Some(Decryption::Secret(secret)) => Some(
+                Keys::default()
+                    .with_secret(secret)
+                    .map_err(|it| format!("Secret {}: {it}", meta::namespaced_name(secret)))?,
+            ),
+            Some(Decryption::Root) => context.keys.clone(),
+            None => None,
+        };
+    }
+    let previous = previous.filter(|it| it.keys == keys);
+    if let Some(previous) =
+        previous.filter(|it| it.read_set.as_ref().is_some_and(|it| repo.reads_the_same(it)))
+        && (repo.remotes.are_unchanged(&previous.remotes) || repo.remotes.attempt.is_pending())
+    {
+        return Ok(previous.clone());
+    }
+    let inner = Context {
+        helm: context.helm.clone(),
+        remotes: repo.remotes.clone(),
+        keys,
+        plaintexts: previous.map(|it| it.plaintexts.clone()).unwrap_or_default(),
+        ..Context::default()
     };
-    let objects = build_from(own, &settings, context)
-        .await?
-        .directory
-        .objects
-        .into_iter()
-        .map(Into::into)
-        .collect();
-    Ok(Outcome {
-        built: Built {
-            objects,
-            ..Built::default()
+    let decryptor = Decryptor::new(&inner);
+    let path = repo
+        .existing(&repo.root.join(&request.path))
+        .map_err(|it| opened.relative(&it))?;
+    let result = match &request.output {
+        Output::Kustomization { settings, .. } => {
+            manifests(&repo, path, settings.clone(), decryptor.as_ref()).await
         }
-        .finish()
-        .into(),
+        Output::Chart {
+            values_files,
+            ignores_missing,
+        } => {
+            let files = values_files
+                .iter()
+                .map(|it| repo.root.join(it))
+                .filter(|it| !ignores_missing || repo.is_file(it))
+                .collect();
+            chart(&repo, path, files, &inner).await.map_err(Problems::from)
+        }
+    };
+    let (mut built, remotes) = (
+        result.map_err(|all| all.map(|it| opened.relative(it)))?,
+        repo.remotes.resolved(),
+    );
+    repo.check_complete()?;
+    built
+        .positions
+        .iter_mut()
+        .flatten()
+        .chain(&mut built.warnings)
+        .for_each(|it| *it = opened.relative(it));
+    built.files = built
+        .files
+        .iter()
+        .map(|it| opened.origin(it))
+        .filter(|it| it.0.is_empty())
+        .map(|it| it.1)
+        .collect();
+    built.remotes = [context.remotes.resolved().describe(), remotes.describe()].concat();
+    built.has_remote_base = remotes.has_repository();
+    Ok(Outcome {
+        built: built.finish().into(),
+        read_set: repo.read_set().map(Arc::new),
+        remotes,
+        plaintexts: decryptor.map(Decryptor::finish).unwrap_or_default(),
+        keys: inner.keys,
+    })
+}
+
+async fn manifests(
+    repo: &Files,
+    directory: PathBuf,
+    settings: Object,
+    decryptor: Option<&Decryptor<'_>>,
+) -> Result<Built, Problems> {
+    let (shared, name, mut warnings) = (repo.clone(), directory.display().to_string(), BTreeSet::new());
+    let (objects, files) =
+        match tool::blocking(move || Ok(kustomization::prepare(&shared, &directory, &settings))).await?? {
+            Prepared::Plain(objects, files) => (objects, files),
+            Prepared::Staged(mut stage) => {
+                if let Some(decryptor) = decryptor {
+                    stage.decrypt(decryptor, &mut warnings).await?;
+                }
+                let (files, output) = (std::mem::take(&mut stage.read), stage.build(&mut warnings).await?);
+                (tool::blocking(move || parse(&name, &output)).await?, files)
+            }
+        };
+    let (repo, mut objects) = (
+        repo.clone(),
+        Vec::from_iter(objects.into_iter().map(|it| (it, PathBuf::new()))),
+    );
+    if let Some(decryptor) = decryptor {
+        decryptor
+            .objects(&mut objects, &mut warnings)
+            .await
+            .finish()
+            .map_err(|it| it.locate(&Locations::new(&repo, &files)))?;
+    }
+    let finish = move || {
+        let locations = Locations::new(&repo, &files);
+        Ok(Built {
+            positions: objects
+                .iter()
+                .map(|it| locations.find(&Feed::from_object(&it.0)))
+                .collect(),
+            objects: objects.into_iter().map(|it| it.0.into()).collect(),
+            warnings: Vec::from_iter(warnings),
+            files,
+            ..Built::default()
+        })
+    };
+    Ok(tool::blocking(finish).await?)
+}
+
+async fn chart(
+    repo: &Files,
+    directory: PathBuf,
+    values_files: Vec<PathBuf>,
+    context: &Context,
+) -> Result<Built, String> {
+    let (mut values, mut spec) = (json!({}), json!({}));
+    for file in &values_files {
+        let failed = |problem: String| format!("{}: {problem}", file.display());
+        if let Some(document) = application::documents(&repo.read(file)?, &mut |_| {})
+            .map_err(failed)?
+            .into_iter()
+            .next()
+        {
+            application::manifest::marks::refuse_ciphertext(&json!({"values": document})).map_err(failed)?;
+            merge_values(
+                &mut values,
+                Some(document)
+                    .filter(serde_json::Value::is_object)
+                    .ok_or_else(|| failed("the values must be a map".to_owned()))?,
+            );
+        }
+    }
+    let chart = Chart {
+        root: repo.root.clone(),
+        directory,
+        omitted: BTreeSet::new(),
+        plain_http: false,
+    };
+    let values = (values != json!({})).then(|| codec::yaml::to_string(&values));
+    let packed = chart
+        .pack_with_values(values, repo.clone(), &context.helm, Some(&context.remotes))
+        .await?;
+    packed.write_to(&mut spec);
+    Ok(Built {
+        objects: vec![spec.into()],
+        archives: [(packed.digest, packed.archive)].into(),
+        warnings: packed.warnings,
+        files: packed.files.into_iter().chain(values_files).collect(),
+        ..Built::default()
     })
 }

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::request::{Fetched, Request};
+use crate::fetch::github::Tokens;
 
 /// Longer than any download takes, so that a build's other remotes are still there.
 const KEEP_UNUSED: Duration = Duration::from_mins(15);
@@ -34,6 +35,7 @@ struct Entry {
 pub(crate) struct Cache {
     entries: Mutex<BTreeMap<Request, Entry>>,
     hosts: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+    tokens: Tokens,
 }
 
 impl Cache {
@@ -56,7 +58,7 @@ impl Cache {
 
     async fn download(self: Arc<Self>, request: Request, permits: Arc<Semaphore>) {
         let _permit = permits.acquire().await;
-        let result = request.send().await;
+        let result = request.clone().send(&self.tokens).await;
         if let Some(entry) = self.entries.locked().get_mut(&request) {
             (entry.result, entry.ended) = (Some(result), Instant::now());
             entry.done.cancel();

@@ -11,11 +11,13 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use adoption::request::Repository;
 use clock::MutexExt as _;
 use fleet_api::chart_version::is_exact;
 use fleet_api::entry::Digest;
 use fleet_api::sources::Source;
-use serde_json::Value;
+use machinery::json::entries;
+use serde_json::{Value, json};
 
 pub(crate) use self::address::{Address, submodule_url};
 pub(crate) use self::cache::{Attempt, Cache};
@@ -54,12 +56,16 @@ impl Resolved {
         self.0.is_empty()
     }
 
+    pub(crate) fn has_repository(&self) -> bool {
+        self.0.keys().any(|it| matches!(it, Input::Repository { .. }))
+    }
+
     /// Returns one line for each input.
     pub(crate) fn describe(&self) -> Vec<String> {
         let line = |(input, id): (&Input, &String)| {
             let (url, selector) = match input {
                 Input::Repository { url, reference } if !reference.is_empty() && reference != id => {
-                    (url, format!(" {reference}"))
+                    (url, format!(" {}", reference.trim()))
                 }
                 Input::Repository { url, .. } | Input::File(url) => (url, String::new()),
                 Input::Chart { repo, name, version } => (repo, format!(" {name}:{version}")),
@@ -71,7 +77,7 @@ impl Resolved {
 }
 
 /// What a Source may reach, and with which credentials.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Access {
     url: String,
     prefixes: Vec<Address>,
@@ -135,6 +141,44 @@ impl Remotes {
             attempt: self.attempt.fork(),
             log: Arc::default(),
         }
+    }
+
+    /// Returns the same access, which records its inputs apart.
+    pub(crate) fn with_own_record(&self) -> Self {
+        Self {
+            log: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the same access without credentials.
+    pub(crate) fn anonymous(&self) -> Self {
+        let mut remotes = self.clone();
+        Arc::make_mut(&mut remotes.access).credentials = Credentials::default();
+        remotes
+    }
+
+    /// Returns access to a repository that a definition names, with only that repository's credentials.
+    pub(crate) fn of_repository(&self, repository: &Repository) -> Result<Self, String> {
+        self.check(&repository.url)?;
+        let mut remotes = self.anonymous();
+        let access = Arc::make_mut(&mut remotes.access);
+        access.url.clone_from(&repository.url);
+        if repository.url.starts_with("oci://") {
+            access.insecure = repository.insecure;
+        }
+        if let Some(first) = repository.secrets.first() {
+            let data = Value::from_iter(
+                repository
+                    .secrets
+                    .iter()
+                    .flat_map(|it| entries(&it["data"]))
+                    .map(|it| (it.0, it.1.clone())),
+            );
+            access.credentials = Credentials::from_secret(&json!({"data": data}))
+                .map_err(|it| format!("Secret {}: {it}", machinery::meta::namespaced_name(first)))?;
+        }
+        Ok(remotes)
     }
 
     /// Returns the URL of the Source's own repository.
@@ -233,11 +277,15 @@ impl Remotes {
     }
 
     fn target(&self, url: &str, reference: &str) -> Result<Target, String> {
-        if is_commit_id(reference) {
+        let resource = if url.starts_with("oci://") {
+            Resource::Artifact(reference.to_owned())
+        } else {
+            Resource::Refs
+        };
+        if is_commit_id(reference) && resource == Resource::Refs {
             return Ok(Target::new("", &reference.to_lowercase()));
         }
-        let (Fetched::Refs(refs), address) = (self.fetch(&Resource::Refs, url, None)?, Address::parse(url)?)
-        else {
+        let (Fetched::Refs(refs), address) = (self.fetch(&resource, url, None)?, Address::parse(url)?) else {
             return Err(UNAUTHORIZED.to_owned());
         };
         refs.resolve(reference, "")

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use clock::Env;
 use fleet_api::entry::Digest;
 use fleet_api::sources::Spec;
 use http::StatusCode;
@@ -13,6 +14,7 @@ use super::charts::Index;
 use crate::backend::Remote;
 use crate::build::MAX_BYTES;
 use crate::fetch::credentials::Credentials;
+use crate::fetch::github::Tokens;
 use crate::fetch::refs::{Refs, Target};
 use crate::fetch::tree::Tree;
 use crate::fetch::{git, oci};
@@ -24,6 +26,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Resource {
     Refs,
+    /// What a ref of an OCI repository resolves to.
+    Artifact(String),
     Commit(Target),
     File,
     /// A chart repository's `index.yaml`.
@@ -59,20 +63,40 @@ fn failed(error: reqwest::Error) -> String {
 }
 
 impl Request {
-    pub(super) async fn send(&self) -> Result<Fetched, String> {
+    pub(super) async fn send(mut self, tokens: &Tokens) -> Result<Fetched, String> {
+        if self.credentials.get("password").is_none() {
+            self.credentials = tokens
+                .complete(self.credentials, self.insecure, Env::system().now())
+                .await?;
+        }
         let result = match &self.resource {
             Resource::Refs => self.git(None).await,
+            Resource::Artifact(reference) => oci::list(&self.remote(reference)?)
+                .await
+                .map(|it| Fetched::Refs(it.into())),
+            Resource::Commit(target) if self.url.starts_with("oci://") => {
+                oci::fetch(&self.remote("")?, target)
+                    .await
+                    .map(|it| Fetched::Commit(it.target.id, it.tree))
+            }
             Resource::Commit(target) => self.git(Some(target)).await,
             Resource::File | Resource::Index | Resource::Tags => self.get(&self.url).await,
         };
         result.map_err(|error| self.credentials.redact(&self.url, error))
     }
 
-    async fn git(&self, target: Option<&Target>) -> Result<Fetched, String> {
-        let remote = Remote {
-            spec: Spec::remote(&self.url, self.insecure)?,
+    fn remote<'a>(&'a self, reference: &'a str) -> Result<Remote<'a>, String> {
+        Ok(Remote {
+            spec: Spec {
+                reference,
+                ..Spec::remote(&self.url, self.insecure)?
+            },
             credentials: &self.credentials,
-        };
+        })
+    }
+
+    async fn git(&self, target: Option<&Target>) -> Result<Fetched, String> {
+        let remote = self.remote("")?;
         let result = match target {
             Some(target) => git::fetch(&remote, target)
                 .await

@@ -77,18 +77,33 @@ pub(super) struct Collector {
     /// The first field that may name a file in a way that is not known.
     unknown: Option<String>,
     problems: Problems,
+    /// What stands in for the first kustomization, until that is read.
+    replacement: Option<Value>,
 }
 
 impl Stage {
     /// Checks the kustomization of a resolved directory, and all that it includes.
     pub(crate) fn collect(repo: &Files, directory: &Path) -> Result<Self, Problems> {
-        let mut collector = Collector::default();
+        Self::collect_as(repo, directory, None)
+    }
+
+    /// With a `replacement` for the content of its kustomization, the directory need not have one.
+    pub(crate) fn collect_as(
+        repo: &Files,
+        directory: &Path,
+        replacement: Option<Value>,
+    ) -> Result<Self, Problems> {
+        let mut collector = Collector {
+            replacement,
+            ..Collector::default()
+        };
         let scope = Scope {
             repo: repo.clone(),
             origin: collector.add_origin(repo.root.display().to_string()),
             directory: directory.to_owned(),
         };
-        collector.stage.file = scope.staged(&super::find(repo, directory).unwrap_or_default());
+        collector.stage.file =
+            scope.staged(&super::find(repo, directory).unwrap_or(directory.join(FILE_NAMES[0])));
         let result = collector.kustomization(&scope);
         let Collector {
             mut stage,
@@ -185,6 +200,7 @@ impl Collector {
                 return failed(&format!("more than {MAX_DEPTH} kustomizations are nested"));
             }
             [name] => name,
+            [] if self.replacement.is_some() => FILE_NAMES[0],
             [] => return failed("it has no kustomization.yaml"),
             _ => return failed("it has several kustomization files"),
         };
@@ -226,7 +242,10 @@ impl Collector {
         self.stage
             .warnings
             .extend(warnings.into_iter().filter(|_| scope.origin == 0));
-        let mut documents = written.clone();
+        let mut documents = self
+            .replacement
+            .take()
+            .map_or_else(|| written.clone(), |it| vec![it]);
         for (index, document) in documents.iter_mut().enumerate() {
             let at = |path: &str| {
                 format!(
@@ -248,9 +267,11 @@ impl Collector {
                     self.stage.decryptable.entry(staged).or_insert(usage);
                 }
                 let result = match (role, value) {
-                    (Role::Chart, chart) => {
-                        self.chart(scope, chart, fields::field(&written[index], "helmglobals"))
-                    }
+                    (Role::Chart, chart) => self.chart(
+                        scope,
+                        chart,
+                        fields::field(written.get(index).unwrap_or(&Value::Null), "helmglobals"),
+                    ),
                     (_, Value::String(entry)) => self.reference(scope, role, entry),
                     _ => Ok(()),
                 };
@@ -326,7 +347,10 @@ impl Collector {
             (*entry, self.stage.is_unrestricted) = (scope.entry_for(&staged), true);
         } else {
             let path = scope.join(&entry)?;
-            content = scope.repo.read(&path)?;
+            content = scope
+                .repo
+                .read(&path)
+                .or_else(|error| self.replacement.as_ref().map(|_| Vec::new()).ok_or(error))?;
             staged = self.place(scope, &path);
         }
         self.add_file(staged.clone(), content).map(|()| staged)

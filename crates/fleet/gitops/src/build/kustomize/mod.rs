@@ -52,7 +52,7 @@ pub(crate) struct Stage {
     origins: Vec<String>,
     /// Whether a kustomization names a file outside its directory, and all paths are known.
     is_unrestricted: bool,
-    has_charts: bool,
+    pub(super) has_charts: bool,
     /// Whether a chart mentions a function with a random result.
     may_generate: bool,
     pub(super) bytes: usize,

@@ -1,0 +1,349 @@
+//! Resolves a `sourceRef` to the files that Flux's source-controller would serve.
+
+use std::sync::Arc;
+
+use fleet_api::roots::FLUX_SYSTEM;
+use fleet_api::sources::{FluxFlags, Source};
+use machinery::json::{items, strings, text};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::fields;
+use crate::request::{Artifact, Copied, Origin, Output, Repository, clean};
+use crate::scope::{Scope, Stop};
+use crate::{Built, Id, Object, Request};
+
+const GIT: &str = "GitRepository";
+const OCI: &str = "OCIRepository";
+/// The limit on the includes and copies of one artifact, at all depths.
+const MAX_PARTS: usize = 64;
+const UNVERIFIED: &str =
+    "spec.verify: only the root's own commit can be verified, and only with its --verify-secret";
+
+fn is_system(id: &Id) -> bool {
+    id.namespace == FLUX_SYSTEM && id.name == FLUX_SYSTEM
+}
+
+/// Returns a URL without scheme, user, default port and `.git`.
+fn normalize(url: &str) -> String {
+    let rest = url
+        .split_once("://")
+        .map_or_else(|| url.replacen(':', "/", 1), |it| it.1.to_owned());
+    let (host, path) = rest.split_once('/').unwrap_or((&rest, ""));
+    let host = [":22", ":80", ":443"]
+        .iter()
+        .fold(host.rsplit('@').next().unwrap_or(host), |host, it| {
+            host.trim_end_matches(it)
+        });
+    format!("{host}/{}", path.trim_matches('/').trim_end_matches(".git")).to_lowercase()
+}
+
+/// Returns a repository's `ref` as a Source would have it. The space marks a range, even one that is also a branch's name.
+fn reference_of(object: &Value) -> Option<String> {
+    let fields: &[_] = match meta::kind(object) {
+        GIT => &[
+            ("commit", ""),
+            ("name", ""),
+            ("tag", "refs/tags/"),
+            ("semver", " "),
+            ("branch", "refs/heads/"),
+        ],
+        _ => &[("digest", ""), ("semver", " "), ("tag", "")],
+    };
+    let mut all = fields.iter().map(|it| [it.1, text(&object["spec"]["ref"][it.0])]);
+    all.find(|it| !it[1].is_empty()).map(|it| it.concat())
+}
+
+/// Looks up the object that `holder` refers to, and checks its fields.
+pub(super) fn source(
+    reference: &Value,
+    holder: &Value,
+    flags: &FluxFlags,
+    scope: &Scope<'_>,
+) -> Result<Object, Stop> {
+    let (kind, id) = (text(&reference["kind"]), Id::referenced(reference, holder));
+    if flags.no_cross_namespace_refs == Some(true) && id.namespace != meta::namespace(holder) {
+        return Err(format!(
+            "{kind} {id} is in another namespace, which Flux's --no-cross-namespace-refs forbids"
+        )
+        .into());
+    }
+    let object = match scope.object(kind, &id) {
+        Err(_) if is_system(&id) && (kind == GIT || kind == OCI && scope.url().starts_with("oci://")) => {
+            return Ok(json!({"kind": kind, "metadata": id}).into());
+        }
+        found => found?,
+    };
+    match &fields::check(&object)[..] {
+        [] => Ok(object),
+        problems => Err(format!(
+            "{} {}: {}",
+            meta::kind(&object),
+            Id::of(&object),
+            problems.join("; ")
+        )
+        .into()),
+    }
+}
+
+/// Checks any delivered object, because `flux-system` may be defined after the Kustomizations that use it.
+pub(super) fn check_system_source(object: &Value, scope: &Scope<'_>) -> Result<(), String> {
+    let verifies = [GIT, OCI].contains(&meta::kind(object))
+        && is_system(&Id::of(object))
+        && !object["spec"]["verify"].is_null();
+    if verifies && !Source::view(scope.root).spec().verify().is_present() {
+        Err(UNVERIFIED.to_owned())
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the files of the source that `holder` refers to.
+pub(super) fn artifact(
+    reference: &Value,
+    holder: &Value,
+    flags: &FluxFlags,
+    scope: &Scope<'_>,
+) -> Result<Artifact, Stop> {
+    Resolver {
+        flags,
+        scope,
+        parts: 0,
+    }
+    .artifact(reference, holder)
+}
+
+/// Packs the chart of a HelmChart's `spec`.
+pub(super) fn chart(
+    spec: &Value,
+    holder: &Value,
+    flags: &FluxFlags,
+    scope: &Scope<'_>,
+) -> Result<Arc<Built>, Stop> {
+    let (reference, name) = (&spec["sourceRef"], text(&spec["chart"]));
+    let (artifact, path) = if reference["kind"] == "HelmRepository" {
+        let repository = remote(
+            &*source(reference, holder, flags, scope)?,
+            text(&spec["version"]).to_owned(),
+            scope,
+        )?;
+        (
+            Artifact {
+                origin: Origin::Chart(repository, name.to_owned()),
+                ..Artifact::default()
+            },
+            String::new(),
+        )
+    } else {
+        (artifact(reference, holder, flags, scope)?, clean(name))
+    };
+    let output = Output::Chart {
+        values_files: strings(&spec["valuesFiles"]).map(clean).collect(),
+        ignores_missing: spec["ignoreMissingValuesFiles"] == true,
+    };
+    scope.build(Request {
+        artifact,
+        path,
+        output,
+    })
+}
+
+fn remote(object: &Value, reference: String, scope: &Scope<'_>) -> Result<Repository, Stop> {
+    let (spec, mut secrets) = (&object["spec"], Vec::new());
+    if !["", "generic", "github"].contains(&text(&spec["provider"])) {
+        return Err(format!(
+            "spec.provider: {}: the hub does not have the cluster's cloud identity; use secretRef",
+            spec["provider"]
+        )
+        .into());
+    }
+    for field in ["secretRef", "certSecretRef"] {
+        if let Some(name) = spec[field]["name"].as_str() {
+            secrets.push(
+                scope
+                    .credentials(&Id::new(meta::namespace(object), name))
+                    .map_err(|it| it.at(&format!("spec.{field}")))?,
+            );
+        }
+    }
+    Ok(Repository {
+        url: text(&spec["url"]).to_owned(),
+        reference,
+        secrets,
+        insecure: spec["insecure"] == true,
+    })
+}
+
+fn origin(object: &Value, holder: &Value, scope: &Scope<'_>) -> Result<Origin, Stop> {
+    let (kind, written) = (meta::kind(object), reference_of(object));
+    let reference = written.as_deref().unwrap_or(if kind == GIT {
+        "refs/heads/master"
+    } else {
+        "latest"
+    });
+    let is_same_kind = (kind == OCI) == scope.url().starts_with("oci://");
+    let is_first = is_system(&Id::of(object)) && (kind == GIT || is_same_kind);
+    let is_own =
+        is_first || is_same_kind && normalize(text(&object["spec"]["url"])) == normalize(scope.url());
+    if !is_own {
+        return remote(object, reference.to_owned(), scope).map(Origin::Other);
+    }
+    let followed = Source::view(scope.root).spec().reference().unwrap_or_default();
+    // A working copy or a pinned commit stands for the ref that Flux follows.
+    let is_assumed = || match scope
+        .object(kind, &Id::new(FLUX_SYSTEM, FLUX_SYSTEM))
+        .ok()
+        .and_then(|it| reference_of(&it))
+    {
+        Some(system) => system == reference,
+        None => [followed, "main", "master", "latest"].contains(&reference.trim_start_matches("refs/heads/")),
+    };
+    if reference == scope.reference
+        || reference.trim() == followed
+        || is_first && written.is_none()
+        || scope.reference.is_empty() && is_assumed()
+    {
+        Ok(Origin::Root)
+    } else if is_first || is_system(&Id::of(holder)) && meta::kind(holder) == super::KUSTOMIZATION {
+        Err(format!(
+            "spec.ref: it is {:?}, but the root follows {:?}; change it or the root's --ref",
+            reference.trim(),
+            scope.reference
+        )
+        .into())
+    } else {
+        Ok(Origin::RootAt(reference.to_owned()))
+    }
+}
+
+struct Resolver<'a> {
+    flags: &'a FluxFlags,
+    scope: &'a Scope<'a>,
+    parts: usize,
+}
+
+impl Resolver<'_> {
+    fn artifact(&mut self, reference: &Value, holder: &Value) -> Result<Artifact, Stop> {
+        self.parts += 1;
+        if self.parts > MAX_PARTS {
+            return Err(format!(
+                "its sources form a cycle, or have more than {MAX_PARTS} includes and copies"
+            )
+            .into());
+        }
+        let object = source(reference, holder, self.flags, self.scope)?;
+        let result = match meta::kind(&object) {
+            GIT | OCI => self.repository(&object, holder),
+            "ArtifactGenerator" => self.generated(&object, &reference["name"]),
+            _ => Err("it is not supported as a source of files".to_owned().into()),
+        };
+        result.map_err(|it| {
+            if self.parts > MAX_PARTS {
+                it
+            } else {
+                it.at(&format!("{} {}", meta::kind(&object), Id::of(&object)))
+            }
+        })
+    }
+
+    fn repository(&mut self, object: &Value, holder: &Value) -> Result<Artifact, Stop> {
+        let (spec, origin) = (&object["spec"], origin(object, holder, self.scope)?);
+        let is_verified =
+            matches!(origin, Origin::Root) && Source::view(self.scope.root).spec().verify().is_present();
+        if !spec["verify"].is_null() && !is_verified {
+            return Err(UNVERIFIED.to_owned().into());
+        }
+        let is_unfiltered = spec["layerSelector"]["operation"] == "copy" || spec["include"][0].is_object();
+        let artifact = Artifact {
+            origin,
+            ignore: if is_unfiltered {
+                "!*"
+            } else {
+                text(&spec["ignore"])
+            }
+            .to_owned(),
+            prefixes: strings(&spec["sparseCheckout"])
+                .map(|it| it.trim_start_matches("./").to_owned())
+                .collect(),
+            has_submodules: spec["recurseSubmodules"] == true,
+        };
+        if !spec["include"][0].is_object() {
+            return Ok(artifact);
+        }
+        let mut copies = vec![Copied {
+            artifact,
+            ..Copied::default()
+        }];
+        for include in items(&spec["include"]) {
+            let name = text(&include["repository"]["name"]);
+            copies.push(Copied {
+                artifact: self.artifact(&json!({"kind": GIT, "name": name}), object)?,
+                from: clean(text(&include["fromPath"])),
+                to: clean(
+                    include["toPath"]
+                        .as_str()
+                        .filter(|it| !it.is_empty())
+                        .unwrap_or(name),
+                ),
+                keeps_name: false,
+            });
+        }
+        Ok(Artifact {
+            origin: Origin::Copies(copies),
+            ignore: text(&spec["ignore"]).to_owned(),
+            ..Artifact::default()
+        })
+    }
+
+    fn generated(&mut self, generator: &Value, name: &Value) -> Result<Artifact, Stop> {
+        let (spec, mut copies) = (&generator["spec"], Vec::new());
+        for copy in items(&spec["artifacts"])
+            .filter(|it| it["name"] == *name)
+            .flat_map(|it| items(&it["copy"]))
+        {
+            let invalid = |field: &str, problem: &str| {
+                format!("spec.artifacts[{name}].copy.{field}: {}: {problem}", copy[field])
+            };
+            let from = items(&spec["sources"]).find_map(|it| {
+                Some((
+                    it,
+                    text(&copy["from"]).strip_prefix(&format!("@{}/", text(&it["alias"])))?,
+                ))
+            });
+            let (reference, from) =
+                from.ok_or_else(|| invalid("from", "it must start with the @alias/ of a source"))?;
+            let to = text(&copy["to"])
+                .strip_prefix("@artifact/")
+                .ok_or_else(|| invalid("to", "it must start with @artifact/"))?;
+            let directory = from.strip_suffix("/**").or((from == "**").then_some(""));
+            if directory.unwrap_or(from).contains(['*', '?', '[']) {
+                return Err(invalid("from", "the only supported pattern is a final **").into());
+            } else if strings(&copy["exclude"]).any(|it| it.contains('/') && !it.starts_with("**/")) {
+                return Err(invalid("exclude", "a pattern with a slash must start with **/").into());
+            }
+            let mut artifact = self.artifact(reference, generator)?;
+            // Only the default exclusions apply to the result.
+            artifact.ignore.extend(
+                strings(&copy["exclude"])
+                    .chain([".sourceignore"])
+                    .flat_map(|it| ["\n", it]),
+            );
+            let to = clean(to);
+            let slash = if !to.is_empty() && text(&copy["to"]).ends_with('/') {
+                "/"
+            } else {
+                ""
+            };
+            copies.push(Copied {
+                artifact,
+                from: clean(directory.unwrap_or(from)),
+                to: to + slash,
+                keeps_name: directory.is_none(),
+            });
+        }
+        Ok(Artifact {
+            origin: Origin::Copies(copies),
+            ..Artifact::default()
+        })
+    }
+}
