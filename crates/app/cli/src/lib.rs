@@ -30,6 +30,7 @@ mod pause;
 mod plan;
 mod purge;
 mod rollout;
+pub mod roots;
 mod scale;
 pub mod sources;
 mod status;

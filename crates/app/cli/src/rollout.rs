@@ -8,6 +8,7 @@ use application::rollout::{
 use fleet_api::reasons;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use fleet_client::sanitize;
+use fleet_client::subscriptions;
 use jiff::Timestamp;
 use k8s_client::WatchOptions;
 use machinery::conditions::condition;
@@ -83,10 +84,62 @@ pub async fn rollout_action(
 }
 
 /// Approves a Rollout's target version for the wave that is waiting. `version` is a prefix of the expected version.
+/// For a root, it approves each application that waits.
 ///
 /// # Errors
 /// Returns an [`Error`] if no wave is waiting, the target is another version, or the user may not approve.
 pub async fn rollout_approve(
+    hub: &Hub,
+    name: &str,
+    version: Option<&str>,
+    confirm: Confirm,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let (namespace, bare) = subscriptions::split_name(name.strip_prefix("rollout/").unwrap_or(name))?;
+    let source = subscriptions::of_root(hub, hub.scope.namespace_for(&ROLLOUTS, namespace)?, bare).await;
+    match source.filter(|it| fleet_api::sources::Source::view(it).is_root()) {
+        Some(_) if version.is_some() => Err(Error::Usage(format!(
+            "--version: each application of the root {name} has its own; name one"
+        ))),
+        Some(root) => approve_root(hub, &root, confirm, out).await,
+        None => approve_one(hub, name, version, out).await,
+    }
+}
+
+/// Approves only the versions that it has listed.
+async fn approve_root(
+    hub: &Hub,
+    root: &Value,
+    confirm: Confirm,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let all = application::source::roots::rollouts(hub, root).await?;
+    let (mut lines, mut waiting, mut failures) = (Vec::new(), Vec::new(), crate::error::Failures::default());
+    for rollout in &all {
+        let view = Rollout::view(rollout);
+        if let Some((wave, version)) = view.unapproved_wave().zip(view.status().target_version()) {
+            lines.push(format!(
+                "{}: {} for wave {wave}",
+                meta::name(rollout),
+                view.status().title_of(version)
+            ));
+            waiting.push((meta::namespaced_name(rollout), version));
+        }
+    }
+    if waiting.is_empty() {
+        return Err(Error::Missing(format!(
+            "no application of Source {} is waiting for approval",
+            meta::namespaced_name(root)
+        )));
+    }
+    confirm.ask("This approves:", &lines)?;
+    for (name, version) in waiting {
+        failures.record(approve_one(hub, &name, Some(version), out).await)?;
+    }
+    failures.finish()
+}
+
+async fn approve_one(
     hub: &Hub,
     name: &str,
     version: Option<&str>,
@@ -122,7 +175,7 @@ pub async fn rollout_history(
                 meta::namespace(&it),
                 Rollout::view(&it).spec().subscription()
             );
-            fleet_client::subscriptions::get(hub, &name).await?
+            subscriptions::get(hub, &name).await?
         }
     };
     history::print(hub, &subscription, format, now, out).await

@@ -30,37 +30,38 @@ pub async fn run(
     wait: Option<Duration>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
+    let sync = match operation {
+        Operation::Sync { force, now } => {
+            crate::roots::sync_root_of(hub, name, now, wait).await?;
+            (force, now)
+        }
+        Operation::Add { .. } | Operation::Set(_) | Operation::Suspend | Operation::Resume => {
+            (false, clock::Env::system().now())
+        }
+    };
     let is_suspend = matches!(operation, Operation::Suspend);
     let is_new = matches!(operation, Operation::Add { .. });
     let WriteResult {
-        object: mut source,
+        object: source,
         action,
     } = change(hub, name, operation, DryRunMode::No).await?;
     let (namespace, name) = (meta::namespace(&source).to_owned(), &*name.name);
     let (title, namespace) = (format!("Source {namespace}/{name}"), Some(&*namespace));
     writeln!(out, "source.{}/{name} {action}", SOURCES.group)?;
-    let (Some(wait), started) = (wait, tokio::time::Instant::now()) else {
-        return Ok(());
-    };
-    while Source::view(&source).status().observed_generation() != Some(meta::generation(&source))
-        || Source::view(&source).status().last_handled_fetch() != meta::annotation(&source, FETCH)
-    {
-        if started.elapsed() > wait {
-            return Err(Error::Failed(format!(
-                "the controllers have not reported on {title} within {wait:?} (--timeout)"
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-        source = hub
-            .client
-            .get(&SOURCES, namespace, name)
-            .await
-            .map_err(Error::hub(format!("cannot get {title}")))?;
+    let is_root = Source::view(&source).is_root();
+    if is_root && let (true, now) = sync {
+        crate::roots::force(hub, &source, now).await?;
     }
+    let Some(wait) = wait else { return Ok(()) };
+    let source = await_report(hub, source, wait).await?;
     let synced = machinery::conditions::condition(&source, SYNCED).unwrap_or(&Value::Null);
     let message = sanitize(text(&synced["message"]));
     match synced["status"] == "True" {
         _ if is_suspend => Ok(()),
+        true if is_root => {
+            writeln!(out, "{message}")?;
+            crate::roots::report(hub, &source, sync.1, wait, out).await
+        }
         true => {
             Source::view(&source)
                 .status()
@@ -98,6 +99,34 @@ pub async fn run(
             ))
         }
     }
+}
+
+/// Returns whether the controllers have acted on a Source's spec, and on its last request.
+pub(crate) fn has_reported(source: &Value) -> bool {
+    let status = Source::view(source).status();
+    status.observed_generation() == Some(meta::generation(source))
+        && status.last_handled_fetch() == meta::annotation(source, FETCH)
+}
+
+pub(crate) async fn await_report(hub: &Hub, mut source: Value, wait: Duration) -> Result<Value, Error> {
+    let (title, started) = (
+        format!("Source {}", meta::namespaced_name(&source)),
+        tokio::time::Instant::now(),
+    );
+    while !has_reported(&source) {
+        if started.elapsed() > wait {
+            return Err(Error::Failed(format!(
+                "the controllers have not reported on {title} within {wait:?} (--timeout)"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        source = hub
+            .client
+            .get(&SOURCES, Some(meta::namespace(&source)), meta::name(&source))
+            .await
+            .map_err(Error::hub(format!("cannot get {title}")))?;
+    }
+    Ok(source)
 }
 
 pub(crate) fn print_remotes<'a>(

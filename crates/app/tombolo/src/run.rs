@@ -403,7 +403,14 @@ async fn rollout(args: RolloutArgs, out: &mut (dyn Write + Send)) -> Result<(), 
             return Ok(tokio::time::timeout(limit, status).await.map_err(timed_out)??);
         }
         RolloutAction::Approve => {
-            return Ok(cli::rollout_approve(&hub, &args.name, args.approved_version.as_deref(), out).await?);
+            return Ok(cli::rollout_approve(
+                &hub,
+                &args.name,
+                args.approved_version.as_deref(),
+                args.yes.confirm(&[]),
+                out,
+            )
+            .await?);
         }
         RolloutAction::Pause => RolloutOperation::Pause,
         RolloutAction::Resume => RolloutOperation::Resume,
@@ -505,6 +512,18 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             let context = gitops::checkout_context(&hub, &source, &helm, clusters, age_file)
                 .await
                 .map_err(cli::Error::Failed)?;
+            let view = fleet_api::sources::Source::view(&source);
+            if view.is_root() || view.root().is_some() {
+                return cli::roots::plan_checkout(
+                    &hub,
+                    &source,
+                    (directory, &context),
+                    options,
+                    &args.output,
+                    out,
+                )
+                .await;
+            }
             let read = gitops::render_checkout(&source, directory, &context)
                 .await
                 .map_err(cli::Error::Failed)?;

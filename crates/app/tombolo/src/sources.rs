@@ -37,6 +37,13 @@ pub(crate) async fn controller(
     }))
 }
 
+fn helm_with(credential_helpers: Vec<helm::CredentialHelper>) -> helm::Helm {
+    helm::Helm::new(helm::Options {
+        credential_helpers,
+        ..helm::Options::default()
+    })
+}
+
 pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
     let (operation, target) = match command {
         SourceCommand::List {
@@ -55,15 +62,12 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
         }
         SourceCommand::Add(args) => {
             let operation = Operation::Add {
-                spec: args.spec(),
+                spec: args.spec()?,
                 to: args.to.or(args.to_all.then(ClusterSelector::all)),
             };
             if args.dry_run {
                 let hub = hub_in(&args.target.hub, &args.target.namespace).await?;
-                let helm = helm::Helm::new(helm::Options {
-                    credential_helpers: args.credential_helper,
-                    ..helm::Options::default()
-                });
+                let helm = helm_with(args.credential_helper);
                 let output = if args.build_only {
                     DryRunOutput::Objects {
                         show_secrets: args.show_secrets,
@@ -84,7 +88,21 @@ pub(crate) async fn run(command: SourceCommand, out: &mut (dyn Write + Send)) ->
             }
             (operation, args.target)
         }
-        SourceCommand::Set { build, target } => (Operation::Set(build.spec()), target),
+        SourceCommand::Copy(args) => {
+            let hub = hub_in(&args.hub, &args.namespace).await?;
+            return Ok(cli::roots::copy(&hub, &args.name, &args.options(), Env::system().now(), out).await?);
+        }
+        SourceCommand::HandBack {
+            name,
+            timeout,
+            credential_helper,
+            namespace,
+            hub,
+        } => {
+            let (hub, helm) = (hub_in(&hub, &namespace).await?, helm_with(credential_helper));
+            return Ok(cli::roots::hand_back(&hub, &name, &helm, Env::system().now(), timeout, out).await?);
+        }
+        SourceCommand::Set { build, target } => (Operation::Set(build.spec()?), target),
         SourceCommand::Sync { force, target } => (
             Operation::Sync {
                 force,

@@ -111,11 +111,20 @@ pub async fn delete(
             .await?;
     }
     plan.check(&mut rejections).await?;
+    let mut losses = plan.losses();
+    for (_, source) in plan
+        .objects
+        .iter()
+        .filter(|it| it.0.resource == fleet_api::sources::SOURCES)
+    {
+        let applications = crate::source::roots::deleted_with(hub, source).await;
+        rejections.record(applications.map(|all| all.iter().for_each(|it| losses.delete(it))))?;
+    }
     if let Err(error) = rejections.finish() {
         return Err(Error::Several(vec![error, Error::NothingDeleted]));
     }
     if flags.dry_run == DryRunMode::No {
-        plan.losses().confirm(hub, observer).await?;
+        losses.confirm(hub, observer).await?;
     }
     missing.record(plan.delete(&discovery, hold, observer).await)?;
     missing.finish()
@@ -214,6 +223,8 @@ impl<'a> DeletePlan<'a> {
                     .iter()
                     .any(|it| it.1["kind"] != "Namespace" && user(&feed_of(&it.1)).is_some()) =>
             {
+                fleet_client::subscriptions::explain_absence(self.hub, Some(&name.namespace), &name.name)
+                    .await?;
                 return Err(Error::NoSubscription(name.clone()));
             }
             None => self
@@ -246,7 +257,14 @@ impl<'a> DeletePlan<'a> {
         let is_orphaning = self.flags.cascade == Cascade::Orphan;
         if is_orphaning && self.flags.subscription.is_none() && self.deleted_subscriptions().next().is_none()
         {
-            return Err(Error::NothingToOrphan);
+            let root = self.objects.iter().find(|it| {
+                it.0.resource == fleet_api::sources::SOURCES
+                    && fleet_api::sources::Source::view(&it.1).is_root()
+            });
+            let problem = "to delete a root and keep its objects, use `tombolo source hand-back`";
+            return Err(root.map_or(Error::NothingToOrphan, |it| {
+                Error::invalid(&feed_of(&it.1), problem)
+            }));
         }
         for subscription in self.deleted_subscriptions() {
             let key = namespaced_name(subscription);

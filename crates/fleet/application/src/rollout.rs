@@ -242,6 +242,9 @@ pub async fn find(hub: &Hub, text: &str) -> Result<Resolved, Error> {
         Err(error) => return Err(Error::hub(format!("cannot get Rollout {title}"))(error)),
     }
     let subscription = hub.client.get_opt(&SUBSCRIPTIONS, namespace, name).await;
+    if matches!(subscription, Ok(None)) {
+        fleet_client::subscriptions::explain_absence(hub, namespace, name).await?;
+    }
     let subscription = subscription
         .map_err(Error::hub(format!("cannot get Subscription {title}")))?
         .ok_or(RolloutError::NotFound { name: title })?;

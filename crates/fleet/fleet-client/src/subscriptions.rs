@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::sources::{SOURCES, Source};
 use machinery::{meta, names};
 use serde_json::Value;
 
@@ -71,11 +72,34 @@ pub async fn get(hub: &Hub, text: &str) -> Result<Value, Error> {
     let title = format!("Subscription {}/{name}", namespace.unwrap_or_default());
     let found = hub.client.get_opt(&SUBSCRIPTIONS, namespace, name).await;
     let found = found.map_err(Error::hub(format!("cannot get {title}")))?;
+    if found.is_none() {
+        explain_absence(hub, namespace, name).await?;
+    }
     found.ok_or_else(|| {
         Error::Missing(format!(
             "{title} not found: `tombolo get subscriptions -A` lists them"
         ))
     })
+}
+
+/// Gets the root, or the application of a root, that has the name of a Subscription.
+pub async fn of_root(hub: &Hub, namespace: Option<&str>, name: &str) -> Option<Value> {
+    let found = hub.client.get(&SOURCES, namespace, name).await.ok();
+    found.filter(|it| Source::view(it).is_root() || Source::view(it).root().is_some())
+}
+
+/// Fails if the name of a missing Subscription is that of a root, or of one of its applications.
+pub async fn explain_absence(hub: &Hub, namespace: Option<&str>, name: &str) -> Result<(), Error> {
+    let Some(source) = of_root(hub, namespace, name).await else {
+        return Ok(());
+    };
+    let name = meta::namespaced_name(&source);
+    Err(Error::Missing(match Source::view(&source).root() {
+        None => format!(
+            "Source {name} is a root: name one of its applications, which `tombolo status {name}` lists"
+        ),
+        Some(_) => format!("Source {name} has delivered nothing yet: `tombolo status {name}` says why"),
+    }))
 }
 
 /// Parses `NAME`, `NAMESPACE/NAME` or `subscription/NAME` into a namespace, which may be empty, and a name.

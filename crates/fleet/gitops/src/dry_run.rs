@@ -1,4 +1,4 @@
-//! Fetches, verifies and builds a Source's newest commit in the user's process, for `source add --dry-run`.
+//! Fetches, verifies and builds a Source's newest commit in the user's process, for `source add --dry-run` and `source hand-back`.
 
 use std::sync::Arc;
 
@@ -7,35 +7,45 @@ use fleet_api::teams::Owner;
 use fleet_client::Hub;
 use helm::Helm;
 use jiff::Timestamp;
+use machinery::meta;
 use runtime::Chain;
 use serde_json::Value;
 
+use crate::build::files::Files;
 use crate::build::with_downloads;
 use crate::fetch::github::Tokens;
-use crate::fetch::repository::Repository;
+use crate::fetch::repository::{Download, Repository};
 use crate::remotes::{Attempt, Remotes};
+use crate::roots::{Applications, Copies, Expander, Live};
 use crate::{Backend, Build, Context, LocalRepositories, Remote, Settings, Tools, plan, secrets};
 
 /// What the controller would apply.
 pub struct BuiltCommit {
-    /// Its name, subject and author.
-    pub description: String,
     /// What each remote resolved to.
     pub remotes: Vec<String>,
     pub build: Build,
 }
 
-/// Builds the commit that `spec.ref` resolves to. `owner` is that of the Source's namespace, whose Secrets are read as the user.
+/// A verified commit, and what its build may use.
+pub struct Fetched {
+    /// Its name, subject and author.
+    pub description: String,
+    pub target: crate::Target,
+    download: Arc<Download>,
+    context: Context,
+}
+
+/// Fetches the commit that `spec.ref` resolves to. `owner` is that of the Source's namespace, whose Secrets are read as the user.
 ///
 /// # Errors
 /// What the Source's status would report, with a line for each problem.
-pub async fn build_newest(
+pub async fn fetch_newest(
     hub: &Hub,
     source: &Value,
     owner: &Owner,
     helm: &Helm,
     now: Timestamp,
-) -> Result<BuiltCommit, String> {
+) -> Result<Fetched, String> {
     if let Owner::Frozen(reason) = owner {
         return Err(reason.clone());
     }
@@ -67,7 +77,7 @@ pub async fn build_newest(
     repository.refresh(&remote, None).await;
     let target = repository.refs.as_ref()?.resolve(remote.spec.reference, "")?;
     let download = repository.download(&remote, &target).await?;
-    let (checkout, settings) = (&download.checkout, Settings::of(source));
+    let checkout = &download.checkout;
     let name = checkout.target.name();
     if let Some(signers) = &signers {
         download
@@ -75,15 +85,77 @@ pub async fn build_newest(
             .await
             .map_err(|it| format!("{name}: {it}"))?;
     }
-    let built = with_downloads(&context, || backend.build(&checkout.tree, &settings, &context)).await;
-    let mut build = built.map_err(|it| it.to_string())?;
-    build
-        .directory
-        .select(source, context.clusters.iter().map(|it| &**it));
-    build.directory.failure().map_or(Ok(()), Err)?;
-    Ok(BuiltCommit {
+    Ok(Fetched {
         description: describe_commit(&name, &checkout.commit.subject, &checkout.commit.author),
-        remotes: context.remotes.resolved().describe(),
-        build,
+        target: checkout.target.clone(),
+        download,
+        context,
     })
+}
+
+impl Fetched {
+    /// # Errors
+    /// As for [`fetch_newest`].
+    pub async fn build(&self, source: &Value) -> Result<BuiltCommit, String> {
+        let (context, settings, backend) = (
+            &self.context,
+            Settings::of(source),
+            Tools {
+                helm: self.context.helm.clone(),
+            },
+        );
+        let built = with_downloads(context, || {
+            backend.build(&self.download.checkout.tree, &settings, context)
+        })
+        .await;
+        let mut build = built.map_err(|it| it.to_string())?;
+        build
+            .directory
+            .select(source, context.clusters.iter().map(|it| &**it));
+        build.directory.failure().map_or(Ok(()), Err)?;
+        Ok(BuiltCommit {
+            remotes: context.remotes.resolved().describe(),
+            build,
+        })
+    }
+
+    /// Returns the applications of a root.
+    ///
+    /// # Errors
+    /// If its path names no directory, or the hub cannot be read.
+    pub async fn expand(&self, hub: &Hub, root: &Value) -> Result<Applications, String> {
+        let remotes = &self.context.remotes;
+        let repo = Files::of_commit(&self.download.checkout.tree, remotes.own_url(), remotes);
+        expand(hub, root, &self.target.reference, repo, &self.context).await
+    }
+}
+
+/// Expands a root until it has all its remotes.
+pub(crate) async fn expand(
+    hub: &Hub,
+    root: &Value,
+    reference: &str,
+    repo: Files,
+    context: &Context,
+) -> Result<Applications, String> {
+    let (mut expander, copies) = (Expander::default(), Copies::read(&hub.client, root).await?);
+    let expansion = loop {
+        let expansion = Box::pin(expander.expand(root, reference, repo.clone(), context, &copies)).await;
+        if !context.remotes.attempt.is_pending() {
+            break expansion?;
+        }
+        context.remotes.attempt.wait().await;
+    };
+    let live = application::source::roots::deliveries(hub, root)
+        .await
+        .map_err(|it| Chain(&it).to_string())?;
+    let live = live
+        .into_iter()
+        .map(|(source, subscription)| (meta::name(&source).to_owned(), Live { source, subscription }));
+    Ok(Applications::new(
+        root,
+        expansion.into(),
+        &context.clusters,
+        &live.collect(),
+    ))
 }

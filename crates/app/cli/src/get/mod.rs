@@ -161,6 +161,10 @@ async fn print_tables(
             continue;
         };
         readers.name_applications(&mut table);
+        if query.kind.resource == fleet_api::sources::SOURCES && query.names.is_empty() && queries.len() == 1
+        {
+            crate::roots::arrange_table(hub, &mut table, &flags.selector).await?;
+        }
         if printed {
             writeln!(out)?;
         }

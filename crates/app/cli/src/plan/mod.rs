@@ -2,6 +2,7 @@
 
 pub(crate) mod new_source;
 mod report;
+pub(crate) mod root;
 
 use std::io::Write;
 

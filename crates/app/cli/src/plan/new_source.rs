@@ -45,9 +45,28 @@ pub async fn dry_run(
     let owner = fleet_client::teams::tenancy(&hub.client)
         .await?
         .owner(meta::namespace(source));
-    let mut built = gitops::build_newest(hub, source, &owner, &helm, now)
+    let fetched = gitops::fetch_newest(hub, source, &owner, &helm, now)
         .await
         .map_err(|it| failed(&it))?;
+    let options = PlanOptions {
+        helm: Some(helm),
+        now: Some(now),
+        ..PlanOptions::default()
+    };
+    let last_line = format!(
+        "source.{}/{} {} (dry run)",
+        SOURCES.group, name.name, written.action
+    );
+    if Source::view(source).is_root() {
+        let all = fetched.expand(hub, source).await.map_err(|it| failed(&it))?;
+        if let DryRunOutput::Objects { show_secrets } = output {
+            return super::root::print_objects(&all, show_secrets, out);
+        }
+        writeln!(out, "built {}", sanitize(&fetched.description))?;
+        super::root::dry_run(hub, source, &all, options, out).await?;
+        return Ok(writeln!(out, "{last_line}")?);
+    }
+    let mut built = fetched.build(source).await.map_err(|it| failed(&it))?;
     built.build.directory.warnings.iter().for_each(|it| hub.warn(it));
     if let DryRunOutput::Objects { show_secrets } = output {
         for object in built.build.directory.objects {
@@ -60,7 +79,7 @@ pub async fn dry_run(
         }
         return Ok(());
     }
-    writeln!(out, "built {}", sanitize(&built.description))?;
+    writeln!(out, "built {}", sanitize(&fetched.description))?;
     crate::sources::print_remotes(built.remotes.iter().map(String::as_str), out)?;
     let (application, directory) = (
         Application::new(hub, source),
@@ -86,31 +105,27 @@ pub async fn dry_run(
         let counts = Vec::from_iter(counts.iter().map(|(kind, count)| format!("{count} {kind}")));
         writeln!(out, "Objects: {}", counts.join(", "))?;
         let options = PlanOptions {
-            helm: Some(helm),
-            now: Some(now),
             subscribe: Some(subscribe),
-            ..PlanOptions::default()
+            ..options
         };
         let plan = plan(&scoped, objects, Intent::Apply, &options)
             .await
             .map_err(refused)?;
         let members = connect(hub, &plan).await?;
-        Report::from(plan).print_against(&members, out).await?;
+        Report::from(plan)
+            .print_against(&members, super::report::Heading::Clusters, out)
+            .await?;
     }
-    Ok(writeln!(
-        out,
-        "source.{}/{} {} (dry run)",
-        SOURCES.group, name.name, written.action
-    )?)
+    Ok(writeln!(out, "{last_line}")?)
 }
 
 /// The problems quote a repository, which must not control the terminal.
-fn failed(problems: &str) -> Error {
+pub(crate) fn failed(problems: &str) -> Error {
     Error::Failed(Vec::from_iter(problems.lines().map(sanitize)).join("\n"))
 }
 
 /// Returns the ways to read each cluster of a plan, by its namespace.
-async fn connect(hub: &Hub, plan: &Plan) -> Result<BTreeMap<String, Vec<Access>>, Error> {
+pub(super) async fn connect(hub: &Hub, plan: &Plan) -> Result<BTreeMap<String, Vec<Access>>, Error> {
     let planned = BTreeSet::from_iter(
         plan.subscriptions
             .iter()

@@ -71,6 +71,14 @@ impl ClusterNames {
     }
 }
 
+/// What precedes a Subscription's differences from its clusters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Heading {
+    Clusters,
+    /// Its name, if there is anything to report.
+    Name,
+}
+
 /// The number of changes across all clusters.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Totals {
@@ -199,10 +207,12 @@ impl Report {
     pub(super) async fn print_against(
         mut self,
         members: &BTreeMap<String, Vec<Access>>,
+        heading: Heading,
         out: &mut (dyn Write + Send),
     ) -> Result<(), Error> {
         for mut plan in std::mem::take(&mut self.plans) {
             let remarks = live::compare(&mut plan.clusters, members).await;
+            let has_changes = plan.clusters.iter().any(|it| !it.objects.is_empty());
             let (mut all, mut remarked) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
             for (change, remarks) in plan.clusters.iter_mut().zip(remarks) {
                 // Gaining a cluster changes nothing there by itself.
@@ -212,8 +222,12 @@ impl Report {
                     remarked.entry(remark).or_default().push(&change.cluster);
                 }
             }
-            let heading = format!("Delivered to {} cluster(s): {}", all.len(), self.names.list(&all));
-            writeln!(out, "{}", heading.trim_end_matches(": "))?;
+            if heading == Heading::Clusters {
+                let heading = format!("Delivered to {} cluster(s): {}", all.len(), self.names.list(&all));
+                writeln!(out, "{}", heading.trim_end_matches(": "))?;
+            } else if !remarked.is_empty() || !plan.notes.is_empty() || has_changes {
+                writeln!(out, "\nApplication {}", plan.name)?;
+            }
             for (remark, clusters) in remarked {
                 writeln!(
                     out,

@@ -87,7 +87,7 @@ fn print(
         }
         let detail = Detail {
             unlimited: *format == Format::Wide,
-            feeds: options.subscription.is_some(),
+            feeds: options.subscription.is_some() && report.sources.len() < 2,
         };
         text::print(report, detail, now, out)?;
     } else {

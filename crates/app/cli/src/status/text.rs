@@ -89,9 +89,14 @@ pub(super) fn print(
     table(&header, shown.iter().map(row).collect(), more, out)?;
     let (shown, more) = detail.split(&report.sources, MAX_ROWS, "Sources");
     let rows = shown.iter().map(|it| {
-        [&it.namespace, &it.name, &it.state, &it.revision]
-            .map(String::clone)
-            .into()
+        [
+            &it.namespace,
+            &crate::roots::indent(it.depth, &it.name),
+            &it.state,
+            &it.revision,
+        ]
+        .map(String::clone)
+        .into()
     });
     table(
         &["NAMESPACE", "SOURCE", "STATUS", "REVISION"],

@@ -41,7 +41,7 @@ pub use model::{
 };
 pub use pods::{FailingPod, Probe, failing_pod, probes, workload_resource, workloads};
 pub(crate) use pods::{is_failing, unavailable_feeds};
-pub use sources::{describe_applied, set_command};
+pub use sources::{describe_applied, set_command, source_tree};
 pub use subscriptions::undo_target;
 
 /// Marks the Team that `up --demo` creates.

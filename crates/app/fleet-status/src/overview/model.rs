@@ -186,6 +186,12 @@ pub struct FeedStatus {
 pub struct SourceStatus {
     pub namespace: String,
     pub name: String,
+    /// The root whose application it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root: Option<String>,
+    /// Its level in the [tree](super::source_tree).
+    #[serde(skip)]
+    pub depth: usize,
     /// The reason of its condition `Ready`.
     pub state: String,
     /// The commit with its subject and author; empty before the first one.

@@ -35,15 +35,50 @@ pub fn set_command(source: &Value) -> Option<String> {
         ("--chart-mode", "objects"),
     ];
     let (flag, value) = flags.into_iter().find(|it| all.contains(it.0))?;
-    Some(format!("tombolo source set {} {flag} {value}", cli_args(source)))
+    let name = Source::view(source).root().unwrap_or(meta::name(source));
+    Some(format!(
+        "tombolo source set {name} -n {} {flag} {value}",
+        meta::namespace(source)
+    ))
+}
+
+/// Orders Sources so that each application of a root follows its parent, and returns each with its depth.
+pub fn source_tree<'a>(sources: impl IntoIterator<Item = &'a Value>) -> Vec<(usize, &'a Value)> {
+    let all = BTreeMap::from_iter(sources.into_iter().map(|it| (key(it), it)));
+    let path = |source: &'a Value| {
+        let (mut path, mut next) = (Vec::new(), Some(source));
+        while let Some(source) = next {
+            path.insert(0, key(source));
+            let view = Source::view(source);
+            let above = view
+                .spec()
+                .definition()
+                .ancestors()
+                .iter()
+                .chain(view.root())
+                .map(|it| (meta::namespace(source), it));
+            // Two directories may nest applications in opposite ways.
+            next = above
+                .filter(|it| !path.contains(it))
+                .find_map(|it| all.get(&it).copied());
+        }
+        path
+    };
+    let ordered = BTreeMap::from_iter(all.values().map(|it| (path(it), *it)));
+    ordered
+        .into_iter()
+        .map(|(path, source)| (path.len() - 1, source))
+        .collect()
 }
 
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
     let mut all = Vec::new();
     let subscriptions = BTreeMap::from_iter(snapshot.subscriptions.iter().map(|it| (key(it), it)));
-    for source in &snapshot.sources {
+    for (depth, source) in source_tree(snapshot.sources.iter().map(|it| &**it)) {
         let (name, synced) = (qualified_name(source), condition(source, SYNCED));
         all.push(SourceStatus {
+            root: Source::view(source).root().map(str::to_owned),
+            depth,
             namespace: meta::namespace(source).to_owned(),
             name: meta::name(source).to_owned(),
             state: condition(source, READY)["reason"]
@@ -80,6 +115,15 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
         }
         let (severity, purpose, command) = match text(&synced["reason"]) {
             SYNCED => continue,
+            SUSPENDED if meta::annotation(source, application::source::roots::HANDING_BACK).is_some() => {
+                (Severity::Warning, "Finish", "hand-back")
+            }
+            SUSPENDED
+                if Source::view(source).root().is_some()
+                    && Source::view(source).spec().suspend() != Some(true) =>
+            {
+                (Severity::Warning, "Resume it in Git, and then", "sync")
+            }
             SUSPENDED => (Severity::Warning, "Resume", "resume"),
             MODIFIED => (Severity::Warning, "Restore the commit", "sync --force"),
             _ => (Severity::Error, "Retry", "sync"),
@@ -106,4 +150,20 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
         problems.push(problem);
     }
     all
+}
+
+#[test]
+fn a_tree_has_every_source_once() {
+    let application = |name: &str, ancestors: &[&str]| serde_json::json!({"metadata": {"name": name}, "spec": {"definition": {"root": "r", "ancestors": ancestors}}});
+    let all = [
+        serde_json::json!({"metadata": {"name": "r"}}),
+        application("a", &["removed", "top"]),
+        application("top", &[]),
+        application("x", &["y"]),
+        application("y", &["x"]),
+    ];
+    let shown = source_tree(&all)
+        .into_iter()
+        .map(|(depth, it)| format!("{depth}{} ", meta::name(it)));
+    assert_eq!(String::from_iter(shown), "0r 1top 2a 2y 2x ");
 }

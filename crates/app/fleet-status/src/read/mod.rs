@@ -3,6 +3,7 @@
 mod causes;
 mod members;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use distribution::{FeedIndex, dividing::division};
@@ -11,7 +12,8 @@ use fleet_api::apps::{
 };
 use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
 use fleet_api::rollouts::ROLLOUTS;
-use fleet_client::{Error, Hub, Lister};
+use fleet_api::sources::{SOURCES, Source};
+use fleet_client::{Error, Hub, Lister, subscriptions};
 use jiff::Timestamp;
 use machinery::{ApiResource, meta};
 use runtime::Chain;
@@ -73,7 +75,7 @@ pub async fn read_with_causes(
     now: Timestamp,
 ) -> Result<Snapshot, Error> {
     let object = match subscription {
-        Some(name) => Some(Arc::new(fleet_client::subscriptions::get(hub, name).await?)),
+        Some(name) => Some(Arc::new(subscription_or_source(hub, name).await?)),
         None => None,
     };
     let mut snapshot = read_snapshot(hub, &hub.client, object, now).await?;
@@ -102,7 +104,20 @@ pub async fn read_with_causes(
     Ok(snapshot)
 }
 
-/// Lists the objects for a report on the fleet or on one Subscription, without its [`Causes`].
+/// A root has no Subscription, nor has an application that was held from the start.
+async fn subscription_or_source(hub: &Hub, text: &str) -> Result<Value, Error> {
+    let (namespace, name) = subscriptions::split_name(text)?;
+    match subscriptions::get(hub, text).await {
+        Err(error @ Error::Missing(_)) => {
+            subscriptions::of_root(hub, hub.scope.namespace_for(&SOURCES, namespace)?, name)
+                .await
+                .ok_or(error)
+        }
+        found => found,
+    }
+}
+
+/// Lists the objects for a report on the fleet or on one Subscription or root, without its [`Causes`].
 ///
 /// # Errors
 /// Returns an [`Error`] if the hub cannot be read.
@@ -123,6 +138,9 @@ pub async fn read_snapshot(
     };
     let mut namespace = hub.scope.list_namespace(&SUBSCRIPTIONS).map(str::to_owned);
     let name = subscription.as_deref().map(|it| meta::name(it).to_owned());
+    let is_source = subscription
+        .as_ref()
+        .is_some_and(|it| meta::kind(it) == SOURCES.kind);
     if let Some(object) = subscription {
         namespace = Some(meta::namespace(&object).to_owned());
         (snapshot.scope, snapshot.subscriptions) = (Scope::Subscriptions, vec![object]);
@@ -145,12 +163,21 @@ pub async fn read_snapshot(
         }
     }
     snapshot.sources = reader
-        .list(&fleet_api::sources::SOURCES, namespace.as_deref(), "")
+        .list(&SOURCES, namespace.as_deref(), "")
         .await?
         .unwrap_or_default();
-    snapshot
-        .sources
-        .retain(|it| name.as_deref().is_none_or(|name| name == meta::name(it)));
+    snapshot.sources.retain(|it| {
+        name.as_deref()
+            .is_none_or(|name| name == meta::name(it) || is_source && Source::view(it).root() == Some(name))
+    });
+    if is_source {
+        snapshot.subscriptions = reader
+            .list(&SUBSCRIPTIONS, namespace.as_deref(), "")
+            .await?
+            .unwrap_or_default();
+        let names = BTreeSet::from_iter(snapshot.sources.iter().map(|it| meta::name(it)));
+        snapshot.subscriptions.retain(|it| names.contains(meta::name(it)));
+    }
     snapshot.rollouts = reader
         .list(&ROLLOUTS, namespace.as_deref(), "")
         .await?

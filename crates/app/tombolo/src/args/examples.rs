@@ -99,7 +99,8 @@ tombolo explain web"),
     ("sync", "tombolo sync web"),
     ("source", "tombolo source add web --url https://git.example.com/shop/deploy.git --path prod --to env=prod
 tombolo source set web --remote https://git.example.com/platform
-tombolo source sync web"),
+tombolo source sync web
+tombolo source add fleet --url URL --from flux --path 'clusters/{{.cluster.name}}' --to-all"),
     ("render", "tombolo render web --cluster edge-7"),
     ("plan", "# Preview `tombolo apply` with the same arguments
 tombolo plan -f app.yaml --subscription web --to env=prod

@@ -1,10 +1,12 @@
 //! The flags of `source`, and of the controller of Sources.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use application::subscription::ClusterSelector;
 use clap::{Args, Subcommand};
+use fleet_api::sources::FluxFlags;
 use fleet_client::SubscriptionName;
 use serde_json::{Value, json};
 
@@ -14,7 +16,7 @@ use super::fleet::{HubArgs, NamespaceArgs, NamespacesArgs, OutputArgs};
 pub(crate) enum SourceCommand {
     /// Create a Source, which delivers each new revision of a directory.
     Add(Box<AddArgs>),
-    /// Let a Source fetch more remotes, or change how it is built.
+    /// Let a Source fetch more remotes, or change how it is built or a root's waves.
     #[command(mut_group("BuildArgs", |it| it.required(true)))]
     Set {
         #[command(flatten)]
@@ -43,6 +45,66 @@ pub(crate) enum SourceCommand {
     Suspend(TargetArgs),
     /// Deliver new revisions again.
     Resume(TargetArgs),
+    /// Copy a Secret or ConfigMap that a root's definitions name from the clusters to the hub.
+    Copy(CopyArgs),
+    /// Return a root's objects and releases to Flux, and delete the root.
+    HandBack {
+        /// The root.
+        #[arg(value_name = "[NAMESPACE/]NAME")]
+        name: SubscriptionName,
+        /// How long to wait until the clusters have released the objects.
+        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = super::write::timeout)]
+        timeout: Duration,
+        /// A Docker credential helper on this machine, in place of the controllers'. May be repeated.
+        #[arg(long, value_name = "HOST=HELPER")]
+        credential_helper: Vec<helm::CredentialHelper>,
+        #[command(flatten)]
+        namespace: NamespaceArgs,
+        #[command(flatten)]
+        hub: HubArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CopyArgs {
+    /// The root. It need not exist yet.
+    #[arg(value_name = "[NAMESPACE/]ROOT")]
+    pub(crate) name: SubscriptionName,
+    /// The object in the clusters. KIND is secret or configmap.
+    #[arg(value_name = "KIND/NAMESPACE/NAME")]
+    object: String,
+    /// The path of a root that does not exist yet, so that each directory can have its own copy.
+    #[arg(long, value_name = "DIR")]
+    path: Option<String>,
+    /// Read only these clusters, and copy for their directories.
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
+    selector: Option<String>,
+    /// Store an empty copy where the clusters have none.
+    #[arg(long)]
+    optional: bool,
+    /// Read this file, or - for standard input, instead of the clusters.
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["path", "selector", "optional"])]
+    filename: Option<String>,
+    /// The only directory of the root that the file is for.
+    #[arg(long, value_name = "DIR", requires = "filename")]
+    directory: Option<String>,
+    #[command(flatten)]
+    pub(crate) namespace: NamespaceArgs,
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+}
+
+impl CopyArgs {
+    pub(crate) fn options(&self) -> cli::roots::CopyOptions {
+        cli::roots::CopyOptions {
+            object: self.object.clone(),
+            file: self.filename.as_deref().map(Into::into),
+            directory: self.directory.clone(),
+            path: self.path.clone(),
+            selector: self.selector.clone(),
+            is_optional: self.optional,
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -74,6 +136,9 @@ pub(crate) struct AddArgs {
     /// `overlays/{{ .cluster.labels.env }}` [default: the root].
     #[arg(long, value_name = "DIR")]
     path: Option<String>,
+    /// Make it a root, which reads this tool's definitions and has an application for each.
+    #[arg(long, value_name = "TOOL", value_parser = ["flux"], conflicts_with_all = ["to_hub", "default_namespace", "chart_mode"])]
+    from: Option<String>,
     /// The clusters to deliver to, as a label selector.
     #[arg(long, value_name = "SELECTOR", required_unless_present_any = ["to_all", "to_hub"], value_parser = cli::parse_selector)]
     pub(crate) to: Option<ClusterSelector>,
@@ -123,16 +188,16 @@ pub(crate) struct AddArgs {
 }
 
 impl AddArgs {
-    pub(crate) fn spec(&self) -> Value {
+    pub(crate) fn spec(&self) -> Result<Value, cli::Error> {
         let [secret, webhook] =
             [&self.secret, &self.webhook_secret].map(|it| it.as_ref().map(|name| json!({"name": name})));
         let mut spec = json!({
             "url": self.url, "ref": self.reference, "path": self.path, "defaultNamespace": self.default_namespace,
             "interval": self.interval, "secretRef": secret, "webhookSecretRef": webhook, "dependsOn": self.depends_on,
-            "insecure": self.insecure.then_some(true), "allowForcePush": self.allow_force_push.then_some(true),
+            "format": self.from, "insecure": self.insecure.then_some(true), "allowForcePush": self.allow_force_push.then_some(true),
         });
-        machinery::patch::merge_patch(&mut spec, &self.build.spec());
-        spec
+        machinery::patch::merge_patch(&mut spec, &self.build.spec()?);
+        Ok(spec)
     }
 }
 
@@ -150,13 +215,34 @@ pub(crate) struct BuildArgs {
     /// Install charts as Helm releases, or deliver the objects that `helm template` renders [default: release].
     #[arg(long, value_name = "MODE", value_parser = ["release", "objects"])]
     chart_mode: Option<String>,
+    /// For a root: a file with the spec of a Rollout, which each application gets.
+    #[arg(long, value_name = "FILE")]
+    rollout: Option<PathBuf>,
+    /// For a root, as Flux's flag: the ServiceAccount of a definition that names none.
+    #[arg(long, value_name = "NAME")]
+    default_service_account: Option<String>,
+    /// For a root, as Flux's flag: a definition may use only the repositories in its namespace.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    no_cross_namespace_refs: Option<bool>,
+    /// For a root, as Flux's flag: refuse the remote bases of kustomizations.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    no_remote_bases: Option<bool>,
 }
 
 impl BuildArgs {
-    pub(crate) fn spec(&self) -> Value {
+    pub(crate) fn spec(&self) -> Result<Value, cli::Error> {
         let [decryption, verify] = [&self.decryption_secret, &self.verify_secret]
             .map(|it| it.as_ref().map(|name| json!({"secretRef": {"name": name}})));
-        json!({"remotes": self.remote, "decryption": decryption, "verify": verify, "chartMode": self.chart_mode})
+        let flux = FluxFlags {
+            default_service_account: self.default_service_account.clone(),
+            no_cross_namespace_refs: self.no_cross_namespace_refs,
+            no_remote_bases: self.no_remote_bases,
+        };
+        Ok(json!({
+            "remotes": self.remote, "decryption": decryption, "verify": verify, "chartMode": self.chart_mode,
+            "flux": (flux != FluxFlags::default()).then_some(flux),
+            "rollout": self.rollout.as_deref().map(cli::roots::read_rollout).transpose()?,
+        }))
     }
 }
 

@@ -6,6 +6,7 @@ pub mod fields;
 mod installation;
 mod inventory;
 mod kustomization;
+pub mod live;
 mod manifests;
 mod order;
 mod permissions;

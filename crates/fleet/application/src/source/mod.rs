@@ -6,6 +6,7 @@ mod directory;
 mod feeds;
 mod locks;
 mod operation;
+pub mod roots;
 
 use std::collections::BTreeSet;
 

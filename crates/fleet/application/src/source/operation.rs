@@ -13,6 +13,7 @@ use machinery::meta;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
 
+use super::roots;
 use crate::subscription::ClusterSelector;
 use crate::write::{WriteResult, send_patch, send_post};
 use crate::{DryRunMode, Error};
@@ -25,7 +26,7 @@ pub enum Operation {
         /// `None` for a Source with `target: hub`.
         to: Option<ClusterSelector>,
     },
-    /// Sets these fields of the `spec`, except the nulls. Its `remotes` are added to the Source's.
+    /// Sets these fields of the `spec`, except the nulls. Its `remotes` are added to the Source's, and its `rollout` replaces that.
     Set(Value),
     Sync {
         force: bool,
@@ -80,7 +81,7 @@ pub async fn of_same_team(hub: &Hub, source: &Value) -> Result<Vec<Arc<Value>>, 
 
 /// The fields that [`Operation::Add`] changes in an existing Source, so that a refused command can be repeated with the flag
 /// that it lacked.
-const BUILD_FIELDS: [&str; 4] = ["remotes", "decryption", "verify", "chartMode"];
+const BUILD_FIELDS: [&str; 6] = ["remotes", "decryption", "verify", "chartMode", "flux", "rollout"];
 
 /// Creates or changes a Source.
 ///
@@ -103,6 +104,13 @@ pub async fn change(
     let title = format!("Source {}/{}", namespace.unwrap_or_default(), name.name);
     let live = async || hub.client.get(&SOURCES, namespace, &name.name).await;
     let invalid = |problem| fleet_client::Error::Usage(format!("{title}: {problem}"));
+    let mut rollout = Value::Null;
+    if let Operation::Add { spec, .. } | Operation::Set(spec) = &operation {
+        rollout = Source::view(&json!({"spec": spec})).spec().rollout().clone();
+    }
+    if rollout.is_object() {
+        roots::check_rollout(hub, namespace, &rollout).await?;
+    }
     let (body, action) = match operation {
         Operation::Add { mut spec, to } => {
             match to {
@@ -124,6 +132,9 @@ pub async fn change(
         }
         Operation::Set(spec) => {
             let mut source = live().await.map_err(Error::hub(format!("cannot get {title}")))?;
+            if let Some(root) = Source::view(&source).root() {
+                return Err(invalid(format!("it has the settings of its root; set them on {root}")).into());
+            }
             let patch = set_patch(&source, &spec);
             merge_patch(&mut source, &patch);
             hub::validate(&Value::Null, &source).map_err(invalid)?;
@@ -142,7 +153,10 @@ pub async fn change(
             )
         }
         Operation::Suspend => (json!({"spec": {"suspend": true}}), "suspended"),
-        Operation::Resume => (json!({"spec": {"suspend": null}}), "resumed"),
+        Operation::Resume => (
+            json!({"metadata": {"annotations": {roots::HANDING_BACK: null}}, "spec": {"suspend": null}}),
+            "resumed",
+        ),
     };
     let client = hub.client.clone().with_field_validation(FieldValidation::Ignore);
     let send = async |dry_run| {
@@ -160,6 +174,9 @@ pub async fn change(
         return Err(Error::invalid(&Feed::from_object(&object), problem));
     }
     if dry_run == DryRunMode::No {
+        if rollout.is_object() {
+            roots::change_gates(hub, &object).await?;
+        }
         object = send(dry_run).await?;
     }
     Ok(WriteResult { object, action })
@@ -169,6 +186,10 @@ pub async fn change(
 fn set_patch(live: &Value, spec: &Value) -> Value {
     let mut patch = json!({});
     merge_patch(&mut patch, &json!({"spec": spec}));
+    let [old, new] = [live, &patch].map(|it| Source::view(it).spec().rollout());
+    if new.is_object() {
+        patch["spec"]["rollout"] = machinery::patch::merge_diff(old, new);
+    }
     let [old, new] = [live, &patch].map(|it| Vec::from_iter(Source::view(it).spec().remotes().iter()));
     if !new.is_empty() {
         let added = new.iter().filter(|it| !old.contains(it));

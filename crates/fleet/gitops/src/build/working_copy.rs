@@ -31,6 +31,33 @@ pub async fn render_checkout(
     directory: &Path,
     context: &Context,
 ) -> Result<Directory, String> {
+    let (repo, settings) = (files(source, directory, context).await?, Settings::of(source));
+    let built = with_downloads(context, || build_from(repo.clone(), &settings, context)).await;
+    Ok(built.map_err(|it| it.to_string())?.directory)
+}
+
+/// Like [`render_checkout`], for a root.
+///
+/// # Errors
+/// If its path names no directory, or the hub cannot be read.
+pub async fn expand_checkout(
+    hub: &Hub,
+    root: &Value,
+    directory: &Path,
+    context: &Context,
+) -> Result<crate::roots::Applications, String> {
+    let reference = Source::view(root).status().revision().resolved_ref();
+    crate::dry_run::expand(
+        hub,
+        root,
+        reference,
+        files(root, directory, context).await?,
+        context,
+    )
+    .await
+}
+
+async fn files(source: &Value, directory: &Path, context: &Context) -> Result<Files, String> {
     let root = &checkout_root(source, directory)?;
     let mut ignored = String::new();
     if root.join(".git").exists() {
@@ -49,10 +76,9 @@ pub async fn render_checkout(
         ignored = tool::run(&tool::workspace()?, "git", &arguments, TIMEOUT).await?;
     }
     let ignored = ignored.split_terminator('\0').map(|it| root.join(it)).collect();
-    let (mut repo, settings) = (Files::on_disk(root, ignored), Settings::of(source));
+    let mut repo = Files::on_disk(root, ignored);
     repo.remotes = context.remotes.clone();
-    let built = with_downloads(context, || build_from(repo.clone(), &settings, context)).await;
-    Ok(built.map_err(|it| it.to_string())?.directory)
+    Ok(repo)
 }
 
 /// Returns what the build of a Source's working copy may use. Its Secrets are read as the user.
@@ -171,7 +197,8 @@ pub async fn sibling_feeds(
     );
     for other in all {
         if is_sibling(&other)
-            && !Source::view(&other).targets_hub()
+            && !Source::view(&other).is_parent()
+            && Source::view(&other).root().is_none()
             && team(&other) == team(source)
             && let Ok(read) = render(&other, selected_clusters(&other, &owner, clusters.clone())).await
             && let Ok(feeds) = Application::new(hub, &other).feeds(&read).await

@@ -25,7 +25,7 @@ impl Target {
     }
 
     /// Returns a short form, such as `main@1a2b3c4d`.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         let id: String = self.id.trim_start_matches("sha256:").chars().take(8).collect();
         match self.reference.trim_start_matches(HEADS).trim_start_matches(TAGS) {
             "" => id,

@@ -1,0 +1,190 @@
+//! A root's clusters, as a command reaches them through their tunnels.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use adoption::flux::{HELM_RELEASE, KUSTOMIZATION};
+use adoption::{Id, Tree};
+use distribution::cluster_path::ClusterPath;
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::kubernetes::{DEPLOYMENTS, SELF_SUBJECT_ACCESS_REVIEWS};
+use fleet_api::sources::Source;
+use fleet_client::Hub;
+use futures::StreamExt as _;
+use gitops::roots::Applications;
+use k8s_client::{Client, ListOptions, Patch};
+use machinery::{ApiResource, meta};
+use runtime::Chain;
+use serde_json::{Value, json};
+
+const CONCURRENT_CLUSTERS: usize = 16;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) struct Member {
+    pub(super) cluster: Arc<Value>,
+    pub(super) client: Client,
+    /// Preferred versions first.
+    pub(super) resources: Vec<ApiResource>,
+}
+
+pub(super) fn describe(error: impl std::error::Error + 'static) -> String {
+    Chain(&error).to_string()
+}
+
+/// Connects to each cluster and runs a task there. The results are in the clusters' order.
+pub(super) async fn each<T>(
+    hub: &Hub,
+    clusters: &[Arc<Value>],
+    task: impl AsyncFn(Member) -> Result<T, String>,
+) -> Vec<Result<T, String>> {
+    let tasks = clusters.iter().map(async |cluster| {
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, Member::connect(hub, cluster)).await;
+        task(
+            connected
+                .map_err(describe)
+                .flatten()
+                .map_err(|it| format!("no access through its tunnel: {it}"))?,
+        )
+        .await
+    });
+    futures::stream::iter(tasks)
+        .buffered(CONCURRENT_CLUSTERS)
+        .collect()
+        .await
+}
+
+/// Like [`each`], and fails with all clusters that fail.
+pub(super) async fn all<T>(
+    hub: &Hub,
+    clusters: &[Arc<Value>],
+    task: impl AsyncFn(Member) -> Result<T, String>,
+) -> Result<Vec<T>, crate::Error> {
+    let results = each(hub, clusters, task).await;
+    let problems = results
+        .iter()
+        .zip(clusters)
+        .filter_map(|(it, cluster)| Some(format!("cluster {}: {}", meta::name(cluster), it.as_ref().err()?)));
+    super::failure(problems.collect())?;
+    Ok(results.into_iter().flatten().collect())
+}
+
+impl Member {
+    async fn connect(hub: &Hub, cluster: &Arc<Value>) -> Result<Self, String> {
+        let id = ManagedCluster::view(cluster).spec().cluster_id();
+        let client = fleet_status::member_client(hub, meta::namespace(cluster), id)
+            .await
+            .map_err(describe)?;
+        let resources = client
+            .discover()
+            .await
+            .map_err(describe)?
+            .resources
+            .into_iter()
+            .map(|it| it.resource)
+            .collect();
+        Ok(Self {
+            cluster: Arc::clone(cluster),
+            client,
+            resources,
+        })
+    }
+
+    pub(super) fn directory(&self, root: &Value) -> Result<String, String> {
+        ClusterPath::parse(
+            Source::view(root)
+                .spec()
+                .path()
+                .unwrap_or_default()
+                .trim_matches('/'),
+        )?
+        .expand(&self.cluster)
+    }
+
+    pub(super) fn tree<'a>(&self, root: &Value, all: &'a Applications) -> Result<&'a Tree, String> {
+        let directory = self.directory(root)?;
+        let tree = all
+            .expansion
+            .directories
+            .get(&directory)
+            .and_then(|it| it.as_ref().ok());
+        tree.ok_or_else(|| format!("its directory {directory} cannot be read"))
+    }
+
+    /// Returns the resource of one of Flux's kinds.
+    pub(super) fn resource(&self, kind: &str) -> Result<&ApiResource, String> {
+        let found = self
+            .resources
+            .iter()
+            .find(|it| it.kind == kind && it.group.ends_with(".toolkit.fluxcd.io"));
+        found.ok_or_else(|| format!("it lacks Flux's CRD for {kind}; install Flux there, and stop its kustomize and Helm controllers"))
+    }
+
+    async fn list(&self, resource: &ApiResource) -> Result<Vec<Value>, String> {
+        Ok(self
+            .client
+            .list_all(resource, None, &ListOptions::default())
+            .await
+            .map_err(describe)?
+            .items)
+    }
+
+    pub(super) async fn definitions(&self) -> Result<Vec<Value>, String> {
+        let mut all = Vec::new();
+        for resource in [KUSTOMIZATION, HELM_RELEASE]
+            .into_iter()
+            .flat_map(|it| self.resource(it))
+        {
+            all.extend(self.list(resource).await?);
+        }
+        Ok(all)
+    }
+
+    /// Returns the Deployments of Flux that apply objects.
+    pub(super) async fn controllers(&self) -> Result<Vec<Value>, String> {
+        Ok(self
+            .list(&DEPLOYMENTS)
+            .await?
+            .into_iter()
+            .filter(fleet_api::flux::is_controller)
+            .collect())
+    }
+
+    /// Merges into one of Flux's objects, if it exists.
+    pub(super) async fn patch(
+        &self,
+        kind: &str,
+        id: &Id,
+        subresource: Option<&str>,
+        patch: Value,
+    ) -> Result<(), String> {
+        match self
+            .client
+            .patch(
+                self.resource(kind)?,
+                Some(&id.namespace),
+                &id.name,
+                subresource,
+                Patch::Merge,
+                &patch,
+            )
+            .await
+        {
+            Err(error) if !error.is_not_found() => {
+                Err(format!("cannot patch {kind} {id}: {}", describe(error)))
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns whether the agent's deployer has a permission.
+    pub(super) async fn may(&self, attributes: Value) -> Result<bool, String> {
+        let reviews = SELF_SUBJECT_ACCESS_REVIEWS;
+        let review = json!({"apiVersion": reviews.api_version(), "kind": reviews.kind, "spec": {"resourceAttributes": attributes}});
+        Ok(self
+            .client
+            .create(&reviews, None, &review)
+            .await
+            .map_err(describe)?["status"]["allowed"]
+            == true)
+    }
+}
