@@ -45,7 +45,7 @@ impl ObjectId {
     /// Returns whether it is a feed's object, or the release of a chart in any namespace.
     pub(crate) fn is_from_feed(&self, feed: &Feed) -> bool {
         if feed.is_chart() {
-            crate::release::is_release(self) && self.key.name == feed.name
+            crate::release::is_release(self) && crate::release::target(self).may_be_of(&feed.name)
         } else {
             self.is_same_object(&Self::from_feed(feed))
         }

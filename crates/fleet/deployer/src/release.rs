@@ -40,7 +40,10 @@ pub fn target(id: &ObjectId) -> Target {
 
 /// Returns the release of the HelmChart `name`.
 pub(crate) fn for_chart(name: &str, chart: &Value) -> ObjectId {
-    named(HelmChart::view(chart).spec().target_namespace(), name)
+    named(
+        HelmChart::view(chart).spec().target_namespace(),
+        &fleet_api::releases::name_of(chart, name),
+    )
 }
 
 /// Returns the releases that a Helm Description specifies.

@@ -155,6 +155,13 @@ fn has_other_owner(desired: &Desired, live: &Value) -> bool {
         || meta::annotation(live, RELEASE_NAME).is_some_and(|it| !desired.has_annotation(RELEASE_NAME, it))
 }
 
+/// Returns whether an object of one of Flux's releases opts out of its drift detection.
+fn is_exempt(release: &Value, object: &Value) -> bool {
+    const KEY: &str = "helm.toolkit.fluxcd.io/driftDetection";
+    meta::annotation(release, fleet_api::releases::ANNOTATION).is_some()
+        && [meta::annotation(object, KEY), meta::label(object, KEY)].contains(&Some("disabled"))
+}
+
 /// One object of a release.
 struct Check<'a> {
     member: &'a Client,
@@ -279,7 +286,7 @@ impl Deployer {
             state.warnings.clone_from(&state.hooks.warnings);
             for object in stored.objects() {
                 let id = ObjectId::from_object(&object);
-                if finished::runs_once(&id) {
+                if finished::runs_once(&id) || is_exempt(release, &object) {
                     continue;
                 }
                 let Ok(Some(resource)) = self.applier.mapper.resource(&id.kind).await else {

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 
 use codec::yaml::{self, Duplicates};
 use flate2::read::GzDecoder;
+use machinery::json::{items, strings, text};
 use machinery::meta;
 use serde_json::Value;
 
@@ -58,12 +59,55 @@ pub fn version(archive: &[u8]) -> Result<String, ArchiveError> {
     }
 }
 
-/// Returns the CRDs in `crds/` of the chart and of its subcharts, which `helm package` stores as directories.
+/// Returns the archive with another version in `Chart.yaml`, unless it is invalid.
+pub fn with_version(archive: &[u8], version: &str) -> Option<Vec<u8>> {
+    let mut files = unpack(archive).ok()?;
+    let file = files.get_mut("Chart.yaml")?;
+    let mut chart = yaml::parse_one(&String::from_utf8_lossy(file)).ok()?;
+    chart
+        .as_object_mut()?
+        .insert("version".to_owned(), version.into());
+    *file = chart.to_string().into();
+    pack(&files).ok()
+}
+
+/// Returns the direct subcharts that a `condition` or `tags` switch off.
+fn disabled_subcharts(archive: &[u8], values: &Value) -> Vec<String> {
+    let [chart, defaults] = ["Chart.yaml", "values.yaml"].map(|name| {
+        documents(archive, |path| path == [name])
+            .unwrap_or_default()
+            .pop()
+            .unwrap_or_default()
+    });
+    let flag = |path: &str| {
+        [values, &defaults]
+            .into_iter()
+            .find_map(|all| path.trim().split('.').fold(all, |it, key| &it[key]).as_bool())
+    };
+    let is_enabled = |it: &Value| {
+        let tags = strings(&it["tags"]).filter_map(|tag| flag(&format!("tags.{tag}")));
+        text(&it["condition"]).split(',').find_map(flag).or(tags.max()) != Some(false)
+    };
+    // A subchart may be listed again under an alias.
+    let all = || items(&chart["dependencies"]);
+    all()
+        .filter(|own| !all().any(|it| it["name"] == own["name"] && is_enabled(it)))
+        .map(|it| text(&it["name"]).to_owned())
+        .collect()
+}
+
+/// Returns the CRDs in `crds/` of the chart and of its subcharts, which `helm package` stores as directories. With `values`,
+/// those of disabled subcharts are left out.
 ///
 /// # Errors
 /// If the archive is invalid or such a file is not YAML.
-pub fn crds(archive: &[u8]) -> Result<Vec<Value>, ArchiveError> {
-    let mut found = documents(archive, is_crd_file)?;
+pub fn crds(archive: &[u8], values: Option<&Value>) -> Result<Vec<Value>, ArchiveError> {
+    let disabled = values
+        .map(|it| disabled_subcharts(archive, it))
+        .unwrap_or_default();
+    let mut found = documents(archive, |path| {
+        is_crd_file(path) && !disabled.iter().any(|it| path.starts_with(&["charts", it]))
+    })?;
     found.retain(|object| meta::kind(object) == "CustomResourceDefinition");
     Ok(found)
 }
@@ -124,6 +168,32 @@ mod tests {
     }
 
     #[test]
+    fn a_disabled_subchart_has_no_crds() {
+        let archive = pack(&[
+            (
+                "web/Chart.yaml",
+                "dependencies: [{name: db, condition: 'db.enabled, all', tags: [data]}]",
+            ),
+            ("web/values.yaml", "tags: {data: false}"),
+            ("web/charts/db/crds/a.yaml", "kind: CustomResourceDefinition"),
+        ]);
+        for (values, count) in [
+            ("{}", 0),
+            ("tags: {data: true}", 1),
+            ("all: true", 1),
+            ("{all: true, db: {enabled: false}}", 0),
+        ] {
+            assert_eq!(
+                crds(&archive, Some(&yaml::parse_one(values).unwrap()))
+                    .unwrap()
+                    .len(),
+                count,
+                "{values}"
+            );
+        }
+    }
+
+    #[test]
     fn reads_the_version_and_the_crds_of_chart_and_subcharts() {
         let crd = |name: &str| format!("kind: CustomResourceDefinition\nmetadata: {{name: {name}}}\n");
         let archive = pack(&[
@@ -135,7 +205,7 @@ mod tests {
             ("web/templates/crds/d.yaml", "{{ .Values }}: ["),
         ]);
         assert_eq!(version(&archive).unwrap(), "1.2.3+4");
-        let found = crds(&archive).unwrap();
+        let found = crds(&archive, None).unwrap();
         assert_eq!(found.iter().map(meta::name).collect::<Vec<_>>(), ["c", "a", "b"]);
         let files = unpack(&archive).unwrap();
         assert_eq!(unpack(&super::pack(&files).unwrap()).unwrap(), files);

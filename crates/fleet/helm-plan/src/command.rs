@@ -114,6 +114,18 @@ pub enum Operation {
     Uninstall,
 }
 
+impl Operation {
+    /// Returns the spec of a HelmRelease with the options for this operation.
+    pub fn spec(self, release: &Value) -> Value {
+        let name = match self {
+            Self::Install => "install",
+            Self::Upgrade | Self::Rollback(_) => "upgrade",
+            Self::Uninstall => "uninstall",
+        };
+        fleet_api::releases::spec_for(release, name)
+    }
+}
+
 /// Whether values are checked against the chart's `values.schema.json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Schema {
@@ -184,7 +196,15 @@ pub fn operation(
             (is_set(options.wait_for_job()), "--wait-for-jobs"),
             (is_set(options.skip_crds()), "--skip-crds"),
             (is_set(options.disable_hooks()), "--no-hooks"),
-            (schema == Schema::Skip, "--skip-schema-validation"),
+            // Only a root's release has these two options.
+            (
+                schema == Schema::Skip || spec["disableSchemaValidation"] == true,
+                "--skip-schema-validation",
+            ),
+            (
+                spec["disableOpenAPIValidation"] == true,
+                "--disable-openapi-validation",
+            ),
         ]);
     }
     let mut arguments = vec![

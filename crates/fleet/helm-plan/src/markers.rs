@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fleet_api::annotations::{KEEP, ORIGIN, OWNED_BY_DESCRIPTION, RELEASE_INPUTS};
+use fleet_api::releases::{self, FLUX_LABELS, Release};
 use jiff::Timestamp;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -18,14 +19,45 @@ pub const ADOPTED: &str = "adopted";
 /// The label that records `disableHooks` for an uninstall that outlives the HelmRelease.
 pub const NO_HOOKS: &str = "apps.tombolo.io/disable-hooks";
 
+/// The label that records the ServiceAccount of a root's release, for the same purpose.
+const ACCOUNT: &str = "apps.tombolo.io/service-account";
+
+/// Returns the namespace and name of the ServiceAccount that a revision's Secret records.
+pub fn account(secret: &Value) -> Option<(&str, &str)> {
+    meta::label(secret, FLUX_LABELS[0]).zip(meta::label(secret, ACCOUNT))
+}
+
+fn has_flux_labels(release: &Release, object: &Value) -> bool {
+    release
+        .labels()
+        .iter()
+        .all(|(key, value)| meta::label(object, key) == Some(value))
+}
+
+/// Returns whether Flux has made a revision for the definition that a HelmRelease comes from.
+pub fn is_rendered_by_flux(release: &Value, stored: &StoredRevision) -> bool {
+    Release::of(release)
+        .is_some_and(|release| stored.objects().iter().any(|it| has_flux_labels(&release, it)))
+}
+
 /// Returns the label selector for the Secrets that may have markers.
 pub fn selector() -> String {
     format!("owner=helm,{ORIGIN},status!=superseded")
 }
 
 /// Returns a release's origin. Without a label, as after Clusternet's agent, it counts as
-/// created if the HelmRelease has claimed it and is older than its first revision.
+/// created if the HelmRelease has claimed it and is older than its first revision. So does one that Flux has installed for its
+/// definition, or that was handed back to Flux.
 pub fn origin<'a>(release: &Value, stored: &'a StoredRevision) -> &'a str {
+    let was_created = || {
+        Release::of(release).is_some_and(|it| has_flux_labels(&it, &stored.secret))
+            && meta::label(&stored.secret, ORIGIN).is_none()
+    };
+    if meta::label(&stored.secret, ORIGIN) == Some(CREATED)
+        || !meta::is_deleting(release) && (was_created() || is_rendered_by_flux(release, stored))
+    {
+        return CREATED;
+    }
     let time = |text: &str| text.parse::<Timestamp>().ok();
     let created = |object: &Value| time(object["metadata"]["creationTimestamp"].as_str()?);
     let is_claimed =
@@ -58,15 +90,21 @@ pub fn marked(stored: &StoredRevision, origin: &str, release: &Value, all: &[Arc
         meta::ensure_annotations(&mut secret).remove(KEEP);
     }
     if users().any(|it| {
-        fleet_api::apps::HelmRelease::view(it)
-            .spec()
-            .options()
-            .disable_hooks()
-            == Some(true)
+        fleet_api::apps::HelmOptions::view(&releases::spec_for(it, "uninstall")).disable_hooks() == Some(true)
     }) {
         meta::set_label(&mut secret, NO_HOOKS, "true");
     } else {
         meta::ensure_labels(&mut secret).remove(NO_HOOKS);
+    }
+    let labels = meta::ensure_labels(&mut secret);
+    labels.remove(ACCOUNT);
+    if let Some(release) = Release::of(release).filter(|_| origin == CREATED) {
+        labels.extend(
+            release
+                .labels()
+                .map(|(key, value)| (key.to_owned(), json!(value))),
+        );
+        labels.extend(release.service_account.map(|it| (ACCOUNT.to_owned(), json!(it))));
     }
     meta::set_label(&mut secret, ORIGIN, origin);
     secret

@@ -77,6 +77,7 @@ pub fn step(view: &View<'_>) -> Step {
     let inputs = desired.inputs();
     match stored.inputs() {
         Some(current) if current == inputs => Step::UpToDate,
+        None if is_deployed_by_flux(view, stored) => Step::Adopt,
         // Changing only the values keeps the version that the range resolved to.
         Some(current)
             if current.split('.').next() == inputs.split('.').next() && !chart_version::is_exact(version) =>
@@ -97,6 +98,27 @@ pub fn step(view: &View<'_>) -> Step {
         }
         Some(_) | None => pull_or(version, Step::Upgrade),
     }
+}
+
+/// Returns whether Flux would find a revision up to date. It puts the start of an OCI chart's digest in place of the version's
+/// build metadata, and tells charts from Git apart only by their versions.
+fn is_deployed_by_flux(view: &View<'_>, stored: &StoredRevision) -> bool {
+    let source = &view.desired.source;
+    let [wanted, actual] =
+        [view.pulled.unwrap_or(&source.version), &stored.chart.version].map(|it| it.trim_start_matches('v'));
+    let is_same_chart = match actual
+        .split_once('+')
+        .filter(|it| source.registry().is_some() && it.1.len() == 12)
+    {
+        Some((version, digest)) => match source.chart.split_once(crate::spec::DIGEST) {
+            Some((_, pinned)) => pinned.starts_with(digest),
+            None => wanted.split('+').next() == Some(version),
+        },
+        None => wanted == actual && stored.chart.name == source.chart_name(),
+    };
+    is_same_chart
+        && equal(&stored.values, &view.desired.values)
+        && markers::is_rendered_by_flux(view.release, stored)
 }
 
 /// Returns the newest revision that ran with the desired chart version and values. Rolling back to it needs no
@@ -195,6 +217,44 @@ mod tests {
 
     fn pull(version: &str) -> Step {
         Step::Pull(version.to_owned())
+    }
+
+    #[test]
+    fn a_release_of_flux_is_adopted_despite_its_digest() {
+        use fleet_api::releases::{ANNOTATION, FLUX_LABELS};
+        let mut secret = crate::fixtures::revision(1, "deployed");
+        let object =
+            json!({"metadata": {"name": "a", "labels": {FLUX_LABELS[0]: "apps", FLUX_LABELS[1]: "web"}}});
+        secret["data"]["release"] = crate::stored::pack(&json!({
+        "version": 1, "config": {"a": 1}, "info": {"status": "deployed"}, "manifest": object.to_string(),
+        "chart": {"metadata": {"name": "nginx", "version": "1.0.0+0123456789ab"}},
+        }));
+        let stored = StoredRevision::from_secret(secret).unwrap();
+        for (definition, mut spec, is_adopted) in [
+            ("web", json!({"version": "v1.0.0"}), true),
+            ("web", json!({"chart": "nginx@sha256:0123456789abcdef"}), true),
+            ("web", json!({"chart": "nginx@sha256:ffff456789abcdef"}), false),
+            ("web", json!({"version": "1.0.1"}), false),
+            ("web", json!({"overrides": null}), false),
+            ("other", json!({}), false),
+        ] {
+            spec["repo"] = json!("oci://example.com");
+            let mut release = release(&spec);
+            meta::set_annotation(
+                &mut release,
+                ANNOTATION,
+                &json!({"definition": ["apps", definition]}).to_string(),
+            );
+            assert_eq!(
+                plan(&release, Some(&stored), None, 0) == Step::Adopt,
+                is_adopted,
+                "{spec}"
+            );
+            assert_eq!(
+                markers::origin(&release, &stored) == markers::CREATED,
+                definition == "web"
+            );
+        }
     }
 
     #[test]

@@ -13,6 +13,8 @@ use crate::stored::StoredRevision;
 const SKIPPED: &str = "apps.tombolo.io/skipped";
 /// Keeps that list far below the size limit of annotations.
 const LIMIT: usize = 100;
+/// The end of the warning about an outdated CRD.
+pub const CRD_REMEDY: &str = "set the HelmChart's replaceCRDs to true";
 
 /// Returns the entry for data that was left behind.
 pub fn left_behind(live: &Value) -> Value {
@@ -67,9 +69,7 @@ pub fn warning(entry: &Value, replaces_crds: bool) -> String {
     } else if replaces_crds {
         format!("{object} differs from the chart's crds/; run `tombolo sync` to replace it")
     } else {
-        format!(
-            "{object} differs from the chart's crds/, which Helm does not update; set the HelmChart's replaceCRDs to true"
-        )
+        format!("{object} differs from the chart's crds/, which Helm does not update; {CRD_REMEDY}")
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use fleet_api::apps::{HelmOptions, HelmRelease};
 use fleet_api::chart_archive;
 use fleet_api::entry::Digest;
-use fleet_api::{chart_version, secret};
+use fleet_api::{chart_version, releases, secret};
 use machinery::{meta, names};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -18,6 +18,9 @@ use crate::docker;
 const NAME_LIMIT: usize = 53;
 /// `timeoutSeconds` if it is missing or zero. With zero Helm would wait forever.
 const DEFAULT_TIMEOUT: u64 = 300;
+
+/// Separates the name of an OCI chart from the digest that pins it.
+pub(crate) const DIGEST: &str = "@sha256:";
 
 /// An invalid field of a spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -128,7 +131,11 @@ impl Source {
                     .chars()
                     .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
         };
-        if !chart.split('/').all(is_segment) {
+        if !chart
+            .replacen(DIGEST, "/", repo.starts_with("oci://").into())
+            .split('/')
+            .all(is_segment)
+        {
             let rule = "must begin with a letter or digit and consist of letters, digits, '.', '_' and '-'";
             return Err(invalid("spec.chart", chart, rule));
         }
@@ -184,7 +191,8 @@ impl Source {
 
     /// The name that the chart has in its `Chart.yaml`.
     pub fn chart_name(&self) -> &str {
-        self.chart.rsplit('/').next().unwrap_or_default()
+        let path = self.chart.split(DIGEST).next().unwrap_or_default();
+        path.rsplit('/').next().unwrap_or_default()
     }
 }
 
@@ -280,11 +288,16 @@ impl Target {
         }
     }
 
+    /// Returns whether it may be the release of a HelmChart of which only the name is known.
+    pub fn may_be_of(&self, chart: &str) -> bool {
+        self.name == chart || releases::chart_name(&self.namespace, &self.name) == chart
+    }
+
     fn in_namespace(release: &Value, namespace: &str) -> Result<Self, SpecError> {
-        let name = HelmRelease::view(release)
+        let name = &HelmRelease::view(release)
             .spec()
             .release_name()
-            .unwrap_or(meta::name(release));
+            .map_or_else(|| releases::name_of(release, meta::name(release)), str::to_owned);
         if name.len() > NAME_LIMIT || names::is_dns1123_subdomain(name).is_err() {
             let rule = format!("must be a DNS name of at most {NAME_LIMIT} characters; rename the HelmChart");
             return Err(invalid("spec.releaseName", name, &rule));

@@ -63,8 +63,9 @@ impl Gateway {
     }
 
     /// Never returns. Dropping the future closes every connection.
-    pub(crate) async fn serve(&self, cluster: &Client, admission: &Admission) {
+    pub(crate) async fn serve(&self, cluster: &Client, admission: &Admission, labels: &[Label]) {
         let upstream = Arc::new(Upstream {
+            labels: labels.to_vec(),
             cluster: cluster.clone(),
             admission: admission.clone(),
             spared: Mutex::default(),
@@ -90,7 +91,12 @@ impl Gateway {
     }
 }
 
+/// A key and its value.
+pub(crate) type Label = (&'static str, String);
+
 struct Upstream {
+    /// Added to the objects of the release.
+    labels: Vec<Label>,
     cluster: Client,
     admission: Admission,
     /// The paths whose deletion was skipped since the last revision. Helm may wait for them to be gone.
@@ -170,6 +176,19 @@ impl Upstream {
     }
 }
 
+/// Labels a write of an object of the release. A post-renderer would have to be a plugin in Helm 4.
+fn add_labels(request: &mut Request<Bytes>, labels: &[Label]) {
+    if !labels.is_empty()
+        && let Ok(mut body @ Value::Object(_)) = serde_json::from_slice(request.body())
+        && (request.method() == Method::PATCH || helm_plan::ownership::release_of(&body).is_some())
+    {
+        for (key, value) in labels {
+            meta::set_label(&mut body, key, value);
+        }
+        *request.body_mut() = body.to_string().into();
+    }
+}
+
 /// Helm sends its Secrets as protobuf.
 fn body_of(request: &Request<Bytes>) -> Result<Value, BoxError> {
     let content_type = request
@@ -204,6 +223,7 @@ async fn forward(
     {
         return Ok(response);
     }
+    add_labels(&mut request, &upstream.labels);
     let cluster = &upstream.cluster;
     let is_watch = parts
         .uri
@@ -283,7 +303,7 @@ mod tests {
         let admission = Admission::default();
         tokio::select! {
             () = requests => {}
-            () = gateway.serve(&cluster, &admission) => panic!("the gateway stopped"),
+            () = gateway.serve(&cluster, &admission, &[]) => panic!("the gateway stopped"),
         }
     }
 
@@ -295,6 +315,7 @@ mod tests {
         });
         let (admission, mut requests) = Admission::channel();
         let upstream = Upstream {
+            labels: Vec::new(),
             cluster: Client::from_service(live),
             admission,
             spared: Mutex::default(),

@@ -17,7 +17,7 @@ use tokio::sync::{OnceCell, Semaphore};
 
 use crate::admission::Admission;
 use crate::error::Error;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Label};
 use crate::pull::{Chart, PullCache};
 use crate::render::{MAX_OUTPUT_BYTES, Render, RenderCache};
 
@@ -308,7 +308,7 @@ impl Helm {
                 Err(Error::Failed(text)) => Err(Error::Failed(text.replace(&gateway.url, ""))),
                 other => other.map(drop),
             },
-            () = gateway.serve(cluster, &job.admission) => unreachable!("it serves until it is dropped"),
+            () = gateway.serve(cluster, &job.admission, &job.labels) => unreachable!("it serves until it is dropped"),
         }
     }
 }
@@ -362,6 +362,8 @@ pub(crate) struct Job<'a> {
     pub(crate) admission: Admission,
     /// Whether the admission checks who owns existing objects, in place of Helm.
     pub(crate) takes_ownership: bool,
+    /// Added to the objects of the release.
+    pub(crate) labels: Vec<Label>,
 }
 
 #[cfg(test)]

@@ -23,7 +23,6 @@ const CONCURRENT_CLUSTERS: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// It owns no field, so its dry run removes none, like the deployer's first apply.
 const FIELD_MANAGER: &str = "tombolo-dry-run";
-const HELM_RELEASE_NAME: &str = "meta.helm.sh/release-name";
 
 /// A way to read a member.
 #[derive(Debug)]
@@ -106,7 +105,7 @@ impl Access {
                         break;
                     }
                 };
-            let release = meta::annotation(&live, HELM_RELEASE_NAME);
+            let release = helm_plan::ownership::release_of(&live);
             for change in cluster
                 .objects
                 .iter_mut()
@@ -114,7 +113,11 @@ impl Access {
             {
                 if change.object == feed {
                     change.kind = ChangeKind::Changed(fields.clone());
-                } else if change.object.is_chart() && release == Some(&change.object.name) {
+                } else if change.object.is_chart()
+                    && release
+                        .as_ref()
+                        .is_some_and(|it| it.may_be_of(&change.object.name))
+                {
                     change.kind = ChangeKind::Changed(Vec::new());
                 }
             }

@@ -79,6 +79,12 @@ fn printable(content: &Content) -> Value {
 /// Returns an object as it is printed: without a Secret's values, and without the annotation that deployers drop.
 pub fn masked(mut object: Value) -> Value {
     let feed = Feed::from_object(&object);
+    if let Some(values) = object
+        .get_mut(fleet_api::releases::SEALED_VALUES)
+        .and_then(|it| it.get_mut("values"))
+    {
+        *values = json!("(masked)");
+    }
     let annotations = meta::ensure_annotations(&mut object);
     annotations.retain(|key, _| key != KUBECTL_LAST_APPLIED && key != LAST_APPLIED);
     if annotations.is_empty() {

@@ -12,6 +12,7 @@ use fleet_api::apps::HelmChart;
 use fleet_api::chart_archive::{self, Archives};
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
+use fleet_api::releases;
 use fleet_api::resolver;
 use fleet_api::sources::Source;
 use fleet_api::{chart_version, clusters, labels};
@@ -228,8 +229,28 @@ fn as_template(object: &Value) -> Value {
 fn has_range(object: &Value) -> bool {
     let version = HelmChart::view(object).spec().options().version();
     Feed::from_object(object).is_chart()
+        && !releases::is_translated(object)
         && chart_archive::archive_of(object).is_none()
         && !version.is_some_and(|it| chart_version::is_exact(it.trim()))
+}
+
+/// Returns what is stored for an object of `variants`. A root's HelmChart loses its values, and lists the ranges of all.
+fn stored(object: &Value, variants: &[Object]) -> Value {
+    let mut object = object.clone();
+    if releases::is_translated(&object) {
+        let feed = Feed::from_object(&object);
+        let own = variants
+            .iter()
+            .filter(|it| it.feed == feed)
+            .flat_map(|it| &it.content);
+        releases::set_ranges(
+            &mut object,
+            own.filter_map(|it| Some((releases::range_key(it)?, it["spec"].clone())))
+                .collect(),
+        );
+        releases::strip_values(&mut object);
+    }
+    object
 }
 
 /// Returns whether a later attempt may succeed.
@@ -240,9 +261,11 @@ pub fn is_transient(error: &Error) -> bool {
 }
 
 async fn dry_run(hub: &Hub, desired: &DesiredObject) -> Result<(), Error> {
+    let mut desired = desired.clone();
+    releases::strip_values(&mut desired.object);
     let result = async {
         let live = desired.live(hub).await?;
-        apply_client_side(hub, desired, live.as_ref(), DryRunMode::Server).await
+        apply_client_side(hub, &desired, live.as_ref(), DryRunMode::Server).await
     };
     // The hub can check a custom object, or whether the user may bind a role, only once the CRD or role is stored.
     let is_early = |it: &k8s_client::Error| {
@@ -411,7 +434,8 @@ impl Application<'_> {
                 listing.objects.push(*positions.entry(index).or_insert_with(|| {
                     let (feed, content) = (
                         Feed::from_object(template),
-                        (differs || !Feed::from_object(object).is_chart()).then(|| as_template(object)),
+                        (differs || releases::is_translated(object) || !Feed::from_object(object).is_chart())
+                            .then(|| as_template(object)),
                     );
                     directories.objects.push(Object { feed, content });
                     directories.objects.len() - 1
@@ -426,7 +450,10 @@ impl Application<'_> {
         let mut templates = Vec::from_iter(union.templates.into_values());
         templates.sort_by_key(|it| it.0);
         Ok((
-            templates.into_iter().map(|it| it.1.clone()).collect(),
+            templates
+                .into_iter()
+                .map(|it| stored(it.1, &directories.objects))
+                .collect(),
             directories,
         ))
     }

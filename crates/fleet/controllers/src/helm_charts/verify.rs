@@ -7,7 +7,7 @@ use std::time::Duration;
 use distribution::overrides::{scoped, values_from::Lookup};
 use distribution::{Feed, render::chart};
 use fleet_api::overrides::{OVERRIDES, Override};
-use fleet_api::{apps, reasons};
+use fleet_api::{apps, reasons, releases};
 use helm_plan::output;
 use k8s_client::controller::Controller;
 use k8s_client::{Change, ObjectKey, Outcome, Patch, QueueOptions};
@@ -18,6 +18,9 @@ use serde_json::{Value, json};
 use super::is_edit;
 use super::pull_secrets::{SecretWatches, uses_helper};
 use crate::shared::Shared;
+
+/// How often the ranges of a root's chart are resolved again, because Flux follows new versions.
+const FOLLOW_INTERVAL: Duration = Duration::from_mins(5);
 
 pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
     let options = QueueOptions {
@@ -57,7 +60,9 @@ pub(super) async fn run(shared: &Shared, stop: &CancellationToken) {
     };
     Controller::for_queue(&queue, shared.helm.options().concurrency * 2)
         .on_change(shared.cache(&apps::HELM_CHARTS), |change| {
-            if is_edit(change) {
+            let [before, after] =
+                [&change.old, &change.new].map(|it| meta::annotation(it.as_deref()?, releases::RANGES));
+            if is_edit(change) || before != after {
                 queue.forget(&change.key);
                 queue.add(change.key.clone());
             }
@@ -94,7 +99,8 @@ struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
-    /// A version resolved for the current spec is kept: a range is not resolved again, even after a restart.
+    /// A version resolved for the current spec is kept: a range is not resolved again, even after a restart,
+    /// unless it is a root's.
     async fn reconcile(&self, key: ObjectKey) -> Outcome {
         let cache = self.shared.cache(&apps::HELM_CHARTS);
         let Some(object) = cache.get_key(&key) else {
@@ -123,7 +129,8 @@ impl Verifier<'_> {
         let mut is_complete = resolved.is_ok();
         // An `ApplyLater` override that was edited or deleted may still be in effect with its range.
         let previous = old.override_versions().json().as_object();
-        let previous = previous.filter(|_| is_current);
+        let is_translated = releases::is_translated(&object);
+        let previous = previous.filter(|_| is_current && !is_translated);
         let mut versions = json!(previous.cloned().unwrap_or_default());
         for range in self.override_ranges(&object) {
             let mut version = cached(old.override_versions().at(&range));
@@ -134,6 +141,14 @@ impl Verifier<'_> {
             }
             is_complete &= version.is_some();
             versions[&range] = json!(version.unwrap_or_default());
+        }
+        let followed = releases::ranges(&object);
+        for (range, spec) in &followed {
+            let variant = json!({"metadata": object["metadata"], "spec": spec});
+            let version = self.resolve(&key, &variant).await.ok();
+            is_complete &= version.is_some();
+            let last = old.override_versions().at(range).unwrap_or_default();
+            versions[range] = json!(version.as_deref().unwrap_or(last));
         }
         let has_versions = versions != json!({});
         status["overrideVersions"] =
@@ -164,7 +179,11 @@ impl Verifier<'_> {
         }
         if is_complete {
             self.secrets.retain(&key, &[]);
-            return Outcome::Done;
+            return if followed.is_empty() {
+                Outcome::Done
+            } else {
+                Outcome::After(FOLLOW_INTERVAL)
+            };
         }
         Outcome::Retry
     }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use fleet_api::apps::Manifest;
 use fleet_api::apps::{Globalization, HelmChartSpec, OverrideConfigView, OverrideType};
+use fleet_api::releases;
 use fleet_api::resolver;
 
 use fleet_api::annotations::CHANGE_SET;
@@ -186,7 +187,7 @@ pub fn chart(
     chart: &Value,
     applied: &mut Applied,
 ) -> Result<(String, Value), OverrideError> {
-    let (mut values, mut changes, mut last) = (Value::Null, Value::Null, None);
+    let (mut values, mut changes, mut last) = (chart[releases::VALUES].clone(), Value::Null, None);
     for policy in policies(overrides, feed)? {
         apply_scoped(&mut values, policy, overrides)?;
         for item in items(policy) {
@@ -255,6 +256,7 @@ pub fn chart(
         }
     }
     strip(&mut chart);
+    releases::strip_values(&mut chart);
     strip_chart(&mut chart);
     let values = if values.is_null() {
         String::new()

@@ -92,6 +92,14 @@ impl<'a> Attached<'a> {
         })
     }
 
+    /// Returns the stored template of a feed, which may not be the one of the cluster's directory.
+    pub(super) fn stored(&self, feed: &Feed) -> &Value {
+        self.templates
+            .iter()
+            .find(|it| it.0 == feed)
+            .map_or(&Value::Null, |it| it.1)
+    }
+
     /// See [`Loaded::with_values_files`].
     pub(super) fn with_values_files(
         &self,

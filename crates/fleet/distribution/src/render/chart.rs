@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleet_api::apps::{Globalization, HelmChart, OverrideConfig, OverrideConfigView};
-use fleet_api::chart_version;
+use fleet_api::{chart_version, releases};
 
 use machinery::meta;
 use serde_json::{Value, json};
@@ -78,9 +78,25 @@ pub(crate) fn copy_resolved_versions(frozen: &Value, content: &mut Value) {
     }
 }
 
-/// Returns whether a chart's own range has yet to be resolved.
+/// Returns whether a chart's own range, or that of one of its variants, has yet to be resolved.
 pub(crate) fn is_pending(chart: &Value) -> bool {
     meta::generation(chart) > 0 && chart_version::is_pending(chart)
+        || releases::ranges(chart)
+            .keys()
+            .any(|it| is_override_pending(chart, it))
+}
+
+/// Replaces the range of a root's chart by the version that its `stored` HelmChart has for it.
+pub(crate) fn pin_variant(variant: &mut Value, stored: &Value) {
+    let Some(key) = releases::range_key(variant) else {
+        return;
+    };
+    // An undo has pinned it.
+    let spec = releases::ranges(stored).remove(&key).unwrap_or_default();
+    let pinned = spec["version"].as_str().filter(|it| chart_version::is_exact(it));
+    if let Some(version) = pinned.or(override_version(stored, &key)) {
+        variant["spec"]["version"] = json!(version);
+    }
 }
 
 /// Returns whether an override's range has yet to be resolved. Clusternet's CRD does not track such ranges.

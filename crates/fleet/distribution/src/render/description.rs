@@ -9,6 +9,7 @@ use fleet_api::apps::Manifest;
 use fleet_api::chart_archive;
 use fleet_api::chart_values::SealedValues;
 use fleet_api::payloads::Grant;
+use fleet_api::releases::{SEALED_VALUES, VALUES};
 use fleet_api::run::{Marks, ORDERED};
 use fleet_api::teams::{self, Owner};
 use fleet_api::{annotations, apps, entry, finalizers};
@@ -149,7 +150,18 @@ impl Rendered {
         let (mut applied, mut archives) = (Applied::default(), Vec::<Arc<RenderedObject>>::new());
         for (feed, template) in charts {
             names.push(json!({"namespace": feed.namespace, "name": feed.name}));
-            let (values, mut chart) = overrides::chart(view.overrides, feed, template, &mut applied)?;
+            let complete = template.get(SEALED_VALUES).map(|it| {
+                let mut complete = Value::clone(template);
+                complete[VALUES] = it[VALUES].clone();
+                complete
+            });
+            let (values, mut chart) = overrides::chart(
+                view.overrides,
+                feed,
+                complete.as_ref().unwrap_or(template),
+                &mut applied,
+            )?;
+            super::chart::pin_variant(&mut chart, attached.stored(feed));
             if retention::needs_keep(view, feed) {
                 meta::set_annotation(&mut chart, annotations::KEEP, "true");
             }
@@ -249,7 +261,9 @@ impl Rendered {
 /// Returns a chart's element of `spec.raw`, which is encrypted if any of its values come from a Secret.
 fn encode_values(view: &View<'_>, feed: &Feed, template: &Value, values: &str) -> Result<Value, RenderError> {
     let policies = overrides::policies(view.overrides, feed)?;
-    let sources = Vec::from_iter(policies.iter().flat_map(|it| values_from::secret_sources(it)));
+    let mut sources =
+        Vec::from_iter(machinery::json::strings(&template[SEALED_VALUES]["sources"]).map(str::to_owned));
+    sources.extend(policies.iter().flat_map(|it| values_from::secret_sources(it)));
     if sources.is_empty() {
         if values.starts_with('[') {
             return Err(RenderError::ReservedKind(feed.clone()));

@@ -15,7 +15,12 @@ use crate::action::{Action, Next, Plan, update_patch};
 use crate::labels as names;
 
 /// The annotations that a HelmRelease takes from its HelmChart.
-const CHART_ANNOTATIONS: [&str; 3] = [annotations::KEEP, annotations::DRIFT, annotations::IGNORE_FIELDS];
+const CHART_ANNOTATIONS: [&str; 4] = [
+    fleet_api::releases::ANNOTATION,
+    annotations::KEEP,
+    annotations::DRIFT,
+    annotations::IGNORE_FIELDS,
+];
 /// Those that it takes from its Description.
 const DESCRIPTION_ANNOTATIONS: [&str; 3] = [
     fleet_api::terms::REPLACES,
@@ -220,7 +225,7 @@ fn release(
             spec[field] = default;
         }
     }
-    spec["releaseName"] = json!(chart.name());
+    spec["releaseName"] = json!(fleet_api::releases::name_of(object, chart.name()));
     let name = format!(
         "{}-{}-{}",
         meta::name(description),

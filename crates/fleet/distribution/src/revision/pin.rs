@@ -1,8 +1,8 @@
 //! Pins the version ranges of a revision's charts to the versions that they resolved to.
 
 use fleet_api::apps::{Globalization, HelmChart};
-use fleet_api::chart_version;
 use fleet_api::overrides::Override;
+use fleet_api::{chart_version, releases};
 use serde_json::{Value, json};
 
 use super::Content;
@@ -38,6 +38,13 @@ pub(super) fn pinned(object: &Value, resolutions: &[Value]) -> Value {
     {
         Some(resolved) if is_override => object = chart::pin_ranges(&object, resolved),
         Some(resolved) => {
+            let mut ranges = releases::ranges(&object);
+            for (key, spec) in &mut ranges {
+                if let Some(version) = chart::override_version(resolved, key) {
+                    spec["version"] = json!(version);
+                }
+            }
+            releases::set_ranges(&mut object, ranges);
             let [written, resolved] = [&object, resolved].map(chart_version::from_spec);
             if chart_version::is_exact(resolved) && !chart_version::is_exact(written) {
                 object["spec"]["version"] = json!(resolved);

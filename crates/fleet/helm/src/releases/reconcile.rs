@@ -1,6 +1,7 @@
 //! Reconciles one HelmRelease: reads what Helm stored, runs the steps that `helm_plan::plan` returns and writes the
 //! status.
 
+mod dependencies;
 mod drift;
 mod guard;
 mod hooks;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use clock::{Backoff, MutexExt as _};
 use fleet_api::apps::HelmRelease;
+use fleet_api::releases::Release;
 use fleet_api::{annotations, apps, kubernetes, reasons};
 use futures::future::BoxFuture;
 use helm_plan::command::Operation;
@@ -221,6 +223,10 @@ impl Pass<'_> {
     }
 
     async fn deploy(&mut self) -> Result<Outcome, PassError> {
+        if let Some(reason) = self.controller.config.deployer.flux_hold(&self.release).await {
+            self.set_state(State::Waiting(reason));
+            return Ok(Outcome::After(LOCK_POLL));
+        }
         let (opened, redactor) = self
             .controller
             .open(&self.release)
@@ -229,10 +235,11 @@ impl Pass<'_> {
         let (config, desired) = (self.controller.config, DesiredRelease::from_release(&opened)?);
         let target = &desired.target;
         self.check_owner(&desired).await?;
-        let mut stored = self.read(target).await?;
-        if stored.is_none() && Target::claimed_by(&self.release).as_ref() != Some(target) {
-            stored = Box::pin(self.import_history(target)).await?;
-        }
+        let mut stored = if Target::claimed_by(&self.release).as_ref() == Some(target) {
+            self.read(target).await?
+        } else {
+            Box::pin(self.read_unclaimed(target)).await?
+        };
         if let Some(stored) = stored.as_ref().filter(|it| it.info.status != "uninstalled") {
             self.origin = markers::origin(&self.release, stored).to_owned();
         }
@@ -248,6 +255,7 @@ impl Pass<'_> {
             // Every install and upgrade begins with a pull.
             if matches!(step, Step::Pull(_)) {
                 self.await_step()?;
+                self.await_dependencies(target).await?;
             }
             // Remove the release in the previous namespace only once its successor can be installed.
             if !matches!(step, Step::Pull(_) | Step::Conflict(_))
@@ -265,7 +273,7 @@ impl Pass<'_> {
                     Err(PassError::Failed(failure)) => {
                         return self.roll_back(&desired, stored.as_ref(), failure).await;
                     }
-                    pulled => chart = Some(pulled?),
+                    pulled => chart = Some(self.as_flux_packed(pulled?, &desired, stored.as_ref())),
                 },
                 (Step::UpToDate | Step::Adopt, Some(stored), _) => {
                     return self.deployed(&desired, stored).await;
@@ -462,8 +470,8 @@ impl Pass<'_> {
         before: Option<&StoredRevision>,
     ) -> Result<StoredRevision, PassError> {
         let target = &desired.target;
-        if let Some(chart) = chart.filter(|_| self.replaces_crds()) {
-            self.replace_crds(chart, target).await?;
+        if let Some(chart) = chart {
+            self.write_crds(operation, chart, desired).await?;
         }
         // Set the origin label first: Helm copies it to the new revision, even if this process dies.
         if let Some(before) = before.filter(|_| operation != Operation::Install) {
@@ -551,7 +559,7 @@ impl Pass<'_> {
         } else {
             identity.deploying
         };
-        let mut spec = self.release["spec"].clone();
+        let mut spec = operation.spec(&self.release);
         // Helm fails if it may not create the namespace, even one that exists.
         if identity.is_team {
             spec["createNamespace"] = json!(false);
@@ -580,6 +588,10 @@ impl Pass<'_> {
                 Admission::default()
             },
             takes_ownership: run.takes_ownership,
+            labels: Release::of(&self.release)
+                .iter()
+                .flat_map(Release::labels)
+                .collect(),
         };
         let result = tokio::select! {
             biased;
@@ -639,6 +651,7 @@ impl Pass<'_> {
             .rendered
             .locked()
             .remove(meta::name(&self.release));
+        self.requeue_dependents();
         Ok(Outcome::After(next_check))
     }
 

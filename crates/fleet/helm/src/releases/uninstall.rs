@@ -8,6 +8,7 @@ use fleet_api::kubernetes;
 use helm_plan::command::Operation;
 use helm_plan::{markers, stored};
 use k8s_client::{CancellationToken, Client, ListOptions};
+use machinery::meta;
 use runtime::Chain;
 use serde_json::json;
 
@@ -23,20 +24,31 @@ impl Helm {
             let (helm, cluster, env, stop) = parts.clone();
             Box::pin(async move {
                 let owner = team::of_namespace(&cluster, &target.namespace).await;
-                let cluster = match owner.map_err(|error| Chain(&error).to_string())? {
-                    Some(owner) => team::cleanup_client(&cluster, &owner, &target.namespace),
+                let owner = owner.map_err(|error| Chain(&error).to_string())?;
+                let mut cluster = match &owner {
+                    Some(owner) => team::cleanup_client(&cluster, owner, &target.namespace),
                     None => cluster,
                 };
-                let selector = format!("{},{}=true", stored::selector(&target), markers::NO_HOOKS);
-                let options = ListOptions::labels(selector);
+                let options = ListOptions::labels(stored::selector(&target));
                 let marked = cluster
                     .list(&kubernetes::SECRETS, Some(&target.namespace), &options)
                     .await;
                 let marked = marked.map_err(|error| Chain(&error).to_string())?.items;
+                if let Some((namespace, name)) = marked
+                    .iter()
+                    .find_map(markers::account)
+                    .filter(|_| owner.is_none())
+                {
+                    cluster = deployer::account::client(&cluster, &format!("{namespace}/{name}"));
+                }
+                let has_no_hooks = marked
+                    .iter()
+                    .any(|it| meta::label(it, markers::NO_HOOKS) == Some("true"));
                 let job = Job {
+                    labels: Vec::new(),
                     operation: Operation::Uninstall,
                     target: &target,
-                    spec: &json!({"disableHooks": !marked.is_empty()}),
+                    spec: &json!({"disableHooks": has_no_hooks}),
                     content: None,
                     admission: Admission::default(),
                     takes_ownership: false,

@@ -4,11 +4,12 @@
 //! every release there is managed with the Team's permissions, whoever delivers it.
 
 use deployer::team;
+use fleet_api::releases::Release;
 use fleet_api::teams;
 use helm_plan::spec::Target;
 use k8s_client::Client;
 
-use super::{Pass, PassError};
+use super::{Pass, PassError, failed};
 
 /// The clients for the releases in one namespace.
 pub(super) struct Identity {
@@ -26,6 +27,29 @@ impl Pass<'_> {
             .await
             .map_err(PassError::Member)?;
         let author = teams::of(&self.release);
+        if let Some(Release {
+            service_account: Some(name),
+            definition: [home, _],
+            ..
+        }) = Release::of(&self.release)
+        {
+            // It wins over the namespace's label, which the tenant may be able to set.
+            let Some(team) = author else {
+                let client = deployer::account::client(member, &format!("{home}/{name}"));
+                return Ok(Identity {
+                    existing: client.clone(),
+                    deploying: client,
+                    is_team: false,
+                });
+            };
+            // Either identity could have permissions that the other lacks.
+            if !machinery::meta::is_deleting(&self.release) {
+                return Err(failed(
+                    "InvalidSpec",
+                    format!("a release of Team {team:?} cannot act as ServiceAccount {home}/{name}"),
+                ));
+            }
+        }
         let as_author = author.map(|it| team::client(member, it));
         // A release stays removable after its namespace has gone to another Team.
         let is_installed = Target::claimed_by(&self.release).is_some_and(|it| it.namespace == namespace);

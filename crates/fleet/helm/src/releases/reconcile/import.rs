@@ -5,27 +5,39 @@ use std::collections::BTreeMap;
 use deployer::team;
 use fleet_api::annotations::ORIGIN;
 use fleet_api::kubernetes::SECRETS;
+use fleet_api::releases::Release;
 use helm_plan::spec::Target;
 use helm_plan::stored::{self, StoredRevision};
 use helm_plan::{markers, ownership};
 use k8s_client::{EventType, ListOptions};
 use machinery::meta;
-use serde_json::json;
 
 use super::{Pass, PassError};
 
 impl Pass<'_> {
+    /// Returns the newest revision of a release that the HelmRelease has not claimed yet.
+    pub(super) async fn read_unclaimed(&self, target: &Target) -> Result<Option<StoredRevision>, PassError> {
+        let release = Release::of(&self.release);
+        if let Some(release) = &release {
+            let member = self.identity(&target.namespace).await?.deploying;
+            crate::history::take_over(&member, target, &release.storage_namespace)
+                .await
+                .map_err(PassError::Member)?;
+        }
+        match self.read(target).await? {
+            None if release.is_none() => self.import_history(target).await,
+            stored => Ok(stored),
+        }
+    }
+
     /// Copies the history of such a release to its own namespace, and returns its newest revision.
-    pub(super) async fn import_history(&self, target: &Target) -> Result<Option<StoredRevision>, PassError> {
+    async fn import_history(&self, target: &Target) -> Result<Option<StoredRevision>, PassError> {
         let Some(history) = self.find_history(target).await? else {
             return Ok(None);
         };
         let member = &self.controller.config.member;
         for StoredRevision { secret, .. } in &history {
-            let mut copy = json!({
-                "apiVersion": "v1", "kind": "Secret", "type": secret["type"], "data": secret["data"],
-                "metadata": {"name": meta::name(secret), "labels": secret["metadata"]["labels"]},
-            });
+            let mut copy = crate::history::copy_of(secret);
             meta::set_label(&mut copy, ORIGIN, markers::ADOPTED);
             let created = member
                 .create_or_get(&SECRETS, Some(&target.namespace), &copy)

@@ -6,7 +6,8 @@ use fleet_api::chart_archive;
 use fleet_api::entry::{self, Digest};
 use fleet_api::{annotations, kubernetes, reasons};
 use helm_plan::spec::{self, DesiredRelease, Source};
-use helm_plan::status;
+use helm_plan::stored::StoredRevision;
+use helm_plan::{archive, markers, status};
 use k8s_client::ObjectKey;
 use machinery::meta;
 use runtime::Chain;
@@ -56,6 +57,32 @@ impl Pass<'_> {
         let context = format!("cannot pull {} from {}: ", source.chart, source.repo);
         let pulled = config.helm.pull(&source, stop).await;
         pulled.map_err(|error| PassError::from_helm(error, reasons::CHART_LOCATE_FAILURE, &context))
+    }
+
+    /// Gives a chart from Git the suffix that Flux has added to its version, so that equal files render equal objects.
+    pub(super) fn as_flux_packed(
+        &self,
+        chart: Arc<Chart>,
+        desired: &DesiredRelease,
+        stored: Option<&StoredRevision>,
+    ) -> Arc<Chart> {
+        let stored = stored.filter(|it| {
+            desired.source.archive().is_some()
+                && it.inputs().is_none()
+                && it
+                    .chart
+                    .version
+                    .split_once('+')
+                    .is_some_and(|it| it.0 == chart.version.trim_start_matches('v'))
+                && markers::is_rendered_by_flux(&self.release, it)
+        });
+        match stored.and_then(|it| archive::with_version(&chart.archive, &it.chart.version)) {
+            Some(archive) => Arc::new(Chart {
+                version: chart.version.clone(),
+                archive,
+            }),
+            None => chart,
+        }
     }
 
     pub(super) fn description(&self) -> Option<Arc<Value>> {

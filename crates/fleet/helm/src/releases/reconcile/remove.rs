@@ -2,6 +2,7 @@
 
 use deployer::plan::ObjectId;
 use deployer::{KeepReason, RemovalResult};
+use fleet_api::releases::Release;
 use fleet_api::{apps, finalizers, reasons};
 use helm_plan::command::Operation;
 use helm_plan::spec::Target;
@@ -45,14 +46,26 @@ impl Pass<'_> {
 
     pub(super) async fn remove_release(&mut self, target: &Target) -> Result<(), PassError> {
         let config = self.controller.config;
-        let Some(stored) = self.read(target).await? else {
-            return Ok(());
+        let account = Release::of(&self.release)
+            .and_then(|it| Some(format!("{}/{}", it.definition[0], it.service_account?)));
+        let mut result = match self.read(target).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(stored)) => {
+                self.mark(&stored, markers::origin(&self.release, &stored), None)
+                    .await?;
+                // A failed upgrade leaves the claims guarded.
+                self.unguard_data(&stored).await?;
+                config.deployer.remove_release(&self.release, target).await
+            }
+            // Flux too leaves a release whose ServiceAccount was removed first.
+            Err(PassError::Member(error)) if account.is_some() && error.is_forbidden() => {
+                config
+                    .deployer
+                    .keep_release(target, KeepReason::NoAccount(account.unwrap_or_default()))
+                    .await
+            }
+            Err(error) => return Err(error),
         };
-        self.mark(&stored, markers::origin(&self.release, &stored), None)
-            .await?;
-        // A failed upgrade leaves the claims guarded.
-        self.unguard_data(&stored).await?;
-        let mut result = config.deployer.remove_release(&self.release, target).await;
         if result == RemovalResult::Uninstall
             && let Err(error @ crate::Error::NoBinary(_)) = config.helm.check().await
         {

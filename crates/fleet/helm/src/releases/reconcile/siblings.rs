@@ -18,7 +18,7 @@ use super::{Mode, Pass, PassError, generation};
 pub(super) enum Rendering {
     /// These objects; none if its chart has left the Description.
     Known(Vec<ObjectId>),
-    /// It failed before its chart was rendered, or its step has not begun.
+    /// It failed before its chart was rendered, or waits for its step or for a dependency.
     Failed,
     /// It has not been tried yet.
     Unknown,
@@ -139,7 +139,8 @@ impl Pass<'_> {
                     .config
                     .deployer
                     .awaited_step(&description, index)
-                    .is_some() =>
+                    .is_some()
+                    || controller.awaited_dependency(&release).is_some() =>
             {
                 Rendering::Failed
             }

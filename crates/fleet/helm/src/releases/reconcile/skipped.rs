@@ -1,8 +1,10 @@
 //! Reports what Helm did not do, and replaces the CRDs in a chart's `crds/`, which Helm only creates.
 
-use fleet_api::apps::HelmRelease;
+use fleet_api::apps::{HelmOptions, HelmRelease};
+use fleet_api::releases::Release;
 use fleet_api::{kubernetes, reasons};
-use helm_plan::spec::{DesiredRelease, Target};
+use helm_plan::command::Operation;
+use helm_plan::spec::DesiredRelease;
 use helm_plan::stored::StoredRevision;
 use helm_plan::{archive, output, skipped};
 use k8s_client::Patch;
@@ -19,7 +21,7 @@ impl Pass<'_> {
         HelmRelease::view(&self.release).spec().options().skip_crds() == Some(true)
     }
 
-    pub(super) fn replaces_crds(&self) -> bool {
+    fn replaces_crds(&self) -> bool {
         HelmRelease::view(&self.release).spec().options().replace_crds() == Some(true) && !self.skips_crds()
     }
 
@@ -41,7 +43,7 @@ impl Pass<'_> {
         // Only the archive has the CRDs of subcharts. One that is missing belongs to a subchart that is disabled.
         let chart = deployed.filter(|_| !self.skips_crds() && !self.replaces_crds());
         for crd in chart
-            .and_then(|it| archive::crds(&it.archive).ok())
+            .and_then(|it| archive::crds(&it.archive, None).ok())
             .unwrap_or_default()
         {
             let live = self.get(&member, &crd).await?;
@@ -86,7 +88,7 @@ impl Pass<'_> {
             self.replaces_crds() && !self.has_run && (self.is_edited || self.is_sync_due(stored));
         if is_replacing && remaining.iter().any(skipped::is_outdated) {
             let chart = self.pull(desired, stored.chart.version.clone()).await?;
-            self.replace_crds(&chart, target).await?;
+            self.write_crds(Operation::Upgrade, &chart, desired).await?;
         }
         remaining.retain(|it| !(skipped::is_outdated(it) && (is_replacing || self.skips_crds())));
         let mut warnings = Vec::from_iter(
@@ -94,16 +96,39 @@ impl Pass<'_> {
                 .iter()
                 .map(|it| skipped::warning(it, self.replaces_crds())),
         );
+        if Release::of(&self.release).is_some() {
+            for warning in &mut warnings {
+                *warning = warning.replace(
+                    skipped::CRD_REMEDY,
+                    "set the HelmRelease's upgrade.crds to CreateReplace",
+                );
+            }
+        }
         warnings.sort();
         warnings.dedup();
         Ok(warnings)
     }
 
-    pub(super) async fn replace_crds(&self, chart: &Chart, target: &Target) -> Result<(), PassError> {
-        let member = self.identity(&target.namespace).await?.deploying;
-        for crd in
-            archive::crds(&chart.archive).map_err(|error| failed(reasons::HELM_RELEASE_FAILURE, error))?
+    /// Writes the CRDs that an operation's options ask for. Only a root's release has `createCRDs`.
+    pub(super) async fn write_crds(
+        &self,
+        operation: Operation,
+        chart: &Chart,
+        desired: &DesiredRelease,
+    ) -> Result<(), PassError> {
+        let spec = operation.spec(&self.release);
+        let (options, only_creates) = (HelmOptions::view(&spec), spec["createCRDs"] == true);
+        if options.skip_crds() == Some(true) || options.replace_crds() != Some(true) && !only_creates {
+            return Ok(());
+        }
+        let member = self.identity(&desired.target.namespace).await?.deploying;
+        let values = Release::of(&self.release).map(|_| &desired.values);
+        for crd in archive::crds(&chart.archive, values)
+            .map_err(|error| failed(reasons::HELM_RELEASE_FAILURE, error))?
         {
+            if only_creates && self.get(&member, &crd).await?.is_some() {
+                continue;
+            }
             let patch = Patch::Apply {
                 manager: "helm".to_owned(),
                 force: true,

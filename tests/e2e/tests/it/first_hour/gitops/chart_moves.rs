@@ -1,6 +1,7 @@
-//! A chart that moves between Sources and chart modes, with the real Helm.
+//! A chart that moves between Sources and chart modes, or from Flux to a root, with the real Helm.
 
 use e2e::Site;
+use e2e::helm::Registry;
 
 use super::charts::{CLAIM, has, helm_chart, write};
 
@@ -170,4 +171,25 @@ fn a_claim_moves_into_the_release_of_another_source() {
     terminal.run("tombolo source sync b && kubectl delete source a --timeout=60s");
     has(terminal, 1, "pvc deleted", "release-name: new");
     assert_eq!(terminal.run(read), uids);
+}
+
+#[test]
+fn a_root_takes_over_and_manages_releases() {
+    let Some(site) = Site::enter(
+        "first_hour::gitops::chart_moves::a_root_takes_over_and_manages_releases",
+        &[],
+    ) else {
+        return;
+    };
+    let (terminal, registry) = (&mut super::open(&site), Registry::public(&site.bench));
+    terminal.run("ln -sf $TOMBOLO_REALKUBE/bin/helm4 bin/helm");
+    terminal.until(
+        "tombolo up --members 2 --without search,pools --allow-local-sources 2>hub.log &",
+        &["2 clusters, all ready"],
+    );
+    super::expect(
+        terminal,
+        &format!("flux-releases.sh {}", registry.url),
+        "all steps passed",
+    );
 }

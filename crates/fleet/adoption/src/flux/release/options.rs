@@ -1,0 +1,137 @@
+//! Translates how a release is installed, upgraded, uninstalled and checked for drift.
+
+use fleet_api::annotations::{DRIFT, IGNORE_FIELDS};
+use fleet_api::releases::Release;
+use machinery::json::{entries, items, strings, text};
+use machinery::{duration, meta};
+use serde_json::{Value, json};
+
+/// Returns the options that all operations have.
+fn common(spec: &Value, operation: &str) -> Result<Value, String> {
+    let own = &spec[operation];
+    let (field, timeout) = match own["timeout"].as_str() {
+        Some(timeout) => (format!("{operation}.timeout"), timeout),
+        None => ("timeout".to_owned(), spec["timeout"].as_str().unwrap_or("5m")),
+    };
+    let seconds = duration::parse(timeout)
+        .and_then(|it| i32::try_from(it.as_secs()).ok())
+        .filter(|it| *it >= 0);
+    let seconds =
+        seconds.ok_or_else(|| format!("spec.{field}: {timeout:?}: it must be a duration, such as 5m"))?;
+    let [no_wait, no_jobs, no_hooks] =
+        ["disableWait", "disableWaitForJobs", "disableHooks"].map(|it| own[it] == true);
+    Ok(json!({"timeoutSeconds": seconds, "wait": !no_wait, "waitForJob": !no_jobs, "disableHooks": no_hooks}))
+}
+
+/// Returns whether Flux undoes a failed install or upgrade.
+fn is_remediated(action: &Value) -> bool {
+    let remediation = &action["remediation"];
+    action["strategy"]["name"] != "RetryOnFailure"
+        && remediation["remediateLastFailure"]
+            .as_bool()
+            .unwrap_or(remediation["retries"].as_i64().is_some_and(|it| it != 0))
+}
+
+/// Gives the HelmChart the options of an upgrade, and `release` those that differ from them. Returns warnings.
+pub(super) fn add(
+    spec: &Value,
+    chart: &mut Value,
+    release: &mut Release,
+) -> Result<Vec<&'static str>, String> {
+    let (install, upgrade) = (&spec["install"], &spec["upgrade"]);
+    let [creates_namespace, replaces, skips_crds] =
+        ["createNamespace", "replace", "skipCRDs"].map(|it| install[it] == true);
+    let install_crds = install["crds"]
+        .as_str()
+        .unwrap_or(if skips_crds { "Skip" } else { "Create" });
+    let upgrade_crds = upgrade["crds"].as_str().unwrap_or("Skip");
+    let is_client_side = match text(&upgrade["serverSideApply"]) {
+        "" | "auto" => install["serverSideApply"] == false,
+        mode => mode == "disabled",
+    };
+    // Helm's atomic operations always wait.
+    let is_atomic = |action: &Value| is_remediated(action) && action["disableWait"] != true;
+    let switches = [
+        ("atomic", is_atomic(install)),
+        ("upgradeAtomic", is_atomic(upgrade)),
+        ("replace", replaces),
+        ("force", upgrade["force"] == true && is_client_side),
+        ("skipCRDs", install_crds == "Skip" && upgrade_crds == "Skip"),
+        ("replaceCRDs", upgrade_crds == "CreateReplace"),
+    ];
+    let options = meta::ensure_map(chart, "spec");
+    options.insert("createNamespace".to_owned(), json!(creates_namespace));
+    options.extend(
+        switches
+            .iter()
+            .filter(|it| it.1)
+            .map(|it| (it.0.to_owned(), json!(true))),
+    );
+    options.extend(
+        entries(&common(spec, "upgrade")?)
+            .filter(|it| *it.1 != false)
+            .map(|it| (it.0.clone(), it.1.clone())),
+    );
+    for (operation, crds) in [
+        (
+            "install",
+            json!({"skipCRDs": install_crds == "Skip", "replaceCRDs": install_crds == "CreateReplace"}),
+        ),
+        ("upgrade", json!({"createCRDs": upgrade_crds == "Create"})),
+        ("uninstall", Value::Null),
+    ] {
+        let (common, validation) = (
+            common(spec, operation)?,
+            entries(&spec[operation]).filter(|it| it.0.ends_with("Validation")),
+        );
+        for (key, value) in entries(&common).chain(entries(&crds)).chain(validation) {
+            if options.get(key).unwrap_or(&Value::Bool(false)) != value {
+                release.options.entry(operation.to_owned()).or_default()[key] = value.clone();
+            }
+        }
+    }
+    let drift = &spec["driftDetection"];
+    add_drift(drift, chart)?;
+    let warnings = [
+        (
+            upgrade["force"] == true && !is_client_side,
+            "spec.upgrade.force has no effect unless upgrade.serverSideApply is disabled",
+        ),
+        (
+            [install, upgrade]
+                .iter()
+                .any(|it| is_remediated(it) && !is_atomic(it)),
+            "with disableWait, a failure is retried without remediation",
+        ),
+        (
+            items(&drift["ignore"]).any(|it| it["target"].is_object()),
+            "spec.driftDetection.ignore: the paths are ignored in all objects of the release",
+        ),
+    ];
+    Ok(warnings.iter().filter(|it| it.0).map(|it| it.1).collect())
+}
+
+fn add_drift(drift: &Value, chart: &mut Value) -> Result<(), String> {
+    let policy = match text(&drift["mode"]) {
+        "enabled" => "repair",
+        "warn" => "report",
+        _ => "ignore",
+    };
+    meta::set_annotation(chart, DRIFT, policy);
+    let paths = Vec::from_iter(
+        items(&drift["ignore"])
+            .flat_map(|it| strings(&it["paths"]))
+            .filter(|_| policy != "ignore"),
+    );
+    if let Some(path) = paths
+        .iter()
+        .find(|it| !it.starts_with('/') || it.contains([',', ' ']))
+    {
+        return Err(format!(
+            "spec.driftDetection.ignore: {path:?}: it must name a field, such as /spec/replicas"
+        ));
+    } else if !paths.is_empty() {
+        meta::set_annotation(chart, IGNORE_FIELDS, &paths.join(","));
+    }
+    Ok(())
+}
