@@ -58,7 +58,7 @@ impl Clock for PausedClock {
     }
 }
 
-/// A control plane that authorizes every request.
+/// A control plane that authorizes every request, unless it is started with RBAC.
 #[derive(Debug, Clone)]
 pub struct TestPlane {
     pub server: Arc<ApiServer>,
@@ -68,9 +68,22 @@ pub struct TestPlane {
 impl TestPlane {
     /// Starts an empty control plane, as for a member cluster.
     pub async fn start(env: &Env) -> Self {
+        Self::open(env, false).await
+    }
+
+    /// Starts one that checks the requests of impersonated users.
+    pub async fn start_with_rbac(env: &Env) -> Self {
+        Self::open(env, true).await
+    }
+
+    async fn open(env: &Env, has_rbac: bool) -> Self {
         let disk = Arc::new(clock::disk::SimDisk::new(1));
         let store = store::Store::open(disk, store::Options::new(env.clone()), store::Mode::Inline).unwrap();
-        let config = apiserver::Config::new(store, env.clone(), Arc::new(apiserver::authz::AllowAll));
+        let mut config =
+            apiserver::Config::new(store.clone(), env.clone(), Arc::new(apiserver::authz::AllowAll));
+        if has_rbac {
+            config.authorizer = Arc::new(apiserver::authz::Rbac::new(store));
+        }
         let server = ApiServer::start(config).await.unwrap();
         let client = Client::from_service(server.client_service(UserInfo::loopback()));
         Self { server, client }

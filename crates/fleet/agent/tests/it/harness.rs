@@ -216,7 +216,10 @@ impl Fixture {
     pub(crate) async fn start() -> Self {
         let stop = CancellationToken::new();
         let env = testplane::paused_env();
-        let (hub, member) = (TestPlane::start_hub(&env).await, TestPlane::start(&env).await);
+        let (hub, member) = (
+            TestPlane::start_hub(&env).await,
+            TestPlane::start_with_rbac(&env).await,
+        );
         hub.start_controllers(&stop).await;
         member.start_controllers(&stop).await;
         hub.create_namespaces(&[NAMESPACE]).await;
