@@ -208,6 +208,7 @@ mod tests {
             is_read: name != "held",
             suspended_by: (name == "suspended").then(String::new),
             health_checks: Vec::new(),
+            prunes: true,
         };
         let tree = Tree::from(["top", "held", "suspended"].map(|it| (it.to_owned(), application(it))));
         let parents = [
