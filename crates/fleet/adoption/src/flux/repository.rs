@@ -347,3 +347,69 @@ impl Resolver<'_> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Fingerprint, Inputs};
+
+    /// Its builds have a remote base, and their origin as a warning.
+    struct Echo;
+
+    impl Inputs for Echo {
+        fn built(&self, _: Fingerprint, request: &Arc<Request>) -> Option<Result<Arc<Built>, String>> {
+            Some(Ok(Built {
+                warnings: vec![format!("<{:?}>", request.artifact.origin)],
+                has_remote_base: true,
+                ..Built::default()
+            }
+            .into()))
+        }
+
+        fn copy(&self, _: &str, _: &Id) -> Option<Object> {
+            None
+        }
+    }
+
+    #[test]
+    fn only_the_ref_that_the_root_follows_is_its_commit() {
+        let (main, verify) = ("refs/heads/main", "verify: {secretRef: {name: a}}");
+        for (root, followed, name, spec, expected) in [
+            ("", main, "a", "", "RootAt(\"refs/heads/master\")"),
+            ("", main, "a", "ref: {branch: main, tag: v1}", "refs/tags/v1"),
+            ("", main, "a", "ref: {name: refs/heads/main}", "<Root>"),
+            ("ref: 1.x", "refs/tags/1.2", "a", "ref: {semver: 1.x}", "<Root>"),
+            ("", main, FLUX_SYSTEM, "ref: {branch: next}", "the root follows"),
+            ("", "", FLUX_SYSTEM, "ref: {branch: next}", "<Root>"),
+            ("", "", "a", "ref: {branch: next}", "RootAt"),
+            (verify, main, FLUX_SYSTEM, verify, "<Root>"),
+            (verify, main, "a", verify, "spec.verify"),
+            (
+                "flux: {noCrossNamespaceRefs: true}",
+                main,
+                "a",
+                "",
+                "another namespace",
+            ),
+            ("flux: {noRemoteBases: true}", main, "a", "", "a remote base"),
+        ] {
+            let parse = |url, rest| codec::yaml::parse_one(&format!("{{url: '{url}', {rest}}}")).unwrap();
+            let (root, id) = (
+                json!({"spec": parse("git@host:acme/a.git", root)}),
+                Id::new(FLUX_SYSTEM, name),
+            );
+            let object = json!({"apiVersion": "source.toolkit.fluxcd.io/v1", "kind": GIT, "metadata": id, "spec": parse("https://host/acme/a", spec)});
+            let delivered = |_: &str, wanted: &Id| (*wanted == id).then(|| object.clone().into());
+            let holder =
+                json!({"spec": {"sourceRef": {"kind": GIT, "namespace": FLUX_SYSTEM, "name": name}}});
+            let flags = serde_json::from_value(root["spec"]["flux"].clone()).unwrap_or_default();
+            let built = crate::flux::kustomization::build(
+                &holder,
+                &flags,
+                &Scope::new(&root, followed, &Echo, &delivered),
+            );
+            let found = built.map_or_else(|it| format!("{it:?}"), |it| it.0.warnings.concat());
+            assert!(found.contains(expected), "{name} {spec}: {found}");
+        }
+    }
+}

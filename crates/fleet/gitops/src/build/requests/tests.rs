@@ -279,3 +279,19 @@ async fn values_files_replace_the_values_of_a_chart() {
         assert_eq!(found, expected);
     }
 }
+
+#[test]
+fn a_working_copy_is_filtered_like_its_commit() {
+    let folder = tempfile::tempdir().unwrap();
+    let root = folder.path().canonicalize().unwrap();
+    for name in [".sops.yaml", ".sourceignore", "ignored", "uncommitted"] {
+        std::fs::write(root.join(name), "*ignore*").unwrap();
+    }
+    std::os::unix::fs::symlink(".", root.join("link")).unwrap();
+    let repo = Files::on_disk(&root, vec![root.join("uncommitted")])
+        .filtered(&adoption::request::Artifact::default());
+    assert_eq!(repo.walk(&root, |_| true), Ok(vec![root.join(".sops.yaml")]));
+    for path in ["..", "link/.sops.yaml", "ignored"] {
+        assert!(repo.resolve(&root.join(path)).is_err(), "{path}");
+    }
+}

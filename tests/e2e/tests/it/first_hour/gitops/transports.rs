@@ -1,5 +1,6 @@
 //! Sources on real servers, with credentials, a webhook and a Team.
 
+mod flux_builds;
 mod registries;
 
 use e2e::Site;
@@ -26,6 +27,7 @@ fn sources_read_real_servers() {
     a_key_of_flux_is_converted(terminal);
     a_github_app_gets_a_token(terminal);
     artifacts(&site, terminal);
+    flux_builds::generated_kustomizations_equal_those_of_flux(terminal);
     webhook(terminal);
     a_team_stays_in_its_bounds(terminal);
 
@@ -145,6 +147,7 @@ fn artifacts(site: &Site, terminal: &mut Terminal) {
         "main@sha1:abc",
     );
     has(terminal, "oci", "1.10.0");
+    flux_builds::another_repository_gets_only_its_own_credentials(terminal, url);
 }
 
 fn webhook(terminal: &mut Terminal) {
