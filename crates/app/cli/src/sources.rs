@@ -30,7 +30,7 @@ pub async fn run(
     wait: Option<Duration>,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let sync = match operation {
+    let (force, now) = match operation {
         Operation::Sync { force, now } => {
             crate::roots::sync_root_of(hub, name, now, wait).await?;
             (force, now)
@@ -49,7 +49,7 @@ pub async fn run(
     let (title, namespace) = (format!("Source {namespace}/{name}"), Some(&*namespace));
     writeln!(out, "source.{}/{name} {action}", SOURCES.group)?;
     let is_root = Source::view(&source).is_root();
-    if is_root && let (true, now) = sync {
+    if is_root && force {
         crate::roots::force(hub, &source, now).await?;
     }
     let Some(wait) = wait else { return Ok(()) };
@@ -60,7 +60,10 @@ pub async fn run(
         _ if is_suspend => Ok(()),
         true if is_root => {
             writeln!(out, "{message}")?;
-            crate::roots::report(hub, &source, sync.1, wait, out).await
+            if action == "configured" {
+                crate::roots::sync_all(hub, &source, now).await?;
+            }
+            crate::roots::report(hub, &source, now, wait, out).await
         }
         true => {
             Source::view(&source)

@@ -35,6 +35,9 @@ use super::{await_all, failure};
 use crate::Error;
 use crate::plan::new_source::failed;
 
+/// The annotation of a root with the applications that were held when its hand-back began.
+const HELD: &str = "apps.tombolo.io/held-applications";
+
 /// Hands a root back, and prints the command that starts Flux. `wait` limits each wait for the controllers.
 ///
 /// # Errors
@@ -61,7 +64,14 @@ pub async fn hand_back(
     })
     .await?;
 
-    let mark = json!({"metadata": {"annotations": {HANDING_BACK: target.id}}, "spec": {"suspend": true}});
+    let held = Vec::from_iter(
+        all.planned
+            .iter()
+            .filter(|it| !it.1.holds.is_empty())
+            .map(|it| &**it.0),
+    )
+    .join(",");
+    let mark = json!({"metadata": {"annotations": {HANDING_BACK: target.id, HELD: held}}, "spec": {"suspend": true}});
     let marked = crate::sources::await_report(hub, patch(hub, SOURCES, root, mark).await?, wait).await?;
     if Source::view(&marked).status().revision().id() != target.id {
         return Err(failed(&format!(
@@ -145,16 +155,27 @@ async fn build(
     fetched.target.reference = applied.resolved_ref().to_owned();
     let all = fetched.expand(hub, root).await.map_err(|it| failed(&it))?;
     let mut problems = all.problems.clone();
+    let hold = |name: &str| {
+        Some(format!(
+            "{name} cannot be built on this machine: {}",
+            all.planned.get(name)?.holds.first()?
+        ))
+    };
     for (source, subscription) in deliveries(hub, root).await? {
         let name = meta::name(&source);
-        let hold = all
-            .planned
-            .get(name)
-            .and_then(|it| it.holds.first())
-            .filter(|_| subscription.is_object());
         let lag = lag(&source, &subscription, applied.id()).filter(|_| begun.is_none());
         let lag = lag.map(|it| format!("{name} is not at the newest commit in all its clusters: {it}"));
-        problems.extend(lag.or(hold.map(|it| format!("{name} cannot be built on this machine: {it}"))));
+        problems.extend(lag.or(hold(name).filter(|_| subscription.is_object())));
+    }
+    if begun.is_some() {
+        // The applications may be gone, and a new hold would hide releases whose records are yet to be moved.
+        let known = BTreeSet::from_iter(meta::annotation(root, HELD).unwrap_or_default().split(','));
+        problems.extend(
+            all.planned
+                .keys()
+                .filter(|it| !known.contains(it.as_str()))
+                .filter_map(|it| hold(it)),
+        );
     }
     failure(problems).map(|()| (fetched.target, all))
 }

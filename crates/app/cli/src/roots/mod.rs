@@ -197,6 +197,11 @@ pub(crate) async fn force(hub: &Hub, root: &Value, now: Timestamp) -> Result<(),
     .await
 }
 
+/// Makes [`report`] wait for every application, because new settings come without a new commit.
+pub(crate) async fn sync_all(hub: &Hub, root: &Value, now: Timestamp) -> Result<(), Error> {
+    sync_where(hub, root, Operation::Sync { force: false, now }, has_reported).await
+}
+
 /// Waits until a root has only applications that are done, and returns them.
 async fn await_all(
     hub: &Hub,

@@ -84,6 +84,19 @@ impl Access {
             cluster
                 .objects
                 .retain(|it| it.kind != ChangeKind::Removed || !it.object.is_same(&feed));
+            // A chart's hook is no state to compare, and often deletes itself.
+            let is_hook = meta::annotation(&object, "helm.sh/hook").is_some()
+                && meta::label(&object, CREATED_BY).is_none();
+            let is_unserved = !self.is_search()
+                && meta::annotation(&object, fleet_api::roots::IF_SERVED).is_some()
+                && !discovery
+                    .resources
+                    .iter()
+                    .any(|it| it.resource.kind == feed.kind && it.resource.api_version() == feed.api_version);
+            if is_hook || is_unserved {
+                cluster.objects.retain(|it| it.object != feed);
+                continue;
+            }
             // Such a Job runs again.
             if feed.is_chart()
                 || fleet_api::run::is_job(&object) && meta::annotation(&object, fleet_api::run::RUN).is_some()
