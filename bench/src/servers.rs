@@ -66,6 +66,16 @@ impl Process {
             .create(true)
             .append(true)
             .open(folder.join(LOG))?;
+        // A benchmark puts the programs that the hub runs there.
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        command.env(
+            "PATH",
+            std::env::join_paths(
+                [folder.join("bin")]
+                    .into_iter()
+                    .chain(std::env::split_paths(&path)),
+            )?,
+        );
         let child = command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -244,16 +254,6 @@ fn start_up(scratch: &Path, more: &[&str]) -> anyhow::Result<(Vec<Process>, Path
         .args(more)
         .arg("--data-dir")
         .arg(&data);
-    // A benchmark puts the programs that the hub runs there.
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    command.env(
-        "PATH",
-        std::env::join_paths(
-            [scratch.join("bin")]
-                .into_iter()
-                .chain(std::env::split_paths(&path)),
-        )?,
-    );
     let process = Process::start(&mut command, scratch)?;
     Ok((vec![process], data.join("kubeconfig")))
 }

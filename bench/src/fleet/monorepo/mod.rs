@@ -6,6 +6,7 @@ mod objects;
 mod observe;
 mod peer;
 mod repository;
+mod root;
 mod scale;
 
 use std::num::NonZeroUsize;
@@ -15,26 +16,25 @@ use anyhow::{Context as _, bail, ensure};
 
 use crate::figures::Figures;
 
-const PARTS: [&str; 4] = ["cost", "objects", "peer", "scale"];
-const USAGE: &str =
-    "usage: fleet monorepo [cost] [objects] [peer] [scale] [--sources=N,…] [--objects=N,…] [--clusters=N]";
+const PARTS: [&str; 6] = ["cost", "objects", "peer", "scale", "root", "directories"];
+const USAGE: &str = "usage: fleet monorepo [cost] [objects] [peer] [scale] [root] [directories] [--sources=N,…] [--objects=N,…] [--clusters=N]";
 
 /// Runs the named parts, or all. A run without arguments, with Flux, writes its section of the performance page.
 pub(super) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> anyhow::Result<()> {
-    let (mut parts, mut sources, mut objects, mut clusters) = (Vec::new(), None, vec![20, 2_000], 100);
+    let (mut parts, mut sources, mut objects, mut clusters) = (Vec::new(), None, vec![20, 2_000], None);
     for argument in arguments {
         match argument.split_once('=') {
             Some(("--sources", list)) => sources = Some(parse_sizes(list)?),
             Some(("--objects", list)) => objects = parse_sizes(list)?,
-            Some(("--clusters", count)) => clusters = count.parse().context(USAGE)?,
+            Some(("--clusters", count)) => clusters = Some(count.parse().context(USAGE)?),
             None if PARTS.contains(argument) => parts.push(*argument),
             Some(_) | None => bail!("unknown argument {argument:?}; {USAGE}"),
         }
     }
     ensure!(
-        clusters >= scale::CLUSTERS_PER_SOURCE,
+        clusters.is_none_or(|it| it >= root::VARIANTS),
         "--clusters must be at least {}",
-        scale::CLUSTERS_PER_SOURCE
+        root::VARIANTS
     );
     let (realkube, scratch) = (&realkube.canonicalize()?, scratch.canonicalize()?);
     let flux = std::env::var_os("TOMBOLO_FLUX_BIN").map(PathBuf::from);
@@ -47,6 +47,7 @@ pub(super) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> 
             "cost" => (sources.as_deref().unwrap_or(&[100, 2_000]), "Sources"),
             "objects" => (&objects[..], "objects"),
             "peer" => (sources.as_deref().unwrap_or(&[200]), "applications, Tombolo"),
+            "root" | "directories" => (sources.as_deref().unwrap_or(&[200]), "Kustomizations"),
             _ => (sources.as_deref().unwrap_or(&[10_000]), "Sources"),
         };
         let mut columns = Vec::new();
@@ -56,7 +57,9 @@ pub(super) async fn run(arguments: &[&str], realkube: &Path, scratch: &Path) -> 
                 "cost" => cost::run(size, realkube, folder).await,
                 "objects" => objects::run(size, realkube, folder).await,
                 "peer" => peer::tombolo(size, realkube, folder).await,
-                _ => scale::run(size, clusters, realkube, folder).await,
+                "root" => root::variants(size, clusters.unwrap_or(500), realkube, folder).await,
+                "directories" => root::directories(size, clusters.unwrap_or(500), realkube, folder).await,
+                _ => scale::run(size, clusters.unwrap_or(100), realkube, folder).await,
             };
             let logs = || format!("the logs are in {}", folder.display());
             columns.push((format!("{size} {unit}"), figures.with_context(logs)?));

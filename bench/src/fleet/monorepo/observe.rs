@@ -38,13 +38,25 @@ impl Syncs {
     }
 
     /// Waits until the applications are ready at a commit.
-    #[expect(clippy::print_stderr, reason = "progress of a run of minutes")]
     pub(super) async fn await_ready(
         &self,
         applications: impl IntoIterator<Item = usize>,
         commit: &str,
     ) -> anyhow::Result<()> {
-        let mut pending = BTreeSet::from_iter(applications.into_iter().map(name));
+        self.await_commit(applications.into_iter().map(name).collect(), commit, |ready| {
+            ready["status"] == "True"
+        })
+        .await
+    }
+
+    /// Waits until these have a commit, and a `Ready` condition that is accepted.
+    #[expect(clippy::print_stderr, reason = "progress of a run of minutes")]
+    pub(super) async fn await_commit(
+        &self,
+        mut pending: BTreeSet<String>,
+        commit: &str,
+        accepts: fn(&Value) -> bool,
+    ) -> anyhow::Result<()> {
         let (mut changes, mut reported) = (self.0.subscribe(), Instant::now());
         while let Some(first) = pending.first() {
             let describe = || {
@@ -65,7 +77,7 @@ impl Syncs {
             }
             if change
                 .new
-                .is_some_and(|it| it.0.ends_with(commit) && it.1["status"] == "True")
+                .is_some_and(|it| it.0.ends_with(commit) && accepts(&it.1))
             {
                 pending.remove(&change.key.name);
             }

@@ -14,7 +14,7 @@ use crate::agents::cluster_name;
 use crate::figures::Figures;
 use crate::pairs::{await_quiet, each, peak_mb};
 
-pub(super) const CLUSTERS_PER_SOURCE: usize = 3;
+const CLUSTERS_PER_SOURCE: usize = 3;
 
 pub(super) async fn run(
     count: usize,

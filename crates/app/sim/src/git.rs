@@ -27,6 +27,7 @@ use super::{SimConfig, invariants};
 
 pub(crate) mod checks;
 mod edits;
+mod flux;
 mod layout;
 mod server;
 mod signatures;
@@ -60,7 +61,7 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<()
         Box::pin(git.round()).await?;
         rounds += 1;
     }
-    if clock::SplitMix::named(config.seed, "signatures").below(6) == 0 {
+    if clock::SplitMix::named(config.seed, "signatures").below(6) == 0 && !git.author.layout.is_flux {
         Box::pin(git.require_signatures()).await?;
     }
     // Waiting is much of a run's cost.
@@ -222,7 +223,7 @@ impl<'a> Git<'a> {
     /// Pushes the working copy. The user first applies the Sources that are not in Git, so that objects can move to them.
     async fn push(&mut self, parent: Option<Arc<Commit>>, subject: &str) -> Result<(), String> {
         let layout = &self.author.layout;
-        for (name, _) in layout.apps.iter().filter(|it| !it.1.is_child) {
+        for (name, _) in layout.apps.iter().filter(|it| !it.1.is_child && !layout.is_flux) {
             let source = layout.source(name);
             if let Some(live) = self.sources().iter().find(|it| meta::name(it) == name) {
                 if live["spec"]["path"] != source["spec"]["path"] {
@@ -263,6 +264,11 @@ impl<'a> Git<'a> {
     async fn undo(&mut self) {
         let (source, hub) = (self.author.any_source(), Hub::from_client(self.run.admin.clone()));
         self.record(|it| it.undone.extend([source.clone()]));
+        let source = if self.author.layout.is_flux {
+            format!("{ROOT}.{source}")
+        } else {
+            source
+        };
         let outcome = rollout::perform(
             &hub,
             &format!("default/{source}"),
@@ -341,11 +347,13 @@ impl<'a> Git<'a> {
     /// others have taken their objects. Returns the Sources that lack the newest commit.
     async fn unblock(&self) -> Result<Vec<String>, String> {
         let (head, mut behind) = (self.head(), self.sources());
-        let are_all_created = head
-            .layout
-            .apps
-            .keys()
-            .all(|name| behind.iter().any(|it| meta::name(it) == name));
+        // A root of Flux deletes its applications itself.
+        let are_all_created = !head.layout.is_flux
+            && head
+                .layout
+                .apps
+                .keys()
+                .all(|name| behind.iter().any(|it| meta::name(it) == name));
         behind.retain(|it| commit_of(it) != head.id && !meta::is_deleting(it));
         let is_wanted = |it: &&Value| meta::name(it) == ROOT || head.layout.apps.contains_key(meta::name(it));
         let (wanted, removed): (Vec<_>, Vec<_>) = behind.iter().partition(is_wanted);

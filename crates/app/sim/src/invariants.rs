@@ -267,6 +267,7 @@ fn is_deletion_justified(world: &World, change: &Change<'_>) -> Option<String> {
     }
     match key.resource.as_str() {
         MANIFESTS if applications::is_unused(world, old) => None,
+        SUBSCRIPTIONS | DESCRIPTIONS if git::has_left_root(world, old) => None,
         SUBSCRIPTIONS | CLUSTERS | MANIFESTS => violation("nobody asked for that".to_owned()),
         DESCRIPTIONS if git::is_unused_for_charts(world, old) => None,
         DESCRIPTIONS => {

@@ -218,8 +218,9 @@ pub(crate) fn key_of(object: &Value) -> Key {
     Key::new(&Resource::new(group, &plural), field("namespace"), field("name"))
 }
 
-/// Returns the key that identifies a Helm release in feeds and Descriptions.
+/// Returns the key that identifies a Helm release in feeds and Descriptions. Under a root, a chart's name starts with a namespace.
 fn release(name: &str) -> Key {
+    let name = name.rsplit('.').next().unwrap_or(name);
     Key::new(&Resource::new("helm.sh", "releases"), "", name)
 }
 

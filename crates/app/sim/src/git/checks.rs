@@ -19,7 +19,8 @@ use machinery::{conditions, meta};
 use serde_json::Value;
 use storage_api::Key;
 
-use super::layout::{Flaw, Layout, ROOT};
+use super::flux::app_of;
+use super::layout::{App, Flaw, Layout, ROOT};
 use super::server::Commit;
 use crate::fixtures::NAMESPACE;
 use crate::going_back::checks::RETAINED_UNTIL;
@@ -114,7 +115,7 @@ impl Round {
 pub(crate) fn is_unused_for_charts(world: &World, description: &Value) -> bool {
     let (round, source) = (
         &world.git,
-        meta::label(description, SUBSCRIPTION_NAME).unwrap_or_default(),
+        app_of(meta::label(description, SUBSCRIPTION_NAME).unwrap_or_default()),
     );
     let lacks_charts = |commit: &Arc<Commit>| {
         let sides = &round.sides[&world.cluster_names[meta::namespace(description)]];
@@ -122,6 +123,23 @@ pub(crate) fn is_unused_for_charts(world: &World, description: &Value) -> bool {
     };
     Description::view(description).is_helm()
         && (round.undone.contains(source) || round.commits.iter().any(lacks_charts))
+}
+
+/// Returns whether a commit of this round lacks the Kustomization of a Subscription, or of a Description for its cluster.
+pub(crate) fn has_left_root(world: &World, object: &Value) -> bool {
+    let source = app_of(meta::label(object, SUBSCRIPTION_NAME).unwrap_or(meta::name(object)));
+    let is_absent = |app: &App| {
+        let cluster = world.cluster_names.get(meta::namespace(object));
+        cluster.is_some_and(|it| {
+            world.git.undone.contains(source) || world.git.sides[it].iter().any(|side| !app.selects(side))
+        })
+    };
+    source != ROOT
+        && world
+            .git
+            .commits
+            .iter()
+            .any(|it| it.layout.is_flux && it.layout.apps.get(source).is_none_or(is_absent))
 }
 
 pub(super) fn commit_of(source: &Value) -> &str {
@@ -186,7 +204,7 @@ fn may_stay(
     meta::is_deleting(object)
         || drops_claim && has_other_chart
         || is_retained(layout, key, object)
-        || is_data && layout.apps[source].has_rollout
+        || is_data && layout.has_rollout(source)
         || owners
             .iter()
             .any(|it| it.get(key).is_some_and(|other| *other != source))
@@ -211,7 +229,7 @@ fn difference(world: &World, layout: &Layout, source: &str, (cluster, side): (&s
             ));
         }
     }
-    let source_of = |it| meta::label(world.description(owner(it)?)?, SUBSCRIPTION_NAME);
+    let source_of = |it| meta::label(world.description(owner(it)?)?, SUBSCRIPTION_NAME).map(app_of);
     let mut own = delivered(world, cluster)
         .filter(|it| source_of(it.1) == Some(source) && meta::label(it.1, "status") != Some("superseded"));
     let (key, _) = own.find(|(key, it)| {
@@ -222,7 +240,7 @@ fn difference(world: &World, layout: &Layout, source: &str, (cluster, side): (&s
 
 /// Returns why a Source that is Ready should not be.
 fn wrongly_ready(world: &World, source: &Value, is_checked: impl Fn(&str) -> bool) -> Option<String> {
-    let (name, id) = (meta::name(source), ready_at(source)?);
+    let (name, id) = (app_of(meta::name(source)), ready_at(source)?);
     let layout = world
         .git
         .commits
@@ -239,6 +257,12 @@ fn wrongly_ready(world: &World, source: &Value, is_checked: impl Fn(&str) -> boo
             clusters.find_map(|it| difference(world, layout, name, it))?
         }
         Some(_) if name == ROOT => return None,
+        // It has delivered its empty revision, and is about to be deleted.
+        Some((layout, None)) if layout.is_flux => world
+            .git
+            .current_sides()
+            .filter(|it| is_checked(it.0))
+            .find_map(|it| difference(world, layout, name, it))?,
         Some(_) => "that commit lacks its directory".to_owned(),
     };
     Some(format!("Source {name} is Ready at {id:.8}, but {problem}"))
@@ -268,7 +292,9 @@ fn is_bound_late(world: &World, source: &str, cluster: &str) -> bool {
 /// A Source reports Ready only when each of its clusters has what a fresh build of its commit gives.
 pub(crate) fn is_ready_only_with_its_commit(world: &World, change: &Change<'_>) -> Option<String> {
     let source = change.new.filter(|_| change.key.resource.as_str() == SOURCES)?;
-    if ready_at(source) == change.old.and_then(ready_at) || world.git.undone.contains(meta::name(source)) {
+    if ready_at(source) == change.old.and_then(ready_at)
+        || world.git.undone.contains(app_of(meta::name(source)))
+    {
         return None;
     }
     wrongly_ready(world, source, |cluster| {
@@ -299,7 +325,7 @@ pub(super) fn unmet(world: &World, head: &Commit) -> Vec<String> {
         let names = Vec::from_iter(
             world
                 .all(HUB, resource)
-                .map(|it| meta::name(it.1))
+                .map(|it| app_of(meta::name(it.1)))
                 .filter(|it| *it != ROOT),
         );
         unmet.extend((!layout.apps.keys().eq(&names)).then(|| format!("the {resource} are {names:?}")));

@@ -30,12 +30,13 @@ impl Author {
         let layout = Layout {
             allows_force_push: random.coin(),
             retains_data: random.below(4) == 0,
+            is_flux: seed % 16 == 6,
             ..Layout::default()
         };
         let mut author = Self {
+            modes: (seed.is_multiple_of(6) && !layout.is_flux).then(|| SplitMix::named(seed, "chart modes")),
             layout,
             random,
-            modes: (seed.is_multiple_of(6)).then(|| SplitMix::named(seed, "chart modes")),
             serial: 0,
         };
         let mut base = App {

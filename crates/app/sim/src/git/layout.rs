@@ -79,7 +79,7 @@ impl App {
         !matches!(self.clusters, Clusters::Only(only) if only != side)
     }
 
-    fn path(&self, side: &str) -> String {
+    pub(super) fn path(&self, side: &str) -> String {
         match self.clusters {
             Clusters::PerSide => format!("apps/{}/{side}", self.directory),
             Clusters::All | Clusters::Only(_) => format!("apps/{}", self.directory),
@@ -95,6 +95,8 @@ pub(super) struct Layout {
     pub(super) allows_force_push: bool,
     pub(super) retains_data: bool,
     pub(super) charts_as_objects: bool,
+    /// Whether [`ROOT`] reads [Flux's definitions](super::flux), and so has all other Sources.
+    pub(super) is_flux: bool,
 }
 
 fn chart_version(item: &Item) -> String {
@@ -132,6 +134,9 @@ impl Layout {
             let dependencies = Vec::from_iter(app.is_dependent.then_some(BASE));
             json!({"path": app.path("{{ .cluster.labels.side }}"), "clusterSelector": selector, "dependsOn": dependencies})
         });
+        if self.is_flux {
+            spec = self.root_spec();
+        }
         let repository = json!({"url": "https://git.sim/fleet.git", "interval": "10s", "allowForcePush": self.allows_force_push});
         machinery::patch::merge_patch(&mut spec, &repository);
         if name != ROOT {
@@ -142,8 +147,12 @@ impl Layout {
             });
         }
         let mut source = json!({"apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "metadata": {"name": name}, "spec": spec});
-        if self.retains_data {
-            meta::set_annotation(&mut source, fleet_api::retention::PERIOD, "7d");
+        if self.retains_data || self.is_flux {
+            meta::set_annotation(
+                &mut source,
+                fleet_api::retention::PERIOD,
+                if self.retains_data { "7d" } else { "0" },
+            );
         }
         source
     }
@@ -192,6 +201,10 @@ impl Layout {
         objects.into_iter().map(|it| (key_of(&it), it)).collect()
     }
 
+    pub(super) fn has_rollout(&self, source: &str) -> bool {
+        self.apps[if self.is_flux { BASE } else { source }].has_rollout
+    }
+
     pub(super) fn has_chart(&self, source: &str, side: &str) -> bool {
         self.apps.contains_key(source)
             && !self.charts_as_objects
@@ -217,9 +230,12 @@ impl Layout {
     /// Returns the contents of the repository's files, by path.
     pub(super) fn files(&self) -> BTreeMap<String, String> {
         let mut files = BTreeMap::from([("README.md".to_owned(), self.readme.to_string())]);
+        if self.is_flux {
+            files.extend(self.kustomizations());
+        }
         for (name, app) in &self.apps {
             files.extend(
-                app.is_child
+                (app.is_child && !self.is_flux)
                     .then(|| (format!("{ROOT}/{name}.yaml"), self.source(name).to_string())),
             );
             for side in [0, 1].map(side) {
@@ -242,10 +258,13 @@ impl Layout {
                             "{}charts/{name}",
                             "../".repeat(path.matches('/').count())
                         ));
+                        if self.is_flux {
+                            manifest = super::flux::release(&name);
+                        }
                     }
                     files.insert(path, manifest.to_string());
                 }
-                files.extend(app.has_rollout.then(|| {
+                files.extend((app.has_rollout && !self.is_flux).then(|| {
                     (
                         format!("{directory}/rollout.yaml"),
                         rollout(name, app).to_string(),

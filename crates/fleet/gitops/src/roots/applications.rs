@@ -17,6 +17,7 @@ use fleet_api::sources::{Definition, SOURCES, Source};
 use fleet_api::{labels, retention};
 use machinery::json::items;
 use machinery::meta;
+use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use super::Expansion;
@@ -123,7 +124,8 @@ impl Applications {
             finished: Vec::new(),
             problems,
         };
-        for name in names {
+        // Like the scheduler, it takes a selector that matches nothing for a mistake.
+        for name in names.into_iter().filter(|_| !clusters.is_empty()) {
             match all.plan(name, live.get(name).unwrap_or(&Live::default()), &by_directory) {
                 Some(planned) => drop(all.planned.insert(name.clone(), planned)),
                 None => all
@@ -201,6 +203,16 @@ impl Applications {
         let stored: Definition =
             serde_json::from_value(view.spec().definition().json().clone()).unwrap_or_default();
         let bound = BTreeSet::from_iter(Subscription::view(&live.subscription).status().bound_namespaces());
+        // Before it is bound, it already keeps what another application has handed over to it.
+        let selector = LabelSelector::from_value(view.spec().cluster_selector())
+            .ok()
+            .filter(|_| view.root().is_some());
+        let may_run_in = |cluster: &&Value| {
+            bound.contains(meta::namespace(cluster))
+                || selector
+                    .as_ref()
+                    .is_some_and(|it| it.matches(|key| fleet_api::clusters::label(cluster, key)))
+        };
         let is_settled = Health::of(&live.source) == Health::Ready
             && view.status().revision().rendered_digest() == self.digest(name, &stored.ancestors).to_string();
         let (mut selected, mut defined, mut unknown, mut directories) =
@@ -210,12 +222,7 @@ impl Applications {
                 .as_ref()
                 .ok()
                 .filter(|it| self.expansion.directories.contains_key(*it));
-            let mut own = Vec::from_iter(
-                clusters
-                    .iter()
-                    .copied()
-                    .filter(|it| bound.contains(meta::namespace(it))),
-            );
+            let mut own = Vec::from_iter(clusters.iter().copied().filter(may_run_in));
             match existing.map(|it| self.presence(it, name, &stored.ancestors)) {
                 Some(Presence::Defined(application)) => {
                     own.clone_from(clusters);

@@ -6,6 +6,8 @@
 mod applications;
 mod copies;
 mod expand;
+#[cfg(test)]
+mod tests;
 mod variants;
 
 pub use self::applications::{Applications, Live, Planned};

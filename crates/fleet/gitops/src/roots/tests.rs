@@ -1,0 +1,335 @@
+//! From a repository's files to the decisions about its applications. The cluster `a` has the directory `c/a`, and `b` has `c/b`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use distribution::directories::Directories;
+use fleet_api::roots::RequiredState;
+use machinery::meta;
+use machinery::patch::merge_patch;
+use serde_json::{Value, json};
+
+use super::{Applications, Copies, Expander, Live};
+use crate::Context;
+use crate::build::files::{Files, tests::commit};
+
+fn object(api_version: &str, kind: &str, id: &str, mut fields: Value) -> String {
+    let (namespace, name) = id.split_once('/').unwrap_or(("flux-system", id));
+    merge_patch(
+        &mut fields,
+        &json!({"apiVersion": api_version, "kind": kind, "metadata": {"namespace": namespace, "name": name}}),
+    );
+    format!("---\n{}", codec::yaml::to_string(&fields))
+}
+
+/// Returns a Kustomization of the directory `map`, unless `spec` says otherwise.
+fn ks(id: &str, spec: &str) -> String {
+    let mut all = json!({"interval": "1m", "prune": true, "path": "map",
+        "sourceRef": {"kind": "GitRepository", "namespace": "flux-system", "name": "flux-system"}});
+    merge_patch(&mut all, &codec::yaml::parse_one(&format!("{{{spec}}}")).unwrap());
+    object(
+        "kustomize.toolkit.fluxcd.io/v1",
+        "Kustomization",
+        id,
+        json!({"spec": all}),
+    )
+}
+
+fn map(id: &str, value: &str) -> String {
+    object("v1", "ConfigMap", id, json!({"data": {"V": value}}))
+}
+
+fn binding(kind: &str, id: &str, role: &str) -> String {
+    let subject = json!({"kind": "ServiceAccount", "namespace": "shop", "name": "team"});
+    object(
+        "rbac.authorization.k8s.io/v1",
+        kind,
+        id,
+        json!({"roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [subject]}),
+    )
+}
+
+#[derive(Default)]
+struct Hub {
+    expander: Expander,
+    live: BTreeMap<String, Live>,
+}
+
+impl Hub {
+    /// Each directory has one file.
+    async fn plan(&mut self, directories: &[(&str, String)]) -> Applications {
+        let usual = [("map", map("shop/map", "${V}")), ("c/b", ks("other", ""))];
+        let files = Vec::from_iter(
+            usual
+                .iter()
+                .chain(directories)
+                .map(|it| (format!("{}/all.yaml", it.0), &*it.1)),
+        );
+        let root = json!({"metadata": {"namespace": "default", "name": "r"},
+            "spec": {"url": "https://git.test/r", "format": "flux", "path": "c/{{ .cluster.name }}", "clusterSelector": {}}});
+        let context = Context::default();
+        let repo = Files::of_commit(
+            &commit(files.iter().map(|it| (&*it.0, it.1))),
+            "",
+            &context.remotes,
+        );
+        self.expander.invalidate();
+        let expansion = self
+            .expander
+            .expand(&root, "", repo, &context, &Copies::default())
+            .await
+            .unwrap();
+        let clusters = ["a", "b"].map(|it| {
+            Arc::new(json!({"metadata": {"namespace": it, "name": it}, "spec": {"clusterId": it}}))
+        });
+        Applications::new(&root, expansion.into(), &clusters, &self.live)
+    }
+
+    /// Also makes the applications Ready.
+    async fn deliver(&mut self, directories: &[(&str, String)]) -> Applications {
+        let all = self.plan(directories).await;
+        for (name, planned) in all.planned.iter().filter(|it| it.1.holds.is_empty()) {
+            let mut source = planned.source.clone();
+            source["status"] = json!({"observedGeneration": 0, "revision": {"renderedDigest": planned.digest.to_string()},
+                "conditions": [{"type": "Ready", "status": "True"}]});
+            let bound = Vec::from_iter(planned.directories.iter().map(|it| format!("{0}/{0}", &it[2..])));
+            self.live.insert(
+                name.clone(),
+                Live {
+                    source: source.into(),
+                    subscription: json!({"status": {"bindingClusters": bound}}).into(),
+                },
+            );
+        }
+        all
+    }
+}
+
+fn held(all: &Applications) -> String {
+    let held = all.planned.iter().filter(|it| !it.1.holds.is_empty());
+    Vec::from_iter(held.map(|it| &it.0[2..])).join(" ")
+}
+
+#[tokio::test]
+async fn a_bad_definition_holds_only_its_application_and_names_its_file() {
+    for (definitions, expected, message) in [
+        (ks("x", "typo: 1"), "x", "spec.typo"),
+        (ks("x", "path: missing"), "x", "missing"),
+        (ks("x", "path: nested, typo: 1"), "child x", "spec.typo"),
+        (
+            ks("x", "dependsOn: [{name: z}]")
+                + &ks("z", "dependsOn: [{name: x}]")
+                + &ks("w", "dependsOn: [{name: x}]"),
+            "x z",
+            "r.x -> r.z -> r.x",
+        ),
+        (
+            ks("x", "dependsOn: [{name: z}]"),
+            "x",
+            "no application defines Kustomization flux-system/z",
+        ),
+        (
+            ks("x", "postBuild: {substituteFrom: [{kind: Secret, name: s}]}"),
+            "x",
+            "source copy r secret/flux-system/s",
+        ),
+        (ks("x", "path: again"), "x", "defined differently"),
+    ] {
+        let all = Hub::default()
+            .plan(&[
+                ("c/a", definitions + &ks("good", "")),
+                ("nested", ks("child", "")),
+                ("again", ks("x", "")),
+            ])
+            .await;
+        let holds = all.planned["r.x"].holds.concat();
+        assert_eq!(held(&all), expected, "{holds}");
+        assert!(
+            holds.contains(message) && holds.contains("c/a/all.yaml: line "),
+            "{holds}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_defines_only_what_its_service_account_could_create() {
+    for (role, tenant, expected) in [
+        ("admin", ks("shop/x", ""), "user"),
+        ("view", ks("shop/x", ""), "shop.x user"),
+        ("cluster-admin", ks("x", ""), "user x"),
+        (
+            "cluster-admin",
+            ks("x", "") + &binding("ClusterRoleBinding", "shop/own", "cluster-admin"),
+            "user x",
+        ),
+        ("cluster-admin", ks("rbac", ""), "shop.team user"),
+        // Otherwise `user` would have its variables.
+        ("cluster-admin", map("vars", "forged"), "user"),
+    ] {
+        let top = ks("shop/team", "path: tenant, serviceAccountName: team")
+            + &ks("rbac", "path: rbac")
+            + &ks(
+                "user",
+                "postBuild: {substituteFrom: [{kind: ConfigMap, name: vars}]}",
+            );
+        let all = Hub::default()
+            .plan(&[
+                ("c/a", top),
+                ("rbac", binding("RoleBinding", "shop/team", role)),
+                ("tenant", tenant.clone()),
+            ])
+            .await;
+        assert_eq!(held(&all), expected, "{role} {tenant}");
+    }
+}
+
+#[tokio::test]
+async fn the_flags_of_flux_apply_and_its_controllers_are_not_delivered() {
+    let pod = json!({"spec": {"containers": [{"args": ["--default-service-account=tenant"]}]}});
+    let controller = object(
+        "apps/v1",
+        "Deployment",
+        "kustomize-controller",
+        json!({"spec": {"template": pod}}),
+    );
+    let all = Hub::default()
+        .plan(&[("c/a", ks("shop/x", "") + &controller)])
+        .await;
+    assert_eq!(
+        all.variants("r.shop.x")
+            .next()
+            .unwrap()
+            .1
+            .content
+            .terms
+            .service_account
+            .as_deref(),
+        Some("shop/tenant")
+    );
+    let top = all.build("r.flux-system", &Directories::default()).directory;
+    assert_eq!((top.objects.len(), top.skipped.len()), (0, 1));
+    let all = Hub::default()
+        .plan(&[("c/a", ks("flux", "path: flux")), ("flux", controller)])
+        .await;
+    assert!(
+        all.problems[0].ends_with(r#"spec.flux to {"defaultServiceAccount":"tenant"}"#),
+        "{:?}",
+        all.problems
+    );
+}
+
+#[tokio::test]
+async fn a_commit_changes_only_the_applications_that_read_it() {
+    let top = ks(
+        "x",
+        "postBuild: {substituteFrom: [{kind: ConfigMap, name: vars}]}",
+    ) + &ks("vars", "path: vars")
+        + &ks("z", "");
+    let mut hub = Hub::default();
+    let before = hub
+        .plan(&[("c/a", top.clone()), ("vars", map("vars", "one"))])
+        .await;
+    let after = hub.plan(&[("c/a", top), ("vars", map("vars", "two"))]).await;
+    let changed = after
+        .planned
+        .iter()
+        .filter(|it| it.1.digest != before.planned[it.0].digest);
+    assert_eq!(Vec::from_iter(changed.map(|it| it.0)), ["r.vars", "r.x"]);
+    assert_eq!(
+        after.build("r.x", &Directories::default()).directory.objects[0]["data"]["V"],
+        "two"
+    );
+    assert!(std::ptr::eq(before.parts("r.z")[0], after.parts("r.z")[0]));
+}
+
+#[tokio::test]
+async fn a_dependent_waits_for_what_flux_would() {
+    for (spec, expected) in [
+        ("", "r.db"),
+        ("wait: true", "r.child r.db r.db*"),
+        (
+            "healthChecks: [{kind: ConfigMap, namespace: shop, name: own}]",
+            "r.db own",
+        ),
+        (
+            "healthChecks: [{kind: Kustomization, name: child}]",
+            "r.child r.db",
+        ),
+    ] {
+        let top = ks("x", "dependsOn: [{name: db}]") + &ks("db", &format!("path: db, {spec}"));
+        let all = Hub::default()
+            .plan(&[("c/a", top), ("db", ks("child", "") + &map("shop/own", ""))])
+            .await;
+        let requires = all
+            .variants("r.x")
+            .flat_map(|it| &it.1.content.terms.requires)
+            .filter(|it| !it.initially);
+        let names = requires.map(|it| match &it.state {
+            RequiredState::Applied => it.subscription.clone(),
+            RequiredState::Available => format!("{}*", it.subscription),
+            RequiredState::Object(feed) => feed.name.clone(),
+        });
+        assert_eq!(Vec::from_iter(names).join(" "), expected, "{spec}");
+    }
+}
+
+#[tokio::test]
+async fn a_definition_that_leaves_is_deleted_only_if_flux_would() {
+    let stored = json!({"path": "", "objects": [{"feed": {"apiVersion": "v1", "kind": "ConfigMap", "name": "map"}}], "directories": {"c/a": {"objects": [0]}}});
+    let stored: Directories = serde_json::from_value(stored).unwrap();
+    let parent = |spec: &str| ks("parent", &format!("path: nested, {spec}"));
+    for (own, above, (top, nested), expected) in [
+        ("", "", (parent(""), ""), "deleted"),
+        ("prune: false", "", (parent(""), ""), "kept"),
+        ("deletionPolicy: Orphan", "", (parent(""), ""), "kept"),
+        ("", "prune: false", (parent("prune: false"), ""), "kept"),
+        ("", "", (parent("prune: false"), ""), "kept"),
+        (
+            "",
+            "deletionPolicy: Orphan",
+            (parent("deletionPolicy: Orphan"), ""),
+            "deleted",
+        ),
+        ("", "deletionPolicy: Orphan", (ks("z", ""), ""), "kept"),
+        ("", "", (ks("z", ""), ""), "deleted"),
+        ("", "", (parent(""), "kind: ["), "held"),
+        ("", "", (parent("suspend: true"), ""), "held"),
+        ("", "", ("kind: [".to_owned(), ""), "held"),
+        ("", "", (map("z", ""), ""), "held"),
+        ("", "", (ks("flux-system", "path: c/a"), ""), "held"),
+    ] {
+        let mut hub = Hub::default();
+        hub.deliver(&[("c/a", parent(above)), ("nested", ks("x", own))])
+            .await;
+        let files = [("c/a", top), ("nested", nested.to_owned())];
+        let all = hub.deliver(&files).await;
+        let is_finished = hub
+            .plan(&files)
+            .await
+            .finished
+            .iter()
+            .any(|it| meta::name(it) == "r.x");
+        let outcome = match (
+            &all.planned["r.x"].holds[..],
+            is_finished,
+            &all.build("r.x", &stored).directory.per_cluster.unwrap()["c/a"],
+        ) {
+            ([], true, Ok(it)) if it.objects.is_empty() => ["deleted", "kept"][it.skipped.len()],
+            ([_], false, Err(_)) => "held",
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(outcome, expected, "{own}; {above}; {files:?}");
+    }
+}
+
+#[tokio::test]
+async fn nesting_is_limited() {
+    let names = Vec::from_iter((0..40).map(|it| format!("d{it}")));
+    let parents = ["c/a"].into_iter().chain(names.iter().map(String::as_str));
+    let files = Vec::from_iter(
+        parents
+            .zip(&names)
+            .map(|(parent, name)| (parent, ks(name, &format!("path: {name}")))),
+    );
+    assert_eq!(held(&Hub::default().plan(&files).await), "d31");
+}
