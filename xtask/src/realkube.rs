@@ -19,7 +19,13 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What only the long tests run.
-pub(crate) const LONG: [&str; 4] = ["agnhost", "sample-apiserver", "converter", "fluxwait"];
+pub(crate) const LONG: [&str; 5] = [
+    "agnhost",
+    "sample-apiserver",
+    "converter",
+    "fluxwait",
+    "flux-controllers",
+];
 
 /// What else is run against the embedded control plane.
 pub(crate) const PROGRAMS: [&str; 12] = [

@@ -43,11 +43,7 @@ fn clusters<const N: usize>(
         let node = RealNode::boot(site, &plane, name, index, variables);
         node.shell("ctr -n k8s.io images tag localhost/busybox:1 docker.io/library/busybox:1.37")
             .unwrap();
-        let kubeconfig = std::fs::read_to_string(plane.kubeconfig()).unwrap();
-        let own_user = kubeconfig
-            .replace("name: u,", &format!("name: {name},"))
-            .replace("user: u}", &format!("user: {name}}}"));
-        std::fs::write(terminal.home.join(".kube").join(name), own_user).unwrap();
+        save_kubeconfig(terminal, &plane, name);
         Cluster { node, plane }
     });
     terminal.run(&format!(
@@ -55,4 +51,13 @@ fn clusters<const N: usize>(
         names.join(":")
     ));
     clusters
+}
+
+/// Writes `~/.kube/NAME`, with a user of that name so that it can be merged with others.
+fn save_kubeconfig(terminal: &Terminal, plane: &ControlPlane, name: &str) {
+    let kubeconfig = std::fs::read_to_string(plane.kubeconfig()).unwrap();
+    let own_user = kubeconfig
+        .replace("name: u,", &format!("name: {name},"))
+        .replace("user: u}", &format!("user: {name}}}"));
+    std::fs::write(terminal.home.join(".kube").join(name), own_user).unwrap();
 }
