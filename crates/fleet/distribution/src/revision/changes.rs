@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use fleet_api::apps::HelmChart;
+use fleet_api::releases;
 use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
@@ -66,9 +68,16 @@ pub fn changes(before: &Content, after: &Content) -> Vec<ObjectChange> {
 pub(super) fn indirect(before: &Version, after: &Version, written: &[ObjectChange]) -> Vec<String> {
     let [old, new] = [before, after].map(|version| {
         let policies = version.globalizations().iter();
-        let policies = policies.map(|it| ((meta::kind(it), meta::name(it)), &it["spec"]));
+        let policies = policies.map(|it| ((meta::kind(it), meta::name(it)), (&it["spec"], None)));
         let charts = version.templates().filter(|it| it.0.is_chart());
-        let charts = charts.map(|(feed, it)| ((feed.kind.as_str(), feed.name.as_str()), &it["spec"]));
+        let charts = charts.map(|(feed, chart)| {
+            let followed = releases::is_translated(chart)
+                .then(|| HelmChart::view(chart).status().override_versions().json());
+            (
+                (feed.kind.as_str(), feed.name.as_str()),
+                (&chart["spec"], followed),
+            )
+        });
         BTreeMap::from_iter(policies.chain(charts))
     });
     let removed = old.keys().filter(|it| !new.contains_key(it));
@@ -92,6 +101,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_new_version_in_the_range_of_a_variant_is_a_change() {
+        let [old, new] = ["1.0.0", "1.1.0"].map(|version| {
+let chart = std::sync::Arc::new(json!({
+"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart",
+"metadata": {"namespace": "default", "name": "shop.web", "annotations": {releases::ANNOTATION: "{}"}},
+"spec": {"version": "1.0.0"}, "status": {"overrideVersions": {"oci://example.com/web 1.x": version}},
+}));
+let subscription = json!({"spec": {"feeds": [Feed::from_object(&chart).to_value()]}});
+Version::current(&subscription, &|_| Some(std::sync::Arc::clone(&chart)), &[]).unwrap()
+});
+        assert_eq!(indirect(&old, &new, &[]), ["changed HelmChart shop.web"]);
+    }
 
     fn deployment(name: &str, image: &str) -> Value {
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"namespace": "shop", "name": name},
