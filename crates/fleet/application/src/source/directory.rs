@@ -8,6 +8,7 @@ use distribution::cluster_path::ClusterPath;
 use distribution::directories::{Directories, Listing, Object};
 use distribution::overrides::values_files;
 use distribution::variants::{self, Parameters, generated};
+use fleet_api::annotations::SKIP_VALIDATING;
 use fleet_api::apps::HelmChart;
 use fleet_api::chart_archive::{self, Archives};
 use fleet_api::entry::Digest;
@@ -297,6 +298,14 @@ impl Application<'_> {
         Ok(objects)
     }
 
+    /// Returns whether only the members validate an object. A root's CRD may differ between them, and the hub has just one.
+    fn is_left_to_members(&self, object: &Value) -> bool {
+        let kind = meta::gvk(object);
+        Source::view(self.source).root().is_some()
+            && hub::shadow::is_custom(&kind)
+            && !fleet_api::is_own_group(&kind.group)
+    }
+
     /// Returns the variants that the hub has, if any.
     ///
     /// # Errors
@@ -437,6 +446,12 @@ impl Application<'_> {
                         (differs || releases::is_translated(object) || !Feed::from_object(object).is_chart())
                             .then(|| as_template(object)),
                     );
+                    let content = content.map(|mut it| {
+                        if self.is_left_to_members(&it) {
+                            meta::ensure_annotations(&mut it).remove(SKIP_VALIDATING);
+                        }
+                        it
+                    });
                     directories.objects.push(Object { feed, content });
                     directories.objects.len() - 1
                 }));
@@ -468,6 +483,9 @@ impl Application<'_> {
         }
         let source = Source::view(self.source).spec();
         for object in &mut objects {
+            if self.is_left_to_members(object) {
+                meta::set_annotation(object, SKIP_VALIDATING, "true");
+            }
             let written = Some(meta::namespace(object)).filter(|it| !it.is_empty());
             let namespace = written
                 .or(source.default_namespace())

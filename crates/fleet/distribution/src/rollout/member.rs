@@ -136,6 +136,16 @@ impl Member {
         self.version.as_deref() == Some(expected)
     }
 
+    /// Returns the deployer's message while it waits for Flux to stop.
+    pub(super) fn flux_hold(&self) -> Option<&str> {
+        self.descriptions
+            .iter()
+            .find(|it| it.state.notices.awaits_flux)?
+            .state
+            .reason
+            .as_deref()
+    }
+
     /// Returns whether a version has reached the cluster's Descriptions.
     pub(super) fn is_rendered(&self, version: &str) -> bool {
         self.descriptions
@@ -175,9 +185,7 @@ impl Member {
     pub(super) fn stage(&self, expected: &str, index: &Index) -> Stage {
         let state = BaseState::of(self.base.as_deref().unwrap_or(&Value::Null));
         let blocked = state.blocked();
-        if state.held_version() == Some(expected)
-            || self.descriptions.iter().any(|it| it.state.notices.awaits_flux)
-        {
+        if state.held_version() == Some(expected) || self.flux_hold().is_some() {
             return Stage::Held;
         }
         // There is one Description for charts and one for all other feeds. A directory always has the second.

@@ -346,6 +346,12 @@ impl Reconciler<'_> {
                 || self.stage(*member, target) == Stage::Held
         };
         members.iter().all(is_excluded).then(|| {
+            if let Some((member, message)) = members
+                .iter()
+                .find_map(|it| Some((*it, self.members[*it].flux_hold()?)))
+            {
+                return format!("{message} ({})", self.members[member].name());
+            }
             let remedy = match wave.selection {
                 Selection::Rest => "add a last wave with `count: 100%` and `optional: true`",
                 Selection::Selector(_) | Selection::Amount(_) => "set `optional: true` on the wave",

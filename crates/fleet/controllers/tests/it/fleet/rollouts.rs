@@ -447,3 +447,35 @@ async fn an_override_goes_out_in_waves_and_is_rolled_back_and_a_restart_writes_n
     fleet.run();
     await_and_report(&fleet, &canary, "canary", "Success").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_wave_waits_for_flux_to_stop() {
+    let mut fleet = Fleet::start().await;
+    let edge = fleet.join("edge-7").await;
+    fleet.heartbeat(&edge, "edge-7").await;
+    fleet.manifest("v1", "ConfigMap", "foo", "settings").await;
+    let rollout =
+        json!({"metadata": {"name": "careful"}, "spec": {"subscription": "app", "waves": [{"count": 1}]}});
+    fleet.create(&rollouts::ROLLOUTS, Some("default"), &rollout).await;
+    fleet.subscribe(&[&edge]).await;
+    let description = await_and_report(&fleet, &edge, "", "Failure").await;
+    let held = json!({"reason": "stop Flux", "conditions": [{
+        "type": "Applied", "status": "False", "reason": fleet_api::flux::RUNNING, "message": "", "lastTransitionTime": "2027-01-01T00:00:00Z",
+    }]});
+    fleet.report(&edge, meta::name(&description), &held).await;
+    let is_blocked = |it: &Value| {
+        machinery::json::items(&it["status"]["conditions"]).any(|it| it["message"] == "stop Flux (edge-7)")
+    };
+    fleet
+        .await_object(&rollouts::ROLLOUTS, Some("default"), "careful", is_blocked)
+        .await;
+    fleet
+        .report(
+            &edge,
+            meta::name(&description),
+            &json!({"phase": "Success", "conditions": []}),
+        )
+        .await;
+    await_phase(&fleet, "Complete").await;
+    fleet.stop().await;
+}
