@@ -42,6 +42,7 @@ YAML
 digest=$(publish 1.0.0 2>&1 | sed -n 's/^Digest: //p')
 publish 2.0.0
 for n in 1 2; do
+  # shellcheck disable=SC2094 # The argument is a cluster, not the file.
   tombolo kubeconfig member-$n >member-$n
   for namespace in flux-system shop data; do member $n create namespace $namespace; done
   {
