@@ -473,7 +473,7 @@ async fn a_wave_waits_for_flux_to_stop() {
         .report(
             &edge,
             meta::name(&description),
-            &json!({"phase": "Success", "conditions": []}),
+            &json!({"phase": "Success", "conditions": null}),
         )
         .await;
     await_phase(&fleet, "Complete").await;
