@@ -35,8 +35,8 @@ use fleet_api::clusters::{ManagedCluster, is_ready};
 use fleet_api::feed::Feed;
 use fleet_api::reasons;
 use fleet_api::view::unsigned;
-use machinery::json::entries;
 use machinery::meta;
+use machinery::selector::LabelSelector;
 use serde_json::Value;
 use storage_api::Key;
 
@@ -150,8 +150,8 @@ fn stays_bound(world: &World, change: &Change<'_>) -> Option<String> {
 fn selects(subscription: &Value, cluster: &Value) -> bool {
     let subscribers = Subscription::view(subscription).spec().subscribers();
     subscribers.iter().any(|it| {
-        let mut labels = entries(&it.cluster_affinity()["matchLabels"]);
-        labels.all(|(key, value)| meta::label(cluster, key) == value.as_str())
+        LabelSelector::from_value(it.cluster_affinity())
+            .is_ok_and(|it| it.matches(|key| fleet_api::clusters::label(cluster, key)))
     })
 }
 

@@ -1,10 +1,15 @@
 //! Acts as the ServiceAccount of an application, which is named `NAMESPACE/NAME`.
 
-use fleet_api::kubernetes::{SELF_SUBJECT_ACCESS_REVIEWS, SERVICE_ACCOUNTS};
-use fleet_api::terms;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use fleet_api::apps::Description;
+use fleet_api::kubernetes::{SECRETS, SELF_SUBJECT_ACCESS_REVIEWS, SERVICE_ACCOUNTS};
+use fleet_api::releases::Release;
+use fleet_api::{secret, terms};
 use k8s_client::{Client, Error};
 use machinery::ApiResource;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::plan::ObjectId;
 use crate::problem::Problem;
@@ -47,6 +52,50 @@ pub(crate) async fn may(
         response.map_err(|error| Problem::from_error(id, "create", reviews, &error))?["status"]["allowed"]
             == true,
     )
+}
+
+/// Returns the ServiceAccounts of a Description's manifests and releases.
+fn named_by(description: &Value) -> Vec<String> {
+    let of_charts = Description::view(description)
+        .spec()
+        .chart_raw()
+        .iter()
+        .filter_map(|raw| {
+            let release = Release::of(&serde_json::from_slice(&secret::decode(raw)?).ok()?)?;
+            Some(format!("{}/{}", release.definition[0], release.service_account?))
+        });
+    of_charts
+        .chain(terms::account(description).map(str::to_owned))
+        .collect()
+}
+
+/// Returns the tenant that can edit the records of a release. Helm runs the hooks in them, so a release that the hub no longer
+/// describes must be uninstalled as that tenant. Whoever can write Secrets in all namespaces is no tenant.
+pub(crate) async fn editor_of(
+    member: &Client,
+    descriptions: &[Arc<Value>],
+    release: &ObjectId,
+) -> Result<Option<String>, Problem> {
+    let (mut editors, mut anywhere) = (Vec::new(), release.clone());
+    anywhere.key.namespace.clear();
+    for account in BTreeSet::from_iter(descriptions.iter().flat_map(|it| named_by(it))) {
+        if may(member, &account, "create", &SECRETS, release).await?
+            && !may(member, &account, "create", &SECRETS, &anywhere).await?
+        {
+            editors.push(account);
+        }
+    }
+    if editors.len() > 1 {
+        let message = format!(
+            "the ServiceAccounts {} can all edit its records; check it, and uninstall it with Helm",
+            editors.join(", ")
+        );
+        return Err(Problem::Rejected {
+            id: release.clone(),
+            message,
+        });
+    }
+    Ok(editors.pop())
 }
 
 /// Returns the problem for a permission that a ServiceAccount lacks. More permissions for the agent would not help.

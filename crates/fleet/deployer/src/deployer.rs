@@ -68,8 +68,9 @@ pub enum Mode {
     Prune,
 }
 
-/// Runs `helm uninstall` in the member.
-pub type Uninstall = Arc<dyn Fn(Target) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+/// Runs `helm uninstall` in the member, as a ServiceAccount if one is given.
+pub type Uninstall =
+    Arc<dyn Fn(Target, Option<String>) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// The dependencies and settings of a [`Deployer`].
 pub struct DeployerConfig {

@@ -251,3 +251,11 @@ fn does_not_converge_while_the_hub_reports_unapplied_objects() {
 fn objects_are_swapped_between_sources_of_which_one_has_variants() {
     run_git(770_010, &["charts as objects: true", "swap item-7 of base"]);
 }
+
+#[test]
+fn a_root_renames_and_removes_its_applications() {
+    run_git(
+        118,
+        &["is_flux: true", "rename Source app-2 to app-6", ": revert"],
+    );
+}

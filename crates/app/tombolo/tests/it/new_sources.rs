@@ -192,3 +192,37 @@ fn a_missing_flag_is_added_or_refused_but_never_dropped() {
     }
     expect(&up, "get source other", 1, &["not found"]);
 }
+
+#[test]
+fn a_root_is_previewed_held_supplied_and_renamed() {
+    let (up, add) = start();
+    let add = format!("{add} --from flux --path top");
+    let define = |name: &str| {
+        let definition = json!({"apiVersion": "kustomize.toolkit.fluxcd.io/v1", "kind": "Kustomization",
+            "metadata": {"namespace": "flux-system", "name": name},
+            "spec": {"interval": "1m", "prune": true, "path": "app", "sourceRef": {"kind": "GitRepository", "name": "flux-system"},
+                "postBuild": {"substituteFrom": [{"kind": "ConfigMap", "name": "x"}]}}});
+        write(&up, "deploy/top/all.yaml", &[definition]);
+        commit(&up, &[]);
+    };
+    for (file, value) in [
+        ("deploy/app/map.yaml", "${WORD}"),
+        ("deploy/top/all.yaml", ""),
+        ("vars.yaml", "copied"),
+    ] {
+        let mut map = object("v1", "ConfigMap");
+        map["data"] = json!({"WORD": value});
+        std::fs::create_dir_all(up.folder.path().join(file).parent().unwrap()).unwrap();
+        write(&up, file, &[map]);
+    }
+    define("old");
+    let copy = "source copy web configmap/flux-system/x";
+    expect(&up, &format!("{add} --dry-run"), 1, &["top/all.yaml: line", copy]);
+    expect(&up, &add, 1, &["web.old", copy]);
+    expect(&up, &format!("{copy} -f vars.yaml"), 0, &[]);
+    eventually(&up, "render web.old --cluster member-1", 0, &["WORD: copied"]);
+    define("new");
+    expect(&up, "source sync web", 0, &[]);
+    eventually(&up, "get source web.old", 1, &["not found"]);
+    eventually(&up, "status web", 0, &["web.flux-system", "web.new"]);
+}

@@ -121,7 +121,7 @@ pub(super) async fn dispose(member: &Client, options: &LeaveOptions, report: &mu
             .iter_mut()
             .filter(|(_, result)| *result == RemovalResult::Uninstall)
         {
-            *result = match uninstall(release::target(id)).await {
+            *result = match uninstall(release::target(id), None).await {
                 Ok(()) => RemovalResult::Deleted,
                 Err(message) => RemovalResult::Failed(Problem::Rejected {
                     id: id.clone(),

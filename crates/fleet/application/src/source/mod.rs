@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use distribution::directories::keep_dropped;
 use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
-use fleet_api::attachments;
 use fleet_api::change_set::{Verb, held_by};
 use fleet_api::feed::{Feed, obsolete};
 use fleet_api::resolver::{self, Resolver};
@@ -269,8 +268,7 @@ impl<'a> Application<'a> {
         let live = self.subscription().await?.unwrap_or_default();
         let (mut objects, feeds) = self.admit(&directory, &live).await?;
         if prune == Prune::No
-            && (directory.per_cluster.is_some()
-                || Feed::all_from_spec(&live).iter().any(attachments::is_directories))
+            && (directory.per_cluster.is_some() || resolver::varies_by_cluster(&Feed::all_from_spec(&live)))
         {
             let content = history::read_content(&self.hub, &self.hub.discover().await?, &live).await?;
             let (mut own, delivered) = (feeds.clone(), Resolver::new(&live).objects());

@@ -16,7 +16,7 @@ use fleet_api::apps::{Description, Subscription};
 use fleet_api::feed::Feed;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::roots::{RequiredState, Requirement};
-use fleet_api::{apps, attachments, labels, retention};
+use fleet_api::{apps, labels, retention};
 use k8s_client::{Change, ObjectKey};
 use machinery::meta;
 use serde_json::Value;
@@ -91,7 +91,7 @@ impl Deployer {
         let feeds = Vec::from_iter(
             Feed::all_from_spec(subscription)
                 .into_iter()
-                .filter(attachments::is_directories),
+                .filter(|it| fleet_api::resolver::varies_by_cluster(std::slice::from_ref(it))),
         );
         let Some(cluster) = feeds.first().and_then(|_| self.clusters_of(namespace).pop()) else {
             return Vec::new();

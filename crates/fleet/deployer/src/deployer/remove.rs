@@ -14,8 +14,8 @@ use super::{Deployer, Mode, POLL_PERIOD, REMOVAL_PERIOD};
 use crate::metrics::Action;
 use crate::outcome::{self, Notices, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, ObjectId};
-use crate::release;
 use crate::removal::RemovalResult;
+use crate::{account, release};
 
 const MAX_REMOVAL_PERIOD: Duration = Duration::from_secs(30);
 
@@ -36,6 +36,15 @@ pub(super) struct RemovalPass {
 }
 
 impl Deployer {
+    async fn uninstall_orphan(&self, id: &ObjectId) -> Result<(), Problem> {
+        let tenant = account::editor_of(&self.config.member, &self.descriptions().list(), id).await?;
+        let result = (self.config.uninstall)(release::target(id), tenant).await;
+        result.map_err(|message| Problem::Rejected {
+            id: id.clone(),
+            message,
+        })
+    }
+
     /// Runs one removal pass. `description` is null if the Description no longer exists.
     pub(super) async fn remove_all(
         &self,
@@ -60,12 +69,9 @@ impl Deployer {
         };
         for (id, mut result) in self.run_removal(key, ids, None, &was_applied).await {
             if result == RemovalResult::Uninstall
-                && let Err(message) = (self.config.uninstall)(release::target(&id)).await
+                && let Err(problem) = Box::pin(self.uninstall_orphan(&id)).await
             {
-                result = RemovalResult::Failed(Problem::Rejected {
-                    id: id.clone(),
-                    message,
-                });
+                result = RemovalResult::Failed(problem);
             }
             if !result.is_unfinished() {
                 self.applier.watches.forget_status(&id);

@@ -4,13 +4,13 @@
 //! application gets, and is pure. The root writes their Sources, and each of those applies its share.
 
 mod applications;
-mod copies;
 mod expand;
+mod hub_values;
 #[cfg(test)]
 mod tests;
 mod variants;
 
 pub use self::applications::{Applications, Live, Planned};
-pub(crate) use self::copies::Copies;
 pub(crate) use self::expand::Expander;
 pub use self::expand::Expansion;
+pub(crate) use self::hub_values::Copies;

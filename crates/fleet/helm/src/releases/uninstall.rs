@@ -20,11 +20,13 @@ impl Helm {
     /// Returns a function that uninstalls releases in a cluster with Helm's default options and their own `disableHooks`, until `stop`.
     pub fn uninstaller(&self, cluster: &Client, env: &Env, stop: &CancellationToken) -> deployer::Uninstall {
         let parts = (self.clone(), cluster.clone(), env.clone(), stop.clone());
-        Arc::new(move |target| {
+        Arc::new(move |target, tenant| {
             let (helm, cluster, env, stop) = parts.clone();
             Box::pin(async move {
                 let owner = team::of_namespace(&cluster, &target.namespace).await;
-                let owner = owner.map_err(|error| Chain(&error).to_string())?;
+                let owner = owner
+                    .map_err(|error| Chain(&error).to_string())?
+                    .filter(|_| tenant.is_none());
                 let mut cluster = match &owner {
                     Some(owner) => team::cleanup_client(&cluster, owner, &target.namespace),
                     None => cluster,
@@ -34,12 +36,12 @@ impl Helm {
                     .list(&kubernetes::SECRETS, Some(&target.namespace), &options)
                     .await;
                 let marked = marked.map_err(|error| Chain(&error).to_string())?.items;
-                if let Some((namespace, name)) = marked
+                let recorded = marked
                     .iter()
                     .find_map(markers::account)
-                    .filter(|_| owner.is_none())
-                {
-                    cluster = deployer::account::client(&cluster, &format!("{namespace}/{name}"));
+                    .map(|it| format!("{}/{}", it.0, it.1));
+                if let Some(account) = tenant.or(recorded).filter(|_| owner.is_none()) {
+                    cluster = deployer::account::client(&cluster, &account);
                 }
                 let has_no_hooks = marked
                     .iter()
