@@ -17,7 +17,7 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 32] = [
+const LONG_TESTS: [&str; 34] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -28,6 +28,7 @@ const LONG_TESTS: [&str; 32] = [
     "definitions::",
     "embedded::an_application_lives_and_ends",
     "embedded::kubectl_works",
+    "embedded::templates_members",
     "hostile::",
     "identities::",
     "killed::",
@@ -46,8 +47,9 @@ const LONG_TESTS: [&str; 32] = [
     // Scenarios of the simulation, of which `run` has a short case.
     "handover::nothing_is_lost",
     // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
-    "console::shared::two_teams_share_a_console_in_the_browser",
+    "console::shared::",
     "edge::certificates::",
+    "edge::clients::",
     "first_hour::addons::",
     "first_hour::gitops::chart_moves::",
     "first_hour::gitops::chart_objects::",

@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use fleet_api::data::{has_flux_mark, is_skipped_by_flux};
+use fleet_api::feed::HELM_CHART;
+use fleet_api::releases::{Release, chart_name};
 use fleet_api::roots::Terms;
+use machinery::meta;
 
 use crate::{Built, Fingerprint, Id, Object};
 
@@ -37,6 +41,33 @@ pub struct Application {
 impl Application {
     pub fn id(&self) -> Id {
         Id::of(&self.definition)
+    }
+
+    /// Returns the kind and name of each object and HelmChart, and whether a mark of its own keeps it when it is removed.
+    pub fn guards(&self) -> impl Iterator<Item = (&str, String, bool)> {
+        let (manifests, is_marked) = (self.content.parts.first().into_iter(), |it| {
+            has_flux_mark(it, "prune", "disabled")
+        });
+        let releases = manifests
+            .clone()
+            .flat_map(|it| &it.definitions)
+            .filter(|it| it.0["kind"] == crate::flux::HELM_RELEASE);
+        let charts = releases.map(move |(definition, _)| {
+            let (release, namespace) = Release::named_by(definition);
+            (
+                HELM_CHART,
+                chart_name(namespace, &release.name),
+                is_marked(definition) || crate::flux::is_suspended(definition),
+            )
+        });
+        let objects = manifests.flat_map(|it| it.objects.iter().chain(&it.skipped));
+        charts.chain(objects.map(move |it| {
+            (
+                meta::kind(it),
+                meta::name(it).to_owned(),
+                is_marked(it) || is_skipped_by_flux(it),
+            )
+        }))
     }
 
     /// Returns whether its manifests and all its releases are known.

@@ -8,7 +8,8 @@ use fleet_api::kubernetes::{SECRETS, SELF_SUBJECT_ACCESS_REVIEWS, SERVICE_ACCOUN
 use fleet_api::releases::Release;
 use fleet_api::{secret, terms};
 use k8s_client::{Client, Error};
-use machinery::ApiResource;
+use machinery::json::items;
+use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use crate::plan::ObjectId;
@@ -55,7 +56,7 @@ pub(crate) async fn may(
 }
 
 /// Returns the ServiceAccounts of a Description's manifests and releases.
-fn named_by(description: &Value) -> Vec<String> {
+pub(crate) fn named_by(description: &Value) -> Vec<String> {
     let of_charts = Description::view(description)
         .spec()
         .chart_raw()
@@ -67,6 +68,19 @@ fn named_by(description: &Value) -> Vec<String> {
     of_charts
         .chain(terms::account(description).map(str::to_owned))
         .collect()
+}
+
+/// Returns whether an object is a ServiceAccount, or may give it permissions in its own namespace.
+pub(crate) fn depends_on(account: &str, live: &Value) -> bool {
+    let (namespace, name) = account.split_once('/').unwrap_or_default();
+    meta::namespace(live) == namespace
+        && match meta::kind(live) {
+            "ServiceAccount" => meta::name(live) == name,
+            "RoleBinding" => {
+                items(&live["subjects"]).any(|it| it["kind"] == "ServiceAccount" && it["name"] == name)
+            }
+            kind => kind == "Role",
+        }
 }
 
 /// Returns the tenant that can edit the records of a release. Helm runs the hooks in them, so a release that the hub no longer

@@ -168,6 +168,13 @@ impl Applier {
         let (id, now) = (desired.id.clone(), self.env.now());
         result.state = ObjectState::from_live(view.clone(), Some(&desired.owner));
         match step(desired, view, result.record.as_ref(), exists, now) {
+            Step::Write
+                if fleet_api::flux::kustomization_of(&desired.object).is_some()
+                    && fleet_api::data::is_skipped_by_flux(view) =>
+            {
+                let message = "it differs, and is not updated while it has Flux's mark `reconcile: disabled` or `ssa: Ignore` in the cluster".to_owned();
+                result.problem = Some(Problem::Rejected { id, message });
+            }
             Step::Write => return false,
             Step::InSync => {
                 let record = result

@@ -160,6 +160,8 @@ pub struct Needs {
     pub(crate) installing: Option<Installing>,
     /// Such releases of [peers](crate::demand::Demand::peers), each with its Subscription.
     pub(crate) receivers: Vec<(Installing, String)>,
+    /// The ServiceAccounts in the removed Namespaces that other applications need to remove their objects, each with one of those.
+    pub(crate) leaving_accounts: Vec<(String, String)>,
     /// The ServiceAccounts of other applications, by the names of their Descriptions and Subscriptions in these lists.
     pub(crate) accounts: BTreeMap<String, String>,
     /// A custom object that a dependent application has yet to delete. Its operator may be among the removed objects.
@@ -183,11 +185,9 @@ pub(crate) struct Installing {
 }
 
 impl Installing {
-    /// Returns whether the release is assumed to take an object without data from another application. A broken chart must
-    /// not stop such deletions in other namespaces.
+    /// Returns whether the release is likely to take an object from another application.
     pub(crate) fn may_receive(&self, id: &ObjectId) -> bool {
         !id.is("", "Namespace")
-            && !crate::release::is_release(id)
             && id
                 .key
                 .namespace()
@@ -274,6 +274,13 @@ pub(crate) fn decide(live: &Value, needs: &Needs) -> Disposal {
     if let Some(subscription) = &needs.rollback
         && is_kept_for_rollback(live)
         && retention::deadline(live).is_none()
+    {
+        return Disposal::Hold(subscription.clone());
+    }
+    if let Some((_, subscription)) = needs
+        .leaving_accounts
+        .iter()
+        .find(|it| crate::account::depends_on(&it.0, live))
     {
         return Disposal::Hold(subscription.clone());
     }

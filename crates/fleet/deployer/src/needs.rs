@@ -184,6 +184,33 @@ fn dependent_operand(state: &HubState<'_>, needs: &Needs) -> Option<ObjectId> {
     })
 }
 
+/// A tenant that is removed with its Namespace deletes its objects first. Any other loses its permissions at once.
+fn leaving_accounts(state: &HubState<'_>) -> Vec<(String, String)> {
+    let namespaces = Vec::from_iter(
+        state
+            .ids
+            .iter()
+            .filter(|it| it.is("", "Namespace"))
+            .map(|it| format!("{}/", it.key.name)),
+    );
+    let application = |description| base_name(description).unwrap_or(description);
+    let mut found = Vec::new();
+    for other in state
+        .descriptions
+        .iter()
+        .filter(|it| !namespaces.is_empty() && application(meta::name(it)) != application(&state.owner.name))
+    {
+        let user = meta::label(other, labels::SUBSCRIPTION_NAME).unwrap_or(meta::name(other));
+        let accounts = crate::account::named_by(other).into_iter();
+        found.extend(
+            accounts
+                .filter(|account| namespaces.iter().any(|it| account.starts_with(it)))
+                .map(|it| (it, user.to_owned())),
+        );
+    }
+    found
+}
+
 /// Returns the releases of a peer that may take over removed data, because their newest content is not deployed.
 fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<(Installing, String)> {
     let base = peer.base.as_ref();
@@ -238,6 +265,7 @@ fn of_owner(state: &HubState<'_>) -> Needs {
         entry.filter(|it| it.keep).map(|_| "its Subscription")
     };
     Needs {
+        leaving_accounts: leaving_accounts(state),
         team_namespaces: state.demand.team_namespaces.clone(),
         excluded_by: state.demand.excluding_team(&state.owner.name),
         kept: state

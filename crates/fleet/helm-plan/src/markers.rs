@@ -47,12 +47,9 @@ pub fn selector() -> String {
 
 /// Returns a release's origin. Without a label, as after Clusternet's agent, it counts as
 /// created if the HelmRelease has claimed it and is older than its first revision. So does one that Flux has installed for its
-/// definition, or that was handed back to Flux.
+/// definition, or that was created for that definition and then kept or handed back.
 pub fn origin<'a>(release: &Value, stored: &'a StoredRevision) -> &'a str {
-    let was_created = || {
-        Release::of(release).is_some_and(|it| has_flux_labels(&it, &stored.secret))
-            && meta::label(&stored.secret, ORIGIN).is_none()
-    };
+    let was_created = || Release::of(release).is_some_and(|it| has_flux_labels(&it, &stored.secret));
     if meta::label(&stored.secret, ORIGIN) == Some(CREATED)
         || !meta::is_deleting(release) && (was_created() || is_rendered_by_flux(release, stored))
     {

@@ -194,7 +194,7 @@ fn a_missing_flag_is_added_or_refused_but_never_dropped() {
 }
 
 #[test]
-fn a_root_is_previewed_held_supplied_and_renamed() {
+fn a_root_is_previewed_held_supplied_renamed_and_deleted() {
     let (up, add) = start();
     let add = format!("{add} --from flux --path top");
     let define = |name: &str| {
@@ -225,4 +225,14 @@ fn a_root_is_previewed_held_supplied_and_renamed() {
     expect(&up, "source sync web", 0, &[]);
     eventually(&up, "get source web.old", 1, &["not found"]);
     eventually(&up, "status web", 0, &["web.flux-system", "web.new"]);
+
+    std::fs::write(
+        up.folder.path().join("waves.yaml"),
+        "waves: [{count: 1, approval: true}]",
+    )
+    .unwrap();
+    expect(&up, "source set web --rollout waves.yaml", 0, &[]);
+    eventually(&up, "get rollouts.apps.tombolo.io", 0, &["web.new"]);
+    expect(&up, "delete source web --yes", 0, &[]);
+    eventually(&up, "get source web", 1, &["not found"]);
 }

@@ -19,6 +19,7 @@ use machinery::{meta, resource};
 use serde_json::Value;
 
 pub use self::walk::Translator;
+pub(crate) use self::walk::is_suspended;
 
 pub const KUSTOMIZATION: &str = "Kustomization";
 pub const HELM_RELEASE: &str = "HelmRelease";

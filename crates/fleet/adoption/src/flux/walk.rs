@@ -74,7 +74,7 @@ fn has_path(definition: &Value, directory: &str) -> bool {
 }
 
 /// Flux does not update the definition of one that has these marks, so the repository may not show what runs.
-fn is_suspended(definition: &Value) -> bool {
+pub(crate) fn is_suspended(definition: &Value) -> bool {
     definition["spec"]["suspend"] == true
         || has_flux_mark(definition, "reconcile", "disabled")
         || has_flux_mark(definition, "ssa", "Ignore")

@@ -267,3 +267,38 @@ async fn a_service_account_gets_only_what_it_may_write() {
     assert!(fixture.live(&lasting).await.is_some());
     agent.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_that_leaves_with_its_namespace_deletes_its_objects_first() {
+    let (fixture, agent) = Fixture::joined().await;
+    let binding = json!({"roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "ServiceAccount", "namespace": "shop", "name": "tenant"}]});
+    let platform = [
+        namespace("shop"),
+        object(RBAC, "RoleBinding", "tenant", binding),
+        object("v1", "ServiceAccount", "tenant", json!({})),
+    ];
+    let own = [config_map("own", json!({}))];
+    fixture.deliver("platform", &platform).await;
+    define(&fixture, "app", Some("shop/tenant")).await;
+    fixture.deliver("app", &own).await;
+    fixture.deliver("platform", &[]).await;
+    fixture.deliver("app", &[]).await;
+    assert!(fixture.live(&own[0]).await.is_none());
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_is_disabled_in_the_cluster_is_reported_and_not_written() {
+    let (fixture, agent) = Fixture::joined().await;
+    let own = of("app", config_map("own", json!({"a": "git"})));
+    define(&fixture, "app", None).await;
+    fixture.deliver("app", &[namespace("shop"), own.clone()]).await;
+    let patch = json!({"metadata": {"annotations": {"kustomize.toolkit.fluxcd.io/reconcile": "disabled"}}, "data": {"a": "edited"}});
+    fixture
+        .patch(&fixture.member, &CONFIG_MAPS, Some("shop"), "own", &patch)
+        .await;
+    await_message(&fixture, "app", "reconcile: disabled").await;
+    assert_eq!(fixture.live(&own).await.unwrap()["data"]["a"], "edited");
+    agent.stop().await;
+}

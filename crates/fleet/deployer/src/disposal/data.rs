@@ -85,8 +85,9 @@ pub(crate) fn decide(live: &Value, data: &Data, holder: &Holder, needs: &Needs, 
     let managed = Vec::from_iter(data.contents.iter().filter(|it| plan::owner(it).is_some()));
     if let Some(until) = deadline {
         // What a chart renders is unknown until it is deployed.
-        let may_return =
-            needs.installing.is_some() || is_behind && needs.newest.iter().any(release::is_release);
+        let may_return = needs.installing.is_some()
+            || !needs.receivers.is_empty()
+            || is_behind && needs.newest.iter().any(release::is_release);
         let is_due =
             (is_purged || until <= now && !may_return) && *holder == Holder::Gone && managed.is_empty();
         return if is_due {
@@ -109,7 +110,16 @@ pub(crate) fn decide(live: &Value, data: &Data, holder: &Holder, needs: &Needs, 
         ));
     }
     // Waiting would keep this application from being ready, on which the other may depend.
-    let may_take = |it: &Installing| is_data || it.may_receive(&id) && (is_from_chart || !it.has_failed);
+    // Data that is going to be retained can be taken over later.
+    let is_retained = period(live, needs).and_then(retention::duration).is_some();
+    let may_take = |it: &Installing| {
+        let is_near = it.may_receive(&id);
+        if is_data {
+            is_near || !is_retained
+        } else {
+            is_near && !release::is_release(&id) && (is_from_chart || !it.has_failed)
+        }
+    };
     if let Some((_, subscription)) = needs.receivers.iter().find(|it| may_take(&it.0)) {
         return Disposal::Hold(subscription.clone());
     }

@@ -489,6 +489,14 @@ fn data_is_held_until_the_charts_of_other_sources_are_deployed() {
         hub.decide(&created("PersistentVolumeClaim", "other", "data")),
         "hold"
     );
+    let period = json!({"metadata": {"annotations": {retention::PERIOD: "7d"}}});
+    assert_eq!(
+        hub.decide(&merged(
+            created("PersistentVolumeClaim", "other", "data"),
+            &period
+        )),
+        "retain"
+    );
     assert_eq!(hub.decide(&created("ConfigMap", "shop", "data")), "delete");
     hub.other_base = json!({"metadata": {"name": "b-xxxxx", "labels": {labels::SUBSCRIPTION_UID: "b"}}});
     hub.descriptions.push(

@@ -91,10 +91,19 @@ fn approvals() -> [Value; 2] {
         );
         (format!("!({condition}) || {may_approve}"), message)
     };
+    // A root deletes the Rollout of an application only after its Subscription.
+    let is_cleanup = format!(
+        "object == null && oldObject.metadata.?labels[?'{}'].hasValue() && request.userInfo.username.matches('^system:serviceaccount:[^:]+:{}$')",
+        crate::roots::ROOT,
+        crate::sources::ACCOUNT
+    );
     let removal = "deleting a Rollout that has an approval, or changing its waves, windows or subscription,";
     let rules = [
         rule(&approves, "approving"),
-        rule(&format!("{is_gated} && ({changes_gates})"), removal),
+        rule(
+            &format!("{is_gated} && ({changes_gates}) && !({is_cleanup})"),
+            removal,
+        ),
     ];
     policy(
         "tombolo-approvals",

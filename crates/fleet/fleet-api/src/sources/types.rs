@@ -173,8 +173,12 @@ pub struct Definition {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<String>,
     /// Its objects stay in the clusters if it is removed together with one of these applications, which may be itself.
+    /// An entry that ends in `:DIRECTORY` is only for that directory.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub orphaned_by: Vec<String>,
+    /// The objects and HelmCharts, as `KIND/NAME`, that were suspended or marked against pruning while it was held.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<String>,
 }
 
 /// Where a Source's objects go.

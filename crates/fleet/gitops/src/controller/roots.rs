@@ -154,12 +154,7 @@ impl Reconciler {
                     (self.planned_feeds(published, name).await?, !awaits_handover);
             } else {
                 // One that is held delays only what it is known to get.
-                sibling.written.extend(
-                    all.parts(name)
-                        .iter()
-                        .flat_map(|it| &it.objects)
-                        .map(|it| Feed::from_object(it)),
-                );
+                sibling.written = all.written(name, &published.download.checkout.tree);
                 let is_written = |it: &&Feed| {
                     sibling
                         .written

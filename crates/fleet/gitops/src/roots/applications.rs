@@ -9,18 +9,17 @@ use std::sync::Arc;
 use adoption::{Application, Fingerprint};
 use distribution::cluster_path::ClusterPath;
 use fleet_api::apps::Subscription;
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::entry::Digest;
 use fleet_api::kstatus::Health;
+use fleet_api::retention;
 use fleet_api::roots::{RETENTION, ROOT};
 use fleet_api::sources::{Definition, SOURCES, Source};
-use fleet_api::{labels, retention};
-use machinery::json::items;
 use machinery::meta;
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
-use super::Expansion;
+use super::selector::narrow;
+use super::{Expansion, record};
 use crate::Settings;
 
 /// What the hub has of an application.
@@ -238,11 +237,13 @@ impl Applications {
         if selected.is_empty() {
             return None;
         }
-        let definition = self.definition(
-            &defined,
-            stored,
-            defined.len() < directories.len() || defined.is_empty(),
+        let variants = BTreeMap::from_iter(self.variants(name));
+        let own = Vec::from_iter(
+            directories
+                .iter()
+                .map(|it| (it.as_str(), variants.get(it.as_str()).copied())),
         );
+        let definition = record::update(meta::name(&self.root), stored, &own, is_settled);
         let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
         let (is_built, mut holds) = (
             unknown.is_empty() && defined.iter().all(|it| it.is_built()),
@@ -253,8 +254,11 @@ impl Applications {
             .iter()
             .flat_map(|it| &it.content.terms.requires)
             .filter(|it| !it.initially);
-        let is_everywhere = selected.len() == clusters.values().map(Vec::len).sum::<usize>();
-        let mut source = self.source(name, &definition, (!is_everywhere).then_some(&selected));
+        let mut source = self.source(
+            name,
+            &definition,
+            &narrow(&self.root, &selected, clusters.values().flatten().copied()),
+        );
         let mut rules = Source::view(&self.root)
             .spec()
             .health_check_exprs()
@@ -284,44 +288,9 @@ impl Applications {
         })
     }
 
-    /// While an application is leaving some clusters, only its Source knows how it was defined there.
-    fn definition(&self, defined: &[&Application], stored: Definition, is_leaving: bool) -> Definition {
-        let Some(id) = defined.first().map(|it| it.id()) else {
-            return stored;
-        };
-        let mut definition = Definition {
-            root: meta::name(&self.root).to_owned(),
-            namespace: id.namespace,
-            name: id.name,
-            ..Definition::default()
-        };
-        let is_stored = is_leaving || defined.iter().any(|it| !it.is_read);
-        let all = defined.iter().map(|it| (&it.ancestors, &it.orphaned_by));
-        for (ancestors, orphaned_by) in
-            all.chain(is_stored.then_some((&stored.ancestors, &stored.orphaned_by)))
-        {
-            add_new(&mut definition.ancestors, ancestors);
-            add_new(&mut definition.orphaned_by, orphaned_by);
-        }
-        definition
-    }
-
     /// Controllers that know no roots refuse its URL, and so change nothing.
-    fn source(&self, name: &str, definition: &Definition, only: Option<&Vec<&Value>>) -> Value {
+    fn source(&self, name: &str, definition: &Definition, selector: &Value) -> Value {
         let (root, spec) = (&self.root, Source::view(&self.root).spec());
-        let mut selector = spec.cluster_selector().clone();
-        if let Some(clusters) = only {
-            let ids = BTreeSet::from_iter(
-                clusters
-                    .iter()
-                    .map(|it| ManagedCluster::view(it).spec().cluster_id()),
-            );
-            let own = json!({"key": labels::CLUSTER_ID, "operator": "In", "values": ids});
-            selector["matchExpressions"] = items(&selector["matchExpressions"])
-                .cloned()
-                .chain([own])
-                .collect();
-        }
         let owner = json!({
             "apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "name": meta::name(root), "uid": meta::uid(root), "controller": true,
         });

@@ -6,6 +6,8 @@
 mod applications;
 mod expand;
 mod hub_values;
+mod record;
+mod selector;
 #[cfg(test)]
 mod tests;
 mod variants;

@@ -333,3 +333,68 @@ async fn nesting_is_limited() {
     );
     assert_eq!(held(&Hub::default().plan(&files).await), "d31");
 }
+
+#[tokio::test]
+async fn a_mark_that_no_cluster_has_seen_keeps_only_what_it_was_for() {
+    let chart = json!({"apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart", "namespace": "default", "name": "shop.db"});
+    let stored = json!({"path": "", "objects": [{"feed": chart}, {"feed": {"apiVersion": "v1", "kind": "Secret", "name": "s"}}],
+        "directories": {"c/a": {"objects": [0, 1]}, "c/b": {"objects": [0, 1]}}});
+    let stored: Directories = serde_json::from_value(stored).unwrap();
+    let release = object(
+        "helm.toolkit.fluxcd.io/v2",
+        "HelmRelease",
+        "shop/db",
+        json!({"spec": {"suspend": true}}),
+    );
+    let marked = object(
+        "v1",
+        "Secret",
+        "shop/s",
+        json!({"metadata": {"labels": {"kustomize.toolkit.fluxcd.io/prune": "disabled"}}}),
+    );
+    for (spec, last, expected) in [
+        ("path: marked, typo: 1", "x", [1, 0]),
+        ("suspend: true", "z", [2, 0]),
+        ("path: db", "z", [1, 0]),
+        ("path: db", "x", [1, 0]),
+    ] {
+        let mut hub = Hub::default();
+        let first = hub
+            .plan(&[
+                ("c/a", ks("x", spec)),
+                ("c/b", ks("x", "")),
+                ("db", release.clone()),
+                ("marked", marked.clone()),
+            ])
+            .await;
+        hub.live.insert(
+            "r.x".to_owned(),
+            Live {
+                source: first.planned["r.x"].source.clone().into(),
+                ..Live::default()
+            },
+        );
+        let all = hub.plan(&[("c/a", ks(last, "")), ("c/b", ks(last, ""))]).await;
+        let variants = all.build("r.x", &stored).directory.per_cluster.unwrap();
+        assert_eq!(
+            Vec::from_iter(variants.values().flatten().map(|it| it.skipped.len())),
+            expected,
+            "{spec} {last}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_objects_of_an_application_that_is_not_built_are_read_from_its_files() {
+    let all = Hub::default()
+        .plan(&[(
+            "c/a",
+            ks(
+                "x",
+                "path: ./map, postBuild: {substituteFrom: [{kind: Secret, name: s}]}",
+            ),
+        )])
+        .await;
+    let written = all.written("r.x", &commit([("map/all.yaml", &*map("shop/moved", ""))]));
+    assert_eq!(Vec::from_iter(written.iter().map(|it| &it.name)), ["moved"]);
+}

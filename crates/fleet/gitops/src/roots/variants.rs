@@ -12,8 +12,10 @@ use fleet_api::sources::{Definition, Source};
 use serde_json::{Value, json};
 
 use super::applications::{Applications, Presence};
-use crate::Build;
+use super::record::{entries, key};
+use crate::build::written_objects;
 use crate::plan::BuildSummary;
+use crate::{Build, Settings};
 
 /// Objects, each once.
 #[derive(Default)]
@@ -51,8 +53,8 @@ fn stand_in(feed: &Feed) -> Object {
 }
 
 /// Returns whether the objects of a definition that a directory no longer has stay in its clusters.
-fn is_orphaned(definition: &Definition, tree: &Tree) -> bool {
-    definition.orphaned_by.iter().any(|it| !tree.contains_key(it))
+fn is_orphaned(definition: &Definition, directory: &str, tree: &Tree) -> bool {
+    entries(&definition.orphaned_by, directory).any(|it| !tree.contains_key(it))
         || definition
             .ancestors
             .iter()
@@ -71,6 +73,29 @@ impl Applications {
         all.filter(|it| seen.insert(Arc::as_ptr(it)))
             .map(|it| &**it)
             .collect()
+    }
+
+    /// Returns the objects of a held application. Where it is not built, they are those in the files under its path.
+    pub(crate) fn written(&self, name: &str, commit: &Arc<crate::Tree>) -> Vec<Feed> {
+        let unbuilt = self
+            .variants(name)
+            .filter(|it| it.1.content.parts.is_empty() && self.planned[name].directories.contains(it.0));
+        let paths = BTreeSet::from_iter(unbuilt.filter_map(|it| it.1.definition["spec"]["path"].as_str()));
+        let read = |path: &str| {
+            written_objects(
+                commit,
+                &Settings {
+                    path: Some(path.to_owned()),
+                    ..Settings::default()
+                },
+            )
+        };
+        let built = self
+            .parts(name)
+            .into_iter()
+            .flat_map(|it| &it.objects)
+            .map(|it| Feed::from_object(it));
+        built.chain(paths.into_iter().flat_map(read)).collect()
     }
 
     pub(crate) fn summary(&self, name: &str) -> BuildSummary {
@@ -133,11 +158,14 @@ impl Applications {
                     None
                 }
                 Presence::Absent => {
-                    is_kept = tree.as_ref().is_ok_and(|it| is_orphaned(&planned.definition, it));
+                    is_kept = tree
+                        .as_ref()
+                        .is_ok_and(|it| is_orphaned(&planned.definition, directory, it));
                     None
                 }
             };
-            if is_kept {
+            let kept = Vec::from_iter(entries(&planned.definition.kept, directory));
+            if is_kept || !kept.is_empty() {
                 // The commit that removes an object may be the first that keeps it.
                 let own = BTreeSet::from_iter(
                     members
@@ -147,6 +175,7 @@ impl Applications {
                 );
                 let dropped = delivered(stored, directory)
                     .into_iter()
+                    .filter(|it| is_kept || kept.contains(&&*key(&it.kind, &it.name)))
                     .filter(|it| !own.contains(&it.identity_text()));
                 members
                     .skipped

@@ -1,0 +1,92 @@
+//! What the Source of an application records of its definitions, for the commit that removes them. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use adoption::Application;
+use fleet_api::sources::Definition;
+
+/// Returns the entries of a list in a [`Definition`] that apply to a directory.
+pub(super) fn entries<'a>(list: &'a [String], directory: &'a str) -> impl Iterator<Item = &'a str> {
+    list.iter().filter_map(move |entry| match entry.split_once(':') {
+        Some((name, only)) => (only == directory).then_some(name),
+        None => Some(entry.as_str()),
+    })
+}
+
+/// Returns an object's entry in [`Definition::kept`].
+pub(super) fn key(kind: &str, name: &str) -> String {
+    format!("{kind}/{}", name.replace(':', "%3A"))
+}
+
+/// The directories that each name applies to.
+type Scopes<'a> = BTreeMap<String, BTreeSet<&'a str>>;
+
+fn to_list(scopes: Scopes<'_>, directories: usize) -> Vec<String> {
+    let spell = |(name, own): (String, BTreeSet<&str>)| {
+        if own.len() == directories {
+            vec![name]
+        } else {
+            own.iter().map(|it| format!("{name}:{it}")).collect()
+        }
+    };
+    scopes.into_iter().flat_map(spell).collect()
+}
+
+/// Updates the record from the directories of an application's clusters. One that no longer defines it, or cannot be read,
+/// keeps its entries. So does a kept object that is gone, until its removal `is_settled`.
+pub(super) fn update(
+    root: &str,
+    stored: Definition,
+    directories: &[(&str, Option<&Application>)],
+    is_settled: bool,
+) -> Definition {
+    let Some(id) = directories.iter().find_map(|it| it.1).map(Application::id) else {
+        return stored;
+    };
+    let (mut ancestors, mut orphaned_by, mut kept) = (Vec::new(), Scopes::new(), Scopes::new());
+    // Otherwise the marks reach the clusters.
+    let is_held = directories
+        .iter()
+        .any(|it| it.1.is_some_and(|it| !it.holds.is_empty()));
+    for &(directory, defined) in directories {
+        let earlier = Some(&stored).filter(|_| defined.is_none_or(|it| !it.is_read));
+        ancestors.extend(
+            defined
+                .iter()
+                .flat_map(|it| &it.ancestors)
+                .chain(earlier.iter().flat_map(|it| &it.ancestors)),
+        );
+        let own = defined.iter().flat_map(|it| &it.orphaned_by).map(String::as_str);
+        for name in own.chain(earlier.iter().flat_map(|it| entries(&it.orphaned_by, directory))) {
+            orphaned_by.entry(name.to_owned()).or_default().insert(directory);
+        }
+        let mut names = BTreeSet::from_iter(
+            entries(&stored.kept, directory)
+                .filter(|_| !is_settled || earlier.is_some())
+                .map(str::to_owned),
+        );
+        let guards = defined
+            .filter(|_| is_held || !names.is_empty())
+            .into_iter()
+            .flat_map(Application::guards);
+        let (marked, unmarked): (Vec<_>, Vec<_>) =
+            guards.map(|it| (key(it.0, &it.1), it.2)).partition(|it| it.1);
+        names.retain(|name| unmarked.iter().all(|it| it.0 != *name));
+        for name in names.into_iter().chain(marked.into_iter().map(|it| it.0)) {
+            kept.entry(name).or_default().insert(directory);
+        }
+    }
+    let mut seen = BTreeSet::new();
+    Definition {
+        root: root.to_owned(),
+        namespace: id.namespace,
+        name: id.name,
+        ancestors: ancestors
+            .into_iter()
+            .filter(|it| seen.insert(*it))
+            .cloned()
+            .collect(),
+        orphaned_by: to_list(orphaned_by, directories.len()),
+        kept: to_list(kept, directories.len()),
+    }
+}
