@@ -190,6 +190,7 @@ fn leaving_accounts(state: &HubState<'_>) -> Vec<(String, String)> {
         state
             .ids
             .iter()
+            .chain(state.orphans.get(state.owner).into_iter().flatten())
             .filter(|it| it.is("", "Namespace"))
             .map(|it| format!("{}/", it.key.name)),
     );

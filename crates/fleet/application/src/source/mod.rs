@@ -292,7 +292,8 @@ impl<'a> Application<'a> {
         if let Some(cached) = &mut self.hub.cached {
             cached.objects = feeds.clone().into();
         }
-        if prune == Prune::Yes {
+        // The variants of a root list what each keeps. A mark on the template would keep it in all clusters.
+        if prune == Prune::Yes && fleet_api::sources::Source::view(self.source).root().is_none() {
             self.keep_skipped(directory.skipped, &objects, &feeds).await?;
         }
         self.write(objects, origin, prune, DryRunMode::No).await?;
