@@ -188,6 +188,9 @@ rules:
     resources: ["rollouts","sources"]
     verbs: ["get","list","watch","patch"]
   - apiGroups: ["apps.tombolo.io"]
+    resources: ["sources"]
+    verbs: ["delete"]
+  - apiGroups: ["apps.tombolo.io"]
     resources: ["rollouts/status","sources/status"]
     verbs: ["patch"]
   - apiGroups: [""]
@@ -939,7 +942,7 @@ spec:
     - expression: "!((object == null ? '' : object.metadata.?annotations[?'apps.tombolo.io/approve'].orValue('')) != '' && (object == null ? '' : object.metadata.?annotations[?'apps.tombolo.io/approve'].orValue('')) != (oldObject == null ? '' : oldObject.metadata.?annotations[?'apps.tombolo.io/approve'].orValue(''))) || authorizer.group('apps.tombolo.io').resource('rollouts').namespace(request.namespace).name((object == null ? oldObject : object).metadata.name).check('approve').allowed()"
       message: "approving needs the verb `approve` on rollouts, which the ClusterRole tombolo:approver grants"
       reason: "Forbidden"
-    - expression: "!(oldObject != null && oldObject.spec.?waves.orValue([]).exists(w, w.?approval.orValue(false)) && (object == null ? !has(namespaceObject.metadata.deletionTimestamp) : object.spec.subscription != oldObject.spec.subscription || object.spec.?waves.orValue([]) != oldObject.spec.waves || object.spec.?windows.orValue([]) != oldObject.spec.?windows.orValue([]))) || authorizer.group('apps.tombolo.io').resource('rollouts').namespace(request.namespace).name((object == null ? oldObject : object).metadata.name).check('approve').allowed()"
+    - expression: "!(oldObject != null && oldObject.spec.?waves.orValue([]).exists(w, w.?approval.orValue(false)) && (object == null ? !has(namespaceObject.metadata.deletionTimestamp) : object.spec.subscription != oldObject.spec.subscription || object.spec.?waves.orValue([]) != oldObject.spec.waves || object.spec.?windows.orValue([]) != oldObject.spec.?windows.orValue([])) && !(object == null && oldObject.metadata.?labels[?'apps.tombolo.io/root'].hasValue() && request.userInfo.username.matches('^system:serviceaccount:[^:]+:tombolo-source$'))) || authorizer.group('apps.tombolo.io').resource('rollouts').namespace(request.namespace).name((object == null ? oldObject : object).metadata.name).check('approve').allowed()"
       message: "deleting a Rollout that has an approval, or changing its waves, windows or subscription, needs the verb `approve` on rollouts, which the ClusterRole tombolo:approver grants"
       reason: "Forbidden"
 ---
