@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleet_api::data::{has_flux_mark, is_skipped_by_flux};
+use fleet_api::data::{has_prune_guard, is_skipped_by_flux};
 use fleet_api::feed::HELM_CHART;
 use fleet_api::releases::{Release, chart_name};
 use fleet_api::roots::Terms;
 use machinery::meta;
+use serde_json::Value;
 
+use crate::flux::{HELM_RELEASE, is_definition, is_suspended};
 use crate::{Built, Fingerprint, Id, Object};
 
 /// The applications of one directory of a root, by the names of their Sources.
@@ -24,8 +26,6 @@ pub struct Application {
     /// See [`fleet_api::sources::Definition`].
     pub ancestors: Vec<String>,
     pub orphaned_by: Vec<String>,
-    /// Whether what is removed from it is deleted.
-    pub prunes: bool,
     /// Empty if it cannot be built. Otherwise its manifests, and then each release that was translated.
     pub content: Content,
     /// Why it keeps what it runs.
@@ -35,7 +35,22 @@ pub struct Application {
     /// The definition that suspends it in this directory's clusters.
     pub suspended_by: Option<String>,
     /// Its health rules.
-    pub health_checks: Vec<serde_json::Value>,
+    pub health_checks: Vec<Value>,
+}
+
+/// Returns the kind and name under which an object is delivered, and whether a mark of its own keeps it when it is removed.
+pub fn guard(object: &Value) -> (&str, String, bool) {
+    let is_marked = has_prune_guard(object) || is_skipped_by_flux(object);
+    if object["kind"] == HELM_RELEASE && is_definition(object) {
+        let (release, namespace) = Release::named_by(object);
+        (
+            HELM_CHART,
+            chart_name(namespace, &release.name),
+            is_marked || is_suspended(object),
+        )
+    } else {
+        (meta::kind(object), meta::name(object).to_owned(), is_marked)
+    }
 }
 
 impl Application {
@@ -43,31 +58,24 @@ impl Application {
         Id::of(&self.definition)
     }
 
-    /// Returns the kind and name of each object and HelmChart, and whether a mark of its own keeps it when it is removed.
+    /// Returns its directory in its repository.
+    pub fn path(&self) -> Option<&str> {
+        self.definition["spec"]["path"].as_str()
+    }
+
+    /// Returns the [`guard`] of each object and release.
     pub fn guards(&self) -> impl Iterator<Item = (&str, String, bool)> {
-        let (manifests, is_marked) = (self.content.parts.first().into_iter(), |it| {
-            has_flux_mark(it, "prune", "disabled")
-        });
-        let releases = manifests
-            .clone()
-            .flat_map(|it| &it.definitions)
-            .filter(|it| it.0["kind"] == crate::flux::HELM_RELEASE);
-        let charts = releases.map(move |(definition, _)| {
-            let (release, namespace) = Release::named_by(definition);
-            (
-                HELM_CHART,
-                chart_name(namespace, &release.name),
-                is_marked(definition) || crate::flux::is_suspended(definition),
-            )
-        });
-        let objects = manifests.flat_map(|it| it.objects.iter().chain(&it.skipped));
-        charts.chain(objects.map(move |it| {
-            (
-                meta::kind(it),
-                meta::name(it).to_owned(),
-                is_marked(it) || is_skipped_by_flux(it),
-            )
-        }))
+        self.content.parts.first().into_iter().flat_map(|part| {
+            let releases = part
+                .definitions
+                .iter()
+                .map(|it| &it.0)
+                .filter(|it| it["kind"] == HELM_RELEASE);
+            releases
+                .chain(&part.objects)
+                .chain(&part.skipped)
+                .map(|it| guard(it))
+        })
     }
 
     /// Returns whether its manifests and all its releases are known.
@@ -79,7 +87,7 @@ impl Application {
                 manifests
                     .definitions
                     .iter()
-                    .filter(|it| it.0["kind"] == crate::flux::HELM_RELEASE)
+                    .filter(|it| it.0["kind"] == HELM_RELEASE)
                     .count()
                     == releases.len()
             })

@@ -8,7 +8,7 @@ mod object;
 pub mod request;
 mod scope;
 
-pub use crate::application::{Application, Content, Part, Tree};
+pub use crate::application::{Application, Content, Part, Tree, guard};
 pub use crate::object::{Fingerprint, Id, Interner, Object};
 pub use crate::request::{Built, Request};
 pub use crate::scope::Inputs;

@@ -132,7 +132,16 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
             Some(Parked::Deferred) => false,
         };
         needs.has_held_operand |= is_sibling(&key)
-            && parked == Some(Parked::Held)
+            && matches!(
+                parked,
+                Some(
+                    Parked::Held
+                        | Parked::Data(RetainedData {
+                            held_for: Some(_),
+                            ..
+                        })
+                )
+            )
             && Stage::for_object(&id) == Stage::CustomResources;
         if is_leaving && is_sibling(&key) && !retained.into_iter().any(|it| it.is_same_object(&id)) {
             needs.removing.push(id);

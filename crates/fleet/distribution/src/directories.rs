@@ -84,7 +84,7 @@ impl Directories {
         (terms != Terms::default()).then(|| intern(&mut self.terms, terms))
     }
 
-    fn terms_of(&self, directory: &str) -> Option<&Terms> {
+    pub fn terms_of(&self, directory: &str) -> Option<&Terms> {
         self.terms.get(self.directories.get(directory)?.terms?)
     }
 

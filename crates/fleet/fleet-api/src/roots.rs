@@ -53,6 +53,9 @@ pub struct Terms {
     /// The direct and indirect dependencies. They form no cycle.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub requires: Vec<Requirement>,
+    /// Whether pruning is off, so that they all have the annotation `keep`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps: bool,
 }
 
 /// The state that another application must have in a cluster, at its newest revision.

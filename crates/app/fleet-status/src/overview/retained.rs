@@ -11,23 +11,34 @@ use super::{Problem, Scope, Severity, Snapshot, examples, pluralize, qualified_n
 /// An object's earliest deadline, and the clusters that have it.
 type Copies = (Option<String>, Vec<String>);
 
+/// Why data is still in a cluster.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    Rollback,
+    Retention,
+    HeldFor(String),
+}
+
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
-    // By Subscription, and by whether they have a deadline.
-    let mut groups: BTreeMap<(String, bool), BTreeMap<Feed, Copies>> = BTreeMap::new();
+    // By Subscription.
+    let mut groups: BTreeMap<(String, Cause), BTreeMap<Feed, Copies>> = BTreeMap::new();
     for cluster in snapshot.clusters.iter().flatten() {
         for data in retention::reported(cluster) {
-            let objects = groups
-                .entry((data.subscription, data.until.is_some()))
-                .or_default();
+            let cause = match data.held_for {
+                Some(other) => Cause::HeldFor(other),
+                None if data.until.is_some() => Cause::Retention,
+                None => Cause::Rollback,
+            };
+            let objects = groups.entry((data.subscription, cause)).or_default();
             let (until, clusters) = objects.entry(data.feed).or_default();
             *until = until.take().into_iter().chain(data.until).min();
             clusters.push(meta::name(cluster).to_owned());
         }
     }
-    for ((name, has_deadline), objects) in groups {
+    for ((name, cause), objects) in groups {
         let exists = snapshot.subscriptions.iter().any(|it| qualified_name(it) == name);
         if exists || snapshot.scope != Scope::Subscriptions {
-            let mut problem = listing(&name, has_deadline, &objects);
+            let mut problem = listing(&name, &cause, &objects);
             problem.objects.extend(exists.then_some(name));
             problems.push(problem);
         }
@@ -50,26 +61,29 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     }
 }
 
-fn listing(subscription: &str, has_deadline: bool, objects: &BTreeMap<Feed, Copies>) -> Problem {
+fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) -> Problem {
     let count = pluralize(objects.len(), "object", "objects");
-    let (reason, summary) = if has_deadline {
-        (
+    let (reason, summary) = match cause {
+        Cause::Retention => (
             "DataRetained",
             format!("{count} with data of Subscription {subscription} will be deleted"),
-        )
-    } else {
-        (
+        ),
+        Cause::Rollback => (
             "DataLeftByRollback",
             format!("a rollback of Subscription {subscription} has left {count} with data"),
-        )
+        ),
+        Cause::HeldFor(other) => (
+            "DataHeld",
+            format!("a release of {other} may take over {count} with data of Subscription {subscription}"),
+        ),
     };
     let mut problem = Problem::new(Severity::Warning, reason, "Subscription", Vec::new(), summary);
     for (feed, (until, clusters)) in objects {
-        let fate = until
-            .as_ref()
-            .map_or("stays until a later revision drops it".to_owned(), |it| {
-                format!("is retained until {it}")
-            });
+        let fate = match (until, cause) {
+            (Some(until), _) => format!("is retained until {until}"),
+            (None, Cause::HeldFor(other)) => format!("stays until {other} is rolled out"),
+            (None, _) => "stays until a later revision drops it".to_owned(),
+        };
         problem
             .causes
             .push(format!("{}: {feed} {fate}", examples(clusters)));
@@ -90,7 +104,7 @@ fn data_is_listed_once_for_all_clusters_also_without_its_subscription() {
     let cluster = |name: &str, until: Option<&str>| {
         Arc::new(json!({"metadata": {"name": name}, "status": {"retainedData": [{
             "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": "shop", "name": "data", "uid": name,
-            "subscription": "default/shop", "until": until,
+            "subscription": "default/shop", "until": until, "heldFor": (name == "d").then_some("default/db"),
         }]}}))
     };
     let mut snapshot = Snapshot {
@@ -98,6 +112,7 @@ fn data_is_listed_once_for_all_clusters_also_without_its_subscription() {
             cluster("a", Some("2026-01-09T00:00:00Z")),
             cluster("b", Some("2026-01-08T00:00:00Z")),
             cluster("c", None),
+            cluster("d", None),
         ]),
         subscriptions: vec![Arc::new(
             json!({"metadata": {"name": "other", "annotations": {retention::PERIOD: "1w"}}}),
@@ -112,9 +127,10 @@ fn data_is_listed_once_for_all_clusters_also_without_its_subscription() {
     let expected = [
         "c: PersistentVolumeClaim shop/data stays until a later revision drops it",
         "a, b: PersistentVolumeClaim shop/data is retained until 2026-01-08T00:00:00Z",
+        "d: PersistentVolumeClaim shop/data stays until default/db is rolled out",
         "annotation apps.tombolo.io/retain-data: \"1w\" is not a duration such as 7d or 12h, from 0 to 3650d",
     ];
     assert_eq!(causes(&snapshot), expected);
     snapshot.scope = Scope::Subscriptions;
-    assert_eq!(causes(&snapshot), expected[2..]);
+    assert_eq!(causes(&snapshot), expected[3..]);
 }

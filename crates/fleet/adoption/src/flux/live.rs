@@ -81,7 +81,7 @@ impl<'a> Comparison<'a> {
 
     /// Returns what only the cluster knows, so that a root would differ from Flux.
     pub fn surprises(&self) -> impl Iterator<Item = String> {
-        self.live.iter().filter_map(|(key, live)| {
+        let definitions = self.live.iter().filter_map(|(key, live)| {
             let problem = match self.defined.get(key) {
                 Some(it) if live["spec"]["suspend"] == true && it["spec"]["suspend"] != true => {
                     "is suspended only in the cluster, so the root delivers it; commit spec.suspend"
@@ -92,7 +92,40 @@ impl<'a> Comparison<'a> {
                 Some(_) | None => return None,
             };
             Some(format!("{} {} {problem}", key.0, key.1))
-        })
+        });
+        definitions.chain(self.leftovers())
+    }
+
+    /// Returns the objects that Flux has yet to prune. An entry of its inventory is `NAMESPACE_NAME_GROUP_KIND`.
+    fn leftovers(&self) -> Vec<String> {
+        let parts = self.tree.values().filter_map(|it| it.content.parts.first());
+        let objects = parts.flat_map(|it| it.objects.iter().chain(&it.skipped));
+        let built = BTreeSet::from_iter(objects.flat_map(|it| {
+            [meta::namespace(it), ""].map(|namespace| (meta::kind(it), Id::new(namespace, meta::name(it))))
+        }));
+        let live = self
+            .tree
+            .values()
+            .filter(|it| is_in_effect(it))
+            .filter_map(|it| self.live.get(&key(&it.definition)));
+        let entries = live.flat_map(|it| items(&it["status"]["inventory"]["entries"]));
+        entries
+            .filter_map(|entry| {
+                let (namespace, rest) = text(&entry["id"]).split_once('_')?;
+                let (rest, kind) = rest.rsplit_once('_')?;
+                let key = (
+                    kind,
+                    Id::new(namespace, &rest.rsplit_once('_')?.0.replace("__", ":")),
+                );
+                let name = key.1.to_string();
+                (!built.contains(&key) && !self.live.contains_key(&key)).then(|| {
+                    format!(
+                        "{kind} {} has left Git since Flux last ran, so nothing deletes it",
+                        name.trim_start_matches('/')
+                    )
+                })
+            })
+            .collect()
     }
 
     /// Returns the definitions that the Kustomizations in effect have.
@@ -196,9 +229,8 @@ mod tests {
             "labels": {NAME_LABEL: parent, NAMESPACE_LABEL: "ns"}, "managedFields": [{"manager": manager, "operation": "Apply"}]}})
     }
 
-    #[test]
-    fn only_what_a_readable_application_has_applied_can_depart() {
-        let application = |name: &str| Application {
+    fn application(name: &str) -> Application {
+        Application {
             definition: definition(name, "top", "").into(),
             position: String::new(),
             ancestors: Vec::new(),
@@ -208,8 +240,37 @@ mod tests {
             is_read: name != "held",
             suspended_by: (name == "suspended").then(String::new),
             health_checks: Vec::new(),
-            prunes: true,
-        };
+        }
+    }
+
+    #[test]
+    fn what_only_the_inventory_has_is_reported() {
+        let (mut top, mut live) = (application("top"), definition("top", "top", FIELD_MANAGER));
+        let objects = [("ConfigMap", "a"), ("ClusterRole", "x:y")]
+            .map(|it| json!({"kind": it.0, "metadata": {"namespace": "ns", "name": it.1}}).into());
+        top.content.parts.push(
+            crate::Part {
+                objects: objects.into(),
+                ..Default::default()
+            }
+            .into(),
+        );
+        let ids = [
+            "ns_a__ConfigMap",
+            "old_a__ConfigMap",
+            "_x__y_rbac.authorization.k8s.io_ClusterRole",
+            "ns_top_kustomize.toolkit.fluxcd.io_Kustomization",
+        ];
+        live["status"]["inventory"]["entries"] = ids.map(|id| json!({"id": id})).into();
+        let found = Vec::from_iter(Comparison::new(&Tree::from([(String::new(), top)]), &[live]).surprises());
+        assert_eq!(
+            found,
+            ["ConfigMap old/a has left Git since Flux last ran, so nothing deletes it"]
+        );
+    }
+
+    #[test]
+    fn only_what_a_readable_application_has_applied_can_depart() {
         let tree = Tree::from(["top", "held", "suspended"].map(|it| (it.to_owned(), application(it))));
         let parents = [
             ("disabled", "top"),

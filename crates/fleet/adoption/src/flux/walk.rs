@@ -355,6 +355,7 @@ impl Walk<'_> {
             || parent.is_some_and(|it| is_kept(&it.definition, definition));
         let mut content = Content::default();
         content.terms.replaces = Some(SourceFormat::Flux);
+        content.terms.keeps = spec["prune"] != true;
         Application {
             definition: definition.clone(),
             position: position.clone(),
@@ -375,7 +376,7 @@ impl Walk<'_> {
                     .map(|it| format!("Kustomization {}, which defines it, is held", it.id())),
             ),
             is_read: false,
-            prunes: spec["prune"] == true,
+
             suspended_by: parent
                 .and_then(|it| it.suspended_by.clone())
                 .or_else(|| is_suspended(definition).then(|| Feed::from_object(definition).to_string())),

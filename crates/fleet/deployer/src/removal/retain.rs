@@ -59,6 +59,14 @@ impl Removal<'_> {
         if matches!(disposal, Disposal::Retain(_)) && self.retainer.is_none() {
             return Ok(Disposal::Release(KeepReason::Retained));
         }
+        let id = ObjectId::from_object(live);
+        if let Disposal::Hold(other) = &disposal
+            && data.exists
+            && *other != needs.subscription
+            && self.ids.iter().any(|it| it.is_same_object(&id))
+        {
+            self.report(live, needs, false, Some(other.clone()));
+        }
         Ok(disposal)
     }
 
@@ -168,11 +176,11 @@ impl Removal<'_> {
     /// Reports data that a rollback leaves.
     pub(super) async fn leave(&self, live: &Value) -> RemovalResult {
         let needs = self.confirmed.clone().await.unwrap_or_default();
-        self.report(live, &needs, false);
+        self.report(live, &needs, false, None);
         RemovalResult::Held(needs.subscription.clone())
     }
 
-    fn report(&self, live: &Value, needs: &Needs, is_settled: bool) {
+    fn report(&self, live: &Value, needs: &Needs, is_settled: bool, held_for: Option<String>) {
         let data = RetainedData {
             feed: ObjectId::from_object(live).to_feed(),
             uid: meta::uid(live).to_owned(),
@@ -180,6 +188,7 @@ impl Removal<'_> {
                 .unwrap_or(&needs.subscription)
                 .to_owned(),
             until: meta::annotation(live, UNTIL).map(str::to_owned),
+            held_for,
         };
         self.kept.locked().push(Kept { data, is_settled });
     }
@@ -208,7 +217,7 @@ impl Removal<'_> {
             .contains(&retention::token(meta::uid(live), meta::annotation(live, UNTIL)));
         let is_settled =
             release.is_none() && !is_purged && !data::holders(live).iter().any(|it| needs.wants(it));
-        self.report(&marked, &needs, is_settled);
+        self.report(&marked, &needs, is_settled, None);
         Ok(Disposal::Defer)
     }
 
@@ -262,6 +271,7 @@ impl Removal<'_> {
                 &self.write(claim, &PERSISTENT_VOLUME_CLAIMS, patch).await?,
                 needs,
                 false,
+                None,
             );
         }
         let policy = json!({"spec": {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain"}}});

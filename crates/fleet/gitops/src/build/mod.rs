@@ -24,7 +24,6 @@ use std::time::Duration;
 
 use application::source::Directory;
 use distribution::cluster_path::ClusterPath;
-use fleet_api::feed::Feed;
 use serde_json::Value;
 
 pub use self::charts::check_charts;
@@ -91,17 +90,33 @@ pub async fn build(tree: &Arc<Tree>, settings: &Settings, context: &Context) -> 
 }
 
 /// Returns the objects that are written in the files of a directory that does not build.
-pub(crate) fn written_objects(tree: &Arc<Tree>, settings: &Settings) -> Vec<Feed> {
-    let repo = Files::of_commit(tree, "", &crate::remotes::Remotes::default());
+pub(crate) fn written_objects(repo: &Files, path: &str) -> Vec<Value> {
+    let repo = repo.fork(&crate::remotes::Remotes::default());
     let directories =
-        ClusterPath::parse(settings.path()).and_then(|it| inputs::matches(&repo, &repo.root, &it));
+        ClusterPath::parse(path.trim_matches('/')).and_then(|it| inputs::matches(&repo, &repo.root, &it));
     let found = directories
         .into_iter()
         .flatten()
         .flat_map(|it| Inputs::find(&repo, &repo.root.join(it)));
     let mut files = BTreeSet::from_iter(found.flat_map(|it| it.found));
     files.extend(repo.read_paths());
-    Locations::new(&repo, &files).into_objects()
+    let texts = files
+        .iter()
+        .filter(|it| is_manifest(it))
+        .flat_map(|it| repo.read(&repo.root.join(it)));
+    let documents = texts
+        .flat_map(|it| application::documents(&it, &mut |_| {}))
+        .flatten();
+    documents
+        .flat_map(|it| {
+            it["items"]
+                .as_array()
+                .cloned()
+                .unwrap_or_default()
+                .into_iter()
+                .chain([it])
+        })
+        .collect()
 }
 
 /// Repeats a build until it has all its remotes. The controller requeues the Source instead.

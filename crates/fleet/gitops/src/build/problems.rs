@@ -151,10 +151,6 @@ impl Locations {
         Self { documents }
     }
 
-    pub(crate) fn into_objects(self) -> Vec<Feed> {
-        self.documents.into_iter().map(|it| it.object).collect()
-    }
-
     pub(crate) fn find(&self, object: &Feed) -> Option<String> {
         self.candidates(object, "").next()
     }

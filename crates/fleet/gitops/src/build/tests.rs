@@ -227,14 +227,9 @@ fn the_objects_of_a_broken_directory_are_known() {
         ("{{ .cluster.name }}", true),
         ("c", false),
     ] {
-        let settings = Settings {
-            path: Some(path.to_owned()),
-            ..Settings::default()
-        };
+        let repo = Files::of_commit(&commit, "", &Context::default().remotes);
         assert_eq!(
-            written_objects(&commit, &settings)
-                .iter()
-                .any(|it| it.kind == "A"),
+            written_objects(&repo, path).iter().any(|it| it["kind"] == "A"),
             has_object,
             "{path}"
         );

@@ -154,7 +154,7 @@ impl Reconciler {
                     (self.planned_feeds(published, name).await?, !awaits_handover);
             } else {
                 // One that is held delays only what it is known to get.
-                sibling.written = all.written(name, &published.download.checkout.tree);
+                sibling.written = all.written(name);
                 let is_written = |it: &&Feed| {
                     sibling
                         .written

@@ -69,7 +69,10 @@ impl Pass<'_> {
         let (all, name) = (&published.applications, &self.key.name);
         (snapshot.commit, snapshot.is_fast_forward) =
             (Some(published.download.checkout.commit.clone()), Some(true));
-        snapshot.build = Some(all.summary(name));
+        let summary = snapshot.build.insert(all.summary(name));
+        if let Some(build) = &self.build {
+            summary.warnings.clone_from(&build.directory.warnings);
+        }
         if self.reconciler.outdated(&all.planned[name]).is_some() {
             let dependencies = all
                 .prerequisites(name)

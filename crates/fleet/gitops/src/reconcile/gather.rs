@@ -439,8 +439,14 @@ impl Reconciler {
             {
                 let built = self.feeds_in(&other, checkout, attempt).await?;
                 let (tree, settings) = (Arc::clone(&checkout.tree), crate::Settings::of(&other));
-                let written =
-                    crate::tool::blocking(move || Ok(crate::build::written_objects(&tree, &settings)));
+                let written = crate::tool::blocking(move || {
+                    let repo =
+                        crate::build::files::Files::of_commit(&tree, "", &crate::remotes::Remotes::default());
+                    Ok(crate::build::written_objects(&repo, settings.path())
+                        .iter()
+                        .map(Feed::from_object)
+                        .collect())
+                });
                 siblings.push(Sibling {
                     name: meta::namespaced_name(&other),
                     written: if built.is_none() {

@@ -78,7 +78,7 @@ pub struct Applications {
 /// The ManagedClusters by their directories.
 type Clusters<'a> = BTreeMap<Result<String, String>, Vec<&'a Value>>;
 
-fn add_new<T: Clone + PartialEq>(list: &mut Vec<T>, more: &[T]) {
+pub(super) fn add_new<T: Clone + PartialEq>(list: &mut Vec<T>, more: &[T]) {
     for it in more {
         if !list.contains(it) {
             list.push(it.clone());
@@ -243,7 +243,7 @@ impl Applications {
                 .iter()
                 .map(|it| (it.as_str(), variants.get(it.as_str()).copied())),
         );
-        let definition = record::update(meta::name(&self.root), stored, &own, is_settled);
+        let definition = record::update(meta::name(&self.root), stored, &own, is_settled, &self.expansion);
         let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
         let (is_built, mut holds) = (
             unknown.is_empty() && defined.iter().all(|it| it.is_built()),

@@ -2,10 +2,11 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use adoption::flux::Translator;
-use adoption::{Built, Fingerprint, Id, Inputs, Interner, Object, Request, Tree};
+use adoption::{Application, Built, Fingerprint, Id, Inputs, Interner, Object, Request, Tree};
+use clock::MutexExt as _;
 use distribution::cluster_path::ClusterPath;
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::Value;
@@ -14,6 +15,7 @@ use super::Copies;
 use crate::build::files::Files;
 use crate::build::inputs::matches;
 use crate::build::requests::{self, Outcome};
+use crate::build::written_objects;
 use crate::remotes::Attempt;
 use crate::{Context, Settings};
 
@@ -29,6 +31,27 @@ pub struct Expansion {
     /// Whether the same commit may have another result later, because a build has remotes or has failed.
     pub(crate) is_volatile: bool,
     pub(super) repo: Files,
+    /// See [`Self::written`], by path.
+    written: Mutex<BTreeMap<String, Arc<[Value]>>>,
+}
+
+impl Expansion {
+    /// Returns the objects in the files of an application that could not be built, without what a build would change.
+    pub(super) fn written(&self, application: &Application) -> Arc<[Value]> {
+        let read = |path: &str| {
+            let mut known = self.written.locked();
+            Arc::clone(
+                known
+                    .entry(path.to_owned())
+                    .or_insert_with(|| written_objects(&self.repo, path).into()),
+            )
+        };
+        application
+            .path()
+            .filter(|_| application.content.parts.is_empty())
+            .map(read)
+            .unwrap_or_default()
+    }
 }
 
 type Results = BTreeMap<Fingerprint, Result<Outcome, String>>;
@@ -142,6 +165,7 @@ impl Expander {
             pending,
             is_volatile,
             repo,
+            written: Mutex::default(),
         })
     }
 

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use adoption::Application;
+use fleet_api::feed::Feed;
 use fleet_api::sources::Definition;
+
+use super::Expansion;
 
 /// Returns the entries of a list in a [`Definition`] that apply to a directory.
 pub(super) fn entries<'a>(list: &'a [String], directory: &'a str) -> impl Iterator<Item = &'a str> {
@@ -14,8 +17,26 @@ pub(super) fn entries<'a>(list: &'a [String], directory: &'a str) -> impl Iterat
 }
 
 /// Returns an object's entry in [`Definition::kept`].
-pub(super) fn key(kind: &str, name: &str) -> String {
+fn key(kind: &str, name: &str) -> String {
     format!("{kind}/{}", name.replace(':', "%3A"))
+}
+
+/// Returns the objects that entries of [`Definition::kept`] mean. One that ends in `*` was read from a file, and a build may have
+/// added to its name: it means the closest matches.
+pub(super) fn resolve<'a>(entries: &[&str], objects: &BTreeSet<&'a Feed>) -> BTreeSet<&'a Feed> {
+    let mut all = BTreeSet::new();
+    for (kind, name) in entries.iter().filter_map(|it| it.split_once('/')) {
+        let name = name.replace("%3A", ":");
+        let matches = objects.iter().filter(|it| {
+            it.kind == kind
+                && name
+                    .strip_suffix('*')
+                    .map_or(it.name == name, |part| it.name.contains(part))
+        });
+        let shortest = matches.clone().map(|it| it.name.len()).min();
+        all.extend(matches.filter(|it| Some(it.name.len()) == shortest));
+    }
+    all
 }
 
 /// The directories that each name applies to.
@@ -39,6 +60,7 @@ pub(super) fn update(
     stored: Definition,
     directories: &[(&str, Option<&Application>)],
     is_settled: bool,
+    expansion: &Expansion,
 ) -> Definition {
     let Some(id) = directories.iter().find_map(|it| it.1).map(Application::id) else {
         return stored;
@@ -71,7 +93,15 @@ pub(super) fn update(
             .flat_map(Application::guards);
         let (marked, unmarked): (Vec<_>, Vec<_>) =
             guards.map(|it| (key(it.0, &it.1), it.2)).partition(|it| it.1);
-        names.retain(|name| unmarked.iter().all(|it| it.0 != *name));
+        let written = defined.map(|it| expansion.written(it)).unwrap_or_default();
+        names.extend(
+            written
+                .iter()
+                .map(adoption::guard)
+                .filter(|it| it.2)
+                .map(|it| key(it.0, &it.1) + "*"),
+        );
+        names.retain(|name| unmarked.iter().all(|it| it.0 != name.trim_end_matches('*')));
         for name in names.into_iter().chain(marked.into_iter().map(|it| it.0)) {
             kept.entry(name).or_default().insert(directory);
         }

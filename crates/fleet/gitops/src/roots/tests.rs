@@ -354,6 +354,8 @@ async fn a_mark_that_no_cluster_has_seen_keeps_only_what_it_was_for() {
     );
     for (spec, last, expected) in [
         ("path: marked, typo: 1", "x", [1, 0]),
+        ("path: marked, components: [missing]", "x", [1, 0]),
+        ("path: db, components: [missing]", "z", [1, 0]),
         ("suspend: true", "z", [2, 0]),
         ("path: db", "z", [1, 0]),
         ("path: db", "x", [1, 0]),
@@ -395,6 +397,24 @@ async fn the_objects_of_an_application_that_is_not_built_are_read_from_its_files
             ),
         )])
         .await;
-    let written = all.written("r.x", &commit([("map/all.yaml", &*map("shop/moved", ""))]));
-    assert_eq!(Vec::from_iter(written.iter().map(|it| &it.name)), ["moved"]);
+    let written = all.written("r.x");
+    assert_eq!(Vec::from_iter(written.iter().map(|it| &it.name)), ["map"]);
+}
+
+#[tokio::test]
+async fn an_object_that_is_removed_as_pruning_begins_is_named() {
+    let all = Hub::default().plan(&[("c/a", ks("x", ""))]).await;
+    for keeps in [false, true] {
+        let stored = json!({"path": "", "objects": [{"feed": {"apiVersion": "v1", "kind": "Secret", "name": "s"}}],
+            "directories": {"c/a": {"objects": [0], "terms": 0}}, "terms": [{"keeps": keeps}]});
+        let warnings = all
+            .build("r.x", &serde_json::from_value(stored).unwrap())
+            .directory
+            .warnings;
+        assert_eq!(
+            warnings.concat().contains("Secret s is not deleted"),
+            keeps,
+            "{warnings:?}"
+        );
+    }
 }

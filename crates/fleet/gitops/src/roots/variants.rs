@@ -11,11 +11,10 @@ use fleet_api::rollouts::ROLLOUTS;
 use fleet_api::sources::{Definition, Source};
 use serde_json::{Value, json};
 
-use super::applications::{Applications, Presence};
-use super::record::{entries, key};
-use crate::build::written_objects;
+use super::applications::{Applications, Presence, add_new};
+use super::record::{entries, resolve};
+use crate::Build;
 use crate::plan::BuildSummary;
-use crate::{Build, Settings};
 
 /// Objects, each once.
 #[derive(Default)]
@@ -59,7 +58,7 @@ fn is_orphaned(definition: &Definition, directory: &str, tree: &Tree) -> bool {
             .ancestors
             .iter()
             .find_map(|it| tree.get(it))
-            .is_some_and(|it| !it.prunes)
+            .is_some_and(|it| it.content.terms.keeps)
 }
 
 impl Applications {
@@ -76,26 +75,18 @@ impl Applications {
     }
 
     /// Returns the objects of a held application. Where it is not built, they are those in the files under its path.
-    pub(crate) fn written(&self, name: &str, commit: &Arc<crate::Tree>) -> Vec<Feed> {
-        let unbuilt = self
+    pub(crate) fn written(&self, name: &str) -> Vec<Feed> {
+        let own = self
             .variants(name)
-            .filter(|it| it.1.content.parts.is_empty() && self.planned[name].directories.contains(it.0));
-        let paths = BTreeSet::from_iter(unbuilt.filter_map(|it| it.1.definition["spec"]["path"].as_str()));
-        let read = |path: &str| {
-            written_objects(
-                commit,
-                &Settings {
-                    path: Some(path.to_owned()),
-                    ..Settings::default()
-                },
-            )
-        };
+            .filter(|it| self.planned[name].directories.contains(it.0));
+        let written =
+            own.flat_map(|it| Vec::from_iter(self.expansion.written(it.1).iter().map(Feed::from_object)));
         let built = self
             .parts(name)
             .into_iter()
             .flat_map(|it| &it.objects)
             .map(|it| Feed::from_object(it));
-        built.chain(paths.into_iter().flat_map(read)).collect()
+        built.chain(BTreeSet::from_iter(written)).collect()
     }
 
     pub(crate) fn summary(&self, name: &str) -> BuildSummary {
@@ -154,7 +145,7 @@ impl Applications {
                             .extend(part.built.iter().flat_map(|it| it.archives.clone()));
                     }
                     members.terms = application.content.terms.clone();
-                    is_kept = !application.prunes;
+                    is_kept = members.terms.keeps;
                     None
                 }
                 Presence::Absent => {
@@ -165,7 +156,8 @@ impl Applications {
                 }
             };
             let kept = Vec::from_iter(entries(&planned.definition.kept, directory));
-            if is_kept || !kept.is_empty() {
+            let was_kept = problem.is_none() && stored.terms_of(directory).is_some_and(|it| it.keeps);
+            if is_kept || was_kept || !kept.is_empty() {
                 // The commit that removes an object may be the first that keeps it.
                 let own = BTreeSet::from_iter(
                     members
@@ -173,13 +165,20 @@ impl Applications {
                         .iter()
                         .map(|it| Feed::from_object(&objects.objects[*it]).identity_text()),
                 );
-                let dropped = delivered(stored, directory)
-                    .into_iter()
-                    .filter(|it| is_kept || kept.contains(&&*key(&it.kind, &it.name)))
-                    .filter(|it| !own.contains(&it.identity_text()));
-                members
-                    .skipped
-                    .extend(dropped.map(|it| skipped.add(&stand_in(it))));
+                let before = delivered(stored, directory);
+                let kept = resolve(&kept, &before);
+                for feed in before.into_iter().filter(|it| !own.contains(&it.identity_text())) {
+                    if is_kept || kept.contains(feed) {
+                        members.skipped.push(skipped.add(&stand_in(feed)));
+                    } else if was_kept {
+                        add_new(
+                            &mut all.warnings,
+                            &[format!(
+                                "{feed} is not deleted, because pruning was off when it was last delivered"
+                            )],
+                        );
+                    }
+                }
             }
             all.selected.extend(
                 planned
