@@ -125,7 +125,13 @@ impl Order<'_> {
                 .states(ancestor)
                 .ok()
                 .filter(|it| it.iter().all(|it| it.0 != name));
-            let is_applied = states.is_some() && found.holds.is_empty() && found.suspended_by.is_none();
+            let has_manifests = found
+                .content
+                .parts
+                .first()
+                .is_some_and(|it| !it.objects.is_empty());
+            let is_applied =
+                has_manifests && states.is_some() && found.holds.is_empty() && found.suspended_by.is_none();
             at_first.extend(
                 states
                     .into_iter()

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use distribution::labels::{base_name, suffix};
 use distribution::ordering::dependencies::{self, Graph, InCluster};
 use distribution::render::terms;
 use distribution::revision::version::Version;
@@ -24,6 +25,7 @@ use serde_json::Value;
 use super::indexes::{lookup, subscription_key};
 use super::rollout::BaseSource;
 use super::{Deployer, Job};
+use crate::index::IndexKey;
 
 /// Batches the wake-ups of a job that waits in many clusters.
 const WAKE_DELAY: Duration = Duration::from_millis(200);
@@ -222,12 +224,17 @@ impl Deployer {
 
     fn base_in(&self, subscription: &Value, namespace: &str) -> Option<Arc<Value>> {
         let bases = self.shared.cache(&apps::BASES);
-        let mut keys = bases.namespace_keys(namespace);
-        // Reading a Base decodes it, and it is usually named after its Subscription.
-        keys.sort_by_key(|it| !it.name.starts_with(meta::name(subscription)));
-        keys.iter()
-            .filter_map(|it| bases.get_key(it))
-            .find(|it| meta::label(it, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)))
+        let (name, uid) = (meta::name(subscription), meta::uid(subscription));
+        let is_own = |it: &Arc<Value>| meta::label(it, labels::SUBSCRIPTION_UID) == Some(uid);
+        let usual = base_name(name, &suffix(&[uid, namespace], 0));
+        bases.get(Some(namespace), &usual).filter(is_own).or_else(|| {
+            // Reading a Base decodes it.
+            let keys = self.indexes().bases.keys(&[IndexKey::Uid(uid.to_owned())]);
+            keys.iter()
+                .filter(|it| it.namespace == namespace)
+                .filter_map(|it| bases.get_key(it))
+                .find(is_own)
+        })
     }
 
     fn is_newest(&self, base: &Value, subscription: &Value) -> bool {

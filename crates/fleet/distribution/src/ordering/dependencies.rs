@@ -229,10 +229,11 @@ impl InCluster<'_> {
         {
             return status::unapplied(held).map(|it| it.to_string());
         }
+        let namespace = meta::namespace(self.cluster);
         let is_bound = Subscription::view(self.subscription)
             .status()
             .bound_namespaces()
-            .any(|it| it == meta::namespace(self.cluster));
+            .any(|it| it == namespace);
         let cause = match self.base.filter(|it| !meta::is_deleting(it)) {
             _ if meta::is_deleting(self.subscription) => "is being deleted",
             _ if !is_bound => "is not bound to the cluster",

@@ -1,5 +1,6 @@
 //! The part of a reconcile that only a root has: it expands its commit, and writes the Sources of its applications.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use adoption::Fingerprint;
@@ -21,7 +22,7 @@ use crate::fetch::refs::Target;
 use crate::plan::AppliedCommit;
 use crate::plan::status::{self, Reason};
 use crate::remotes::Attempt;
-use crate::roots::{Applications, Copies, Expander, Expansion};
+use crate::roots::{Applications, Copies, Expander, Expansion, Live};
 
 /// One reading of a root's commit, copies and remotes. It lasts until the next commit, request or interval.
 struct Round {
@@ -33,6 +34,21 @@ struct Round {
     expansion: Option<Arc<Expansion>>,
     /// Whether the applications that need no download should go ahead.
     is_urgent: bool,
+    /// The [`plan_inputs`] that are published, unless the status of an application can change the plan.
+    published: Option<Fingerprint>,
+}
+
+/// Planning takes time for each application in each cluster, so a mere change of status must not repeat it.
+fn plan_inputs(root: &Value, clusters: &[Arc<Value>], live: &BTreeMap<String, Live>) -> Fingerprint {
+    let all = clusters
+        .iter()
+        .chain(live.values().map(|it| &it.source))
+        .map(|it| &**it)
+        .chain([root]);
+    Fingerprint::of(&Vec::from_iter(all.map(|it| {
+        ["uid", "generation", "labels", "annotations", "deletionTimestamp"]
+            .map(|field| &it["metadata"][field])
+    })))
 }
 
 #[derive(Default)]
@@ -88,6 +104,7 @@ impl Pass<'_> {
             copies,
             expansion: expansion.filter(|it| !it.is_volatile),
             is_urgent,
+            published: None,
         })
     }
 
@@ -122,16 +139,19 @@ impl Pass<'_> {
     async fn publish(
         &self,
         expansion: Arc<Expansion>,
-        round: &Round,
+        round: &mut Round,
         remote: &Remote<'_>,
     ) -> Result<(), Stop> {
         let (reconciler, root) = (self.reconciler, self.source);
-        let applications = Applications::new(
-            root,
-            expansion,
-            &reconciler.clusters_of(root)?,
-            &reconciler.applications_of(self.key),
+        let (clusters, live) = (
+            reconciler.clusters_of(root)?,
+            reconciler.applications_of(self.key),
         );
+        let inputs = plan_inputs(root, &clusters, &live);
+        if round.published == Some(inputs) && reconciler.published(self.key).is_some() {
+            return Ok(());
+        }
+        let applications = Applications::new(root, expansion, &clusters, &live);
         let (sources, owner) = (
             applications
                 .planned
@@ -144,6 +164,12 @@ impl Pass<'_> {
             .apply_to_hub(sources, owner.bounds().map(|it| &**it), DryRunMode::No)
             .await?;
         let finished = applications.finished.clone();
+        let is_steady = finished.is_empty()
+            && applications
+                .planned
+                .iter()
+                .all(|it| !it.1.is_transitional && live.contains_key(it.0));
+        round.published = (is_steady && round.expansion.is_some()).then_some(inputs);
         reconciler.publish(Published {
             root: root.clone(),
             credentials: remote.credentials.clone(),

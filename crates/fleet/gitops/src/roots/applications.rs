@@ -53,6 +53,8 @@ pub struct Planned {
     pub(crate) dependencies: BTreeSet<String>,
     /// Whether all its objects are known.
     pub(crate) is_built: bool,
+    /// Whether the plan changes with its status, because it is leaving a cluster or keeps something for now.
+    pub(crate) is_transitional: bool,
 }
 
 impl Planned {
@@ -216,17 +218,18 @@ impl Applications {
             && view.status().revision().rendered_digest() == self.digest(name, &stored.ancestors).to_string();
         let (mut selected, mut defined, mut unknown, mut directories) =
             (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
+        let mut is_leaving = false;
         for (directory, clusters) in clusters {
             let existing = directory
                 .as_ref()
                 .ok()
                 .filter(|it| self.expansion.directories.contains_key(*it));
-            let mut own = Vec::from_iter(clusters.iter().copied().filter(may_run_in));
-            match existing.map(|it| self.presence(it, name, &stored.ancestors)) {
-                Some(Presence::Defined(application)) => {
-                    own.clone_from(clusters);
-                    defined.push(application);
-                }
+            let presence = existing.map(|it| self.presence(it, name, &stored.ancestors));
+            let is_defined = matches!(presence, Some(Presence::Defined(_)));
+            let mut own = Vec::from_iter(clusters.iter().copied().filter(|it| is_defined || may_run_in(it)));
+            is_leaving |= !is_defined && !own.is_empty();
+            match presence {
+                Some(Presence::Defined(application)) => defined.push(application),
                 Some(Presence::Absent) if is_settled => own.clear(),
                 Some(Presence::Unknown(reason)) if !own.is_empty() => add_new(&mut unknown, &[reason]),
                 Some(Presence::Absent | Presence::Unknown(_)) | None => {}
@@ -275,6 +278,7 @@ impl Applications {
         }
         Some(Planned {
             source,
+            is_transitional: is_leaving || !definition.kept.is_empty(),
             digest: self.digest(name, &definition.ancestors),
             definition,
             holds,
