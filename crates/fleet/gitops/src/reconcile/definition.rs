@@ -69,10 +69,7 @@ impl Pass<'_> {
         let (all, name) = (&published.applications, &self.key.name);
         (snapshot.commit, snapshot.is_fast_forward) =
             (Some(published.download.checkout.commit.clone()), Some(true));
-        let summary = snapshot.build.insert(all.summary(name));
-        if let Some(build) = &self.build {
-            summary.warnings.clone_from(&build.directory.warnings);
-        }
+        snapshot.build = Some(all.summary(name));
         if self.reconciler.outdated(&all.planned[name]).is_some() {
             let dependencies = all
                 .prerequisites(name)
@@ -87,7 +84,15 @@ impl Pass<'_> {
 
     pub(super) async fn build_from_root(&mut self, published: &Published) -> Result<(), Stop> {
         let stored = self.application()?.directories().await?;
-        self.build = Some(published.applications.build(&self.key.name, &stored));
+        let (all, name) = (&published.applications, &self.key.name);
+        let (build, known) = (
+            self.build.insert(all.build(name, &stored)),
+            all.summary(name).warnings.len(),
+        );
+        // An attempt that has waited for a handover has already changed what is stored.
+        if self.state.failure.is_none() || build.directory.warnings.len() > known {
+            self.state.orphan_warnings = build.directory.warnings[known..].to_vec();
+        }
         Ok(())
     }
 }

@@ -49,7 +49,7 @@ pub(crate) struct State {
     applied_version: Option<u64>,
     /// Whether the templates that only earlier commits had are deleted.
     is_pruned: bool,
-    /// With `target: hub`, the warnings about Sources and Teams that have left the directory.
+    /// The warnings about what has left the directory, and is not deleted.
     orphan_warnings: Vec<String>,
     /// Whether `content` is known to have a variant for every cluster.
     has_variants: bool,

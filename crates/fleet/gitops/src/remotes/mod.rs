@@ -31,7 +31,7 @@ const MAX_REDIRECTS: usize = 10;
 const MAX_INPUTS: usize = 200;
 const MAX_REQUESTS: usize = 10 * MAX_INPUTS;
 const MAX_TOTAL_BYTES: u64 = 4 * MAX_BYTES;
-const UNAUTHORIZED: &str = "the server responded with 401 Unauthorized; check the Secret of spec.secretRef";
+const UNAUTHORIZED: &str = "the server responded with 401 Unauthorized; check the Secret of spec.secretRef, which plain HTTP gets only with --insecure";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Input {
