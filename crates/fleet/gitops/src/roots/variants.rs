@@ -170,7 +170,7 @@ impl Applications {
                 for feed in before.into_iter().filter(|it| !own.contains(&it.identity_text())) {
                     if is_kept || kept.contains(feed) {
                         members.skipped.push(skipped.add(&stand_in(feed)));
-                    } else if was_kept {
+                    } else if was_kept && !stored.directories[directory].skipped.contains(feed) {
                         add_new(
                             &mut all.warnings,
                             &[format!(

@@ -139,6 +139,8 @@ impl Stage {
         );
         arguments.extend(stage.has_charts.then_some("--enable-helm"));
         workspace.set("GIT_ALLOW_PROTOCOL", "none");
+        // By default, a quarter of its time is garbage collection. The workspace still limits its memory.
+        workspace.set("GOGC", "800");
         workspace.confine(&[&root]);
         for (path, content) in plaintext {
             workspace
