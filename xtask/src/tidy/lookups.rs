@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 /// Files that read other JSON with the same field names, and what that is.
-const OTHER_JSON: [(&str, &str); 9] = [
+const OTHER_JSON: [(&str, &str); 10] = [
+    ("crates/fleet/adoption/src/argocd/", "Argo CD's kinds"),
     ("crates/fleet/adoption/src/flux/", "Flux's kinds"),
     ("crates/app/cli/src/roots/hand_back.rs", "Flux's kinds"),
     ("crates/edge/iot/src/simulator/", "EdgeX's API"),

@@ -8,7 +8,7 @@ use crate::limits::MAX_CALL_DEPTH;
 use crate::runtime::{EvalError, Runtime};
 use crate::text::{self, Buffer};
 use crate::value::Value;
-use crate::{Inputs, NO_VALUE, OffsetError, format, strict};
+use crate::{Host, Inputs, NO_VALUE, OffsetError, format, strict};
 
 type Result<T> = std::result::Result<T, OffsetError>;
 
@@ -53,19 +53,20 @@ struct Executor<'a> {
     depth: usize,
     output: Buffer,
     is_strict: bool,
+    host: Option<Host>,
     /// Whether the last action printed a number or a boolean.
     printed_scalar: bool,
 }
 
 pub(crate) fn render(templates: &Templates, data: &serde_json::Value, inputs: Inputs<'_>) -> Result<String> {
-    execute(templates, data, Some(inputs)).map(|(output, _)| output)
+    execute(templates, data, Some(inputs), None).map(|(output, _)| output)
 }
 
 pub(crate) fn evaluate_strictly(
     templates: &Templates,
     data: &serde_json::Value,
 ) -> Result<serde_json::Value> {
-    let (output, printed_scalar) = execute(templates, data, None)?;
+    let (output, printed_scalar) = execute(templates, data, None, None)?;
     let is_one_action = matches!(
         templates.get(&b""[..]).map(Vec::as_slice),
         Some([Node {
@@ -77,12 +78,13 @@ pub(crate) fn evaluate_strictly(
     Ok(scalar.flatten().unwrap_or(output.into()))
 }
 
-/// Executes the main template, and returns the output and [`Executor::printed_scalar`]. If `inputs` is `None`, the
+/// Executes the main template, and returns the output and [`Executor::printed_scalar`]. Without `inputs` and `host`, the
 /// template runs in [`strict`] mode.
-fn execute(
+pub(crate) fn execute(
     templates: &Templates,
     data: &serde_json::Value,
     inputs: Option<Inputs<'_>>,
+    host: Option<Host>,
 ) -> Result<(String, bool)> {
     let fixed_inputs = Inputs {
         now: jiff::Timestamp::UNIX_EPOCH,
@@ -95,7 +97,8 @@ fn execute(
         variables: Vec::new(),
         depth: 0,
         output: Buffer::default(),
-        is_strict: inputs.is_none(),
+        is_strict: inputs.is_none() && host.is_none(),
+        host,
         printed_scalar: false,
     };
     executor.exec_template(b"", nil_as_missing(data), 0)?;
@@ -361,7 +364,9 @@ impl Executor<'_> {
                 format!(".{name} is a key, and only a function can take arguments")
             }
             Value::Dict(dict) => match dict.get(name.as_bytes()) {
-                None if self.is_strict => strict::missing_key_message(name.as_bytes()),
+                None if self.is_strict || self.host.is_some_and(|it| it.requires_keys) => {
+                    strict::missing_key_message(name.as_bytes())
+                }
                 entry => return Ok(entry.unwrap_or(Value::Missing)),
             },
             Value::Nil => format!("cannot read .{name} of null"),
@@ -412,8 +417,21 @@ impl Executor<'_> {
         }
         if self.is_strict {
             strict::check_call(function.name, &values).at_offset(offset)?;
+        } else if self.host.is_some() {
+            strict::check_deterministic(function.name).at_offset(offset)?;
         }
-        function.call(&Call::new(self.runtime, &values)).at_offset(offset)
+        let result = function
+            .call(&Call::new(self.runtime, &values))
+            .at_offset(offset)?;
+        match (self.host, &result) {
+            (Some(host), Value::String(arguments)) if functions::of_host(function.name).is_some() => {
+                let arguments: Vec<_> = serde_json::from_slice(arguments).unwrap_or_default();
+                let result =
+                    (host.call)(function.name, &arguments).map_err(|it| OffsetError::new(offset, it))?;
+                self.runtime.convert_json(&result, |_| None, 0).at_offset(offset)
+            }
+            _ => Ok(result),
+        }
     }
 }
 

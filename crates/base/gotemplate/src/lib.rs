@@ -77,6 +77,27 @@ pub struct Inputs<'a> {
     pub random: &'a dyn Fn(&mut [u8]),
 }
 
+/// Renders templates that have five more functions: `normalize`, `slugify`, `toYaml`, `fromYaml` and `fromYamlArray`. Those that use
+/// time or randomness fail.
+#[derive(Clone, Copy)]
+pub struct Host {
+    /// Go's `missingkey=error`.
+    pub requires_keys: bool,
+    /// Implements the five.
+    pub call: fn(&str, &[serde_json::Value]) -> Result<serde_json::Value, String>,
+}
+
+impl Host {
+    /// # Errors
+    /// As [`Template::parse`] and [`Template::render`].
+    pub fn render(self, source: &str, data: &serde_json::Value) -> Result<String, Error> {
+        let result = parse::parse(source, true).and_then(|it| exec::execute(&it, data, None, Some(self)));
+        result
+            .map(|it| it.0)
+            .map_err(|error| error.with_line_and_column(source))
+    }
+}
+
 /// Why a template could not be parsed or rendered, and where in its text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {message}")]
@@ -95,7 +116,7 @@ impl Template {
     /// # Errors
     /// On bad syntax, an unknown function or variable, or a text beyond the [`limits`].
     pub fn parse(source: &str) -> Result<Self, Error> {
-        let templates = parse::parse(source).map_err(|error| error.with_line_and_column(source))?;
+        let templates = parse::parse(source, false).map_err(|error| error.with_line_and_column(source))?;
         let source = source.to_owned();
         Ok(Self { source, templates })
     }

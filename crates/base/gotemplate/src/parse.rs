@@ -22,9 +22,11 @@ struct Parser<'a> {
     /// How many `range` bodies of the current template are open.
     range_depth: usize,
     nesting_depth: usize,
+    /// Whether the functions of a [`Host`](crate::Host) exist.
+    has_host: bool,
 }
 
-pub(crate) fn parse(source: &str) -> Result<Templates> {
+pub(crate) fn parse(source: &str, has_host: bool) -> Result<Templates> {
     if source.len() > MAX_SOURCE_BYTES {
         let message = format!(
             "the template has {} bytes, the limit is {MAX_SOURCE_BYTES}",
@@ -41,6 +43,7 @@ pub(crate) fn parse(source: &str) -> Result<Templates> {
         scope: Vec::new(),
         range_depth: 0,
         nesting_depth: 0,
+        has_host,
     };
     let (body, end) = parser.parse_body()?;
     if end.kind != TokenKind::Eof {
@@ -344,6 +347,7 @@ impl<'a> Parser<'a> {
                 "define is allowed at the top level only",
             )),
             (TokenKind::Word, name) => functions::find(name)
+                .or_else(|| functions::of_host(name).filter(|_| self.has_host))
                 .map(Term::Function)
                 .ok_or_else(|| token_error("unknown function")),
             _ => Err(unexpected_token(token)),

@@ -33,9 +33,13 @@ pub(crate) fn check_call(function: &str, arguments: &[Value]) -> Result<(), Eval
         ("float64", [Value::String(input)]) if text::to_string_lossy(input).parse::<f64>().is_err() => {
             Err("float64: the string is not a number".into())
         }
-        _ if NONDETERMINISTIC.split(' ').any(|name| name == function) => {
-            Err(format!("{function} is not available, because it depends on time or randomness").into())
-        }
-        _ => Ok(()),
+        _ => check_deterministic(function),
     }
+}
+
+pub(crate) fn check_deterministic(function: &str) -> Result<(), EvalError> {
+    if NONDETERMINISTIC.split(' ').any(|name| name == function) {
+        return Err(format!("{function} is not available, because it depends on time or randomness").into());
+    }
+    Ok(())
 }

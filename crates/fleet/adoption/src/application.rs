@@ -4,14 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet_api::data::{has_prune_guard, is_skipped_by_flux};
-use fleet_api::feed::HELM_CHART;
+use fleet_api::feed::{Feed, HELM_CHART};
 use fleet_api::releases::{Release, chart_name};
+use fleet_api::rollouts::ClusterGate;
 use fleet_api::roots::Terms;
 use machinery::meta;
 use serde_json::Value;
 
 use crate::flux::{HELM_RELEASE, is_definition, is_suspended};
 use crate::{Built, Fingerprint, Id, Object};
+
+/// The limit on nested definitions.
+pub(crate) const MAX_DEPTH: usize = 32;
+
+/// Returns the hold for a problem of a definition.
+pub(crate) fn about(position: &str, object: &Value, problem: &str) -> String {
+    format!("{position}: {}: {problem}", Feed::from_object(object))
+}
 
 /// The applications of one directory of a root, by the names of their Sources.
 pub type Tree = BTreeMap<String, Application>;
@@ -36,6 +45,8 @@ pub struct Application {
     pub suspended_by: Option<String>,
     /// Its health rules.
     pub health_checks: Vec<Value>,
+    /// What an update waits for. It names no cluster yet.
+    pub gate: ClusterGate,
 }
 
 /// Returns the kind and name under which an object is delivered, and whether a mark of its own keeps it when it is removed.
@@ -54,13 +65,29 @@ pub fn guard(object: &Value) -> (&str, String, bool) {
 }
 
 impl Application {
+    pub(crate) fn new(definition: Object, position: String) -> Self {
+        Self {
+            definition,
+            position,
+            ancestors: Vec::new(),
+            orphaned_by: Vec::new(),
+            content: Content::default(),
+            holds: Vec::new(),
+            is_read: false,
+            suspended_by: None,
+            health_checks: Vec::new(),
+            gate: ClusterGate::default(),
+        }
+    }
+
     pub fn id(&self) -> Id {
         Id::of(&self.definition)
     }
 
     /// Returns its directory in its repository.
     pub fn path(&self) -> Option<&str> {
-        self.definition["spec"]["path"].as_str()
+        let spec = &self.definition["spec"];
+        spec["path"].as_str().or(spec["source"]["path"].as_str())
     }
 
     /// Returns the [`guard`] of each object and release.

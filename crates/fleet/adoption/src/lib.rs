@@ -1,9 +1,12 @@
-//! Translates the definitions of another delivery tool into applications. Pure. The entry is [`flux::Translator`].
+//! Translates the definitions of another delivery tool into applications. Pure. The entries are [`flux::Translator`] and [`argocd::Translator`].
 //!
 //! A translation builds nothing itself. It asks its [`Inputs`] with a [`Request`], and is repeated when they have the result.
 
 mod application;
+pub mod argocd;
+pub mod fields;
 pub mod flux;
+mod helm_values;
 mod object;
 pub mod request;
 mod scope;

@@ -30,6 +30,29 @@ pub enum Output {
         values_files: Vec<String>,
         ignores_missing: bool,
     },
+    /// One list with the relative paths of its files.
+    Names { is_recursive: bool },
+    /// One list with the text of each of these files. That is null if it is missing, and empty for a directory.
+    Texts(Vec<String>),
+    /// The objects in these files, as Argo CD reads them.
+    Manifests(Vec<String>),
+    /// The objects of its kustomization, or of this one in its place.
+    Kustomized(Option<Object>),
+    /// The objects of its chart.
+    Rendered(Rendering),
+}
+
+/// The arguments of `helm template`.
+#[derive(Debug, Clone, Serialize)]
+pub struct Rendering {
+    /// Only renderings of the same owner share what they generate.
+    pub owner: String,
+    pub name: String,
+    pub namespace: String,
+    pub values: Object,
+    pub skips_crds: bool,
+    /// `[version, APIs]`. Without them, a chart that reads them yields only [`Built::needs_capabilities`].
+    pub capabilities: Option<Object>,
 }
 
 /// Whose keys decrypt.
@@ -48,6 +71,8 @@ pub struct Artifact {
     /// If there are any, each path starts with one.
     pub prefixes: Vec<String>,
     pub has_submodules: bool,
+    /// Whether it is an unfiltered checkout, which is fetched like the root's other remotes.
+    pub is_whole: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize)]
@@ -85,6 +110,20 @@ pub struct Copied {
     pub keeps_name: bool,
 }
 
+/// Returns a URL without scheme, user, default port and `.git`.
+pub(crate) fn normalize(url: &str) -> String {
+    let rest = url
+        .split_once("://")
+        .map_or_else(|| url.replacen(':', "/", 1), |it| it.1.to_owned());
+    let (host, path) = rest.split_once('/').unwrap_or((&rest, ""));
+    let host = [":22", ":80", ":443"]
+        .iter()
+        .fold(host.rsplit('@').next().unwrap_or(host), |host, it| {
+            host.trim_end_matches(it)
+        });
+    format!("{host}/{}", path.trim_matches('/').trim_end_matches(".git")).to_lowercase()
+}
+
 /// Resolves `.` and `..`, which stops at the root.
 pub(crate) fn clean(path: &str) -> String {
     let mut names = Vec::new();
@@ -113,11 +152,19 @@ pub struct Built {
     pub remotes: Vec<String>,
     /// Whether a kustomization names another repository.
     pub has_remote_base: bool,
+    pub needs_capabilities: bool,
     /// See [`Self::finish`].
     pub fingerprint: Fingerprint,
 }
 
 impl Built {
+    /// Adds what another build has read, and its warnings.
+    pub(crate) fn add_inputs(&mut self, other: &Self) {
+        self.files.extend(other.files.iter().cloned());
+        self.remotes.extend_from_slice(&other.remotes);
+        self.warnings.extend_from_slice(&other.warnings);
+    }
+
     /// Computes the fingerprint.
     #[must_use]
     pub fn finish(self) -> Self {
@@ -129,6 +176,7 @@ impl Built {
                 &self.warnings,
                 files,
                 &self.remotes,
+                self.needs_capabilities,
             )),
             ..self
         }

@@ -37,6 +37,13 @@ impl From<String> for Stop {
 }
 
 impl Stop {
+    pub(crate) fn message(self) -> String {
+        match self {
+            Self::Hold(message) | Self::Missing(message) => message,
+            Self::Pending => "its build has not finished".to_owned(),
+        }
+    }
+
     /// Puts a field or object before the message.
     pub(crate) fn at(self, field: &str) -> Self {
         match self {

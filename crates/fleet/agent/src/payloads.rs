@@ -125,6 +125,7 @@ fn served(resources: &Value) -> Vec<&'static str> {
         (proxies::DEMAND, fleet_api::run::FEATURE),
         (proxies::DEMAND, fleet_api::run::STEPS_FEATURE),
         (proxies::DEMAND, fleet_api::terms::FEATURE),
+        (proxies::DEMAND, fleet_api::argocd::FEATURE),
         (proxies::DEMAND, fleet_api::pause::FEATURE),
         (proxies::DEMAND, fleet_api::retention::FEATURE),
         (proxies::DEMAND, proxies::KEEPALIVE_FEATURE),

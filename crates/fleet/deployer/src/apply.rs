@@ -17,7 +17,7 @@ use crate::account;
 use crate::desired::{self, Desired};
 use crate::disposal;
 use crate::drift::{self, Record};
-use crate::fields::foreign;
+use crate::fields::{argocd, foreign};
 use crate::finished::{self, History};
 use crate::metrics::{Action, Metrics};
 use crate::outcome::{self, ObjectState, Problem};
@@ -145,7 +145,12 @@ impl Applier {
             result.problem = Some(account::denial(account, verb, resource, id));
         }
         if let ObjectState::Owned(view) = &result.state {
-            result.additions = foreign::warnings(desired, view);
+            result.additions.extend(foreign::warnings(desired, view));
+            if terms::replaces_argocd(description) && view["metadata"][argocd::HAS_WRITTEN] == true {
+                result.additions.push(
+                    "Argo CD has written it since the takeover; stop its application controller".to_owned(),
+                );
+            }
         }
         if let Some(record) = &mut result.record {
             if matches!(result.state, ObjectState::Owned(_)) {
@@ -174,6 +179,21 @@ impl Applier {
             {
                 let message = "it differs, and is not updated while it has Flux's mark `reconcile: disabled` or `ssa: Ignore` in the cluster".to_owned();
                 result.problem = Some(Problem::Rejected { id, message });
+            }
+            Step::Write
+                if argocd::only_reports(&desired.object)
+                    && desired.was_applied_to(view)
+                    && matches!(result.state, ObjectState::Owned(_)) =>
+            {
+                let paths = argocd::changed_fields(desired, view);
+                // After a restart there is no record, and only the values tell drift from the server's defaults.
+                if result.record.is_none() && paths.is_empty() {
+                    return false;
+                }
+                result.additions.push(format!(
+                    "{} changed in the cluster (`tombolo sync` repairs that)",
+                    drift::format_paths(paths)
+                ));
             }
             Step::Write => return false,
             Step::InSync => {
@@ -258,6 +278,8 @@ impl Applier {
         }
         if let Some(live) = live.as_mut().filter(|_| terms::replaces_flux(description)) {
             crate::fields::flux::inherit(&desired.object, live);
+        } else if let Some(live) = live.as_mut().filter(|_| terms::replaces_argocd(description)) {
+            argocd::inherit(&desired.object, live);
         }
         let mut desired = Cow::Borrowed(desired);
         if let Some(live) = &live

@@ -41,10 +41,10 @@ use crate::apply::Applier;
 use crate::contents::Contents;
 use crate::demand;
 use crate::drift::Record;
-use crate::flux::FluxWatch;
 use crate::metrics::Metrics;
 use crate::namespaces::{self, Contribution, Definition};
 use crate::plan::{self, ObjectId};
+use crate::predecessor::PredecessorWatch;
 use crate::schedule::Turn;
 use crate::watches::Watches;
 
@@ -120,7 +120,7 @@ pub struct Deployer {
     turns: Mutex<BTreeMap<ObjectKey, (turns::Attempt, Turn)>>,
     orphans: Orphans,
     parking: Parking,
-    flux: FluxWatch,
+    predecessor: PredecessorWatch,
     /// The state of each Helm Description when the objects of its releases were last given its retention period.
     stamped: Mutex<BTreeMap<ObjectKey, u64>>,
     /// By the name of each Namespace.
@@ -171,7 +171,7 @@ impl Deployer {
             turns: Mutex::default(),
             orphans: Orphans::default(),
             parking: Parking::default(),
-            flux: FluxWatch::default(),
+            predecessor: PredecessorWatch::default(),
             stamped: Mutex::default(),
             waiting_since: Mutex::default(),
             config,
@@ -198,7 +198,7 @@ impl Deployer {
                 .with_background_task(self.watch_mode())
                 .with_background_task(self.run_orphan_scans())
                 .with_background_task(self.report_retained())
-                .with_background_task(self.flux.on_change(|| self.requeue_flux_successors()))
+                .with_background_task(self.predecessor.on_change(|| self.requeue_successors()))
                 .serve(&shutdown, |key| self.reconcile(key))
                 .await;
         })
@@ -323,8 +323,8 @@ impl Deployer {
                 self.prune_releases(&key, &description, mode).await
             }
             Some(description) => match (mode, meta::is_deleting(&description)) {
-                (Mode::Deploy, false) => match self.flux_hold(&description).await {
-                    Some(message) => Box::pin(self.report_flux(&key, &description, message)).await,
+                (Mode::Deploy, false) => match self.predecessor_hold(&description).await {
+                    Some(message) => Box::pin(self.report_predecessor(&key, &description, message)).await,
                     None => self.deploy(&key, &description).await,
                 },
                 (Mode::Deploy | Mode::Finalize, true) => self.remove(&key, &description).await,

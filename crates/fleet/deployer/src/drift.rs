@@ -46,10 +46,15 @@ pub(crate) fn view(live: Value) -> Value {
     }
     let managed = meta::ensure_metadata(&mut live).remove("managedFields");
     let mut managed = managed.unwrap_or_default();
+    let has_argocd = items(&managed).any(fields::argocd::is_argocd);
+    if has_argocd {
+        live["metadata"][fields::argocd::HAS_WRITTEN] = json!(true);
+    }
     let ours = items(&managed).position(fields::is_our_apply);
     if let Some(ours) = ours {
-        live["metadata"][SERVER_SIDE_ONLY] =
-            json!(!items(&managed).any(|it| fields::is_client_side(it) || fields::flux::is_flux(it)));
+        live["metadata"][SERVER_SIDE_ONLY] = json!(
+            !has_argocd && !items(&managed).any(|it| fields::is_client_side(it) || fields::flux::is_flux(it))
+        );
         // Clusternet's agent rewrites the last applied configuration even when the hub pushes. That is not drift.
         let mut owned = managed[ours]["fieldsV1"].take();
         if let Some(Value::Object(all)) = owned.pointer_mut("/f:metadata/f:annotations") {

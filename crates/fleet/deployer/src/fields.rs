@@ -1,5 +1,6 @@
 //! Which fields of an object the deployer owns, and which it leaves alone. Pure.
 
+pub(crate) mod argocd;
 pub(crate) mod flux;
 pub(crate) mod foreign;
 pub(crate) mod helm;

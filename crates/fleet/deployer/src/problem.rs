@@ -93,7 +93,7 @@ pub enum Problem {
     /// No deployer can apply or remove objects in the member, for the given reason.
     NoDeployer(String),
     /// Flux has not stopped in the member. Holds the message.
-    FluxRunning(String),
+    PredecessorRunning(String),
 }
 
 /// A webhook may refuse an object because of another one, and so may the allocators of ports and addresses.
@@ -181,7 +181,7 @@ impl Problem {
             Self::JobFailed { .. } => "JobFailed",
             Self::StepFailed(_) => fleet_api::run::STEP_FAILED,
             Self::NoDeployer(_) => "NoWay",
-            Self::FluxRunning(_) => fleet_api::flux::RUNNING,
+            Self::PredecessorRunning(_) => fleet_api::flux::RUNNING,
         }
     }
 }
@@ -241,7 +241,7 @@ impl From<&Problem> for Cause {
                 return cause::Reason::Other(format!("spec.raw[{index}] is not an object: {cause}")).into();
             }
             Problem::StepFailed(cause) => return Self::clone(cause),
-            Problem::NoDeployer(cause) | Problem::FluxRunning(cause) => {
+            Problem::NoDeployer(cause) | Problem::PredecessorRunning(cause) => {
                 return cause::Reason::Other(cause.clone()).into();
             }
             Problem::Forbidden { id, verb, resource } => return about(id, forbidden(id, verb, resource)),

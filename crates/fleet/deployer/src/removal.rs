@@ -20,10 +20,10 @@ use serde_json::{Value, json};
 pub(crate) use self::retain::{Kept, Retainer};
 use crate::claims::Claims;
 use crate::disposal::{self, Disposal, KeepReason, Needs, Origin};
-use crate::flux::FluxWatch;
 use crate::order::Stage;
 use crate::outcome::Problem;
 use crate::plan::{self, ObjectId};
+use crate::predecessor::PredecessorWatch;
 use crate::{account, desired, release, team};
 
 /// The number of objects removed concurrently.
@@ -85,7 +85,7 @@ pub struct Removal<'a> {
     pub(crate) retainer: Option<Retainer<'a>>,
     /// The Description whose terms apply, while it exists.
     pub(crate) description: Option<&'a Value>,
-    pub(crate) flux: Option<&'a FluxWatch>,
+    pub(crate) predecessor: Option<&'a PredecessorWatch>,
     pub(crate) claims: Claims,
     /// Whether this pass has held a custom object.
     pub(crate) has_held_operand: AtomicBool,
@@ -105,7 +105,7 @@ impl<'a> Removal<'a> {
             was_applied: &|_| true,
             retainer: None,
             description: None,
-            flux: None,
+            predecessor: None,
             claims: Claims::new(member),
             has_held_operand: AtomicBool::new(false),
             kept: Mutex::default(),
@@ -267,7 +267,7 @@ impl Removal<'_> {
         resource: &ApiResource,
         discovery: &Discovery,
     ) -> Result<Disposal, Problem> {
-        if let Some(disposal) = self.decide_for_flux(live).await {
+        if let Some(disposal) = self.decide_for_predecessor(live).await {
             return Ok(disposal);
         }
         let cached = disposal::decide(live, &*self.permitted(live, self.needs, discovery).await?);

@@ -13,7 +13,6 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use crate::desired::Desired;
-use crate::drift;
 use crate::plan::ObjectId;
 
 /// The fields of a pod's spec that name an object in its namespace, with that object's kind.
@@ -81,10 +80,7 @@ pub(crate) fn has_never_run(workload: &Desired, history: &[Value]) -> bool {
     };
     let is_other = |it: &Value| {
         let past = json!({"spec": {"template": it.get("data").unwrap_or(it)["spec"]["template"]}});
-        // An API server drops zero values and normalizes quantities.
-        drift::differences(workload, &past)
-            .iter()
-            .any(|(path, value)| value.is_some() && !path.contains(".resources."))
+        !crate::fields::argocd::changed_fields(workload, &past).is_empty()
     };
     let mut own = history.iter().filter(is_own).peekable();
     own.peek().is_some() && own.all(is_other)

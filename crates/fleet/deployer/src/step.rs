@@ -1,7 +1,7 @@
 //! Chooses the action for one desired object. Pure.
 
 use fleet_api::annotations;
-use fleet_api::flux;
+use fleet_api::{argocd, flux};
 use jiff::Timestamp;
 use k8s_client::{ObjectKey, Patch};
 use machinery::{ApiError, builtin, meta, patch};
@@ -73,7 +73,7 @@ pub(crate) fn step(
                 && (is_current
                     || matches_template()
                     || matches_team_namespace(desired, view)
-                    || matches_other_kustomization(desired, view)) =>
+                    || matches_other_definition(desired, view)) =>
         {
             Step::Share
         }
@@ -82,16 +82,25 @@ pub(crate) fn step(
     }
 }
 
-/// Whether an object matches a template, apart from what their Kustomizations add to all their objects.
-fn matches_other_kustomization(desired: &Desired, view: &Value) -> bool {
-    flux::kustomization_of(&desired.object).is_some() && {
-        let mut desired = desired.clone();
-        meta::ensure_labels(&mut desired.object)
-            .retain(|key, _| key != flux::NAME_LABEL && key != flux::NAMESPACE_LABEL);
-        meta::ensure_annotations(&mut desired.object)
-            .retain(|key, _| key != annotations::KEEP && key != annotations::RECREATE);
-        matches_content(&desired, view)
-    }
+/// Whether an object matches a template, apart from what their Kustomizations or Applications add to all their objects.
+fn matches_other_definition(desired: &Desired, view: &Value) -> bool {
+    (flux::kustomization_of(&desired.object).is_some() || argocd::application_of(&desired.object).is_some())
+        && {
+            let mut desired = desired.clone();
+            meta::ensure_labels(&mut desired.object)
+                .retain(|key, _| key != flux::NAME_LABEL && key != flux::NAMESPACE_LABEL);
+            meta::ensure_annotations(&mut desired.object).retain(|key, _| {
+                ![
+                    annotations::KEEP,
+                    annotations::RECREATE,
+                    annotations::DRIFT,
+                    annotations::SYNC,
+                    argocd::TRACKING_ID,
+                ]
+                .contains(&&**key)
+            });
+            matches_content(&desired, view)
+        }
 }
 
 /// Whether a Team's namespace matches a template.

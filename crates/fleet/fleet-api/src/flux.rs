@@ -6,12 +6,14 @@ use machinery::json::{items, text};
 use machinery::meta;
 use serde_json::Value;
 
+use crate::roots::is_running;
+
 /// The labels that name an object's Kustomization.
 pub const NAME_LABEL: &str = "kustomize.toolkit.fluxcd.io/name";
 pub const NAMESPACE_LABEL: &str = "kustomize.toolkit.fluxcd.io/namespace";
 pub const FINALIZER: &str = "finalizers.fluxcd.io";
 pub const FIELD_MANAGER: &str = "kustomize-controller";
-/// The reason of a Description's condition `Applied` while Flux holds it.
+/// The reason of a Description's condition `Applied` while Flux or Argo CD holds it.
 pub const RUNNING: &str = "FluxRunning";
 const OPERATOR: &str = "flux-operator";
 
@@ -53,12 +55,6 @@ pub fn is_controller(deployment: &Value) -> bool {
 /// Returns the command that stops the running controllers among a member's Deployments. The operator goes first, because it
 /// would start the others again.
 pub fn stop_command<'a>(deployments: impl IntoIterator<Item = &'a Value>) -> Option<String> {
-    let is_running = |it: &Value| {
-        it["spec"]["replicas"] != 0
-            || ["replicas", "terminatingReplicas"]
-                .iter()
-                .any(|field| it["status"][field].as_i64() > Some(0))
-    };
     let mut groups: BTreeMap<_, BTreeSet<&str>> = BTreeMap::new();
     for it in deployments
         .into_iter()

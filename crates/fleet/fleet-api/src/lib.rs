@@ -6,6 +6,7 @@
 
 pub mod annotations;
 pub mod apps;
+pub mod argocd;
 pub mod attachments;
 pub mod base_state;
 pub mod cause;

@@ -24,11 +24,14 @@ impl<'a> RolloutView<'a> {
         let status = self.status();
         let index = usize::try_from(status.current_wave()?).ok()?.checked_sub(1)?;
         let wave = status.waves().iter().nth(index)?;
+        let is_at_cluster_gate = !self.spec().cluster_gates().is_empty()
+            && machinery::conditions::condition(self.json(), crate::reasons::PROGRESSING)
+                .is_some_and(|it| it["reason"] == crate::reasons::WAITING_FOR_APPROVAL);
         let is_due = matches!(
             status.phase().known()?,
             RolloutPhase::Progressing | RolloutPhase::Paused
         ) && status.has_new_target()
-            && self.spec().waves().at(index).approval() == Some(true)
+            && (self.spec().waves().at(index).approval() == Some(true) || is_at_cluster_gate)
             && wave.approved_at().is_none();
         is_due.then(|| wave.name())
     }
@@ -101,6 +104,9 @@ pub struct RolloutSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("maxItems" = 32))]
     pub windows: Vec<Window>,
+    /// What single clusters wait for, in addition to their waves. Changing these needs no approver.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cluster_gates: Vec<ClusterGate>,
     /// Searches that fail a wave's clusters if they find too much. They need a `successTime`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("maxItems" = 10))]
@@ -118,6 +124,23 @@ pub struct Check {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("minimum" = 0))]
     pub max: Option<i32>,
+}
+
+/// What some clusters wait for before they start an update.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterGate {
+    /// The names of the ManagedClusters.
+    pub clusters: Vec<String>,
+    /// Whether a wave that has one of them needs an approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval: Option<bool>,
+    /// If set, one of these must be open.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub windows: Vec<Window>,
+    /// None of these may be open.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deny_windows: Vec<Window>,
 }
 
 /// A recurring period in which clusters may start an update.

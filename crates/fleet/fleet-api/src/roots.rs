@@ -1,11 +1,14 @@
 //! A *root* is a Source that reads another tool's *definitions*, such as Flux's Kustomizations. It has a Source for each of them,
 //! which are its *applications*.
 
+use machinery::ApiResource;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::entry::Digest;
 use crate::feed::Feed;
-use crate::sources::SourceFormat;
+use crate::sources::{Source, SourceFormat};
+use crate::{argocd, flux, kubernetes};
 
 /// The label with a root's name: on its applications, and on the Secrets and ConfigMaps that its definitions may name.
 pub const ROOT: &str = "apps.tombolo.io/root";
@@ -24,11 +27,15 @@ pub const FLUX_SYSTEM: &str = "flux-system";
 
 /// Returns the name of the Source of a definition. It fits into a label.
 pub fn application_name(root: &str, namespace: &str, name: &str) -> String {
-    let full = if namespace == FLUX_SYSTEM && !name.contains('.') {
+    source_name(if namespace == FLUX_SYSTEM && !name.contains('.') {
         format!("{root}.{name}")
     } else {
         format!("{root}.{namespace}.{name}")
-    };
+    })
+}
+
+/// Shortens a name so that it fits into a label.
+pub fn source_name(full: String) -> String {
     // A name that is not shortened is never as long as one that is.
     if full.len() < 63 {
         return full;
@@ -38,6 +45,61 @@ pub fn application_name(root: &str, namespace: &str, name: &str) -> String {
         "{start}-{}",
         &Digest::from_bytes(full.as_bytes()).hex()[..62 - start.len()]
     )
+}
+
+pub(crate) fn is_running(it: &Value) -> bool {
+    it["spec"]["replicas"] != 0
+        || ["replicas", "terminatingReplicas"]
+            .iter()
+            .any(|field| it["status"][field].as_i64() > Some(0))
+}
+
+impl SourceFormat {
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Flux => "Flux",
+            Self::Argocd => "Argo CD",
+        }
+    }
+
+    /// Returns the resources that its controllers can be.
+    pub fn workloads(self) -> Vec<ApiResource> {
+        match self {
+            Self::Flux => vec![kubernetes::DEPLOYMENTS],
+            Self::Argocd => vec![kubernetes::DEPLOYMENTS, kubernetes::STATEFUL_SETS],
+        }
+    }
+
+    /// Returns whether a workload is one of its controllers that apply objects.
+    pub fn is_controller(self, workload: &Value) -> bool {
+        match self {
+            Self::Flux => flux::is_controller(workload),
+            Self::Argocd => argocd::is_controller(workload),
+        }
+    }
+
+    /// Returns the command that stops those of them that run.
+    pub fn stop_command<'a>(self, workloads: impl IntoIterator<Item = &'a Value>) -> Option<String> {
+        match self {
+            Self::Flux => flux::stop_command(workloads),
+            Self::Argocd => argocd::scale_command(
+                workloads
+                    .into_iter()
+                    .filter(|it| argocd::is_controller(it) && is_running(it)),
+                0,
+            ),
+        }
+    }
+}
+
+/// Returns the path of a root's applications, which names a cluster's variant. Argo CD's definitions choose single clusters.
+pub fn variant_path(root: &Value) -> &str {
+    let spec = Source::view(root).spec();
+    if spec.format() == SourceFormat::Argocd {
+        "{{ .cluster.name }}"
+    } else {
+        spec.path().unwrap_or_default()
+    }
 }
 
 /// How the objects of a variant are delivered.
@@ -56,6 +118,9 @@ pub struct Terms {
     /// Whether pruning is off, so that they all have the annotation `keep`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps: bool,
+    /// The custom kinds that are refused if the member serves them without a namespace.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub namespaced_kinds: Vec<String>,
 }
 
 /// The state that another application must have in a cluster, at its newest revision.

@@ -13,10 +13,20 @@ pub const SERVICE_ACCOUNT: &str = "apps.tombolo.io/service-account";
 pub const REQUIRES: &str = "apps.tombolo.io/requires";
 /// `true` if the application is no longer defined for the cluster. The other annotations are then from when it was.
 pub const LEAVING: &str = "apps.tombolo.io/leaving";
-pub const ANNOTATIONS: [&str; 4] = [REPLACES, SERVICE_ACCOUNT, REQUIRES, LEAVING];
+/// The comma-separated kinds that must be namespaced.
+pub const NAMESPACED_KINDS: &str = "apps.tombolo.io/namespaced-kinds";
+pub const ANNOTATIONS: [&str; 5] = [NAMESPACED_KINDS, REPLACES, SERVICE_ACCOUNT, REQUIRES, LEAVING];
 
 pub fn is_from_root(description: &Value) -> bool {
     meta::annotation(description, REPLACES).is_some()
+}
+
+pub fn replaces(description: &Value) -> Option<crate::sources::SourceFormat> {
+    serde_json::from_value(meta::annotation(description, REPLACES)?.into()).ok()
+}
+
+pub fn replaces_argocd(description: &Value) -> bool {
+    meta::annotation(description, REPLACES) == Some("argocd")
 }
 
 pub fn replaces_flux(description: &Value) -> bool {

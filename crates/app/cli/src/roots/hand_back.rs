@@ -1,4 +1,4 @@
-//! `source hand-back`: returns a root's objects and releases to Flux.
+//! `source hand-back`: returns a root's objects and releases to Flux or Argo CD.
 //!
 //! The first write suspends the root and records its commit, and the last deletes it. Every step between them is idempotent
 //! and reads only that commit and the live state, so the command can be repeated after an interruption.
@@ -19,7 +19,7 @@ use fleet_api::flux::{FINALIZER, stop_command};
 use fleet_api::kstatus::Health;
 use fleet_api::pause::Pause;
 use fleet_api::reasons::{APPLIED, NOT_AVAILABLE, READY};
-use fleet_api::sources::{PARENT, SOURCES, SYNCED, Source};
+use fleet_api::sources::{PARENT, SOURCES, SYNCED, Source, SourceFormat};
 use fleet_client::{Hub, SubscriptionName, sanitize};
 use fleet_status::overview::condition;
 use gitops::Target;
@@ -31,7 +31,7 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use super::member::{self, Member, describe};
-use super::{await_all, failure};
+use super::{argocd, await_all, failure};
 use crate::Error;
 use crate::plan::new_source::failed;
 
@@ -52,15 +52,22 @@ pub async fn hand_back(
 ) -> Result<(), Error> {
     let missing = || {
         Error::Missing(format!(
-            "Source {} not found; if it was handed back, only Flux remains to be started",
+            "Source {} not found; if it was handed back, only Flux or Argo CD remains to be started",
             name.name
         ))
     };
     let root = &super::get(hub, name).await?.ok_or_else(missing)?;
     let (name, clusters) = (meta::namespaced_name(root), list_clusters(hub, root).await?);
     let (target, all) = build(hub, root, helm, now).await?;
-    let commands = member::all(hub, &clusters, async |it| {
-        check(&it, it.tree(root, &all)?, &target).await
+    let tool = Source::view(root)
+        .spec()
+        .format()
+        .known()
+        .unwrap_or(SourceFormat::Flux);
+    let commands = member::all(hub, &clusters, async |it| match tool {
+        _ if Pause::of_cluster(&it.cluster).is_some() => Err("it is paused".to_owned()),
+        SourceFormat::Flux => check(&it, it.tree(root, &all)?, &target).await,
+        SourceFormat::Argocd => argocd::check(&it, &all).await,
     })
     .await?;
 
@@ -79,13 +86,15 @@ pub async fn hand_back(
         )));
     }
     let steps = async {
-        let lines = member::all(hub, &clusters, async |it| {
-            restore(&it, it.tree(root, &all)?, &target, now).await
+        let lines = member::all(hub, &clusters, async |it| match tool {
+            SourceFormat::Flux => restore(&it, it.tree(root, &all)?, &target, now).await,
+            SourceFormat::Argocd => argocd::restore(&it, &all).await,
         })
         .await?;
         for (cluster, line) in clusters.iter().zip(lines) {
             writeln!(out, "{}: {}", meta::name(cluster), sanitize(&line))?;
         }
+        argocd::print_central(&all, out)?;
         release(hub, root, wait).await?;
         member::all(hub, &clusters, async |member| {
             for release in Comparison::new(member.tree(root, &all)?, &[])
@@ -99,7 +108,10 @@ pub async fn hand_back(
         .await?;
         delete(hub, root, Propagation::Background).await
     };
-    let unfinished = format!("do not start Flux yet; repeat `tombolo source hand-back {name}`");
+    let unfinished = format!(
+        "do not start {} yet; repeat `tombolo source hand-back {name}`",
+        tool.title()
+    );
     steps
         .await
         .map_err(|it| Error::Several(vec![it, Error::Failed(unfinished)]))?;
@@ -111,7 +123,12 @@ pub async fn hand_back(
         target.name()
     )?;
     for command in BTreeSet::from_iter(commands.into_iter().flatten()) {
-        writeln!(out, "Start Flux in each cluster: {}", sanitize(&command))?;
+        writeln!(
+            out,
+            "Start {} in each cluster: {}",
+            tool.title(),
+            sanitize(&command)
+        )?;
     }
     Ok(())
 }
@@ -213,11 +230,9 @@ fn resource_of(member: &Member, definition: &Value) -> Result<ApiResource, Strin
 
 /// Checks that a cluster can be handed back, and returns the commands that start Flux there.
 async fn check(member: &Member, tree: &Tree, target: &Target) -> Result<Vec<String>, String> {
-    let controllers = member.controllers().await?;
+    let controllers = member.controllers(SourceFormat::Flux).await?;
     if let Some(command) = stop_command(&controllers) {
         return Err(format!("Flux is running; stop it with `{command}`"));
-    } else if Pause::of_cluster(&member.cluster).is_some() {
-        return Err("it is paused".to_owned());
     }
     for group in ["source", "kustomize", "helm"].map(|it| format!("{it}.toolkit.fluxcd.io")) {
         if !member

@@ -7,8 +7,8 @@ use adoption::flux::{HELM_RELEASE, KUSTOMIZATION};
 use adoption::{Id, Tree};
 use distribution::cluster_path::ClusterPath;
 use fleet_api::clusters::ManagedCluster;
-use fleet_api::kubernetes::{DEPLOYMENTS, SELF_SUBJECT_ACCESS_REVIEWS};
-use fleet_api::sources::Source;
+use fleet_api::kubernetes::SELF_SUBJECT_ACCESS_REVIEWS;
+use fleet_api::sources::SourceFormat;
 use fleet_client::Hub;
 use futures::StreamExt as _;
 use gitops::roots::Applications;
@@ -90,14 +90,7 @@ impl Member {
     }
 
     pub(super) fn directory(&self, root: &Value) -> Result<String, String> {
-        ClusterPath::parse(
-            Source::view(root)
-                .spec()
-                .path()
-                .unwrap_or_default()
-                .trim_matches('/'),
-        )?
-        .expand(&self.cluster)
+        ClusterPath::parse(fleet_api::roots::variant_path(root))?.expand(&self.cluster)
     }
 
     pub(super) fn tree<'a>(&self, root: &Value, all: &'a Applications) -> Result<&'a Tree, String> {
@@ -119,7 +112,7 @@ impl Member {
         found.ok_or_else(|| format!("it lacks Flux's CRD for {kind}; install Flux there, and stop its kustomize and Helm controllers"))
     }
 
-    async fn list(&self, resource: &ApiResource) -> Result<Vec<Value>, String> {
+    pub(super) async fn list(&self, resource: &ApiResource) -> Result<Vec<Value>, String> {
         Ok(self
             .client
             .list_all(resource, None, &ListOptions::default())
@@ -139,14 +132,18 @@ impl Member {
         Ok(all)
     }
 
-    /// Returns the Deployments of Flux that apply objects.
-    pub(super) async fn controllers(&self) -> Result<Vec<Value>, String> {
-        Ok(self
-            .list(&DEPLOYMENTS)
-            .await?
-            .into_iter()
-            .filter(fleet_api::flux::is_controller)
-            .collect())
+    /// Returns the workloads of a tool that apply objects.
+    pub(super) async fn controllers(&self, tool: SourceFormat) -> Result<Vec<Value>, String> {
+        let mut all = Vec::new();
+        for resource in tool.workloads() {
+            all.extend(
+                self.list(&resource)
+                    .await?
+                    .into_iter()
+                    .filter(|it| tool.is_controller(it)),
+            );
+        }
+        Ok(all)
     }
 
     /// Merges into one of Flux's objects, if it exists.

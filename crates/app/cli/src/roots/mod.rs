@@ -1,5 +1,6 @@
 //! What the `source` commands do for a [root](fleet_api::roots).
 
+mod argocd;
 mod copy;
 mod hand_back;
 mod member;

@@ -1,4 +1,4 @@
-//! What the dry run of a root finds in its clusters besides the objects: Flux's state, and the agents' permissions.
+//! What the dry run of a root finds in its clusters besides the objects: the old tool's state, and the agents' permissions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +7,7 @@ use adoption::flux::live::{Comparison, missing_flags};
 use application::plan::Plan;
 use fleet_api::feed::Feed;
 use fleet_api::roots::IF_SERVED;
+use fleet_api::sources::{Source, SourceFormat};
 use fleet_client::resolve::{ApiDiscovery, for_object};
 use fleet_client::{Hub, sanitize};
 use gitops::roots::Applications;
@@ -42,15 +43,29 @@ pub(crate) async fn run(
             .owner(meta::namespace(root))
             .team()
             .is_none();
+    let tool = Source::view(root)
+        .spec()
+        .format()
+        .known()
+        .unwrap_or(SourceFormat::Flux);
+    let title = tool.title();
+    if all.expansion.instances.contains_key("") {
+        hub.warn("a cluster cannot see whether an Argo CD elsewhere has stopped; stop its application and ApplicationSet controllers before the takeover");
+    }
     let results = member::each(hub, &clusters, async |member| {
-        let (tree, controllers) = (member.tree(root, all)?, member.controllers().await?);
-        let mut warnings = match member.definitions().await {
-            Ok(live) => Comparison::new(tree, &live).surprises().collect(),
-            Err(problem) => vec![format!("Flux's definitions are not compared with Git: {problem}")],
+        let (tree, controllers) = (member.tree(root, all)?, member.controllers(tool).await?);
+        let surprises = match tool {
+            SourceFormat::Flux => member
+                .definitions()
+                .await
+                .map(|it| Comparison::new(tree, &it).surprises().collect()),
+            SourceFormat::Argocd => super::argocd::surprises(&member, all).await,
         };
+        let mut warnings = surprises
+            .unwrap_or_else(|it| vec![format!("{title}'s definitions are not compared with Git: {it}")]);
         warnings.extend(
-            fleet_api::flux::stop_command(&controllers)
-                .map(|it| format!("Flux is running; before the takeover, stop it with `{it}`")),
+            tool.stop_command(&controllers)
+                .map(|it| format!("{title} is running; before the takeover, stop it with `{it}`")),
         );
         let flags = Some(missing_flags(root, tree, &controllers).join(" ")).filter(|it| !it.is_empty());
         let mut problems = Vec::from_iter(
@@ -70,7 +85,7 @@ pub(crate) async fn run(
     for (result, cluster) in results.await.into_iter().zip(&clusters) {
         for finding in result.unwrap_or_else(|it| {
             vec![Finding::Warning(format!(
-                "Flux and the agent's permissions are not checked: {it}"
+                "{title} and the agent's permissions are not checked: {it}"
             ))]
         }) {
             findings.entry(finding).or_default().push(meta::name(cluster));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use application::subscription::ClusterSelector;
 use clap::{Args, Subcommand};
-use fleet_api::sources::FluxFlags;
+use fleet_api::sources::{ArgocdSettings, FluxFlags};
 use fleet_client::SubscriptionName;
 use serde_json::{Value, json};
 
@@ -47,7 +47,7 @@ pub(crate) enum SourceCommand {
     Resume(TargetArgs),
     /// Copy a Secret or ConfigMap that a root's definitions name from the clusters to the hub.
     Copy(CopyArgs),
-    /// Return a root's objects and releases to Flux, and delete the root.
+    /// Return a root's objects and releases to Flux or Argo CD, and delete the root.
     HandBack {
         /// The root.
         #[arg(value_name = "[NAMESPACE/]NAME")]
@@ -137,7 +137,7 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "DIR")]
     path: Option<String>,
     /// Make it a root, which reads this tool's definitions and has an application for each.
-    #[arg(long, value_name = "TOOL", value_parser = ["flux"], conflicts_with_all = ["to_hub", "default_namespace", "chart_mode"])]
+    #[arg(long, value_name = "TOOL", value_parser = ["flux", "argocd"], conflicts_with_all = ["to_hub", "default_namespace", "chart_mode"])]
     from: Option<String>,
     /// The clusters to deliver to, as a label selector.
     #[arg(long, value_name = "SELECTOR", required_unless_present_any = ["to_all", "to_hub"], value_parser = cli::parse_selector)]
@@ -227,12 +227,45 @@ pub(crate) struct BuildArgs {
     /// For a root, as Flux's flag: refuse the remote bases of kustomizations.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     no_remote_bases: Option<bool>,
+    /// With --from argocd: a values file of the root's chart, which may depend on the cluster. Can be repeated.
+    #[arg(long, value_name = "FILE")]
+    values_file: Option<Vec<String>>,
+    /// The namespace in which Argo CD runs [default: argocd].
+    #[arg(long, value_name = "NAME")]
+    argocd_namespace: Option<String>,
+    /// The cluster in which a central Argo CD runs.
+    #[arg(long, value_name = "CLUSTER")]
+    argocd_cluster: Option<String>,
+    /// The label by which Argo CD tracks objects, if it does not use only its annotation.
+    #[arg(long, value_name = "KEY")]
+    argocd_label: Option<String>,
+    /// The name of the Application that delivers --path, if that is not in Git [default: the root's].
+    #[arg(long, value_name = "NAME")]
+    argocd_application: Option<String>,
+    /// Let that Application prune.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    argocd_prune: Option<bool>,
+    /// Let that Application read subdirectories.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    argocd_recurse: Option<bool>,
+    /// A Helm parameter of that Application. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE")]
+    argocd_parameter: Vec<String>,
 }
 
 impl BuildArgs {
     pub(crate) fn spec(&self) -> Result<Value, cli::Error> {
         let [decryption, verify] = [&self.decryption_secret, &self.verify_secret]
             .map(|it| it.as_ref().map(|name| json!({"secretRef": {"name": name}})));
+        let argocd = ArgocdSettings {
+            namespace: self.argocd_namespace.clone(),
+            in_cluster: self.argocd_cluster.clone(),
+            tracking_label: self.argocd_label.clone(),
+            application: self.argocd_application.clone(),
+            prune: self.argocd_prune,
+            recurse: self.argocd_recurse,
+            parameters: self.argocd_parameter.clone(),
+        };
         let flux = FluxFlags {
             default_service_account: self.default_service_account.clone(),
             no_cross_namespace_refs: self.no_cross_namespace_refs,
@@ -241,6 +274,7 @@ impl BuildArgs {
         Ok(json!({
             "remotes": self.remote, "decryption": decryption, "verify": verify, "chartMode": self.chart_mode,
             "flux": (flux != FluxFlags::default()).then_some(flux),
+            "argocd": (argocd != ArgocdSettings::default()).then_some(argocd), "valuesFiles": self.values_file,
             "rollout": self.rollout.as_deref().map(cli::roots::read_rollout).transpose()?,
         }))
     }

@@ -49,6 +49,16 @@ fn encode(call: &Call<'_>, style: JsonStyle) -> Result<Value> {
     Ok(out.into())
 }
 
+pub(super) fn arguments(call: &Call<'_>) -> Result<Value> {
+    let mut out = Buffer::default();
+    out.push("[")?;
+    out.join(call.args, ",", |out, it| {
+        JsonStyle::Raw.write_value(call.runtime, out, it, 0)
+    })?;
+    out.push("]")?;
+    Ok(out.into())
+}
+
 impl JsonStyle {
     fn write_value(self, runtime: &Runtime<'_>, out: &mut Buffer, value: &Value, depth: usize) -> Result<()> {
         runtime.charge_visit(value, depth)?;

@@ -85,6 +85,17 @@ pub(crate) fn find(name: &str) -> Option<&'static Function> {
     BY_NAME.get(name)
 }
 
+/// Looks up a function that a [`Host`](crate::Host) implements. Calling it yields its arguments as a JSON list.
+pub(crate) fn of_host(name: &str) -> Option<&'static Function> {
+    const ALL: &[FunctionSpec] = &[
+        ("normalize fromYaml fromYamlArray", "s", json::arguments),
+        ("toYaml", "a", json::arguments),
+        ("slugify", "aa*", json::arguments),
+    ];
+    static BY_NAME: LazyLock<FunctionsByName> = LazyLock::new(|| index_by_name(&[ALL]));
+    BY_NAME.get(name)
+}
+
 /// Looks up a method of `receiver`. The signature omits the receiver, which is passed as argument 0.
 pub(crate) fn method(receiver: &Value, name: &str) -> Option<&'static Function> {
     static TIME_METHODS: LazyLock<FunctionsByName> = LazyLock::new(|| index_by_name(&[date::METHODS]));

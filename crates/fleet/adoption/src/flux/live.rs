@@ -231,15 +231,9 @@ mod tests {
 
     fn application(name: &str) -> Application {
         Application {
-            definition: definition(name, "top", "").into(),
-            position: String::new(),
-            ancestors: Vec::new(),
-            orphaned_by: Vec::new(),
-            content: crate::Content::default(),
-            holds: Vec::new(),
             is_read: name != "held",
             suspended_by: (name == "suspended").then(String::new),
-            health_checks: Vec::new(),
+            ..Application::new(definition(name, "top", "").into(), String::new())
         }
     }
 

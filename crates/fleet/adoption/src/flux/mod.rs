@@ -2,7 +2,7 @@
 //! `release` each translate one definition.
 
 mod envsubst;
-pub mod fields;
+
 mod installation;
 mod inventory;
 mod kustomization;
@@ -20,6 +20,7 @@ use serde_json::Value;
 
 pub use self::walk::Translator;
 pub(crate) use self::walk::is_suspended;
+use crate::fields;
 
 pub const KUSTOMIZATION: &str = "Kustomization";
 pub const HELM_RELEASE: &str = "HelmRelease";

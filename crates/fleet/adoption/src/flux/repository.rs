@@ -9,7 +9,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::fields;
-use crate::request::{Artifact, Copied, Origin, Output, Repository, clean};
+use crate::request::{Artifact, Copied, Origin, Output, Repository, clean, normalize};
 use crate::scope::{Scope, Stop};
 use crate::{Built, Id, Object, Request};
 
@@ -22,20 +22,6 @@ const UNVERIFIED: &str =
 
 fn is_system(id: &Id) -> bool {
     id.namespace == FLUX_SYSTEM && id.name == FLUX_SYSTEM
-}
-
-/// Returns a URL without scheme, user, default port and `.git`.
-fn normalize(url: &str) -> String {
-    let rest = url
-        .split_once("://")
-        .map_or_else(|| url.replacen(':', "/", 1), |it| it.1.to_owned());
-    let (host, path) = rest.split_once('/').unwrap_or((&rest, ""));
-    let host = [":22", ":80", ":443"]
-        .iter()
-        .fold(host.rsplit('@').next().unwrap_or(host), |host, it| {
-            host.trim_end_matches(it)
-        });
-    format!("{host}/{}", path.trim_matches('/').trim_end_matches(".git")).to_lowercase()
 }
 
 /// Returns a repository's `ref` as a Source would have it. The space marks a range, even one that is also a branch's name.
@@ -266,6 +252,7 @@ impl Resolver<'_> {
                 .map(|it| it.trim_start_matches("./").to_owned())
                 .collect(),
             has_submodules: spec["recurseSubmodules"] == true,
+            is_whole: false,
         };
         if !spec["include"][0].is_object() {
             return Ok(artifact);

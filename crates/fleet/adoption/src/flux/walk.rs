@@ -16,13 +16,12 @@ use super::manifests::{self, Manifests, is_kept};
 use super::order::{Order, Releases};
 use super::permissions::account;
 use super::{KUSTOMIZATION, fields, installation, is_definition, kustomization, release};
+use crate::application::{MAX_DEPTH, about};
 use crate::scope::{Memo, Scope, Stop};
 use crate::{Application, Built, Content, Fingerprint, Id, Inputs, Interner, Object, Part, Tree};
 
-/// The limits on one directory.
-const MAX_DEPTH: usize = 32;
+/// The limit on one directory.
 const MAX_DEFINITIONS: usize = 20_000;
-const PENDING: &str = "its build has not finished";
 
 /// Translates the directories of one root. It remembers its results, so a commit costs what it changes.
 #[derive(Debug, Default)]
@@ -55,17 +54,6 @@ struct Walk<'a> {
     tree: Tree,
     queue: Vec<Found>,
     count: usize,
-}
-
-fn about(position: &str, object: &Value, problem: &str) -> String {
-    format!("{position}: {}: {problem}", Feed::from_object(object))
-}
-
-fn message(stop: Stop) -> String {
-    match stop {
-        Stop::Hold(message) | Stop::Missing(message) => message,
-        Stop::Pending => PENDING.to_owned(),
-    }
 }
 
 fn has_path(definition: &Value, directory: &str) -> bool {
@@ -126,7 +114,7 @@ impl Translator {
         inputs: &dyn Inputs,
     ) -> Result<Tree, String> {
         let built = kustomization::bootstrap(directory, &Scope::new(root, reference, inputs, &|_, _| None))
-            .map_err(message)?;
+            .map_err(Stop::message)?;
         if !built.objects.iter().any(|it| is_definition(it)) {
             return Err("it has no Kustomization or HelmRelease of Flux".to_owned());
         }
@@ -205,7 +193,7 @@ impl Walk<'_> {
                     Err(Stop::Missing(problem)) => missing.push((found, problem)),
                     result => {
                         is_pending |= matches!(result, Err(Stop::Pending));
-                        self.add(found, result.map_err(message));
+                        self.add(found, result.map_err(Stop::message));
                     }
                 }
             }
@@ -357,8 +345,6 @@ impl Walk<'_> {
         content.terms.replaces = Some(SourceFormat::Flux);
         content.terms.keeps = spec["prune"] != true;
         Application {
-            definition: definition.clone(),
-            position: position.clone(),
             ancestors: parent_name
                 .iter()
                 .chain(parent.iter().flat_map(|it| &it.ancestors))
@@ -375,12 +361,12 @@ impl Walk<'_> {
                     .filter(|it| !it.is_read)
                     .map(|it| format!("Kustomization {}, which defines it, is held", it.id())),
             ),
-            is_read: false,
 
             suspended_by: parent
                 .and_then(|it| it.suspended_by.clone())
                 .or_else(|| is_suspended(definition).then(|| Feed::from_object(definition).to_string())),
             health_checks: items(&spec["healthCheckExprs"]).cloned().collect(),
+            ..Application::new(definition.clone(), position.clone())
         }
     }
 
@@ -432,7 +418,10 @@ impl Walk<'_> {
                 Ok(release::translate(definition, is_kept, flags, scope)?.finish(&mut it.interner))
             })
         });
-        (translated.map_err(|it| problems.push(message(it))).ok(), problems)
+        (
+            translated.map_err(|it| problems.push(it.message())).ok(),
+            problems,
+        )
     }
 
     /// Flags from below the root's directory would be lost whenever their application fails to build.

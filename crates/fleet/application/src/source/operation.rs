@@ -81,7 +81,16 @@ pub async fn of_same_team(hub: &Hub, source: &Value) -> Result<Vec<Arc<Value>>, 
 
 /// The fields that [`Operation::Add`] changes in an existing Source, so that a refused command can be repeated with the flag
 /// that it lacked.
-const BUILD_FIELDS: [&str; 6] = ["remotes", "decryption", "verify", "chartMode", "flux", "rollout"];
+const BUILD_FIELDS: [&str; 8] = [
+    "argocd",
+    "valuesFiles",
+    "remotes",
+    "decryption",
+    "verify",
+    "chartMode",
+    "flux",
+    "rollout",
+];
 
 /// Creates or changes a Source.
 ///

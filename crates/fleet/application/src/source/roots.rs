@@ -112,9 +112,7 @@ pub(crate) async fn deleted_with(hub: &Hub, source: &Value) -> Result<Vec<Arc<Va
         Some(root) if !is_held && meta::controller(source).is_some() && !meta::is_deleting(source) => {
             Err(Error::invalid(
                 &Feed::from_object(source),
-                format!(
-                    "its root {root} would create it again; remove its Kustomization from the repository"
-                ),
+                format!("its root {root} would create it again; remove its definition from the repository"),
             ))
         }
         None if Source::view(source).is_root() => applications(hub, source).await,

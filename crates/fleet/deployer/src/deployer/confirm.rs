@@ -107,7 +107,7 @@ impl Deployer {
         let description = self.descriptions.get_key(key);
         let removal = Removal {
             description: description.as_deref(),
-            flux: Some(&self.flux),
+            predecessor: Some(&self.predecessor),
             // A shared release names only one of its Descriptions as the owner.
             owner: Some(key).filter(|_| remover.is_none()),
             confirmed: self.confirm(cached).boxed().shared(),

@@ -297,6 +297,9 @@ impl Deployer {
                             meta::ensure_metadata(&mut object).remove("namespace");
                         }
                         run::stamp(&mut object, description);
+                        if let Some(request) = fields::argocd::new_sync(&object, description) {
+                            meta::set_annotation(&mut object, annotations::SYNC, request);
+                        }
                         team::keep_pod_security(&self.config.member, &mut object).await?;
                         let mut desired = Desired::new(object, key);
                         desired.irreplaceable = self.replacement_blocker(&desired, description).await?;
@@ -328,7 +331,10 @@ impl Deployer {
             .watches
             .current(id)
             .filter(|_| !id.is("", "Namespace") && !finished::runs_once(id))
-            .filter(|it| Marks::parse(it).is_ok_and(Marks::is_empty))
+            .filter(|it| {
+                Marks::parse(it).is_ok_and(Marks::is_empty)
+                    && fields::argocd::new_sync(it, description).is_none()
+            })
             .filter(|it| super::retention::stamp_patch(id, it, description).is_none())?;
         let is_verified = self.records().get(key)?.get(id)?.is_verified(entry, &view);
         is_verified.then(|| serde_json::json!({"metadata": {"generation": meta::generation(&view)}, "status": view["status"]}))

@@ -181,7 +181,7 @@ impl Deployer {
         mode: Mode,
     ) -> Result<Outcome, k8s_client::Error> {
         if mode == Mode::Deploy
-            && self.flux_hold(description).await.is_none()
+            && self.predecessor_hold(description).await.is_none()
             && let Err(problem) = Box::pin(self.stamp_releases(key, description)).await
         {
             self.warn(description, reasons::UNSUCCESSFULLY_DEPLOYED, &problem);

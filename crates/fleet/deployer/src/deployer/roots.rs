@@ -1,4 +1,4 @@
-//! What only the Descriptions of a root need: a hold while Flux runs, and the member's scopes of custom kinds.
+//! What only the Descriptions of a root need: a hold while the tool that it replaces runs, and the member's scopes of custom kinds.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,18 @@ use crate::plan::{self, DesiredEntry};
 
 impl Deployer {
     /// Returns why nothing of a Description or HelmRelease may be written now.
-    pub fn flux_hold<'a>(&'a self, object: &'a Value) -> BoxFuture<'a, Option<String>> {
+    pub fn predecessor_hold<'a>(&'a self, object: &'a Value) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
-            terms::replaces_flux(object).then_some(())?;
             Some(format!(
                 "waiting for {}",
-                self.flux.blocker(&self.config.member).await?
+                self.predecessor
+                    .blocker(&self.config.member, terms::replaces(object)?)
+                    .await?
             ))
         })
     }
 
-    pub(super) async fn report_flux(
+    pub(super) async fn report_predecessor(
         &self,
         key: &ObjectKey,
         description: &Value,
@@ -35,7 +36,7 @@ impl Deployer {
             .manifest_statuses()
             .as_slice()
             .to_vec();
-        let problems = [Problem::FluxRunning(message)];
+        let problems = [Problem::PredecessorRunning(message)];
         self.report(
             key,
             description,
@@ -48,12 +49,12 @@ impl Deployer {
         Ok(Outcome::After(POLL_PERIOD))
     }
 
-    pub(super) fn requeue_flux_successors(&self) {
+    pub(super) fn requeue_successors(&self) {
         for description in self
             .descriptions
             .list()
             .iter()
-            .filter(|it| terms::replaces_flux(it))
+            .filter(|it| terms::is_from_root(it))
         {
             self.queue.add(ObjectKey::from_object(description));
         }
@@ -63,6 +64,8 @@ impl Deployer {
     pub(super) async fn entries(&self, description: &Value) -> (Vec<DesiredEntry>, Vec<Problem>) {
         let ((mut entries, problems), mut is_global) = (plan::entries(description), BTreeMap::new());
         if terms::is_from_root(description) {
+            let confined =
+                machinery::meta::annotation(description, terms::NAMESPACED_KINDS).unwrap_or_default();
             for DesiredEntry { id, .. } in &mut entries {
                 if !is_global.contains_key(&id.kind) {
                     is_global.insert(
@@ -70,7 +73,12 @@ impl Deployer {
                         !id.is_built_in() && self.applier.resource(id).await.is_ok_and(|it| !it.namespaced),
                     );
                 }
-                if is_global[&id.kind] {
+                if confined.split(',').any(|it| it == id.kind.kind) {
+                    // If the kind is cluster-scoped, it is then refused for its scope.
+                    if id.key.namespace.is_empty() {
+                        id.key.namespace.push_str("default");
+                    }
+                } else if is_global[&id.kind] {
                     id.key.namespace.clear();
                 }
             }

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use distribution::status::jobs;
 use fleet_api::annotations::APPLIED_HASH;
 use fleet_api::kubernetes::JOBS;
-use fleet_api::run::{Marks, RUN, RUN_ID, SKIPPED, When, is_unverified, skips};
+use fleet_api::run::{Marks, RUN, RUN_ID, SKIPPED, When, is_job, is_unverified, skips};
+use fleet_api::terms;
 use k8s_client::ListOptions;
 use machinery::meta;
 use serde_json::{Value, json};
 
 use super::Deployer;
 use crate::desired::Desired;
+use crate::fields::argocd;
 use crate::outcome::{self, Problem};
 use crate::plan::{self, ObjectId};
 use crate::{finished, release_moves, run};
@@ -44,7 +46,82 @@ impl Deployer {
             }
             skipped.extend(status.map(|it| (job.id.clone(), it)));
         }
+        skipped.extend(self.hooks_of_takeover(description, all).await?);
         Ok(skipped)
+    }
+
+    /// Returns the hooks that Argo CD has run for the revision that the member had at the takeover.
+    async fn hooks_of_takeover(
+        &self,
+        description: &Value,
+        all: &[&Desired],
+    ) -> Result<Vec<(ObjectId, Value)>, Problem> {
+        let is_hook = |it: &Value| {
+            is_job(it)
+                && When::of(it).map_or(meta::annotation(it, fleet_api::argocd::HOOK).is_some(), |it| {
+                    it != When::Failure
+                })
+        };
+        let hooks = all
+            .iter()
+            .filter(|it| terms::replaces_argocd(description) && is_hook(&it.object));
+        let mut skipped = Vec::from_iter(hooks.map(|it| {
+            let mut status = if When::of(&it.object).is_some() {
+                skipped_status(description)
+            } else {
+                json!({RUN: SKIPPED})
+            };
+            status[APPLIED_HASH] = json!(it.hash);
+            (it.id.clone(), status)
+        }));
+        let is_first = || {
+            plan::desired_ids(description)
+                .iter()
+                .all(|it| outcome::last_seen(description, it).is_none())
+        };
+        if skipped.is_empty() || !is_first() || !self.was_synced(description, all).await? {
+            skipped.retain(|(id, status)| outcome::last_seen(description, id) == Some(status));
+        }
+        Ok(skipped)
+    }
+
+    /// Returns whether the member has objects from before a Description, and all its workloads as it wants them.
+    async fn was_synced(&self, description: &Value, all: &[&Desired]) -> Result<bool, Problem> {
+        let (member, mut has_any) = (self.applier.client(description), false);
+        for desired in all {
+            let (id, is_workload) = (&desired.id, run::history_resource(&desired.id).is_some());
+            if !is_workload
+                && (has_any
+                    || id.key.namespace.is_empty()
+                    || Marks::of(&desired.object).when.is_some()
+                    || is_job(&desired.object))
+            {
+                continue;
+            }
+            let resource = match self.applier.resource(id).await {
+                Err(Problem::NoSuchKind(_)) => continue,
+                resource => resource?,
+            };
+            let live = member.get_opt(&resource, id.key.namespace(), &id.key.name).await;
+            // An attempt may have taken it over, and then failed to report.
+            let is_earlier = |it: &Value| {
+                plan::owner(it).as_ref() != Some(&desired.owner)
+                    || it["metadata"]["creationTimestamp"].as_str()
+                        < description["metadata"]["creationTimestamp"].as_str()
+            };
+            let live = live
+                .map_err(|error| Problem::from_error(id, "get", &resource, &error))?
+                .filter(is_earlier);
+            let is_current = |it: &Value| {
+                argocd::changed_fields(desired, &json!({"spec": {"template": it["spec"]["template"]}}))
+                    .is_empty()
+            };
+            if is_workload && !live.as_ref().is_some_and(is_current) {
+                return Ok(false);
+            }
+            has_any |= live.is_some_and(|it| argocd::is_tracked(&desired.object, &it));
+        }
+        Ok(has_any)
     }
 
     /// Returns the `observedStatus` of a Job that has completed in the member, from any template and for any owner.

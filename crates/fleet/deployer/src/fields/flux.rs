@@ -31,15 +31,22 @@ pub(crate) fn inherit(desired: &Value, live: &mut Value) {
 
 /// Returns the `managedFields` in which Flux has the deployer's fields, if the deployer has written Flux's labels.
 pub(crate) fn given_back(live: &Value) -> Option<Value> {
+    give(live, FIELD_MANAGER, "labels", NAME_LABEL)
+}
+
+/// Returns the `managedFields` in which a manager has applied the deployer's fields, if those include a key of the metadata.
+pub(super) fn give(live: &Value, manager: &str, map: &str, key: &str) -> Option<Value> {
+    let is_theirs =
+        |it: &Value| it["manager"] == manager && it["operation"] == "Apply" && fields::is_main_resource(it);
     let (joined, mut all): (Vec<_>, Vec<_>) =
-        fields::entries(live).partition(|it| fields::is_ours(it) || is_flux(it));
-    let has_label = |it: &Value| {
-        it["fieldsV1"]["f:metadata"]["f:labels"]
-            .get(format!("f:{NAME_LABEL}"))
+        fields::entries(live).partition(|it| fields::is_ours(it) || is_theirs(it));
+    let has_key = |it: &Value| {
+        it["fieldsV1"]["f:metadata"][format!("f:{map}")]
+            .get(format!("f:{key}"))
             .is_some()
     };
-    let mut entry = Value::clone(joined.iter().find(|it| fields::is_ours(it) && has_label(it))?);
-    (entry["manager"], entry["operation"]) = (json!(FIELD_MANAGER), json!("Apply"));
+    let mut entry = Value::clone(joined.iter().find(|it| fields::is_ours(it) && has_key(it))?);
+    (entry["manager"], entry["operation"]) = (json!(manager), json!("Apply"));
     entry["fieldsV1"] = joined
         .into_iter()
         .map(fields::field_set)

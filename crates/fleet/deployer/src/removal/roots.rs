@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use fleet_api::sources::SourceFormat;
 use fleet_api::{flux, terms};
 use k8s_client::{Discovery, Error, ListOptions};
 use machinery::{ApiResource, meta};
@@ -24,17 +25,20 @@ impl Removal<'_> {
             .map_or_else(|| flux::is_labelled(live), terms::replaces_flux)
     }
 
-    /// Returns the decision if an object goes back to Flux, or Flux runs. A shared object is not handed over then, because the
+    /// Returns the decision if an object goes back to the old tool, or that runs. A shared object is not handed over then, because the
     /// other application may be gone, and its `keep` with it, before it notices.
-    pub(super) async fn decide_for_flux(&self, live: &Value) -> Option<Disposal> {
-        let watch = self.flux.filter(|_| self.replaces_flux(live))?;
+    pub(super) async fn decide_for_predecessor(&self, live: &Value) -> Option<Disposal> {
+        let of_orphan = || flux::is_labelled(live).then_some(SourceFormat::Flux);
+        let (watch, tool) = self
+            .predecessor
+            .zip(self.description.map_or_else(of_orphan, terms::replaces))?;
         if self.description.is_some_and(meta::is_deleting)
             && let Ok(needs) = self.confirmed.clone().await
             && let Some(reason) = &needs.keep
         {
             return Some(Disposal::Release(reason.clone()));
         }
-        watch.blocker(self.member).await.map(Disposal::Wait)
+        watch.blocker(self.member, tool).await.map(Disposal::Wait)
     }
 
     /// Checks that the ServiceAccount may delete an object. A deferred deletion is checked now, because it may outlast the Description.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::roots::Requirement;
+use fleet_api::sources::SourceFormat;
 use fleet_api::teams::Owner;
 use fleet_api::terms::{self, LEAVING, REPLACES, REQUIRES, SERVICE_ACCOUNT};
 use machinery::meta;
@@ -36,8 +37,13 @@ pub(super) fn annotations(
             .chain(last.map(|_| (LEAVING, "true".to_owned())))
             .collect());
     };
+    let feature = if terms.replaces == Some(SourceFormat::Argocd) {
+        fleet_api::argocd::FEATURE
+    } else {
+        terms::FEATURE
+    };
     let is_supported = |it: &Value| {
-        sync::deployer_of(it) == sync::Deployer::Hub || ManagedCluster::view(it).has_feature(terms::FEATURE)
+        sync::deployer_of(it) == sync::Deployer::Hub || ManagedCluster::view(it).has_feature(feature)
     };
     if !cluster(view).is_some_and(is_supported) {
         return Err("the cluster's agent does not support the applications of a root; upgrade it".to_owned());
@@ -58,6 +64,10 @@ pub(super) fn annotations(
     let all = [
         (REPLACES, json!(terms.replaces).as_str().map(str::to_owned)),
         (SERVICE_ACCOUNT, terms.service_account.clone()),
+        (
+            terms::NAMESPACED_KINDS,
+            Some(terms.namespaced_kinds.join(",")).filter(|it| !it.is_empty()),
+        ),
         (
             REQUIRES,
             (!required.is_empty()).then(|| Vec::from_iter(required).join(",")),

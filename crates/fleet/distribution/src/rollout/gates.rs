@@ -63,7 +63,12 @@ impl Reconciler<'_> {
                 .copied()
                 .filter(|it| !self.members[*it].is_at(target)),
         );
-        if !self.spec.waves[index].needs_approval || state.approved.or(state.completed).is_some() {
+        let needs_approval = self.spec.waves[index].needs_approval
+            || behind
+                .iter()
+                .flat_map(|it| self.gates_of(*it))
+                .any(|it| it.needs_approval);
+        if !needs_approval || state.approved.or(state.completed).is_some() {
             for member in &behind {
                 self.members[*member].gate = self.closed_window(index, *member);
             }
@@ -81,11 +86,23 @@ impl Reconciler<'_> {
         Some(gate)
     }
 
+    fn gates_of(&self, member: usize) -> impl Iterator<Item = &window::ClusterGate> {
+        let name = meta::name(&self.members[member].cluster);
+        self.spec
+            .cluster_gates
+            .iter()
+            .filter(move |it| it.clusters.contains(name))
+    }
+
     fn closed_window(&mut self, wave: usize, member: usize) -> Option<Gate> {
         let (now, windows) = (self.now(), &self.spec.waves[wave].windows);
         let zone = meta::annotation(&self.members[member].cluster, TIME_ZONE).unwrap_or_default();
+        let own = self.gates_of(member).find_map(|it| it.closed(zone, now));
         let known = self.closed_windows.entry((wave, zone.to_owned()));
-        let (reason, subject, opens) = match (*known.or_insert_with(|| window::closed(windows, zone, now)))? {
+        let (reason, subject, opens) = match known
+            .or_insert_with(|| window::closed(windows, zone, now))
+            .or(own)?
+        {
             Closed::Until(opens) => (
                 reasons::WAITING_FOR_WINDOW,
                 format!("the window that opens at {opens}"),
@@ -143,7 +160,7 @@ impl Reconciler<'_> {
         }
         let Some(wave) = self
             .wave_of(member)
-            .filter(|it| !self.spec.waves[*it].windows.is_empty())
+            .filter(|it| !self.spec.waves[*it].windows.is_empty() || self.gates_of(member).next().is_some())
         else {
             return false;
         };

@@ -8,7 +8,7 @@ use machinery::selector::LabelSelector;
 use serde_json::Value;
 
 use super::checks::Check;
-use super::window::Window;
+use super::window::{ClusterGate, Window};
 
 const DEFAULT_PROGRESS_DEADLINE: Duration = Duration::from_mins(10);
 
@@ -103,6 +103,7 @@ impl Wave {
 pub(crate) struct Spec {
     /// The waves, including the implicit last one.
     pub(crate) waves: Vec<Wave>,
+    pub(crate) cluster_gates: Vec<ClusterGate>,
     /// `None` means no limit.
     pub(crate) max_concurrent: Option<Amount>,
     pub(crate) progress_deadline: Duration,
@@ -193,6 +194,7 @@ impl Spec {
         }
         Ok(Self {
             waves,
+            cluster_gates: ClusterGate::parse_all(rollout)?,
             max_concurrent,
             progress_deadline: progress_deadline.unwrap_or(DEFAULT_PROGRESS_DEADLINE),
             failure_threshold: threshold.unwrap_or(Amount::Count(0)),

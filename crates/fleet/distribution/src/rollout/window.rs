@@ -1,5 +1,6 @@
 //! The recurring periods in which clusters may start an update.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use croner::Cron;
@@ -104,6 +105,48 @@ pub(super) fn closed(windows: &[Window], cluster_zone: &str, now: Timestamp) -> 
     })
 }
 
+/// What some clusters wait for in any wave.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ClusterGate {
+    pub(super) clusters: BTreeSet<String>,
+    pub(super) needs_approval: bool,
+    allowed: Vec<Window>,
+    denied: Vec<Window>,
+}
+
+impl ClusterGate {
+    pub(super) fn parse_all(rollout: &Value) -> Result<Vec<Self>, SpecError> {
+        let gates = Rollout::view(rollout).spec().cluster_gates().iter().enumerate();
+        gates
+            .map(|(index, it)| {
+                let path = format!("clusterGates[{index}].");
+                Ok(Self {
+                    clusters: it.clusters().iter().map(str::to_owned).collect(),
+                    needs_approval: it.approval() == Some(true),
+                    allowed: Window::parse_all(it.windows(), &path)?,
+                    denied: Window::parse_all(it.deny_windows(), &path).map_err(|it| SpecError {
+                        field: it.field.replace(".windows", ".denyWindows"),
+                        ..it
+                    })?,
+                })
+            })
+            .collect()
+    }
+
+    /// A deny window that has no time zone counts as open.
+    pub(super) fn closed(&self, cluster_zone: &str, now: Timestamp) -> Option<Closed> {
+        let denial = |it: &Window| match it.start(now, time_zone(cluster_zone).as_ref()) {
+            Some(start) => (start <= now)
+                .then(|| Closed::Until(start.checked_add(it.duration).unwrap_or(Timestamp::MAX))),
+            None => Some(Closed::NoTimeZone),
+        };
+        self.denied
+            .iter()
+            .find_map(denial)
+            .or_else(|| closed(&self.allowed, cluster_zone, now))
+    }
+}
+
 /// Validates the windows of a Rollout and of its waves.
 ///
 /// # Errors
@@ -113,6 +156,7 @@ pub fn validate_windows(rollout: &Value) -> Result<(), SpecError> {
     for (index, wave) in spec.waves().iter().enumerate() {
         Window::parse_all(wave.windows(), &format!("waves[{index}]."))?;
     }
+    ClusterGate::parse_all(rollout)?;
     Window::parse_all(spec.windows(), "").map(drop)
 }
 
@@ -167,6 +211,26 @@ mod tests {
             assert!(
                 error.starts_with(&format!("spec.waves[0].windows[0].{field}: {value:?} ")),
                 "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_deny_window_overrides_one_that_allows() {
+        let gate = serde_json::json!({"windows": [{"schedule": "0 8 * * *", "duration": "8h"}], "denyWindows": [{"schedule": "0 12 * * *", "duration": "1h"}]});
+        let gates = ClusterGate::parse_all(&serde_json::json!({"spec": {"clusterGates": [gate]}})).unwrap();
+        let at = |hour: i64| Timestamp::from_second(hour * 3600).unwrap();
+        for (hour, until) in [
+            (7, Some(8)),
+            (11, None),
+            (12, Some(13)),
+            (13, None),
+            (16, Some(32)),
+        ] {
+            assert_eq!(
+                gates[0].closed("", at(hour)),
+                until.map(|it| Closed::Until(at(it))),
+                "{hour}"
             );
         }
     }

@@ -8,7 +8,7 @@
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
-use crate::{apps, clusters, pause};
+use crate::{apps, argocd, clusters, pause};
 
 /// Name of the policy and of its binding.
 pub const POLICY: &str = "tombolo-children";
@@ -26,6 +26,8 @@ const LABELS_DENIED: &str =
     "a member cluster may change only those labels of its ManagedCluster that it aggregates from its nodes";
 const FINALIZERS_DENIED: &str = "a member cluster may not change the finalizers of its ManagedCluster";
 const PAUSE_DENIED: &str = "a member cluster may not pause or resume itself";
+const ANNOTATIONS_DENIED: &str =
+    "a member cluster may not change the annotations that choose its applications";
 const OWNERS_DENIED: &str = "a member cluster may not change the owner references of this object";
 
 /// Returns the policy and its binding for kube-apiserver. `prefixes` are those of the labels that members aggregate
@@ -45,6 +47,12 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
     let same_pause = ["object", "oldObject"]
         .map(|it| format!("{it}.metadata.?annotations[?'{}']", pause::CLUSTER))
         .join(" == ");
+    let same_annotations = format!(
+        "(oldObject.metadata.?annotations[?'{0}'].orValue('').split(',') + ['{0}', '{1}'])\
+         .all(k, object.metadata.?annotations[?k.trim()] == oldObject.metadata.?annotations[?k.trim()])",
+        argocd::PROTECTED,
+        argocd::SERVER
+    );
     let for_clusters = |rule: &str| {
         format!(
             "request.resource.resource != '{}' || ({rule})",
@@ -73,6 +81,7 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
                     {"expression": for_clusters(&unchanged("finalizers")), "message": FINALIZERS_DENIED, "reason": "Forbidden"},
                     {"expression": unchanged("ownerReferences"), "message": OWNERS_DENIED, "reason": "Forbidden"},
                     {"expression": for_clusters(&same_pause), "message": PAUSE_DENIED, "reason": "Forbidden"},
+                    {"expression": for_clusters(&same_annotations), "message": ANNOTATIONS_DENIED, "reason": "Forbidden"},
                 ],
             },
         }),
@@ -116,6 +125,11 @@ pub fn denial(prefixes: &[String], user: &str, kind: &str, old: &Value, new: &Va
     if pause::Pause::of_cluster(old) != pause::Pause::of_cluster(new) {
         return Some(PAUSE_DENIED);
     }
+    if argocd::protected_annotations(old)
+        .any(|it| old["metadata"]["annotations"][it] != new["metadata"]["annotations"][it])
+    {
+        return Some(ANNOTATIONS_DENIED);
+    }
     has_changed("finalizers").then_some(FINALIZERS_DENIED)
 }
 
@@ -147,7 +161,7 @@ mod tests {
     fn a_member_cannot_change_protected_fields() {
         let cluster = json!({
             "metadata": {
-                "name": "edge-7", "namespace": "clusternet-x", "finalizers": ["f"],
+                "name": "edge-7", "namespace": "clusternet-x", "finalizers": ["f"], "annotations": {argocd::PROTECTED: "x, y"},
                 "labels": {"env": "test", "node.clusternet.io/zone": "a", "site/zone": "a"},
             },
             "spec": {"clusterId": "id", "syncMode": "Pull", "taints": [{"key": "a", "effect": "NoSchedule"}]},
@@ -160,6 +174,18 @@ mod tests {
         for (change, denied) in [
             (json!({}), None),
             (json!({"metadata": {"annotations": {"a": "b"}}}), None),
+            (
+                json!({"metadata": {"annotations": {"y": "b"}}}),
+                Some(ANNOTATIONS_DENIED),
+            ),
+            (
+                json!({"metadata": {"annotations": {argocd::SERVER: "b"}}}),
+                Some(ANNOTATIONS_DENIED),
+            ),
+            (
+                json!({"metadata": {"annotations": {argocd::PROTECTED: null}}}),
+                Some(ANNOTATIONS_DENIED),
+            ),
             (
                 json!({"metadata": {"labels": {"node.clusternet.io/zone": "b"}}}),
                 None,

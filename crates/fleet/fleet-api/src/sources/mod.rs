@@ -192,13 +192,30 @@ impl<'a> Spec<'a> {
 }
 
 fn check_root_fields(source: SourceView<'_>) -> Result<(), String> {
-    let (fields, problem): (&[&str], _) = if source.is_root() {
+    let (fields, problem): (&[&str], _) = if source.spec().format() == SourceFormat::Argocd {
         (
-            &["chartMode", "defaultNamespace", "definition"],
-            "has no effect with spec.format",
+            &[
+                "chartMode",
+                "defaultNamespace",
+                "definition",
+                "flux",
+                "decryption",
+            ],
+            "has no effect with spec.format: argocd",
+        )
+    } else if source.is_root() {
+        (
+            &[
+                "chartMode",
+                "defaultNamespace",
+                "definition",
+                "argocd",
+                "valuesFiles",
+            ],
+            "has no effect with spec.format: flux",
         )
     } else {
-        (&["rollout", "flux"], "needs spec.format")
+        (&["rollout", "flux", "argocd", "valuesFiles"], "needs spec.format")
     };
     if source.is_root() && source.targets_hub() {
         return Err("spec.target: \"hub\": a root delivers to clusters".to_owned());

@@ -118,6 +118,12 @@ pub struct SourceSpec {
     /// For a root: the flags of Flux's controllers, if the repository does not install them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flux: Option<FluxFlags>,
+    /// For a root: how Argo CD is set up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub argocd: Option<ArgocdSettings>,
+    /// For a root of Argo CD that is a chart: its values files, relative to `path`. They may depend on the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub values_files: Vec<String>,
     /// For a root: the spec of each application's Rollout, without `subscription`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "rollout_schema")]
@@ -132,6 +138,7 @@ fn rollout_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema
     schema.remove("required");
     if let Some(fields) = schema.get_mut("properties").and_then(|it| it.as_object_mut()) {
         fields.remove("subscription");
+        fields.remove("clusterGates");
     }
     schema
 }
@@ -142,6 +149,36 @@ pub enum SourceFormat {
     /// Kustomizations and HelmReleases.
     #[serde(rename = "flux")]
     Flux,
+    /// Applications, ApplicationSets and AppProjects.
+    #[serde(rename = "argocd")]
+    Argocd,
+}
+
+/// The settings of Argo CD that are not in its repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
+#[serde(rename_all = "camelCase")]
+pub struct ArgocdSettings {
+    /// The namespace in which it runs. Defaults to `argocd`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// The ManagedCluster in which a central one runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_cluster: Option<String>,
+    /// The label in which it writes an Application's name, if it tracks objects by label.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tracking_label: Option<String>,
+    /// The name of the Application that delivers the root's path. Defaults to the root's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<String>,
+    /// Whether that Application prunes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prune: Option<bool>,
+    /// Whether it reads subdirectories.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recurse: Option<bool>,
+    /// Its Helm parameters, as `NAME=VALUE`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parameters: Vec<String>,
 }
 
 /// The flags with which Flux confines tenants.

@@ -4,6 +4,7 @@ mod annotations;
 mod objects;
 mod releases;
 mod render;
+mod requested;
 #[cfg(test)]
 mod tests;
 mod untrusted;
@@ -23,6 +24,7 @@ use helm_plan::spec::Source;
 use serde_json::{Value, json};
 
 pub use self::releases::check_charts;
+pub(super) use self::requested::render_packed;
 pub(crate) use self::untrusted::sanitize;
 use super::files::Files;
 use super::inputs::{Inputs, SETTINGS_FILE, UNREAD_SETTINGS, matches, settings_files};

@@ -113,7 +113,10 @@ fn title(object: &Value) -> String {
 /// Returns what to do about an object that only another delivery tool acts on.
 fn foreign_advice(api_version: &str, kind: &str) -> Option<&'static str> {
     match (api_version.split('/').next()?, kind) {
-        ("argoproj.io", "Application" | "ApplicationSet") | ("fleet.cattle.io", "GitRepo") => Some(
+        ("argoproj.io", "Application" | "ApplicationSet") => Some(
+            "it goes to the clusters, and does nothing without its tool; a Source with --from argocd reads it",
+        ),
+        ("fleet.cattle.io", "GitRepo") => Some(
             "it goes to the clusters, and does nothing without its tool; replace it with a Source, which one with target: hub can apply",
         ),
         ("kustomize.toolkit.fluxcd.io", "Kustomization") => Some(

@@ -1,16 +1,17 @@
 //! Builds what the translation of a root asks for.
 
 mod artifact;
+mod checkout;
 mod kustomization;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use adoption::request::{Decryption, Output};
-use adoption::{Built, Object, Request};
+use adoption::{Built, Request};
 use distribution::overrides::scoped::merge_values;
 use fleet_api::feed::Feed;
 use machinery::meta;
@@ -19,6 +20,7 @@ use serde_json::json;
 use self::artifact::Opened;
 use self::kustomization::Prepared;
 use super::files::Files;
+use super::kustomize::Stage;
 use super::pack::Chart;
 use super::problems::Locations;
 use super::sops::{Decryptor, Keys, Plaintexts};
@@ -81,22 +83,14 @@ pub(crate) async fn build(
     let path = repo
         .existing(&repo.root.join(&request.path))
         .map_err(|it| opened.relative(&it))?;
-    let result = match &request.output {
-        Output::Kustomization { settings, .. } => {
-            manifests(&repo, path, settings.clone(), decryptor.as_ref()).await
-        }
-        Output::Chart {
-            values_files,
-            ignores_missing,
-        } => {
-            let files = values_files
-                .iter()
-                .map(|it| repo.root.join(it))
-                .filter(|it| !ignores_missing || repo.is_file(it))
-                .collect();
-            chart(&repo, path, files, &inner).await.map_err(Problems::from)
-        }
-    };
+    let result = Box::pin(output(
+        &repo,
+        path,
+        request.output.clone(),
+        &inner,
+        decryptor.as_ref(),
+    ))
+    .await;
     let (mut built, remotes) = (
         result.map_err(|all| all.map(|it| opened.relative(it)))?,
         repo.remotes.resolved(),
@@ -126,24 +120,71 @@ pub(crate) async fn build(
     })
 }
 
+async fn output(
+    repo: &Files,
+    path: PathBuf,
+    output: Output,
+    context: &Context,
+    decryptor: Option<&Decryptor<'_>>,
+) -> Result<Built, Problems> {
+    let shared = repo.clone();
+    let prepare: Prepare = match output {
+        Output::Kustomization { settings, .. } => {
+            Box::new(move |repo, path| kustomization::prepare(repo, path, &settings))
+        }
+        Output::Kustomized(edited) => Box::new(move |repo, path| {
+            Ok(Prepared::Staged(
+                Stage::collect_as(repo, path, edited.as_deref().cloned())?.into(),
+            ))
+        }),
+        Output::Manifests(names) => Box::new(move |repo, path| checkout::manifests(repo, path, &names)),
+        Output::Names { is_recursive } => {
+            return Ok(tool::blocking(move || checkout::names(&shared, &path, is_recursive)).await?);
+        }
+        Output::Texts(names) => {
+            return Ok(tool::blocking(move || checkout::texts(&shared, &path, &names)).await?);
+        }
+        Output::Rendered(rendering) => {
+            return super::charts::render_packed(
+                chart(repo, path, Vec::new(), context).await?,
+                &rendering,
+                &context.helm,
+            )
+            .await;
+        }
+        Output::Chart {
+            values_files,
+            ignores_missing,
+        } => {
+            let files = values_files
+                .iter()
+                .map(|it| repo.root.join(it))
+                .filter(|it| !ignores_missing || repo.is_file(it));
+            return Ok(chart(repo, path, files.collect(), context).await?);
+        }
+    };
+    manifests(repo, path, prepare, decryptor).await
+}
+
+type Prepare = Box<dyn FnOnce(&Files, &Path) -> Result<Prepared, Problems> + Send>;
+
 async fn manifests(
     repo: &Files,
     directory: PathBuf,
-    settings: Object,
+    prepare: Prepare,
     decryptor: Option<&Decryptor<'_>>,
 ) -> Result<Built, Problems> {
     let (shared, name, mut warnings) = (repo.clone(), directory.display().to_string(), BTreeSet::new());
-    let (objects, files) =
-        match tool::blocking(move || Ok(kustomization::prepare(&shared, &directory, &settings))).await?? {
-            Prepared::Plain(objects, files) => (objects, files),
-            Prepared::Staged(mut stage) => {
-                if let Some(decryptor) = decryptor {
-                    stage.decrypt(decryptor, &mut warnings).await?;
-                }
-                let (files, output) = (std::mem::take(&mut stage.read), stage.build(&mut warnings).await?);
-                (tool::blocking(move || parse(&name, &output)).await?, files)
+    let (objects, files) = match tool::blocking(move || Ok(prepare(&shared, &directory))).await?? {
+        Prepared::Plain(objects, files) => (objects, files),
+        Prepared::Staged(mut stage) => {
+            if let Some(decryptor) = decryptor {
+                stage.decrypt(decryptor, &mut warnings).await?;
             }
-        };
+            let (files, output) = (std::mem::take(&mut stage.read), stage.build(&mut warnings).await?);
+            (tool::blocking(move || parse(&name, &output)).await?, files)
+        }
+    };
     let (repo, mut objects) = (
         repo.clone(),
         Vec::from_iter(objects.into_iter().map(|it| (it, PathBuf::new()))),

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
 use fleet_api::kstatus::Health;
 use fleet_api::overrides::Override;
@@ -16,7 +15,7 @@ use machinery::{conditions, meta};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::roots::root_of;
+use super::roots::{cluster_inputs, root_of};
 use super::{Job, Reconciler, SourceKey, subscription_of};
 
 /// Edits of an application count as one change until they pause for this long.
@@ -117,15 +116,7 @@ impl Reconciler {
     }
 
     pub(super) fn on_cluster(&self, change: &Change) {
-        let inputs = |it| {
-            let status = ManagedCluster::view(it).status();
-            (
-                meta::labels(it),
-                status.k8s_version(),
-                status.served_apis().json(),
-            )
-        };
-        if differs(change, inputs) {
+        if differs(change, cluster_inputs) {
             self.check_variants();
         }
     }

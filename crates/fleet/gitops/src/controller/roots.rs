@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
 use distribution::directories::Directories;
+use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
 use fleet_api::sources::Source;
 use k8s_client::ObjectKey;
@@ -48,6 +49,19 @@ impl Published {
         });
         new == old
     }
+}
+
+/// Returns what a build can read of a ManagedCluster.
+pub(crate) fn cluster_inputs(cluster: &Value) -> (&str, Vec<Option<&str>>, [&Value; 2]) {
+    let status = ManagedCluster::view(cluster).status();
+    let texts = fleet_api::argocd::protected_annotations(cluster)
+        .map(|it| meta::annotation(cluster, it))
+        .chain([status.k8s_version()]);
+    (
+        meta::name(cluster),
+        texts.collect(),
+        [&cluster["metadata"]["labels"], status.served_apis().json()],
+    )
 }
 
 pub(crate) fn root_of(source: &Value) -> Option<ObjectKey> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use adoption::Fingerprint;
 use application::DryRunMode;
 use fleet_api::kstatus::Health;
-use fleet_api::sources::{SOURCES, SYNCED, Source};
+use fleet_api::sources::{SOURCES, SYNCED, Source, SourceFormat};
 use k8s_client::ObjectKey;
 use k8s_client::controller::Action;
 use machinery::{conditions, meta};
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::{Pass, Stop};
 use crate::backend::Remote;
 use crate::build::files::Files;
-use crate::controller::roots::Published;
+use crate::controller::roots::{Published, cluster_inputs};
 use crate::fetch::refs::Target;
 use crate::plan::AppliedCommit;
 use crate::plan::status::{self, Reason};
@@ -30,6 +30,8 @@ struct Round {
     began: Instant,
     requested: Option<Instant>,
     copies: Copies,
+    /// Of what its definitions can read of the clusters.
+    clusters: Fingerprint,
     /// Once it has no download to wait for.
     expansion: Option<Arc<Expansion>>,
     /// Whether the applications that need no download should go ahead.
@@ -77,10 +79,19 @@ impl Pass<'_> {
                 ..RootState::default()
             };
         }
+        let mut clusters = Fingerprint::default();
+        if Source::view(self.source).spec().format() == SourceFormat::Argocd {
+            clusters = Fingerprint::of(&Vec::from_iter(
+                self.reconciler
+                    .clusters_of(self.source)?
+                    .iter()
+                    .map(|it| cluster_inputs(it)),
+            ));
+        }
         let mut last = state
             .round
             .take()
-            .filter(|it| it.target == *target && it.requested == requested);
+            .filter(|it| it.target == *target && it.requested == requested && it.clusters == clusters);
         if let Some(round) =
             last.take_if(|it| it.expansion.is_none() || it.began.elapsed() < remote.spec.interval * 9 / 10)
         {
@@ -102,6 +113,7 @@ impl Pass<'_> {
             began: Instant::now(),
             requested,
             copies,
+            clusters,
             expansion: expansion.filter(|it| !it.is_volatile),
             is_urgent,
             published: None,

@@ -12,15 +12,14 @@ use fleet_api::apps::Subscription;
 use fleet_api::entry::Digest;
 use fleet_api::kstatus::Health;
 use fleet_api::retention;
-use fleet_api::roots::{RETENTION, ROOT};
-use fleet_api::sources::{Definition, SOURCES, Source};
+use fleet_api::roots::{RETENTION, ROOT, variant_path};
+use fleet_api::sources::{Definition, SOURCES, Source, SourceFormat};
 use machinery::meta;
 use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use super::selector::narrow;
 use super::{Expansion, record};
-use crate::Settings;
 
 /// What the hub has of an application.
 #[derive(Default)]
@@ -96,7 +95,7 @@ impl Applications {
         clusters: &[Arc<Value>],
         live: &BTreeMap<String, Live>,
     ) -> Self {
-        let (path, mut by_directory) = (ClusterPath::parse(Settings::of(root).path()), Clusters::new());
+        let (path, mut by_directory) = (ClusterPath::parse(variant_path(root)), Clusters::new());
         for cluster in clusters {
             let directory = path
                 .as_ref()
@@ -109,6 +108,9 @@ impl Applications {
             let cluster = meta::name(clusters[0]);
             match directory.as_ref().map(|it| (it, expansion.directories.get(it))) {
                 Ok((_, Some(Ok(tree)))) => names.extend(tree.keys()),
+                Ok((_, Some(Err(problem)))) if Source::view(root).spec().format() == SourceFormat::Argocd => {
+                    add_new(&mut problems, std::slice::from_ref(problem))
+                }
                 Ok((name, Some(Err(problem)))) => problems.push(format!("directory {name}: {problem}")),
                 Ok((name, None)) => problems.push(format!(
                     "the directory {name} of cluster {cluster} does not exist"
@@ -137,6 +139,10 @@ impl Applications {
         all
     }
 
+    fn is_argocd(&self) -> bool {
+        Source::view(&self.root).spec().format() == SourceFormat::Argocd
+    }
+
     /// `ancestors` are those that it had when it was last defined.
     pub(super) fn presence(&self, directory: &str, name: &str, ancestors: &[String]) -> Presence<'_> {
         let Some(Ok(tree)) = self.expansion.directories.get(directory) else {
@@ -145,13 +151,24 @@ impl Applications {
         if let Some(found) = tree.get(name) {
             return Presence::Defined(found);
         }
-        let mut ancestors = ancestors.iter().filter_map(|it| tree.get(it));
+        let mut ancestors = ancestors
+            .iter()
+            .filter_map(|it| self.expansion.parents(directory)?.get(it));
         match ancestors.find(|it| !it.is_read || it.suspended_by.is_some()) {
+            Some(empty) if self.is_argocd() && empty.holds.is_empty() => Presence::Unknown(format!(
+                "{} {} yields nothing, which deletes nothing; if that is intended, delete this Source",
+                meta::kind(&empty.definition),
+                empty.id()
+            )),
             Some(held) => Presence::Unknown(format!(
-                "Kustomization {}, which defines it, is held or suspended",
+                "{} {}, which defines it, is held or suspended",
+                meta::kind(&held.definition),
                 held.id()
             )),
-            None if tree.len() == 1 && tree.values().all(|it| it.content.parts.len() <= 1) => {
+            None if !self.is_argocd()
+                && tree.len() == 1
+                && tree.values().all(|it| it.content.parts.len() <= 1) =>
+            {
                 Presence::Unknown(format!(
                     "the directory {directory} has lost all its definitions, which deletes nothing; if that is intended, delete this Source"
                 ))
@@ -184,13 +201,23 @@ impl Applications {
         let variants = self.expansion.directories.keys().map(|directory| {
             let content = match self.presence(directory, name, ancestors) {
                 Presence::Defined(it) if it.holds.is_empty() && it.suspended_by.is_none() => {
-                    Some(it.content.fingerprint)
+                    Some(if self.is_argocd() {
+                        Fingerprint::of(&(
+                            it.content.fingerprint,
+                            &it.content.terms.namespaced_kinds,
+                            &it.gate,
+                        ))
+                    } else {
+                        it.content.fingerprint
+                    })
                 }
                 Presence::Defined(_) | Presence::Unknown(_) => None,
                 Presence::Absent => Some(Fingerprint::default()),
             };
             (directory, content)
         });
+        // A cluster that joins must not change the applications that it does not get.
+        let variants = variants.filter(|it| !self.is_argocd() || it.1 != Some(Fingerprint::default()));
         let all = (
             Vec::from_iter(variants),
             Source::view(&self.root).spec().rollout(),
@@ -305,7 +332,7 @@ impl Applications {
                 "annotations": {retention::PERIOD: retention::period(root).unwrap_or(RETENTION)},
             },
             "spec": {
-                "url": format!("root:{}", meta::namespaced_name(root)), "path": spec.path().unwrap_or_default(),
+                "url": format!("root:{}", meta::namespaced_name(root)), "path": variant_path(root),
                 "clusterSelector": selector, "definition": definition,
             },
         });

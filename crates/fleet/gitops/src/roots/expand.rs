@@ -4,10 +4,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use adoption::flux::Translator;
+use adoption::argocd::{self, Instance, Translation};
+use adoption::flux;
 use adoption::{Application, Built, Fingerprint, Id, Inputs, Interner, Object, Request, Tree};
 use clock::MutexExt as _;
 use distribution::cluster_path::ClusterPath;
+use fleet_api::sources::{Source, SourceFormat};
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::Value;
 
@@ -24,8 +26,10 @@ const CONCURRENT_BUILDS: usize = 4;
 /// What a commit of a root defines.
 #[derive(Default)]
 pub struct Expansion {
-    /// All that the root's path can name, so that a cluster that joins changes no application.
+    /// All that the root's path can name, so that a cluster that joins changes no application. For Argo CD, each cluster's name.
     pub directories: BTreeMap<String, Result<Tree, String>>,
+    /// For Argo CD: each cluster's instance by its name, or the central one with an empty name. Their trees are in `directories`.
+    pub instances: BTreeMap<String, Translation>,
     /// The directories that wait for a download, and whose holds are not final.
     pub(crate) pending: BTreeSet<String>,
     /// Whether the same commit may have another result later, because a build has remotes or has failed.
@@ -36,6 +40,30 @@ pub struct Expansion {
 }
 
 impl Expansion {
+    /// Returns what can define the applications of a directory.
+    pub(super) fn parents(&self, directory: &str) -> Option<&Tree> {
+        let instance = self.instances.get(directory).or(self.instances.get(""));
+        instance
+            .map(|it| &it.parents)
+            .or(self.directories.get(directory)?.as_ref().ok())
+    }
+
+    fn add_instance(
+        &mut self,
+        name: &str,
+        instance: Option<&Instance>,
+        mut result: Result<Translation, String>,
+    ) {
+        for cluster in instance.map_or(vec![name], |it| it.clusters.iter().map(|it| &*it.name).collect()) {
+            let tree = result
+                .as_mut()
+                .map(|it| it.trees.remove(cluster).unwrap_or_default());
+            self.directories
+                .insert(cluster.to_owned(), tree.map_err(|it| it.clone()));
+        }
+        self.instances.extend(result.map(|it| (name.to_owned(), it)));
+    }
+
     /// Returns the objects in the files of an application that could not be built, without what a build would change.
     pub(super) fn written(&self, application: &Application) -> Arc<[Value]> {
         let read = |path: &str| {
@@ -60,7 +88,8 @@ type Requests = BTreeMap<Fingerprint, Arc<Request>>;
 /// Expands the commits of one root. It keeps each build for as long as a definition asks for it.
 #[derive(Default)]
 pub(crate) struct Expander {
-    translator: Translator,
+    flux: flux::Translator,
+    argocd: argocd::Translator,
     /// Those that are valid for the current commit and attempt.
     results: Results,
     previous: BTreeMap<Fingerprint, Outcome>,
@@ -92,6 +121,21 @@ impl Inputs for Directory<'_> {
     }
 }
 
+/// Returns all directories that a root's path can name.
+fn directories(root: &Value, repo: &Files) -> Result<Vec<String>, String> {
+    let settings = Settings::of(root);
+    let path = ClusterPath::parse(settings.path()).map_err(|it| format!("spec.path: {it}"))?;
+    let mut names = matches(repo, &repo.root, &path)?;
+    names.retain(|it| repo.is_dir(&repo.root.join(it)));
+    if names.is_empty() {
+        return Err(format!(
+            "{}: it matches no directory of the repository",
+            settings.path()
+        ));
+    }
+    Ok(Vec::from_iter(names))
+}
+
 impl Expander {
     /// Must precede another commit or attempt.
     pub(crate) fn invalidate(&mut self) {
@@ -109,17 +153,18 @@ impl Expander {
         context: &Context,
         copies: &Copies,
     ) -> Result<Expansion, String> {
-        let settings = Settings::of(root);
-        let path = ClusterPath::parse(settings.path()).map_err(|it| format!("spec.path: {it}"))?;
-        let mut names = matches(&repo, &repo.root, &path)?;
-        names.retain(|it| repo.is_dir(&repo.root.join(it)));
-        if names.is_empty() {
-            return Err(format!(
-                "{}: it matches no directory of the repository",
-                settings.path()
-            ));
-        }
-        let (mut directories, mut pending) = (BTreeMap::new(), BTreeSet::new());
+        let is_argocd = Source::view(root).spec().format() == SourceFormat::Argocd;
+        let instances = if is_argocd {
+            super::instances::of(root, &context.clusters)?
+        } else {
+            BTreeMap::new()
+        };
+        let mut names = if is_argocd {
+            instances.keys().cloned().collect()
+        } else {
+            directories(root, &repo)?
+        };
+        let (mut all, mut pending) = (Expansion::default(), BTreeSet::new());
         let (mut requested, mut downloads) = (BTreeSet::new(), Vec::new());
         while !names.is_empty() {
             let mut requests = Requests::new();
@@ -131,10 +176,15 @@ impl Expander {
                         copies,
                         lacking: RefCell::default(),
                     };
-                    directories.insert(
-                        name.clone(),
-                        self.translator.translate(root, reference, &name, &inputs),
-                    );
+                    if let Some(instance) = instances.get(&name).map(Result::as_ref) {
+                        let result = instance
+                            .map_err(String::clone)
+                            .and_then(|it| self.argocd.translate(root, reference, it, &inputs));
+                        all.add_instance(&name, instance.ok(), result);
+                    } else {
+                        all.directories
+                            .insert(name.clone(), self.flux.translate(root, reference, &name, &inputs));
+                    }
                     inputs.lacking.take()
                 };
                 pending.extend(
@@ -154,18 +204,21 @@ impl Expander {
         context.remotes.attempt.await_any(downloads);
         if pending.is_empty() {
             self.previous.clear();
-            self.translator.sweep();
+            self.flux.sweep();
+            self.argocd.sweep();
         }
         let is_volatile = self
             .results
             .values()
             .any(|it| !it.as_ref().is_ok_and(|it| it.built.remotes.is_empty()));
+        if is_argocd && pending.remove("") {
+            pending.extend(all.directories.keys().cloned());
+        }
         Ok(Expansion {
-            directories,
             pending,
             is_volatile,
             repo,
-            written: Mutex::default(),
+            ..all
         })
     }
 

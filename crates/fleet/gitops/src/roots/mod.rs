@@ -6,6 +6,7 @@
 mod applications;
 mod expand;
 mod hub_values;
+mod instances;
 mod record;
 mod selector;
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub(super) fn narrow<'a>(
     let is_read = |key: &&String| {
         [format!("labels.{key}"), format!("{key:?}")]
             .iter()
-            .any(|it| spec.path().unwrap_or_default().contains(it))
+            .any(|it| fleet_api::roots::variant_path(root).contains(it))
     };
     let by_label = entries(&other["metadata"]["labels"])
         .map(|it| it.0)

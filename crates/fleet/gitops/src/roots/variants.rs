@@ -7,7 +7,7 @@ use adoption::{Fingerprint, Object, Part, Tree};
 use application::source::{Directory, Members};
 use distribution::directories::Directories;
 use fleet_api::feed::Feed;
-use fleet_api::rollouts::ROLLOUTS;
+use fleet_api::rollouts::{ClusterGate, ROLLOUTS};
 use fleet_api::sources::{Definition, Source};
 use serde_json::{Value, json};
 
@@ -52,8 +52,8 @@ fn stand_in(feed: &Feed) -> Object {
 }
 
 /// Returns whether the objects of a definition that a directory no longer has stay in its clusters.
-fn is_orphaned(definition: &Definition, directory: &str, tree: &Tree) -> bool {
-    entries(&definition.orphaned_by, directory).any(|it| !tree.contains_key(it))
+fn is_orphaned(name: &str, definition: &Definition, directory: &str, tree: &Tree) -> bool {
+    entries(&definition.orphaned_by, directory).any(|it| it == name || !tree.contains_key(it))
         || definition
             .ancestors
             .iter()
@@ -104,7 +104,25 @@ impl Applications {
     }
 
     fn rollout(&self, name: &str) -> Option<Object> {
-        let mut spec = Some(Source::view(&self.root).spec().rollout().clone()).filter(Value::is_object)?;
+        let mut gates = BTreeMap::new();
+        for (cluster, it) in self
+            .variants(name)
+            .filter(|it| it.1.gate != ClusterGate::default())
+        {
+            gates
+                .entry(Fingerprint::of(&it.gate))
+                .or_insert_with(|| it.gate.clone())
+                .clusters
+                .push(cluster.to_owned());
+        }
+        // Gates alone ask for no rollback.
+        let implied = (!gates.is_empty()).then(|| json!({"onFailure": "Pause"}));
+        let mut spec = Some(Source::view(&self.root).spec().rollout().clone())
+            .filter(Value::is_object)
+            .or(implied)?;
+        if !gates.is_empty() {
+            spec["clusterGates"] = json!(Vec::from_iter(gates.values()));
+        }
         spec["subscription"] = json!(name);
         let metadata =
             json!({"name": name, "labels": {fleet_api::roots::ROOT: machinery::meta::name(&self.root)}});
@@ -121,7 +139,7 @@ impl Applications {
             input_digest: Some(planned.digest.clone()),
             ..Directory::default()
         };
-        for (directory, tree) in &self.expansion.directories {
+        for directory in self.expansion.directories.keys() {
             let mut members = Members {
                 objects: Vec::from_iter(rollout.as_ref().map(|it| objects.add(it))),
                 ..Members::default()
@@ -149,9 +167,10 @@ impl Applications {
                     None
                 }
                 Presence::Absent => {
-                    is_kept = tree
-                        .as_ref()
-                        .is_ok_and(|it| is_orphaned(&planned.definition, directory, it));
+                    is_kept = self
+                        .expansion
+                        .parents(directory)
+                        .is_some_and(|it| is_orphaned(name, &planned.definition, directory, it));
                     None
                 }
             };

@@ -223,7 +223,8 @@ impl Pass<'_> {
     }
 
     async fn deploy(&mut self) -> Result<Outcome, PassError> {
-        if let Some(reason) = self.controller.config.deployer.flux_hold(&self.release).await {
+        let deployer = &self.controller.config.deployer;
+        if let Some(reason) = deployer.predecessor_hold(&self.release).await {
             self.set_state(State::Waiting(reason));
             return Ok(Outcome::After(LOCK_POLL));
         }

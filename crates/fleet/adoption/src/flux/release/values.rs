@@ -8,12 +8,12 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::Id;
+use crate::helm_values::{Segment, as_map, merge, parse_path, parse_value, set};
 use crate::scope::{Scope, Stop};
 
 /// The values of an application's releases must fit in one Description.
 const MAX_BYTES: usize = 700 << 10;
-/// Helm's limit on the depth of a path.
-const MAX_DEPTH: usize = 30;
+const OTHER_TYPE: &str = "targetPath leads through a value of another type";
 
 /// Adds the values to the HelmChart.
 pub(super) fn add(definition: &Value, scope: &Scope<'_>, chart: &mut Value) -> Result<(), Stop> {
@@ -72,22 +72,6 @@ pub(super) fn add(definition: &Value, scope: &Scope<'_>, chart: &mut Value) -> R
     Ok(())
 }
 
-fn as_map(values: Value) -> Option<Value> {
-    Some(if values.is_null() { json!({}) } else { values }).filter(Value::is_object)
-}
-
-/// A null is kept, because it removes a default of the chart.
-fn merge(merged: &mut Value, values: &Value) {
-    match (merged, values) {
-        (Value::Object(merged), Value::Object(values)) => {
-            for (key, value) in values {
-                merge(merged.entry(key).or_insert(Value::Null), value);
-            }
-        }
-        (merged, values) => merged.clone_from(values),
-    }
-}
-
 #[derive(Clone)]
 struct Values {
     referenced: Value,
@@ -106,13 +90,25 @@ impl Values {
         let value = if reference["literal"] == true {
             json!(content)
         } else {
-            parse_value(content)?
+            const QUOTES: [char; 2] = ['\'', '"'];
+            let is_quoted = QUOTES
+                .iter()
+                .any(|it| content.starts_with(*it) && content.ends_with(*it));
+            parse_value(
+                if is_quoted {
+                    content.trim_matches(QUOTES)
+                } else {
+                    content
+                },
+                is_quoted,
+            )
+            .ok_or("it has a comma or brace; escape that with a backslash, or set literal")?
         };
         if self.overwrites_inline(&path) {
-            set(&mut self.inline, &path, value.clone())?;
+            set(&mut self.inline, &path, value.clone()).ok_or(OTHER_TYPE)?;
         }
         merge(&mut self.referenced, &self.inline);
-        set(&mut self.referenced, &path, value)
+        set(&mut self.referenced, &path, value).ok_or(OTHER_TYPE)
     }
 
     /// Flux merges the inline values last. A `targetPath` still wins within a list or map that no earlier reference has
@@ -133,90 +129,4 @@ impl Values {
         merge(&mut self.referenced, &self.inline);
         self.referenced
     }
-}
-
-enum Segment {
-    Key(String),
-    Index(u16),
-}
-
-/// Splits at a separator that no backslash escapes, and removes the escapes.
-fn split(text: &str, separator: char) -> Vec<String> {
-    let (mut parts, mut last, mut characters) = (Vec::new(), String::new(), text.chars());
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => last.extend(characters.next()),
-            _ if character == separator => parts.push(std::mem::take(&mut last)),
-            _ => last.push(character),
-        }
-    }
-    parts.push(last);
-    parts
-}
-
-/// Parses the key of a `helm --set`.
-fn parse_path(path: &str) -> Option<Vec<Segment>> {
-    let mut segments = Vec::new();
-    for part in split(path, '.') {
-        let mut pieces = part.split('[');
-        segments.push(Segment::Key(
-            pieces.next().filter(|it| !it.is_empty())?.to_owned(),
-        ));
-        for index in pieces {
-            segments.push(Segment::Index(index.strip_suffix(']')?.parse().ok()?));
-        }
-    }
-    (segments.len() <= MAX_DEPTH).then_some(segments)
-}
-
-/// Parses the value of a `helm --set`. In quotes, it is a string.
-fn parse_value(content: &str) -> Result<Value, &'static str> {
-    const QUOTES: [char; 2] = ['\'', '"'];
-    let is_quoted = QUOTES
-        .iter()
-        .any(|it| content.starts_with(*it) && content.ends_with(*it));
-    let content = if is_quoted {
-        content.trim_matches(QUOTES)
-    } else {
-        content
-    };
-    let typed = |text: &String| match (&*text.to_lowercase(), text.parse::<i64>()) {
-        _ if is_quoted => json!(text),
-        ("null", _) => Value::Null,
-        (word @ ("true" | "false"), _) => json!(word == "true"),
-        (digits, Ok(number)) if digits == "0" || !digits.starts_with('0') => json!(number),
-        _ => json!(text),
-    };
-    let list = content
-        .strip_prefix('{')
-        .and_then(|it| it.strip_suffix('}'))
-        .filter(|it| split(it, '}').len() == 1);
-    match (list, &split(content, ',')[..]) {
-        (Some(list), _) => Ok(split(list, ',').iter().map(typed).collect()),
-        (None, [only]) if !content.starts_with('{') => Ok(typed(only)),
-        (None, _) => Err("it has a comma or brace; escape that with a backslash, or set literal"),
-    }
-}
-
-fn set(mut values: &mut Value, path: &[Segment], value: Value) -> Result<(), &'static str> {
-    for segment in path {
-        if values.is_null() {
-            *values = if matches!(segment, Segment::Key(_)) {
-                json!({})
-            } else {
-                json!([])
-            };
-        }
-        values = match (values, segment) {
-            (Value::Object(map), Segment::Key(key)) => map.entry(key).or_insert(Value::Null),
-            (Value::Array(list), Segment::Index(index)) => {
-                let index = usize::from(*index);
-                list.resize(list.len().max(index + 1), Value::Null);
-                &mut list[index]
-            }
-            _ => return Err("targetPath leads through a value of another type"),
-        };
-    }
-    *values = value;
-    Ok(())
 }

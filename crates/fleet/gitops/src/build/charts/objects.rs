@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use application::manifest::marks::HELM_HOOK;
 use application::source::Directory;
-use distribution::variants::{self, Parameters, Settings, generated};
+use distribution::variants::{self, Parameters, Settings};
 use fleet_api::annotations::KEEP;
 use fleet_api::apps::HelmChart;
 use fleet_api::data;
@@ -14,7 +14,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use super::annotations::{inherit, protect_generated};
+use super::annotations::inherit;
 use super::render::{self, Chart, Failure, Library, Renderer};
 use crate::build::per_cluster::{Built, CONCURRENT_BUILDS, Collector, directories};
 use crate::build::{Problems, Reader, marks};
@@ -227,36 +227,27 @@ impl Variant<'_> {
         Ok(all)
     }
 
-    /// Renders a chart twice, to find what it generates.
     async fn render(
         &self,
         renderer: Renderer<'_>,
         chart: &Chart<'_>,
         values: &Value,
     ) -> Result<Directory, Failure> {
-        let mut output = renderer.render(chart, values, &self.settings, 0).await?;
-        let second = renderer.render(chart, values, &self.settings, 1).await?.objects;
-        let mut all = Directory {
-            objects: std::mem::take(&mut output.objects),
-            ..Directory::default()
-        };
-        if !all
-            .objects
-            .iter()
-            .map(meta::kind)
-            .eq(second.iter().map(meta::kind))
-        {
-            return Err(Problems::from(format!("{}: it renders other objects each time", chart.feed)).into());
-        }
         let inputs = json!([
             self.directory.name,
             meta::name(chart.object),
             chart.object["spec"],
             values
         ]);
-        for (object, second) in all.objects.iter_mut().zip(&second) {
-            let fields = generated::mark(object, second, &inputs);
-            all.warnings.extend(protect_generated(object, &fields));
+        let (mut output, warnings) = renderer
+            .render_twice(chart, values, &self.settings, &inputs)
+            .await?;
+        let mut all = Directory {
+            objects: std::mem::take(&mut output.objects),
+            warnings,
+            ..Directory::default()
+        };
+        for object in &mut all.objects {
             if is_kept(object) {
                 meta::set_annotation(object, KEEP, "true");
             }

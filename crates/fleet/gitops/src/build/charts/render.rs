@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use distribution::overrides::scoped;
-use distribution::variants::{Parameters, Settings};
+use distribution::variants::{Parameters, Settings, generated};
 use fleet_api::chart_archive::{self, Archives};
 use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
@@ -16,6 +16,7 @@ use helm_plan::spec::Target;
 use machinery::meta;
 use serde_json::{Value, json};
 
+use super::annotations::protect_generated;
 use super::{feeds, sanitize};
 use crate::build::{self, Problems};
 use crate::tool;
@@ -122,7 +123,7 @@ impl From<Problems> for Failure {
 #[derive(Default)]
 pub(super) struct Output {
     pub(super) objects: Vec<Value>,
-    templates: BTreeMap<Feed, String>,
+    pub(super) templates: BTreeMap<Feed, String>,
 }
 
 impl Output {
@@ -163,6 +164,31 @@ pub(super) struct Renderer<'a> {
 }
 
 impl Renderer<'_> {
+    /// Marks what a chart generates, which stays while its `inputs` do. Also returns the warnings about that.
+    pub(super) async fn render_twice(
+        self,
+        chart: &Chart<'_>,
+        values: &Value,
+        settings: &Settings,
+        inputs: &Value,
+    ) -> Result<(Output, Vec<String>), Failure> {
+        let (mut output, mut warnings) = (self.render(chart, values, settings, 0).await?, Vec::new());
+        let second = self.render(chart, values, settings, 1).await?.objects;
+        if !output
+            .objects
+            .iter()
+            .map(meta::kind)
+            .eq(second.iter().map(meta::kind))
+        {
+            return Err(Problems::from(format!("{}: it renders other objects each time", chart.feed)).into());
+        }
+        for (object, second) in output.objects.iter_mut().zip(&second) {
+            let fields = generated::mark(object, second, inputs);
+            warnings.extend(protect_generated(object, &fields));
+        }
+        Ok((output, warnings))
+    }
+
     /// Renders a chart with some values, and the capabilities in `settings`. Each `run` generates its own random values.
     pub(super) async fn render(
         self,

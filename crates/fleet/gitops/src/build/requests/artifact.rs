@@ -41,24 +41,33 @@ fn tree_of(
 impl Opened {
     pub(super) fn new(artifact: &Artifact, own: &Files) -> Result<Self, String> {
         let (root, mut copied) = (&own.remotes, BTreeMap::new());
-        let fetch = |remotes: &Remotes, reference: &str, further: &Remotes| {
-            let url = remotes.own_url();
+        let fetch = |remotes: &Remotes, url: &str, reference: &str, further: &Remotes| {
             Ok::<_, String>((
                 Files::of_commit(&remotes.repository(url, reference)?.1, url, further),
                 format!("{}//", Address::parse(url)?),
             ))
         };
+        let access = |it| {
+            if artifact.is_whole {
+                Ok(root.clone())
+            } else {
+                root.of_repository(it)
+            }
+        };
+        let further = if artifact.is_whole {
+            root.clone()
+        } else {
+            root.anonymous()
+        };
         let (files, prefix) = match &artifact.origin {
             Origin::Root => (own.clone(), String::new()),
-            Origin::RootAt(reference) => fetch(root, reference, &root.anonymous())?,
+            Origin::RootAt(reference) => fetch(root, root.own_url(), reference, &further)?,
             Origin::Other(repository) => {
-                let remotes = root.of_repository(repository)?;
-                fetch(&remotes, &repository.reference, &remotes)?
+                let remotes = access(repository)?;
+                fetch(&remotes, &repository.url, &repository.reference, &remotes)?
             }
             Origin::Chart(repository, name) => {
-                let archive =
-                    root.of_repository(repository)?
-                        .chart(&repository.url, name, &repository.reference)?;
+                let archive = access(repository)?.chart(&repository.url, name, &repository.reference)?;
                 let files = tree_of(
                     helm_plan::archive::unpack(&archive).map_err(|it| it.to_string())?,
                     &root.anonymous(),
@@ -81,7 +90,11 @@ impl Opened {
             }
         };
         Ok(Self {
-            files: files.filtered(artifact),
+            files: if artifact.is_whole {
+                files
+            } else {
+                files.filtered(artifact)
+            },
             prefix,
             copied,
         })

@@ -1,4 +1,4 @@
-//! What becomes of each field of Flux's kinds.
+//! What becomes of each field of the kinds of Flux and Argo CD.
 //!
 //! A table has a line `KIND GROUP VERSIONS`, and then indented rows `PATH TYPE EFFECT[: NOTE]`. In a path, braces list
 //! alternatives, `[]` marks a list and `!` a required field.
@@ -10,7 +10,8 @@ use machinery::json::{entries, items};
 use machinery::meta;
 use serde_json::Value;
 
-const TABLES: [&str; 2] = [
+const TABLES: [&str; 3] = [
+    include_str!("fields/argocd.txt"),
     include_str!("fields/kustomize.txt"),
     include_str!("fields/helm.txt"),
 ];

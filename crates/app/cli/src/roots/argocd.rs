@@ -1,0 +1,147 @@
+//! Reads and restores the definitions in the cluster of an Argo CD.
+
+use std::io::Write;
+
+use adoption::argocd::{KINDS, Translation};
+use fleet_api::argocd::{GROUP, scale_command};
+use fleet_api::feed::Feed;
+use fleet_api::sources::SourceFormat;
+use gitops::roots::Applications;
+use k8s_client::{DeleteOptions, Patch};
+use machinery::{ApiResource, meta};
+use serde_json::{Value, json};
+
+use super::member::{Member, describe};
+
+/// Returns the Argo CD that runs in a member. A root's only cluster may be served by one elsewhere.
+fn instance<'a>(member: &Member, all: &'a Applications) -> Option<&'a Translation> {
+    resource(member, KINDS[0]).ok()?;
+    all.expansion
+        .instances
+        .values()
+        .find(|it| it.local.as_deref() == Some(meta::name(&member.cluster)))
+}
+
+fn resource<'a>(member: &'a Member, kind: &str) -> Result<&'a ApiResource, String> {
+    member
+        .resources
+        .iter()
+        .find(|it| it.group == GROUP && it.kind == kind)
+        .ok_or_else(|| format!("it lacks Argo CD's CRD for {kind}"))
+}
+
+async fn definitions(member: &Member) -> Result<Vec<Value>, String> {
+    let mut all = Vec::new();
+    for resource in KINDS.into_iter().flat_map(|it| resource(member, it)) {
+        all.extend(member.list(resource).await?);
+    }
+    Ok(all)
+}
+
+pub(super) async fn surprises(member: &Member, all: &Applications) -> Result<Vec<String>, String> {
+    let Some(instance) = instance(member, all) else {
+        return Ok(Vec::new());
+    };
+    Ok(definitions(member)
+        .await?
+        .iter()
+        .filter_map(|it| instance.surprise(it))
+        .collect())
+}
+
+/// Checks that a cluster can be handed back, and returns the commands that start Argo CD there.
+pub(super) async fn check(member: &Member, all: &Applications) -> Result<Vec<String>, String> {
+    let controllers = member.controllers(SourceFormat::Argocd).await?;
+    if let Some(command) = SourceFormat::Argocd.stop_command(&controllers) {
+        return Err(format!("Argo CD is running; stop it with `{command}`"));
+    } else if instance(member, all).is_none() && !all.expansion.instances.contains_key("") {
+        return Err("it lacks Argo CD's CRDs; install Argo CD there, and stop its controllers".to_owned());
+    } else if instance(member, all).is_some()
+        && !member
+            .may(json!({"verb": "patch", "group": GROUP, "resource": "*"}))
+            .await?
+    {
+        return Err(format!(
+            "the agent lacks permissions for {GROUP}/*; apply `tombolo join --print-rights --allow-all` there"
+        ));
+    }
+    Ok(Vec::from_iter(scale_command(&controllers, 1)))
+}
+
+/// Brings the definitions in a cluster to the commit, and describes that. Argo CD creates the new ones itself.
+pub(super) async fn restore(member: &Member, all: &Applications) -> Result<String, String> {
+    let Some(instance) = instance(member, all) else {
+        return Ok("it has no definitions".to_owned());
+    };
+    let (live, client, mut count) = (definitions(member).await?, &member.client, 0);
+    let patch = async |it: &Value, patch: Value| {
+        client
+            .patch(
+                resource(member, meta::kind(it))?,
+                Some(meta::namespace(it)),
+                meta::name(it),
+                None,
+                Patch::Json,
+                &patch,
+            )
+            .await
+            .map_err(describe)
+    };
+    for (object, current) in live.iter().filter_map(|it| Some((it, instance.defined(it)?))) {
+        // An operation from before the takeover would go on with its old commit.
+        let stale = ["/operation", "/status/operationState"]
+            .into_iter()
+            .filter(|it| object.pointer(it).is_some())
+            .map(|path| json!({"op": "remove", "path": path}));
+        patch(
+            object,
+            stale
+                .chain([json!({"op": "add", "path": "/spec", "value": current["spec"]})])
+                .collect(),
+        )
+        .await?;
+        count += 1;
+    }
+    let mut summary = vec![format!("{count} definition(s) written")];
+    for it in instance.departed(&live) {
+        patch(
+            it,
+            json!([{"op": "add", "path": "/metadata/finalizers", "value": []}]),
+        )
+        .await?;
+        // An ApplicationSet that was renamed still owns its Applications.
+        let options = DeleteOptions {
+            propagation: Some(k8s_client::Propagation::Orphan),
+            ..DeleteOptions::background()
+        };
+        match client
+            .delete(
+                resource(member, meta::kind(it))?,
+                Some(meta::namespace(it)),
+                meta::name(it),
+                &options,
+            )
+            .await
+        {
+            Err(error) if !error.is_not_found() => return Err(describe(error)),
+            Ok(()) | Err(_) => summary.push(format!("{} removed", Feed::from_object(it))),
+        }
+    }
+    Ok(summary.join(", "))
+}
+
+/// Prints the definitions of a central Argo CD, which may run outside the fleet.
+pub(super) fn print_central(all: &Applications, out: &mut (dyn Write + Send)) -> std::io::Result<()> {
+    let Some(central) = all.expansion.instances.get("") else {
+        return Ok(());
+    };
+    writeln!(
+        out,
+        "# If Argo CD runs outside these clusters, apply this there first, and delete the definitions that have left Git without their finalizers."
+    )?;
+    central
+        .definitions
+        .values()
+        .try_for_each(|it| write!(out, "---\n{}", codec::yaml::to_string(it)))?;
+    writeln!(out, "...")
+}

@@ -1,0 +1,136 @@
+//! Renders a source that is a chart.
+
+use std::sync::Arc;
+
+use machinery::json::{items, list, strings, text};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::source::Builder;
+use super::{given, parse_yaml};
+use crate::Built;
+use crate::helm_values::{as_map, merge, parse_path, parse_value, set};
+use crate::request::{Output, Rendering, clean};
+use crate::scope::Stop;
+
+impl Builder<'_> {
+    /// Reads a file of this source, or with `$REF/` of another.
+    fn file(&self, written: &str) -> Result<Option<String>, Stop> {
+        let reference = written
+            .strip_prefix('$')
+            .filter(|it| !it.trim_start_matches('{').starts_with("ARGOCD_"))
+            .and_then(|it| it.split_once('/'));
+        let (checkout, path) = match reference {
+            _ if written.contains("://") || written.contains(['*', '?', '[']) => {
+                return Err("a URL or pattern is not supported; name files of a repository"
+                    .to_owned()
+                    .into());
+            }
+            Some((name, path)) => (
+                &self
+                    .all
+                    .iter()
+                    .find(|it| it.0 == name)
+                    .ok_or_else(|| format!("no source has the ref {name}"))?
+                    .1,
+                clean(&self.substitute(path)?),
+            ),
+            None => (self.checkout, self.resolve(&self.substitute(written)?)),
+        };
+        Ok(checkout.read(vec![path])?.pop().flatten())
+    }
+
+    fn values(&self) -> Result<Value, Stop> {
+        let (helm, mut values) = (&self.source["helm"], json!({}));
+        let parse = |content: &str| parse_yaml(content).ok().and_then(as_map);
+        // Collecting them requests all at once.
+        for (name, content) in Vec::from_iter(strings(&helm["valueFiles"]).map(|it| (it, self.file(it)))) {
+            let field = format!("valueFiles: {name}");
+            match content.map_err(|it| it.at(&field))? {
+                Some(it) => merge(
+                    &mut values,
+                    &parse(&it).ok_or(format!("{field}: it is not a YAML map"))?,
+                ),
+                None if helm["ignoreMissingValueFiles"] == true => {}
+                None => return Err(format!("{field}: not found in the repository").into()),
+            }
+        }
+        let inline = if helm["valuesObject"].is_null() {
+            parse(text(&helm["values"]))
+        } else {
+            as_map(helm["valuesObject"].clone())
+        };
+        merge(
+            &mut values,
+            &inline.ok_or("values: it is not a YAML map".to_owned())?,
+        );
+        let mut parameters = Vec::from_iter(items(&helm["parameters"]));
+        parameters.sort_by_key(|it| it["forceString"] == true);
+        for it in parameters.into_iter().chain(items(&helm["fileParameters"])) {
+            let field = format!("parameter {}", it["name"]);
+            let failed = |problem: &str| format!("{field}: {problem}");
+            let value = if let Some(path) = it["path"].as_str() {
+                json!(
+                    self.file(path)
+                        .map_err(|it| it.at(&field))?
+                        .ok_or(failed("its file is not in the repository"))?
+                )
+            } else {
+                let written = self.substitute(text(&it["value"])).map_err(|it| failed(&it))?;
+                let escaped = if written.starts_with('{') {
+                    written
+                } else {
+                    written.replace("\\,", ",").replace(',', "\\,")
+                };
+                parse_value(&escaped, it["forceString"] == true)
+                    .ok_or(failed("its braces do not form a list"))?
+            };
+            parse_path(text(&it["name"]))
+                .and_then(|it| set(&mut values, &it, value))
+                .ok_or(failed("it is not a path in the values, such as a.b[0].c"))?;
+        }
+        Ok(values)
+    }
+
+    pub(super) fn chart(&self) -> Result<Arc<Built>, Stop> {
+        let helm = &self.source["helm"];
+        let mut rendering = Rendering {
+            owner: meta::namespaced_name(self.checkout.scope.root),
+            name: given(&helm["releaseName"])
+                .unwrap_or(meta::name(self.application))
+                .to_owned(),
+            namespace: given(&helm["namespace"])
+                .or(given(&self.application["spec"]["destination"]["namespace"]))
+                .unwrap_or("default")
+                .to_owned(),
+            values: self.values()?.into(),
+            skips_crds: helm["skipCrds"] == true,
+            capabilities: None,
+        };
+        let built = self
+            .checkout
+            .build(&self.path, Output::Rendered(rendering.clone()))?;
+        if !built.needs_capabilities {
+            return Ok(built);
+        }
+        let reported = self
+            .cluster
+            .map(|cluster| {
+                cluster
+                    .capabilities
+                    .as_ref()
+                    .map_err(|it| format!("cluster {}: {it}", cluster.name))
+            })
+            .transpose()?;
+        let reported = reported.map_or(&Value::Null, |it| it);
+        let apis = Some(list(&helm["apiVersions"]))
+            .filter(|it| !it.is_empty())
+            .unwrap_or(list(&reported[1]));
+        // Argo CD leaves out a vendor's suffix.
+        let version = given(&helm["kubeVersion"])
+            .or(reported[0].as_str())
+            .and_then(|it| it.split(['-', '+']).next());
+        rendering.capabilities = Some(json!([version, apis]).into());
+        self.checkout.build(&self.path, Output::Rendered(rendering))
+    }
+}

@@ -1,0 +1,76 @@
+//! Compares the definitions in Git with those that Argo CD has, before a takeover and for handing back.
+
+use fleet_api::argocd::{TRACKING_LABELS, application_of};
+use fleet_api::feed::Feed;
+use machinery::meta;
+use serde_json::Value;
+
+use super::marks::Policy;
+use super::{APPLICATION, SET, Translation};
+use crate::Id;
+
+/// Returns the kind and name of the definition that has made another.
+fn parent(object: &Value) -> Option<(&'static str, String)> {
+    let set = meta::controller(object)
+        .filter(|it| it.kind == SET)
+        .map(|it| (SET, it.name));
+    let tracked = application_of(object).or(TRACKING_LABELS.iter().find_map(|it| meta::label(object, it)));
+    set.or(tracked.map(|it| (APPLICATION, it.to_owned())))
+}
+
+impl Translation {
+    /// Returns a live definition as it is in Git.
+    pub fn defined(&self, live: &Value) -> Option<&Value> {
+        self.definitions
+            .get(&(meta::kind(live).to_owned(), Id::of(live)))
+            .map(|it| &**it)
+    }
+
+    fn is_top(&self, live: &Value) -> bool {
+        self.parents
+            .values()
+            .any(|it| it.ancestors.is_empty() && it.id() == Id::of(live))
+    }
+
+    /// Returns how a root would differ from what Argo CD does with a live definition.
+    pub fn surprise(&self, live: &Value) -> Option<String> {
+        let problem = match self.defined(live) {
+            Some(it) if Policy::of(it).is_automated() && !Policy::of(live).is_automated() => {
+                "is automated in Git but not in the cluster, and the root follows Git"
+            }
+            None if self.is_top(live) && !Policy::of(live).is_automated() => {
+                "is not automated, and the root is; for that, commit it in the root's path"
+            }
+            None if meta::kind(live) == super::PROJECT && meta::name(live) == "default" => {
+                "is not in Git, so its limits do not apply"
+            }
+            None if !self.is_top(live) => {
+                "is in the cluster but not in Git; if it delivers the root's path, name it with --argocd-application"
+            }
+            Some(_) | None => return None,
+        };
+        Some(format!("{} {problem}", Feed::from_object(live)))
+    }
+
+    /// Returns the live definitions that have left Git. Children come first, because only their parents prove their origin.
+    pub fn departed<'a>(&self, live: &'a [Value]) -> Vec<&'a Value> {
+        let depth = |mut object: &'a Value| {
+            for depth in 0..live.len() {
+                let (kind, name) = parent(object)?;
+                let is_it = |it: &Value| meta::kind(it) == kind && meta::name(it) == name;
+                if let Some(found) = self.parents.values().find(|it| is_it(&it.definition)) {
+                    return found.is_read.then_some(depth);
+                }
+                object = live.iter().find(|it| is_it(it))?;
+            }
+            None
+        };
+        let mut all = Vec::from_iter(
+            live.iter()
+                .filter(|it| self.defined(it).is_none() && !self.is_top(it))
+                .filter_map(|it| Some((depth(it)?, it))),
+        );
+        all.sort_by_key(|it| it.0);
+        all.into_iter().rev().map(|it| it.1).collect()
+    }
+}

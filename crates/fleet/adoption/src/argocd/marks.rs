@@ -1,0 +1,388 @@
+//! Turns an Application's sync policy, and the hooks, waves and options of its objects, into our annotations.
+
+use std::collections::BTreeMap;
+
+use fleet_api::annotations::{DRIFT, IGNORE_FIELDS, KEEP, RECREATE};
+use fleet_api::argocd::{self, HOOK, TRACKING_ID};
+use fleet_api::data::{defined_kind, has_prune_guard};
+use fleet_api::feed::Feed;
+use fleet_api::run::{RUN, STEP, is_job};
+use fleet_api::sources::Source;
+use machinery::json::{items, strings, text};
+use machinery::{builtin, meta, names};
+use serde_json::{Value, json};
+
+use super::{given, instance, is_definition, matches, source};
+use crate::{Built, Part};
+
+const HELM_HOOK: &str = "helm.sh/hook";
+const OPTIONS: &str = "CreateNamespace Prune Delete Force Replace RespectIgnoreDifferences ApplyOutOfSyncOnly ClientSideApplyMigration \
+    FailOnSharedResource PruneLast PrunePropagationPolicy ServerSideApply SkipDryRunOnMissingResource Validate";
+
+/// An Application's `syncPolicy`.
+#[derive(Clone, Copy)]
+pub(super) struct Policy<'a>(pub(super) &'a Value);
+
+impl<'a> Policy<'a> {
+    pub(super) fn of(application: &'a Value) -> Self {
+        Self(&application["spec"]["syncPolicy"])
+    }
+
+    pub(super) fn is_automated(self) -> bool {
+        self.0["automated"].is_object() && self.0["automated"]["enabled"] != false
+    }
+
+    pub(super) fn automates(self, field: &str) -> bool {
+        self.is_automated() && self.0["automated"][field] == true
+    }
+
+    fn has(self, option: &str) -> bool {
+        strings(&self.0["syncOptions"]).any(|it| it == option)
+    }
+
+    /// `option` is `Prune` or `Delete`.
+    pub(super) fn forbids(self, option: &str) -> bool {
+        self.has(&format!("{option}=false")) || self.has(&format!("{option}=confirm"))
+    }
+
+    pub(super) fn prunes(self) -> bool {
+        self.automates("prune") && !self.forbids("Prune")
+    }
+}
+
+fn listed<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    meta::annotation(object, key)
+        .unwrap_or_default()
+        .split(',')
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+}
+
+/// Returns the hooks of an object in Argo CD's terms. Its own annotation overrides Helm's.
+fn hooks(object: &Value) -> Vec<&str> {
+    let key = if meta::annotation(object, HOOK).is_some() {
+        HOOK
+    } else {
+        HELM_HOOK
+    };
+    let all = listed(object, key)
+        .filter(|it| *it != "crd-install")
+        .map(|it| match it {
+            "pre-install" | "pre-upgrade" => "PreSync",
+            "post-install" | "post-upgrade" => "PostSync",
+            _ => it,
+        });
+    all.collect()
+}
+
+/// Returns the JSON pointer for a jq expression that is only a path, such as `.webhooks[]?.clientConfig["ca"]`.
+fn pointer(expression: &str) -> Option<String> {
+    let (mut pointer, text) = (
+        String::new(),
+        expression
+            .trim()
+            .strip_prefix('.')?
+            .replace('?', "")
+            .replace("[]", ".*"),
+    );
+    for (index, part) in text.split('"').enumerate() {
+        let is_quoted = index % 2 == 1;
+        for name in part
+            .split(|it| !is_quoted && ".[]".contains(it))
+            .filter(|it| !it.is_empty())
+        {
+            (is_quoted || name.chars().all(|it| it.is_alphanumeric() || "_*".contains(it))).then_some(())?;
+            pointer.extend(["/", &name.replace('~', "~0").replace('/', "~1")]);
+        }
+    }
+    Some(pointer)
+}
+
+struct Marker<'a> {
+    application: &'a Value,
+    root: &'a Value,
+    policy: Policy<'a>,
+    part: Part,
+}
+
+/// Sorts and marks the objects of an Application.
+pub(super) fn translate(application: &Value, root: &Value, built: Built) -> Result<Part, String> {
+    let (policy, namespace) = (
+        Policy::of(application),
+        text(&application["spec"]["destination"]["namespace"]),
+    );
+    if let Some(option) = strings(&policy.0["syncOptions"])
+        .find(|it| OPTIONS.split(' ').all(|name| it.split('=').next() != Some(name)))
+    {
+        return Err(format!(
+            "spec.syncPolicy.syncOptions: {option:?}: this option is not known"
+        ));
+    }
+    let (mut marker, mut distinct) = (
+        Marker {
+            application,
+            root,
+            policy,
+            part: Part::default(),
+        },
+        BTreeMap::new(),
+    );
+    for (index, object) in built.objects.iter().enumerate() {
+        let object = marker.identify(Value::clone(object), namespace);
+        if let Some((_, earlier)) =
+            distinct.insert(Feed::from_object(&object).identity_text(), (index, object))
+        {
+            marker.warn(&earlier, "it is defined more than once, and the last one counts");
+        }
+    }
+    let has_namespace = distinct
+        .values()
+        .any(|it| meta::kind(&it.1) == "Namespace" && meta::name(&it.1) == namespace);
+    if policy.has("CreateNamespace=true")
+        && !namespace.is_empty()
+        && !has_namespace
+        && distinct.values().any(|it| !is_definition(&it.1))
+    {
+        let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": policy.0["managedNamespaceMetadata"]});
+        machinery::patch::merge_patch(
+            &mut object,
+            &json!({"metadata": {"name": namespace, "annotations": {KEEP: "true"}}}),
+        );
+        marker.part.objects.push(object.into());
+    }
+    for (index, object) in BTreeMap::from_iter(distinct.into_values()) {
+        let position = built.positions[index]
+            .clone()
+            .unwrap_or_else(|| format!("the build of {}", meta::name(application)));
+        let title = Feed::from_object(&object);
+        marker
+            .add(object, &position)
+            .map_err(|it| format!("{position}: {title}: {it}"))?;
+    }
+    Ok(Part {
+        built: Some(
+            Built {
+                objects: Vec::new(),
+                positions: Vec::new(),
+                ..built
+            }
+            .into(),
+        ),
+        ..marker.part
+    })
+}
+
+impl Marker<'_> {
+    fn warn(&mut self, object: &Value, warning: &str) {
+        self.part
+            .warnings
+            .push(format!("{}: {warning}", Feed::from_object(object)));
+    }
+
+    /// Gives an object its name, namespace and tracking marks.
+    fn identify(&self, mut object: Value, destination: &str) -> Value {
+        if meta::name(&object).is_empty()
+            && !hooks(&object).is_empty()
+            && let Some(prefix) = meta::ensure_metadata(&mut object).remove("generateName")
+        {
+            meta::set_text(&mut object, "name", text(&prefix).trim_end_matches(['-', '.']));
+        }
+        let (kind, namespace) = (
+            meta::gvk(&object),
+            given(&object["metadata"]["namespace"])
+                .unwrap_or(destination)
+                .to_owned(),
+        );
+        if defined_kind(&object).is_none() {
+            let name = source::instance_name(self.application, self.root);
+            let id = format!(
+                "{name}:{}/{}:{namespace}/{}",
+                kind.group,
+                kind.kind,
+                meta::name(&object)
+            );
+            meta::set_annotation(&mut object, TRACKING_ID, &id);
+            if let Some(key) = Source::view(self.root).spec().argocd().tracking_label() {
+                meta::set_label(
+                    &mut object,
+                    key,
+                    format!("{name:.63}").trim_end_matches(['-', '.', '_']),
+                );
+            }
+        }
+        if builtin::resource_of_kind(&kind).is_some_and(|it| !it.namespaced) {
+            meta::ensure_metadata(&mut object).remove("namespace");
+        } else {
+            meta::set_text(
+                &mut object,
+                "namespace",
+                if namespace.is_empty() {
+                    "default"
+                } else {
+                    &namespace
+                },
+            );
+        }
+        object
+    }
+
+    fn add(&mut self, mut object: Value, position: &str) -> Result<(), String> {
+        let (kind, all) = (meta::gvk(&object), hooks(&object));
+        let mut phases = vec![
+            ("PreSync", "before"),
+            ("Sync", ""),
+            ("PostSync", "after"),
+            ("SyncFail", "failure"),
+        ];
+        phases.retain(|it| all.contains(&it.0));
+        if let Some(hook) = all
+            .iter()
+            .find(|hook| **hook != "Skip" && phases.iter().all(|it| it.0 != **hook))
+        {
+            self.warn(&object, &format!("the hook {hook} is not run"));
+        }
+        let starts_argocd =
+            argocd::is_controller(&object) || (&*kind.group, &*kind.kind) == (argocd::GROUP, "ArgoCD");
+        if starts_argocd {
+            self.warn(&object, "it is not delivered, because it would start Argo CD");
+        }
+        if starts_argocd || all.contains(&"Skip") || !all.is_empty() && phases.is_empty() {
+            meta::set_annotation(&mut object, HOOK, "Skip");
+            meta::ensure_annotations(&mut object).remove(HELM_HOOK);
+            self.part.skipped.push(object.into());
+        } else if is_definition(&object) {
+            names::is_dns1123_label(meta::namespace(&object))
+                .map_err(|it| format!("metadata.namespace: {it}"))?;
+            names::is_dns1123_subdomain(meta::name(&object)).map_err(|it| format!("metadata.name: {it}"))?;
+            self.part.definitions.push((object.into(), position.to_owned()));
+        } else if ["apps.tombolo.io", "apps.clusternet.io"].contains(&&*kind.group) {
+            return Err(
+                "a root does not deliver the hub's kinds; use a Source without format, or the root's rollout"
+                    .to_owned(),
+            );
+        } else {
+            self.apply_policy(&mut object, !phases.is_empty());
+            self.order(object, &phases)?;
+        }
+        Ok(())
+    }
+
+    fn apply_policy(&mut self, object: &mut Value, is_hook: bool) {
+        let is_forced = self.policy.has("Force=true")
+            || listed(object, "argocd.argoproj.io/sync-options").any(|it| it == "Force=true");
+        let runs_once = is_job(object) || meta::kind(object) == "Pod";
+        // Going back needs these.
+        let is_permanent = defined_kind(object).is_some_and(|it| it.0 == argocd::GROUP)
+            || meta::kind(object) == "Namespace" && meta::name(object) == instance::namespace(self.root);
+        // Argo CD prunes no hook. What must be replaceable is kept by its application's terms alone.
+        let is_kept = is_permanent
+            || has_prune_guard(object)
+            || (is_hook || !self.policy.prunes()) && !is_forced && !runs_once;
+        let heals = self.ignore_differences(object) && self.policy.automates("selfHeal");
+        for (key, value, applies) in [
+            (KEEP, "true", is_kept),
+            (RECREATE, "true", is_forced),
+            (DRIFT, "report", !heals && !runs_once),
+        ] {
+            if applies {
+                meta::set_annotation(object, key, value);
+            }
+        }
+    }
+
+    /// Returns whether all rules that match an object name their fields.
+    fn ignore_differences(&mut self, object: &mut Value) -> bool {
+        let (kind, mut pointers) = (meta::gvk(object), Vec::new());
+        for rule in items(&self.application["spec"]["ignoreDifferences"]) {
+            if matches(text(&rule["group"]), &kind.group)
+                && matches(text(&rule["kind"]), &kind.kind)
+                && ["name", "namespace"]
+                    .iter()
+                    .all(|field| given(&rule[field]).is_none_or(|it| object["metadata"][field] == it))
+            {
+                pointers.extend(strings(&rule["jsonPointers"]).map(|it| Some(it.to_owned())));
+                pointers.extend(
+                    strings(&rule["jqPathExpressions"])
+                        .map(pointer)
+                        .chain(items(&rule["managedFieldsManagers"]).map(|_| None)),
+                );
+            }
+        }
+        let plain = Vec::from_iter(
+            pointers
+                .iter()
+                .flatten()
+                .map(String::as_str)
+                .filter(|it| it.starts_with('/') && !it.contains([',', ' '])),
+        );
+        if plain.len() < pointers.len() {
+            self.warn(object, "ignoreDifferences has more than paths, so all its drift is only reported, and an edit applies all its fields");
+        }
+        if let Some(set) = plain
+            .iter()
+            .find(|it| object.pointer(it).is_some())
+            .filter(|_| !self.policy.has("RespectIgnoreDifferences=true"))
+        {
+            self.warn(
+                object,
+                &format!("no commit changes {set}, as with RespectIgnoreDifferences=true"),
+            );
+        }
+        if !plain.is_empty() {
+            let all = Vec::from_iter(listed(object, IGNORE_FIELDS).chain(plain.iter().copied())).join(",");
+            meta::set_annotation(object, IGNORE_FIELDS, &all);
+        }
+        plain.len() == pointers.len()
+    }
+
+    /// Adds an object at its wave, and a Job once for each of its phases.
+    fn order(&mut self, mut object: Value, phases: &[(&str, &str)]) -> Result<(), String> {
+        let number = |key| meta::annotation(&object, key)?.parse::<i32>().ok();
+        let wave = number("argocd.argoproj.io/sync-wave")
+            .or(number("helm.sh/hook-weight"))
+            .unwrap_or(0);
+        if wave != 0 || !phases.is_empty() {
+            meta::set_annotation(&mut object, STEP, &wave.to_string());
+        }
+        let (is_job, acts) = (
+            is_job(&object),
+            ["Job", "Pod", "Workflow", "PipelineRun", "TaskRun"].contains(&meta::kind(&object)),
+        );
+        for (index, (hook, when)) in phases
+            .iter()
+            .take(if is_job { phases.len() } else { 1 })
+            .enumerate()
+        {
+            let mut copy = object.clone();
+            meta::set_annotation(&mut copy, HOOK, hook);
+            if listed(&object, HELM_HOOK).any(|it| it.ends_with("-delete") || it.ends_with("-rollback")) {
+                meta::ensure_annotations(&mut copy).remove(HELM_HOOK);
+            }
+            if *when == "before" || is_job && !when.is_empty() {
+                meta::set_annotation(&mut copy, RUN, when);
+            } else if acts && !when.is_empty() {
+                return Err(format!("annotation {HOOK}: only a Job can run at {hook}"));
+            } else if *when == "after" {
+                meta::set_annotation(&mut copy, STEP, &i32::MAX.to_string());
+            }
+            if *when == "failure" {
+                meta::ensure_annotations(&mut copy).remove(STEP);
+            } else if acts && (when.is_empty() || !is_job) {
+                self.warn(
+                    &object,
+                    &format!("this {hook} hook runs again only when it changes"),
+                );
+            }
+            if index > 0 {
+                meta::set_text(
+                    &mut copy,
+                    "name",
+                    &format!("{:.54}-{}", meta::name(&object), hook.to_lowercase()),
+                );
+            }
+            self.part.objects.push(copy.into());
+        }
+        self.part.objects.extend(phases.is_empty().then(|| object.into()));
+        Ok(())
+    }
+}

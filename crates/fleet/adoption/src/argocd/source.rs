@@ -1,0 +1,296 @@
+//! Builds the sources of an Application.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use fleet_api::sources::Source;
+use machinery::json::{items, strings, text};
+use machinery::meta;
+use machinery::patch::merge_patch;
+use serde_json::{Value, json};
+
+use super::{API_VERSION, APPLICATION, Cluster, given, glob, instance, parse_yaml};
+use crate::request::{Artifact, Origin, Output, Repository, clean, normalize};
+use crate::scope::{Scope, Stop};
+use crate::{Built, Request, fields};
+
+/// Returns an Application's sources, each with its field.
+pub(super) fn sources(application: &Value) -> Vec<(String, &Value)> {
+    let spec = &application["spec"];
+    let all = Vec::from_iter(
+        items(&spec["sources"])
+            .enumerate()
+            .map(|it| (format!("spec.sources[{}]", it.0), it.1)),
+    );
+    if all.is_empty() {
+        vec![("spec.source".to_owned(), &spec["source"])]
+    } else {
+        all
+    }
+}
+
+/// Returns the name by which Argo CD tracks an Application's objects.
+pub(super) fn instance_name(application: &Value, root: &Value) -> String {
+    match (meta::namespace(application), meta::name(application)) {
+        (namespace, name) if namespace == instance::namespace(root) => name.to_owned(),
+        (namespace, name) => format!("{namespace}_{name}"),
+    }
+}
+
+/// A repository or chart at one revision.
+pub(super) struct Checkout<'a> {
+    pub(super) scope: &'a Scope<'a>,
+    origin: Origin,
+    /// What its builds have read and resolved.
+    log: RefCell<Built>,
+}
+
+impl<'a> Checkout<'a> {
+    pub(super) fn new(scope: &'a Scope<'a>, url: &str, revision: &str, chart: Option<&str>) -> Self {
+        let (revision, followed) = (
+            if revision == "HEAD" { "" } else { revision },
+            Source::view(scope.root).spec().reference().unwrap_or_default(),
+        );
+        let short = scope.reference.splitn(3, '/').last().unwrap_or_default();
+        // A working copy or a pinned commit has no ref, and stands for the default branch.
+        let is_default = (revision.is_empty() || short.is_empty())
+            && [revision, short]
+                .iter()
+                .all(|it| ["", "main", "master"].contains(it));
+        let other = |url: String| Repository {
+            url,
+            reference: revision.to_owned(),
+            secrets: Vec::new(),
+            insecure: false,
+        };
+        let origin = match chart {
+            Some(name) if url.contains("://") => Origin::Chart(other(url.to_owned()), name.to_owned()),
+            Some(name) => Origin::Chart(other(format!("oci://{url}")), name.to_owned()),
+            None if normalize(url) != normalize(scope.url()) => Origin::Other(other(url.to_owned())),
+            None if is_default || [followed, short, scope.reference].contains(&revision) => Origin::Root,
+            None => Origin::RootAt(revision.to_owned()),
+        };
+        Self {
+            scope,
+            origin,
+            log: RefCell::default(),
+        }
+    }
+
+    pub(super) fn of(scope: &'a Scope<'a>, source: &Value) -> Self {
+        Self::new(
+            scope,
+            text(&source["repoURL"]),
+            text(&source["targetRevision"]),
+            given(&source["chart"]),
+        )
+    }
+
+    pub(super) fn build(&self, path: &str, output: Output) -> Result<Arc<Built>, Stop> {
+        let artifact = Artifact {
+            origin: self.origin.clone(),
+            is_whole: true,
+            ..Artifact::default()
+        };
+        let built = self.scope.build(Request {
+            artifact,
+            path: path.to_owned(),
+            output,
+        })?;
+        self.log.borrow_mut().add_inputs(&built);
+        Ok(built)
+    }
+
+    /// Returns the paths of the files in a directory, relative to it.
+    pub(super) fn list(&self, directory: &str, is_recursive: bool) -> Result<BTreeSet<String>, Stop> {
+        Ok(
+            strings(&self.build(directory, Output::Names { is_recursive })?.objects[0])
+                .map(str::to_owned)
+                .collect(),
+        )
+    }
+
+    /// Returns the text of each file, which is empty for a directory and `None` if it is missing.
+    pub(super) fn read(&self, paths: Vec<String>) -> Result<Vec<Option<String>>, Stop> {
+        if paths.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(items(&self.build("", Output::Texts(paths))?.objects[0])
+            .map(|it| it.as_str().map(str::to_owned))
+            .collect())
+    }
+}
+
+/// One source of an Application.
+pub(super) struct Builder<'a> {
+    pub(super) application: &'a Value,
+    pub(super) cluster: Option<&'a Cluster>,
+    pub(super) source: Value,
+    pub(super) path: String,
+    pub(super) checkout: &'a Checkout<'a>,
+    /// The `ref` and checkout of each source.
+    pub(super) all: &'a [(&'a str, Checkout<'a>)],
+}
+
+/// Returns the objects of all sources.
+pub(super) fn build(
+    application: &Value,
+    cluster: Option<&Cluster>,
+    scope: &Scope<'_>,
+) -> Result<Built, Stop> {
+    let (sources, mut result) = (sources(application), Built::default());
+    let all = Vec::from_iter(
+        sources
+            .iter()
+            .map(|it| (text(&it.1["ref"]), Checkout::of(scope, it.1))),
+    );
+    for ((field, source), (_, checkout)) in sources.iter().zip(&all) {
+        let path = match (given(&source["chart"]), given(&source["path"])) {
+            (Some(_), _) => String::new(),
+            (None, Some(path)) => clean(path),
+            (None, None) if given(&source["ref"]).is_some() => continue,
+            (None, None) => return Err(format!("{field}: it needs a path or a chart").into()),
+        };
+        let built = Builder {
+            application,
+            cluster,
+            source: Value::clone(source),
+            path,
+            checkout,
+            all: &all,
+        }
+        .build()
+        .map_err(|it| it.at(field))?;
+        result.objects.extend_from_slice(&built.objects);
+        result.positions.extend_from_slice(&built.positions);
+    }
+    all.iter().for_each(|it| result.add_inputs(&it.1.log.borrow()));
+    Ok(result)
+}
+
+impl Builder<'_> {
+    /// Returns a path in the repository. One that is absolute starts at its root.
+    pub(super) fn resolve(&self, path: &str) -> String {
+        if path.starts_with('/') {
+            clean(path)
+        } else {
+            clean(&format!("{}/{path}", self.path))
+        }
+    }
+
+    pub(super) fn document(&self, name: &str) -> Result<Value, Stop> {
+        let content = self.checkout.read(vec![self.resolve(name)])?.pop().flatten();
+        match parse_yaml(&content.unwrap_or_default()) {
+            Ok(Value::Null) => Ok(json!({})),
+            Ok(map @ Value::Object(_)) => Ok(map),
+            _ => Err(format!("{}: it is not a YAML map", self.resolve(name)).into()),
+        }
+    }
+
+    /// Replaces the variables of Argo CD's build environment. Any other becomes empty, and `$$` a dollar sign.
+    pub(super) fn substitute(&self, mut rest: &str) -> Result<String, String> {
+        let (spec, mut result) = (&self.application["spec"], String::new());
+        let own = instance_name(self.application, self.checkout.scope.root);
+        while let Some((before, after)) = rest.split_once('$') {
+            let length = if after.starts_with(|it: char| it.is_ascii_digit() || "$*#@!?-".contains(it)) {
+                1
+            } else {
+                after
+                    .find(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+                    .unwrap_or(after.len())
+            };
+            let (name, after) = after
+                .strip_prefix('{')
+                .and_then(|it| it.split_once('}'))
+                .unwrap_or(after.split_at(length));
+            let value = match name.strip_prefix("ARGOCD_APP_") {
+                Some("NAME") => &own,
+                Some("NAMESPACE") => text(&spec["destination"]["namespace"]),
+                Some("PROJECT_NAME") => text(&spec["project"]),
+                Some("SOURCE_PATH") => text(&self.source["path"]),
+                Some("SOURCE_REPO_URL") => text(&self.source["repoURL"]),
+                Some("SOURCE_TARGET_REVISION") => text(&self.source["targetRevision"]),
+                Some(it) if it.starts_with("REVISION") => {
+                    return Err(format!("the variable {name} is not supported; commit the value"));
+                }
+                None if ["", "$"].contains(&name) => "$",
+                Some(_) | None => "",
+            };
+            result.extend([before, value]);
+            rest = after;
+        }
+        Ok(result + rest)
+    }
+
+    fn build(mut self) -> Result<Arc<Built>, Stop> {
+        let names = self.checkout.list(&self.path, false)?;
+        let own = format!(
+            ".argocd-source-{}.yaml",
+            instance_name(self.application, self.checkout.scope.root)
+        );
+        for name in [".argocd-source.yaml", &own]
+            .into_iter()
+            .filter(|it| names.contains(*it))
+        {
+            let patch = self.document(name)?;
+            merge_patch(&mut self.source, &patch);
+            let merged = json!({"apiVersion": API_VERSION, "kind": APPLICATION, "spec": {"project": "", "destination": {}, "source": self.source}});
+            fields::check(&merged)
+                .pop()
+                .map_or(Ok(()), |it| Err(format!("{}: {it}", self.resolve(name))))?;
+        }
+        let kustomization = ["kustomization.yaml", "kustomization.yml", "Kustomization"]
+            .into_iter()
+            .find(|it| names.contains(*it));
+        let is_set = |it: &Value| {
+            machinery::json::entries(it)
+                .any(|it| ![json!(null), json!(false), json!(""), json!({}), json!([])].contains(it.1))
+        };
+        match (
+            ["helm", "kustomize", "directory"].map(|it| is_set(&self.source[it])),
+            kustomization,
+        ) {
+            ([false, _, false], Some(name)) => self.kustomization(name),
+            ([false, true, false], None) => {
+                Err(format!("kustomize: {} has no kustomization.yaml", self.path).into())
+            }
+            ([is_chart, false, false], _) if is_chart || names.contains("Chart.yaml") => {
+                self.chart().map_err(|it| it.at("helm"))
+            }
+            ([false, false, _], _) => self.directory(),
+            _ => Err("only one of helm, kustomize and directory may be set"
+                .to_owned()
+                .into()),
+        }
+    }
+
+    fn directory(&self) -> Result<Arc<Built>, Stop> {
+        let settings = &self.source["directory"];
+        let pattern = |field| {
+            given(&settings[field])
+                .map(|it| glob(it, false).map_err(|it| format!("directory.{field}: {it}")))
+                .transpose()
+        };
+        let (include, exclude) = (pattern("include")?, pattern("exclude")?);
+        let mut names = self.checkout.list(&self.path, settings["recurse"] == true)?;
+        names.retain(|name| {
+            (settings["disableExtensionFilter"] == true
+                || [".yaml", ".yml", ".json", ".jsonnet"]
+                    .iter()
+                    .any(|it| name.ends_with(it)))
+                && include.iter().all(|it| it.is_match(name))
+                && !exclude.iter().any(|it| it.is_match(name))
+        });
+        match names.iter().find(|it| it.ends_with(".jsonnet")) {
+            Some(name) => Err(format!(
+                "{}: Jsonnet is not supported; commit what it generates",
+                self.resolve(name)
+            )
+            .into()),
+            None => self
+                .checkout
+                .build(&self.path, Output::Manifests(Vec::from_iter(names))),
+        }
+    }
+}

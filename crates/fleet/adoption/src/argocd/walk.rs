@@ -1,0 +1,494 @@
+//! Goes through the Applications and ApplicationSets of one Argo CD, to any depth, and sorts them by cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use fleet_api::data::has_prune_guard;
+use fleet_api::roots::{RequiredState, Requirement, source_name};
+use fleet_api::sources::{Source, SourceFormat};
+use machinery::json::{strings, text};
+use machinery::meta;
+use serde_json::{Value, json};
+
+use super::generators::MAX_RESULTS;
+use super::instance::{self, LOCAL_NAME, LOCAL_SERVER};
+use super::marks::{self, Policy};
+use super::project::Project;
+use super::{API_VERSION, APPLICATION, Cluster, FINALIZER, Instance, PROJECT, SET, matches, set, source};
+use crate::application::{MAX_DEPTH, about};
+use crate::request::{clean, normalize};
+use crate::scope::{Memo, Scope, Stop};
+use crate::{Application, Fingerprint, Id, Inputs, Interner, Object, Part, Tree, fields};
+
+const MAX_APPLICATIONS: usize = 4 * MAX_RESULTS;
+
+/// Translates the instances of one root. It remembers its results, so a commit costs what it changes.
+#[derive(Debug, Default)]
+pub struct Translator {
+    parts: Memo<Arc<Part>>,
+    sets: Memo<Vec<Vec<Object>>>,
+    interner: Interner,
+}
+
+/// What one Argo CD would do.
+#[derive(Debug, Default)]
+pub struct Translation {
+    /// By the names of the clusters.
+    pub trees: BTreeMap<String, Tree>,
+    /// All that can define an application, in whichever cluster: Applications, ApplicationSets and their generators.
+    pub parents: Tree,
+    /// Every definition that it would have, by kind and name.
+    pub definitions: BTreeMap<(String, Id), Object>,
+    /// The cluster in which it runs, if that is one of the root's.
+    pub local: Option<String>,
+}
+
+/// A definition that is yet to be translated, and the name of its Source.
+type Found = (String, Application);
+
+struct Walk<'a> {
+    translator: &'a mut Translator,
+    instance: &'a Instance,
+    scope: &'a Scope<'a>,
+    /// Of the root's settings, and of its clusters.
+    inputs: [Fingerprint; 2],
+    projects: BTreeMap<String, Object>,
+    queue: Vec<Found>,
+    result: Translation,
+}
+
+/// Returns the Application that delivers a root's path, if that is not in Git.
+fn first(root: &Value, instance: &Instance) -> Value {
+    let spec = Source::view(root).spec();
+    let (settings, namespace) = (spec.argocd(), instance::namespace(root));
+    let parameters = Vec::from_iter(
+        settings
+            .parameters()
+            .iter()
+            .map(|it| it.split_once('=').unwrap_or((it, "")))
+            .map(|it| json!({"name": it.0, "value": it.1})),
+    );
+    json!({
+        "apiVersion": API_VERSION, "kind": APPLICATION, "metadata": {"namespace": namespace, "name": settings.application().unwrap_or(meta::name(root))},
+        "spec": {
+            "project": "", "destination": {"server": LOCAL_SERVER, "namespace": namespace}, "syncPolicy": {"automated": {"prune": settings.prune()}},
+            "source": {
+                "repoURL": spec.url(), "targetRevision": spec.reference(), "path": format!("./{}", instance.path),
+                "helm": {"valueFiles": instance.values_files, "parameters": parameters}, "directory": {"recurse": settings.recurse()},
+            },
+        },
+    })
+}
+
+impl Translator {
+    /// The result is final if `inputs` had every build. `reference` is the branch or tag of the root's commit.
+    ///
+    /// # Errors
+    /// Why no application is known.
+    pub fn translate(
+        &mut self,
+        root: &Value,
+        reference: &str,
+        instance: &Instance,
+        inputs: &dyn Inputs,
+    ) -> Result<Translation, String> {
+        let mut walk = Walk {
+            translator: self,
+            instance,
+            scope: &Scope::new(root, reference, inputs, &|_, _| None),
+            inputs: [
+                Fingerprint::of(&(&root["spec"], reference)),
+                Fingerprint::of(&instance.clusters),
+            ],
+            projects: BTreeMap::new(),
+            queue: Vec::new(),
+            result: Translation::default(),
+        };
+        let assumed = Object::from(first(root, instance));
+        let part = walk
+            .build(&assumed, instance.local(root))
+            .map_err(|it| it.message().replace("spec.source: ", ""))?;
+        if part.definitions.is_empty() {
+            return Err(format!(
+                "{}: it has no Application or ApplicationSet of Argo CD",
+                instance.path
+            ));
+        }
+        let is_own = |it: &Value| {
+            it["path"].as_str().map(clean) == Some(clean(&instance.path))
+                && normalize(text(&it["repoURL"])) == normalize(walk.scope.url())
+        };
+        let top = match Vec::from_iter(
+            part.definitions
+                .iter()
+                .filter(|it| is_own(&it.0["spec"]["source"])),
+        )[..]
+        {
+            [only] => only.clone(),
+            _ => (assumed, instance.path.clone()),
+        };
+        walk.add_projects(&part);
+        let had_default = walk.projects.contains_key("default");
+        walk.run(top.clone());
+        if !had_default && walk.projects.contains_key("default") {
+            // Its limits also apply to what came before it.
+            walk.run(top);
+        }
+        Ok(walk.result)
+    }
+
+    /// Forgets what no translation has used since the last call.
+    pub fn sweep(&mut self) {
+        self.parts.sweep();
+        self.sets.sweep();
+        self.interner = Interner::default();
+    }
+}
+
+/// Returns a definition with what it inherits from its parent.
+fn child(name: String, (definition, position): (Object, String), (parent_name, parent): &Found) -> Found {
+    let cascades = meta::kind(&definition) == SET
+        || meta::finalizers(&definition).any(|it| it.starts_with(FINALIZER))
+            && !Policy::of(&definition).forbids("Delete");
+    let stays = !cascades || has_prune_guard(&definition) || parent.content.terms.keeps;
+    let mut application = Application::new(definition, position);
+    application.ancestors = [parent_name]
+        .into_iter()
+        .chain(&parent.ancestors)
+        .cloned()
+        .collect();
+    application.orphaned_by = parent
+        .orphaned_by
+        .iter()
+        .cloned()
+        .chain(stays.then(|| name.clone()))
+        .collect();
+    // A revision may carry an edit of the definition, which only a sync of the parent would apply.
+    application.gate.approval = parent.gate.approval;
+    (name, application)
+}
+
+impl<'a> Walk<'a> {
+    /// Returns the name of a Source. `name` may have several parts.
+    fn name(&self, definition: &Value, name: &str) -> String {
+        let (root, namespace) = (meta::name(self.scope.root), meta::namespace(definition));
+        source_name(if namespace == instance::namespace(self.scope.root) {
+            format!("{root}.{name}")
+        } else {
+            format!("{root}.{namespace}.{name}")
+        })
+    }
+
+    fn destination(&self, definition: &Value) -> Result<&'a Cluster, String> {
+        self.instance
+            .destination(self.scope.root, &definition["spec"]["destination"])
+    }
+
+    fn run(&mut self, (definition, position): (Object, String)) {
+        self.result = Translation {
+            local: self.instance.local(self.scope.root).map(|it| it.name.clone()),
+            ..Translation::default()
+        };
+        let is_assumed = definition["spec"]["project"] == "";
+        self.queue = vec![(
+            self.name(
+                &definition,
+                if is_assumed {
+                    "root"
+                } else {
+                    meta::name(&definition)
+                },
+            ),
+            Application::new(definition, position),
+        )];
+        while !self.queue.is_empty() {
+            // Another application may yet define the project.
+            let is_ready = |it: &Found| {
+                it.1.definition["spec"]["project"]
+                    .as_str()
+                    .is_none_or(|it| it == "default" || self.projects.contains_key(it))
+            };
+            let (mut ready, waiting): (Vec<_>, _) =
+                std::mem::take(&mut self.queue).into_iter().partition(is_ready);
+            if ready.is_empty() {
+                ready = waiting;
+            } else {
+                self.queue = waiting;
+            }
+            ready.sort_by_key(|it| meta::kind(&it.1.definition) == SET);
+            ready.into_iter().for_each(|it| self.add(it));
+        }
+    }
+
+    fn add(&mut self, mut found: Found) {
+        let definition = found.1.definition.clone();
+        let key = (meta::kind(&definition).to_owned(), Id::of(&definition));
+        let problems = match self.result.definitions.get(&key) {
+            Some(known) if known["spec"] == definition["spec"] => return,
+            Some(_) => vec!["it is also defined with another spec".to_owned()],
+            None if found.1.ancestors.len() >= MAX_DEPTH => {
+                vec![format!("definitions are nested more than {MAX_DEPTH} deep")]
+            }
+            None if self.result.definitions.len() + self.queue.len() > MAX_APPLICATIONS => {
+                vec![format!("there are more than {MAX_APPLICATIONS} definitions")]
+            }
+            None => fields::check(&definition),
+        };
+        if definition["spec"]["project"] != "" {
+            self.result.definitions.entry(key).or_insert(definition.clone());
+        }
+        let result = match meta::kind(&definition) {
+            _ if !problems.is_empty() => Ok(()),
+            SET => self.add_set(&mut found),
+            _ => self.add_application(&mut found),
+        };
+        let (name, mut application) = found;
+        application.holds = problems
+            .into_iter()
+            .chain(result.err().map(Stop::message))
+            .map(|it| about(&application.position, &definition, &it))
+            .collect();
+        application.content.finish();
+        // One that is held and has no cluster is reported for all.
+        let clusters = match self.destination(&definition) {
+            Ok(cluster) => std::slice::from_ref(cluster),
+            Err(_) if application.holds.is_empty() => &[],
+            Err(_) => &self.instance.clusters[..],
+        };
+        for cluster in clusters {
+            let clash = || {
+                about(
+                    &application.position,
+                    &definition,
+                    &format!("another definition has the Source {name}"),
+                )
+            };
+            let entry = self
+                .result
+                .trees
+                .entry(cluster.name.clone())
+                .or_default()
+                .entry(name.clone());
+            entry
+                .and_modify(|it| {
+                    it.holds
+                        .push(application.holds.first().cloned().unwrap_or_else(clash))
+                })
+                .or_insert_with(|| application.clone());
+        }
+        self.result
+            .parents
+            .entry(name)
+            .and_modify(|it| it.is_read &= application.is_read)
+            .or_insert(application);
+    }
+
+    fn build(&mut self, definition: &Object, cluster: Option<&Cluster>) -> Result<Arc<Part>, Stop> {
+        let (Translator { parts, interner, .. }, scope) = (&mut *self.translator, self.scope);
+        parts.get(
+            &[
+                self.inputs[0],
+                definition.fingerprint,
+                Fingerprint::of(&cluster.map(|it| &it.capabilities)),
+            ],
+            scope,
+            || {
+                Ok(
+                    marks::translate(definition, scope.root, source::build(definition, cluster, scope)?)?
+                        .finish(interner),
+                )
+            },
+        )
+    }
+
+    fn add_projects(&mut self, part: &Part) {
+        for (project, _) in part.definitions.iter().filter(|it| {
+            meta::kind(&it.0) == PROJECT && meta::namespace(&it.0) == instance::namespace(self.scope.root)
+        }) {
+            self.projects
+                .entry(meta::name(project).to_owned())
+                .or_insert(project.clone());
+            self.result
+                .definitions
+                .entry((PROJECT.to_owned(), Id::of(project)))
+                .or_insert(project.clone());
+        }
+    }
+
+    /// Returns an Application's project, unless that allows everything.
+    fn project(&self, application: &Application) -> Result<Option<Object>, String> {
+        let (name, namespace) = (
+            text(&application.definition["spec"]["project"]),
+            meta::namespace(&application.definition),
+        );
+        let found = self
+            .projects
+            .get(if name.is_empty() && !application.ancestors.is_empty() {
+                "default"
+            } else {
+                name
+            });
+        if namespace != instance::namespace(self.scope.root)
+            && !found
+                .is_some_and(|it| strings(&it["spec"]["sourceNamespaces"]).any(|it| matches(it, namespace)))
+        {
+            return Err(format!(
+                "metadata.namespace: it is not in its project's sourceNamespaces; if Argo CD runs there, add --argocd-namespace {namespace}"
+            ));
+        }
+        match found.map(|it| fields::check(it).pop()) {
+            Some(Some(problem)) => Err(format!("AppProject {name}: {problem}")),
+            None if !["", "default"].contains(&name) => Err(format!(
+                "spec.project: no application defines AppProject {name}; commit it"
+            )),
+            Some(None) | None => Ok(found.cloned()),
+        }
+    }
+
+    fn add_application(&mut self, found: &mut Found) -> Result<(), Stop> {
+        let (definition, application) = (&found.1.definition.clone(), &mut found.1);
+        let (written, policy, destination) = (
+            &definition["spec"]["destination"],
+            Policy::of(definition),
+            self.destination(definition),
+        );
+        let cluster = destination.clone().ok();
+        let is_local = cluster.map_or(
+            written["server"] == LOCAL_SERVER || written["name"] == LOCAL_NAME,
+            |it| Some(&it.name) == self.result.local.as_ref(),
+        );
+        if !is_local {
+            destination.clone()?;
+        }
+        let (project, denied) = (self.project(application)?, |it| {
+            format!("AppProject {}: {it}", text(&definition["spec"]["project"]))
+        });
+        let (names, servers) = cluster
+            .map(|it| (&*it.name, &*it.server))
+            .into_iter()
+            .chain(is_local.then_some((LOCAL_NAME, LOCAL_SERVER)))
+            .unzip();
+        let project = project.as_ref().map(|it| Project {
+            spec: &it["spec"],
+            application: definition,
+            names,
+            servers,
+        });
+        project.iter().try_for_each(Project::admit).map_err(denied)?;
+        let (part, terms) = (self.build(definition, cluster)?, &mut application.content.terms);
+        if let Some(project) = project {
+            (terms.namespaced_kinds, terms.service_account) = (
+                project.check(&part).map_err(denied)?,
+                project.account().map_err(denied)?,
+            );
+            project.add_windows(&mut application.gate, !policy.is_automated());
+        }
+        if !part.definitions.is_empty() && (!is_local || terms.service_account.is_some()) {
+            return Err("only an Application for Argo CD's own cluster, and without a ServiceAccount, can have definitions".to_owned().into());
+        }
+        application.is_read =
+            !part.objects.is_empty() || !part.definitions.is_empty() || policy.automates("allowEmpty");
+        (terms.replaces, terms.keeps) = (
+            Some(SourceFormat::Argocd),
+            !policy.prunes() || !application.is_read,
+        );
+        application.gate.approval = application
+            .gate
+            .approval
+            .or((!policy.is_automated()).then_some(true));
+        // A parent often has the Namespaces of its children.
+        let has_objects = |it: &Application| {
+            it.holds.is_empty() && it.content.parts.iter().any(|it| !it.objects.is_empty())
+        };
+        let awaited = application
+            .ancestors
+            .iter()
+            .filter(|it| is_local && self.result.parents.get(*it).is_some_and(has_objects));
+        terms.requires.extend(awaited.map(|it| Requirement {
+            subscription: it.clone(),
+            state: RequiredState::Applied,
+            initially: true,
+        }));
+        application.content.parts.push(Arc::clone(&part));
+
+        self.add_projects(&part);
+        for it in part.definitions.iter().filter(|it| meta::kind(&it.0) != PROJECT) {
+            let prefix = if meta::kind(&it.0) == SET {
+                "applicationset."
+            } else {
+                ""
+            };
+            self.queue.push(child(
+                self.name(&it.0, &format!("{prefix}{}", meta::name(&it.0))),
+                it.clone(),
+                found,
+            ));
+        }
+        if part.objects.is_empty() {
+            Ok(())
+        } else {
+            Ok(destination.map(drop)?)
+        }
+    }
+
+    fn add_set(&mut self, found: &mut Found) -> Result<(), Stop> {
+        let (set, scope) = (&found.1.definition.clone(), self.scope);
+        let all =
+            self.translator
+                .sets
+                .get(&[self.inputs[0], self.inputs[1], set.fingerprint], scope, || {
+                    set::generate(set, &self.instance.clusters, scope)
+                })?;
+        (found.1.is_read, found.1.content.terms.keeps) = (
+            all.iter().any(|it| !it.is_empty()),
+            set["spec"]["syncPolicy"]["applicationsSync"] == "create-update",
+        );
+        let clusters = BTreeSet::from_iter(
+            all.iter()
+                .flatten()
+                .map(|it| &it["spec"]["destination"])
+                .map(|it| json!([it["name"], it["server"]]).to_string()),
+        );
+        let is_one_each = clusters.len() > 1 && clusters.len() == all.iter().flatten().count();
+        for (index, applications) in all.iter().enumerate() {
+            let mut generator = (
+                format!("{}/{index}", found.0),
+                Application {
+                    is_read: !applications.is_empty(),
+                    ..found.1.clone()
+                },
+            );
+            generator.1.ancestors.insert(0, found.0.clone());
+            for it in applications {
+                self.queue.push(child(
+                    self.group(set, it, is_one_each),
+                    (it.clone(), found.1.position.clone()),
+                    &generator,
+                ));
+            }
+            self.result.parents.extend([generator]);
+        }
+        Ok(())
+    }
+
+    /// Names the Source of a set's Application, so that those which differ only by their cluster share one.
+    fn group(&self, set: &Value, application: &Value, is_one_each: bool) -> String {
+        let (own, padded) = (meta::name(set), format!("-{}-", meta::name(application)));
+        let rest = self.destination(application).map_or(padded.clone(), |it| {
+            padded.replacen(&format!("-{}-", it.name), "-", 1)
+        });
+        let stem = rest.trim_matches('-');
+        let is_taken = self
+            .result
+            .definitions
+            .contains_key(&(APPLICATION.to_owned(), Id::of(set)))
+            || own == "root";
+        match stem {
+            _ if !(stem.is_empty() || stem == own || is_one_each && rest == padded) => {
+                self.name(set, &format!("{own}.{stem}"))
+            }
+            _ if is_taken => self.name(set, &format!("{own}.all")),
+            _ => self.name(set, own),
+        }
+    }
+}

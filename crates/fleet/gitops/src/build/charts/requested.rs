@@ -1,0 +1,64 @@
+//! Renders a chart for an application of a root.
+
+use adoption::Built;
+use adoption::request::Rendering;
+use distribution::variants::Settings;
+use fleet_api::apps::HELM_CHARTS;
+use fleet_api::feed::Feed;
+use helm::Helm;
+use machinery::json::strings;
+use serde_json::json;
+
+use super::render::{Library, Renderer, find};
+use crate::build::{self, Problems};
+
+/// Replaces a packed chart by its objects.
+pub(crate) async fn render_packed(
+    mut built: Built,
+    rendering: &Rendering,
+    helm: &Helm,
+) -> Result<Built, Problems> {
+    let Rendering {
+        name,
+        namespace,
+        values,
+        ..
+    } = rendering;
+    let mut chart = json!({"apiVersion": HELM_CHARTS.api_version(), "kind": HELM_CHARTS.kind, "metadata": {"name": name}, "spec": *built.objects.remove(0)});
+    machinery::patch::merge_patch(
+        &mut chart["spec"],
+        &json!({"targetNamespace": namespace, "skipCRDs": rendering.skips_crds}),
+    );
+    let library = Library::new(std::mem::take(&mut built.archives)).await?;
+    let (charts, reads) = find(&[&chart], &library, namespace);
+    let capabilities = rendering.capabilities.as_deref().unwrap_or_default();
+    built.needs_capabilities = capabilities.is_null()
+        && (reads.reads_version || reads.reads_apis || values.to_string().contains("Capabilities"));
+    if built.needs_capabilities {
+        return Ok(built);
+    }
+    let settings = Settings {
+        values: Vec::new(),
+        kubernetes_version: capabilities[0].as_str().map(str::to_owned),
+        api_versions: strings(&capabilities[1]).map(str::to_owned).collect(),
+    };
+    let source = &build::Settings {
+        name: rendering.owner.clone(),
+        ..Default::default()
+    };
+    let rendered = Renderer { helm, source }
+        .render_twice(&charts[0], values, &settings, &json!([chart, values]))
+        .await;
+    let (output, warnings) = rendered.map_err(|it| {
+        it.problems
+            .map(|it| it.replace(&format!("{}: ", charts[0].feed), ""))
+    })?;
+    built.positions = output
+        .objects
+        .iter()
+        .map(|it| output.templates.get(&Feed::from_object(it)).cloned())
+        .collect();
+    built.objects = output.objects.into_iter().map(Into::into).collect();
+    built.warnings.extend(warnings);
+    Ok(built)
+}
