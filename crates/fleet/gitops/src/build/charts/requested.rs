@@ -47,7 +47,7 @@ pub(crate) async fn render_packed(
         ..Default::default()
     };
     let rendered = Renderer { helm, source }
-        .render_twice(&charts[0], values, &settings, &json!([chart, values]))
+        .render_twice(&charts[0], values, &settings, &json!([chart, **values]))
         .await;
     let (output, warnings) = rendered.map_err(|it| {
         it.problems
