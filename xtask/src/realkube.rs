@@ -19,12 +19,14 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What only the long tests run.
-pub(crate) const LONG: [&str; 5] = [
+pub(crate) const LONG: [&str; 7] = [
     "agnhost",
     "sample-apiserver",
     "converter",
     "fluxwait",
     "flux-controllers",
+    "argocd",
+    "redis-server",
 ];
 
 /// What else is run against the embedded control plane.

@@ -26,7 +26,7 @@ use crate::release_moves;
 use crate::step::{Step, is_plain_edit, step};
 use crate::team;
 use crate::watches::Watches;
-use crate::write::{WriteError, Written, apply_from_cache, remove_additions, write};
+use crate::write::{WriteError, Written, apply_from_cache, dry_run, remove_additions, write};
 
 /// The number of times, and the interval at which, a CRD is polled until it is established.
 const ESTABLISH_TRIES: u32 = 50;
@@ -147,9 +147,7 @@ impl Applier {
         if let ObjectState::Owned(view) = &result.state {
             result.additions.extend(foreign::warnings(desired, view));
             if terms::replaces_argocd(description) && view["metadata"][argocd::HAS_WRITTEN] == true {
-                result.additions.push(
-                    "Argo CD has written it since the takeover; stop its application controller".to_owned(),
-                );
+                result.additions.push(argocd::STILL_WRITES.to_owned());
             }
         }
         if let Some(record) = &mut result.record {
@@ -179,21 +177,6 @@ impl Applier {
             {
                 let message = "it differs, and is not updated while it has Flux's mark `reconcile: disabled` or `ssa: Ignore` in the cluster".to_owned();
                 result.problem = Some(Problem::Rejected { id, message });
-            }
-            Step::Write
-                if argocd::only_reports(&desired.object)
-                    && desired.was_applied_to(view)
-                    && matches!(result.state, ObjectState::Owned(_)) =>
-            {
-                let paths = argocd::changed_fields(desired, view);
-                // After a restart there is no record, and only the values tell drift from the server's defaults.
-                if result.record.is_none() && paths.is_empty() {
-                    return false;
-                }
-                result.additions.push(format!(
-                    "{} changed in the cluster (`tombolo sync` repairs that)",
-                    drift::format_paths(paths)
-                ));
             }
             Step::Write => return false,
             Step::InSync => {
@@ -269,6 +252,23 @@ impl Applier {
         if is_done {
             return true;
         }
+        if argocd::only_reports(&desired.object)
+            && let Some(drift) = Box::pin(unrepaired(
+                &member,
+                resource,
+                desired,
+                live.as_ref(),
+                description,
+                result,
+            ))
+            .await
+        {
+            result
+                .additions
+                .push(format!("{drift} in the cluster (`tombolo sync` repairs that)"));
+            return true;
+        }
+        let warning = own.and_then(|it| argocd::lasting_warning(&desired.object, it));
         result.due = result
             .record
             .as_mut()
@@ -276,10 +276,8 @@ impl Applier {
         if result.due.is_some() {
             return true;
         }
-        if let Some(live) = live.as_mut().filter(|_| terms::replaces_flux(description)) {
-            crate::fields::flux::inherit(&desired.object, live);
-        } else if let Some(live) = live.as_mut().filter(|_| terms::replaces_argocd(description)) {
-            argocd::inherit(&desired.object, live);
+        if let Some(live) = &mut live {
+            inherit(desired, live, description);
         }
         let mut desired = Cow::Borrowed(desired);
         if let Some(live) = &live
@@ -289,7 +287,10 @@ impl Applier {
         }
         let desired = &*desired;
         match write(&member, resource, desired, live.as_ref()).await {
-            Ok(written) => self.record_write(desired, live.as_ref(), written, description, result),
+            Ok(mut written) => {
+                written.warnings.extend(warning);
+                self.record_write(desired, live.as_ref(), written, description, result);
+            }
             Err(WriteError::Stale) => return false,
             Err(WriteError::Missing(problem)) => {
                 // The kind may have been removed, so repeat discovery next time.
@@ -368,15 +369,53 @@ impl Applier {
     }
 }
 
+fn inherit(desired: &Desired, live: &mut Value, description: &Value) {
+    if terms::replaces_flux(description) {
+        crate::fields::flux::inherit(&desired.object, live);
+    } else if terms::replaces_argocd(description) {
+        argocd::inherit(&desired.object, live);
+    }
+}
+
+/// Describes what has happened to an object since its template was applied, if a write would undo that.
+async fn unrepaired(
+    member: &Client,
+    resource: &ApiResource,
+    desired: &Desired,
+    live: Option<&Value>,
+    description: &Value,
+    result: &Reconciled,
+) -> Option<String> {
+    let Some(live) = live else {
+        return (result.record.is_some() && was_applied(description)).then(|| "it was deleted".to_owned());
+    };
+    if !desired.was_applied_to(live) || !matches!(result.state, ObjectState::Owned(_)) {
+        return None;
+    }
+    // What would still differ is the server's normalization.
+    let applied = dry_run(member, resource, desired, live).await;
+    let remaining = Vec::from_iter(applied.iter().flat_map(|it| drift::differences(desired, it)));
+    let paths = Vec::from_iter(
+        drift::differences(desired, live)
+            .into_iter()
+            .filter(|it| !remaining.contains(it))
+            .map(|it| it.0),
+    );
+    (!paths.is_empty() || applied.is_some_and(|it| it["spec"] != live["spec"]))
+        .then(|| format!("{} changed", drift::format_paths(paths)))
+}
+
+fn was_applied(description: &Value) -> bool {
+    let view = fleet_api::apps::Description::view(description);
+    view.is_success() && view.status().observed_generation() == Some(meta::generation(description))
+}
+
 /// Returns the metric label for a write.
 fn write_action(desired: &Desired, before: Option<&Value>, description: &Value) -> Action {
-    let view = fleet_api::apps::Description::view(description);
-    let was_applied =
-        view.is_success() && view.status().observed_generation() == Some(meta::generation(description));
     match before {
         Some(before) if desired.was_applied_to(before) => Action::Repaired,
         Some(_) => Action::Changed,
-        None if was_applied => Action::Repaired,
+        None if was_applied(description) => Action::Repaired,
         None => Action::Created,
     }
 }

@@ -374,10 +374,10 @@ pub(crate) fn release_patch(live: &Value, reason: &KeepReason) -> Value {
         for key in [annotations::ORIGIN, retention::PERIOD] {
             meta::ensure_annotations(&mut patch).remove(key);
         }
-    } else if let Some(managed) =
-        crate::fields::flux::given_back(live).or_else(|| crate::fields::argocd::given_back(live))
-    {
+    } else if let Some(managed) = crate::fields::flux::given_back(live) {
         patch["metadata"]["managedFields"] = managed;
+    } else {
+        crate::fields::argocd::give_back(live, &mut patch);
     }
     if !matches!(reason, KeepReason::Annotated | KeepReason::Inherited(_)) {
         for (map, key) in desired::added_metadata(live) {

@@ -228,7 +228,7 @@ impl Removal<'_> {
             Disposal::Hold(subscription) => return Ok(RemovalResult::Held(subscription)),
             Disposal::Wait(blocker) => return Ok(RemovalResult::Waiting(blocker)),
             Disposal::Delete if meta::is_deleting(&live) => {
-                Box::pin(self.remove_flux_finalizers(&live, resource, discovery))
+                Box::pin(self.remove_predecessor_finalizers(&live, resource, discovery))
                     .await
                     .map_err(failed("patch"))?;
                 return Ok(RemovalResult::Pending(live));

@@ -43,7 +43,11 @@ pub(crate) const AMBIENT_KINDS: [&str; 5] = [
 
 /// Makes such a Job a new one for each run, by changing its immutable pod template.
 pub(crate) fn stamp(object: &mut Value, description: &Value) {
-    if let Some(id) = meta::annotation(description, RUN_ID).filter(|_| When::of(object).is_some())
+    let is_sync_hook =
+        fleet_api::terms::replaces_argocd(description) && crate::fields::argocd::is_sync_hook(object);
+    let generation = is_sync_hook.then(|| meta::generation(description).to_string());
+    if let Some(id) = meta::annotation(description, RUN_ID).or(generation.as_deref())
+        && (is_sync_hook || When::of(object).is_some())
         && let Some(pod) = object.pointer_mut("/spec/template").filter(|it| it.is_object())
     {
         meta::set_annotation(pod, RUN_ID, id);

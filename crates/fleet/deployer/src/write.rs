@@ -261,7 +261,8 @@ impl<'a> Writer<'a> {
         // A new `memberRole` must replace the old one everywhere.
         let kept = kept.filter(|_| !disposal::is_team_binding(&desired.object));
         // Argo CD and Helm leave the last run of a hook behind, and replace it as well.
-        let kept = kept.filter(|it| *it != KeepReason::Adopted || When::of(&desired.object).is_none());
+        let is_hook = When::of(&desired.object).is_some() || fields::argocd::is_sync_hook(&desired.object);
+        let kept = kept.filter(|it| *it != KeepReason::Adopted || !is_hook);
         if kept.is_some() || !step::is_replaceable(desired, api) {
             let (id, message) = (id.clone(), api.message.clone());
             let immutable = WriteError::Failed(Problem::Immutable { id, message, kept });

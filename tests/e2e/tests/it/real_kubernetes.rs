@@ -103,6 +103,7 @@ fn hold_a_child(fleet: &Fleet, admin: &Kubectl) {
             .parent
             .service_account_kubeconfig(cluster_namespace, &account, fleet.folder.path());
     let child = fleet.bench.kubectl(kubeconfig);
+    admin.run(&format!("annotate mcls child-1 -n {cluster_namespace} 'apps.tombolo.io/protected-annotations=branch, tier' branch=main"));
     let patch = |patch: &str| {
         child.try_run(&format!(
             "patch mcls child-1 -n {cluster_namespace} --type merge -p '{patch}'"
@@ -119,6 +120,11 @@ fn hold_a_child(fleet: &Fleet, admin: &Kubectl) {
         r#"{"metadata":{"labels":{"demo":null}}}"#,
         r#"{"metadata":{"labels":null}}"#,
         r#"{"metadata":{"finalizers":[]}}"#,
+        r#"{"metadata":{"annotations":null}}"#,
+        r#"{"metadata":{"annotations":{"branch":"next"}}}"#,
+        r#"{"metadata":{"annotations":{"tier":"gold"}}}"#,
+        r#"{"metadata":{"annotations":{"apps.tombolo.io/server":"https://a.invalid"}}}"#,
+        r#"{"metadata":{"annotations":{"apps.tombolo.io/protected-annotations":"a"}}}"#,
         r#"{"spec":{"syncMode":"Push"}}"#,
         r#"{"spec":{"taints":[{"key":"a","effect":"NoSchedule"}]}}"#,
     ] {

@@ -3,9 +3,10 @@
 use std::io::Write;
 
 use adoption::argocd::{KINDS, Translation};
-use fleet_api::argocd::{GROUP, scale_command};
+use fleet_api::argocd::{GROUP, TRACKING_LABELS, scale_command};
 use fleet_api::feed::Feed;
-use fleet_api::sources::SourceFormat;
+use fleet_api::kubernetes::CONFIG_MAPS;
+use fleet_api::sources::{Source, SourceFormat};
 use gitops::roots::Applications;
 use k8s_client::{DeleteOptions, Patch};
 use machinery::{ApiResource, meta};
@@ -38,22 +39,57 @@ async fn definitions(member: &Member) -> Result<Vec<Value>, String> {
     Ok(all)
 }
 
-pub(super) async fn surprises(member: &Member, all: &Applications) -> Result<Vec<String>, String> {
+/// Returns the problem if Argo CD tracks objects by a label that the root does not write. It would prune those that have moved.
+async fn missing_label(
+    member: &Member,
+    root: &Value,
+    controllers: &[Value],
+) -> Result<Option<String>, String> {
+    let Some(controller) = controllers.first() else {
+        return Ok(None);
+    };
+    let settings = member
+        .client
+        .get_opt(&CONFIG_MAPS, Some(meta::namespace(controller)), "argocd-cm")
+        .await;
+    let settings = settings.map_err(describe)?.unwrap_or_default();
+    let setting = |key: &str| settings["data"][key].as_str().filter(|it| !it.is_empty());
+    let image = machinery::json::text(&controller["spec"]["template"]["spec"]["containers"][0]["image"]);
+    let is_by_label =
+        setting("application.resourceTrackingMethod").map_or(image.contains(":v2."), |it| it == "label");
+    let key = setting("application.instanceLabelKey").unwrap_or(TRACKING_LABELS[0]);
+    Ok(
+        (is_by_label && Source::view(root).spec().argocd().tracking_label() != Some(key)).then(|| {
+            format!("Argo CD tracks objects by a label; to go back, the root needs --argocd-label {key}")
+        }),
+    )
+}
+
+pub(super) async fn surprises(
+    member: &Member,
+    root: &Value,
+    controllers: &[Value],
+    all: &Applications,
+) -> Result<Vec<String>, String> {
     let Some(instance) = instance(member, all) else {
         return Ok(Vec::new());
     };
+    let label = missing_label(member, root, controllers).await?;
     Ok(definitions(member)
         .await?
         .iter()
         .filter_map(|it| instance.surprise(it))
+        .chain(label)
         .collect())
 }
 
 /// Checks that a cluster can be handed back, and returns the commands that start Argo CD there.
-pub(super) async fn check(member: &Member, all: &Applications) -> Result<Vec<String>, String> {
+pub(super) async fn check(member: &Member, root: &Value, all: &Applications) -> Result<Vec<String>, String> {
     let controllers = member.controllers(SourceFormat::Argocd).await?;
     if let Some(command) = SourceFormat::Argocd.stop_command(&controllers) {
         return Err(format!("Argo CD is running; stop it with `{command}`"));
+    } else if let Some(problem) = missing_label(member, root, &controllers).await? {
+        return Err(problem);
     } else if instance(member, all).is_none() && !all.expansion.instances.contains_key("") {
         return Err("it lacks Argo CD's CRDs; install Argo CD there, and stop its controllers".to_owned());
     } else if instance(member, all).is_some()
@@ -88,8 +124,8 @@ pub(super) async fn restore(member: &Member, all: &Applications) -> Result<Strin
             .map_err(describe)
     };
     for (object, current) in live.iter().filter_map(|it| Some((it, instance.defined(it)?))) {
-        // An operation from before the takeover would go on with its old commit.
-        let stale = ["/operation", "/status/operationState"]
+        // An operation or comparison from before the takeover would go on with its old commit.
+        let stale = ["/operation", "/status/operationState", "/status/sync"]
             .into_iter()
             .filter(|it| object.pointer(it).is_some())
             .map(|path| json!({"op": "remove", "path": path}));

@@ -67,7 +67,7 @@ pub async fn hand_back(
     let commands = member::all(hub, &clusters, async |it| match tool {
         _ if Pause::of_cluster(&it.cluster).is_some() => Err("it is paused".to_owned()),
         SourceFormat::Flux => check(&it, it.tree(root, &all)?, &target).await,
-        SourceFormat::Argocd => argocd::check(&it, &all).await,
+        SourceFormat::Argocd => argocd::check(&it, root, &all).await,
     })
     .await?;
 

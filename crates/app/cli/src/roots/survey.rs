@@ -59,7 +59,7 @@ pub(crate) async fn run(
                 .definitions()
                 .await
                 .map(|it| Comparison::new(tree, &it).surprises().collect()),
-            SourceFormat::Argocd => super::argocd::surprises(&member, all).await,
+            SourceFormat::Argocd => super::argocd::surprises(&member, root, &controllers, all).await,
         };
         let mut warnings = surprises
             .unwrap_or_else(|it| vec![format!("{title}'s definitions are not compared with Git: {it}")]);

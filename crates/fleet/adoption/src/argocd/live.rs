@@ -35,6 +35,7 @@ impl Translation {
     /// Returns how a root would differ from what Argo CD does with a live definition.
     pub fn surprise(&self, live: &Value) -> Option<String> {
         let problem = match self.defined(live) {
+            _ if live["operation"].is_object() => "is being synced; let that finish before you stop Argo CD",
             Some(it) if Policy::of(it).is_automated() && !Policy::of(live).is_automated() => {
                 "is automated in Git but not in the cluster, and the root follows Git"
             }
@@ -42,6 +43,8 @@ impl Translation {
                 "is not automated, and the root is; for that, commit it in the root's path"
             }
             None if meta::kind(live) == super::PROJECT && meta::name(live) == "default" => {
+                let open = serde_json::json!({"sourceRepos": ["*"], "destinations": [{"server": "*", "namespace": "*"}], "clusterResourceWhitelist": [{"group": "*", "kind": "*"}]});
+                (live["spec"] != open).then_some(())?;
                 "is not in Git, so its limits do not apply"
             }
             None if !self.is_top(live) => {

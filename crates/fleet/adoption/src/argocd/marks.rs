@@ -367,7 +367,7 @@ impl Marker<'_> {
             }
             if *when == "failure" {
                 meta::ensure_annotations(&mut copy).remove(STEP);
-            } else if acts && (when.is_empty() || !is_job) {
+            } else if acts && !is_job {
                 self.warn(
                     &object,
                     &format!("this {hook} hook runs again only when it changes"),

@@ -2,9 +2,11 @@
 //! difference.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use codec::protobuf::{self, QuantityFormatters, Stage};
+use fleet_api::argocd;
 use fleet_api::feed::Feed;
 use fleet_api::labels::CREATED_BY;
 use futures::{FutureExt as _, StreamExt as _};
@@ -78,6 +80,7 @@ impl Access {
             self.is_search()
                 .then(|| "Compared with search's copy, which may be stale or partial".to_owned()),
         );
+        let applications = argocd_applications(&cluster.added);
         for object in std::mem::take(&mut cluster.added) {
             let feed = Feed::from_object(&object);
             // It moves out of a release.
@@ -99,6 +102,7 @@ impl Access {
             }
             // Such a Job runs again.
             if feed.is_chart()
+                || is_argocd_hook(&object)
                 || fleet_api::run::is_job(&object) && meta::annotation(&object, fleet_api::run::RUN).is_some()
             {
                 continue;
@@ -138,6 +142,14 @@ impl Access {
         cluster
             .objects
             .retain(|it| it.kind != ChangeKind::Changed(Vec::new()));
+        // An exact takeover runs no hook.
+        for [objects, hooks] in applications.values() {
+            if !objects.is_empty() && !cluster.objects.iter().any(|it| objects.contains(&it.object)) {
+                cluster
+                    .objects
+                    .retain(|it| it.kind != ChangeKind::Added || !hooks.contains(&it.object));
+            }
+        }
         notes
     }
 
@@ -190,6 +202,25 @@ impl Access {
     }
 }
 
+fn is_argocd_hook(object: &Value) -> bool {
+    fleet_api::run::is_job(object)
+        && argocd::application_of(object)
+            .and(meta::annotation(object, argocd::HOOK))
+            .is_some()
+}
+
+/// Returns the ordinary objects, and the Jobs that are hooks, of each of Argo CD's Applications.
+fn argocd_applications(objects: &[Arc<Value>]) -> BTreeMap<String, [Vec<Feed>; 2]> {
+    let mut all = BTreeMap::<_, [Vec<_>; 2]>::new();
+    for object in objects {
+        if let Some(name) = argocd::application_of(object) {
+            all.entry(name.to_owned()).or_default()[usize::from(is_argocd_hook(object))]
+                .push(Feed::from_object(object));
+        }
+    }
+    all
+}
+
 /// Says what a cluster refuses. Its message may quote a Secret, or a whole pod template.
 fn refusal(error: &k8s_client::Error, object: &Value) -> String {
     let fields = Vec::from_iter(
@@ -229,7 +260,7 @@ fn overlay(live: &Value, desired: &Value) -> Value {
     }
 }
 
-/// Compares two states as an API server stores them, without Tombolo's own label and annotations.
+/// Compares two states as an API server stores them, without the label and annotations that Tombolo adds.
 fn diff(live: &Value, applied: &Value) -> Vec<Field> {
     let canonical = |it: &Value| Some(Quantity::from_json(it).ok()?.to_string());
     let [old, new] = [live, applied].map(|object| {
@@ -240,7 +271,8 @@ fn diff(live: &Value, applied: &Value) -> Vec<Field> {
         };
         // An invalid value is compared as it is written.
         let _invalid = protobuf::normalize(&mut object, formatters, Stage::Stored);
-        meta::ensure_annotations(&mut object).retain(|key, _| !key.starts_with("apps.tombolo.io/"));
+        meta::ensure_annotations(&mut object)
+            .retain(|key, _| !key.starts_with("apps.tombolo.io/") && key != argocd::TRACKING_ID);
         meta::ensure_map(&mut object["metadata"], "labels").remove(CREATED_BY);
         object
     });

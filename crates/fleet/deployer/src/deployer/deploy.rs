@@ -487,7 +487,9 @@ impl Deployer {
     fn held_state(&self, desired: &Desired, description: &Value, is_due: bool) -> Option<ObjectState> {
         let when = When::of(&desired.object);
         if is_due && when.is_none() {
-            return None;
+            fields::argocd::is_sync_hook(&desired.object).then_some(())?;
+            let live = self.applier.watches.get(&desired.id)??;
+            return run::is_earlier_run_active(desired, &live).then(|| ObjectState::waiting(When::Before));
         }
         match (when, self.applier.watches.get(&desired.id)) {
             (Some(when), live) => {

@@ -56,12 +56,7 @@ impl Deployer {
         description: &Value,
         all: &[&Desired],
     ) -> Result<Vec<(ObjectId, Value)>, Problem> {
-        let is_hook = |it: &Value| {
-            is_job(it)
-                && When::of(it).map_or(meta::annotation(it, fleet_api::argocd::HOOK).is_some(), |it| {
-                    it != When::Failure
-                })
-        };
+        let is_hook = |it: &Value| When::of(it).map_or(argocd::is_acting_hook(it), |it| it != When::Failure);
         let hooks = all
             .iter()
             .filter(|it| terms::replaces_argocd(description) && is_hook(&it.object));

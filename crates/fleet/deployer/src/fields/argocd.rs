@@ -1,17 +1,43 @@
 //! Passes an object between Argo CD and the deployer, as [`super::flux`] does for Flux. Pure.
 
-use fleet_api::annotations::{DRIFT, ORIGIN, SYNC};
-use fleet_api::argocd::{FIELD_MANAGER, TRACKING_ID, TRACKING_LABELS, application_of};
+use fleet_api::annotations::{DRIFT, KEEP, KUBECTL_LAST_APPLIED, ORIGIN, SYNC};
+use fleet_api::argocd::{FIELD_MANAGER, HOOK, TRACKING_ID, TRACKING_LABELS, application_of};
+use fleet_api::labels::CREATED_BY;
 use fleet_api::terms;
 use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::desired::Desired;
 use crate::disposal::Origin;
-use crate::{drift, fields};
+use crate::plan::ObjectId;
+use crate::{desired, drift, fields, finished};
 
 /// Is `true` in a [`drift::view`] of an object that Argo CD has fields of.
 pub(crate) const HAS_WRITTEN: &str = "writtenByArgocd";
+
+pub(crate) const STILL_WRITES: &str =
+    "Argo CD has written it since the takeover; stop its application controller, and run `tombolo sync`";
+
+/// Returns the warning that outlasts a write, which erases Argo CD's entry of `managedFields`. A sync clears it.
+pub(crate) fn lasting_warning(desired: &Value, view: &Value) -> Option<String> {
+    (application_of(desired).is_some()
+        && view["metadata"][HAS_WRITTEN] == true
+        && meta::annotation(desired, SYNC) == meta::annotation(view, SYNC))
+    .then(|| STILL_WRITES.to_owned())
+}
+
+/// Returns whether creating an object runs a hook.
+pub(crate) fn is_acting_hook(object: &Value) -> bool {
+    meta::annotation(object, HOOK).is_some()
+        && ["Job", "Pod", "Workflow", "PipelineRun", "TaskRun"].contains(&meta::kind(object))
+}
+
+/// Returns whether a Job runs for each revision, together with the objects of its wave.
+pub(crate) fn is_sync_hook(object: &Value) -> bool {
+    fleet_api::run::is_job(object)
+        && meta::annotation(object, HOOK) == Some("Sync")
+        && application_of(object).is_some()
+}
 
 pub(crate) fn is_argocd(entry: &Value) -> bool {
     [FIELD_MANAGER, "argocd-application-controller"]
@@ -56,8 +82,42 @@ pub(crate) fn inherit(desired: &Value, live: &mut Value) {
     }
 }
 
-pub(crate) fn given_back(live: &Value) -> Option<Value> {
-    super::flux::give(live, FIELD_MANAGER, "annotations", TRACKING_ID)
+/// Extends the patch that releases an object, so that Argo CD can remove its fields with either kind of apply. It gets none of
+/// the marks, because it would sync to remove them, and run the hooks.
+pub(crate) fn give_back(live: &Value, patch: &mut Value) {
+    let Some(Value::Array(mut managed)) = super::flux::give(live, FIELD_MANAGER, "annotations", TRACKING_ID)
+    else {
+        return;
+    };
+    let is_ours = |key: &str| key.starts_with("apps.tombolo.io/");
+    let is_mark = |key: &str| {
+        is_ours(key) || [TRACKING_ID, CREATED_BY].contains(&key) || TRACKING_LABELS.contains(&key)
+    };
+    let mut applied = desired::last_applied(live);
+    for (key, _) in machinery::json::entries(&applied["metadata"]["annotations"])
+        .filter(|it| is_ours(it.0) && it.0 != KEEP)
+    {
+        patch["metadata"]["annotations"][key] = Value::Null;
+    }
+    let owned = managed
+        .last_mut()
+        .and_then(|it| it.pointer_mut("/fieldsV1/f:metadata"));
+    for metadata in owned
+        .into_iter()
+        .chain(applied.get_mut("metadata"))
+        .filter_map(Value::as_object_mut)
+    {
+        metadata.retain(|_, value| {
+            value.as_object_mut().is_none_or(|map| {
+                map.retain(|key, _| !is_mark(key.trim_start_matches("f:")));
+                !map.is_empty()
+            })
+        });
+    }
+    if applied.get("kind").is_some() {
+        meta::set_annotation(patch, KUBECTL_LAST_APPLIED, &applied.to_string());
+    }
+    patch["metadata"]["managedFields"] = managed.into();
 }
 
 /// Returns the fields that have another value than in the template. An API server drops zero values and normalizes quantities.
@@ -73,11 +133,13 @@ pub(crate) fn only_reports(object: &Value) -> bool {
     meta::annotation(object, DRIFT) == Some("report") && application_of(object).is_some()
 }
 
-/// Returns the request of `tombolo sync` that such an object lacks. As part of its template, it has it applied once.
+/// Returns the request of `tombolo sync` that an Application's object lacks. As part of its template, it has it applied once.
 pub(crate) fn new_sync<'a>(object: &Value, description: &'a Value) -> Option<&'a str> {
     meta::annotation(description, SYNC).filter(|it| {
         terms::replaces_argocd(description)
-            && only_reports(object)
+            && application_of(object).is_some()
+            && !is_acting_hook(object)
+            && !finished::runs_once(&ObjectId::from_object(object))
             && meta::annotation(object, SYNC) != Some(it)
     })
 }

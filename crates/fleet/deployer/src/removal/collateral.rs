@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleet_api::sources::SourceFormat;
 use fleet_api::{flux, kubernetes};
 use k8s_client::{Discovery, Error, ListOptions};
 use machinery::{Gvk, meta};
@@ -60,21 +61,21 @@ impl Removal<'_> {
 
     /// Finds an object with a keep annotation in a namespace, whoever created it, among the kinds that the deployer may
     /// list.
-    /// What Flux has left behind does not count, but its stopped controllers do.
+    /// What Flux has left behind does not count, but the old tool's stopped controllers do.
     async fn find_kept_object(
         &self,
         live: &Value,
         discovery: &Discovery,
     ) -> Result<Option<KeepReason>, Error> {
-        let (namespace, replaces_flux, mut seen) =
-            (meta::name(live), self.replaces_flux(live), BTreeSet::new());
+        let (namespace, tool, mut seen) = (meta::name(live), self.replaced_tool(live), BTreeSet::new());
         let must_stay = |it: &Value| {
             disposal::is_marked(it)
-                || replaces_flux && meta::kind(it) == "Deployment" && flux::is_controller(it)
+                || ["Deployment", "StatefulSet"].contains(&meta::kind(it))
+                    && tool.is_some_and(|tool| tool.is_controller(it))
         };
         for resource in scan::listable(discovery).filter(|it| it.namespaced && it.kind != "Event") {
             if !seen.insert((&resource.group, &resource.plural))
-                || replaces_flux && flux::is_flux_group(&resource.group)
+                || tool == Some(SourceFormat::Flux) && flux::is_flux_group(&resource.group)
             {
                 continue;
             }

@@ -1,9 +1,9 @@
-//! What the terms of a root's applications add to a removal: their ServiceAccounts, and Flux.
+//! What the terms of a root's applications add to a removal: their ServiceAccounts, and the tool that it replaces.
 
 use std::borrow::Cow;
 
 use fleet_api::sources::SourceFormat;
-use fleet_api::{flux, terms};
+use fleet_api::{argocd, flux, terms};
 use k8s_client::{Discovery, Error, ListOptions};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
@@ -19,19 +19,19 @@ impl Removal<'_> {
         terms::account(self.description?)
     }
 
-    /// Only its labels tell that of an orphan, such as retained data.
-    pub(super) fn replaces_flux(&self, live: &Value) -> bool {
-        self.description
-            .map_or_else(|| flux::is_labelled(live), terms::replaces_flux)
+    /// Only its marks tell that of an orphan, such as retained data.
+    pub(super) fn replaced_tool(&self, live: &Value) -> Option<SourceFormat> {
+        match self.description {
+            Some(description) => terms::replaces(description),
+            None if flux::is_labelled(live) => Some(SourceFormat::Flux),
+            None => argocd::application_of(&crate::desired::last_applied(live)).map(|_| SourceFormat::Argocd),
+        }
     }
 
     /// Returns the decision if an object goes back to the old tool, or that runs. A shared object is not handed over then, because the
     /// other application may be gone, and its `keep` with it, before it notices.
     pub(super) async fn decide_for_predecessor(&self, live: &Value) -> Option<Disposal> {
-        let of_orphan = || flux::is_labelled(live).then_some(SourceFormat::Flux);
-        let (watch, tool) = self
-            .predecessor
-            .zip(self.description.map_or_else(of_orphan, terms::replaces))?;
+        let (watch, tool) = self.predecessor.zip(self.replaced_tool(live))?;
         if self.description.is_some_and(meta::is_deleting)
             && let Ok(needs) = self.confirmed.clone().await
             && let Some(reason) = &needs.keep
@@ -103,21 +103,28 @@ impl Removal<'_> {
         Ok(permitted)
     }
 
-    /// Removes the finalizer of Flux's stopped controllers from a terminating object, or from the contents of such a Namespace.
-    pub(super) async fn remove_flux_finalizers(
+    /// Removes the finalizers of the old tool's stopped controllers from a terminating object, or from the contents of such a Namespace.
+    pub(super) async fn remove_predecessor_finalizers(
         &self,
         live: &Value,
         resource: &ApiResource,
         discovery: &Discovery,
     ) -> Result<(), Error> {
-        if !self.replaces_flux(live) {
+        let Some(tool) = self.replaced_tool(live) else {
             return Ok(());
-        }
+        };
+        let is_theirs = |it: &str| match tool {
+            SourceFormat::Flux => it == flux::FINALIZER,
+            SourceFormat::Argocd => {
+                it.contains("-finalizer.argocd.argoproj.io") || it == "argocd.argoproj.io/hook-finalizer"
+            }
+        };
+        // A hook of Argo CD may be of any kind.
+        let may_have = |it: &ApiResource| tool == SourceFormat::Argocd || flux::is_flux_group(&it.group);
         let mut all = vec![(resource, live.clone())];
         let is_namespace = ObjectId::from_object(live).is("", "Namespace");
         for resource in Vec::from_iter(
-            scan::listable(discovery)
-                .filter(|it| is_namespace && it.namespaced && flux::is_flux_group(&it.group)),
+            scan::listable(discovery).filter(|it| is_namespace && it.namespaced && may_have(it)),
         ) {
             match self
                 .member
@@ -129,9 +136,9 @@ impl Removal<'_> {
                 listed => all.extend(listed?.items.into_iter().map(|it| (resource, it))),
             }
         }
-        all.retain(|it| meta::has_finalizer(&it.1, flux::FINALIZER));
+        all.retain(|it| meta::finalizers(&it.1).any(is_theirs));
         for (resource, object) in all {
-            let others = Vec::from_iter(meta::finalizers(&object).filter(|it| *it != flux::FINALIZER));
+            let others = Vec::from_iter(meta::finalizers(&object).filter(|it| !is_theirs(it)));
             self.patch(
                 resource,
                 &object,

@@ -12,6 +12,7 @@ const READY: &str = "tombolo source sync platform && ready";
 const FUNCTIONS: &str = r#"
 URL=http://127.0.0.1:8080/deploy.git
 each() { for cluster in $CLUSTERS; do kubectl --context $cluster "$@" || return; done; }
+agent() { tombolo agent --join-file $1.yaml --kubeconfig .kube/$1 --secure-port 0 2>>$1.log & AGENTS+=" $!"; }
 value() { each -n shop get configmap $1 -o jsonpath='{.data.v};'; }
 ready() { kubectl wait sources --all --for=condition=Ready --timeout=2m || { tombolo status; false; }; }
 identities() { each -n shop get deploy,rs,pod,pvc,pv,cm,secret,tier -l '!transient,!owner' -o jsonpath='{range .items[*]}{.kind} {.metadata.name} {.metadata.uid} {.spec.template}{"\n"}{end}'; }
@@ -22,10 +23,10 @@ flux_ready() {
     each -n flux-system wait ks,hr --all --for=condition=Ready --timeout=5s || { each get ks,hr,gitrepo -A; false; }
 }"#;
 
-/// Serves the repository, and starts a hub with these members. Each is a context.
-fn start(site: &Site, names: &[&str], rights: &str) -> (Terminal, Vec<ControlPlane>) {
+/// Serves a tool's repository, and starts a hub with these members. Each is a context.
+pub(super) fn start(site: &Site, tool: &str, names: &[&str], rights: &str) -> (Terminal, Vec<ControlPlane>) {
     let mut terminal = super::open(site);
-    let script = checkout().join("tests/e2e/data/flux-repository.sh");
+    let script = checkout().join(format!("tests/e2e/data/{tool}-repository.sh"));
     terminal.run(&format!(
         "CLUSTERS={:?}{FUNCTIONS}\n. {script:?} && push 'Add the shop'",
         names.join(" ")
@@ -38,7 +39,7 @@ fn start(site: &Site, names: &[&str], rights: &str) -> (Terminal, Vec<ControlPla
         plane.add_nodes(1);
         super::super::save_kubeconfig(&terminal, &plane, name);
         terminal.run(&format!("KUBECONFIG+=:.kube/{name}; tombolo join --name {name} --label env={name} --parent-url https://127.0.0.1:8443 {rights} > {name}.yaml"));
-        terminal.run(&format!("tombolo agent --join-file {name}.yaml --kubeconfig .kube/{name} --secure-port 0 2>{name}.log &"));
+        terminal.run(&format!("agent {name}"));
         terminal.until(&format!("tombolo kubeconfig {name} > member && kubectl --kubeconfig member get ns"), &["default"]);
         plane
     }));
@@ -72,7 +73,7 @@ fn a_takeover_and_going_back_replace_nothing() {
     ) else {
         return;
     };
-    let (terminal, _planes) = &mut start(&site, &["staging", "production"], "--allow-all");
+    let (terminal, _planes) = &mut start(&site, "flux", &["staging", "production"], "--allow-all");
     bootstrap(&site, terminal);
     let unchanged = "identities | diff before -";
     expect(terminal, "identities | tee before", "Pod web-");
@@ -242,7 +243,7 @@ fn an_empty_cluster_gets_a_kind_that_a_release_defines() {
     ) else {
         return;
     };
-    let (terminal, _planes) = &mut start(&site, &["staging"], "");
+    let (terminal, _planes) = &mut start(&site, "flux", &["staging"], "");
     terminal.run("kubectl create secret generic key --from-file=age.agekey --dry-run=client -o yaml | tombolo source copy platform secret/flux-system/sops-age -f -");
     let add =
         "tombolo source add platform --url $URL --from flux --path 'clusters/{{ .cluster.name }}' --to-all";

@@ -3,6 +3,7 @@
 mod chart_moves;
 mod chart_objects;
 mod charts;
+mod from_argocd;
 mod from_flux;
 mod going_back;
 mod migration;
