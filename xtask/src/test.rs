@@ -17,7 +17,7 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 35] = [
+const LONG_TESTS: [&str; 39] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -42,10 +42,13 @@ const LONG_TESTS: [&str; 35] = [
     "delivery::an_operator_is_pushed",
     "membership::a_removed_cluster_stays_out_in_push_mode",
     "templates_endpoint::standard_tools_manage_templates_on_a_real_hub",
+    "templates::an_unmodified_kubectl",
     // Faults that the crates' tests cover with a scripted server.
     "restored_etcd::",
+    "whole::members_never_get_part",
     // Scenarios of the simulation, of which `run` has a short case.
     "handover::nothing_is_lost",
+    "recovery::a_restored_hub_has",
     // Further scenarios with real kubelets, a browser or Flux. `run` has at least one with each.
     "console::shared::",
     "edge::certificates::",
@@ -56,6 +59,7 @@ const LONG_TESTS: [&str; 35] = [
     "first_hour::gitops::from_argocd::",
     "first_hour::gitops::from_flux::",
     "first_hour::gitops::migration::",
+    "first_hour::gitops::transports::",
     "first_hour::gitops::waiting::",
     "pools::raven_proxy::",
     "pools::real_nodes::",

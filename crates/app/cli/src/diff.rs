@@ -42,7 +42,7 @@ pub async fn diff(hub: &Hub, sources: &[Source], out: &mut (dyn Write + Send)) -
     if differs { Err(Error::Differs) } else { Ok(()) }
 }
 
-fn changes(before: Option<&Value>, after: &Value) -> Vec<String> {
+pub(crate) fn changes(before: Option<&Value>, after: &Value) -> Vec<String> {
     let (mut old, mut new) = (
         before.map(comparable_content).unwrap_or_default(),
         comparable_content(after),

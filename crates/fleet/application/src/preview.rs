@@ -1,8 +1,9 @@
 //! Predicts what a rollback, a Rollout's version or a cluster's new labels would change, without writing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use distribution::directories::Directories;
 use distribution::revision::version::Version;
 use distribution::revision::{Content, changes};
 use fleet_api::kubernetes::SECRETS;
@@ -79,7 +80,30 @@ impl Preview {
             })?;
             Ok::<_, Error>(content(&version, meta::namespace(subscription)))
         });
-        let mut preview = Self::between(hub, subscription, &from?, &to?).await?;
+        let (from, to) = (from?, to?);
+        let mut preview = Self::between(hub, subscription, &from, &to).await?;
+        let [old, new] = [&from, &to]
+            .map(|it| Directories::from_templates(&it.templates).filter(|it| it.parameters.is_empty()));
+        if let Some((old, new)) = old
+            .or(from.templates.is_empty().then(Directories::default))
+            .zip(new)
+        {
+            // A template shows only one variant of its object.
+            let is_listed = |feed| {
+                old.objects
+                    .iter()
+                    .chain(&new.objects)
+                    .any(|it| it.content.is_some() && it.feed.is_same(feed))
+            };
+            let others = preview.changes.iter().filter(|it| {
+                it.feed.is_chart()
+                    || !is_listed(&it.feed) && !fleet_api::attachments::is_directories(&it.feed)
+            });
+            preview.changes = variant_changes(&old, &new)
+                .into_iter()
+                .chain(others.cloned())
+                .collect();
+        }
         if hub.impersonator.is_some() {
             let discovery = hub.discover().await?;
             for change in &mut preview.changes {
@@ -126,5 +150,66 @@ fn content(version: &Version, namespace: &str) -> Content {
     Content {
         overrides: Some(overrides.collect()),
         ..Content::of_version(version)
+    }
+}
+
+/// Returns each distinct change of a manifest in any directory. One that stays in its clusters is not removed.
+fn variant_changes(old: &Directories, new: &Directories) -> Vec<ObjectChange> {
+    let mut pairs = BTreeSet::new();
+    for (name, listing) in new.directories.iter().filter(|it| it.1.error.is_none()) {
+        let [mut before, after] = [old, new].map(|all| {
+            let indexes = all.directories.get(name).into_iter().flat_map(|it| &it.objects);
+            BTreeMap::from_iter(
+                indexes.filter_map(|it| Some((all.objects.get(*it)?.feed.identity_text(), *it))),
+            )
+        });
+        pairs.extend(
+            after
+                .into_iter()
+                .map(|(identity, index)| (before.remove(&identity), Some(index))),
+        );
+        let removed = before.into_values().filter(|index| {
+            !listing
+                .skipped
+                .iter()
+                .any(|it| it.is_same(&old.objects[*index].feed))
+        });
+        pairs.extend(removed.map(|it| (Some(it), None)));
+    }
+    let change = |(before, after): (Option<usize>, Option<usize>)| {
+        let both = [
+            before.map(|it| &old.objects[it]),
+            after.map(|it| &new.objects[it]),
+        ];
+        let (feed, [before, after]) = (
+            both[1].or(both[0])?.feed.clone(),
+            both.map(|it| it?.content.clone()),
+        );
+        (before != after && !feed.is_chart()).then_some(ObjectChange { feed, before, after })
+    };
+    pairs.into_iter().filter_map(change).collect()
+}
+
+#[test]
+fn a_change_of_any_variant_is_shown_once() {
+    let feed = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "a"});
+    let stored = |listings: [Value; 3]| {
+        let (objects, all) = (
+            [0, 1].map(|it| json!({"feed": feed, "content": it})),
+            Value::from_iter(["a", "b", "c"].into_iter().zip(listings)),
+        );
+        serde_json::from_value(json!({"path": "", "objects": objects, "directories": all})).unwrap()
+    };
+    let has = |index: usize| json!({"objects": [index]});
+    for (listing, expected) in [
+        (has(1), vec![Some(json!(1))]),
+        (json!({}), vec![None]),
+        (json!({"skipped": [feed]}), vec![]),
+    ] {
+        let found = variant_changes(
+            &stored([0; 3].map(has)),
+            &stored([has(0), listing.clone(), listing]),
+        );
+        assert_eq!(Vec::from_iter(found.into_iter().map(|it| it.after)), expected);
     }
 }

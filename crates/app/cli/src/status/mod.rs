@@ -1,5 +1,6 @@
 //! `status`: prints the report of [`overview`], once or whenever it changes.
 
+mod approval;
 mod text;
 
 use std::io::Write;
@@ -58,6 +59,12 @@ pub async fn status(
                 let report = overview::report(&snapshot);
                 if std::mem::take(&mut is_failing) || printed.as_ref() != Some(&report) {
                     print(&report, options, snapshot.now, out)?;
+                    if subscription.is_some()
+                        && report.sources.len() < 2
+                        && matches!(options.format, Format::Table | Format::Wide)
+                    {
+                        approval::print(hub, &snapshot, out).await?;
+                    }
                 }
                 if !options.watch {
                     return Ok(report.healthy);

@@ -11,6 +11,8 @@ mod project;
 mod set;
 mod source;
 mod template;
+#[cfg(test)]
+mod tests;
 mod walk;
 
 use globset::{GlobBuilder, GlobMatcher};

@@ -89,6 +89,7 @@ fn pages_are_current() {
     check_page("Argo CD", "argocd", "argoproj.io");
 }
 
+#[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "it writes the page on request")]
 fn check_page(title: &str, file: &str, domain: &str) {
     let mut page = format!(
