@@ -25,6 +25,7 @@ use super::transport::KillPoint;
 use super::world::{self, HUB, World};
 use super::{SimConfig, invariants};
 
+mod argocd;
 pub(crate) mod checks;
 mod edits;
 mod flux;
@@ -61,7 +62,7 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<()
         Box::pin(git.round()).await?;
         rounds += 1;
     }
-    if clock::SplitMix::named(config.seed, "signatures").below(6) == 0 && !git.author.layout.is_flux {
+    if clock::SplitMix::named(config.seed, "signatures").below(6) == 0 && git.author.layout.format.is_none() {
         Box::pin(git.require_signatures()).await?;
     }
     // Waiting is much of a run's cost.
@@ -223,7 +224,11 @@ impl<'a> Git<'a> {
     /// Pushes the working copy. The user first applies the Sources that are not in Git, so that objects can move to them.
     async fn push(&mut self, parent: Option<Arc<Commit>>, subject: &str) -> Result<(), String> {
         let layout = &self.author.layout;
-        for (name, _) in layout.apps.iter().filter(|it| !it.1.is_child && !layout.is_flux) {
+        for (name, _) in layout
+            .apps
+            .iter()
+            .filter(|it| !it.1.is_child && layout.format.is_none())
+        {
             let source = layout.source(name);
             if let Some(live) = self.sources().iter().find(|it| meta::name(it) == name) {
                 if live["spec"]["path"] != source["spec"]["path"] {
@@ -264,7 +269,7 @@ impl<'a> Git<'a> {
     async fn undo(&mut self) {
         let (source, hub) = (self.author.any_source(), Hub::from_client(self.run.admin.clone()));
         self.record(|it| it.undone.extend([source.clone()]));
-        let source = if self.author.layout.is_flux {
+        let source = if self.author.layout.format.is_some() {
             format!("{ROOT}.{source}")
         } else {
             source
@@ -347,8 +352,8 @@ impl<'a> Git<'a> {
     /// others have taken their objects. Returns the Sources that lack the newest commit.
     async fn unblock(&self) -> Result<Vec<String>, String> {
         let (head, mut behind) = (self.head(), self.sources());
-        // A root of Flux deletes its applications itself.
-        let are_all_created = !head.layout.is_flux
+        // A root deletes its applications itself.
+        let are_all_created = head.layout.format.is_none()
             && head
                 .layout
                 .apps

@@ -125,7 +125,7 @@ pub(crate) fn is_unused_for_charts(world: &World, description: &Value) -> bool {
         && (round.undone.contains(source) || round.commits.iter().any(lacks_charts))
 }
 
-/// Returns whether a commit of this round lacks the Kustomization of a Subscription, or of a Description for its cluster.
+/// Returns whether a commit of this round lacks the definition of a Subscription, or of a Description for its cluster.
 pub(crate) fn has_left_root(world: &World, object: &Value) -> bool {
     let source = app_of(meta::label(object, SUBSCRIPTION_NAME).unwrap_or(meta::name(object)));
     let is_absent = |app: &App| {
@@ -139,7 +139,7 @@ pub(crate) fn has_left_root(world: &World, object: &Value) -> bool {
             .git
             .commits
             .iter()
-            .any(|it| it.layout.is_flux && it.layout.apps.get(source).is_none_or(is_absent))
+            .any(|it| it.layout.format.is_some() && it.layout.apps.get(source).is_none_or(is_absent))
 }
 
 pub(super) fn commit_of(source: &Value) -> &str {
@@ -258,7 +258,7 @@ fn wrongly_ready(world: &World, source: &Value, is_checked: impl Fn(&str) -> boo
         }
         Some(_) if name == ROOT => return None,
         // It has delivered its empty revision, and is about to be deleted.
-        Some((layout, None)) if layout.is_flux => world
+        Some((layout, None)) if layout.format.is_some() => world
             .git
             .current_sides()
             .filter(|it| is_checked(it.0))

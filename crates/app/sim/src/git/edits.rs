@@ -1,6 +1,7 @@
 //! The random edits that commits consist of.
 
 use clock::SplitMix;
+use fleet_api::sources::SourceFormat;
 
 use super::layout::{App, BASE, Clusters, Flaw, Item, Kind, Layout};
 use crate::fleet::side;
@@ -27,14 +28,21 @@ impl Author {
     /// Starts with two Sources and three objects.
     pub(super) fn new(seed: u64) -> Self {
         let mut random = SplitMix::named(seed, "author");
+        let format = match seed % 16 {
+            2 => Some(SourceFormat::Argocd),
+            6 => Some(SourceFormat::Flux),
+            _ => None,
+        };
         let layout = Layout {
             allows_force_push: random.coin(),
             retains_data: random.below(4) == 0,
-            is_flux: seed % 16 == 6,
+            format,
+            charts_as_objects: format == Some(SourceFormat::Argocd),
             ..Layout::default()
         };
         let mut author = Self {
-            modes: (seed.is_multiple_of(6) && !layout.is_flux).then(|| SplitMix::named(seed, "chart modes")),
+            modes: (seed.is_multiple_of(6) && layout.format.is_none())
+                .then(|| SplitMix::named(seed, "chart modes")),
             layout,
             random,
             serial: 0,

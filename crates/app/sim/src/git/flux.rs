@@ -10,8 +10,8 @@ use super::layout::{BASE, Layout, ROOT};
 use crate::fixtures::NAMESPACE;
 use crate::fleet::side;
 
-/// The Kustomization that has those of the children.
-const TENANTS: &str = "tenants";
+/// The definition that has those of the children.
+pub(super) const TENANTS: &str = "tenants";
 
 /// Returns the name of a Source in the layout. Those that only have other Sources count as [`ROOT`].
 pub(super) fn app_of(source: &str) -> &str {
@@ -40,6 +40,10 @@ impl Layout {
     pub(super) fn root_spec(&self) -> Value {
         let mut spec =
             json!({"format": "flux", "path": "clusters/{{ .cluster.labels.side }}", "clusterSelector": {}});
+        if self.is_argocd() {
+            spec =
+                json!({"format": "argocd", "path": ROOT, "argocd": {"prune": true}, "clusterSelector": {}});
+        }
         if self.has_rollout(BASE) {
             spec["rollout"] = json!({"progressDeadline": "1h", "waves": [{"count": 1}]});
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use fleet_api::rollouts::ROLLOUTS;
-use fleet_api::sources::SOURCES;
+use fleet_api::sources::{SOURCES, SourceFormat};
 use machinery::meta;
 use serde_json::{Value, json};
 use storage_api::Key;
@@ -95,8 +95,8 @@ pub(super) struct Layout {
     pub(super) allows_force_push: bool,
     pub(super) retains_data: bool,
     pub(super) charts_as_objects: bool,
-    /// Whether [`ROOT`] reads [Flux's definitions](super::flux), and so has all other Sources.
-    pub(super) is_flux: bool,
+    /// Is set if [`ROOT`] reads the definitions of [Flux](super::flux) or [Argo CD](super::argocd), and so has all other Sources.
+    pub(super) format: Option<SourceFormat>,
 }
 
 fn chart_version(item: &Item) -> String {
@@ -134,7 +134,7 @@ impl Layout {
             let dependencies = Vec::from_iter(app.is_dependent.then_some(BASE));
             json!({"path": app.path("{{ .cluster.labels.side }}"), "clusterSelector": selector, "dependsOn": dependencies})
         });
-        if self.is_flux {
+        if self.format.is_some() {
             spec = self.root_spec();
         }
         let repository = json!({"url": "https://git.sim/fleet.git", "interval": "10s", "allowForcePush": self.allows_force_push});
@@ -147,7 +147,7 @@ impl Layout {
             });
         }
         let mut source = json!({"apiVersion": SOURCES.api_version(), "kind": SOURCES.kind, "metadata": {"name": name}, "spec": spec});
-        if self.retains_data || self.is_flux {
+        if self.retains_data || self.format.is_some() {
             meta::set_annotation(
                 &mut source,
                 fleet_api::retention::PERIOD,
@@ -158,7 +158,7 @@ impl Layout {
     }
 
     /// Returns the manifests that a Source has for a side, without its Rollout.
-    fn manifests(&self, source: &str, side: &str) -> Vec<Value> {
+    pub(super) fn manifests(&self, source: &str, side: &str) -> Vec<Value> {
         let app = &self.apps[source];
         let side = (app.clusters == Clusters::PerSide).then_some(side);
         let version = |number: usize| format!("v{number}{}", side.unwrap_or_default());
@@ -202,7 +202,7 @@ impl Layout {
     }
 
     pub(super) fn has_rollout(&self, source: &str) -> bool {
-        self.apps[if self.is_flux { BASE } else { source }].has_rollout
+        self.apps[if self.format.is_some() { BASE } else { source }].has_rollout
     }
 
     pub(super) fn has_chart(&self, source: &str, side: &str) -> bool {
@@ -230,12 +230,14 @@ impl Layout {
     /// Returns the contents of the repository's files, by path.
     pub(super) fn files(&self) -> BTreeMap<String, String> {
         let mut files = BTreeMap::from([("README.md".to_owned(), self.readme.to_string())]);
-        if self.is_flux {
+        if self.is_argocd() {
+            files.extend(self.application_sets());
+        } else if self.format.is_some() {
             files.extend(self.kustomizations());
         }
         for (name, app) in &self.apps {
             files.extend(
-                (app.is_child && !self.is_flux)
+                (app.is_child && self.format.is_none())
                     .then(|| (format!("{ROOT}/{name}.yaml"), self.source(name).to_string())),
             );
             for side in [0, 1].map(side) {
@@ -258,13 +260,15 @@ impl Layout {
                             "{}charts/{name}",
                             "../".repeat(path.matches('/').count())
                         ));
-                        if self.is_flux {
+                        if self.is_argocd() {
+                            continue;
+                        } else if self.format.is_some() {
                             manifest = super::flux::release(&name);
                         }
                     }
                     files.insert(path, manifest.to_string());
                 }
-                files.extend((app.has_rollout && !self.is_flux).then(|| {
+                files.extend((app.has_rollout && self.format.is_none()).then(|| {
                     (
                         format!("{directory}/rollout.yaml"),
                         rollout(name, app).to_string(),

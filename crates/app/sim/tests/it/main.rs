@@ -254,8 +254,10 @@ fn objects_are_swapped_between_sources_of_which_one_has_variants() {
 
 #[test]
 fn a_root_renames_and_removes_its_applications() {
-    run_git(
-        118,
-        &["is_flux: true", "rename Source app-2 to app-6", ": revert"],
-    );
+    run_git(118, &["Some(Flux)", "rename Source app-2 to app-6", ": revert"]);
+}
+
+#[test]
+fn a_root_of_argo_cd_renames_an_application_set() {
+    run_git(98, &["Some(Argocd)", "kind: Chart", "rename Source app-2"]);
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use fleet_api::argocd::HOOK;
 use fleet_api::data::has_prune_guard;
 use fleet_api::roots::{RequiredState, Requirement, source_name};
 use fleet_api::sources::{Source, SourceFormat};
@@ -41,6 +42,8 @@ pub struct Translation {
     pub definitions: BTreeMap<(String, Id), Object>,
     /// The cluster in which it runs, if that is one of the root's.
     pub local: Option<String>,
+    /// If the AppProject `default` is defined: the applications below the root's path that lead to it.
+    pub default_project: Option<Vec<String>>,
 }
 
 /// A definition that is yet to be translated, and the name of its Source.
@@ -128,10 +131,16 @@ impl Translator {
             _ => (assumed, instance.path.clone()),
         };
         walk.add_projects(&part);
-        let had_default = walk.projects.contains_key("default");
+        let mut projects = walk.projects.clone();
         walk.run(top.clone());
-        if !had_default && walk.projects.contains_key("default") {
-            // Its limits also apply to what came before it.
+        if let Some(default) = walk
+            .projects
+            .remove("default")
+            .filter(|_| !projects.contains_key("default"))
+        {
+            // Its limits also apply to what came before it, and so to the projects which that has defined.
+            projects.insert("default".to_owned(), default);
+            walk.projects = projects;
             walk.run(top);
         }
         Ok(walk.result)
@@ -190,17 +199,20 @@ impl<'a> Walk<'a> {
             ..Translation::default()
         };
         let is_assumed = definition["spec"]["project"] == "";
-        self.queue = vec![(
-            self.name(
-                &definition,
-                if is_assumed {
-                    "root"
-                } else {
-                    meta::name(&definition)
-                },
-            ),
-            Application::new(definition, position),
-        )];
+        let name = self.name(
+            &definition,
+            if is_assumed {
+                "root"
+            } else {
+                meta::name(&definition)
+            },
+        );
+        // No parent could prune it.
+        let top = Application {
+            orphaned_by: vec![name.clone()],
+            ..Application::new(definition, position)
+        };
+        self.queue = vec![(name, top)];
         while !self.queue.is_empty() {
             // Another application may yet define the project.
             let is_ready = |it: &Found| {
@@ -234,7 +246,7 @@ impl<'a> Walk<'a> {
             }
             None => fields::check(&definition),
         };
-        if definition["spec"]["project"] != "" {
+        if definition["spec"]["project"] != "" || !found.1.ancestors.is_empty() {
             self.result.definitions.entry(key).or_insert(definition.clone());
         }
         let result = match meta::kind(&definition) {
@@ -386,8 +398,9 @@ impl<'a> Walk<'a> {
         if !part.definitions.is_empty() && (!is_local || terms.service_account.is_some()) {
             return Err("only an Application for Argo CD's own cluster, and without a ServiceAccount, can have definitions".to_owned().into());
         }
-        application.is_read =
-            !part.objects.is_empty() || !part.definitions.is_empty() || policy.automates("allowEmpty");
+        application.is_read = part.objects.iter().any(|it| meta::annotation(it, HOOK).is_none())
+            || !part.definitions.is_empty()
+            || policy.automates("allowEmpty");
         (terms.replaces, terms.keeps) = (
             Some(SourceFormat::Argocd),
             !policy.prunes() || !application.is_read,
@@ -412,6 +425,16 @@ impl<'a> Walk<'a> {
         application.content.parts.push(Arc::clone(&part));
 
         self.add_projects(&part);
+        if part.definitions.iter().any(|it| {
+            meta::kind(&it.0) == PROJECT
+                && meta::name(&it.0) == "default"
+                && self.projects.contains_key("default")
+        }) {
+            let path = found.1.ancestors.iter().rev().chain([&found.0]);
+            self.result
+                .default_project
+                .get_or_insert_with(|| path.skip(1).cloned().collect());
+        }
         for it in part.definitions.iter().filter(|it| meta::kind(&it.0) != PROJECT) {
             let prefix = if meta::kind(&it.0) == SET {
                 "applicationset."
@@ -474,9 +497,11 @@ impl<'a> Walk<'a> {
     /// Names the Source of a set's Application, so that those which differ only by their cluster share one.
     fn group(&self, set: &Value, application: &Value, is_one_each: bool) -> String {
         let (own, padded) = (meta::name(set), format!("-{}-", meta::name(application)));
-        let rest = self.destination(application).map_or(padded.clone(), |it| {
-            padded.replacen(&format!("-{}-", it.name), "-", 1)
-        });
+        let Ok(cluster) = self.destination(application) else {
+            // It is held, and must not hold a group.
+            return self.name(set, &format!("{own}.{}", meta::name(application)));
+        };
+        let rest = padded.replacen(&format!("-{}-", cluster.name), "-", 1);
         let stem = rest.trim_matches('-');
         let is_taken = self
             .result

@@ -12,6 +12,7 @@ use fleet_api::apps::Subscription;
 use fleet_api::entry::Digest;
 use fleet_api::kstatus::Health;
 use fleet_api::retention;
+use fleet_api::rollouts::ClusterGate;
 use fleet_api::roots::{RETENTION, ROOT, variant_path};
 use fleet_api::sources::{Definition, SOURCES, Source, SourceFormat};
 use machinery::meta;
@@ -19,7 +20,7 @@ use machinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use super::selector::narrow;
-use super::{Expansion, record};
+use super::{Expansion, default_project, record};
 
 /// What the hub has of an application.
 #[derive(Default)]
@@ -74,6 +75,8 @@ pub struct Applications {
     pub finished: Vec<Arc<Value>>,
     /// Why clusters have no directory that can be read.
     pub problems: Vec<String>,
+    /// See [`default_project::definers`].
+    definers: Vec<String>,
 }
 
 /// The ManagedClusters by their directories.
@@ -125,6 +128,7 @@ impl Applications {
             expansion: Arc::clone(&expansion),
             planned: BTreeMap::new(),
             finished: Vec::new(),
+            definers: default_project::definers(&expansion, live),
             problems,
         };
         // Like the scheduler, it takes a selector that matches nothing for a mistake.
@@ -149,7 +153,13 @@ impl Applications {
             return Presence::Unknown(format!("the root cannot read its directory {directory}"));
         };
         if let Some(found) = tree.get(name) {
-            return Presence::Defined(found);
+            let instance = self
+                .expansion
+                .instance(directory)
+                .filter(|_| found.holds.is_empty());
+            return instance
+                .and_then(|it| default_project::hold(it, &self.definers))
+                .map_or(Presence::Defined(found), Presence::Unknown);
         }
         let mut ancestors = ancestors
             .iter()
@@ -197,6 +207,21 @@ impl Applications {
         })
     }
 
+    /// Returns what a cluster waits for before it gets an application's variant. A removal is a sync of its ancestors.
+    pub(super) fn gates(&self, directory: &str, name: &str, ancestors: &[String]) -> Vec<&ClusterGate> {
+        let all = match self.presence(directory, name, ancestors) {
+            Presence::Defined(it) => vec![it],
+            Presence::Absent | Presence::Unknown(_) => ancestors
+                .iter()
+                .filter_map(|it| self.expansion.parents(directory)?.get(it))
+                .collect(),
+        };
+        all.into_iter()
+            .map(|it| &it.gate)
+            .filter(|it| **it != ClusterGate::default())
+            .collect()
+    }
+
     fn digest(&self, name: &str, ancestors: &[String]) -> Digest {
         let variants = self.expansion.directories.keys().map(|directory| {
             let content = match self.presence(directory, name, ancestors) {
@@ -214,12 +239,20 @@ impl Applications {
                 Presence::Defined(_) | Presence::Unknown(_) => None,
                 Presence::Absent => Some(Fingerprint::default()),
             };
-            (directory, content)
+            (directory.as_str(), content)
         });
         // A cluster that joins must not change the applications that it does not get.
         let variants = variants.filter(|it| !self.is_argocd() || it.1 != Some(Fingerprint::default()));
+        let gates = self
+            .expansion
+            .directories
+            .keys()
+            .flat_map(|it| self.gates(it, name, ancestors));
+        let gates = BTreeSet::from_iter(gates.map(Fingerprint::of))
+            .into_iter()
+            .map(|it| ("", Some(it)));
         let all = (
-            Vec::from_iter(variants),
+            Vec::from_iter(variants.chain(gates)),
             Source::view(&self.root).spec().rollout(),
         );
         Digest::from_bytes(&serde_json::to_vec(&all).expect("its keys are strings"))
@@ -245,14 +278,14 @@ impl Applications {
             && view.status().revision().rendered_digest() == self.digest(name, &stored.ancestors).to_string();
         let (mut selected, mut defined, mut unknown, mut directories) =
             (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
-        let mut is_leaving = false;
+        let (variants, mut is_leaving) = (BTreeMap::from_iter(self.variants(name)), false);
         for (directory, clusters) in clusters {
             let existing = directory
                 .as_ref()
                 .ok()
                 .filter(|it| self.expansion.directories.contains_key(*it));
             let presence = existing.map(|it| self.presence(it, name, &stored.ancestors));
-            let is_defined = matches!(presence, Some(Presence::Defined(_)));
+            let is_defined = existing.is_some_and(|it| variants.contains_key(it.as_str()));
             let mut own = Vec::from_iter(clusters.iter().copied().filter(|it| is_defined || may_run_in(it)));
             is_leaving |= !is_defined && !own.is_empty();
             match presence {
@@ -267,7 +300,6 @@ impl Applications {
         if selected.is_empty() {
             return None;
         }
-        let variants = BTreeMap::from_iter(self.variants(name));
         let own = Vec::from_iter(
             directories
                 .iter()
@@ -336,6 +368,9 @@ impl Applications {
                 "clusterSelector": selector, "definition": definition,
             },
         });
+        if !self.definers.is_empty() {
+            meta::set_annotation(&mut source, default_project::DEFINED_BY, &self.definers.join(","));
+        }
         if !spec.depends_on().is_empty() {
             source["spec"]["dependsOn"] = spec.depends_on().json().clone();
         }

@@ -40,10 +40,14 @@ pub struct Expansion {
 }
 
 impl Expansion {
+    /// Returns the Argo CD that delivers to a cluster.
+    pub(super) fn instance(&self, cluster: &str) -> Option<&Translation> {
+        self.instances.get(cluster).or(self.instances.get(""))
+    }
+
     /// Returns what can define the applications of a directory.
     pub(super) fn parents(&self, directory: &str) -> Option<&Tree> {
-        let instance = self.instances.get(directory).or(self.instances.get(""));
-        instance
+        self.instance(directory)
             .map(|it| &it.parents)
             .or(self.directories.get(directory)?.as_ref().ok())
     }

@@ -4,6 +4,7 @@
 //! application gets, and is pure. The root writes their Sources, and each of those applies its share.
 
 mod applications;
+mod default_project;
 mod expand;
 mod hub_values;
 mod instances;

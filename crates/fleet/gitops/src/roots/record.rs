@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use adoption::Application;
+use adoption::{Application, Id};
 use fleet_api::feed::Feed;
 use fleet_api::sources::Definition;
 
@@ -14,6 +14,21 @@ pub(super) fn entries<'a>(list: &'a [String], directory: &'a str) -> impl Iterat
         Some((name, only)) => (only == directory).then_some(name),
         None => Some(entry.as_str()),
     })
+}
+
+/// Starts an entry of [`Definition::orphaned_by`] that names an Application of Argo CD, with `*` for the cluster's name.
+const APPLICATION: &str = "Application/";
+
+/// Returns the Application in such an entry. While it exists, Argo CD deletes nothing in a cluster that it has left.
+pub(super) fn application(entry: &str, cluster: &str) -> Option<(String, Id)> {
+    let (namespace, name) = entry.strip_prefix(APPLICATION)?.split_once('/')?;
+    Some((
+        "Application".to_owned(),
+        Id {
+            namespace: namespace.to_owned(),
+            name: name.replace('*', cluster),
+        },
+    ))
 }
 
 /// Returns an object's entry in [`Definition::kept`].
@@ -78,7 +93,21 @@ pub(super) fn update(
                 .flat_map(|it| &it.ancestors)
                 .chain(earlier.iter().flat_map(|it| &it.ancestors)),
         );
-        let own = defined.iter().flat_map(|it| &it.orphaned_by).map(String::as_str);
+        let itself = defined
+            .filter(|it| it.definition["kind"] == "Application")
+            .map(Application::id);
+        let itself = itself.map(|it| {
+            format!(
+                "{APPLICATION}{}/{}",
+                it.namespace,
+                it.name.replace(directory, "*")
+            )
+        });
+        let own = defined
+            .iter()
+            .flat_map(|it| &it.orphaned_by)
+            .chain(&itself)
+            .map(String::as_str);
         for name in own.chain(earlier.iter().flat_map(|it| entries(&it.orphaned_by, directory))) {
             orphaned_by.entry(name.to_owned()).or_default().insert(directory);
         }

@@ -13,6 +13,8 @@ use super::{Applications, Copies, Expander, Live};
 use crate::Context;
 use crate::build::files::{Files, tests::commit};
 
+mod argocd;
+
 fn object(api_version: &str, kind: &str, id: &str, mut fields: Value) -> String {
     let (namespace, name) = id.split_once('/').unwrap_or(("flux-system", id));
     merge_patch(
@@ -53,6 +55,10 @@ fn binding(kind: &str, id: &str, role: &str) -> String {
 struct Hub {
     expander: Expander,
     live: BTreeMap<String, Live>,
+    /// A patch of the root's spec.
+    spec: serde_json::Map<String, Value>,
+    /// A patch of the clusters' metadata, by their names.
+    clusters: serde_json::Map<String, Value>,
 }
 
 impl Hub {
@@ -65,9 +71,21 @@ impl Hub {
                 .chain(directories)
                 .map(|it| (format!("{}/all.yaml", it.0), &*it.1)),
         );
-        let root = json!({"metadata": {"namespace": "default", "name": "r"},
+        let mut root = json!({"metadata": {"namespace": "default", "name": "r"},
             "spec": {"url": "https://git.test/r", "format": "flux", "path": "c/{{ .cluster.name }}", "clusterSelector": {}}});
-        let context = Context::default();
+        let mut clusters = json!({"a": {}, "b": {}});
+        merge_patch(&mut root["spec"], &json!(self.spec));
+        merge_patch(&mut clusters, &json!(self.clusters));
+        let clusters = machinery::json::entries(&clusters).map(|(name, metadata)| {
+            let mut cluster =
+                json!({"metadata": {"namespace": name, "name": name}, "spec": {"clusterId": name}});
+            merge_patch(&mut cluster["metadata"], metadata);
+            Arc::new(cluster)
+        });
+        let context = Context {
+            clusters: clusters.collect(),
+            ..Context::default()
+        };
         let repo = Files::of_commit(
             &commit(files.iter().map(|it| (&*it.0, it.1))),
             "",
@@ -79,10 +97,7 @@ impl Hub {
             .expand(&root, "", repo, &context, &Copies::default())
             .await
             .unwrap();
-        let clusters = ["a", "b"].map(|it| {
-            Arc::new(json!({"metadata": {"namespace": it, "name": it}, "spec": {"clusterId": it}}))
-        });
-        Applications::new(&root, expansion.into(), &clusters, &self.live)
+        Applications::new(&root, expansion.into(), &context.clusters, &self.live)
     }
 
     /// Also makes the applications Ready.
@@ -92,7 +107,12 @@ impl Hub {
             let mut source = planned.source.clone();
             source["status"] = json!({"observedGeneration": 0, "revision": {"renderedDigest": planned.digest.to_string()},
                 "conditions": [{"type": "Ready", "status": "True"}]});
-            let bound = Vec::from_iter(planned.directories.iter().map(|it| format!("{0}/{0}", &it[2..])));
+            let bound = Vec::from_iter(
+                planned
+                    .directories
+                    .iter()
+                    .map(|it| format!("{0}/{0}", it.trim_start_matches("c/"))),
+            );
             self.live.insert(
                 name.clone(),
                 Live {

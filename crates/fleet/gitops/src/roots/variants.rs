@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use adoption::{Fingerprint, Object, Part, Tree};
+use adoption::{Fingerprint, Object, Part};
 use application::source::{Directory, Members};
 use distribution::directories::Directories;
 use fleet_api::feed::Feed;
-use fleet_api::rollouts::{ClusterGate, ROLLOUTS};
+use fleet_api::rollouts::ROLLOUTS;
 use fleet_api::sources::{Definition, Source};
 use serde_json::{Value, json};
 
+use super::Expansion;
 use super::applications::{Applications, Presence, add_new};
-use super::record::{entries, resolve};
+use super::record::{self, entries, resolve};
 use crate::Build;
 use crate::plan::BuildSummary;
 
@@ -52,8 +53,15 @@ fn stand_in(feed: &Feed) -> Object {
 }
 
 /// Returns whether the objects of a definition that a directory no longer has stay in its clusters.
-fn is_orphaned(name: &str, definition: &Definition, directory: &str, tree: &Tree) -> bool {
-    entries(&definition.orphaned_by, directory).any(|it| it == name || !tree.contains_key(it))
+fn is_orphaned(name: &str, definition: &Definition, directory: &str, expansion: &Expansion) -> bool {
+    let Some(tree) = expansion.parents(directory) else {
+        return false;
+    };
+    let applies = |entry| match record::application(entry, directory).zip(expansion.instance(directory)) {
+        Some((key, instance)) => instance.definitions.contains_key(&key),
+        None => entry == name || !tree.contains_key(entry),
+    };
+    entries(&definition.orphaned_by, directory).any(applies)
         || definition
             .ancestors
             .iter()
@@ -104,16 +112,17 @@ impl Applications {
     }
 
     fn rollout(&self, name: &str) -> Option<Object> {
-        let mut gates = BTreeMap::new();
-        for (cluster, it) in self
-            .variants(name)
-            .filter(|it| it.1.gate != ClusterGate::default())
-        {
-            gates
-                .entry(Fingerprint::of(&it.gate))
-                .or_insert_with(|| it.gate.clone())
-                .clusters
-                .push(cluster.to_owned());
+        let (planned, mut gates) = (&self.planned[name], BTreeMap::new());
+        for cluster in &planned.directories {
+            for gate in self.gates(cluster, name, &planned.definition.ancestors) {
+                let all = &mut gates
+                    .entry(Fingerprint::of(gate))
+                    .or_insert_with(|| gate.clone())
+                    .clusters;
+                if all.last() != Some(cluster) {
+                    all.push(cluster.clone());
+                }
+            }
         }
         // Gates alone ask for no rollback.
         let implied = (!gates.is_empty()).then(|| json!({"onFailure": "Pause"}));
@@ -167,10 +176,7 @@ impl Applications {
                     None
                 }
                 Presence::Absent => {
-                    is_kept = self
-                        .expansion
-                        .parents(directory)
-                        .is_some_and(|it| is_orphaned(name, &planned.definition, directory, it));
+                    is_kept = is_orphaned(name, &planned.definition, directory, &self.expansion);
                     None
                 }
             };
