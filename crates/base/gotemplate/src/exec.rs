@@ -7,8 +7,8 @@ use crate::functions::{self, Call, Function, Parameter};
 use crate::limits::MAX_CALL_DEPTH;
 use crate::runtime::{EvalError, Runtime};
 use crate::text::{self, Buffer};
-use crate::value::Value;
-use crate::{Host, Inputs, NO_VALUE, OffsetError, format, strict};
+use crate::value::{ElementType, Value};
+use crate::{Host, Inputs, MissingKey, NO_VALUE, OffsetError, format, strict};
 
 type Result<T> = std::result::Result<T, OffsetError>;
 
@@ -90,7 +90,7 @@ pub(crate) fn execute(
         now: jiff::Timestamp::UNIX_EPOCH,
         random: &|bytes| bytes.fill(0),
     };
-    let (runtime, data) = Runtime::new(data, inputs.unwrap_or(fixed_inputs)).at_offset(0)?;
+    let (runtime, data) = Runtime::new(data, inputs.unwrap_or(fixed_inputs), host).at_offset(0)?;
     let mut executor = Executor {
         templates,
         runtime: &runtime,
@@ -364,8 +364,13 @@ impl Executor<'_> {
                 format!(".{name} is a key, and only a function can take arguments")
             }
             Value::Dict(dict) => match dict.get(name.as_bytes()) {
-                None if self.is_strict || self.host.is_some_and(|it| it.requires_keys) => {
+                None if self.is_strict || self.host.is_some_and(|it| it.missing_key == MissingKey::Error) => {
                     strict::missing_key_message(name.as_bytes())
+                }
+                None if dict.element_type == ElementType::String
+                    && self.host.is_some_and(|it| it.missing_key == MissingKey::Zero) =>
+                {
+                    return Ok(Value::string(""));
                 }
                 entry => return Ok(entry.unwrap_or(Value::Missing)),
             },

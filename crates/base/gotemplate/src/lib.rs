@@ -78,13 +78,22 @@ pub struct Inputs<'a> {
 }
 
 /// Renders templates that have five more functions: `normalize`, `slugify`, `toYaml`, `fromYaml` and `fromYamlArray`. Those that use
-/// time or randomness fail.
+/// time or randomness fail. Every number in the data is a `float64`.
 #[derive(Clone, Copy)]
 pub struct Host {
-    /// Go's `missingkey=error`.
-    pub requires_keys: bool,
+    pub missing_key: MissingKey,
+    /// Whether the maps directly in this one have the type `map[string]string`.
+    pub has_string_maps: fn(&serde_json::Value) -> bool,
     /// Implements the five.
     pub call: fn(&str, &[serde_json::Value]) -> Result<serde_json::Value, String>,
+}
+
+/// Go's option `missingkey`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MissingKey {
+    Default,
+    Zero,
+    Error,
 }
 
 impl Host {

@@ -5,11 +5,11 @@ use std::rc::Rc;
 
 use serde_json::Value as Json;
 
-use crate::Inputs;
 use crate::functions::RegexCache;
 use crate::limits::{MAX_ALLOCATED_BYTES, MAX_STEPS, MAX_VALUE_DEPTH};
 use crate::text::check_string_length;
 use crate::value::{Dict, ElementType, List, Str, Value};
+use crate::{Host, Inputs};
 
 #[derive(Debug)]
 pub(crate) enum EvalError {
@@ -36,6 +36,7 @@ const STRING_BYTES: usize = 32;
 const BYTES_PER_STEP: usize = 64;
 
 pub(crate) struct Runtime<'a> {
+    host: Option<Host>,
     pub(crate) inputs: Inputs<'a>,
     pub(crate) regexes: RegexCache,
     steps_left: Cell<usize>,
@@ -59,8 +60,9 @@ impl Drop for Runtime<'_> {
 
 impl<'a> Runtime<'a> {
     /// Creates a runtime and converts the data, which counts only against the depth limit.
-    pub(crate) fn new(data: &Json, inputs: Inputs<'a>) -> Result<(Self, Value)> {
+    pub(crate) fn new(data: &Json, inputs: Inputs<'a>, host: Option<Host>) -> Result<(Self, Value)> {
         let runtime = Self {
+            host,
             inputs,
             regexes: RegexCache::default(),
             steps_left: Cell::new(usize::MAX),
@@ -68,7 +70,10 @@ impl<'a> Runtime<'a> {
             lists: RefCell::default(),
             dicts: RefCell::default(),
         };
-        let data = runtime.convert_json(data, |number| number.as_i64().map(Value::Int64), 0)?;
+        let data = match host {
+            Some(_) => runtime.convert_json(data, |_| None, 0)?,
+            None => runtime.convert_json(data, |number| number.as_i64().map(Value::Int64), 0)?,
+        };
         runtime.steps_left.set(MAX_STEPS);
         runtime.bytes_left.set(MAX_ALLOCATED_BYTES);
         Ok((runtime, data))
@@ -249,12 +254,15 @@ impl<'a> Runtime<'a> {
             ),
             Json::Object(entries) => {
                 let dict = self.empty_dict(ElementType::Any)?;
+                let has_string_maps = self.host.is_some_and(|it| (it.has_string_maps)(json));
                 for (key, value) in entries {
-                    self.insert(
-                        &dict,
-                        key.as_bytes().into(),
-                        self.convert_json(value, to_integer, depth + 1)?,
-                    )?;
+                    let value = match self.convert_json(value, to_integer, depth + 1)? {
+                        Value::Dict(it) if has_string_maps => {
+                            self.new_dict(ElementType::String, self.snapshot_entries(&it)?)?
+                        }
+                        other => other,
+                    };
+                    self.insert(&dict, key.as_bytes().into(), value)?;
                 }
                 Ok(Value::Dict(dict))
             }

@@ -50,6 +50,8 @@ pub struct Rendering {
     pub name: String,
     pub namespace: String,
     pub values: Object,
+    /// `PATH=NUMBER` for the values that must not become floats.
+    pub integers: Vec<String>,
     pub skips_crds: bool,
     /// `[version, APIs]`. Without them, a chart that reads them yields only [`Built::needs_capabilities`].
     pub capabilities: Option<Object>,

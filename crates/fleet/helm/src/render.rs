@@ -24,6 +24,8 @@ pub struct Render<'a> {
     /// The HelmChart's spec.
     pub spec: &'a Value,
     pub values: &'a Value,
+    /// `PATH=NUMBER` for those of the values that are integers. Helm reads every number in a file as a float.
+    pub integers: &'a [String],
     pub kubernetes_version: Option<&'a str>,
     pub api_versions: &'a [String],
     /// Equal runs share their output, and so their generated passwords, only within one scope.
@@ -59,7 +61,8 @@ impl Helm {
             render
                 .api_versions
                 .iter()
-                .map(|it| format!("--api-versions={it}")),
+                .map(|it| format!("--api-versions={it}"))
+                .chain(render.integers.iter().map(|it| format!("--set={it}"))),
         );
         let values = values_file(render.values);
         let inputs = json!([

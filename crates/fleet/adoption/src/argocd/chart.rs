@@ -7,11 +7,14 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use super::source::Builder;
+use super::template::flatten;
 use super::{given, parse_yaml};
 use crate::Built;
 use crate::helm_values::{as_map, merge, parse_path, parse_value, set};
 use crate::request::{Output, Rendering, clean};
 use crate::scope::Stop;
+
+const NULLS: &str = "a chart's values.yaml has null values, which Helm 3 and 4 pass to templates differently; check the dry run's changes";
 
 impl Builder<'_> {
     /// Reads a file of this source, or with `$REF/` of another.
@@ -40,8 +43,23 @@ impl Builder<'_> {
         Ok(checkout.read(vec![path])?.pop().flatten())
     }
 
-    fn values(&self) -> Result<Value, Stop> {
+    /// Also returns [`Rendering::integers`].
+    fn values(&self) -> Result<(Value, Vec<String>), Stop> {
         let (helm, mut values) = (&self.source["helm"], json!({}));
+        let (defaults, chart) = (self.document("values.yaml"), self.document("Chart.yaml")?);
+        let (defaults, has_null) = (defaults?, |it: &Value| {
+            flatten(it).values().any(|it| it == "<nil>")
+        });
+        if has_null(&defaults) {
+            self.checkout.log.borrow_mut().warnings.push(NULLS.to_owned());
+        }
+        // In Helm 4, a null removes a subchart's default only if it is passed in. In Helm 3, the parent's defaults can do that too.
+        for it in items(&chart["dependencies"]) {
+            let name = given(&it["alias"]).unwrap_or(text(&it["name"]));
+            if has_null(&defaults[name]) {
+                values[name] = defaults[name].clone();
+            }
+        }
         let parse = |content: &str| parse_yaml(content).ok().and_then(as_map);
         // Collecting them requests all at once.
         for (name, content) in Vec::from_iter(strings(&helm["valueFiles"]).map(|it| (it, self.file(it)))) {
@@ -64,6 +82,7 @@ impl Builder<'_> {
             &mut values,
             &inline.ok_or("values: it is not a YAML map".to_owned())?,
         );
+        let mut integers = Vec::<String>::new();
         let mut parameters = Vec::from_iter(items(&helm["parameters"]));
         parameters.sort_by_key(|it| it["forceString"] == true);
         for it in parameters.into_iter().chain(items(&helm["fileParameters"])) {
@@ -85,15 +104,27 @@ impl Builder<'_> {
                 parse_value(&escaped, it["forceString"] == true)
                     .ok_or(failed("its braces do not form a list"))?
             };
-            parse_path(text(&it["name"]))
+            let name = text(&it["name"]);
+            integers.retain(|it| {
+                !it.strip_prefix(name)
+                    .is_some_and(|it| it.starts_with(['=', '.', '[']))
+            });
+            integers.extend(value.as_i64().map(|it| format!("{name}={it}")));
+            integers.extend(
+                items(&value)
+                    .enumerate()
+                    .filter_map(|it| Some(format!("{name}[{}]={}", it.0, it.1.as_i64()?))),
+            );
+            parse_path(name)
                 .and_then(|it| set(&mut values, &it, value))
                 .ok_or(failed("it is not a path in the values, such as a.b[0].c"))?;
         }
-        Ok(values)
+        Ok((values, integers))
     }
 
     pub(super) fn chart(&self) -> Result<Arc<Built>, Stop> {
         let helm = &self.source["helm"];
+        let (values, integers) = self.values()?;
         let mut rendering = Rendering {
             owner: meta::namespaced_name(self.checkout.scope.root),
             name: given(&helm["releaseName"])
@@ -103,7 +134,8 @@ impl Builder<'_> {
                 .or(given(&self.application["spec"]["destination"]["namespace"]))
                 .unwrap_or("default")
                 .to_owned(),
-            values: self.values()?.into(),
+            values: values.into(),
+            integers,
             skips_crds: helm["skipCrds"] == true,
             capabilities: None,
         };

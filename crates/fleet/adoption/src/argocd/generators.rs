@@ -2,7 +2,9 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
+use gotemplate::MissingKey;
 use machinery::json::{entries, items, list, strings, text};
 use serde_json::{Value, json};
 
@@ -132,11 +134,15 @@ impl Generators<'_> {
         let wants_files = spec["directories"][0].is_null();
         let (mut paths, mut excluded) = (BTreeSet::new(), BTreeSet::new());
         for rule in items(&spec[if wants_files { "files" } else { "directories" }]) {
-            // As in `git ls-files`, a star in the pattern of a file also matches slashes. Two stars are never special.
-            let pattern = clean(text(&rule["path"])).replace("**", "*");
+            // As in `git ls-files`, a star in the pattern of a file also matches slashes. Two stars and braces are not special.
+            let pattern = text(&rule["path"])
+                .replace("**", "*")
+                .replace('{', "[{]")
+                .replace('}', "[}]");
+            let pattern = if wants_files { clean(&pattern) } else { pattern };
             let (matcher, literal) = (
                 glob(&pattern, !wants_files)?,
-                pattern.split(['*', '?', '[', '{']).next().unwrap_or_default(),
+                pattern.split(['*', '?', '[']).next().unwrap_or_default(),
             );
             let start = literal.rsplit_once('/').unwrap_or_default().0;
             if checkout.read(vec![start.to_owned()])?[0].is_none() {
@@ -164,7 +170,9 @@ impl Generators<'_> {
                 found.extend(
                     candidates
                         .into_iter()
-                        .filter(|it| matcher.is_match(it))
+                        .filter(|it| {
+                            matcher.is_match(it) || wants_files && Path::new(it).starts_with(&pattern)
+                        })
                         .map(str::to_owned),
                 );
             }
@@ -233,7 +241,7 @@ impl Generators<'_> {
                     .unwrap_or_default(),
             ) {
                 values[kind]["values"][key] = Syntax {
-                    requires_keys: true,
+                    missing_key: MissingKey::Error,
                     ..self.syntax
                 }
                 .value(it, parameters)

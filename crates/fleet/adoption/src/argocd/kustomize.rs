@@ -72,6 +72,9 @@ impl Builder<'_> {
         for written in strings(&settings["images"]) {
             let entry = image(&self.substitute(written)?, &document["images"]);
             put(&mut document["images"], entry);
+            if let Some(all) = document["images"].as_array_mut() {
+                all.sort_by(|a, b| text(&a["name"]).cmp(text(&b["name"])));
+            }
         }
         for it in items(&settings["replicas"]) {
             let count = it["count"]
@@ -89,10 +92,16 @@ impl Builder<'_> {
         ] {
             for (key, value) in entries(&settings[field]) {
                 let value = if is_label || settings["commonAnnotationsEnvsubst"] == true {
-                    json!(self.substitute(text(value))?)
+                    self.substitute(text(value))?
                 } else {
-                    value.clone()
+                    text(value).to_owned()
                 };
+                let value = json!(
+                    value
+                        .strip_prefix('"')
+                        .and_then(|it| it.strip_suffix('"'))
+                        .unwrap_or(&value)
+                );
                 if is_label && settings["labelWithoutSelector"] == true {
                     put(
                         &mut document["labels"],

@@ -1,5 +1,8 @@
 //! Makes the Applications of an ApplicationSet.
 
+#[cfg(test)]
+pub(super) mod tests;
+
 use std::collections::BTreeSet;
 
 use fleet_api::argocd::PROTECTED;

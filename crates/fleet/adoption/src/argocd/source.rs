@@ -1,5 +1,8 @@
 //! Builds the sources of an Application.
 
+#[cfg(test)]
+mod tests;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +46,7 @@ pub(super) struct Checkout<'a> {
     pub(super) scope: &'a Scope<'a>,
     origin: Origin,
     /// What its builds have read and resolved.
-    log: RefCell<Built>,
+    pub(super) log: RefCell<Built>,
 }
 
 impl<'a> Checkout<'a> {
@@ -267,9 +270,12 @@ impl Builder<'_> {
 
     fn directory(&self) -> Result<Arc<Built>, Stop> {
         let settings = &self.source["directory"];
+        // Two stars are not special, so `**/` needs a directory.
         let pattern = |field| {
             given(&settings[field])
-                .map(|it| glob(it, false).map_err(|it| format!("directory.{field}: {it}")))
+                .map(|it| {
+                    glob(&it.replace("**", "*"), false).map_err(|it| format!("directory.{field}: {it}"))
+                })
                 .transpose()
         };
         let (include, exclude) = (pattern("include")?, pattern("exclude")?);

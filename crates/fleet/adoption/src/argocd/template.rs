@@ -1,10 +1,17 @@
 //! The two template syntaxes of an ApplicationSet. Each string is rendered by itself, so a parameter stays text.
 
-use gotemplate::Host;
+use gotemplate::{Host, MissingKey};
 use machinery::json::{entries, items, strings, text};
 use serde_json::{Map, Value, json};
 
 use super::parse_yaml;
+
+const HOST: Host = Host {
+    missing_key: MissingKey::Default,
+    call,
+    // The metadata of a cluster.
+    has_string_maps: |it| it["labels"]["argocd.argoproj.io/secret-type"].is_string(),
+};
 
 /// Makes a text a valid name.
 pub(super) fn normalize(text: &str) -> String {
@@ -51,7 +58,7 @@ pub(super) fn flatten(value: &Value) -> Map<String, Value> {
             .collect(),
         Value::String(_) => vec![(key, child.clone())],
         Value::Null => vec![(key, json!("<nil>"))],
-        Value::Bool(_) | Value::Number(_) => vec![(key, json!(child.to_string()))],
+        Value::Bool(_) | Value::Number(_) => vec![(key, json!(HOST.render("{{.}}", child).ok()))],
     });
     flat.collect()
 }
@@ -76,22 +83,26 @@ fn map_strings(value: &Value, edit: &dyn Fn(&str) -> Result<String, String>) -> 
 #[derive(Clone, Copy)]
 pub(super) struct Syntax {
     pub(super) is_go: bool,
-    pub(super) requires_keys: bool,
+    pub(super) missing_key: MissingKey,
 }
 
 impl Syntax {
     pub(super) fn of(spec: &Value) -> Self {
         Self {
             is_go: spec["goTemplate"] == true,
-            requires_keys: strings(&spec["goTemplateOptions"]).last() == Some("missingkey=error"),
+            missing_key: match strings(&spec["goTemplateOptions"]).last() {
+                Some("missingkey=error") => MissingKey::Error,
+                Some("missingkey=zero") => MissingKey::Zero,
+                _ => MissingKey::Default,
+            },
         }
     }
 
     pub(super) fn text(self, mut template: &str, parameters: &Value) -> Result<String, String> {
         if self.is_go && template.contains("{{") {
             return Host {
-                requires_keys: self.requires_keys,
-                call,
+                missing_key: self.missing_key,
+                ..HOST
             }
             .render(template, parameters)
             .map_err(|it| it.to_string());
@@ -120,6 +131,7 @@ impl Syntax {
         let plain = map_strings(parameters, &|it| {
             Ok(it
                 .replace(['\n', '\r', '"', '\'', '{', '}'], "_")
+                .replace(',', if it.contains(": ") { "_" } else { "," })
                 .replace(": ", "__"))
         })?;
         let count = |it| {
@@ -132,7 +144,15 @@ impl Syntax {
                 .len(),
             )
         };
-        if plain != *parameters && count(&plain).is_some_and(|it| count(parameters) > Some(it)) {
+        // A field that is added twice replaces the first.
+        let is_valid = |it| {
+            self.text(template, it)
+                .is_ok_and(|it| codec::yaml::parse_one(&it).is_ok())
+        };
+        if plain != *parameters
+            && count(&plain)
+                .is_some_and(|it| count(parameters) > Some(it) || is_valid(&plain) && !is_valid(parameters))
+        {
             return Err(
                 "a parameter would add fields to its YAML; quote it with toJson, or pass a map to toYaml"
                     .to_owned(),

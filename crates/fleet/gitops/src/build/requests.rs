@@ -178,6 +178,9 @@ async fn manifests(
     let (objects, files) = match tool::blocking(move || Ok(prepare(&shared, &directory))).await?? {
         Prepared::Plain(objects, files) => (objects, files),
         Prepared::Staged(mut stage) => {
+            if stage.has_charts {
+                warnings.insert(format!("{name}: its charts are rendered without the cluster's version and APIs; set kubeVersion and apiVersions for one that reads them"));
+            }
             if let Some(decryptor) = decryptor {
                 stage.decrypt(decryptor, &mut warnings).await?;
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use adoption::request::Rendering;
 use distribution::overrides::scoped;
 use distribution::variants::{Parameters, Settings, generated};
 use fleet_api::chart_archive::{self, Archives};
@@ -68,6 +69,8 @@ pub(super) struct Chart<'a> {
     pub(super) overrides: Vec<&'a Value>,
     pub(super) may_have_marks: bool,
     pub(super) has_lookup: bool,
+    /// Set for an application of a root, which gives the objects their namespaces itself.
+    pub(super) request: Option<&'a Rendering>,
     archive: Result<&'a [u8], &'a String>,
 }
 
@@ -96,6 +99,7 @@ pub(super) fn find<'a>(
             feed: feed.clone(),
             overrides,
             has_lookup: mentions.lookup,
+            request: None,
             may_have_marks: mentions.other_tools || found.is_err(),
             archive: found.as_ref().map(|it| &*it.0),
         });
@@ -209,6 +213,7 @@ impl Renderer<'_> {
             target: &target,
             spec: &chart.object["spec"],
             values,
+            integers: chart.request.map_or(&[], |it| &it.integers),
             kubernetes_version: settings.kubernetes_version.as_deref(),
             api_versions: &settings.api_versions,
             scope: &format!("{}/{} {run}", self.source.namespace, self.source.name),
@@ -220,7 +225,8 @@ impl Renderer<'_> {
                 is_transient: true,
             })?
             .map_err(failed)?;
-        Ok(tool::blocking(move || Output::parse(&text, &target.namespace))
+        let namespace = chart.request.map_or(target.namespace, |_| String::new());
+        Ok(tool::blocking(move || Output::parse(&text, &namespace))
             .await
             .map_err(failed)?)
     }

@@ -30,7 +30,8 @@ pub(crate) async fn render_packed(
         &json!({"targetNamespace": namespace, "skipCRDs": rendering.skips_crds}),
     );
     let library = Library::new(std::mem::take(&mut built.archives)).await?;
-    let (charts, reads) = find(&[&chart], &library, namespace);
+    let (mut charts, reads) = find(&[&chart], &library, namespace);
+    charts[0].request = Some(rendering);
     let capabilities = rendering.capabilities.as_deref().unwrap_or_default();
     built.needs_capabilities = capabilities.is_null()
         && (reads.reads_version || reads.reads_apis || values.to_string().contains("Capabilities"));

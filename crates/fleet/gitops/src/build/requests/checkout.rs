@@ -57,7 +57,7 @@ pub(super) fn manifests(repo: &Files, directory: &Path, names: &[String]) -> Res
             && (parsed.is_ok()
                 || ["apiVersion", "kind", "metadata"]
                     .iter()
-                    .filter(|it| text.contains(*it))
+                    .filter(|it| text.contains(&format!("{it}:")) || text.contains(&format!("{it}\":")))
                     .count()
                     > 1)
         {
