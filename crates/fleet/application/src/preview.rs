@@ -97,7 +97,8 @@ impl Preview {
             };
             let others = preview.changes.iter().filter(|it| {
                 it.feed.is_chart()
-                    || !is_listed(&it.feed) && !fleet_api::attachments::is_directories(&it.feed)
+                    || !is_listed(&it.feed)
+                        && !fleet_api::resolver::varies_by_cluster(std::slice::from_ref(&it.feed))
             });
             preview.changes = variant_changes(&old, &new)
                 .into_iter()

@@ -480,6 +480,9 @@ fn rollout_problem(live: &Value, objects: &[Value]) -> Option<&'static str> {
         next.waves().as_slice() == current.waves().as_slice()
             && next.windows().as_slice() == current.windows().as_slice()
     });
+    // Removing these asks for just that: that their clusters get the version.
+    let has_only_cluster_gates =
+        current.waves().is_empty() && current.windows().is_empty() && !current.cluster_gates().is_empty();
     if !keeps_gates && current.waves().iter().any(|it| it.approval() == Some(true)) {
         Some(
             "has an approval, so an approver must first change its waves and windows on the hub, or delete it",
@@ -489,6 +492,7 @@ fn rollout_problem(live: &Value, objects: &[Value]) -> Option<&'static str> {
             "cannot be renamed, because it holds the stable version; remove it in one commit, and add the new one in the next",
         )
     } else if next.is_none()
+        && !has_only_cluster_gates
         && Rollout::view(live)
             .status()
             .phase()
@@ -500,5 +504,19 @@ fn rollout_problem(live: &Value, objects: &[Value]) -> Option<&'static str> {
         )
     } else {
         None
+    }
+}
+
+#[test]
+fn an_unfinished_rollout_can_be_removed_if_it_has_only_gates_of_clusters() {
+    for (fields, is_refused) in [
+        ("clusterGates", false),
+        ("clusterGates waves", true),
+        ("clusterGates windows", true),
+        ("checks", true),
+    ] {
+        let spec = Value::from_iter(fields.split(' ').map(|it| (it, json!([{}]))));
+        let live = json!({"spec": spec, "status": {"phase": "Progressing"}});
+        assert_eq!(rollout_problem(&live, &[]).is_some(), is_refused, "{fields}");
     }
 }
