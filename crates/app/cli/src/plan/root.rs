@@ -51,7 +51,7 @@ pub(super) fn print_objects(
             print(json!({
                 "directory": directory, "application": name, "parent": it.ancestors.first(), "position": it.position,
                 "definition": *it.definition, "holds": it.holds, "suspendedBy": it.suspended_by, "built": !parts.is_empty(),
-                "warnings": Vec::from_iter(parts.iter().flat_map(|it| &it.warnings)),
+                "warnings": Vec::from_iter(parts.iter().flat_map(|it| it.warnings.iter().chain(it.built.iter().flat_map(|it| &it.warnings)))),
                 "objects": list(&manifests.objects), "skipped": list(&manifests.skipped),
                 "definitions": Vec::from_iter(manifests.definitions.iter().map(|it| &*it.0)),
                 "releases": Vec::from_iter(parts.iter().skip(1).map(|it| list(&it.objects))),
