@@ -2,7 +2,7 @@
 # That of staging tracks objects by annotation, and that of production by label.
 object() { printf -- '---\napiVersion: %s\nkind: %s\nmetadata: {%s}\n%s\n' "$@"; }
 workload() { # kind, name, further metadata, the container's fields
-  object apps/v1 $1 "name: $2, $3" "spec: {replicas: 1, selector: {matchLabels: {app: $2}},
+  object apps/v1 "$1" "name: $2, $3" "spec: {replicas: 1, selector: {matchLabels: {app: $2}},
     template: {metadata: {labels: {app: $2}}, spec: {containers: [{name: main, $4}]}}}"
 }
 spec() { # path, namespace, sync policy
@@ -16,7 +16,7 @@ install_argocd() { # cluster, tracking method
     object apiextensions.k8s.io/v1 CustomResourceDefinition "name: ${kind,,}s.argoproj.io" "spec: {group: argoproj.io, scope: Namespaced, names: {kind: $kind, plural: ${kind,,}s},
       versions: [{name: v1alpha1, served: true, storage: true, subresources: {$([ $kind != ApplicationSet ] || echo 'status: {}')},
         schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}"
-  done | kubectl --context $1 create -f - && kubectl --context $1 wait crds --all --for=condition=Established || return
+  done | kubectl --context "$1" create -f - && kubectl --context "$1" wait crds --all --for=condition=Established || return
   {
     object v1 Namespace 'name: argocd'
     object v1 ConfigMap 'name: argocd-cm, namespace: argocd, labels: {app.kubernetes.io/part-of: argocd}' "data: {application.resourceTrackingMethod: $2}"
@@ -26,11 +26,11 @@ install_argocd() { # cluster, tracking method
     workload Deployment argocd-applicationset-controller 'namespace: argocd' 'image: argocd, args: [/usr/local/bin/argocd-applicationset-controller]'
     object argoproj.io/v1alpha1 AppProject 'name: default, namespace: argocd' \
       "spec: {sourceRepos: ['*'], destinations: [{server: '*', namespace: '*'}], clusterResourceWhitelist: [{group: '*', kind: '*'}]}"
-    application apps clusters/$1 argocd 'automated: {prune: true}'
-  } | kubectl --context $1 create -f -
+    application apps clusters/"$1" argocd 'automated: {prune: true}'
+  } | kubectl --context "$1" create -f -
 }
 part() { # cluster, program, arguments
-  KUBECONFIG=.kube/$1 ARGOCD_FAKE_IN_CLUSTER=true ARGOCD_GPG_ENABLED=false TMPDIR=$(mktemp -dp ~) ARGOCD_BINARY_NAME=argocd-$2 argocd "${@:3}" >>$1-$2.log 2>&1 &
+  KUBECONFIG=.kube/$1 ARGOCD_FAKE_IN_CLUSTER=true ARGOCD_GPG_ENABLED=false TMPDIR=$(mktemp -dp ~) ARGOCD_BINARY_NAME=argocd-$2 argocd "${@:3}" >>"$1"-"$2".log 2>&1 &
 }
 serve_argocd() {
   redis-server --bind 127.0.0.1 --save '' >redis.log &
@@ -39,9 +39,9 @@ serve_argocd() {
 start_argocd() {
   local index=0; PIDS=
   for cluster in $CLUSTERS; do
-    part $cluster application-controller -n argocd --repo-server 127.0.0.1:8081 --redis 127.0.0.1:6379 --redisdb $((++index)) --metrics-port 910$index --app-resync 10 --app-resync-jitter 0
+    part "$cluster" application-controller -n argocd --repo-server 127.0.0.1:8081 --redis 127.0.0.1:6379 --redisdb $((++index)) --metrics-port 910$index --app-resync 10 --app-resync-jitter 0
     PIDS+=" $!"
-    part $cluster applicationset-controller -n argocd --argocd-repo-server 127.0.0.1:8081 --{metrics,probe}-addr=0 --webhook-addr 127.0.0.1:0
+    part "$cluster" applicationset-controller -n argocd --argocd-repo-server 127.0.0.1:8081 --{metrics,probe}-addr=0 --webhook-addr 127.0.0.1:0
     PIDS+=" $!"
   done
 }
@@ -59,7 +59,7 @@ for entry in staging,false,true production,true,false; do
     application shop shop shop "automated: {prune: true, selfHeal: true}, syncOptions: [CreateNamespace=true, ServerSideApply=$shop]"
     object argoproj.io/v1alpha1 ApplicationSet 'name: sites, namespace: argocd' "spec: {generators: [{git: {repoURL: '$URL', revision: main, directories: [{path: 'sites/*'}]}}],
       template: {metadata: {name: '{{path.basename}}'}, $(spec '{{path}}' '{{path.basename}}' "automated: {}, syncOptions: [ServerSideApply=$sites]")}}"
-  } >clusters/$cluster/all.yaml
+  } >clusters/"$cluster"/all.yaml
 done
 
 printf 'apiVersion: v2\nname: shop\nversion: 1.0.0\n' >shop/Chart.yaml

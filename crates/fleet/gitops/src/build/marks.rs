@@ -331,7 +331,7 @@ mod tests {
             (job(json!({ARGO_WAVE: "-1"})), "installs by kind"),
             (
                 json!({"apiVersion": "argoproj.io/v1alpha1", "kind": "Application"}),
-                "replace it with a Source",
+                "--from argocd",
             ),
             (
                 json!({"apiVersion": "app.k8s.io/v1beta1", "kind": "Application"}),

@@ -157,7 +157,7 @@ async fn a_variant_waits_for_its_requirements_and_leaves_on_its_terms() {
     let last = report(&fleet, cluster, "app", &[]).await;
     assert_eq!(
         terms::ANNOTATIONS.map(|it| meta::annotation(&last, it)),
-        ["flux", "shop/tenant", infra, "true"].map(Some)
+        [None, Some("flux"), Some("shop/tenant"), Some(infra), Some("true")]
     );
     fleet.await_condition("Ready", "True", "").await;
     fleet.stop().await;
