@@ -11,14 +11,15 @@ use adoption::flux::live::{Comparison, FIELD_MANAGER};
 use adoption::flux::{HELM_RELEASE, KUSTOMIZATION};
 use adoption::{Id, Tree};
 use application::source::list_clusters;
-use application::source::roots::{HANDING_BACK, deliveries};
-use fleet_api::annotations::KEEP;
+use application::source::roots::{HANDING_BACK, deliveries, rollouts};
+use fleet_api::annotations::{KEEP, UNDO};
 use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::feed::Feed;
 use fleet_api::flux::{FINALIZER, stop_command};
 use fleet_api::kstatus::Health;
 use fleet_api::pause::Pause;
 use fleet_api::reasons::{APPLIED, NOT_AVAILABLE, READY};
+use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::sources::{PARENT, SOURCES, SYNCED, Source, SourceFormat};
 use fleet_client::{Hub, SubscriptionName, sanitize};
 use fleet_status::overview::condition;
@@ -178,9 +179,20 @@ async fn build(
             all.planned.get(name)?.holds.first()?
         ))
     };
+    // A Source stays Ready for a moment after an undo.
+    let mut unfinished = rollouts(hub, root).await?;
+    unfinished.retain(|it| {
+        Rollout::view(it).status().phase() != RolloutPhase::Complete || meta::annotation(it, UNDO).is_some()
+    });
     for (source, subscription) in deliveries(hub, root).await? {
         let name = meta::name(&source);
-        let lag = lag(&source, &subscription, applied.id()).filter(|_| begun.is_none());
+        let is_rolling = unfinished
+            .iter()
+            .any(|it| Rollout::view(it).spec().subscription() == name);
+        let lag = lag(&source, &subscription, applied.id())
+            .or(is_rolling.then_some("its Rollout is not complete"))
+            .or(fleet_api::retention::undone(&subscription).map(|_| "it was rolled back"))
+            .filter(|_| begun.is_none());
         let lag = lag.map(|it| format!("{name} is not at the newest commit in all its clusters: {it}"));
         problems.extend(lag.or(hold(name).filter(|_| subscription.is_object())));
     }

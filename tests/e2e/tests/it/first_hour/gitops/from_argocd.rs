@@ -38,7 +38,7 @@ fn a_takeover_and_going_back_replace_nothing() {
     );
 
     terminal.follow(PAGE, "## Dry run", &[]);
-    terminal.run("! add --timeout 1s");
+    terminal.run("add");
     terminal.until("tombolo status platform.sites.blog; true", &["--replicas=0"]);
     terminal.run("each get ns,cm,sts,job -A -o yaml > held && ! grep applied-hash held");
     terminal.follow(PAGE, "## Take over", &[]);
