@@ -22,6 +22,8 @@ if [ "${1:-}" = site ]; then
   exec unshare --net --mount --pid --fork --mount-proc --kill-child bash -ec '
     mount -t tmpfs tmpfs /run; touch /run/realkube-site
     ip link set lo up
+    # EdgeX listens in the ephemeral range, where any client, even in TIME_WAIT, could have its ports.
+    echo 59880-59882 >/proc/sys/net/ipv4/ip_local_reserved_ports
     ip link add rk0 address 02:00:0a:4d:00:01 type bridge; ip addr add "$0/24" dev rk0; ip link set rk0 up
     ADVERTISE=$0 "$@"; exit' "$GW" "$@"
 fi

@@ -25,6 +25,8 @@ pub(super) struct Terminal {
     shell: Child,
     pub(super) home: PathBuf,
     typed: usize,
+    /// The commands that were started in the background, with the files of their output.
+    background: Vec<(String, PathBuf)>,
 }
 
 impl Terminal {
@@ -56,6 +58,7 @@ impl Terminal {
             shell,
             home,
             typed: 0,
+            background: Vec::new(),
         }
     }
 
@@ -95,7 +98,7 @@ impl Terminal {
 
     /// Repeats `command` until its output has all `words`, and a [match](line_matches) for each line of `shown`.
     pub(super) fn until_shown(&mut self, command: &str, words: &[&str], shown: &[String]) -> String {
-        let is_background = command.split(" #").next().unwrap().trim_end().ends_with('&');
+        let is_background = is_background(command);
         if is_background {
             self.run(command);
         }
@@ -124,6 +127,9 @@ impl Terminal {
     fn try_run(&mut self, command: &str) -> Result<String, String> {
         self.typed += 1;
         let file = self.home.join(format!(".output/{}", self.typed));
+        if is_background(command) {
+            self.background.push((command.to_owned(), file.clone()));
+        }
         let line = format!(
             "{{ {command}\n}} >'{0}' 2>&1 </dev/null; echo $? >'{0}.code'\n",
             file.display()
@@ -155,8 +161,24 @@ impl Terminal {
     }
 }
 
+fn is_background(command: &str) -> bool {
+    command.split(" #").next().unwrap().trim_end().ends_with('&')
+}
+
 impl Drop for Terminal {
+    #[expect(
+        clippy::print_stderr,
+        reason = "the cause of a failure may be in the background"
+    )]
     fn drop(&mut self) {
+        for (command, file) in self.background.iter().filter(|_| std::thread::panicking()) {
+            let output = fs::read_to_string(file).unwrap_or_default();
+            let lines = Vec::from_iter(output.lines());
+            eprintln!(
+                "$ {command}\n{}",
+                lines[lines.len().saturating_sub(5)..].join("\n")
+            );
+        }
         drop(self.shell.kill());
         drop(self.shell.wait());
     }
