@@ -14,12 +14,15 @@ use crate::Object;
 
 pub(super) const LOCAL_SERVER: &str = "https://kubernetes.default.svc";
 pub(super) const LOCAL_NAME: &str = "in-cluster";
+const SECRET_TYPE: &str = "argocd.argoproj.io/secret-type";
 
 /// All that a definition can learn of a ManagedCluster.
 #[derive(Debug, Clone, Serialize)]
 pub struct Cluster {
     pub name: String,
     pub(super) server: String,
+    /// Whether its `server` is annotated, as for a cluster that has a Secret in Argo CD.
+    is_registered: bool,
     /// The labels and annotations that its member cannot write.
     pub(super) metadata: Value,
     /// The keys of its other annotations.
@@ -33,7 +36,7 @@ impl Cluster {
         let labels = entries(&cluster["metadata"]["labels"])
             .map(|it| (&**it.0, text(it.1)))
             .filter(|it| !it.0.starts_with(NODE_PREFIX));
-        let mut labels = Value::from_iter(labels.chain([("argocd.argoproj.io/secret-type", "cluster")]));
+        let mut labels = Value::from_iter(labels.chain([(SECRET_TYPE, "cluster")]));
         identity_labels(cluster).for_each(|(key, value)| labels[key] = json!(value));
         let annotations = Value::from_iter(
             protected_annotations(cluster).filter_map(|it| Some((it, meta::annotation(cluster, it)?))),
@@ -44,6 +47,7 @@ impl Cluster {
                 || format!("https://{name}.invalid"),
                 |it| it.trim_end_matches('/').to_owned(),
             ),
+            is_registered: meta::annotation(cluster, SERVER).is_some(),
             hidden: entries(&cluster["metadata"]["annotations"])
                 .map(|it| it.0.clone())
                 .filter(|it| annotations[it].is_null())
@@ -61,6 +65,7 @@ pub struct Instance {
     pub path: String,
     pub values_files: Vec<String>,
     pub clusters: Vec<Cluster>,
+    pub is_central: bool,
 }
 
 pub(super) fn namespace(root: &Value) -> &str {
@@ -76,6 +81,27 @@ impl Instance {
                 name == it.name
             })
         })
+    }
+
+    /// Returns the clusters of the cluster generator. A central one's only cluster keeps its name unless the root names it,
+    /// because a second cluster would otherwise rename its Applications.
+    pub(super) fn generated(&self, root: &Value) -> Vec<Cluster> {
+        let (named, mut all) = (
+            Source::view(root).spec().argocd().in_cluster(),
+            self.clusters.clone(),
+        );
+        if let Some(own) = all
+            .iter_mut()
+            .find(|it| !it.is_registered && (!self.is_central || named == Some(&it.name)))
+        {
+            (own.name, own.server) = (LOCAL_NAME.to_owned(), LOCAL_SERVER.to_owned());
+            if self.is_central
+                && let Some(labels) = own.metadata["labels"].as_object_mut()
+            {
+                labels.remove(SECRET_TYPE);
+            }
+        }
+        all
     }
 
     /// Returns the cluster of an Application's `destination`.

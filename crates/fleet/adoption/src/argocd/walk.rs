@@ -56,6 +56,8 @@ struct Walk<'a> {
     /// Of the root's settings, and of its clusters.
     inputs: [Fingerprint; 2],
     projects: BTreeMap<String, Object>,
+    /// The projects that have two different definitions.
+    ambiguous: BTreeSet<String>,
     queue: Vec<Found>,
     result: Translation,
 }
@@ -104,6 +106,7 @@ impl Translator {
                 Fingerprint::of(&instance.clusters),
             ],
             projects: BTreeMap::new(),
+            ambiguous: BTreeSet::new(),
             queue: Vec::new(),
             result: Translation::default(),
         };
@@ -133,13 +136,13 @@ impl Translator {
         walk.add_projects(&part);
         let mut projects = walk.projects.clone();
         walk.run(top.clone());
-        if let Some(default) = walk
+        let late = walk
             .projects
-            .remove("default")
-            .filter(|_| !projects.contains_key("default"))
-        {
-            // Its limits also apply to what came before it, and so to the projects which that has defined.
-            projects.insert("default".to_owned(), default);
+            .remove_entry("default")
+            .filter(|_| !projects.contains_key("default"));
+        if late.is_some() || !walk.ambiguous.is_empty() {
+            // These also apply to what came before them, and so to the projects which that has defined.
+            projects.extend(late);
             walk.projects = projects;
             walk.run(top);
         }
@@ -317,9 +320,10 @@ impl<'a> Walk<'a> {
         for (project, _) in part.definitions.iter().filter(|it| {
             meta::kind(&it.0) == PROJECT && meta::namespace(&it.0) == instance::namespace(self.scope.root)
         }) {
-            self.projects
-                .entry(meta::name(project).to_owned())
-                .or_insert(project.clone());
+            let name = meta::name(project).to_owned();
+            if self.projects.entry(name.clone()).or_insert(project.clone())["spec"] != project["spec"] {
+                self.ambiguous.insert(name);
+            }
             self.result
                 .definitions
                 .entry((PROJECT.to_owned(), Id::of(project)))
@@ -349,6 +353,9 @@ impl<'a> Walk<'a> {
             ));
         }
         match found.map(|it| fields::check(it).pop()) {
+            _ if found.is_some_and(|it| self.ambiguous.contains(meta::name(it))) => {
+                Err(format!("AppProject {name} has two definitions that differ"))
+            }
             Some(Some(problem)) => Err(format!("AppProject {name}: {problem}")),
             None if !["", "default"].contains(&name) => Err(format!(
                 "spec.project: no application defines AppProject {name}; commit it"
@@ -460,7 +467,7 @@ impl<'a> Walk<'a> {
             self.translator
                 .sets
                 .get(&[self.inputs[0], self.inputs[1], set.fingerprint], scope, || {
-                    set::generate(set, &self.instance.clusters, scope)
+                    set::generate(set, &self.instance.generated(scope.root), scope)
                 })?;
         (found.1.is_read, found.1.content.terms.keeps) = (
             all.iter().any(|it| !it.is_empty()),
@@ -501,7 +508,11 @@ impl<'a> Walk<'a> {
             // It is held, and must not hold a group.
             return self.name(set, &format!("{own}.{}", meta::name(application)));
         };
-        let rest = padded.replacen(&format!("-{}-", cluster.name), "-", 1);
+        let rest = [&cluster.name, LOCAL_NAME]
+            .iter()
+            .fold(padded.clone(), |rest, it| {
+                rest.replacen(&format!("-{it}-"), "-", 1)
+            });
         let stem = rest.trim_matches('-');
         let is_taken = self
             .result

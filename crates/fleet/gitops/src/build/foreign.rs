@@ -94,13 +94,13 @@ impl Definitions {
         } else if path.iter().any(is_variable) && !path.iter().all(is_variable) {
             self.templates.insert(path.clone());
         }
-        let advice = if meta::kind(object) == "Kustomization" {
-            "; a Source with --from flux applies them"
+        let tool = if meta::kind(object) == "Kustomization" {
+            "flux"
         } else {
-            ""
+            "argocd"
         };
         let warning = format!(
-            "{}: {} {} has settings for this path that a Source does not apply: {}{advice}",
+            "{}: {} {} has settings for this path that a Source does not apply: {}; a Source with --from {tool} applies them",
             file.display(),
             meta::kind(object),
             meta::name(object),

@@ -58,6 +58,7 @@ pub(super) fn of(
             path: values_files.remove(0),
             values_files,
             clusters,
+            is_central: cluster.is_null(),
         })
     };
     Ok(if paths.iter().any(ClusterPath::is_template) {

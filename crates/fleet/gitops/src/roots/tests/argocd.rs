@@ -500,3 +500,34 @@ async fn a_failed_build_does_not_lift_the_limits_of_the_default_project() {
         );
     }
 }
+
+#[tokio::test]
+async fn the_cluster_generator_calls_its_own_cluster_in_cluster() {
+    let remote = "selector: {matchLabels: {argocd.argoproj.io/secret-type: cluster}}";
+    let registered = "annotations: {apps.tombolo.io/server: 'https://kubernetes.default.svc'}";
+    for (metadata, selector, expected) in [
+        ("", "", "x-in-cluster x-b"),
+        ("", remote, "x-b"),
+        (registered, remote, "x-a x-b"),
+    ] {
+        let mut hub = Hub {
+            clusters: fields(&format!("a: {{{metadata}}}")),
+            ..hub()
+        };
+        let all = hub
+            .plan(&files(&set(&format!("{{clusters: {{{selector}}}}}"), ""), ""))
+            .await;
+        assert_eq!(
+            Vec::from_iter(all.variants("r.x").map(|it| meta::name(&it.1.definition))).join(" "),
+            expected
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_project_with_two_definitions_holds_its_applications() {
+    let top = project("team", "") + &app("x", "map", "b", "spec: {project: team}") + &parent("");
+    for (second, expected) in [("", "b runs"), ("sourceRepos: []", "held")] {
+        check(&files(&top, ""), &files(&top, &project("team", second)), expected).await;
+    }
+}
