@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use clock::Env;
+use distribution::rollout::sync_windows;
 use fleet_api::teams;
 use fleet_api::terms;
 use jiff::Timestamp;
@@ -252,7 +253,9 @@ impl Applier {
         if is_done {
             return true;
         }
-        if argocd::only_reports(&desired.object)
+        let is_frozen =
+            sync_windows::are_closed(description, self.env.now()) && !argocd::is_acting_hook(&desired.object);
+        if (is_frozen || argocd::only_reports(&desired.object))
             && let Some(drift) = Box::pin(unrepaired(
                 &member,
                 resource,

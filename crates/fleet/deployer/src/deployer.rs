@@ -121,6 +121,8 @@ pub struct Deployer {
     orphans: Orphans,
     parking: Parking,
     predecessor: PredecessorWatch,
+    /// The UIDs and generations of the Descriptions that found what Argo CD had synced. Applying them erases the evidence.
+    takeovers: Mutex<std::collections::BTreeSet<(String, i64)>>,
     /// The state of each Helm Description when the objects of its releases were last given its retention period.
     stamped: Mutex<BTreeMap<ObjectKey, u64>>,
     /// By the name of each Namespace.
@@ -172,6 +174,7 @@ impl Deployer {
             orphans: Orphans::default(),
             parking: Parking::default(),
             predecessor: PredecessorWatch::default(),
+            takeovers: Mutex::default(),
             stamped: Mutex::default(),
             waiting_since: Mutex::default(),
             config,

@@ -45,12 +45,19 @@ pub(crate) const AMBIENT_KINDS: [&str; 5] = [
 pub(crate) fn stamp(object: &mut Value, description: &Value) {
     let is_sync_hook =
         fleet_api::terms::replaces_argocd(description) && crate::fields::argocd::is_sync_hook(object);
+    // A renamed Application numbers its runs from the start, and must not find its first one done.
+    let application = fleet_api::argocd::application_of(object)
+        .filter(|_| fleet_api::terms::replaces_argocd(description))
+        .map(str::to_owned);
     let generation = is_sync_hook.then(|| meta::generation(description).to_string());
     if let Some(id) = meta::annotation(description, RUN_ID).or(generation.as_deref())
         && (is_sync_hook || When::of(object).is_some())
         && let Some(pod) = object.pointer_mut("/spec/template").filter(|it| it.is_object())
     {
         meta::set_annotation(pod, RUN_ID, id);
+        if let Some(name) = application {
+            meta::set_annotation(pod, "apps.tombolo.io/run-for", &name);
+        }
     }
 }
 

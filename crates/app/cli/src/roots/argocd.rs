@@ -105,7 +105,7 @@ pub(super) async fn check(member: &Member, root: &Value, all: &Applications) -> 
 }
 
 /// Brings the definitions in a cluster to the commit, and describes that. Argo CD creates the new ones itself.
-pub(super) async fn restore(member: &Member, all: &Applications) -> Result<String, String> {
+pub(super) async fn restore(member: &Member, root: &Value, all: &Applications) -> Result<String, String> {
     let Some(instance) = instance(member, all) else {
         return Ok("it has no definitions".to_owned());
     };
@@ -117,34 +117,23 @@ pub(super) async fn restore(member: &Member, all: &Applications) -> Result<Strin
                 Some(meta::namespace(it)),
                 meta::name(it),
                 None,
-                Patch::Json,
+                Patch::Merge,
                 &patch,
             )
             .await
             .map_err(describe)
     };
-    for (object, current) in live.iter().filter_map(|it| Some((it, instance.defined(it)?))) {
-        // An operation or comparison from before the takeover would go on with its old commit.
-        let stale = ["/operation", "/status/operationState", "/status/sync"]
-            .into_iter()
-            .filter(|it| object.pointer(it).is_some())
-            .map(|path| json!({"op": "remove", "path": path}));
-        patch(
-            object,
-            stale
-                .chain([json!({"op": "add", "path": "/spec", "value": current["spec"]})])
-                .collect(),
-        )
-        .await?;
+    let label = Source::view(root).spec().argocd().tracking_label();
+    for (object, restored) in live
+        .iter()
+        .filter_map(|it| Some((it, instance.restored(it, label)?)))
+    {
+        patch(object, machinery::patch::merge_diff(object, &restored)).await?;
         count += 1;
     }
     let mut summary = vec![format!("{count} definition(s) written")];
     for it in instance.departed(&live) {
-        patch(
-            it,
-            json!([{"op": "add", "path": "/metadata/finalizers", "value": []}]),
-        )
-        .await?;
+        patch(it, json!({"metadata": {"finalizers": null}})).await?;
         // An ApplicationSet that was renamed still owns its Applications.
         let options = DeleteOptions {
             propagation: Some(k8s_client::Propagation::Orphan),
@@ -173,7 +162,7 @@ pub(super) fn print_central(all: &Applications, out: &mut (dyn Write + Send)) ->
     };
     writeln!(
         out,
-        "# If Argo CD runs outside these clusters, apply this there first, and delete the definitions that have left Git without their finalizers."
+        "# If Argo CD runs outside these clusters, apply this there first, after deleting, without their finalizers, the definitions that have left Git or have another parent."
     )?;
     central
         .definitions

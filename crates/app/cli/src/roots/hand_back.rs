@@ -89,7 +89,7 @@ pub async fn hand_back(
     let steps = async {
         let lines = member::all(hub, &clusters, async |it| match tool {
             SourceFormat::Flux => restore(&it, it.tree(root, &all)?, &target, now).await,
-            SourceFormat::Argocd => argocd::restore(&it, &all).await,
+            SourceFormat::Argocd => argocd::restore(&it, root, &all).await,
         })
         .await?;
         for (cluster, line) in clusters.iter().zip(lines) {

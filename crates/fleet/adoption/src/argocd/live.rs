@@ -1,12 +1,14 @@
 //! Compares the definitions in Git with those that Argo CD has, before a takeover and for handing back.
 
-use fleet_api::argocd::{TRACKING_LABELS, application_of};
+use fleet_api::argocd::{TRACKING_ID, TRACKING_LABELS, application_of};
 use fleet_api::feed::Feed;
+use machinery::json::items;
 use machinery::meta;
-use serde_json::Value;
+use machinery::patch::merge_patch;
+use serde_json::{Value, json};
 
 use super::marks::Policy;
-use super::{APPLICATION, SET, Translation};
+use super::{APPLICATION, FINALIZER, SET, Translation};
 use crate::Id;
 
 /// Returns the kind and name of the definition that has made another.
@@ -20,10 +22,45 @@ fn parent(object: &Value) -> Option<(&'static str, String)> {
 
 impl Translation {
     /// Returns a live definition as it is in Git.
-    pub fn defined(&self, live: &Value) -> Option<&Value> {
+    fn defined(&self, live: &Value) -> Option<&Value> {
         self.definitions
             .get(&(meta::kind(live).to_owned(), Id::of(live)))
             .map(|it| &**it)
+    }
+
+    /// Returns a live definition brought to the commit. That includes its parent, because an earlier one would prune it with
+    /// all its objects. `label` is the tracking label.
+    pub fn restored(&self, live: &Value, label: Option<&str>) -> Option<Value> {
+        let (current, mut restored) = (self.defined(live)?, live.clone());
+        restored["spec"] = current["spec"].clone();
+        // An operation or comparison from before the takeover would go on with its old commit.
+        merge_patch(&mut restored, &json!({"operation": null}));
+        restored
+            .get_mut("status")
+            .into_iter()
+            .for_each(|it| merge_patch(it, &json!({"operationState": null, "sync": null})));
+        if self.is_top(live) {
+            return Some(restored);
+        }
+        let set = self.generated_by.get(&Id::of(live));
+        let owners = items(&live["metadata"]["ownerReferences"])
+            .filter(|owner| owner["kind"] != SET || set.is_some_and(|it| owner["name"] == *it));
+        let cascades = |it: &&str| it.starts_with(FINALIZER);
+        let finalizers = meta::finalizers(live)
+            .filter(|it| !cascades(it))
+            .chain(meta::finalizers(current).filter(cascades));
+        let metadata = json!({
+            "ownerReferences": Vec::from_iter(owners), "finalizers": Vec::from_iter(finalizers),
+            "annotations": {TRACKING_ID: null}, "labels": Value::from_iter(label.map(|it| (it, Value::Null))),
+        });
+        merge_patch(&mut restored["metadata"], &metadata);
+        for map in ["labels", "annotations"]
+            .into_iter()
+            .filter(|it| current["metadata"][it].is_object())
+        {
+            merge_patch(&mut restored["metadata"][map], &current["metadata"][map]);
+        }
+        Some(restored)
     }
 
     fn is_top(&self, live: &Value) -> bool {

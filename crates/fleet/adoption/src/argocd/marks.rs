@@ -254,6 +254,9 @@ impl Marker<'_> {
             names::is_dns1123_label(meta::namespace(&object))
                 .map_err(|it| format!("metadata.namespace: {it}"))?;
             names::is_dns1123_subdomain(meta::name(&object)).map_err(|it| format!("metadata.name: {it}"))?;
+            if kind.kind == super::PROJECT && !self.policy.is_automated() {
+                self.warn(&object, "an edit of it takes effect without an approval");
+            }
             self.part.definitions.push((object.into(), position.to_owned()));
         } else if ["apps.tombolo.io", "apps.clusternet.io"].contains(&&*kind.group) {
             return Err(

@@ -40,6 +40,8 @@ pub struct Translation {
     pub parents: Tree,
     /// Every definition that it would have, by kind and name.
     pub definitions: BTreeMap<(String, Id), Object>,
+    /// The name of the ApplicationSet of each Application that has one.
+    pub(super) generated_by: BTreeMap<Id, String>,
     /// The cluster in which it runs, if that is one of the root's.
     pub local: Option<String>,
     /// If the AppProject `default` is defined: the applications below the root's path that lead to it.
@@ -490,6 +492,9 @@ impl<'a> Walk<'a> {
             );
             generator.1.ancestors.insert(0, found.0.clone());
             for it in applications {
+                self.result
+                    .generated_by
+                    .insert(Id::of(it), meta::name(set).to_owned());
                 self.queue.push(child(
                     self.group(set, it, is_one_each),
                     (it.clone(), found.1.position.clone()),

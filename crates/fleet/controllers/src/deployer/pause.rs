@@ -9,6 +9,7 @@ use k8s_client::{Change, ObjectKey, Outcome};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
 
+use super::indexes::subscription_key;
 use super::{Deployer, Job};
 use crate::index::IndexKey;
 
@@ -27,6 +28,20 @@ impl Deployer {
             &owner.unwrap_or_default(),
             &cluster.unwrap_or_default(),
         )
+    }
+
+    pub(super) fn sync_windows_patch(&self, description: &Value) -> Option<distribution::Action> {
+        fleet_api::terms::replaces_argocd(description).then_some(())?;
+        let (subscription, cluster) = (
+            self.subscription_of(description)?,
+            self.clusters_of(meta::namespace(description)).pop()?,
+        );
+        let rollouts = self.indexes().rollouts.find(&subscription_key(
+            meta::namespace(&subscription),
+            meta::name(&subscription),
+        ));
+        distribution::rollout::sync_windows::patch(description, &rollouts, meta::name(&cluster))
+            .filter(|_| self.shared.cache(&fleet_api::rollouts::ROLLOUTS).has_synced())
     }
 
     pub(super) fn on_cluster_pause(&self, change: &Change) {

@@ -258,7 +258,11 @@ impl Deployer {
         let Some(object) = self.shared.cache(&apps::DESCRIPTIONS).get_key(key) else {
             return Outcome::Done;
         };
-        if let Some(patch) = self.pauses_of(&object).patch(&object) {
+        if let Some(patch) = self
+            .pauses_of(&object)
+            .patch(&object)
+            .or_else(|| self.sync_windows_patch(&object))
+        {
             // The resulting watch event requeues the Description.
             let plan = distribution::Plan::from_iter([patch]);
             return self

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use clock::MutexExt as _;
 use distribution::status::jobs;
 use fleet_api::annotations::APPLIED_HASH;
 use fleet_api::kubernetes::JOBS;
@@ -80,8 +81,12 @@ impl Deployer {
         Ok(skipped)
     }
 
-    /// Returns whether the member has objects from before a Description, and all its workloads as it wants them.
+    /// Returns whether the member has objects of the Application that no deployer manages, and all its workloads as it wants them.
     async fn was_synced(&self, description: &Value, all: &[&Desired]) -> Result<bool, Problem> {
+        let attempt = (meta::uid(description).to_owned(), meta::generation(description));
+        if self.takeovers.locked().contains(&attempt) {
+            return Ok(true);
+        }
         let (member, mut has_any) = (self.applier.client(description), false);
         for desired in all {
             let (id, is_workload) = (&desired.id, run::history_resource(&desired.id).is_some());
@@ -98,15 +103,7 @@ impl Deployer {
                 resource => resource?,
             };
             let live = member.get_opt(&resource, id.key.namespace(), &id.key.name).await;
-            // An attempt may have taken it over, and then failed to report.
-            let is_earlier = |it: &Value| {
-                plan::owner(it).as_ref() != Some(&desired.owner)
-                    || it["metadata"]["creationTimestamp"].as_str()
-                        < description["metadata"]["creationTimestamp"].as_str()
-            };
-            let live = live
-                .map_err(|error| Problem::from_error(id, "get", &resource, &error))?
-                .filter(is_earlier);
+            let live = live.map_err(|error| Problem::from_error(id, "get", &resource, &error))?;
             let is_current = |it: &Value| {
                 argocd::changed_fields(desired, &json!({"spec": {"template": it["spec"]["template"]}}))
                     .is_empty()
@@ -114,8 +111,9 @@ impl Deployer {
             if is_workload && !live.as_ref().is_some_and(is_current) {
                 return Ok(false);
             }
-            has_any |= live.is_some_and(|it| argocd::is_tracked(&desired.object, &it));
+            has_any |= live.is_some_and(|it| argocd::awaits_takeover(&desired.object, &it));
         }
+        self.takeovers.locked().extend(has_any.then_some(attempt));
         Ok(has_any)
     }
 

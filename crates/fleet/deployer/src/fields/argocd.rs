@@ -3,6 +3,7 @@
 use fleet_api::annotations::{DRIFT, KEEP, KUBECTL_LAST_APPLIED, ORIGIN, SYNC};
 use fleet_api::argocd::{FIELD_MANAGER, HOOK, TRACKING_ID, TRACKING_LABELS, application_of};
 use fleet_api::labels::CREATED_BY;
+use fleet_api::retention::UNTIL;
 use fleet_api::terms;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -63,6 +64,11 @@ pub(crate) fn is_tracked(desired: &Value, live: &Value) -> bool {
     }
 }
 
+/// Data that a deployer has retained, and an object that it has moved, are tracked too.
+pub(crate) fn awaits_takeover(desired: &Value, live: &Value) -> bool {
+    is_tracked(desired, live) && crate::plan::owner(live).is_none()
+}
+
 /// Edits a live object as if the deployer had written Argo CD's fields, and had created it if it [`is_tracked`].
 pub(crate) fn inherit(desired: &Value, live: &mut Value) {
     if is_tracked(desired, live) {
@@ -89,6 +95,15 @@ pub(crate) fn give_back(live: &Value, patch: &mut Value) {
     else {
         return;
     };
+    if meta::annotation(live, UNTIL).is_some() {
+        // It has left Git, so Argo CD would prune it at once.
+        meta::set_annotation(
+            patch,
+            "argocd.argoproj.io/sync-options",
+            "Prune=false,Delete=false",
+        );
+        meta::set_annotation(patch, "argocd.argoproj.io/compare-options", "IgnoreExtraneous");
+    }
     let is_ours = |key: &str| key.starts_with("apps.tombolo.io/");
     let is_mark = |key: &str| {
         is_ours(key) || [TRACKING_ID, CREATED_BY].contains(&key) || TRACKING_LABELS.contains(&key)
@@ -158,5 +173,28 @@ fn only_what_the_same_application_has_applied_counts_as_created() {
         let mut live = json!({"metadata": {"annotations": {TRACKING_ID: id}, "labels": {TRACKING_LABELS[0]: label}, "managedFields": [{"manager": manager}]}});
         inherit(&desired, &mut live);
         assert_eq!(Origin::from_object(&live) == Origin::Created, expected, "{live}");
+    }
+}
+
+#[test]
+fn what_a_deployer_has_applied_is_no_takeover() {
+    let template = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "annotations": {TRACKING_ID: "web:/Secret:shop/a"}}});
+    let applied =
+        Desired::new(template.clone(), &k8s_client::ObjectKey::new("cluster", "web")).configuration(None);
+    assert!(awaits_takeover(&template, &template));
+    assert!(!awaits_takeover(&template, &applied));
+}
+
+#[test]
+fn retained_data_is_guarded_when_it_is_given_back() {
+    let fields = json!({"f:metadata": {"f:annotations": {format!("f:{TRACKING_ID}"): {}}}});
+    for until in [None, Some("2027-01-09T00:00:00Z")] {
+        let entry = json!({"manager": fleet_api::names::AGENT, "operation": "Update", "fieldsV1": fields});
+        let mut patch = json!({});
+        give_back(
+            &json!({"metadata": {"annotations": {UNTIL: until}, "managedFields": [entry]}}),
+            &mut patch,
+        );
+        assert_eq!(fleet_api::data::has_prune_guard(&patch), until.is_some());
     }
 }

@@ -63,27 +63,30 @@ impl Reconciler<'_> {
                 .copied()
                 .filter(|it| !self.members[*it].is_at(target)),
         );
-        let needs_approval = self.spec.waves[index].needs_approval
-            || behind
-                .iter()
-                .flat_map(|it| self.gates_of(*it))
-                .any(|it| it.needs_approval);
-        if !needs_approval || state.approved.or(state.completed).is_some() {
-            for member in &behind {
-                self.members[*member].gate = self.closed_window(index, *member);
-            }
-            // The wave waits only while all of these do. The messages sort by the time at which a window opens.
-            let gates: Option<Vec<&Gate>> = behind.iter().map(|it| self.members[*it].gate.as_ref()).collect();
-            return gates?.into_iter().min_by_key(|it| &it.message).cloned();
-        }
-        let gate = Gate {
+        let approval = state.approved.or(state.completed).is_none().then(|| Gate {
             reason: reasons::WAITING_FOR_APPROVAL,
             message: format!("waiting for the approval of wave {}", state.name),
-        };
-        for member in behind {
-            self.members[member].gate = Some(gate.clone());
+        });
+        let is_for_all = self.spec.waves[index].needs_approval;
+        for member in &behind {
+            let own = approval
+                .clone()
+                .filter(|_| is_for_all || self.gates_of(*member).any(|it| it.needs_approval));
+            self.members[*member].gate = own.or_else(|| self.closed_window(index, *member));
         }
-        Some(gate)
+        // The wave waits only while all of these do. An approval sorts first, and windows by the time at which they open.
+        let gates: Option<Vec<&Gate>> = behind.iter().map(|it| self.members[*it].gate.as_ref()).collect();
+        approval
+            .filter(|_| is_for_all)
+            .or_else(|| gates?.into_iter().min_by_key(|it| &it.message).cloned())
+    }
+
+    /// Even if it is offline, its wave must not complete: it would then get the version when it returns.
+    pub(super) fn awaits_approval(&self, member: usize) -> bool {
+        self.members[member]
+            .gate
+            .as_ref()
+            .is_some_and(|it| it.reason == reasons::WAITING_FOR_APPROVAL)
     }
 
     fn gates_of(&self, member: usize) -> impl Iterator<Item = &window::ClusterGate> {

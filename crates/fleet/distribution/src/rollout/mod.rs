@@ -16,6 +16,7 @@ mod reconciler;
 mod spec;
 mod state;
 
+pub mod sync_windows;
 mod waves;
 mod window;
 

@@ -390,7 +390,7 @@ impl Reconciler<'_> {
         let (mut updated_members, mut has_offline) = (Vec::new(), false);
         for member in members {
             let it = &self.members[*member];
-            if !it.is_reachable && !it.is_at(target) {
+            if !it.is_reachable && !it.is_at(target) && !self.awaits_approval(*member) {
                 has_offline = true;
             } else if !failed.contains_key(member) {
                 updated_members.push(*member);

@@ -175,9 +175,15 @@ impl Reconciler {
                         .iter()
                         .any(|own| (&own.kind, &own.name) == (&it.kind, &it.name))
                 };
-                sibling.built = planned
-                    .is_built
-                    .then(|| delivered.iter().filter(is_written).cloned().collect());
+                // The Namespace of an Application is mostly that of `CreateNamespace`, which is never deleted.
+                let may_move = |it: &&Feed| {
+                    is_written(it)
+                        || !planned.is_built
+                            && it.kind != "Namespace"
+                            && fleet_api::data::needs_confirmation(it)
+                };
+                sibling.built = (planned.is_built || all.is_argocd())
+                    .then(|| delivered.iter().filter(may_move).cloned().collect());
             }
             siblings.push(sibling);
         }

@@ -143,7 +143,7 @@ impl Applications {
         all
     }
 
-    fn is_argocd(&self) -> bool {
+    pub(crate) fn is_argocd(&self) -> bool {
         Source::view(&self.root).spec().format() == SourceFormat::Argocd
     }
 

@@ -110,8 +110,11 @@ impl Deployer {
         self.wake_waiting(change.object());
         let is_changed = changed(change, &["/metadata", "/spec"]);
         let has_other_pauses = annotated(change, &[IN_EFFECT]);
-        let is_due =
-            |it: &Value| needs_reconcile(it) || has_other_pauses && self.pauses_of(it).patch(it).is_some();
+        let is_due = |it: &Value| {
+            needs_reconcile(it)
+                || fleet_api::terms::replaces_argocd(it)
+                || has_other_pauses && self.pauses_of(it).patch(it).is_some()
+        };
         if is_changed && change.new.as_deref().is_some_and(is_due) {
             self.queue.add(Job::Description(change.key.clone()));
         }

@@ -37,6 +37,19 @@ impl Deployer {
             }
             // The Bases depend on whether a Rollout controls them.
             let subscription = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key);
+            if let Some(subscription) = &subscription
+                && differs(change, |it| {
+                    Rollout::view(it).spec().cluster_gates().json().clone()
+                })
+                && change
+                    .states()
+                    .any(|it| !Rollout::view(it).spec().cluster_gates().is_empty())
+            {
+                let uid = crate::index::IndexKey::Uid(machinery::meta::uid(subscription).to_owned());
+                for key in self.indexes().descriptions.keys(&[uid]) {
+                    self.queue.add(Job::Description(key));
+                }
+            }
             if let Some(subscription) = subscription.filter(|_| existence_changed) {
                 self.enqueue_bases(&subscription);
             }

@@ -162,13 +162,13 @@ fn pausing_the_only_canary_neither_fails_it_nor_releases_an_untested_version() {
 }
 
 #[test]
-fn a_gate_holds_only_the_wave_of_its_cluster() {
+fn a_gate_holds_only_its_cluster() {
     let mut fleet = stable(
         "abc",
         &json!({"waves": [{"count": 1}], "clusterGates": [{"clusters": ["c"], "approval": true}]}),
     );
     fleet.set_image("2");
-    fleet.check("Progressing 2/2 1/3 a=2 b=1 c=1");
+    fleet.check("Progressing 2/2 2/3 a=2 b=2 c=1");
     let seen = fleet.rollout();
     approve(&mut fleet, &seen);
     fleet.check("Complete 2/2 3/3 a=2 b=2 c=2");

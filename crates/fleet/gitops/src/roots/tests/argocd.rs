@@ -531,3 +531,29 @@ async fn a_project_with_two_definitions_holds_its_applications() {
         check(&files(&top, ""), &files(&top, &project("team", second)), expected).await;
     }
 }
+
+#[tokio::test]
+async fn a_definition_is_handed_back_to_its_current_parent() {
+    let (own, generated) = (app("x-b", "map", "b", ""), set(&list("b"), ""));
+    for (nested, live_set, parent_name, is_owned) in [
+        (&own, "x", Some("parent"), false),
+        (&generated, "x", None, true),
+        (&generated, "earlier", None, false),
+    ] {
+        let live = json!({"kind": "Application", "operation": {}, "metadata": {
+            "namespace": "argocd", "name": "x-b", "ownerReferences": [{"kind": "ApplicationSet", "name": live_set}], "labels": {"tracking": "earlier", "team": "a"},
+            "annotations": {fleet_api::argocd::TRACKING_ID: "earlier:argoproj.io/Application:argocd/x-b"},
+        }});
+        let all = hub().plan(&files(&parent(""), nested)).await;
+        let restored = all.expansion.instances[""]
+            .restored(&live, Some("tracking"))
+            .unwrap();
+        assert_eq!(fleet_api::argocd::application_of(&restored), parent_name);
+        assert_eq!(restored["metadata"]["ownerReferences"][0].is_object(), is_owned);
+        assert_eq!(restored["metadata"]["labels"], json!({"team": "a"}));
+        assert_eq!(
+            (meta::finalizers(&restored).count(), restored.get("operation")),
+            (1, None)
+        );
+    }
+}
