@@ -3,6 +3,7 @@
 # Makes image archives without any registry: DIR/images/NAME.tar (docker-archive; `ctr images import` takes it).
 # Always: localhost/pause:1 (static C) and localhost/busybox:1 (Debian's busybox-static, all applets linked).
 # Extra triples make localhost/NAME:1 from a folder, e.g. images.sh DIR agent ./rootfs '["/agent"]'
+# These run as the user RUN_AS, if that is set.
 set -euo pipefail
 DIR=${1:?usage: images.sh DIR}; shift
 mkdir -p "$DIR/images"; DIR=$(cd "$DIR" && pwd); W=$(mktemp -d); trap 'rm -rf "$W"' EXIT
@@ -10,8 +11,8 @@ pack() { # name rootfs entrypoint-json cmd-json
   local w=$W/pack-$1 id; mkdir -p "$w"
   tar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner -C "$2" -cf "$w/layer.tar" .
   id=$(sha256sum "$w/layer.tar" | cut -d' ' -f1)
-  printf '{"architecture":"%s","os":"linux","created":"1970-01-01T00:00:00Z","config":{"Env":["PATH=/bin:/sbin:/usr/bin:/usr/sbin"],"Entrypoint":%s,"Cmd":%s},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]},"history":[{"created":"1970-01-01T00:00:00Z"}]}' \
-    "$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')" "$3" "$4" "$id" >"$w/config.json"
+  printf '{"architecture":"%s","os":"linux","created":"1970-01-01T00:00:00Z","config":{"User":"%s","Env":["PATH=/bin:/sbin:/usr/bin:/usr/sbin"],"Entrypoint":%s,"Cmd":%s},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]},"history":[{"created":"1970-01-01T00:00:00Z"}]}' \
+    "$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')" "${IMAGE_USER:-}" "$3" "$4" "$id" >"$w/config.json"
   printf '[{"Config":"config.json","RepoTags":["localhost/%s:1"],"Layers":["layer.tar"]}]' "$1" >"$w/manifest.json"
   tar --sort=name --mtime=@0 --owner=0 --group=0 -C "$w" -cf "$DIR/images/$1.tar" manifest.json config.json layer.tar
   echo "$DIR/images/$1.tar localhost/$1:1 $(stat -c %s "$DIR/images/$1.tar") bytes"
@@ -32,4 +33,4 @@ cp "$(command -v busybox)" "$W/bb/bin/busybox"
 for a in $(busybox --list); do [ "$a" = busybox ] || ln -sf /bin/busybox "$W/bb/bin/$a"; done
 echo 'root:x:0:0:root:/:/bin/sh' >"$W/bb/etc/passwd"; echo 'root:x:0:' >"$W/bb/etc/group"
 pack busybox "$W/bb" null '["sh"]'
-while [ $# -ge 3 ]; do pack "$1" "$2" "$3" null; shift 3; done
+while [ $# -ge 3 ]; do IMAGE_USER=${RUN_AS:-} pack "$1" "$2" "$3" null; shift 3; done

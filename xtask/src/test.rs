@@ -17,7 +17,7 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 39] = [
+const LONG_TESTS: [&str; 41] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -64,6 +64,9 @@ const LONG_TESTS: [&str; 39] = [
     "pools::raven_proxy::",
     "pools::real_nodes::",
     "pools::regions::",
+    // These need kubeadm, or the previous release.
+    "box_life::",
+    "upgrades::",
 ];
 
 /// Delivery, a hub on Kubernetes with exec through its tunnels, Helm, Teams, search and the edge proxy.
@@ -127,6 +130,12 @@ pub(crate) fn long(part: Option<&str>) -> anyhow::Result<()> {
         let image = test_image()?;
         let mut command = end_to_end(&directory, &["--test", "end_to_end"]);
         command.envs(image.iter().map(|archive| ("TOMBOLO_IMAGE", archive)));
+        if part.is_none_or(|it| it.contains("upgrades")) {
+            command.env(
+                "TOMBOLO_PREVIOUS_BINARY",
+                shell::output(&mut Command::new(shell::root().join("tests/e2e/previous.sh")))?.trim(),
+            );
+        }
         command.args(part.map_or(LONG_TESTS.to_vec(), |it| vec![it]));
         shell::step("the long end-to-end tests", || shell::run(&mut command))?;
         if part.is_none() {

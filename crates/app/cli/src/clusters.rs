@@ -74,6 +74,12 @@ pub async fn clusters(
         .iter()
         .map(|it| row(it, connected.as_ref(), now))
         .collect();
+    if matches!(format, Format::Wide) {
+        header.push("AGENT".to_owned());
+        for (row, cluster) in rows.iter_mut().zip(&clusters) {
+            row.push(ManagedCluster::view(cluster).agent_release().to_owned());
+        }
+    }
     if list_options.show_labels {
         header.push("LABELS".to_owned());
         for (row, cluster) in rows.iter_mut().zip(&clusters) {

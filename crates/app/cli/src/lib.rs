@@ -2,6 +2,7 @@
 //! accessing clusters, and printing the manifests that prepare a hub or a member. Every command writes to the given
 //! output and returns an [`Error`] that suggests what to do next. The binary parses the command line.
 
+mod agent_upgrade;
 mod apply;
 mod chart;
 mod clusters;
@@ -38,6 +39,7 @@ mod sync;
 mod terminal;
 mod version;
 
+pub use agent_upgrade::upgrade_agents;
 pub use apply::{ApplyOptions, DeleteFlags, WriteOptions, apply, create, delete};
 pub use chart::ChartOptions;
 pub use clusters::{ClusterListOptions, clusters, label_clusters};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ::agent::{HttpsHub, MemberCluster};
+use ::agent::{HttpsHub, MemberCluster, upgrade};
 use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use clock::Env;
@@ -54,6 +54,9 @@ pub struct AgentArgs {
     /// in the member cluster, and the agent impersonates its ServiceAccount. Other flags override the file.
     #[arg(long, value_name = "FILE")]
     join_file: Option<PathBuf>,
+    /// Exit after checking the agent's permissions, and that it reaches the hub with the stored credential.
+    #[arg(long, conflicts_with = "join_file")]
+    check: bool,
     /// Logging flags.
     #[command(flatten)]
     pub log: LogArgs,
@@ -190,6 +193,12 @@ pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(),
         url: config.hub_url.clone(),
         ca_pem,
     };
+    if args.check {
+        return Ok(upgrade::check(&config, &client, &hub)
+            .await
+            .map_err(anyhow::Error::from)?);
+    }
+    let is_in_pod = std::env::var_os("TOMBOLO_POD_UID").is_some();
     let metrics = config.metrics.clone();
     let status = StatusServer {
         name: names::AGENT,
@@ -198,11 +207,22 @@ pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(),
         metrics: Box::new(move || metrics.render() + &k8s_client::traffic_metrics()),
     };
     let member = MemberCluster {
-        client,
+        client: client.clone(),
         dialer: Arc::new(tunnel::TcpDialer),
     };
-    let running = ::agent::run(config, member, Arc::new(hub), env, shutdown.clone());
-    Ok(status.serve_during(&args.status, running, shutdown).await?)
+    let serving = async {
+        if is_in_pod {
+            shutdown
+                .run_until_cancelled(upgrade::await_hub(&config, &client, &hub))
+                .await;
+        }
+        let running = ::agent::run(config, member, Arc::new(hub), env.clone(), shutdown.clone());
+        status.serve_during(&args.status, running, shutdown).await
+    };
+    tokio::select! {
+        result = Box::pin(serving) => Ok(result?),
+        never = Box::pin(upgrade::supervise(&client, &env)), if is_in_pod => match never {},
+    }
 }
 
 impl AgentArgs {

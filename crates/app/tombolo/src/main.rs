@@ -1,5 +1,6 @@
 //! The entry point: parses the command line, runs the command, and maps its result to an exit code.
 
+mod agent_upgrade;
 mod args;
 mod console;
 mod edgex;

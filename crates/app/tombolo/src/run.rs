@@ -135,6 +135,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
                 .await
                 .map_err(anyhow::Error::from)?)
         }
+        Command::UpgradeAgent(args) => Ok(crate::agent_upgrade::run_in_member(args).await?),
         Command::SimulateEdgex(args) => Ok(crate::edgex::run(args, shutdown_on_signal()?).await?),
         Command::Client(command) => {
             let mut out = CommandOutput::new(std::io::stdout(), on_write_error(&command));

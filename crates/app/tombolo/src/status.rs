@@ -72,6 +72,9 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             };
             cli::clusters(&hub.await?, &options, Env::system().now(), out).await
         }
+        Some(ClustersCommand::Upgrade(own)) => {
+            crate::agent_upgrade::start(&hub.await?, own, args.selector, out).await
+        }
         Some(ClustersCommand::Label {
             words,
             selector,

@@ -31,6 +31,9 @@ pub enum Error {
         /// How to give a cloned cluster its own ID.
         remedy: String,
     },
+    /// Why an image cannot replace the running agent.
+    #[error("{0}")]
+    Upgrade(String),
     /// The tunnel cannot be set up.
     #[error("cannot set up the tunnel")]
     Tunnel(#[source] k8s_client::BoxError),

@@ -30,6 +30,7 @@ mod sealing_key;
 mod session;
 mod standby;
 mod tunnel;
+pub mod upgrade;
 
 pub use config::{Config, Gates, LabelPromotion, PredictorConfig};
 pub use error::{ConfigError, Error};

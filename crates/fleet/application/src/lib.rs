@@ -3,6 +3,7 @@
 //! The CLI, the console and the controller of Sources all call this crate. It takes typed requests and returns typed
 //! plans, outcomes and [`Error`]s. It reads no files and prints nothing: an [`Observer`] follows a long operation.
 
+pub mod agent_upgrade;
 pub mod applied;
 pub mod apply;
 mod cached;

@@ -29,7 +29,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-impl ManagedClusterView<'_> {
+impl<'a> ManagedClusterView<'a> {
+    /// Returns its agent's version. All releases before 0.5.0 report 0.1.0, so their features tell them apart.
+    pub fn agent_release(self) -> &'a str {
+        match self.status().agent_version().unwrap_or_default() {
+            "tombolo/0.1.0" if self.has_feature(crate::run::FEATURE) => "tombolo/0.4.0",
+            "tombolo/0.1.0" => "tombolo/<0.4.0",
+            version => version,
+        }
+    }
+
     /// Returns whether the agent announces a feature in `status.features`.
     pub fn has_feature(self, feature: &str) -> bool {
         self.status().features().contains(feature)

@@ -189,7 +189,7 @@ fn connection(cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Vec<(
                     "Agent",
                     format!(
                         "{} ({} mode)",
-                        status.agent_version().unwrap_or_default(),
+                        view.agent_release(),
                         view.spec().sync_mode().as_str()
                     )
                     .into(),

@@ -91,6 +91,9 @@ pub(super) async fn clusters(source: &Arc<Source>, location: &Location) -> Resul
                 fleet::nodes_at_risk(object)
                     .map_or("".into(), |it| Health::Warning.status(it.to_string()).into()),
                 version.into(),
+                fleet_api::clusters::ManagedCluster::view(object)
+                    .agent_release()
+                    .into(),
                 time(reported.last_observed_time()),
             ],
         }
@@ -102,6 +105,7 @@ pub(super) async fn clusters(source: &Arc<Source>, location: &Location) -> Resul
         "Nodes",
         "Edge nodes at risk",
         "Kubernetes",
+        "Agent",
         "Heartbeat",
     ];
     Ok(page(

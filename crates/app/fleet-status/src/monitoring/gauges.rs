@@ -34,6 +34,7 @@ const CLUSTER_READY: Gauge = [
     "tombolo_cluster_ready",
     "Whether a cluster's condition Ready is True",
 ];
+const AGENT: Gauge = ["tombolo_cluster_agent_info", "The version of a cluster's agent"];
 const TUNNEL: Gauge = [
     "tombolo_cluster_tunnel_connected",
     "Whether a cluster's tunnel is connected",
@@ -149,6 +150,18 @@ fn add_clusters(gauges: &mut Gauges, snapshot: &Snapshot, credentials: &[Arc<Val
     let published = BTreeMap::from_iter(credentials.iter().map(|it| (meta::namespace(it), it)));
     for cluster in snapshot.clusters.iter().flatten() {
         let id = id(cluster);
+        gauges.add(
+            AGENT,
+            &[
+                id[0],
+                id[1],
+                (
+                    "version",
+                    &format!("{:.64}", ManagedCluster::view(cluster).agent_release()),
+                ),
+            ],
+            1,
+        );
         gauges.add(
             CLUSTER_READY,
             &id,

@@ -16,7 +16,7 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// Commands for Tombolo's developers and its own pods. Only the reference lists them.
-const HIDDEN: [&str; 2] = ["sim", "upgrade-static-pod"];
+const HIDDEN: [&str; 3] = ["sim", "upgrade-agent", "upgrade-static-pod"];
 
 /// Replaces the list of commands in the help of `root`.
 pub(super) fn add(root: clap::Command) -> clap::Command {

@@ -19,7 +19,7 @@ mod security;
 mod source;
 mod static_pod;
 mod status;
-mod workloads;
+pub(crate) mod workloads;
 mod write;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -83,6 +83,7 @@ impl Cli {
             | Command::Sim(_)
             | Command::SimulateEdgex(_)
             | Command::UpgradeStaticPod(_)
+            | Command::UpgradeAgent(_)
             | Command::Client(_) => None,
         };
         self.global.logging(role)
@@ -124,6 +125,8 @@ pub(crate) enum Command {
     Role(RoleCommand),
     /// Replace a static pod's manifest, and restore it unless the upgrade is confirmed. Run by YurtStaticSet workers.
     UpgradeStaticPod(StaticPodArgs),
+    /// Check an image, and make it that of this cluster's agent. Run by the Job of `clusters upgrade`.
+    UpgradeAgent(crate::agent_upgrade::TargetArgs),
 }
 
 /// The commands that a user runs against a hub.

@@ -145,6 +145,7 @@ fn every_command_that_talks_to_a_hub_takes_a_context() {
         "search",
         "pools",
         "upgrade-static-pod",
+        "upgrade-agent",
     ];
     assert_eq!(without, known);
 }

@@ -106,6 +106,10 @@ pub(crate) enum ClustersCommand {
     },
     /// Delete retained data now, and data that a rollback has left. `tombolo status` lists it.
     Purge(PurgeArgs),
+    /// Upgrade the agents of member clusters, in the waves of a Rollout.
+    ///
+    /// An agent keeps its flags. An image that does not connect to the hub is rolled back, and stops the Rollout.
+    Upgrade(crate::agent_upgrade::UpgradeArgs),
     /// End a pause, after showing what that reverts, updates and removes.
     Resume {
         #[command(flatten)]

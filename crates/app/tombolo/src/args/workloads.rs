@@ -25,7 +25,7 @@ pub(crate) struct WorkloadArgs {
     #[arg(long, value_name = "KEY[=VALUE][:EFFECT]", value_parser = toleration)]
     toleration: Vec<Value>,
     /// A Secret for pulling the image, in each workload's namespace; may be repeated.
-    #[arg(long, value_name = "NAME", value_parser = |name: &str| is_dns1123_subdomain(name).map(|()| json!({"name": name})).map_err(|it| it.to_string()))]
+    #[arg(long, value_name = "NAME", value_parser = pull_secret)]
     image_pull_secret: Vec<Value>,
 }
 
@@ -43,7 +43,13 @@ fn resource(text: &str) -> Result<String, String> {
     }
 }
 
-fn toleration(text: &str) -> Result<Value, String> {
+pub(crate) fn pull_secret(name: &str) -> Result<Value, String> {
+    is_dns1123_subdomain(name)
+        .map(|()| json!({"name": name}))
+        .map_err(|it| it.to_string())
+}
+
+pub(crate) fn toleration(text: &str) -> Result<Value, String> {
     let (taint, effect) = text.split_once(':').unwrap_or((text, ""));
     let (key, value) = taint.split_once('=').unwrap_or((taint, ""));
     validate_label_key(key).map_err(|problem| format!("invalid key {key:?}: {problem}"))?;

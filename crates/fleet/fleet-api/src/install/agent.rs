@@ -8,6 +8,10 @@ use crate::secret;
 
 /// The Secret in the member cluster with the token and the hub's CA.
 pub const BOOTSTRAP_SECRET: &str = "clusternet-agent-bootstrap";
+/// On the agent's Deployment: the change of its image that is in progress, or has failed.
+pub const UPGRADE: &str = "clusters.tombolo.io/upgrade";
+/// The name of the agent's container.
+pub const CONTAINER: &str = "tombolo";
 /// The mount path of the bootstrap Secret.
 const MOUNT: &str = "/var/run/tombolo";
 /// The agent's default port for health and metrics.
@@ -68,7 +72,7 @@ pub fn agent(options: &AgentOptions<'_>) -> Value {
                     "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
                     "volumes": [{"name": "bootstrap", "secret": {"secretName": BOOTSTRAP_SECRET}}],
                     "containers": [{
-                        "name": "tombolo", "image": options.image, "args": args,
+                        "name": CONTAINER, "image": options.image, "args": args,
                         "env": [{"name": "TOMBOLO_CLUSTER_REG_TOKEN", "valueFrom": {
                             "secretKeyRef": {"name": BOOTSTRAP_SECRET, "key": "token"},
                         }}],
@@ -86,4 +90,10 @@ pub fn agent(options: &AgentOptions<'_>) -> Value {
     add_probes(&mut deployment, STATUS_PORT);
     add_scratch_volume(&mut deployment);
     deployment
+}
+
+/// Returns the image of an agent's Deployment, unless it runs no pod.
+pub fn agent_image(deployment: &Value) -> Option<&str> {
+    let mut containers = machinery::json::items(&deployment["spec"]["template"]["spec"]["containers"]);
+    containers.find(|it| it["name"] == CONTAINER && deployment["spec"]["replicas"] != 0)?["image"].as_str()
 }

@@ -258,18 +258,27 @@ fn search_reader() -> [Value; 3] {
     ]
 }
 
+/// Returns the roles that every agent needs, whatever the hub may deliver.
+pub fn agent_roles() -> [Value; 2] {
+    [collector(), state_role()]
+}
+
+fn state_role() -> Value {
+    role(
+        "clusternet-agent-state",
+        SYSTEM_NAMESPACE,
+        vec![
+            rule(&["coordination.k8s.io"], &["leases"], WRITE),
+            rule(&[""], &["secrets", "serviceaccounts"], WRITE),
+            rule(&[""], &["serviceaccounts/token"], &["create"]),
+        ],
+    )
+}
+
 /// Returns the Roles and RoleBindings for the agent's state in its own namespace.
 fn system_namespace_roles() -> Vec<Value> {
     vec![
-        role(
-            "clusternet-agent-state",
-            SYSTEM_NAMESPACE,
-            vec![
-                rule(&["coordination.k8s.io"], &["leases"], WRITE),
-                rule(&[""], &["secrets", "serviceaccounts"], WRITE),
-                rule(&[""], &["serviceaccounts/token"], &["create"]),
-            ],
-        ),
+        state_role(),
         // The hub may exchange the published token for a short-lived or read-only one.
         role(
             "clusternet-app-deployer-token",

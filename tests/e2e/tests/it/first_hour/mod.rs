@@ -2,6 +2,7 @@
 //! and joining on platforms that differ from ours.
 
 mod addons;
+mod agent_upgrades;
 mod charts;
 mod examples;
 mod gitops;

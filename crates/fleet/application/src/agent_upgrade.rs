@@ -1,0 +1,311 @@
+//! An upgrade of agents, which is an application: one Job, and a Rollout.
+//!
+//! Each upgrade is a new one, for a fixed set of clusters. With one for all, a cluster that is added later would get the
+//! stable version at once, outside any wave, and even if its agent is newer.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::feed::Feed;
+use fleet_api::install::{self, AgentOptions, UPGRADE, agent_image};
+use fleet_api::labels::CLUSTER_ID;
+use fleet_api::names::{AGENT_VERSION_PREFIX, SYSTEM_NAMESPACE};
+use fleet_api::rollouts::ROLLOUTS;
+use fleet_api::run;
+use fleet_client::Hub;
+use fleet_client::resolve::Selection;
+use k8s_client::{ListOptions, Patch};
+use machinery::json::{items, strings};
+use machinery::meta;
+use machinery::patch::merge_patch;
+use serde_json::{Value, json};
+
+use crate::apply::{Apply, Prune, apply};
+use crate::delete::{Delete, delete};
+use crate::observer::Unattended;
+use crate::write::Tracking;
+use crate::{DryRunMode, Error};
+
+const PREFIX: &str = "agent-upgrade-";
+
+#[derive(Debug, Default)]
+pub struct Request {
+    pub image: String,
+    pub job_image: String,
+    pub timeout: Duration,
+    /// A Rollout's spec.
+    pub rollout: Option<Value>,
+    pub pull_secrets: Vec<Value>,
+    pub tolerations: Vec<Value>,
+    pub is_dry_run: bool,
+}
+
+/// A selected cluster.
+#[derive(Debug)]
+pub struct Member {
+    pub cluster: Value,
+    /// That of its agent: null if there is none, and `None` if it cannot be read.
+    pub deployment: Option<Value>,
+}
+
+fn id(cluster: &Value) -> &str {
+    ManagedCluster::view(cluster).spec().cluster_id()
+}
+
+impl Member {
+    /// Returns why it takes no part in an upgrade to `image`.
+    pub fn skip_reason(&self, image: &str) -> Option<&'static str> {
+        let (cluster, deployment) = (ManagedCluster::view(&self.cluster), self.deployment.as_ref());
+        Some(
+            match (cluster.status().agent_version(), deployment.map(agent_image)) {
+                (None, _) => "its agent has reported no version",
+                (Some(version), _) if !version.starts_with(AGENT_VERSION_PREFIX) => {
+                    "it runs Clusternet's agent"
+                }
+                (_, Some(None)) => "its agent does not run in a pod",
+                _ if !cluster.has_feature(run::FEATURE) => {
+                    "its agent is older than 0.4.0; upgrade it with `tombolo join`"
+                }
+                (_, Some(Some(current)))
+                    if current == image && meta::annotation(deployment?, UPGRADE).is_none() =>
+                {
+                    "it has this image"
+                }
+                _ => return None,
+            },
+        )
+    }
+}
+
+fn job(name: &str, request: &Request, members: &[&Member]) -> Value {
+    let options = AgentOptions {
+        image: &request.job_image,
+        hub_url: "",
+        name: None,
+        sync_mode: None,
+        replicas: 1,
+        has_ca: false,
+    };
+    let mut pod = install::agent(&options)["spec"]["template"]["spec"].take();
+    merge_patch(&mut pod, &json!({"restartPolicy": "Never", "volumes": null}));
+    let container = json!({
+        "args": ["upgrade-agent", format!("--image={}", request.image), format!("--timeout={}s", request.timeout.as_secs())],
+        "terminationMessagePolicy": "FallbackToLogsOnError", "env": null, "volumeMounts": null, "livenessProbe": null, "readinessProbe": null,
+    });
+    merge_patch(&mut pod["containers"][0], &container);
+    // A pull secret or a taint that a cluster lacks does no harm there.
+    for (field, given) in [
+        ("imagePullSecrets", &request.pull_secrets),
+        ("tolerations", &request.tolerations),
+    ] {
+        let found = members
+            .iter()
+            .flat_map(|it| &it.deployment)
+            .flat_map(|it| items(&it["spec"]["template"]["spec"][field]));
+        let mut seen = BTreeSet::new();
+        pod[field] = found
+            .chain(given)
+            .filter(|it| seen.insert(it.to_string()))
+            .cloned()
+            .collect();
+    }
+    json!({
+        "apiVersion": "batch/v1", "kind": "Job",
+        "metadata": {"namespace": SYSTEM_NAMESPACE, "name": name, "annotations": {run::RUN: "before"}},
+        "spec": {"backoffLimit": 0, "template": {"spec": pod}},
+    })
+}
+
+fn rollout(name: &str, request: &Request) -> Value {
+    let deadline = format!("{}s", 2 * request.timeout.as_secs());
+    let mut spec = json!({"subscription": name, "waves": [{"name": "first", "count": 1}], "maxConcurrent": "10%", "progressDeadline": deadline});
+    request.rollout.iter().for_each(|it| merge_patch(&mut spec, it));
+    json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": {"namespace": SYSTEM_NAMESPACE, "name": name}, "spec": spec})
+}
+
+fn subscribers(ids: &[&str]) -> Value {
+    json!([{"clusterAffinity": {"matchExpressions": [{"key": CLUSTER_ID, "operator": "In", "values": ids}]}}])
+}
+
+/// Its toleration binds clusters that are offline or cordoned too.
+fn objects(name: &str, request: &Request, members: &[&Member]) -> Vec<Value> {
+    let (job, ids) = (
+        job(name, request, members),
+        Vec::from_iter(members.iter().map(|it| id(&it.cluster))),
+    );
+    let subscription = json!({
+        "apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind, "metadata": {"namespace": SYSTEM_NAMESPACE, "name": name},
+        "spec": {"feeds": [Feed::from_object(&job)], "subscribers": subscribers(&ids), "clusterTolerations": [{"operator": "Exists"}]},
+    });
+    vec![job, rollout(name, request), subscription]
+}
+
+/// Starts an upgrade and returns its name, unless all clusters are skipped. They all leave the earlier ones.
+///
+/// # Errors
+/// If the hub refuses it.
+pub async fn start(hub: &Hub, request: &Request, members: &[Member]) -> Result<Option<String>, Error> {
+    let (number, mut earlier) = (
+        |it: &Value| meta::name(it).strip_prefix(PREFIX)?.parse::<u32>().ok(),
+        Vec::new(),
+    );
+    for resource in [SUBSCRIPTIONS, ROLLOUTS] {
+        let listed = hub
+            .client
+            .list_all(&resource, Some(SYSTEM_NAMESPACE), &ListOptions::default())
+            .await;
+        earlier.extend(
+            listed
+                .map_err(Error::hub("cannot list the earlier upgrades"))?
+                .items,
+        );
+    }
+    let name = format!(
+        "{PREFIX}{}",
+        earlier
+            .iter()
+            .filter_map(number)
+            .max()
+            .map_or(1, |it| u64::from(it) + 1)
+    );
+    earlier
+        .retain(|it| meta::kind(it) == SUBSCRIPTIONS.kind && number(it).is_some() && !meta::is_deleting(it));
+    let upgraded = Vec::from_iter(
+        members
+            .iter()
+            .filter(|it| it.skip_reason(&request.image).is_none()),
+    );
+    let objects = objects(&name, request, &upgraded);
+    let options = |dry_run| Apply {
+        tracking: Tracking::Annotation,
+        subscribe: None,
+        prune: Prune::No,
+        dry_run,
+    };
+    if !upgraded.is_empty() {
+        apply(
+            hub,
+            objects.clone(),
+            &options(DryRunMode::Server),
+            &mut Unattended,
+        )
+        .await?;
+    }
+    if request.is_dry_run {
+        return Ok(None);
+    }
+    let fleet = fleet_client::clusters::list(hub, "").await?;
+    let staying =
+        &BTreeSet::from_iter(fleet.iter().map(id)) - &members.iter().map(|it| id(&it.cluster)).collect();
+    for it in &earlier {
+        withdraw(hub, it, &staying).await?;
+    }
+    if upgraded.is_empty() {
+        return Ok(None);
+    }
+    apply(hub, objects, &options(DryRunMode::No), &mut Unattended).await?;
+    Ok(Some(format!("{SYSTEM_NAMESPACE}/{name}")))
+}
+
+/// Takes clusters out of an earlier upgrade, and deletes it with its last one.
+async fn withdraw(hub: &Hub, upgrade: &Value, staying: &BTreeSet<&str>) -> Result<(), Error> {
+    let (name, all) = (
+        meta::name(upgrade),
+        Subscription::view(upgrade).spec().subscribers(),
+    );
+    let own = all
+        .iter()
+        .flat_map(|it| strings(&it.cluster_affinity()["matchExpressions"][0]["values"]));
+    let rest = Vec::from_iter(own.filter(|it| staying.contains(it)));
+    // Its Rollout must outlast it, or the clusters that wait would get the Job at once.
+    let owner = json!({"apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind, "name": name, "uid": meta::uid(upgrade)});
+    let (resource, patch) = if rest.is_empty() {
+        (ROLLOUTS, json!({"metadata": {"ownerReferences": [owner]}}))
+    } else {
+        (
+            SUBSCRIPTIONS,
+            json!({"spec": {"subscribers": subscribers(&rest)}}),
+        )
+    };
+    if let Err(error) = hub
+        .client
+        .patch(
+            &resource,
+            Some(SYSTEM_NAMESPACE),
+            name,
+            None,
+            Patch::Merge,
+            &patch,
+        )
+        .await
+        && !error.is_not_found()
+    {
+        return Err(Error::hub(format!("cannot change {name}"))(error));
+    }
+    if rest.is_empty() {
+        let (objects, flags) = (
+            vec![job(name, &Request::default(), &[]), upgrade.clone()],
+            Delete {
+                ignore_not_found: true,
+                ..Delete::default()
+            },
+        );
+        delete(hub, objects, &Selection::default(), &flags, &mut Unattended).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(version: &str, feature: &str, deployment: Option<Value>) -> Member {
+        Member {
+            cluster: json!({"status": {"agentVersion": version, "features": [feature]}}),
+            deployment,
+        }
+    }
+
+    fn deployment(image: &str) -> Value {
+        json!({"spec": {"template": {"spec": {"containers": [{"name": "tombolo", "image": image}], "imagePullSecrets": [{"name": image}]}}}})
+    }
+
+    #[test]
+    fn a_cluster_is_skipped_only_for_what_is_known() {
+        for (version, feature, deployment, expected) in [
+            ("tombolo/0.1.0", run::FEATURE, None, "upgraded"),
+            ("tombolo/0.1.0", run::FEATURE, Some(deployment("old")), "upgraded"),
+            (
+                "tombolo/0.5.0",
+                run::FEATURE,
+                Some(deployment("new")),
+                "has this image",
+            ),
+            (
+                "tombolo/0.5.0",
+                run::FEATURE,
+                Some(Value::Null),
+                "not run in a pod",
+            ),
+            ("tombolo/0.1.0", "", None, "older"),
+            ("v0.18.0", "", None, "Clusternet's"),
+        ] {
+            let reason = member(version, feature, deployment)
+                .skip_reason("new")
+                .unwrap_or("upgraded");
+            assert!(reason.contains(expected), "{expected}: {reason}");
+        }
+    }
+
+    #[test]
+    fn the_job_has_the_pull_secrets_of_all_agents() {
+        let members = ["a", "b", "a"].map(|it| member("", "", Some(deployment(it))));
+        let job = job("x", &Request::default(), &members.each_ref());
+        assert_eq!(
+            job["spec"]["template"]["spec"]["imagePullSecrets"],
+            json!([{"name": "a"}, {"name": "b"}])
+        );
+    }
+}
