@@ -1,4 +1,5 @@
-# The edge proxy as a static pod, for /etc/kubernetes/manifests. Replace the image, NODE and POOL. See docs/reference/edge/proxy.md.
+# The edge proxy as a static pod, for /etc/kubernetes/manifests/tombolo-edge.yaml. Replace the image.
+# It is the same on every node, so a YurtStaticSet can upgrade it. See docs/reference/edge/proxy.md.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -18,8 +19,11 @@ spec:
     - edge
     - --v=2
     - --kubeconfig=/etc/kubernetes/kubelet.conf
-    - --node-name=NODE
-    - --nodepool-name=POOL
+    - --node-name=$(NODE_NAME)
+    # The Node's label apps.openyurt.io/nodepool takes precedence.
+    - --nodepool-name=unassigned
+    env:
+    - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
     resources:
       requests: {cpu: 50m, memory: 64Mi}
     securityContext:

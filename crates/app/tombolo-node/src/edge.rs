@@ -14,9 +14,9 @@ use clock::Env;
 use kube_http::pki::Secret;
 use runtime::CancellationToken;
 
-use crate::edge_status;
 use crate::flags::{LogArgs, duration};
 use crate::process::Failure;
+use crate::{edge_status, edge_upgrade};
 
 /// Runs the proxy of an edge node.
 #[derive(Debug, Args)]
@@ -85,6 +85,14 @@ enum Action {
     Check(edge_status::EdgeStatusArgs),
     /// Make the proxy on this machine read its whole mirror from the cloud again.
     Resync(crate::edge_resync::EdgeResyncArgs),
+    /// Upgrade the proxies of a cluster's edge nodes, pool by pool. A node whose new proxy fails rolls back by itself.
+    Upgrade(edge_upgrade::EdgeUpgradeArgs),
+    /// The first step of an upgrade Job: copy this program to a file.
+    #[command(hide = true)]
+    CopyProgram { destination: PathBuf },
+    /// The second step: make the program of this container's image the host's proxy.
+    #[command(hide = true)]
+    ReplaceProgram(node_convert::HostArgs),
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -223,24 +231,27 @@ struct FilterArgs {
     enable_pool_service_topology: bool,
 }
 
-/// Runs the proxy until `shutdown`, or prints its status.
+/// Runs the proxy until `shutdown`, or a subcommand.
 pub async fn run(args: EdgeArgs, shutdown: CancellationToken) -> Result<(), Failure> {
-    if let Some(Action::Status(args)) = &args.action {
-        let printed = shutdown.run_until_cancelled(edge_status::print(args)).await;
-        return Ok(printed.context("interrupted")??);
-    }
-    if let Some(Action::Resync(args)) = &args.action {
-        let done = shutdown.run_until_cancelled(crate::edge_resync::run(args)).await;
+    if let Some(action) = &args.action {
+        let done = shutdown.run_until_cancelled(Box::pin(run_action(action))).await;
         return Ok(done.context("interrupted")??);
-    }
-    if let Some(Action::Check(args)) = &args.action {
-        let checked = shutdown.run_until_cancelled(edge_status::check(args)).await;
-        return Ok(checked.context("interrupted")??);
     }
     let config = config(args).map_err(Failure::Usage)?;
     Ok(::edge::run(config, Env::system(), shutdown)
         .await
         .map_err(anyhow::Error::from)?)
+}
+
+async fn run_action(action: &Action) -> anyhow::Result<()> {
+    match action {
+        Action::Status(args) => edge_status::print(args).await,
+        Action::Check(args) => edge_status::check(args).await,
+        Action::Resync(args) => crate::edge_resync::run(args).await,
+        Action::Upgrade(args) => edge_upgrade::run(args).await,
+        Action::CopyProgram { destination } => edge_upgrade::copy_program(destination),
+        Action::ReplaceProgram(args) => edge_upgrade::replace_program(args).await,
+    }
 }
 
 fn config(args: EdgeArgs) -> anyhow::Result<Config> {
@@ -477,7 +488,7 @@ mod tests {
         let pod = codec::yaml::parse_one(include_str!("../../../../deploy/edge/static-pod.yaml")).unwrap();
         let command = pod["spec"]["containers"][0]["command"].as_array().unwrap();
         let flags: Vec<&str> = command[2..].iter().map(|word| word.as_str().unwrap()).collect();
-        parse(&flags.join(" ").to_lowercase()).unwrap();
+        parse(&flags.join(" ").replace("$(NODE_NAME)", "n")).unwrap();
     }
 
     #[test]

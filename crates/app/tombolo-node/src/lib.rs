@@ -7,6 +7,7 @@ pub mod conversion;
 pub mod edge;
 mod edge_resync;
 mod edge_status;
+mod edge_upgrade;
 pub mod flags;
 pub mod helm;
 pub mod iot;

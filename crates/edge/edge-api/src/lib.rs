@@ -11,6 +11,7 @@ pub mod node_bucket;
 pub mod node_pool;
 pub mod platform_admin;
 pub mod pool_service;
+pub mod proxy_upgrade;
 pub mod raven;
 mod rbac;
 pub mod static_set;

@@ -127,7 +127,7 @@ pub struct Status {
     /// The pool's nodes.
     #[serde(flatten)]
     pub members: Members,
-    /// `LeaderReady`, while leader election is enabled.
+    /// `LeaderReady`, while leader election is enabled, and `ProxyUpgraded` after `tombolo edge upgrade`.
     pub conditions: Option<Vec<crate::app_set::LenientCondition>>,
     /// The leaders.
     pub leader_endpoints: Option<Vec<Leader>>,

@@ -63,7 +63,8 @@ pub struct JoinArgs {
     /// The loopback port of the proxy's health checks and metrics.
     #[arg(long, value_name = "PORT", default_value_t = 10267, requires = "edge")]
     pub serve_port: u16,
-    /// A further flag for `tombolo edge`, such as --edge-arg=--lb-mode=priority. Can be repeated.
+    /// A further flag for `tombolo edge`, such as --edge-arg=--lb-mode=priority. Can be repeated. By default, a
+    /// converted node keeps those that it has; --edge-arg= removes them.
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true, requires = "edge")]
     pub edge_arg: Vec<String>,
 }

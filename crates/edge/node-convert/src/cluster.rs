@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use edge_api::builtin::{NODES, PODS};
 use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
+use edge_api::proxy_upgrade::IMAGE_ANNOTATION;
 use k8s_client::{Client, ConfigOverrides, Kubeconfig, ListOptions, Patch};
 use machinery::json::text;
 use machinery::{ApiResource, meta};
@@ -88,7 +89,11 @@ impl Cluster {
 }
 
 fn labels(pool: Option<&str>) -> Value {
-    json!({"metadata": {"labels": {NODE_POOL_LABEL: pool, EDGE_WORKER_LABEL: pool.map(|_| "true")}}})
+    // The proxy is no longer the one that an upgrade installed.
+    json!({"metadata": {
+        "labels": {NODE_POOL_LABEL: pool, EDGE_WORKER_LABEL: pool.map(|_| "true")},
+        "annotations": {IMAGE_ANNOTATION: null},
+    }})
 }
 
 async fn node_name_from_credential(client: &Client) -> Result<String, Error> {

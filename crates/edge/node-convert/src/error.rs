@@ -31,6 +31,9 @@ pub enum Error {
         action: String,
         source: Box<k8s_client::Error>,
     },
+    /// The new proxy did not work, for the given reason, and the previous program is back.
+    #[error("the new proxy was rolled back: {0}; see `journalctl -u tombolo-edge` on the node")]
+    RolledBack(String),
     /// A service did not become healthy.
     #[error("{service} is not healthy after {timeout:?}: {last_error}; see `journalctl -u {service}`")]
     Unhealthy {

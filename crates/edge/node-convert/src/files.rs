@@ -102,6 +102,56 @@ WantedBy=multi-user.target
     )
 }
 
+/// The systemd unit that runs the rollback script until it succeeds, also after a reboot.
+pub(crate) fn rollback_unit(command: &[String]) -> String {
+    let words: Vec<String> = command.iter().map(|word| quote(word)).collect();
+    format!(
+        "[Unit]
+Description=Rollback of an unconfirmed upgrade of the Tombolo edge proxy
+StartLimitIntervalSec=0
+
+[Service]
+ExecStart={}
+Restart=on-failure
+RestartForceExitStatus=SIGHUP SIGINT SIGTERM SIGPIPE
+RestartSec=1
+
+[Install]
+WantedBy=multi-user.target
+",
+        words.join(" ")
+    )
+}
+
+/// Returns the flags of `edge` in a [`unit()`], which may have been edited.
+pub(crate) fn unit_flags(unit: &str) -> Vec<String> {
+    let unit = unit.replace("\r\n", "\n").replace("\\\n", " ");
+    let line = unit
+        .lines()
+        .rev()
+        .find_map(|line| line.strip_prefix("ExecStart="));
+    let line = line.unwrap_or_default().replace("%%", "%").replace("$$", "$");
+    let (mut words, mut word, mut open_quote) = (Vec::new(), None::<String>, None);
+    let mut chars = line.chars();
+    while let Some(c) = chars.next() {
+        match c {
+            ' ' | '\t' if open_quote.is_none() => words.extend(word.take()),
+            '"' | '\'' if open_quote.is_none_or(|open| open == c) => {
+                open_quote = open_quote.xor(Some(c));
+                word.get_or_insert_default();
+            }
+            '\\' => word.get_or_insert_default().extend(match chars.next() {
+                Some('x') => u8::from_str_radix(&String::from_iter(chars.by_ref().take(2)), 16)
+                    .ok()
+                    .map(char::from),
+                escaped => escaped,
+            }),
+            c => word.get_or_insert_default().push(c),
+        }
+    }
+    words.into_iter().chain(word).skip(2).collect()
+}
+
 /// Quotes one word of a command line according to systemd.service(5), "Command lines".
 fn quote(word: &str) -> String {
     let is_safe_char = |c: char| c.is_ascii_alphanumeric() || "-_=/.:,@[]".contains(c);
@@ -187,6 +237,17 @@ mod tests {
         ] {
             assert!(redirect_to_proxy(text, "/k.conf").is_err(), "{text:?}");
         }
+    }
+
+    #[test]
+    fn flags_are_read_back_from_a_unit() {
+        let words = [
+            "/bin/x", "edge", "--a=b c", "5%%$$A", "\"'\\", "x\ny", "", "ü\\x41",
+        ]
+        .map(String::from);
+        assert_eq!(unit_flags(&unit(&words)), words[2..]);
+        let edited = "[Service]\r\nExecStart=/bin/x edge  --a='b c' \\\r\n\t--d\r\n";
+        assert_eq!(unit_flags(edited), ["--a=b c", "--d"]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sb
 pub(crate) struct Host {
     /// The root directory, without a trailing slash, so empty for `/`.
     root: String,
-    systemctl: PathBuf,
+    pub(crate) systemctl: PathBuf,
     crictl: Option<PathBuf>,
 }
 
@@ -91,6 +91,17 @@ impl Host {
             File::open(directory)?.sync_all()
         };
         replace().map_err(Error::file("write", &path))
+    }
+
+    /// Creates, replaces or removes the directory entry `path` with `change`, durably.
+    pub(crate) fn change_entry(
+        &self,
+        path: &str,
+        change: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let path = PathBuf::from(self.path(path));
+        let changed = change(&path).and_then(|()| File::open(path.parent().unwrap_or(&path))?.sync_all());
+        changed.map_err(Error::file("change", &path))
     }
 
     /// Removes a file or a whole directory, if it exists. A mount point is emptied.

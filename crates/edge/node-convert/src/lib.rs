@@ -2,6 +2,7 @@
 //!
 //! It installs the edge proxy as a systemd service and points the kubelet at it. It does not link the proxy, and does
 //! not depend on the controller that runs it in a Job. Both commands can be repeated after an interruption.
+//! [`upgrade()`] replaces the program of a converted node.
 
 mod args;
 mod cluster;
@@ -9,8 +10,11 @@ mod error;
 mod files;
 mod health;
 mod host;
+mod rollback;
 mod steps;
+mod upgrade;
 
 pub use args::{HELP_HEADING, HostArgs, JoinArgs};
 pub use error::Error;
 pub use steps::{join, leave};
+pub use upgrade::upgrade;

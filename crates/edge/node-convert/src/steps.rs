@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::host::{self, Host};
-use crate::{Error, HostArgs, JoinArgs, files, health};
+use crate::{Error, HostArgs, JoinArgs, files, health, rollback};
 
 const KUBELET_SERVICE: &str = "kubelet.service";
 const KUBELET_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
@@ -23,9 +23,9 @@ const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const KUBELET_HEALTH_PORT: u16 = 10248;
 
-const PROXY_SERVICE: &str = "tombolo-edge.service";
-const PROXY_UNIT: &str = "/etc/systemd/system/tombolo-edge.service";
-const PROXY_PROGRAM: &str = "/usr/local/bin/tombolo-edge";
+pub(crate) const PROXY_SERVICE: &str = "tombolo-edge.service";
+pub(crate) const PROXY_UNIT: &str = "/etc/systemd/system/tombolo-edge.service";
+pub(crate) const PROXY_PROGRAM: &str = "/usr/local/bin/tombolo-edge";
 const PROXY_DATA: &str = "/var/lib/yurthub";
 const PROXY_CACHE: &str = "/etc/kubernetes/cache";
 const REDIRECT_DIRECTORY: &str = "/var/lib/openyurt";
@@ -102,6 +102,8 @@ pub async fn leave(args: &HostArgs, out: &mut (dyn Write + Send)) -> Result<(), 
             .await?;
         converter.print_progress("The kubelet uses the API server directly");
         converter.restart_containers().await;
+        rollback::uninstall(&converter.host)?;
+        converter.host.remove(rollback::PREVIOUS_PROGRAM)?;
         converter.stop_proxy()?;
         converter.uninstall(&[&YURTHUB_FILES[..], &CREATED_PATHS].concat())?;
     }
@@ -110,6 +112,14 @@ pub async fn leave(args: &HostArgs, out: &mut (dyn Write + Send)) -> Result<(), 
     }
     converter.print_progress(format!("Node {:?} is not an edge node", converter.cluster.name()));
     Ok(())
+}
+
+fn flag_name(flag: &str) -> &str {
+    flag.split_once('=').map_or(flag, |(name, _)| name)
+}
+
+fn has_flag(flags: &[String], flag: &str) -> bool {
+    flags.iter().any(|other| flag_name(other) == flag_name(flag))
 }
 
 struct Converter<'a> {
@@ -199,13 +209,14 @@ impl<'a> Converter<'a> {
         kubelet_flags: &str,
     ) -> Result<(), Error> {
         let host = &self.host;
+        rollback::uninstall(host)?;
         host.write(PROXY_PROGRAM, 0o755, program)?;
         // A program from a container image may not run with the libraries of the host.
         host::run(Path::new(&host.path(PROXY_PROGRAM)), &["--version"])?;
         host.write(
             PROXY_UNIT,
             0o644,
-            files::unit(&self.proxy_command(args, pool)).as_bytes(),
+            files::unit(&self.proxy_command(args, pool)?).as_bytes(),
         )?;
         host.systemctl(&["daemon-reload"])?;
         host.systemctl(&["enable", PROXY_SERVICE])?;
@@ -224,7 +235,8 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
-    fn proxy_command(&self, args: &JoinArgs, pool: &str) -> Vec<String> {
+    /// Returns the command line of the proxy. Without `--edge-arg`, it keeps those of an earlier conversion.
+    fn proxy_command(&self, args: &JoinArgs, pool: &str) -> Result<Vec<String>, Error> {
         let host = &self.host;
         let mut command = vec![
             host.path(PROXY_PROGRAM),
@@ -236,22 +248,41 @@ impl<'a> Converter<'a> {
             format!("--proxy-port={}", args.proxy_port),
             format!("--serve-port={}", args.serve_port),
         ];
+        let installed = files::unit_flags(&host.read(PROXY_UNIT)?.unwrap_or_default());
+        let mut further = args.edge_arg.clone();
+        if further.is_empty() {
+            further.extend(
+                installed
+                    .iter()
+                    .filter(|flag| !has_flag(&command[2..], flag))
+                    .cloned(),
+            );
+        } else if further == [""] {
+            further.clear();
+        }
         let defaults = [
             ("--root-dir", PROXY_DATA),
             ("--disk-cache-path", PROXY_CACHE),
             ("--static-pod-path", "/etc/kubernetes/manifests"),
         ];
         for (flag, path) in defaults {
-            if !args
-                .edge_arg
-                .iter()
-                .any(|given| given.split('=').next() == Some(flag))
-            {
+            if !has_flag(&further, flag) {
                 command.push(format!("{flag}={}", host.path(path)));
             }
         }
-        command.extend_from_slice(&args.edge_arg);
-        command
+        command.extend(further);
+        for flag in installed
+            .iter()
+            .filter(|flag| flag.starts_with('-') && !command.contains(flag))
+        {
+            let change = if has_flag(&command, flag) {
+                "changes"
+            } else {
+                "is removed"
+            };
+            self.print_progress(format!("The proxy's flag {} {change}", flag_name(flag)));
+        }
+        Ok(command)
     }
 
     async fn restart_kubelet(&self, kubelet_flags: &str) -> Result<(), Error> {

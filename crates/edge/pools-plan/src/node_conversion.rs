@@ -3,6 +3,8 @@
 //! `YurtNodeConversionFailed`.
 
 mod job;
+pub mod upgrade;
+mod upgrade_job;
 
 use std::sync::Arc;
 

@@ -39,7 +39,7 @@ pub(crate) struct Machine {
 }
 
 /// Serves on a free port of loopback.
-async fn listen<F: Future<Output: Send> + Send + 'static>(
+pub(crate) async fn listen<F: Future<Output: Send> + Send + 'static>(
     serve: impl Fn(tokio::net::TcpStream) -> F + Send + 'static,
 ) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -120,7 +120,7 @@ impl Machine {
         self.path_outside_root("root")
     }
 
-    fn path_outside_root(&self, name: &str) -> PathBuf {
+    pub(crate) fn path_outside_root(&self, name: &str) -> PathBuf {
         self.directory.path().canonicalize().unwrap().join(name)
     }
 
@@ -134,7 +134,7 @@ impl Machine {
         fs::read_to_string(self.root().join(file)).unwrap()
     }
 
-    fn script(&self, name: &str, body: &str) {
+    pub(crate) fn script(&self, name: &str, body: &str) {
         let path = self.path_outside_root(name);
         fs::write(
             &path,

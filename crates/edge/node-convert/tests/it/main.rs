@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod machine;
+mod upgrade;
 
 use edge_api::builtin::{NODES, PODS};
 use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};

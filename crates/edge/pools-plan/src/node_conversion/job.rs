@@ -20,7 +20,6 @@ pub fn node_of(job: &Value) -> Option<&str> {
 }
 
 pub(super) fn new(direction: Direction, node: &Value, namespace: &str, image: &str) -> Value {
-    let name = meta::name(node);
     let direction_args = match direction {
         Direction::Convert => vec![
             "join".to_owned(),
@@ -29,6 +28,12 @@ pub(super) fn new(direction: Direction, node: &Value, namespace: &str, image: &s
         ],
         Direction::Revert => vec!["leave".to_owned()],
     };
+    with_args(&direction_args, node, namespace, image)
+}
+
+/// Returns the Job that runs a command on a node's host. A node has at most one, because they have the same name.
+pub(super) fn with_args(args: &[String], node: &Value, namespace: &str, image: &str) -> Value {
+    let name = meta::name(node);
     let common = [
         "--edge",
         "--keep-labels",
@@ -37,7 +42,7 @@ pub(super) fn new(direction: Direction, node: &Value, namespace: &str, image: &s
     ]
     .map(str::to_owned);
     let container = json!({
-        "name": "convert", "image": image, "imagePullPolicy": "IfNotPresent", "args": ([&direction_args[..], &common].concat()),
+        "name": "convert", "image": image, "imagePullPolicy": "IfNotPresent", "args": ([args, &common].concat()),
         "securityContext": {"privileged": true, "runAsUser": 0}, "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [{"name": "host", "mountPath": HOST_ROOT}],
     });

@@ -1,14 +1,16 @@
-//! The controller that converts nodes into edge nodes, and back, by their labels.
+//! The controller that converts nodes into edge nodes, and back, by their labels. A second queue upgrades their proxies.
 
-use edge_api::builtin::{JOBS, NODES};
+use edge_api::builtin::{CONFIG_MAPS, JOBS, NODES, PODS};
 use edge_api::keys::CONVERSION_NODE_LABEL;
+use edge_api::proxy_upgrade::CONFIG_MAP;
 use edge_api::{APPS_GROUP, Rule};
-use k8s_client::controller::{Index, Plan};
+use k8s_client::controller::{Controller, Index, Plan};
 use k8s_client::{CacheOptions, Change, Error, ObjectKey};
-use pools_plan::node_conversion::{self, Snapshot};
+use pools_plan::node_conversion::{self, Snapshot, upgrade};
 use pools_plan::{node, project};
 use serde_json::Value;
 
+use super::node_pool::{PATCH_POOL_STATUS, is_relevant};
 use super::{ControllerHost, ControllerRegistration};
 
 pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
@@ -24,22 +26,32 @@ pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
             &["list", "watch", "create", "patch", "delete"],
         )
         .in_working_namespace(),
+        PATCH_POOL_STATUS,
+        Rule::new("", &["configmaps", "pods"], &["list", "watch"]).in_working_namespace(),
     ],
-    run: |host| Box::pin(run(host)),
+    run: |host| {
+        Box::pin(async move {
+            tokio::join!(run(&host), run_upgrades(&host));
+        })
+    },
 };
 
 fn node_of(job: &Value) -> Vec<ObjectKey> {
     Vec::from_iter(node_conversion::node_of(job).map(|name| ObjectKey::new("", name)))
 }
 
-async fn run(host: ControllerHost) {
-    let (nodes, pools, config) = (host.nodes(), host.pools(), &host.config);
-    let options = CacheOptions {
+/// Selects the conversion Jobs, or the pods of those that upgrade.
+fn job_options(host: &ControllerHost) -> CacheOptions {
+    CacheOptions {
         label_selector: CONVERSION_NODE_LABEL.to_owned(),
         project: project::strip_managed_fields,
-        ..CacheOptions::namespace(&config.working_namespace)
-    };
-    let jobs = host.context.informer(JOBS, options);
+        ..CacheOptions::namespace(&host.config.working_namespace)
+    }
+}
+
+async fn run(host: &ControllerHost) {
+    let (nodes, pools, config) = (host.nodes(), host.pools(), &host.config);
+    let jobs = host.context.informer(JOBS, job_options(host));
     let by_node = Index::new(&jobs, node_of);
     let members_of_new_pool = |change: &Change| {
         if change.old.is_some() {
@@ -82,4 +94,35 @@ async fn run(host: ControllerHost) {
         .watches_changes(&pools, members_of_new_pool)
         .run(plan)
         .await;
+}
+
+/// Plans all pools under one key, because they take turns.
+async fn run_upgrades(host: &ControllerHost) {
+    let (nodes, pools, namespace) = (host.nodes(), host.pools(), host.config.working_namespace.as_str());
+    let [jobs, pods] = [JOBS, PODS].map(|resource| host.context.informer(resource, job_options(host)));
+    let options = CacheOptions {
+        field_selector: format!("metadata.name={CONFIG_MAP}"),
+        ..CacheOptions::namespace(namespace)
+    };
+    let requests = host.context.informer(CONFIG_MAPS, options);
+    let mut controller = Controller::new("proxy-upgrade-controller", &host.context)
+        .watches_changes(&nodes, |change| {
+            Vec::from_iter(is_relevant(change, upgrade::is_relevant_node_update).then_some(()))
+        });
+    for informer in [&requests, &pools, &jobs, &pods] {
+        controller = controller.watches_keys(informer, |_| vec![()]);
+    }
+    let plan = |()| {
+        std::future::ready(Ok(upgrade::plan(&upgrade::Snapshot {
+            requests: &requests.get(Some(namespace), CONFIG_MAP).unwrap_or_default(),
+            pools: &pools.list(),
+            nodes: &nodes.list(),
+            jobs: &jobs.list(),
+            pods: &pods.list(),
+            namespace,
+            image: host.config.image.as_deref(),
+            now: host.context.env().now(),
+        })))
+    };
+    controller.run(plan).await;
 }

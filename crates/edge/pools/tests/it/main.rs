@@ -6,6 +6,7 @@ mod gateways;
 mod node_pools;
 mod nodes;
 mod platform;
+mod proxy_upgrade;
 mod test_cluster;
 mod traffic;
 mod workloads;

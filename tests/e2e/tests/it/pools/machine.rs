@@ -15,20 +15,30 @@ pub(super) const API_FLAGS: &str =
 
 const FLAGS: &str = "KUBELET_KUBEADM_ARGS=\"--node-labels=rack=1\"\n";
 
-/// Does for the two services what systemd would. It is in the node's folder, beside `root`.
+/// Does for the services what systemd would. It is in the node's folder, beside `root`.
 const SYSTEMCTL: &str = r#"#!/bin/bash
 set -eu; cd "$(dirname "$0")"
-stop() { [ -e "/run/$1.pid" ] || return 0; pid=$(cat "/run/$1.pid"); kill "$pid"; while [ -e "/proc/$pid" ]; do sleep 0.1; done; }
+stop() { [ -e "/run/$1.pid" ] || return 0; pid=$(cat "/run/$1.pid"); kill "-${2:-TERM}" "$pid" || true; while [ -e "/proc/$pid" ]; do sleep 0.1; done; }
+wants=root/etc/systemd/system/multi-user.target.wants
 # Puts every absolute path into the tree, whether it was written with --root or with --chroot.
-in_tree() { local tree=$PWD/root; sed -E "s,$tree,,g; s,(^|=)/,\1$tree/,g"; }
+in_tree() { local tree=$PWD/root; sed -E "s,$tree,,g; s,(^|=| )/,\1$tree/,g"; }
 case $* in
   "restart kubelet.service")
     . root/var/lib/kubelet/kubeadm-flags.env; in_tree <<<"$KUBELET_KUBEADM_ARGS" >kubelet.flags; stop kubelet ;;
   "restart tombolo-edge.service")
+    stop edge
     $(sed -n 's/^ExecStart=//p' root/etc/systemd/system/tombolo-edge.service | in_tree) \
       --enable-dummy-if=false --heartbeat-interval-seconds=2 >>edge.log 2>&1 </dev/null &
     echo $! >/run/edge.pid ;;
   "disable --now tombolo-edge.service") stop edge; rm /run/edge.pid ;;
+  "kill --signal=KILL tombolo-edge.service") stop edge KILL ;;
+  "enable tombolo-edge-rollback.service") mkdir -p $wants; touch "$wants/$2" ;;
+  "restart tombolo-edge-rollback.service")
+    stop rollback
+    PATH=$PWD:$PATH $(sed -n 's/^ExecStart=//p' "root/etc/systemd/system/$2" | in_tree) >>edge.log 2>&1 </dev/null &
+    echo $! >/run/rollback.pid ;;
+  "disable --now tombolo-edge-rollback.service") stop rollback; rm -f "$wants/$3" /run/rollback.pid ;;
+  default) for unit in tombolo-edge.service $(ls $wants); do ./systemctl restart "$unit"; done ;;
   "is-active kubelet.service") kill -0 "$(cat /run/kubelet.pid)" ;;
   daemon-reload | "enable tombolo-edge.service") ;;
   *) exit 1 ;;
@@ -38,6 +48,7 @@ esac
 /// Makes the tree fit for a chroot: a shell, the libraries of the program `$1`, and in `/usr/bin` a `systemctl` that
 /// hands its arguments to [`SYSTEMCTL`], which runs outside the container as systemd does.
 const CHROOT: &str = r#"set -eu; cd "$(dirname "$0")"
+rm -rf root/{bin,dev,run}
 mkdir -p root/{bin,dev,run,usr/bin}; cp "$(command -v busybox)" root/bin/sh; mknod root/dev/null c 1 3
 cp --parents -L $(ldd "$1" | grep -o '/[^ ]*') root
 mkfifo root/run/{request,reply}
@@ -50,7 +61,7 @@ done >>edge.log 2>&1 </dev/null &
 
 pub(super) struct Machine {
     pub(super) node: RealNode,
-    program: PathBuf,
+    pub(super) program: PathBuf,
 }
 
 impl Machine {
@@ -80,23 +91,43 @@ impl Machine {
         Self { node, program }
     }
 
-    /// From now on, a Pod that asks for the host's `/` gets this tree, and no Pod can get any other path of the host.
-    pub(super) fn confine_jobs(&self, site: &Site) {
+    fn prepare_chroot(&self) {
         let (folder, program) = (self.node.folder(), self.program.display());
         self.node
             .shell(&format!("bash {}/chroot.sh {program}", folder.display()))
             .unwrap();
+    }
+
+    /// Cuts the power, boots, and starts the enabled services.
+    pub(super) fn power_cycle(&mut self) {
+        self.node.power_off();
+        self.node.power_on();
+        self.prepare_chroot();
+        self.node
+            .shell(&format!("{}/systemctl default", self.node.folder().display()))
+            .unwrap();
+    }
+
+    /// From now on, a Pod that asks for the host's `/` gets its node's tree, and no Pod can get any other path of the host.
+    pub(super) fn confine_jobs(&self, site: &Site) {
+        self.prepare_chroot();
+        let folder = self.node.folder();
         let root = folder.join("root").display().to_string();
+        let tree = format!(
+            "'{}/' + object.spec.nodeName + '/root'",
+            folder.parent().unwrap().display()
+        );
+        let name = folder.file_name().unwrap().to_str();
         let volumes = "object.spec.?volumes.orValue([])";
         let redirect = json!({
             "reinvocationPolicy": "Never",
             "matchConditions": [{"name": "root", "expression": format!("{volumes}.exists(it, it.?hostPath.?path.orValue('') == '/')")}],
             "mutations": [{"patchType": "JSONPatch", "jsonPatch": {
-                "expression": format!("[JSONPatch{{op: 'replace', path: '/spec/volumes/0/hostPath/path', value: '{root}'}}]"),
+                "expression": format!("[JSONPatch{{op: 'replace', path: '/spec/volumes/0/hostPath/path', value: {tree}}}]"),
             }}],
         });
         let guard = json!({"validations": [{
-            "expression": format!("{volumes}.all(it, !has(it.hostPath) || it.hostPath.path == '{root}')"),
+            "expression": format!("{volumes}.all(it, !has(it.hostPath) || it.hostPath.path == {tree})"),
             "message": "outside the tree",
         }]});
         for (version, kind, mut spec, mut binding) in [
@@ -118,7 +149,7 @@ impl Machine {
         let dry_run = |path: &str| {
             let pod = json!({
                 "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "probe", "namespace": "kube-system"},
-                "spec": {"containers": [{"name": "c", "image": IMAGE}], "volumes": [{"name": "host", "hostPath": {"path": path}}]},
+                "spec": {"nodeName": name, "containers": [{"name": "c", "image": IMAGE}], "volumes": [{"name": "host", "hostPath": {"path": path}}]},
             });
             site.kubectl
                 .try_with_input("create --dry-run=server -o json -f -", &pod.to_string())

@@ -8,6 +8,7 @@ mod raven_proxy;
 mod real_nodes;
 pub(crate) mod regions;
 mod traffic;
+mod upgrades;
 mod workloads;
 
 use std::process::Command;

@@ -44,7 +44,7 @@ fn upgrade_over_the_air(site: &Site, machine: &Machine) {
 }
 
 /// Starts a Pod that is evicted a second after its node is tainted, unless the node is autonomous.
-fn run_pod(site: &Site, name: &str, node: &str) -> Value {
+pub(super) fn run_pod(site: &Site, name: &str, node: &str) -> Value {
     site.apply(&json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "till"}},
         "spec": {
@@ -55,7 +55,7 @@ fn run_pod(site: &Site, name: &str, node: &str) -> Value {
     ready_container(site, name)
 }
 
-fn ready_container(site: &Site, pod: &str) -> Value {
+pub(super) fn ready_container(site: &Site, pod: &str) -> Value {
     let pod = site.await_object(&format!("pod {pod}"), |it| {
         condition(it, "Ready")["status"] == "True"
     });

@@ -1,0 +1,302 @@
+//! Upgrades the proxies of edge nodes: one pool at a time for each image, and a few nodes at a time in that pool. A
+//! failed Job stays, and stops the upgrade to its image, until the request changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use edge_api::NODE_POOLS;
+use edge_api::builtin::{JOBS, NODES};
+use edge_api::keys::NODE_CONVERSION_FINALIZER;
+use edge_api::node_pool::NodePool;
+use edge_api::proxy_upgrade::{CONDITION, CONFIG_MAP, IMAGE_ANNOTATION, Reason, Request, SKIP_LABEL};
+use jiff::Timestamp;
+use machinery::json::text;
+use machinery::reconcile::{Action, Plan};
+use machinery::{conditions, meta};
+use serde_json::{Value, json};
+
+use super::{Stage, delete_job, is_edge, job, upgrade_job};
+use crate::node::{self, is_ready};
+use crate::upgrade::{is_controlled_by, new_condition};
+
+/// The inputs for planning the upgrades of all pools.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshot<'a> {
+    /// The ConfigMap of the requests, or null.
+    pub requests: &'a Value,
+    pub pools: &'a [Arc<Value>],
+    pub nodes: &'a [Arc<Value>],
+    /// The conversion Jobs.
+    pub jobs: &'a [Arc<Value>],
+    /// Their pods.
+    pub pods: &'a [Arc<Value>],
+    /// The namespace of the Jobs.
+    pub namespace: &'a str,
+    /// The controller's own image.
+    pub image: Option<&'a str>,
+    pub now: Timestamp,
+}
+
+/// Whether an update of a Node can change the plan.
+pub fn is_relevant_node_update(old: &Value, new: &Value) -> bool {
+    is_ready(old) != is_ready(new) || meta::labels(old) != meta::labels(new) || image_of(old) != image_of(new)
+}
+
+pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
+    let (mut plan, mut reports, mut pools) = (Plan::default(), Vec::new(), BTreeMap::new());
+    for pool in snapshot.pools {
+        let problem = match (
+            Request::of_pool(snapshot.requests, meta::name(pool)),
+            snapshot.image,
+        ) {
+            (Some(Ok(request)), Some(own_image)) => {
+                let upgrade = PoolUpgrade {
+                    pool,
+                    request,
+                    own_image,
+                    nodes: Progress::default(),
+                };
+                pools.insert(meta::name(pool), upgrade);
+                continue;
+            }
+            (Some(Ok(request)), None) => {
+                Some(request.message_prefix() + "the controller has no --image for a Job")
+            }
+            (Some(Err(error)), _) => Some(format!(
+                "the pool's entry in ConfigMap {CONFIG_MAP} is invalid: {error}"
+            )),
+            (None, _) => None,
+        };
+        reports.push((&**pool, problem.map(|problem| (Reason::UpgradeFailed, problem))));
+    }
+
+    let jobs: BTreeMap<_, _> = snapshot
+        .jobs
+        .iter()
+        .map(|job| (job::node_of(job), &**job))
+        .collect();
+    let nodes: BTreeMap<_, _> = snapshot
+        .nodes
+        .iter()
+        .map(|node| (meta::name(node), node))
+        .collect();
+    for (name, node) in nodes {
+        let mut upgrade = node::pool(node)
+            .filter(|_| is_edge(node) && !meta::is_deleting(node))
+            .and_then(|pool| pools.get_mut(pool));
+        if let Some(upgrade) = upgrade.take_if(|_| meta::label(node, SKIP_LABEL) == Some("true")) {
+            upgrade.nodes.skipped.push(name);
+        }
+        let job = jobs.get(&Some(name)).copied();
+        match (job.zip(job.and_then(upgrade_job::request)), upgrade) {
+            (Some((job, request)), upgrade) => plan
+                .actions
+                .extend(track_job(snapshot, node, job, &request, upgrade)),
+            (None, Some(upgrade)) if image_of(node) == Some(&upgrade.request.image) => {
+                upgrade.nodes.upgraded += 1
+            }
+            (None, Some(upgrade)) if is_ready(node) => upgrade.nodes.pending.push((node, job)),
+            (None, Some(upgrade)) => upgrade.nodes.offline.push(name),
+            (None, None) if is_edge(node) => {}
+            (None, None) => plan.actions.extend(record_image(node, None)),
+        }
+    }
+
+    // The turn is with a pool that has failed, else with one that has Jobs, else with the first by name.
+    let mut upgrades = Vec::from_iter(pools.values());
+    upgrades.sort_by_key(|it| {
+        (
+            it.nodes.failure.is_none(),
+            it.nodes.active.is_empty(),
+            it.nodes.pending.is_empty(),
+        )
+    });
+    let mut turns = BTreeMap::new();
+    for upgrade in upgrades {
+        let name = meta::name(upgrade.pool);
+        let has_turn = *turns.entry(&upgrade.request.image).or_insert(name) == name;
+        let mut reason = upgrade.nodes.reason();
+        if has_turn && matches!(reason, Reason::Waiting | Reason::Upgrading) {
+            reason = Reason::Upgrading;
+            upgrade.start_jobs(snapshot.namespace, &mut plan);
+        }
+        let message = upgrade.request.message_prefix() + &upgrade.nodes.message();
+        reports.push((upgrade.pool, Some((reason, message))));
+    }
+    // The conditions come first, so that they are written even if the API server refuses a Job.
+    let reports = reports
+        .into_iter()
+        .filter_map(|(pool, report)| set_condition(pool, report, snapshot.now));
+    reports.chain(plan.actions).collect()
+}
+
+/// Adds a node that has a Job for `request` to its pool's progress, and deletes the Job when it is no longer needed.
+fn track_job(
+    snapshot: &Snapshot<'_>,
+    node: &Value,
+    job: &Value,
+    request: &Request,
+    upgrade: Option<&mut PoolUpgrade<'_>>,
+) -> Vec<Action> {
+    let pods = Vec::from_iter(
+        snapshot
+            .pods
+            .iter()
+            .map(|pod| &**pod)
+            .filter(|pod| is_controlled_by(pod, job)),
+    );
+    let is_wanted = upgrade
+        .as_ref()
+        .is_some_and(|upgrade| upgrade.request == *request);
+    let mut started = pods.iter().filter(|pod| upgrade_job::may_have_started(pod));
+    let stage = job::stage(job);
+    let is_kept = match stage {
+        Stage::Succeeded => false,
+        Stage::Failed => is_wanted,
+        // A node that goes offline after the start keeps its slot, because the new proxy may be the cause.
+        Stage::Running if is_wanted => is_ready(node) || started.next().is_some(),
+        // A superseded upgrade may finish, but it does not hold up the next one from an offline node.
+        Stage::Running => is_ready(node) && started.any(|pod| pod["status"]["phase"] != "Failed"),
+    };
+    if let Some(PoolUpgrade { nodes, .. }) = upgrade {
+        let (name, note) = (meta::name(node), if is_ready(node) { "" } else { " (not ready)" });
+        nodes.active.push(format!("{name}{note}"));
+        if let Some(cause) = upgrade_job::failure(job, &pods).filter(|_| is_kept) {
+            nodes.failure.get_or_insert(format!("node {name}: {cause}"));
+        }
+    }
+    let record = record_image(node, Some(&request.image)).filter(|_| stage == Stage::Succeeded);
+    record
+        .into_iter()
+        .chain(delete_job(job).filter(|_| !is_kept))
+        .collect()
+}
+
+struct PoolUpgrade<'a> {
+    pool: &'a Value,
+    request: Request,
+    own_image: &'a str,
+    nodes: Progress<'a>,
+}
+
+impl PoolUpgrade<'_> {
+    fn start_jobs(&self, namespace: &str, plan: &mut Plan) {
+        let limit = if self.nodes.upgraded == 0 {
+            1
+        } else {
+            self.request.max_unavailable.get()
+        };
+        for (node, conversion) in self
+            .nodes
+            .pending
+            .iter()
+            .take(limit.saturating_sub(self.nodes.active.len()))
+        {
+            match conversion {
+                Some(job) if meta::has_finalizer(job, NODE_CONVERSION_FINALIZER) => {}
+                Some(finished) => plan.actions.extend(delete_job(finished)),
+                None => {
+                    // If the Job is deleted, the node may have either program.
+                    plan.actions.extend(record_image(node, None));
+                    let object = upgrade_job::new(&self.request, node, namespace, self.own_image);
+                    plan.push(Action::Create {
+                        resource: JOBS,
+                        object,
+                    });
+                }
+            }
+        }
+    }
+}
+
+/// The edge nodes of a pool, by their state.
+#[derive(Default)]
+struct Progress<'a> {
+    upgraded: usize,
+    /// The nodes that have an upgrade Job.
+    active: Vec<String>,
+    /// The first failure among those.
+    failure: Option<String>,
+    /// The ready nodes that need a Job, each with what is left of its conversion.
+    pending: Vec<(&'a Value, Option<&'a Value>)>,
+    offline: Vec<&'a str>,
+    skipped: Vec<&'a str>,
+}
+
+impl Progress<'_> {
+    fn reason(&self) -> Reason {
+        match (
+            &self.failure,
+            self.active.len(),
+            self.pending.len(),
+            self.offline.len(),
+        ) {
+            (Some(_), ..) => Reason::UpgradeFailed,
+            (None, 0, 0, 0) => Reason::Upgraded,
+            (None, 0, 0, _) => Reason::NodesOffline,
+            (None, 0, ..) => Reason::Waiting,
+            (None, ..) => Reason::Upgrading,
+        }
+    }
+
+    fn message(&self) -> String {
+        let Self {
+            upgraded,
+            active,
+            failure,
+            pending,
+            offline,
+            skipped,
+        } = self;
+        let total = upgraded + active.len() + pending.len() + offline.len();
+        let list = |state: &str, names: &[&str]| match names.len() {
+            0 => None,
+            1..=3 => Some(format!("{state}: {}", names.join(", "))),
+            count => Some(format!(
+                "{state}: {} and {} more",
+                names[..3].join(", "),
+                count - 3
+            )),
+        };
+        let active = Vec::from_iter(active.iter().map(String::as_str));
+        let parts = [
+            Some(format!("{upgraded} of {total} nodes upgraded")),
+            list("offline", offline),
+            list("skipped", skipped),
+            failure.clone().or_else(|| list("upgrading", &active)),
+        ];
+        Vec::from_iter(parts.into_iter().flatten()).join("; ")
+    }
+}
+
+fn image_of(node: &Value) -> Option<&str> {
+    meta::annotation(node, IMAGE_ANNOTATION)
+}
+
+fn record_image(node: &Value, image: Option<&str>) -> Option<Action> {
+    (image_of(node) != image).then(|| {
+        Action::patch(
+            &NODES,
+            node,
+            json!({"metadata": {"annotations": {IMAGE_ANNOTATION: image}}}),
+        )
+    })
+}
+
+fn set_condition(pool: &Value, report: Option<(Reason, String)>, now: Timestamp) -> Option<Action> {
+    let old = NodePool::view(pool).status().conditions().as_slice();
+    let new = match report {
+        Some((reason, message)) => {
+            let condition = new_condition(
+                CONDITION,
+                reason == Reason::Upgraded,
+                text(&json!(reason)),
+                &message,
+                now,
+            );
+            conditions::merge(old, condition)
+        }
+        None => old.iter().filter(|it| it["type"] != CONDITION).cloned().collect(),
+    };
+    (new != old).then(|| Action::patch_status(&NODE_POOLS, pool, json!({"conditions": new})))
+}
