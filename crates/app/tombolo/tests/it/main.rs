@@ -164,7 +164,10 @@ fn the_edge_proxy_answers_offline() {
         port + 2,
         port + 3
     );
-    let mut command = tombolo(&up.bench, &line.split(' ').collect::<Vec<_>>());
+    // `tests/e2e/arm64.sh` sets it.
+    let node =
+        std::env::var("TOMBOLO_NODE_BINARY").map_or_else(|_| bench(), |it| Bench::without_kubernetes(&it));
+    let mut command = tombolo(&node, &line.split(' ').collect::<Vec<_>>());
     let _edge = Process::start("edge", command.current_dir(&folder), &folder);
     let services = || get(port, "/api/v1/services?resourceVersion=0").unwrap_or_else(|it| it.to_string());
     let listed = ["HTTP/1.1 200", r#""name":"kubernetes""#];
@@ -173,7 +176,7 @@ fn the_edge_proxy_answers_offline() {
     up.process.kill();
     let status = ["edge", "status", "--serve-port", &(port + 1).to_string()];
     wait_for("the proxy is offline", PATIENCE, || {
-        let output = tombolo(&up.bench, &status).output().unwrap();
+        let output = tombolo(&node, &status).output().unwrap();
         containing(String::from_utf8(output.stdout).unwrap(), &["offline since"])
     });
     contains(&services(), &listed);
