@@ -12,6 +12,7 @@
 #   env KUBELET_YAML        further lines of its configuration
 #   env KUBELET_FLAGS       further flags; so is DIR/kubelet.flags, which is read whenever the kubelet starts
 #   env PROXY_KUBECONFIG    kube-proxy's (default: the administrator's), or "none" for no kube-proxy
+#   env KUBELET=none        no kubelet: see box.sh
 #   env CNI=none            no pod network: a DaemonSet brings the routes, and writes a configuration to /run/cni-conf
 set -euo pipefail
 GW=10.77.0.1
@@ -27,7 +28,7 @@ if [ "${1:-}" = site ]; then
     ip link add rk0 address 02:00:0a:4d:00:01 type bridge; ip addr add "$0/24" dev rk0; ip link set rk0 up
     ADVERTISE=$0 "$@"; exit' "$GW" "$@"
 fi
-[ $# -ge 4 ] || { sed -n 2,15p "$0"; exit 2; }
+[ $# -ge 4 ] || { sed -n 2,16p "$0"; exit 2; }
 CMD=$1 NAME=$2 IDX=$3 D=$4 C=${5:-}
 NS=rk-$NAME VETH=rkv$IDX CG=realkube-$(cksum <<<"$D" | cut -d' ' -f1)
 IP=10.77.0.$((100+IDX)) POD=10.77.$((100+IDX)).0/24
@@ -149,7 +150,7 @@ init() {
   until [ -S /run/containerd/containerd.sock ] && ctr version >/dev/null 2>&1; do sleep 0.1; done
   [ -e "$D/imported" ] || for archive in "$IMAGES"/*.tar; do ctr -n k8s.io images import "$archive"; done
   touch "$D/imported"
-  supervise kubelet
+  [ "${KUBELET:-}" = none ] || supervise kubelet
   [ "${PROXY_KUBECONFIG:-}" = none ] || supervise kube-proxy
   echo booted
   wait

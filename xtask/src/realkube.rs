@@ -19,7 +19,8 @@ pub(crate) const CLUSTER: [&str; 6] = [
 pub(crate) const SUITE: [&str; 4] = ["e2e.test", "ginkgo", "agnhost", "sample-apiserver"];
 
 /// What only the long tests run.
-pub(crate) const LONG: [&str; 7] = [
+pub(crate) const LONG: [&str; 8] = [
+    "kubeadm",
     "agnhost",
     "sample-apiserver",
     "converter",

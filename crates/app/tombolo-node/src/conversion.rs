@@ -7,9 +7,15 @@ use anyhow::Context as _;
 /// Converts this machine into an edge node whose proxy is the running program.
 pub async fn join(args: &node_convert::JoinArgs, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("cannot find the running program")?;
-    Ok(Box::pin(node_convert::join(args, &program, out)).await?)
+    // A conversion alone can be repeated, so a signal may end it at once.
+    let interrupt = if args.bootstrap.address.is_some() {
+        crate::process::shutdown_on_signal()?
+    } else {
+        runtime::CancellationToken::new()
+    };
+    Ok(Box::pin(node_convert::join(args, &program, &interrupt, out)).await?)
 }
 
-pub async fn leave(args: &node_convert::HostArgs, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
+pub async fn leave(args: &node_convert::LeaveArgs, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
     Ok(Box::pin(node_convert::leave(args, out)).await?)
 }

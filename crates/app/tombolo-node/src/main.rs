@@ -40,12 +40,12 @@ enum Command {
     /// Run the agent of a member cluster.
     #[command(version)]
     Agent(Box<AgentArgs>),
-    /// Convert this machine to an edge node.
+    /// Convert this machine to an edge node; with an address, join the cluster first.
     #[command(mut_arg("edge", |arg| arg.required(true)))]
     Join(Box<node_convert::JoinArgs>),
-    /// Revert this edge node.
+    /// Revert this edge node; with --reset, leave the cluster too.
     #[command(mut_arg("edge", |arg| arg.required(true)))]
-    Leave(Box<node_convert::HostArgs>),
+    Leave(Box<node_convert::LeaveArgs>),
 }
 
 fn main() -> ExitCode {

@@ -301,7 +301,7 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
             cli::version(&hub(&args).await?, env!("CARGO_PKG_VERSION"), out).await?;
         }
         ClientCommand::Join(args) if args.node.host.edge => conversion::join(&args.node, out).await?,
-        ClientCommand::Leave(args) if args.node.edge => conversion::leave(&args.node, out).await?,
+        ClientCommand::Leave(args) if args.node.host.edge => conversion::leave(&args.node, out).await?,
         ClientCommand::Join(args) => join(args, out).await?,
         ClientCommand::Leave(args) => leave(args, out).await?,
         ClientCommand::Backup(args) => recovery::backup(args, out).await?,

@@ -13,11 +13,11 @@ pub const HELP_HEADING: &str = "Edge node";
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = HELP_HEADING)]
 pub struct HostArgs {
-    /// Act on this machine, a kubeadm node: `join` puts the edge proxy between its kubelet and the API server, and
+    /// Act on this machine: `join` puts the edge proxy between its kubelet and the API server, and
     /// `leave` removes it.
     #[arg(long)]
     pub edge: bool,
-    /// The name of the Node. By default, that of the kubelet's credential.
+    /// The name of the Node. By default, that of the kubelet's credential, or the host name of a new node.
     #[arg(long, value_name = "NAME", requires = "edge")]
     pub node_name: Option<String>,
     /// Prefix every path with this directory, also the paths written into files. For trials; needs --systemctl.
@@ -67,6 +67,9 @@ pub struct JoinArgs {
     /// converted node keeps those that it has; --edge-arg= removes them.
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true, requires = "edge")]
     pub edge_arg: Vec<String>,
+    /// How the machine becomes a node first.
+    #[command(flatten)]
+    pub bootstrap: crate::BootstrapArgs,
 }
 
 /// Where the proxy and the kubelet are probed.

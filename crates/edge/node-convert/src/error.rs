@@ -10,6 +10,9 @@ pub enum Error {
     /// A flag or the state of the node prevents the operation. Nothing was changed.
     #[error("{0}")]
     PreconditionFailed(String),
+    /// The process received Ctrl-C or SIGTERM.
+    #[error("interrupted")]
+    Interrupted,
     /// A file could not be read or written.
     #[error("cannot {action} {}", path.display())]
     File {

@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use crate::{Error, HostArgs};
 
@@ -135,6 +135,11 @@ impl Host {
 
 /// Runs a program and returns its standard output.
 pub(crate) fn run(program: &Path, args: &[&str]) -> Result<Vec<u8>, Error> {
+    Ok(output(program, args)?.stdout)
+}
+
+/// Runs a program, which must succeed.
+pub(crate) fn output(program: &Path, args: &[&str]) -> Result<Output, Error> {
     let mut path = std::env::var_os("PATH").unwrap_or_default();
     if !path.is_empty() {
         path.push(":");
@@ -144,7 +149,7 @@ pub(crate) fn run(program: &Path, args: &[&str]) -> Result<Vec<u8>, Error> {
     // If systemctl detected a chroot, it would ignore the request and report success.
     command.env("PATH", path).env("SYSTEMD_IGNORE_CHROOT", "1");
     let output = match command.args(args).stdin(Stdio::null()).output() {
-        Ok(output) if output.status.success() => return Ok(output.stdout),
+        Ok(output) if output.status.success() => return Ok(output),
         Ok(output) => format!(
             "{} ({})",
             String::from_utf8_lossy(&output.stderr).trim(),

@@ -1,4 +1,5 @@
-//! Converts the kubeadm node that it runs on into an edge node ([`join`]), and back ([`leave`]).
+//! Converts the kubeadm node that it runs on into an edge node ([`join`]), and back ([`leave`]). Both can also
+//! run kubeadm, to join or leave the cluster.
 //!
 //! It installs the edge proxy as a systemd service and points the kubelet at it. It does not link the proxy, and does
 //! not depend on the controller that runs it in a Job. Both commands can be repeated after an interruption.
@@ -10,11 +11,12 @@ mod error;
 mod files;
 mod health;
 mod host;
+mod kubeadm;
 mod rollback;
 mod steps;
 mod upgrade;
 
 pub use args::{HELP_HEADING, HostArgs, JoinArgs};
 pub use error::Error;
-pub use steps::{join, leave};
+pub use kubeadm::{BootstrapArgs, LeaveArgs, join, leave};
 pub use upgrade::upgrade;

@@ -17,10 +17,10 @@ use crate::cluster::Cluster;
 use crate::host::{self, Host};
 use crate::{Error, HostArgs, JoinArgs, files, health, rollback};
 
-const KUBELET_SERVICE: &str = "kubelet.service";
-const KUBELET_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
+pub(crate) const KUBELET_SERVICE: &str = "kubelet.service";
+pub(crate) const KUBELET_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
-const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
+pub(crate) const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const KUBELET_HEALTH_PORT: u16 = 10248;
 
 pub(crate) const PROXY_SERVICE: &str = "tombolo-edge.service";
@@ -52,12 +52,8 @@ const YURTHUB_FILES: [&str; 3] = [
 ///
 /// # Errors
 /// If a step fails on a node that was not converted before, the earlier steps are undone.
-pub async fn join(args: &JoinArgs, program: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let pool = args.nodepool_name.as_deref().unwrap_or_default();
-    let invalid = |problem| Error::PreconditionFailed(format!("--nodepool-name {pool:?}: {problem}"));
-    names::is_dns1123_subdomain(pool)
-        .and(names::validate_label_value(pool))
-        .map_err(invalid)?;
+pub(crate) async fn join(args: &JoinArgs, program: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    let pool = pool_name(args)?;
     // Open the program first, because it is not visible after a chroot.
     let program = File::open(program).map_err(Error::file("read", program))?;
     let converter = Converter::open(&args.host, out).await?;
@@ -90,7 +86,7 @@ pub async fn join(args: &JoinArgs, program: &Path, out: &mut (dyn Write + Send))
 ///
 /// # Errors
 /// The proxy is removed only after the kubelet is healthy without it.
-pub async fn leave(args: &HostArgs, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+pub(crate) async fn leave(args: &HostArgs, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let converter = Converter::open(args, out).await?;
     if !args.keep_labels {
         converter.cluster.dry_run_set_pool(None).await?;
@@ -102,10 +98,7 @@ pub async fn leave(args: &HostArgs, out: &mut (dyn Write + Send)) -> Result<(), 
             .await?;
         converter.print_progress("The kubelet uses the API server directly");
         converter.restart_containers().await;
-        rollback::uninstall(&converter.host)?;
-        converter.host.remove(rollback::PREVIOUS_PROGRAM)?;
-        converter.stop_proxy()?;
-        converter.uninstall(&[&YURTHUB_FILES[..], &CREATED_PATHS].concat())?;
+        remove_proxy(&converter.host)?;
     }
     if !args.keep_labels {
         converter.cluster.set_pool(None).await?;
@@ -138,19 +131,11 @@ impl<'a> Converter<'a> {
             .find(|path| !host.exists(path))
         {
             return Err(Error::PreconditionFailed(format!(
-                "{} does not exist: run this as root on a node that `kubeadm join` has set up",
+                "{} does not exist: run this as root on a node that `kubeadm join` has set up, or join with an address; k3s and RKE2 are not supported",
                 host.path(missing)
             )));
         }
-        // Refuse to touch a proxy that was installed by hand. Its kubelet was redirected in some unknown way, and
-        // would be left pointing at a proxy that no longer exists.
-        let unit = host.read(PROXY_UNIT)?;
-        if unit.is_some_and(|unit| !unit.contains(files::UNIT_HEADER)) {
-            return Err(Error::PreconditionFailed(format!(
-                "{} was installed by hand; change or remove it by hand",
-                host.path(PROXY_UNIT)
-            )));
-        }
+        check_unit(&host)?;
         let cluster = Cluster::connect(&host.path(KUBELET_KUBECONFIG), args.node_name.as_deref()).await?;
         Ok(Self {
             args,
@@ -305,19 +290,7 @@ impl<'a> Converter<'a> {
                 .await?;
         }
         // Remove the files even if systemctl does not work at all.
-        self.stop_proxy().and(self.uninstall(created_paths))
-    }
-
-    fn stop_proxy(&self) -> Result<(), Error> {
-        let services = [(PROXY_SERVICE, PROXY_UNIT), (YURTHUB_SERVICE, YURTHUB_UNIT)].into_iter();
-        let mut installed = services.filter(|(_, unit)| self.host.exists(unit));
-        installed.try_for_each(|(service, _)| self.host.systemctl(&["disable", "--now", service]))
-    }
-
-    fn uninstall(&self, paths: &[&str]) -> Result<(), Error> {
-        paths.iter().try_for_each(|path| self.host.remove(path))?;
-        self.host.remove_if_empty(REDIRECT_DIRECTORY)?;
-        self.host.systemctl(&["daemon-reload"])
+        stop_proxy(&self.host).and(uninstall(&self.host, created_paths))
     }
 
     /// Restarts the containers, because they receive the API server address in their environment only at startup.
@@ -354,4 +327,52 @@ impl<'a> Converter<'a> {
         }
         Ok(ids.len())
     }
+}
+
+/// Returns the validated `--nodepool-name`.
+pub(crate) fn pool_name(args: &JoinArgs) -> Result<&str, Error> {
+    let pool = args.nodepool_name.as_deref().unwrap_or_default();
+    let invalid = |problem| Error::PreconditionFailed(format!("--nodepool-name {pool:?}: {problem}"));
+    names::is_dns1123_subdomain(pool)
+        .and(names::validate_label_value(pool))
+        .map_err(invalid)?;
+    Ok(pool)
+}
+
+pub(crate) fn check_unit(host: &Host) -> Result<(), Error> {
+    // Refuse to touch a proxy that was installed by hand. Its kubelet was redirected in some unknown way, and
+    // would be left pointing at a proxy that no longer exists.
+    let unit = host.read(PROXY_UNIT)?;
+    if unit.is_some_and(|unit| !unit.contains(files::UNIT_HEADER)) {
+        return Err(Error::PreconditionFailed(format!(
+            "{} was installed by hand; change or remove it by hand",
+            host.path(PROXY_UNIT)
+        )));
+    }
+    Ok(())
+}
+
+/// The paths of the proxy and of YurtHub, in the order of their removal.
+pub(crate) fn proxy_paths() -> Vec<&'static str> {
+    [&YURTHUB_FILES[..], &CREATED_PATHS].concat()
+}
+
+/// Removes the proxy, or YurtHub, with its data.
+pub(crate) fn remove_proxy(host: &Host) -> Result<(), Error> {
+    rollback::uninstall(host)?;
+    host.remove(rollback::PREVIOUS_PROGRAM)?;
+    stop_proxy(host)?;
+    uninstall(host, &proxy_paths())
+}
+
+fn stop_proxy(host: &Host) -> Result<(), Error> {
+    let services = [(PROXY_SERVICE, PROXY_UNIT), (YURTHUB_SERVICE, YURTHUB_UNIT)].into_iter();
+    let mut installed = services.filter(|(_, unit)| host.exists(unit));
+    installed.try_for_each(|(service, _)| host.systemctl(&["disable", "--now", service]))
+}
+
+fn uninstall(host: &Host, paths: &[&str]) -> Result<(), Error> {
+    paths.iter().try_for_each(|path| host.remove(path))?;
+    host.remove_if_empty(REDIRECT_DIRECTORY)?;
+    host.systemctl(&["daemon-reload"])
 }

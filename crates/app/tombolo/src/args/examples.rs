@@ -129,11 +129,15 @@ tombolo logs --subscription web -f"),
     ("join", "# Join a member cluster
 tombolo join --name edge-7 --parent-url https://hub.example.com:8443 --label env=prod > join.yaml
 # Convert this machine to an edge node
-tombolo join --edge --nodepool-name store-12"),
+tombolo join --edge --nodepool-name store-12
+# Join a new machine as an edge node
+tombolo join --edge api:6443 --token TOKEN --discovery-token-ca-cert-hash HASH --nodepool-name a"),
     ("leave", "# Remove a member cluster and leave its applications running
 tombolo leave --child-kubeconfig edge-7.kubeconfig --keep-objects
 # Revert this edge node
-tombolo leave --edge"),
+tombolo leave --edge
+# Take it out of its cluster
+tombolo leave --edge --reset"),
     ("backup", "tombolo backup hub.backup"),
     ("restore", "# Restore a backup into a new data directory and serve it
 tombolo restore hub.backup --data-dir restored

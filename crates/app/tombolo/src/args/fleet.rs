@@ -572,7 +572,7 @@ pub(crate) struct LeaveArgs {
     #[command(flatten)]
     pub(crate) hub: HubArgs,
     #[command(flatten)]
-    pub(crate) node: Box<node_convert::HostArgs>,
+    pub(crate) node: Box<node_convert::LeaveArgs>,
 }
 
 #[cfg(test)]
@@ -594,6 +594,13 @@ mod tests {
             ),
             ("leave --child-kubeconfig k", ""),
             ("leave --edge", ""),
+            ("leave --edge --reset -f", ""),
+            ("leave --child-kubeconfig k --reset", "--reset"),
+            ("leave --child-kubeconfig k --cri-socket s", "--cri-socket"),
+            ("join --edge a:1 --nodepool-name a --token t", ""),
+            ("join a:1 --name a --parent-url https://hub", "ADDRESS"),
+            ("join --name a --parent-url https://hub --token t", "--token"),
+            ("join --print-rights --default-token t", ""),
             ("leave", "--child-kubeconfig"),
             ("leave --edge --keep-objects", "--keep-objects"),
             ("leave --child-kubeconfig k --keep-labels", "--keep-labels"),

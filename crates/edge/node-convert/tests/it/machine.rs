@@ -25,14 +25,15 @@ pub(crate) const KUBELET_FLAGS_FILE: &str = "var/lib/kubelet/kubeadm-flags.env";
 static SERIAL: Mutex<()> = Mutex::const_new(());
 
 #[derive(Parser)]
-struct Cli {
+struct Cli<T: clap::Args> {
     #[command(flatten)]
-    join: node_convert::JoinArgs,
+    args: T,
 }
 
 pub(crate) struct Machine {
     directory: tempfile::TempDir,
     pub(crate) plane: TestPlane,
+    pub(crate) interrupt: runtime::CancellationToken,
     health_port: u16,
     is_healthy: Arc<AtomicBool>,
     _serial: MutexGuard<'static, ()>,
@@ -83,6 +84,7 @@ impl Machine {
         let machine = Self {
             directory: tempfile::tempdir().unwrap(),
             plane,
+            interrupt: runtime::CancellationToken::new(),
             health_port,
             is_healthy,
             _serial: SERIAL.lock().await,
@@ -188,26 +190,22 @@ impl Machine {
         all
     }
 
-    fn args(&self, pool: &str, flags: &[&str]) -> node_convert::JoinArgs {
-        let base_args = [
-            "tombolo".to_owned(),
-            "--edge".to_owned(),
-            format!("--root={}", self.root().display()),
-            format!("--systemctl={}", self.path_outside_root("systemctl").display()),
-            format!("--serve-port={}", self.health_port),
-            format!("--nodepool-name={pool}"),
-        ];
-        Cli::try_parse_from(base_args.iter().map(String::as_str).chain(flags.iter().copied()))
-            .unwrap()
-            .join
+    fn parse<T: clap::Args>(&self, flags: &[&str]) -> Result<T, String> {
+        let root = format!("--root={}", self.root().display());
+        let systemctl = format!("--systemctl={}", self.path_outside_root("systemctl").display());
+        let parsed = Cli::try_parse_from([&["tombolo", "--edge", &root, &systemctl], flags].concat());
+        parsed.map(|cli| cli.args).map_err(|error| error.to_string())
     }
 
     /// Runs `join`, and returns its output or error.
     pub(crate) async fn join(&self, pool: &str, flags: &[&str]) -> Result<String, String> {
         let mut out = Vec::new();
+        let port = self.health_port.to_string();
+        let args = self.parse(&[&["--serve-port", &port, "--nodepool-name", pool], flags].concat())?;
         let result = node_convert::join(
-            &self.args(pool, flags),
+            &args,
             &self.path_outside_root("program"),
+            &self.interrupt,
             &mut out,
         )
         .await;
@@ -218,7 +216,7 @@ impl Machine {
 
     pub(crate) async fn leave(&self, flags: &[&str]) -> Result<String, String> {
         let mut out = Vec::new();
-        let result = node_convert::leave(&self.args("unused", flags).host, &mut out).await;
+        let result = node_convert::leave(&self.parse(flags)?, &mut out).await;
         result
             .map(|()| String::from_utf8(out).unwrap())
             .map_err(|error| error.to_string())

@@ -1,5 +1,6 @@
 //! `tombolo pools` on one real control plane with kwok's nodes, installed as the docs say, and inside `tombolo up`.
 
+mod box_life;
 mod devices;
 mod machine;
 mod node_pools;
