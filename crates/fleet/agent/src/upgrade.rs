@@ -67,7 +67,7 @@ async fn run_check(member: &Client, job: &Value, timeout: Duration, env: &Env) -
         .await
         .map_err(Error::context("create the Job that checks the image"))?;
     let (own, deadline) = (
-        ListOptions::labels(&format!("job-name={}", meta::name(&job))),
+        ListOptions::labels(format!("job-name={}", meta::name(&job))),
         env.now() + timeout,
     );
     let result = loop {
@@ -97,7 +97,7 @@ async fn reconcile(member: &Client, env: &Env) -> Result<Value, k8s_client::Erro
         return Ok(deployment);
     }
     let pods = member
-        .list_all(&PODS, NAMESPACE, &ListOptions::labels(&format!("app={AGENT}")))
+        .list_all(&PODS, NAMESPACE, &ListOptions::labels(format!("app={AGENT}")))
         .await?
         .items;
     let leases = member

@@ -12,7 +12,7 @@ use fleet_api::feed::Feed;
 use fleet_api::install::{self, AgentOptions, UPGRADE, agent_image};
 use fleet_api::labels::CLUSTER_ID;
 use fleet_api::names::{AGENT_VERSION_PREFIX, SYSTEM_NAMESPACE};
-use fleet_api::rollouts::ROLLOUTS;
+use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use fleet_api::run;
 use fleet_client::Hub;
 use fleet_client::resolve::Selection;
@@ -170,6 +170,10 @@ pub async fn start(hub: &Hub, request: &Request, members: &[Member]) -> Result<O
             .max()
             .map_or(1, |it| u64::from(it) + 1)
     );
+    let is_running = |it: &&Value| {
+        meta::kind(it) == ROLLOUTS.kind && Rollout::view(it).status().phase() == RolloutPhase::Progressing
+    };
+    let running = Vec::from_iter(earlier.iter().filter(is_running).map(meta::namespaced_name));
     earlier
         .retain(|it| meta::kind(it) == SUBSCRIPTIONS.kind && number(it).is_some() && !meta::is_deleting(it));
     let upgraded = Vec::from_iter(
@@ -200,7 +204,10 @@ pub async fn start(hub: &Hub, request: &Request, members: &[Member]) -> Result<O
     let staying =
         &BTreeSet::from_iter(fleet.iter().map(id)) - &members.iter().map(|it| id(&it.cluster)).collect();
     for it in &earlier {
-        withdraw(hub, it, &staying).await?;
+        let (left, name) = (withdraw(hub, it, &staying).await?, meta::namespaced_name(it));
+        if left > 0 && running.contains(&name) {
+            hub.warn(&format!("an earlier upgrade continues in {left} other cluster(s); `tombolo rollout pause {name}` stops it"));
+        }
     }
     if upgraded.is_empty() {
         return Ok(None);
@@ -209,8 +216,8 @@ pub async fn start(hub: &Hub, request: &Request, members: &[Member]) -> Result<O
     Ok(Some(format!("{SYSTEM_NAMESPACE}/{name}")))
 }
 
-/// Takes clusters out of an earlier upgrade, and deletes it with its last one.
-async fn withdraw(hub: &Hub, upgrade: &Value, staying: &BTreeSet<&str>) -> Result<(), Error> {
+/// Takes clusters out of an earlier upgrade, and deletes it with its last one. Returns how many are left.
+async fn withdraw(hub: &Hub, upgrade: &Value, staying: &BTreeSet<&str>) -> Result<usize, Error> {
     let (name, all) = (
         meta::name(upgrade),
         Subscription::view(upgrade).spec().subscribers(),
@@ -254,7 +261,7 @@ async fn withdraw(hub: &Hub, upgrade: &Value, staying: &BTreeSet<&str>) -> Resul
         );
         delete(hub, objects, &Selection::default(), &flags, &mut Unattended).await?;
     }
-    Ok(())
+    Ok(rest.len())
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ async fn missing_permissions(
                     let attributes = json!({"namespace": namespace, "group": group, "resource": resource, "subresource": subresource, "verb": verb});
                     let review = json!({"apiVersion": REVIEWS.api_version(), "kind": REVIEWS.kind, "spec": {"resourceAttributes": attributes}});
                     if member.create(&REVIEWS, None, &review).await?["status"]["allowed"] != true {
-                        missing.insert(name.to_owned());
+                        missing.insert(format!("{group}/{name}").trim_start_matches('/').to_owned());
                     }
                 }
             }

@@ -58,7 +58,7 @@ fn agents_are_upgraded_survive_bad_images_and_go_back() {
     let _clusters = clusters(&site, terminal, ["east", "west"], &[]);
     terminal.until(
         "tombolo up --listen 10.77.0.1:8443 --without search,pools &",
-        &["Ctrl-C"],
+        &["kubeconfig:"],
     );
     terminal.run("export KUBECONFIG=.tombolo/kubeconfig; JOIN='--parent-url https://10.77.0.1:8443 --image localhost/old:1'");
     terminal.run("$OLD join --name east $JOIN | member east apply -f -");
