@@ -6,6 +6,8 @@ pub const NODE_POOL_LABEL: &str = "apps.openyurt.io/nodepool";
 pub const DESIRED_NODE_POOL_LABEL: &str = "apps.openyurt.io/desired-nodepool";
 /// On a Node: `true` if it is an edge node.
 pub const EDGE_WORKER_LABEL: &str = "openyurt.io/is-edge-worker";
+/// On a new Node: it registered through an edge proxy, and the controller has not yet looked up its former pool.
+pub const REGISTERED_BY_PROXY_ANNOTATION: &str = "edge.tombolo.io/registered-by-proxy";
 /// On a Node: the labels, annotations and taints that it has from its pool, as JSON.
 pub const PREVIOUS_ATTRIBUTES_ANNOTATION: &str = "nodepool.openyurt.io/previous-attributes";
 /// On a Node: `true` in a host-network pool. Also an annotation of NodePools before v1beta2.

@@ -47,6 +47,10 @@ pub struct CheckInput<'a> {
     pub client_cert: Option<Validity>,
     /// The cluster CA.
     pub ca_cert: Option<Validity>,
+    /// The cause and the remedy, if an API server rejects the node's credential.
+    pub client_cert_problem: Option<String>,
+    /// The cause and the remedy, if the cluster CA has not signed an API server's certificate.
+    pub ca_problem: Option<String>,
     /// Whether the kubelet writes its Lease to the proxy.
     pub kubelet_uses_proxy: bool,
     /// Other processes' connections to the API server, or why they are unknown.
@@ -268,22 +272,36 @@ fn check_certificates(input: &CheckInput<'_>) -> Findings {
         (
             "serving certificate",
             input.serving_cert,
+            None,
             Verdict::Problem,
             "is missing",
         ),
         (
             "client certificate",
             input.client_cert,
+            input.client_cert_problem.as_ref(),
             Verdict::Unknown,
             "is absent, and the expiry of other credentials is unknown",
         ),
-        ("cluster CA", input.ca_cert, Verdict::Unknown, "cannot be read"),
+        (
+            "cluster CA",
+            input.ca_cert,
+            input.ca_problem.as_ref(),
+            Verdict::Unknown,
+            "cannot be read",
+        ),
     ];
     let findings = certificates
         .into_iter()
-        .map(|(name, validity, verdict, missing_message)| {
+        .map(|(name, validity, problem, verdict, missing_message)| {
             let (verdict, text) = validity.map_or((verdict, missing_message.to_owned()), check_validity);
-            (verdict, format!("the {name} {text}"))
+            match problem {
+                Some(problem) if verdict == Verdict::Problem => {
+                    (verdict, format!("the {name} {text}, and {problem}"))
+                }
+                Some(problem) => (Verdict::Problem, problem.clone()),
+                None => (verdict, format!("the {name} {text}")),
+            }
         });
     let untrusted = input.is_serving_cert_untrusted.then(|| {
         (
@@ -410,6 +428,8 @@ mod tests {
             serving_cert: Some(valid_for_days(8)),
             client_cert: Some(valid_for_days(300)),
             ca_cert: Some(valid_for_days(3_000)),
+            client_cert_problem: None,
+            ca_problem: None,
             kubelet_uses_proxy: true,
             connections: Ok(Vec::new()),
         };
@@ -493,7 +513,15 @@ mod tests {
             }]);
         }
         type Case = (fn(&mut CheckInput<'_>), &'static str);
-        let cases: [Case; 17] = [
+        let cases: [Case; 19] = [
+            (
+                |input| input.ca_problem = Some("another CA".into()),
+                "Problem certificates: another CA",
+            ),
+            (
+                |input| input.client_cert_problem = Some("401".into()),
+                "Problem certificates: 401",
+            ),
             (
                 |input| input.is_serving_cert_untrusted = true,
                 "Problem certificates: the serving certificate is not signed",

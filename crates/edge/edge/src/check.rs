@@ -11,6 +11,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::certs::{ca_validity, client_cert_validity};
+use crate::cloud::Problem;
 use crate::config::Mode;
 use crate::node::Daemon;
 
@@ -62,6 +63,11 @@ impl Daemon {
         let uncached_dependencies =
             uncached_dependencies.map(|(pod, reference)| (pod, reference.to_string()));
         let connections = self.check_results.connections.borrow().clone();
+        let explain = |problem| {
+            self.cloud
+                .has_problem(&problem)
+                .then(|| self.credentials.explain(&problem))
+        };
         let report = check::check(&CheckInput {
             now: self.env.now(),
             node: node.as_ref(),
@@ -78,6 +84,8 @@ impl Daemon {
             is_serving_cert_untrusted: self.serving_cert.is_untrusted(),
             client_cert: client_cert_validity(&client_config),
             ca_cert: ca_validity(&client_config),
+            client_cert_problem: explain(Problem::Unauthorized),
+            ca_problem: explain(Problem::UnknownCa),
             kubelet_uses_proxy,
             connections: connections
                 .unwrap_or_else(|| Err("the node has been offline since the proxy started".to_owned())),

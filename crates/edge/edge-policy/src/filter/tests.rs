@@ -354,11 +354,11 @@ fn endpoints_stay_on_the_node_or_in_the_pool() {
         ("kubernetes.io/hostname", "a", pool(&["node1", "node3"]), &[0, 2]),
         ("openyurt.io/nodepool", "a", pool(&["node1", "node3"]), &[0, 2, 3]),
         ("kubernetes.io/zone", "a", pool(&["node1", "node3"]), &[0, 2, 3]),
-        ("openyurt.io/nodepool", "a", buckets, &[1, 3]),
+        ("openyurt.io/nodepool", "a", buckets, &[0, 1, 2, 3]),
         ("openyurt.io/nodepool", "", vec![], &[0, 2]),
-        ("openyurt.io/nodepool", "a", pool(&["node9"]), &[]),
-        ("openyurt.io/nodepool", "a", vec![json!({"status": {}})], &[]),
-        ("openyurt.io/nodepool", "a", vec![], ALL),
+        ("openyurt.io/nodepool", "a", pool(&["node9"]), &[0, 2]),
+        ("openyurt.io/nodepool", "a", vec![json!({"status": {}})], &[0, 2]),
+        ("openyurt.io/nodepool", "a", vec![], &[0, 2]),
         ("something/else", "a", pool(&["node1"]), ALL),
     ];
     for (key, pool_name, pool, expected_indexes) in cases {
@@ -367,6 +367,10 @@ fn endpoints_stay_on_the_node_or_in_the_pool() {
             .map(|object| filtered_object(&[ServiceTopology], &node(pool_name), &topology, &object));
         assert_eq!(filtered, endpoint_objects(expected_indexes), "{key} {pool:?}");
     }
+    let topology = topology("openyurt.io/nodepool", &[]);
+    let filtered = endpoint_objects(&[1, 3, 4])
+        .map(|object| filtered_object(&[ServiceTopology], &node("a"), &topology, &object));
+    assert_eq!(filtered, endpoint_objects(&[]));
 }
 
 #[test]
@@ -406,9 +410,10 @@ fn topology_reports_the_changes_that_alter_endpoints() {
         [
             topology.set_pool([pool]),
             topology.set_pool([pool]),
-            topology.set_pool([])
+            topology.set_pool([]),
+            topology.set_pool([&b"{}"[..]])
         ],
-        [true, false, true]
+        [true, false, false, true]
     );
     assert_eq!(topology, Topology::default());
 }

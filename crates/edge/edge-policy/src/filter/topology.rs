@@ -24,8 +24,10 @@ enum TrafficScope {
 pub struct Topology {
     /// The annotated Services, by namespace and name.
     services: BTreeMap<String, BTreeMap<String, TrafficScope>>,
-    /// The pool's nodes; `None` while the pool is unknown, which leaves endpoints as they are.
-    pool_nodes: Option<BTreeSet<String>>,
+    /// The last known nodes of the pool. The node itself is in scope even if it is not among them.
+    pub pool_nodes: BTreeSet<String>,
+    /// Whether pool topology is switched off, which leaves such a Service's endpoints as they are.
+    pub ignores_pools: bool,
     /// The Services with `publishNotReadyAddresses`, by namespace and name.
     publishing_not_ready: BTreeSet<(String, String)>,
     /// The nodes' pod reports, which apply while the cloud's endpoints may be out of date.
@@ -66,6 +68,7 @@ impl Topology {
     }
 
     /// Records the JSON of the node's NodePool, or of all its NodeBuckets. Returns whether the members changed.
+    /// Without objects the pool is unknown, and its last known members stay.
     pub fn set_pool<'a>(&mut self, objects: impl IntoIterator<Item = &'a [u8]>) -> bool {
         let mut nodes: Option<BTreeSet<String>> = None;
         for object in objects
@@ -81,9 +84,7 @@ impl Topology {
                 .get_or_insert_default()
                 .extend(pool_members.chain(bucket_members).map(str::to_owned));
         }
-        let changed = nodes != self.pool_nodes;
-        self.pool_nodes = nodes;
-        changed
+        nodes.is_some_and(|nodes| std::mem::replace(&mut self.pool_nodes, nodes) != self.pool_nodes)
     }
 
     /// Whether an EndpointSlice or Endpoints object belongs to a Service with a topology.
@@ -130,21 +131,19 @@ impl Topology {
     /// Removes the endpoints that are outside the Service's topology scope or have no node name. Returns whether any
     /// were removed.
     fn remove_out_of_scope(&self, node: &Node, partial_object: &PartialObject, object: &mut Value) -> bool {
-        let pool = match (
-            self.scope(&partial_object.metadata.namespace, service_name(partial_object)),
-            &self.pool_nodes,
-        ) {
-            (Some(TrafficScope::Node), _) => None,
-            (Some(TrafficScope::Pool), _) if node.pool.is_empty() => None,
-            (Some(TrafficScope::Pool), Some(nodes)) => Some(nodes),
-            (Some(TrafficScope::Pool), None) | (None, _) => return false,
+        let includes_pool = match self.scope(&partial_object.metadata.namespace, service_name(partial_object))
+        {
+            Some(TrafficScope::Node) => false,
+            Some(TrafficScope::Pool) if node.pool.is_empty() => false,
+            Some(TrafficScope::Pool) if !self.ignores_pools => true,
+            Some(TrafficScope::Pool) | None => return false,
         };
         let in_scope = |endpoint: &Value| {
             // discovery.k8s.io/v1beta1 has the node in `topology`.
             let name = endpoint["nodeName"]
                 .as_str()
                 .or(endpoint["topology"][HOSTNAME_LABEL].as_str());
-            name.is_some_and(|name| pool.map_or(name == node.name, |nodes| nodes.contains(name)))
+            name.is_some_and(|name| name == node.name || (includes_pool && self.pool_nodes.contains(name)))
         };
         let mut changed = retain(object, "endpoints", in_scope);
         let lists = ["addresses", "notReadyAddresses"];

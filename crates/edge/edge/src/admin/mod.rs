@@ -169,7 +169,7 @@ impl AdminHandler {
             online: connectivity.online,
             since: format!("{:.0}", connectivity.since),
             not_ready: self.ready().err(),
-            servers: cloud.servers(),
+            servers: cloud.describe_servers(|problem| self.daemon.credentials.explain(problem)),
             proxy: proxy.status(),
         }
     }

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 pub(crate) use self::serving::ServingCertManager;
 use self::store::Certificate;
 use self::token::ClientCertManager;
-use crate::cloud::{ClientConfig, Cloud};
+use crate::cloud::{ClientConfig, Cloud, Problem};
 use crate::config::{Bootstrap, Config, server_url};
 use crate::files;
 
@@ -28,7 +28,7 @@ const RELOAD_PERIOD: Duration = Duration::from_secs(10);
 /// The minimum time between two rotations.
 const MIN_ROTATION_PERIOD: Duration = Duration::from_secs(10);
 
-/// The recovery hint for an expired client certificate.
+/// The recovery hint for an expired or rejected client certificate.
 pub(crate) const RECOVERY_HINT: &str = "post a new bootstrap token to /v1/token";
 
 fn retry_backoff() -> Backoff {
@@ -68,12 +68,7 @@ impl CredentialManager {
             }
             external_config = Some(client_config);
         }
-        let client_certs = ClientCertManager::new(
-            Arc::clone(&config),
-            servers.clone(),
-            external_config.clone(),
-            env.clone(),
-        );
+        let client_certs = ClientCertManager::new(Arc::clone(&config), servers.clone(), env.clone());
         let (client_config, initial_certificate) = if let Some(client_config) = external_config {
             (client_config, None)
         } else {
@@ -96,30 +91,42 @@ impl CredentialManager {
     /// Keeps the credential of `cloud` current. Never returns.
     pub(crate) async fn run(&self, cloud: &Cloud, autonomy: &watch::Receiver<Autonomy>) {
         if self.initial_certificate.is_some() {
-            return self
+            let rotation = self
                 .client_certs
-                .rotate(self.initial_certificate.clone(), cloud, autonomy)
-                .await;
+                .rotate(self.initial_certificate.clone(), None, cloud, autonomy);
+            let reloading = async {
+                loop {
+                    Self::reload(cloud, || {
+                        let mut client_config = ClientConfig::clone(&cloud.client_config());
+                        client_config.ca_pem = files::read(&self.client_certs.ca_file())?;
+                        Ok((client_config.ca_pem != cloud.ca_pem()).then_some(client_config))
+                    })
+                    .await;
+                    tracing::info!("the cluster CA changed");
+                }
+            };
+            tokio::join!(rotation, reloading);
         }
         loop {
             let external_config = cloud.client_config();
+            let read_changed = || {
+                let (client_config, _) = read_external_credential(&self.config.bootstrap)?;
+                Ok((client_config != *external_config).then_some(client_config))
+            };
             tokio::select! {
-                () = self.reload(&external_config, cloud) => tracing::info!("the node's credential changed"),
+                () = Self::reload(cloud, read_changed) => tracing::info!("the node's credential changed"),
                 () = self.run_fallback(&external_config, cloud, autonomy) => {}
             }
         }
     }
 
-    /// Waits until the files hold a credential other than `external_config`, and switches `cloud` to it.
-    async fn reload(&self, external_config: &ClientConfig, cloud: &Cloud) {
+    /// Waits until `read_changed` finds another credential or CA in the files, and switches `cloud` to it.
+    async fn reload(cloud: &Cloud, read_changed: impl Fn() -> Result<Option<ClientConfig>, BoxError>) {
         let throttled_log = kube_http::throttled_log::ThrottledLog::default();
         loop {
             tokio::time::sleep(RELOAD_PERIOD).await;
-            let reloaded = read_external_credential(&self.config.bootstrap).and_then(|(client_config, _)| {
-                (client_config != *external_config)
-                    .then(|| cloud.set_client_config(client_config))
-                    .transpose()
-            });
+            let reloaded = read_changed()
+                .and_then(|changed| changed.map(|config| cloud.set_client_config(config)).transpose());
             match reloaded {
                 Ok(Some(())) => return,
                 Ok(None) => {}
@@ -131,8 +138,8 @@ impl CredentialManager {
         }
     }
 
-    /// Switches to the proxy's own certificate once `external_config` has expired, and keeps rotating that
-    /// certificate. The kubelet sends its renewal request through the proxy, so it cannot replace an expired
+    /// Switches to the proxy's own certificate once `external_config` has expired or is from a former CA, and keeps
+    /// rotating that certificate. The kubelet sends its renewal request through the proxy, so it cannot replace its own
     /// certificate until the proxy has switched.
     async fn run_fallback(
         &self,
@@ -141,14 +148,21 @@ impl CredentialManager {
         autonomy: &watch::Receiver<Autonomy>,
     ) {
         let validity = client_cert_validity(external_config);
-        let expired = async {
-            while validity.is_none_or(|validity| validity.not_after > self.env.now()) {
+        let ca = &external_config.ca_pem;
+        let is_from_former_ca = validity.is_some()
+            && store::is_untrusted_by(&external_config.certificate_pem(), ca)
+            && self
+                .client_certs
+                .stored()
+                .is_some_and(|stored| !stored.is_untrusted_by(ca));
+        let unusable = async {
+            while !is_from_former_ca && validity.is_none_or(|validity| validity.not_after > self.env.now()) {
                 tokio::time::sleep(RELOAD_PERIOD).await;
             }
         };
         let stored = tokio::select! {
             biased;
-            () = expired => {
+            () = unusable => {
                 self.client_certs.stored().filter(|certificate| certificate.validity.not_after > self.env.now())
             }
             () = self.client_certs.wait_for_recovery_token(cloud) => None,
@@ -159,7 +173,26 @@ impl CredentialManager {
                 .set_client_config(external_config.with_user_of(user))
                 .is_ok()
         });
-        self.client_certs.rotate(stored, cloud, autonomy).await;
+        self.client_certs
+            .rotate(stored, Some(external_config), cloud, autonomy)
+            .await;
+    }
+
+    /// Describes why a server is unhealthy, with the remedy if that is on this node. A new CA is taken only from a file,
+    /// because every local process can post a token.
+    pub(crate) fn explain(&self, problem: &Problem) -> String {
+        let file = match &self.config.bootstrap {
+            Bootstrap::Kubeconfig(file) | Bootstrap::KubeletCertificate { ca_file: file, .. } => file,
+            Bootstrap::Token(_) => &self.client_certs.ca_file(),
+        };
+        match problem {
+            Problem::UnknownCa => format!(
+                "{problem}: if the CA was replaced, put the new one into {}, and {RECOVERY_HINT}",
+                file.display()
+            ),
+            Problem::Unauthorized => format!("{problem}: {RECOVERY_HINT}"),
+            Problem::Unreachable(_) => problem.to_string(),
+        }
     }
 
     /// Saves a bootstrap token, which is used when the client certificate has expired or is rejected.

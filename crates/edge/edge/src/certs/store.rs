@@ -94,15 +94,7 @@ impl Certificate {
 
     /// Whether no CA in the bundle has signed this certificate or its chain. Returns false for an empty bundle.
     pub(super) fn is_untrusted_by(&self, ca_pem: &str) -> bool {
-        let parse_all = |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-        let (cas, chain) = (parse_all(ca_pem), parse_all(self.pem.expose()));
-        let signs = |ca: &[u8], der: &[u8]| match (parse_x509_certificate(ca), parse_x509_certificate(der)) {
-            (Ok((_, ca)), Ok((_, certificate))) => {
-                certificate.verify_signature(Some(ca.public_key())).is_ok()
-            }
-            _ => false,
-        };
-        !cas.is_empty() && !cas.iter().any(|ca| chain.iter().any(|der| signs(ca, der)))
+        is_untrusted_by(self.pem.expose().as_bytes(), ca_pem)
     }
 
     /// Waits until the certificate is due for renewal.
@@ -122,6 +114,17 @@ impl Certificate {
             tokio::time::sleep(Duration::from_secs(remaining_seconds.min(60))).await;
         }
     }
+}
+
+/// [`Certificate::is_untrusted_by`] for a PEM chain.
+pub(super) fn is_untrusted_by(chain_pem: &[u8], ca_pem: &str) -> bool {
+    let parse_all = |pem: &[u8]| Vec::from_iter(CertificateDer::pem_slice_iter(pem).flatten());
+    let (cas, chain) = (parse_all(ca_pem.as_bytes()), parse_all(chain_pem));
+    let signs = |ca: &[u8], der: &[u8]| match (parse_x509_certificate(ca), parse_x509_certificate(der)) {
+        (Ok((_, ca)), Ok((_, certificate))) => certificate.verify_signature(Some(ca.public_key())).is_ok(),
+        _ => false,
+    };
+    !cas.is_empty() && !cas.iter().any(|ca| chain.iter().any(|der| signs(ca, der)))
 }
 
 fn validity_of(der: &[u8]) -> Option<Validity> {

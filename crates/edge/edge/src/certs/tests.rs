@@ -1,3 +1,5 @@
+mod new_ca;
+
 use std::path::Path;
 
 use jiff::SignedDuration;

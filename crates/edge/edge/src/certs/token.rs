@@ -1,9 +1,11 @@
 //! The proxy's own client certificate: requested with a bootstrap token, and then renewed with the current certificate.
 //!
-//! It is also the fallback when an externally managed credential has expired.
+//! It is also the fallback when an externally managed credential has expired or is rejected.
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use clock::Env;
 use edge_api::autonomy::Autonomy;
@@ -16,29 +18,27 @@ use tokio::sync::{Notify, watch};
 use super::csr::CsrSpec;
 use super::store::{Certificate, Store};
 use super::{discovery, retry_backoff};
-use crate::cloud::{ClientConfig, Cloud};
+use crate::cloud::{ClientConfig, Cloud, Problem};
 use crate::config::{Bootstrap, Config, TokenBootstrap};
 use crate::files;
+
+/// How often a posted token looks for the result of the probes.
+const PROBE_POLL_PERIOD: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(crate) struct ClientCertManager {
     config: Arc<Config>,
     bootstrap: TokenBootstrap,
     servers: Vec<String>,
-    /// The expired external credential that this certificate replaces. It supplies the CA and the connection settings.
-    expired_external: Option<ClientConfig>,
     store: Store,
     new_token: Notify,
+    /// Whether a token was posted, and the cloud has accepted no credential since.
+    has_pending_token: AtomicBool,
     env: Env,
 }
 
 impl ClientCertManager {
-    pub(super) fn new(
-        config: Arc<Config>,
-        servers: Vec<String>,
-        expired_external: Option<ClientConfig>,
-        env: Env,
-    ) -> Self {
+    pub(super) fn new(config: Arc<Config>, servers: Vec<String>, env: Env) -> Self {
         let (bootstrap, prefix) = match &config.bootstrap {
             Bootstrap::Token(bootstrap) => (bootstrap.clone(), "yurthub"),
             Bootstrap::Kubeconfig(_) | Bootstrap::KubeletCertificate { .. } => {
@@ -48,10 +48,10 @@ impl ClientCertManager {
         Self {
             store: Store::new(&config.root_dir, prefix),
             new_token: Notify::new(),
+            has_pending_token: AtomicBool::new(false),
             config,
             bootstrap,
             servers,
-            expired_external,
             env,
         }
     }
@@ -65,25 +65,33 @@ impl ClientCertManager {
     pub(super) async fn load_or_request(&self) -> (ClientConfig, Certificate) {
         match (files::read(&self.ca_file()), self.stored()) {
             (Ok(ca), Some(stored)) => (ClientConfig::with_certificate(&ca, stored.pem.expose()), stored),
-            _ => self.obtain_certificate(None).await,
+            _ => self.obtain_certificate(None, None).await,
         }
     }
 
-    /// Waits until a bootstrap token is posted at a time when the cloud rejects the node's credential. The node's
-    /// clock is not consulted, so this works even if the credential does not look expired locally.
+    /// Waits until a bootstrap token has been posted and the cloud rejects the node's credential, in either order: the
+    /// cloud cannot answer before the node trusts its CA. The node's clock is not consulted, so this works even if the
+    /// credential does not look expired locally.
     pub(super) async fn wait_for_recovery_token(&self, cloud: &Cloud) {
         loop {
-            self.new_token.notified().await;
-            if cloud.rejects_credential() {
+            if !self.has_pending_token.load(Ordering::Relaxed) {
+                self.new_token.notified().await;
+            } else if cloud.has_problem(&Problem::Unauthorized) {
                 return;
+            } else if cloud.is_online() {
+                self.has_pending_token.store(false, Ordering::Relaxed);
+            } else {
+                tokio::time::sleep(PROBE_POLL_PERIOD).await;
             }
         }
     }
 
-    /// Rotates the certificate, requesting one immediately if there is none. Never returns.
+    /// Rotates the certificate, requesting one immediately if there is none. Never returns. `external` is the credential
+    /// that the certificate replaces, if any, and supplies the CA and the connection settings.
     pub(super) async fn rotate(
         &self,
         mut current: Option<Certificate>,
+        external: Option<&ClientConfig>,
         cloud: &Cloud,
         autonomy: &watch::Receiver<Autonomy>,
     ) {
@@ -94,7 +102,8 @@ impl ClientCertManager {
                     () = self.wait_for_recovery_token(cloud) => {}
                 }
             }
-            let (client_config, certificate) = self.obtain_certificate(current.as_ref()).await;
+            let (client_config, certificate) = self.obtain_certificate(current.as_ref(), external).await;
+            self.has_pending_token.store(false, Ordering::Relaxed);
             current = Some(certificate);
             if let Err(error) = cloud.set_client_config(client_config) {
                 tracing::warn!(error = %Chain(&*error), "the new client certificate cannot be used");
@@ -115,11 +124,12 @@ impl ClientCertManager {
             namespace: None,
         };
         files::write(&self.bootstrap_file(), kubeconfig.to_text().as_bytes())?;
+        self.has_pending_token.store(true, Ordering::Relaxed);
         self.new_token.notify_one();
         Ok(())
     }
 
-    fn ca_file(&self) -> PathBuf {
+    pub(super) fn ca_file(&self) -> PathBuf {
         self.config.root_dir.join("pki/ca.crt")
     }
 
@@ -129,14 +139,18 @@ impl ClientCertManager {
     }
 
     /// Tries every credential on every server until one yields a certificate. A posted token restarts the attempts.
-    async fn obtain_certificate(&self, current: Option<&Certificate>) -> (ClientConfig, Certificate) {
+    async fn obtain_certificate(
+        &self,
+        current: Option<&Certificate>,
+        external: Option<&ClientConfig>,
+    ) -> (ClientConfig, Certificate) {
         loop {
             let attempts = async {
                 let mut backoff = retry_backoff();
                 loop {
                     for server in &self.servers {
                         for credential in self.credentials(current) {
-                            match self.request_certificate(server, credential).await {
+                            match self.request_certificate(server, credential, external).await {
                                 Ok(obtained) => return obtained,
                                 Err(error) => {
                                     tracing::warn!(server, error = %Chain(&*error), "cannot get a client certificate");
@@ -180,14 +194,15 @@ impl ClientCertManager {
         &self,
         server: &str,
         credential: Result<ClientConfig, BoxError>,
+        external: Option<&ClientConfig>,
     ) -> Result<(ClientConfig, Certificate), BoxError> {
         let mut client_config = credential?;
         let mut csr_spec = CsrSpec {
             node: self.config.node_name.clone(),
             ..CsrSpec::default()
         };
-        if let Some(expired_external) = &self.expired_external {
-            client_config = expired_external.with_user_of(client_config);
+        if let Some(external) = external {
+            client_config = external.with_user_of(client_config);
             // Request a kubelet certificate, which a kubeadm cluster auto-approves for a bootstrap token.
             csr_spec.signer = "kubernetes.io/kube-apiserver-client-kubelet";
             csr_spec.organizations = vec!["system:nodes".to_owned()];
@@ -209,7 +224,7 @@ impl ClientCertManager {
         );
         let certificate = Certificate::of(&pending.issued(&client, &self.env).await?)?;
         self.store.save(&certificate, self.env.now());
-        if self.expired_external.is_none()
+        if external.is_none()
             && let Err(error) = self.write_kubeconfig(server)
         {
             tracing::warn!(%error, "cannot save the kubeconfig");

@@ -1,12 +1,14 @@
 //! Probes each API server by reading the node's Lease. A probe is skipped while successful Lease renewals already show
 //! that the server is healthy.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use runtime::Chain;
+use rustls::CertificateError;
 use tokio::time::{sleep, timeout};
 
 use super::server::Server;
@@ -20,13 +22,23 @@ const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// After a successful Lease renewal, the next probe is postponed by the probe interval plus this slack. The slack
 /// gives the response to the next renewal time to arrive first.
 const RENEWAL_SLACK: Duration = Duration::from_secs(1);
-const UNAUTHORIZED: &str = "the server rejects the node's credential (401)";
+
+/// Why a server is unhealthy.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Problem {
+    #[error("the server rejects the node's credential (401)")]
+    Unauthorized,
+    #[error("the server's certificate is not signed by the cluster CA that this node trusts")]
+    UnknownCa,
+    #[error("{0}")]
+    Unreachable(String),
+}
 
 impl Cloud {
-    /// Whether any server's last probe returned 401.
-    pub(crate) fn rejects_credential(&self) -> bool {
+    /// Whether any server's last probe failed for this reason.
+    pub(crate) fn has_problem(&self, problem: &Problem) -> bool {
         let mut servers = self.0.servers.iter();
-        servers.any(|server| server.problem().as_deref() == Some(UNAUTHORIZED))
+        servers.any(|server| server.problem().as_ref() == Some(problem))
     }
 
     /// Probes all servers concurrently. Never returns. `path` is the node's Lease.
@@ -52,7 +64,11 @@ impl Cloud {
                 }
                 Err(problem) if !was_healthy => server.set_health_problem(Some(problem)),
                 Err(problem) if failures >= probing.attempts => {
-                    tracing::warn!(server = server.url, problem, "the API server is unreachable");
+                    tracing::warn!(
+                        server = server.url,
+                        problem = problem.to_string(),
+                        "the API server is unreachable"
+                    );
                     server.set_health_problem(Some(problem));
                     self.drop_connections(server);
                 }
@@ -89,10 +105,12 @@ impl Cloud {
 }
 
 /// A server is healthy if it authenticates the node and is not failing; the Lease need not exist.
-async fn probe_once(server: &Arc<Server>, path: &str, limit: Duration) -> Result<(), String> {
+async fn probe_once(server: &Arc<Server>, path: &str, limit: Duration) -> Result<(), Problem> {
     let request = Request::get(path).header(header::USER_AGENT, crate::USER_AGENT);
     let request = request.header(header::ACCEPT, crate::ACCEPT_METADATA_ONLY);
-    let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
+    let request = request
+        .body(Bytes::new())
+        .map_err(|error| Problem::Unreachable(error.to_string()))?;
     let (transport, frames_received) = (server.transport(), server.frames_received());
     // Spawn a task, so that on a slow link the handshake continues and the next attempt finds its connection.
     let probed = Arc::clone(server);
@@ -103,13 +121,34 @@ async fn probe_once(server: &Arc<Server>, path: &str, limit: Duration) -> Result
         Ok::<_, kube_http::BoxError>(parts.status)
     });
     match timeout(limit, async { probe_task.await? }).await {
-        Ok(Ok(StatusCode::UNAUTHORIZED)) => Err(UNAUTHORIZED.to_owned()),
-        Ok(Ok(status)) if status.is_server_error() => Err(format!("the server returned {status}")),
+        Ok(Ok(StatusCode::UNAUTHORIZED)) => Err(Problem::Unauthorized),
+        Ok(Ok(status)) if status.is_server_error() => {
+            Err(Problem::Unreachable(format!("the server returned {status}")))
+        }
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(Chain(&*error).to_string()),
+        Ok(Err(error)) if is_unknown_ca(&*error) => Err(Problem::UnknownCa),
+        Ok(Err(error)) => Err(Problem::Unreachable(Chain(&*error).to_string())),
         // A probe that times out still succeeds if the server sent other data meanwhile. A large list can saturate a
         // slow link, and marking the server unhealthy would only abort that list and make it start again.
         Err(_) if server.frames_received() != frames_received => Ok(()),
-        Err(_) => Err(format!("no response within {limit:?}")),
+        Err(_) => Err(Problem::Unreachable(format!("no response within {limit:?}"))),
+    }
+}
+
+/// Whether TLS failed because no trusted CA has signed the server's certificate. A new CA usually has the name of the
+/// old one, so the signature fails rather than the search for the issuer.
+fn is_unknown_ca(error: &(dyn Error + 'static)) -> bool {
+    if let Some(rustls::Error::InvalidCertificate(reason)) = error.downcast_ref() {
+        return matches!(
+            reason,
+            CertificateError::UnknownIssuer
+                | CertificateError::BadSignature
+                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+        );
+    }
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref().and_then(std::io::Error::get_ref) {
+        Some(wrapped) => is_unknown_ca(wrapped),
+        None => error.source().is_some_and(is_unknown_ca),
     }
 }

@@ -22,6 +22,7 @@ use kube_http::{Body, BoxError};
 use tokio::sync::watch;
 
 pub(crate) use self::client_config::ClientConfig;
+pub(crate) use self::health::Problem;
 use self::server::Server;
 use crate::config::Balance;
 use crate::metrics::Metrics;
@@ -250,7 +251,9 @@ impl Cloud {
     /// Declares all servers healthy or unhealthy, until a probe finds otherwise.
     pub fn set_online(&self, online: bool) {
         for server in &self.0.servers {
-            server.set_health_problem((!online).then(|| "declared unreachable".to_owned()));
+            server.set_health_problem(
+                (!online).then(|| Problem::Unreachable("declared unreachable".to_owned())),
+            );
         }
         self.publish_connectivity();
     }
@@ -268,9 +271,13 @@ impl Cloud {
     }
 
     pub fn servers(&self) -> Vec<ServerStatus> {
+        self.describe_servers(Problem::to_string)
+    }
+
+    pub(crate) fn describe_servers(&self, describe: impl Fn(&Problem) -> String) -> Vec<ServerStatus> {
         let status = |server: &Arc<Server>| ServerStatus {
             url: server.url.clone(),
-            problem: server.problem(),
+            problem: server.problem().as_ref().map(&describe),
         };
         self.0.servers.iter().map(status).collect()
     }

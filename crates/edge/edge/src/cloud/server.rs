@@ -14,7 +14,7 @@ use kube_http::{Body, BoxError};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use super::{DedicatedConnection, Identity, Transport};
+use super::{DedicatedConnection, Identity, Problem, Transport};
 
 const UNHEALTHY_MESSAGE: &str = "the API server became unreachable";
 
@@ -34,7 +34,7 @@ pub(super) struct Server {
 struct State {
     transport: Transport,
     /// Why the server is unhealthy.
-    problem: Option<String>,
+    problem: Option<Problem>,
     /// Cancelled while the server is unhealthy.
     unhealthy: CancellationToken,
 }
@@ -65,7 +65,7 @@ impl Server {
         self.state.locked().transport = transport;
     }
 
-    pub(super) fn problem(&self) -> Option<String> {
+    pub(super) fn problem(&self) -> Option<Problem> {
         self.state.locked().problem.clone()
     }
 
@@ -74,7 +74,7 @@ impl Server {
     }
 
     /// Sets the server's health. Setting a problem cancels all its requests in flight.
-    pub(super) fn set_health_problem(&self, problem: Option<String>) {
+    pub(super) fn set_health_problem(&self, problem: Option<Problem>) {
         let mut state = self.state.locked();
         if problem.is_some() {
             state.unhealthy.cancel();

@@ -16,7 +16,7 @@ use edge_policy::scope::Scope;
 use http::HeaderValue;
 use kube_http::{BoxError, RequestInfo};
 use machinery::selector::{FieldSelector, LabelSelector};
-use mirror::{NODE_PRINCIPAL, Object};
+use mirror::{Mirror, NODE_PRINCIPAL, Object};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -28,6 +28,8 @@ use crate::config::{Config, Mode};
 
 /// The ConfigMap that assigns filters to further clients.
 const FILTER_CONFIG_MAP: &str = "yurt-hub-cfg";
+/// The cache key of the last known nodes of the pool, one per line.
+const POOL_NODES_KEY: &str = "pool-nodes";
 /// How long requests wait for an input that is not stored yet.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -55,6 +57,11 @@ pub(super) struct Inputs {
     pool_read: Latch,
 }
 
+/// The cache key of the Node's last pool label. It includes `--nodepool-name`, so that changing the flag takes effect.
+fn pool_label_key(config: &Config) -> String {
+    format!("pool-label/{}", config.pool_name)
+}
+
 fn default_leadership(config: &Config) -> Leadership {
     Leadership {
         resources: config.pool_scope.clone(),
@@ -63,20 +70,28 @@ fn default_leadership(config: &Config) -> Leadership {
 }
 
 impl Inputs {
-    pub(super) fn new(config: &Config) -> Result<Self, BoxError> {
+    pub(super) fn new(config: &Config, mirror: &Mirror) -> Result<Self, BoxError> {
         let mut disabled = FilterSet::parse(config.disabled_filters.iter().map(String::as_str))?;
         if matches!(config.mode, Mode::Cloud) {
             disabled = disabled.union(FilterSet::EDGE_ONLY);
         }
+        let stored = |key: &str| String::from_utf8(mirror.cache_get(key)?.to_vec()).ok();
+        let mut topology = Topology::default();
+        topology.pool_nodes = stored(POOL_NODES_KEY)
+            .unwrap_or_default()
+            .lines()
+            .map(str::to_owned)
+            .collect();
+        topology.ignores_pools = !config.node_pool_topology && !config.node_bucket_topology;
         Ok(Self {
             node: watch::Sender::new(filter::Node {
                 name: config.node_name.clone(),
-                pool: config.pool_name.clone(),
+                pool: stored(&pool_label_key(config)).unwrap_or_else(|| config.pool_name.clone()),
                 proxy_ip: config.advertised_address().ip(),
                 proxy_port: config.advertised_address().port(),
             }),
             leadership: watch::Sender::new(default_leadership(config)),
-            topology: watch::Sender::default(),
+            topology: watch::Sender::new(Arc::new(topology)),
             cloud_minor_version: AtomicU32::new(0),
             config_maps_read: Latch::new(),
             node_read: Latch::new(),
@@ -167,6 +182,8 @@ impl Proxy {
                     .node
                     .send_modify(|node| pool.clone_into(&mut node.pool));
             }
+            self.mirror
+                .cache_put(&pool_label_key(&self.config), self.pool().as_bytes());
         };
         self.watch_input(stream, &self.inputs.node_read, update).await;
     }
@@ -322,6 +339,8 @@ impl Proxy {
             self.change_topology(|topology| {
                 topology.set_pool(objects.iter().map(|object| &object.bytes[..]))
             });
+            let nodes = Vec::from_iter(self.inputs.topology.borrow().pool_nodes.clone());
+            self.mirror.cache_put(POOL_NODES_KEY, nodes.join("\n").as_bytes());
         };
         self.watch_input(stream, &self.inputs.pool_read, update).await;
     }

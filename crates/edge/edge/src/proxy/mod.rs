@@ -16,6 +16,7 @@ mod peers;
 mod pool;
 mod present;
 mod references;
+mod registration;
 mod rejoin;
 mod reviews;
 mod stream;
@@ -191,7 +192,7 @@ impl Proxy {
             registry.register(name, help, counter.clone());
         }
         let proxy = Arc::new(Self {
-            inputs: inputs::Inputs::new(&config)?,
+            inputs: inputs::Inputs::new(&config, &mirror)?,
             pod_reports: peers::PodReportExchange::default(),
             streams: Mutex::new(streams::load_stored(&mirror)),
             token_key: hmac::Key::new(hmac::HMAC_SHA256, &mirror.derive_key("service account tokens")),
@@ -338,7 +339,10 @@ impl Proxy {
             Route::Watch => self.watch(&call).await,
             Route::Token => self.token_request(&call, body).await,
             Route::Review => self.forward_review(&call, body).await,
-            Route::Write(offline) => self.write(&call, body, offline).await,
+            Route::Write(offline) => {
+                let body = self.mark_registration(&mut call, body).await?;
+                self.write(&call, body, offline).await
+            }
             Route::Delete => self.delete(&call, body).await,
         }
     }

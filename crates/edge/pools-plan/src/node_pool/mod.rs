@@ -5,6 +5,7 @@ pub mod attributes;
 pub mod buckets;
 pub mod leader_config;
 pub mod leaders;
+pub mod membership;
 pub(crate) mod node_webhooks;
 mod versions;
 pub(crate) mod webhooks;

@@ -1,9 +1,10 @@
 //! The webhooks for the pool labels of Nodes, and for Pods that avoid host-network pools.
 
 use builtin_kinds::{field_mut, list_mut};
-use edge_api::builtin::{NODES, PODS};
+use edge_api::builtin::{CONFIG_MAPS, NODES, PODS};
 use edge_api::keys::{
     EDGE_WORKER_LABEL, EXCLUDE_HOST_NETWORK_POOL_ANNOTATION, HOST_NETWORK_LABEL, NODE_POOL_LABEL,
+    REGISTERED_BY_PROXY_ANNOTATION,
 };
 use edge_api::node_pool::NodePool;
 use edge_api::{APPS_GROUP, NODE_POOLS, Rule, SERVICE_ACCOUNT};
@@ -11,6 +12,7 @@ use machinery::{ApiError, Cause, meta};
 use serde_json::{Value, json};
 
 use super::attributes::target_pool;
+use super::membership;
 use crate::admission::{
     DisableFlag, FailurePolicy, Handler, Lookups, Operation, Request, Webhook, reject_if_invalid,
 };
@@ -34,10 +36,16 @@ pub(crate) const MUTATE_NODE: Webhook = Webhook {
     operations: &[Operation::Create, Operation::Update],
     failure_policy: FailurePolicy::Ignore,
     disable_flag: DisableFlag::IndependentWebhooks("node"),
-    match_condition: Some(changes_label!(
-        "['apps.openyurt.io/nodepool', 'apps.openyurt.io/desired-nodepool']"
+    match_condition: Some(concat!(
+        changes_label!("['apps.openyurt.io/nodepool', 'apps.openyurt.io/desired-nodepool']"),
+        " || oldObject == null && has(object.metadata.annotations) \
+         && 'edge.tombolo.io/registered-by-proxy' in object.metadata.annotations \
+         || oldObject == null && has(object.metadata.labels) && 'openyurt.io/is-edge-worker' in object.metadata.labels"
     )),
-    rules: &[Rule::new(APPS_GROUP, &["nodepools"], &["get"])],
+    rules: &[
+        Rule::new(APPS_GROUP, &["nodepools"], &["get"]),
+        Rule::new("", &["configmaps"], &["get"]).in_working_namespace(),
+    ],
     handler: Handler::Mutate(join_pool),
 };
 
@@ -70,7 +78,8 @@ pub(crate) const MUTATE_POD: Webhook = Webhook {
 /// Sets a node's pool labels at admission. The controller sets them too, but possibly only after the scheduler has
 /// already seen the node. A missing pool does not block the node's registration.
 fn join_pool(request: &Request, lookups: &Lookups, node: &mut Value) -> Result<(), ApiError> {
-    let Some(name) = target_pool(&request.object) else {
+    return_to_pool(request, lookups, node);
+    let Some(name) = &target_pool(node).map(str::to_owned) else {
         return Ok(());
     };
     meta::set_label(node, NODE_POOL_LABEL, name);
@@ -81,6 +90,25 @@ fn join_pool(request: &Request, lookups: &Lookups, node: &mut Value) -> Result<(
         meta::set_label(node, HOST_NETWORK_LABEL, "true");
     }
     Ok(())
+}
+
+/// Restores the recorded pool of a node that registers through its proxy, or that labels itself as an edge node.
+fn return_to_pool(request: &Request, lookups: &Lookups, node: &mut Value) {
+    let name = meta::name(&request.object);
+    let claims_to_be_edge = meta::label(node, EDGE_WORKER_LABEL) == Some("true")
+        && request.user.strip_prefix("system:node:") == Some(name);
+    if request.operation == Operation::Create
+        && (membership::is_pending(node) || claims_to_be_edge)
+        && let Some(record) = lookups.get(
+            &CONFIG_MAPS,
+            &request.working_namespace,
+            &membership::record_name(name),
+        )
+        && membership::restore(node, record).is_some()
+    {
+        // The controller reports the return with an event.
+        meta::set_annotation(node, REGISTERED_BY_PROXY_ANNOTATION, "true");
+    }
 }
 
 fn validate_labels(request: &Request, _: &Lookups) -> Result<(), ApiError> {
@@ -97,6 +125,7 @@ fn validate_labels(request: &Request, _: &Lookups) -> Result<(), ApiError> {
     // Forbid a direct move between pools, because the node's edge proxy is configured with the pool's name.
     if let (Some(from), Some(to)) = (node::pool(old), node::pool(new))
         && from != to
+        && !(is_controller && membership::is_pending(old))
     {
         forbid(
             NODE_POOL_LABEL,

@@ -31,6 +31,13 @@ fn node_webhooks_are_called_when_one_of_their_labels_changes() {
                 .evaluate(&variables, None, &mut Budget::default())
                 .unwrap()
         };
+        let marked =
+            json!({"metadata": {"annotations": {edge_api::keys::REGISTERED_BY_PROXY_ANNOTATION: "true"}}});
+        assert_eq!(is_called(&Value::Null, &marked), webhook.is_mutating());
+        assert_eq!(
+            is_called(&marked, &marked),
+            is_called(&Value::Null, &node("site", None))
+        );
         let watched_labels: &[&str] = if webhook.is_mutating() {
             &[NODE_POOL_LABEL, DESIRED_NODE_POOL_LABEL]
         } else {
@@ -40,7 +47,7 @@ fn node_webhooks_are_called_when_one_of_their_labels_changes() {
             let on_create = is_called(&Value::Null, &node(key, new));
             assert_eq!(
                 on_create,
-                watched_labels.contains(&key) && new.is_some(),
+                (watched_labels.contains(&key) || key == EDGE_WORKER_LABEL) && new.is_some(),
                 "{key}: {new:?}"
             );
             for old in values {

@@ -427,3 +427,14 @@ proptest! {
         prop_assert_eq!(convert_to("v1beta2", &last), v1beta2_pool);
     }
 }
+
+#[test]
+fn only_the_controller_corrects_the_pool_of_a_returning_node_in_one_step() {
+    let [old, new] = ["claimed", "recorded"].map(|pool| {
+        let annotations = json!({edge_api::keys::REGISTERED_BY_PROXY_ANNOTATION: "true"});
+        let metadata = json!({"name": "n1", "labels": {NODE_POOL_LABEL: pool}, "annotations": annotations});
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata})
+    });
+    let is_allowed = |user| admit_as(user, VALIDATE_NODE, &old, &new, &Lookups::default()).is_ok();
+    assert_eq!([CONTROLLER, "system:node:n1"].map(is_allowed), [true, false]);
+}

@@ -8,6 +8,7 @@ mod gateway;
 mod hub_leader;
 mod node_bucket;
 mod node_conversion;
+mod node_membership;
 mod node_pool;
 mod platform_admin;
 mod static_set;
@@ -41,6 +42,7 @@ pub static CONTROLLERS: &[ControllerRegistration] = &[
     gateway::INTERNAL,
     gateway::PUBLIC,
     node_pool::REGISTRATION,
+    node_membership::REGISTRATION,
     node_bucket::REGISTRATION,
     hub_leader::ELECTION,
     hub_leader::CONFIG,

@@ -10,6 +10,7 @@ use pools_plan::node_conversion::{self, Snapshot, upgrade};
 use pools_plan::{node, project};
 use serde_json::Value;
 
+use super::node_membership::may_restore;
 use super::node_pool::{PATCH_POOL_STATUS, is_relevant};
 use super::{ControllerHost, ControllerRegistration};
 
@@ -65,7 +66,8 @@ async fn run(host: &ControllerHost) {
     };
     let plan = async |key: ObjectKey| -> Result<Plan, Error> {
         let (cached, job) = (nodes.get_key(&key), by_node.find(&key).pop());
-        if job.is_none() && !cached.as_deref().is_some_and(node_conversion::needs_reconcile) {
+        let is_due = |node: &Value| node_conversion::needs_reconcile(node) && !may_restore(config, node);
+        if job.is_none() && !cached.as_deref().is_some_and(is_due) {
             return Ok(Plan::default());
         }
         let snapshot = Snapshot {

@@ -11,6 +11,42 @@ pub(super) fn steps(site: &Site) {
     admission(&site.kubectl);
     versions(&site.kubectl);
     membership_and_leaders(site);
+    deleted_node(site);
+}
+
+/// Registers with the node's own identity, to which NodeRestriction applies.
+fn deleted_node(site: &Site) {
+    const EDGE_LABEL: &str = "openyurt.io/is-edge-worker";
+    site.apply(&node("back", json!({POOL_LABEL: "kiosks"}), "10.1.0.10"));
+    site.await_object("configmap edge-node-back -n kube-system", |it| {
+        it["data"]["pool"] == "kiosks"
+    });
+    site.kubectl.run("delete node back");
+    let mark = json!({"edge.tombolo.io/registered-by-proxy": "true"});
+    for (mut metadata, pool, edge) in [
+        (json!({"annotations": mark}), "kiosks", Some("true")),
+        (
+            json!({"annotations": mark, "labels": {POOL_LABEL: "north"}}),
+            "kiosks",
+            Some("true"),
+        ),
+        (
+            json!({"labels": {POOL_LABEL: "north", EDGE_LABEL: "true"}}),
+            "kiosks",
+            Some("true"),
+        ),
+        // Another machine with the same name.
+        (json!({"labels": {POOL_LABEL: "north"}}), "north", None),
+    ] {
+        metadata["name"] = json!("back");
+        let created = site.kubectl.try_with_input(
+            "create --dry-run=server --validate=false -o json --as=system:node:back --as-group=system:nodes -f -",
+            &json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}).to_string(),
+        );
+        let created: Value = serde_json::from_str(&created.unwrap()).unwrap();
+        let labels = [POOL_LABEL, EDGE_LABEL].map(|key| created["metadata"]["labels"][key].as_str());
+        assert_eq!(labels, [Some(pool), edge], "{metadata}");
+    }
 }
 
 /// Leaves the host-network pool `kiosks` with its node `kiosk`.

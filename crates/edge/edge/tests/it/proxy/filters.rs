@@ -280,3 +280,57 @@ async fn cloud_mode_filters_and_shares_watches_but_has_no_offline_cache() {
         assert_eq!(node.send(request).await.code, 503);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_pool_keeps_traffic_on_the_node_and_its_last_known_members() {
+    /// Asserts the hosts of the endpoints, online and after a restart offline.
+    async fn expect(node: Node, hosts: &[u8]) -> Node {
+        let expected = Vec::from_iter(hosts.iter().map(|host| format!("10.1.0.{host}")));
+        node.set_online(true).await;
+        sleep(WAIT_TIMEOUT).await;
+        let online = node.send(request_from("kube-proxy", SLICES)).await.ok();
+        let node = node.restart_offline().await;
+        for list in [online, node.send(request_from("kube-proxy", SLICES)).await.ok()] {
+            assert_eq!(addresses(&list["items"][0]), expected);
+        }
+        node
+    }
+    let cluster = TestCluster::start().await;
+    cluster
+        .create_service("web", json!({"openyurt.io/topologyKeys": "openyurt.io/nodepool"}))
+        .await;
+    let endpoints = [1, 2, 3]
+        .map(|host| json!({"addresses": [format!("10.1.0.{host}")], "nodeName": format!("edge-{host}")}));
+    let metadata = json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
+    cluster
+        .create(
+            SLICES,
+            json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}),
+        )
+        .await;
+    // Neither the CRD nor the pool exists at first.
+    let node = expect(cluster.start_node(1).await, &[1]).await;
+    cluster
+        .create_crd("apps.openyurt.io", "v1beta2", "NodePool", "nodepools", "Cluster")
+        .await;
+    let node = expect(node, &[1]).await;
+
+    // The node moves from the pool of its flag, and then loses its Node and its NodePool.
+    for (name, member) in [("site", "edge-2"), ("other", "edge-3")] {
+        let pool = json!({"apiVersion": "apps.openyurt.io/v1beta2", "kind": "NodePool", "metadata": {"name": name}, "status": {"nodes": [member]}});
+        cluster.create(POOLS, pool).await;
+    }
+    let metadata = json!({"name": "edge-1", "labels": {"apps.openyurt.io/nodepool": "other"}});
+    cluster
+        .create("/api/v1/nodes", json!({"metadata": metadata}))
+        .await;
+    let mut node = expect(node, &[1, 3]).await;
+    for path in ["/api/v1/nodes/edge-1", &format!("{POOLS}/other")] {
+        cluster.delete(path).await;
+        node = expect(node, &[1, 3]).await;
+    }
+
+    let mut switched_off = Config::for_node("edge-2", "site");
+    switched_off.node_pool_topology = false;
+    expect(cluster.start_node_with(switched_off).await, &[1, 2, 3]).await;
+}

@@ -273,3 +273,36 @@ async fn offline_a_client_reads_its_own_confirmed_writes() {
         cluster.send(CONFIG_MAPS).await.names()
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_own_registration_is_marked_in_either_encoding_and_across_a_reboot() {
+    let cluster = TestCluster::start().await;
+    let mut node = cluster.start_node(1).await;
+    let name = "edge-1";
+    for (is_protobuf, is_online) in [(false, true), (true, true), (false, false), (true, false)] {
+        let mut annotations = json!({"own": "kept"});
+        let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "annotations": annotations}});
+        let mut request = req("POST /api/v1/nodes").json(&object);
+        if is_protobuf {
+            request = request
+                .body(PROTOBUF, codec::protobuf::encode(&object).unwrap())
+                .header("accept", PROTOBUF);
+        }
+        node.set_online(is_online).await;
+        let reply = node.send(request).await;
+        assert_eq!(
+            (reply.code, reply.headers["content-type"] == PROTOBUF),
+            (201, is_protobuf)
+        );
+        node = node.crash_offline(1).await;
+        reconnect_and_replay(&node).await;
+        annotations[edge_api::keys::REGISTERED_BY_PROXY_ANNOTATION] = json!("true");
+        let path = format!("/api/v1/nodes/{name}");
+        let metadata = &cluster.send(&path).await.ok()["metadata"];
+        assert_eq!(
+            (&metadata["annotations"], &metadata["labels"]),
+            (&annotations, &Value::Null)
+        );
+        cluster.delete(&path).await;
+    }
+}

@@ -1,0 +1,121 @@
+//! A deleted Node's return to its pool, while the webhooks are down.
+
+use edge_api::NAMESPACE;
+use edge_api::builtin::{CONFIG_MAPS, JOBS, NODES};
+use edge_api::keys::{
+    AUTONOMY_DURATION_ANNOTATION, BINDING_ANNOTATION, EDGE_WORKER_LABEL, NODE_POOL_LABEL,
+    REGISTERED_BY_PROXY_ANNOTATION,
+};
+use machinery::meta;
+use pools::Config;
+use serde_json::{Value, json};
+
+use crate::test_cluster::TestCluster;
+
+async fn cluster_with(node: &str) -> TestCluster {
+    let cluster = TestCluster::start_with(Config {
+        controllers: ["yurtnodeconversion", "nodepool", "nodemembership"]
+            .map(str::to_owned)
+            .into(),
+        image: Some("tombolo:1".to_owned()),
+        ..Config::default()
+    })
+    .await;
+    cluster
+        .add_pool("a", json!({"annotations": {BINDING_ANNOTATION: "true"}}))
+        .await;
+    cluster.add_pool("b", json!({})).await;
+    cluster.add_node(node, "a", "10.0.0.1").await;
+    cluster
+}
+
+async fn delete(cluster: &TestCluster, name: &str) {
+    cluster.assert_no_writes().await;
+    cluster.delete(&NODES, None, name).await;
+    cluster.assert_no_writes().await;
+}
+
+/// Registers a Node as a proxy does, and returns it once the controllers are done.
+async fn register(cluster: &TestCluster, name: &str, labels: Value) -> Value {
+    let metadata =
+        json!({"name": name, "labels": labels, "annotations": {REGISTERED_BY_PROXY_ANNOTATION: "true"}});
+    cluster.create(&NODES, None, &json!({"metadata": metadata})).await;
+    cluster.assert_no_writes().await;
+    cluster
+        .await_object(&NODES, None, name, |it| {
+            meta::annotation(it, REGISTERED_BY_PROXY_ANNOTATION).is_none()
+        })
+        .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_returns_to_its_pool_whatever_it_claims_and_is_not_converted() {
+    for name in ["n", &format!("{}nnn", "n.".repeat(125))] {
+        let cluster = cluster_with(name).await;
+        let own = json!({"metadata": {"annotations": {AUTONOMY_DURATION_ANNOTATION: "7d"}}});
+        cluster.patch(&NODES, None, name, &own).await;
+        for claim in [
+            json!({}),
+            json!({NODE_POOL_LABEL: "a"}),
+            json!({EDGE_WORKER_LABEL: "true"}),
+            json!({NODE_POOL_LABEL: "b", EDGE_WORKER_LABEL: "true"}),
+        ] {
+            delete(&cluster, name).await;
+            let node = register(&cluster, name, claim).await;
+            assert_eq!(
+                node["metadata"]["labels"],
+                json!({NODE_POOL_LABEL: "a", EDGE_WORKER_LABEL: "true"})
+            );
+            assert_eq!(
+                [AUTONOMY_DURATION_ANNOTATION, BINDING_ANNOTATION].map(|key| meta::annotation(&node, key)),
+                [Some("7d"), Some("true")]
+            );
+            assert!(node["spec"]["unschedulable"].is_null(), "{node}");
+            assert!(cluster.list(&JOBS, Some(NAMESPACE)).await.is_empty());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_was_moved_retired_or_replaced_does_not_return_to_its_old_pool() {
+    for (case, pool) in [
+        ("moved", Some("b")),
+        ("moved while away", Some("b")),
+        ("left", None),
+        ("retired", None),
+        ("replaced", None),
+    ] {
+        let cluster = cluster_with("n").await;
+        cluster.assert_no_writes().await;
+        let labels = json!({NODE_POOL_LABEL: pool, EDGE_WORKER_LABEL: pool.map(|_| "true")});
+        if matches!(case, "moved" | "left") {
+            cluster
+                .patch(&NODES, None, "n", &json!({"metadata": {"labels": labels}}))
+                .await;
+        }
+        delete(&cluster, "n").await;
+        if case == "moved while away" {
+            cluster
+                .patch(
+                    &CONFIG_MAPS,
+                    Some(NAMESPACE),
+                    "edge-node-n",
+                    &json!({"data": {"pool": "b"}}),
+                )
+                .await;
+        } else if case == "retired" {
+            cluster.delete(&CONFIG_MAPS, Some(NAMESPACE), "edge-node-n").await;
+        } else if case == "replaced" {
+            cluster
+                .create(&NODES, None, &json!({"metadata": {"name": "n"}}))
+                .await;
+            delete(&cluster, "n").await;
+        }
+        cluster.assert_no_writes().await;
+        let node = register(&cluster, "n", json!({})).await;
+        for key in [NODE_POOL_LABEL, EDGE_WORKER_LABEL] {
+            assert_eq!(node["metadata"]["labels"][key], labels[key], "{case}");
+        }
+        assert_eq!(meta::annotation(&node, BINDING_ANNOTATION), None, "{case}");
+    }
+}
