@@ -100,7 +100,7 @@ fn kubeadm_joins_a_node_that_reboots_offline_and_is_reset() {
     // SystemVerification depends on this machine's kernel.
     let setup = format!(
         "strip -o /usr/local/bin/tombolo '{}'
-        echo tombolo join --edge {arguments} --nodepool-name site --node-name box --node-labels shelf=3 \
+        echo exec tombolo join --edge {arguments} --nodepool-name site --node-name box --node-labels shelf=3 \
           --ignore-preflight-errors SystemVerification '\"$@\"' >join
         mkdir -p /etc/kubernetes/manifests /etc/kubernetes/pki /var/lib/kubelet /var/lib/etcd
         echo data >/var/lib/etcd/unrelated",
@@ -121,13 +121,17 @@ fn kubeadm_joins_a_node_that_reboots_offline_and_is_reset() {
             "--edge-arg=--no-such-flag --timeout 30s",
             "tombolo-edge.service is not healthy",
         ),
+        (
+            "--edge-arg=--no-such-flag & until systemctl is-enabled tombolo-edge; do kill -0 $!; sleep 0.1; done; kill $!; wait $!",
+            "error: interrupted",
+        ),
     ] {
         let error = run(&node, &format!("sh join {flags}")).unwrap_err();
         contains(&error, &[cause]);
         assert!(!error.contains(secret), "{error}");
         assert_eq!(state(&node), before, "{error}");
+        site.kubectl.run("delete node box --ignore-not-found");
     }
-    site.kubectl.run("delete node box");
 
     let output = run(&node, "sh join --timeout 2m").unwrap();
     contains(&output, &["Node \"box\" is an edge node of pool \"site\""]);
@@ -162,6 +166,7 @@ fn kubeadm_joins_a_node_that_reboots_offline_and_is_reset() {
 
     site.kubectl.run("delete node box");
     let output = run(&node, "tombolo leave --edge --reset").unwrap();
+    run(&node, "systemctl disable kubelet").unwrap();
     assert_eq!(state(&node), unpacked, "{output}");
     block_stolen_node(&site);
 }
