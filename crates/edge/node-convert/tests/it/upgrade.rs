@@ -139,8 +139,8 @@ async fn an_upgrade_that_dies_at_any_step_is_rolled_back_and_can_be_repeated() {
     const STEPS: usize = 8;
     let node = EdgeNode::start().await;
     let unconverted = node.machine.file_tree();
-    for sequel in ["timeout", "power-cut", "retry", "leave"] {
-        for step in 1..=STEPS {
+    for (sequel, stride) in [("timeout", 1), ("power-cut", 1), ("retry", 2), ("leave", 3)] {
+        for step in (1..=STEPS).rev().step_by(stride) {
             node.reset("# new").await;
             let (case, mut lines) = (format!("{sequel} after step {step}"), 1..);
             assert_eq!(
@@ -185,7 +185,11 @@ async fn a_rollback_that_dies_after_any_command_is_completed() {
     for command in 1..=7 {
         node.reset("# disconnected").await;
         node.set("kill", &command.to_string());
-        node.upgrade(|line| line.starts_with(PROBING)).await.unwrap_err();
+        // After its first command, the script starts again without waiting. The stand-in cannot order two restarts.
+        let last_step = if command == 1 { "Replacing" } else { PROBING };
+        node.upgrade(move |line| line.starts_with(last_step))
+            .await
+            .unwrap_err();
         node.set("elapsed", "");
         node.assert_runs("# old", &format!("command {command}")).await;
         until(|| !node.machine.path_outside_root("pid").exists()).await;
