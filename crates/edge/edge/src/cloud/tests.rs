@@ -91,7 +91,7 @@ async fn picks_among_the_healthy_servers() {
         let (cloud, _) = cloud(count, balance);
         for index in unhealthy_indexes {
             let server: &Server = &cloud.0.servers[*index];
-            server.set_health_problem(Some("down".to_owned()));
+            server.set_health_problem(Some(Problem::Unreachable("down".to_owned())));
         }
         let mut picks = String::new();
         for _ in 0..5 {
