@@ -76,9 +76,14 @@ pub async fn upgrade_agents(
             .deployment
             .as_ref()
             .map_or("<unknown>", |it| agent_image(it).unwrap_or("<none>"));
+        let action = if image == request.image {
+            "verify that it keeps this image"
+        } else {
+            "upgrade"
+        };
         let action = it
-            .skip_reason(&request.image)
-            .map_or("upgrade".to_owned(), |it| format!("skipped: {it}"));
+            .skip_reason()
+            .map_or(action.to_owned(), |it| format!("skipped: {it}"));
         vec![meta::name(&it.cluster).to_owned(), image.to_owned(), action]
     };
     print_table(

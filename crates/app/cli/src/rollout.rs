@@ -234,6 +234,9 @@ fn failure(rollout: &Value) -> Option<String> {
         _ => meta::namespaced_name(rollout),
     };
     match phase(rollout)? {
+        RolloutPhase::Failed if Rollout::view(rollout).status().undo_version().is_none() => Some(format!(
+            "Rollout {name} failed, and has no earlier version; `tombolo sync` runs failed Jobs again, and `tombolo rollout retry {name}` then continues"
+        )),
         RolloutPhase::Failed => Some(format!(
             "Rollout {name} failed; retry with `tombolo rollout retry {name}`, or roll back with `tombolo rollout \
              undo {name}`"

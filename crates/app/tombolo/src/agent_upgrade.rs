@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::Args;
 use clock::Env;
 use fleet_client::Hub;
@@ -74,6 +75,11 @@ pub(crate) async fn start(
     out: &mut (dyn Write + Send),
 ) -> Result<(), cli::Error> {
     let request = application::agent_upgrade::Request {
+        job_arguments: vec![
+            "upgrade-agent".to_owned(),
+            format!("--image={}", args.target.image),
+            format!("--timeout={}s", args.target.timeout.as_secs()),
+        ],
         job_image: args.job_image.unwrap_or_else(|| args.target.image.clone()),
         image: args.target.image,
         timeout: args.target.timeout,
@@ -95,6 +101,11 @@ pub(crate) async fn start(
 
 pub(crate) async fn run_in_member(args: TargetArgs) -> anyhow::Result<()> {
     let member = k8s_client::Client::in_cluster()?.with_user_agent("tombolo-upgrade");
-    let outcome = agent::upgrade::run(&member, &args.image, args.timeout, &Env::system()).await?;
+    let (env, shutdown) = (Env::system(), tombolo_node::process::shutdown_on_signal()?);
+    let running = agent::upgrade::run(&member, &args.image, args.timeout, &env);
+    let outcome = shutdown
+        .run_until_cancelled(running)
+        .await
+        .context("the Job's pod was deleted")??;
     Ok(writeln!(std::io::stdout(), "{outcome}")?)
 }

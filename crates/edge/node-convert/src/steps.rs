@@ -177,7 +177,7 @@ impl<'a> Converter<'a> {
         }
         if let Some(other) = meta::label(&self.cluster.node, NODE_POOL_LABEL).filter(|other| *other != pool) {
             return Err(Error::PreconditionFailed(format!(
-                "Node {name:?} is in pool {other:?}, not {pool:?}; run `tombolo leave --edge` first"
+                "Node {name:?} is in pool {other:?}, not {pool:?}; run `tombolo leave --edge` first, or after a reset, delete the Node"
             )));
         }
         if !self.args.keep_labels {

@@ -13,9 +13,9 @@ use clock::Env;
 use fleet_api::install::agent_image;
 use fleet_api::kubernetes::{DEPLOYMENTS, JOBS, LEASES, PODS};
 use fleet_api::names::{AGENT, SYSTEM_NAMESPACE};
-use k8s_client::{Client, DeleteOptions, ListOptions, Propagation};
+use k8s_client::{Client, DeleteOptions, ListOptions, Patch, Propagation};
 use machinery::meta;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 pub use self::check::check;
@@ -24,6 +24,8 @@ use crate::error::chain;
 use crate::{Config, Error, HubConnector};
 
 const NAMESPACE: Option<&str> = Some(SYSTEM_NAMESPACE);
+/// On the Deployment: the image of the Job that started last. One that is being deleted may still be running.
+const REQUESTED: &str = "clusters.tombolo.io/requested-image";
 const POLL_PERIOD: Duration = Duration::from_secs(2);
 const SUPERVISION_PERIOD: Duration = Duration::from_secs(20);
 
@@ -32,6 +34,14 @@ const SUPERVISION_PERIOD: Duration = Duration::from_secs(20);
 /// # Errors
 /// [`Error::Upgrade`] if the agent is left with its earlier image.
 pub async fn run(member: &Client, image: &str, timeout: Duration, env: &Env) -> Result<&'static str, Error> {
+    let request = json!({"metadata": {"annotations": {REQUESTED: image}}});
+    if let Err(error) = member
+        .patch(&DEPLOYMENTS, NAMESPACE, AGENT, None, Patch::Merge, &request)
+        .await
+        && !error.is_not_found()
+    {
+        return Err(Error::context("annotate the agent's Deployment")(error));
+    }
     let deployment = settled(member, env).await?;
     match agent_image(&deployment) {
         None => return Ok("Skipped: the agent does not run in a pod"),
@@ -48,6 +58,9 @@ pub async fn run(member: &Client, image: &str, timeout: Duration, env: &Env) -> 
     }
     loop {
         let changed = plan::start(settled(member, env).await?, image, env.now() + timeout);
+        if meta::annotation(&changed, REQUESTED) != Some(image) {
+            return Err(Error::Upgrade("another upgrade has replaced this one".to_owned()));
+        }
         match member.replace(&DEPLOYMENTS, NAMESPACE, AGENT, &changed).await {
             Err(error) if error.is_conflict() => {}
             written => {

@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use distribution::rollout::FAIL_FAST;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
-use fleet_api::install::{self, AgentOptions, UPGRADE, agent_image};
+use fleet_api::install::{self, AgentOptions, agent_image};
 use fleet_api::labels::CLUSTER_ID;
 use fleet_api::names::{AGENT_VERSION_PREFIX, SYSTEM_NAMESPACE};
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
@@ -34,6 +35,7 @@ const PREFIX: &str = "agent-upgrade-";
 pub struct Request {
     pub image: String,
     pub job_image: String,
+    pub job_arguments: Vec<String>,
     pub timeout: Duration,
     /// A Rollout's spec.
     pub rollout: Option<Value>,
@@ -55,8 +57,8 @@ fn id(cluster: &Value) -> &str {
 }
 
 impl Member {
-    /// Returns why it takes no part in an upgrade to `image`.
-    pub fn skip_reason(&self, image: &str) -> Option<&'static str> {
+    /// Returns why it takes no part. One that has the image does, because an earlier upgrade may be about to change that.
+    pub fn skip_reason(&self) -> Option<&'static str> {
         let (cluster, deployment) = (ManagedCluster::view(&self.cluster), self.deployment.as_ref());
         Some(
             match (cluster.status().agent_version(), deployment.map(agent_image)) {
@@ -67,11 +69,6 @@ impl Member {
                 (_, Some(None)) => "its agent does not run in a pod",
                 _ if !cluster.has_feature(run::FEATURE) => {
                     "its agent is older than 0.4.0; upgrade it with `tombolo join`"
-                }
-                (_, Some(Some(current)))
-                    if current == image && meta::annotation(deployment?, UPGRADE).is_none() =>
-                {
-                    "it has this image"
                 }
                 _ => return None,
             },
@@ -91,7 +88,7 @@ fn job(name: &str, request: &Request, members: &[&Member]) -> Value {
     let mut pod = install::agent(&options)["spec"]["template"]["spec"].take();
     merge_patch(&mut pod, &json!({"restartPolicy": "Never", "volumes": null}));
     let container = json!({
-        "args": ["upgrade-agent", format!("--image={}", request.image), format!("--timeout={}s", request.timeout.as_secs())],
+        "args": request.job_arguments,
         "terminationMessagePolicy": "FallbackToLogsOnError", "env": null, "volumeMounts": null, "livenessProbe": null, "readinessProbe": null,
     });
     merge_patch(&mut pod["containers"][0], &container);
@@ -111,10 +108,15 @@ fn job(name: &str, request: &Request, members: &[&Member]) -> Value {
             .cloned()
             .collect();
     }
+    // Only a pod that was evicted, could not start or has lost its node is retried.
+    let rules = json!([
+        {"action": "Count", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
+        {"action": "FailJob", "onExitCodes": {"operator": "NotIn", "values": [128, 255]}},
+    ]);
     json!({
         "apiVersion": "batch/v1", "kind": "Job",
         "metadata": {"namespace": SYSTEM_NAMESPACE, "name": name, "annotations": {run::RUN: "before"}},
-        "spec": {"backoffLimit": 0, "template": {"spec": pod}},
+        "spec": {"backoffLimit": 2, "podFailurePolicy": {"rules": rules}, "template": {"spec": pod}},
     })
 }
 
@@ -122,7 +124,8 @@ fn rollout(name: &str, request: &Request) -> Value {
     let deadline = format!("{}s", 2 * request.timeout.as_secs());
     let mut spec = json!({"subscription": name, "waves": [{"name": "first", "count": 1}], "maxConcurrent": "10%", "progressDeadline": deadline});
     request.rollout.iter().for_each(|it| merge_patch(&mut spec, it));
-    json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": {"namespace": SYSTEM_NAMESPACE, "name": name}, "spec": spec})
+    let metadata = json!({"namespace": SYSTEM_NAMESPACE, "name": name, "annotations": {FAIL_FAST: "true"}});
+    json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": metadata, "spec": spec})
 }
 
 fn subscribers(ids: &[&str]) -> Value {
@@ -147,40 +150,28 @@ fn objects(name: &str, request: &Request, members: &[&Member]) -> Vec<Value> {
 /// # Errors
 /// If the hub refuses it.
 pub async fn start(hub: &Hub, request: &Request, members: &[Member]) -> Result<Option<String>, Error> {
-    let (number, mut earlier) = (
-        |it: &Value| meta::name(it).strip_prefix(PREFIX)?.parse::<u32>().ok(),
-        Vec::new(),
-    );
+    let (mut name, mut earlier) = (String::new(), Vec::new());
     for resource in [SUBSCRIPTIONS, ROLLOUTS] {
         let listed = hub
             .client
             .list_all(&resource, Some(SYSTEM_NAMESPACE), &ListOptions::default())
             .await;
+        let listed = listed.map_err(Error::hub("cannot list the earlier upgrades"))?;
+        // No name is used twice, because a member may still have the Job of a deleted upgrade.
+        name = format!("{PREFIX}{}", listed.resource_version);
         earlier.extend(
             listed
-                .map_err(Error::hub("cannot list the earlier upgrades"))?
-                .items,
+                .items
+                .into_iter()
+                .filter(|it| meta::name(it).starts_with(PREFIX)),
         );
     }
-    let name = format!(
-        "{PREFIX}{}",
-        earlier
-            .iter()
-            .filter_map(number)
-            .max()
-            .map_or(1, |it| u64::from(it) + 1)
-    );
-    let is_running = |it: &&Value| {
-        meta::kind(it) == ROLLOUTS.kind && Rollout::view(it).status().phase() == RolloutPhase::Progressing
+    let is_unfinished = |it: &&Value| {
+        meta::kind(it) == ROLLOUTS.kind && Rollout::view(it).status().phase() != RolloutPhase::Complete
     };
-    let running = Vec::from_iter(earlier.iter().filter(is_running).map(meta::namespaced_name));
-    earlier
-        .retain(|it| meta::kind(it) == SUBSCRIPTIONS.kind && number(it).is_some() && !meta::is_deleting(it));
-    let upgraded = Vec::from_iter(
-        members
-            .iter()
-            .filter(|it| it.skip_reason(&request.image).is_none()),
-    );
+    let unfinished = Vec::from_iter(earlier.iter().filter(is_unfinished).map(meta::namespaced_name));
+    earlier.retain(|it| meta::kind(it) == SUBSCRIPTIONS.kind && !meta::is_deleting(it));
+    let upgraded = Vec::from_iter(members.iter().filter(|it| it.skip_reason().is_none()));
     let objects = objects(&name, request, &upgraded);
     let options = |dry_run| Apply {
         tracking: Tracking::Annotation,
@@ -205,15 +196,39 @@ pub async fn start(hub: &Hub, request: &Request, members: &[Member]) -> Result<O
         &BTreeSet::from_iter(fleet.iter().map(id)) - &members.iter().map(|it| id(&it.cluster)).collect();
     for it in &earlier {
         let (left, name) = (withdraw(hub, it, &staying).await?, meta::namespaced_name(it));
-        if left > 0 && running.contains(&name) {
-            hub.warn(&format!("an earlier upgrade continues in {left} other cluster(s); `tombolo rollout pause {name}` stops it"));
+        if left > 0 && unfinished.contains(&name) {
+            hub.warn(&format!(
+                "{left} other cluster(s) stay in an unfinished upgrade; see `tombolo rollout status {name}`"
+            ));
         }
     }
     if upgraded.is_empty() {
         return Ok(None);
     }
     apply(hub, objects, &options(DryRunMode::No), &mut Unattended).await?;
+    adopt_rollout(hub, &name).await.map_err(Error::hub(format!(
+        "{name} has started, but its Rollout has no owner"
+    )))?;
     Ok(Some(format!("{SYSTEM_NAMESPACE}/{name}")))
+}
+
+/// The Rollout must precede and outlast the Subscription, or all clusters would get the Job at once.
+async fn adopt_rollout(hub: &Hub, name: &str) -> Result<Value, k8s_client::Error> {
+    let subscription = hub
+        .client
+        .get(&SUBSCRIPTIONS, Some(SYSTEM_NAMESPACE), name)
+        .await?;
+    let owner = json!({"apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind, "name": name, "uid": meta::uid(&subscription)});
+    hub.client
+        .patch(
+            &ROLLOUTS,
+            Some(SYSTEM_NAMESPACE),
+            name,
+            None,
+            Patch::Merge,
+            &json!({"metadata": {"ownerReferences": [owner]}}),
+        )
+        .await
 }
 
 /// Takes clusters out of an earlier upgrade, and deletes it with its last one. Returns how many are left.
@@ -226,31 +241,6 @@ async fn withdraw(hub: &Hub, upgrade: &Value, staying: &BTreeSet<&str>) -> Resul
         .iter()
         .flat_map(|it| strings(&it.cluster_affinity()["matchExpressions"][0]["values"]));
     let rest = Vec::from_iter(own.filter(|it| staying.contains(it)));
-    // Its Rollout must outlast it, or the clusters that wait would get the Job at once.
-    let owner = json!({"apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind, "name": name, "uid": meta::uid(upgrade)});
-    let (resource, patch) = if rest.is_empty() {
-        (ROLLOUTS, json!({"metadata": {"ownerReferences": [owner]}}))
-    } else {
-        (
-            SUBSCRIPTIONS,
-            json!({"spec": {"subscribers": subscribers(&rest)}}),
-        )
-    };
-    if let Err(error) = hub
-        .client
-        .patch(
-            &resource,
-            Some(SYSTEM_NAMESPACE),
-            name,
-            None,
-            Patch::Merge,
-            &patch,
-        )
-        .await
-        && !error.is_not_found()
-    {
-        return Err(Error::hub(format!("cannot change {name}"))(error));
-    }
     if rest.is_empty() {
         let (objects, flags) = (
             vec![job(name, &Request::default(), &[]), upgrade.clone()],
@@ -260,6 +250,19 @@ async fn withdraw(hub: &Hub, upgrade: &Value, staying: &BTreeSet<&str>) -> Resul
             },
         );
         delete(hub, objects, &Selection::default(), &flags, &mut Unattended).await?;
+    } else {
+        let patch = json!({"spec": {"subscribers": subscribers(&rest)}});
+        hub.client
+            .patch(
+                &SUBSCRIPTIONS,
+                Some(SYSTEM_NAMESPACE),
+                name,
+                None,
+                Patch::Merge,
+                &patch,
+            )
+            .await
+            .map_err(Error::hub(format!("cannot change {name}")))?;
     }
     Ok(rest.len())
 }
@@ -284,12 +287,7 @@ mod tests {
         for (version, feature, deployment, expected) in [
             ("tombolo/0.1.0", run::FEATURE, None, "upgraded"),
             ("tombolo/0.1.0", run::FEATURE, Some(deployment("old")), "upgraded"),
-            (
-                "tombolo/0.5.0",
-                run::FEATURE,
-                Some(deployment("new")),
-                "has this image",
-            ),
+            ("tombolo/0.5.0", run::FEATURE, Some(deployment("new")), "upgraded"),
             (
                 "tombolo/0.5.0",
                 run::FEATURE,
@@ -300,7 +298,7 @@ mod tests {
             ("v0.18.0", "", None, "Clusternet's"),
         ] {
             let reason = member(version, feature, deployment)
-                .skip_reason("new")
+                .skip_reason()
                 .unwrap_or("upgraded");
             assert!(reason.contains(expected), "{expected}: {reason}");
         }

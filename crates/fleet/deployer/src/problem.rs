@@ -113,13 +113,15 @@ impl Problem {
         error: &k8s_client::Error,
     ) -> Self {
         let id = id.clone();
+        if let Some(api) = error.api()
+            && let Some(bounds) = fleet_api::teams::explain_denial(&api.message)
+        {
+            return Self::Rejected {
+                id,
+                message: format!("{bounds}: {}", api.message),
+            };
+        }
         match error.api() {
-            Some(api) if let Some(bounds) = fleet_api::teams::explain_denial(&api.message) => {
-                Self::Rejected {
-                    id,
-                    message: format!("{bounds}: {}", api.message),
-                }
-            }
             Some(api) if api.reason == Reason::Forbidden && api.message.contains("cannot impersonate") => {
                 Self::Rejected {
                     id,

@@ -102,6 +102,10 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
         }
     }
 
+    for upgrade in pools.values_mut().filter(|it| it.nodes.failure.is_none()) {
+        upgrade.nodes.failure = upgrade.failure_of_departed_node(snapshot.nodes);
+    }
+
     // The turn is with a pool that has failed, else with one that has Jobs, else with the first by name.
     let mut upgrades = Vec::from_iter(pools.values());
     upgrades.sort_by_key(|it| {
@@ -114,13 +118,17 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     let mut turns = BTreeMap::new();
     for upgrade in upgrades {
         let name = meta::name(upgrade.pool);
-        let has_turn = *turns.entry(&upgrade.request.image).or_insert(name) == name;
+        let first = *turns.entry(&upgrade.request.image).or_insert(upgrade);
+        let has_turn = meta::name(first.pool) == name;
         let mut reason = upgrade.nodes.reason();
         if has_turn && matches!(reason, Reason::Waiting | Reason::Upgrading) {
             reason = Reason::Upgrading;
             upgrade.start_jobs(snapshot.namespace, &mut plan);
         }
-        let message = upgrade.request.message_prefix() + &upgrade.nodes.message();
+        let mut message = upgrade.request.message_prefix() + &upgrade.nodes.message();
+        if reason == Reason::Waiting && first.nodes.failure.is_some() {
+            message += &format!("; pool {} has failed", meta::name(first.pool));
+        }
         reports.push((upgrade.pool, Some((reason, message))));
     }
     // The conditions come first, so that they are written even if the API server refuses a Job.
@@ -180,6 +188,20 @@ struct PoolUpgrade<'a> {
 }
 
 impl PoolUpgrade<'_> {
+    /// Returns the reported failure if its node has left the pool. Its Job goes with it, and the image is no better for that.
+    fn failure_of_departed_node(&self, nodes: &[Arc<Value>]) -> Option<String> {
+        let reported = text(&conditions::condition(self.pool, CONDITION)?["message"])
+            .strip_prefix(&self.request.message_prefix())?;
+        let (name, cause) = reported.split_once("; node ")?.1.split_once(": ")?;
+        let is_member = |it: &Arc<Value>| {
+            meta::name(it) == name
+                && node::pool(it) == Some(meta::name(self.pool))
+                && is_edge(it)
+                && !meta::is_deleting(it)
+        };
+        (!nodes.iter().any(is_member)).then(|| format!("node {name}: {cause}"))
+    }
+
     fn start_jobs(&self, namespace: &str, plan: &mut Plan) {
         let limit = if self.nodes.upgraded == 0 {
             1

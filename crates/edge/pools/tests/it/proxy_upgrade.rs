@@ -240,3 +240,25 @@ async fn upgrades_and_conversions_of_a_node_follow_each_other() {
         Some("new")
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_outlasts_its_node() {
+    for is_deleted in [true, false] {
+        let sites = Sites::start("a1 a2 b1").await;
+        sites.end_job("a1", ["FailureTarget", "Failed"]).await;
+        sites.expect("a1", ["UpgradeFailed", "Waiting"]).await;
+        if is_deleted {
+            sites.0.delete(&NODES, None, "a1").await;
+        } else {
+            sites
+                .label(
+                    "a1",
+                    json!({NODE_POOL_LABEL: null, edge_api::keys::EDGE_WORKER_LABEL: null}),
+                )
+                .await;
+        }
+        sites.expect("", ["UpgradeFailed", "Waiting"]).await;
+        sites.request("new", 2).await;
+        sites.expect("a2", ["Upgrading", "Waiting"]).await;
+    }
+}

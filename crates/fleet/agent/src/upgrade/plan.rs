@@ -111,7 +111,12 @@ fn cause(pod: &Value) -> String {
         &status["state"]["waiting"],
     ];
     let Some(state) = states.into_iter().find(|it| it.is_object()).or(unscheduled) else {
-        return "it runs, and has not connected".to_owned();
+        return if status.is_null() {
+            "its node has not started it"
+        } else {
+            "it runs, and has not connected"
+        }
+        .to_owned();
     };
     match (
         text(&state["message"])

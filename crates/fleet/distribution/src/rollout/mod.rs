@@ -41,6 +41,7 @@ use self::member::Member;
 pub use self::reconciler::is_final;
 pub use self::spec::SpecError;
 use self::state::State;
+pub use self::waves::FAIL_FAST;
 pub use self::window::validate_windows;
 
 /// The inputs of [`plan`].

@@ -17,6 +17,8 @@ use super::reconciler::Reconciler;
 use super::spec::{Selection, Wave};
 use super::state::{Counts, WaveState};
 
+/// On a Rollout: with `true`, a failed Job or step fails its cluster before the progress deadline.
+pub const FAIL_FAST: &str = "apps.tombolo.io/fail-fast";
 /// The maximum number of failed clusters that the status lists.
 const MAX_FAILURES: usize = 10;
 const UNREACHABLE_MESSAGE: &str = "the cluster stopped being ready after it got the new version";
@@ -97,6 +99,15 @@ impl Reconciler<'_> {
     pub(super) fn deadline(&self, member: usize) -> Option<Timestamp> {
         let waiting = self.members[member].waiting_since?;
         let since = self.state.started.map_or(waiting, |started| started.max(waiting));
+        let own = &self.members[member];
+        if meta::annotation(self.rollout, FAIL_FAST) == Some("true")
+            && own
+                .descriptions
+                .iter()
+                .any(|it| it.state.version == own.version && it.state.notices.has_failed_step)
+        {
+            return Some(since);
+        }
         let jobs_end = self.members[member]
             .descriptions
             .iter()

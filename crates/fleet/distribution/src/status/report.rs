@@ -96,7 +96,7 @@ pub(crate) struct Notices {
     /// Whether its deployer waits for Flux to stop.
     pub(crate) awaits_flux: bool,
     /// Whether an object that a step waits for, or a Job that runs for each revision, has failed.
-    pub(super) has_failed_step: bool,
+    pub(crate) has_failed_step: bool,
     /// The latest [end](jobs::end) of such Jobs.
     pub(crate) jobs_end: Option<Timestamp>,
     /// What its deletion waits for.

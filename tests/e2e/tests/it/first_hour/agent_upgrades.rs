@@ -70,7 +70,11 @@ fn agents_are_upgraded_survive_bad_images_and_go_back() {
     let flags = terminal.run("agents 'spec.containers[0].args'");
 
     fails(terminal, "upgrade missing", "Pull");
-    fails(terminal, "upgrade crash", "broken");
+    fails(
+        terminal,
+        "echo progressDeadline: 1h >slow && upgrade crash --rollout slow",
+        "broken",
+    );
     fails(terminal, "upgrade deaf", "cannot reach the hub");
     fails(terminal, "upgrade late", "was rolled back");
     terminal.run("for it in east west; do member $it patch clusterrole clusternet:agent --type json -p '[{op: remove, path: /rules/1}]'; done");
@@ -87,6 +91,16 @@ fn agents_are_upgraded_survive_bad_images_and_go_back() {
     terminal.until("images", &["late"]);
     terminal.run("member east delete pods -l job-name --grace-period=1");
     terminal.until("agents metadata.uid", &[&before]);
+
+    // An upgrade that is replaced during its check changes nothing for good.
+    terminal.run("upgrade old east --job-image $IMAGE");
+    terminal.until(
+        "member east get replicasets,jobs -o wide | grep -E 'agent-check.*old| 1 .*old'",
+        &[],
+    );
+    terminal.run("upgrade new");
+    terminal.until("phases", &["<Complete>"]);
+    runs(terminal, "new", "new");
 
     let cut = "INPUT -s 10.77.102.0/24 -p tcp --dport 8443 -j REJECT --reject-with tcp-reset";
     terminal.run(&format!("iptables -I {cut}"));
