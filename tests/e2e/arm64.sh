@@ -10,6 +10,7 @@ for command in build test; do
     --config 'profile.emulated.inherits="dev"' --profile emulated "$@"
 done
 built=$(realpath "${CARGO_TARGET_DIR:-target}/aarch64-unknown-linux-gnu/emulated")
-printf '#!/usr/bin/env bash\nexec qemu-aarch64 -L %q %q "$@"\n' "$QEMU_LD_PREFIX" "$built/tombolo-node" >"$built/run"
+# Without this variable the program executes itself again, outside the emulator.
+printf '#!/usr/bin/env bash\nMIMALLOC_PURGE_DELAY=20 exec qemu-aarch64 -L %q %q "$@"\n' "$QEMU_LD_PREFIX" "$built/tombolo-node" >"$built/run"
 chmod +x "$built/run"
 TOMBOLO_NODE_BINARY=$built/run cargo test --locked --workspace --test it -- --exact the_edge_proxy_answers_offline

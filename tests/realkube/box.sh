@@ -7,7 +7,7 @@ UNITS=/etc/systemd/system ENABLED=/etc/systemd/system/box.wants
 
 if [ "${0##*/}" != systemctl ]; then
   D=${1:?usage: box.sh DIR BIN} BIN=$2
-  [ /var/lib -ef "$D/lib" ] && [ -e /run/containerd.pid ] || { echo "box.sh must run on a node of node.sh" >&2; exit 2; }
+  [[ /var/lib -ef $D/lib && -e /run/containerd.pid ]] || { echo "box.sh must run on a node of node.sh" >&2; exit 2; }
   for top in etc usr; do
     mkdir -p "$D"/overlay{,-work}/$top
     mount -t overlay -o "lowerdir=/$top,upperdir=$D/overlay/$top,workdir=$D/overlay-work/$top" overlay "/$top"
@@ -21,7 +21,7 @@ EnvironmentFile=/var/lib/kubelet/kubeadm-flags.env
 ExecStart=kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf \
   --config=/var/lib/kubelet/config.yaml --cgroup-root=$(sed -n 's/^cgroupRoot: //p' "$D/kubelet.yaml") \$KUBELET_KUBEADM_ARGS
 K
-  for unit in $(ls $ENABLED); do /usr/local/bin/systemctl start "$unit"; done
+  for unit in "$ENABLED"/*; do [ ! -e "$unit" ] || /usr/local/bin/systemctl start "${unit##*/}"; done
   exit
 fi
 
