@@ -81,53 +81,40 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
         .map(|node| (meta::name(node), node))
         .collect();
     for (name, node) in nodes {
-        let mut upgrade = node::pool(node)
-            .filter(|_| is_edge(node) && !meta::is_deleting(node))
-            .and_then(|pool| pools.get_mut(pool));
-        if let Some(upgrade) = upgrade.take_if(|_| meta::label(node, SKIP_LABEL) == Some("true")) {
-            upgrade.nodes.skipped.push(name);
-        }
         let job = jobs.get(&Some(name)).copied();
-        match (job.zip(job.and_then(upgrade_job::request)), upgrade) {
-            (Some((job, request)), upgrade) => plan
-                .actions
-                .extend(track_job(snapshot, node, job, &request, upgrade)),
-            (None, Some(upgrade)) if image_of(node) == Some(&upgrade.request.image) => {
-                upgrade.nodes.upgraded += 1
-            }
-            (None, Some(upgrade)) if is_ready(node) => upgrade.nodes.pending.push((node, job)),
-            (None, Some(upgrade)) => upgrade.nodes.offline.push(name),
-            (None, None) if is_edge(node) => {}
-            (None, None) => plan.actions.extend(record_image(node, None)),
-        }
+        plan.actions.extend(add_node(snapshot, node, job, &mut pools));
     }
 
     for upgrade in pools.values_mut().filter(|it| it.nodes.failure.is_none()) {
         upgrade.nodes.failure = upgrade.failure_of_departed_node(snapshot.nodes);
     }
 
-    // The turn is with a pool that has failed, else with one that has Jobs, else with the first by name.
-    let mut upgrades = Vec::from_iter(pools.values());
-    upgrades.sort_by_key(|it| {
+    // The turn is with a pool that has failed, else with one that has Jobs, else with the first by name that is not held.
+    let mut upgrades = Vec::from_iter(pools.values().map(|it| (it, it.held_by(&pools))));
+    upgrades.sort_by_key(|(it, held_by)| {
         (
             it.nodes.failure.is_none(),
             it.nodes.active.is_empty(),
-            it.nodes.pending.is_empty(),
+            it.nodes.pending.is_empty() || held_by.is_some(),
         )
     });
     let mut turns = BTreeMap::new();
-    for upgrade in upgrades {
+    for (upgrade, held_by) in upgrades {
         let name = meta::name(upgrade.pool);
         let first = *turns.entry(&upgrade.request.image).or_insert(upgrade);
-        let has_turn = meta::name(first.pool) == name;
+        let has_turn = meta::name(first.pool) == name && held_by.is_none();
         let mut reason = upgrade.nodes.reason();
         if has_turn && matches!(reason, Reason::Waiting | Reason::Upgrading) {
             reason = Reason::Upgrading;
             upgrade.start_jobs(snapshot.namespace, &mut plan);
         }
         let mut message = upgrade.request.message_prefix() + &upgrade.nodes.message();
-        if reason == Reason::Waiting && first.nodes.failure.is_some() {
-            message += &format!("; pool {} has failed", meta::name(first.pool));
+        let failed = first.nodes.failure.as_ref().map(|_| meta::name(first.pool));
+        if let Some(pool) = failed
+            .or(held_by)
+            .filter(|_| matches!(reason, Reason::Waiting | Reason::NodesOffline))
+        {
+            message += &format!("; pool {pool} has failed");
         }
         reports.push((upgrade.pool, Some((reason, message))));
     }
@@ -138,6 +125,54 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     reports.chain(plan.actions).collect()
 }
 
+/// Adds a node to its pool's progress. `job` is its upgrade or its conversion.
+fn add_node<'a>(
+    snapshot: &Snapshot<'_>,
+    node: &'a Value,
+    job: Option<&'a Value>,
+    pools: &mut BTreeMap<&str, PoolUpgrade<'a>>,
+) -> Vec<Action> {
+    let (name, is_skipped) = (meta::name(node), meta::label(node, SKIP_LABEL) == Some("true"));
+    let pool =
+        node::pool(node).filter(|it| is_edge(node) && !meta::is_deleting(node) && pools.contains_key(it));
+    let running = job.zip(job.and_then(upgrade_job::request));
+    if let (None, false, Some((job, request))) = (pool, is_skipped, &running) {
+        // The node has left its pool during the upgrade, whose result still tells whether the image works.
+        let former = pools
+            .values_mut()
+            .filter(|it| it.request == *request)
+            .max_by_key(|it| it.has_begun());
+        if let Some(PoolUpgrade { nodes, .. }) = former {
+            let cause = upgrade_job::failure(job, &pods_of(snapshot, job));
+            nodes.failure = nodes
+                .failure
+                .take()
+                .or(cause.map(|it| format!("node {name}: {it}")));
+            nodes.active.push(name.to_owned());
+        }
+    }
+    let mut upgrade = pool.and_then(|it| pools.get_mut(it));
+    if let Some(upgrade) = upgrade.take_if(|_| is_skipped) {
+        upgrade.nodes.skipped.push(name);
+    }
+    match (running, upgrade) {
+        (Some((job, request)), upgrade) => return track_job(snapshot, node, job, &request, upgrade),
+        (None, Some(upgrade)) if image_of(node) == Some(&upgrade.request.image) => {
+            upgrade.nodes.upgraded += 1
+        }
+        (None, Some(upgrade)) if is_ready(node) => upgrade.nodes.pending.push((node, job)),
+        (None, Some(upgrade)) => upgrade.nodes.offline.push(name),
+        (None, None) if is_edge(node) => {}
+        (None, None) => return Vec::from_iter(record_image(node, None)),
+    }
+    Vec::new()
+}
+
+fn pods_of<'a>(snapshot: &Snapshot<'a>, job: &Value) -> Vec<&'a Value> {
+    let pods = snapshot.pods.iter().map(|pod| &**pod);
+    pods.filter(|pod| is_controlled_by(pod, job)).collect()
+}
+
 /// Adds a node that has a Job for `request` to its pool's progress, and deletes the Job when it is no longer needed.
 fn track_job(
     snapshot: &Snapshot<'_>,
@@ -146,13 +181,7 @@ fn track_job(
     request: &Request,
     upgrade: Option<&mut PoolUpgrade<'_>>,
 ) -> Vec<Action> {
-    let pods = Vec::from_iter(
-        snapshot
-            .pods
-            .iter()
-            .map(|pod| &**pod)
-            .filter(|pod| is_controlled_by(pod, job)),
-    );
+    let pods = pods_of(snapshot, job);
     let is_wanted = upgrade
         .as_ref()
         .is_some_and(|upgrade| upgrade.request == *request);
@@ -188,11 +217,36 @@ struct PoolUpgrade<'a> {
 }
 
 impl PoolUpgrade<'_> {
+    /// Returns the pool's message for this request.
+    fn reported(&self) -> Option<&str> {
+        text(&conditions::condition(self.pool, CONDITION)?["message"])
+            .strip_prefix(&self.request.message_prefix())
+    }
+
+    fn has_begun(&self) -> bool {
+        self.reported()
+            .is_some_and(|it| it.contains("; upgrading: ") || it.contains("; node "))
+    }
+
+    /// Returns the pool whose failure this request has waited for, until that pool has the image. Taking it back, or
+    /// deleting it, makes the image no better.
+    fn held_by(&self, pools: &BTreeMap<&str, Self>) -> Option<&str> {
+        let failed = self
+            .reported()?
+            .strip_suffix(" has failed")?
+            .rsplit_once("; pool ")?
+            .1;
+        let is_repaired = pools.get(failed).is_some_and(|it| {
+            it.request.image == self.request.image
+                && it.nodes.upgraded > 0
+                && matches!(it.nodes.reason(), Reason::Upgraded | Reason::NodesOffline)
+        });
+        (!is_repaired).then_some(failed)
+    }
+
     /// Returns the reported failure if its node has left the pool. Its Job goes with it, and the image is no better for that.
     fn failure_of_departed_node(&self, nodes: &[Arc<Value>]) -> Option<String> {
-        let reported = text(&conditions::condition(self.pool, CONDITION)?["message"])
-            .strip_prefix(&self.request.message_prefix())?;
-        let (name, cause) = reported.split_once("; node ")?.1.split_once(": ")?;
+        let (name, cause) = self.reported()?.split_once("; node ")?.1.split_once(": ")?;
         let is_member = |it: &Arc<Value>| {
             meta::name(it) == name
                 && node::pool(it) == Some(meta::name(self.pool))

@@ -262,3 +262,44 @@ async fn a_failure_outlasts_its_node() {
         sites.expect("a2", ["Upgrading", "Waiting"]).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_pool_never_gets_an_image_that_has_only_failed() {
+    for step in ["go back", "cancel", "retry", "leave first"] {
+        let sites = Sites::start("a1 b1").await;
+        if step == "leave first" {
+            sites.add_pod("a1", json!({"running": {}})).await;
+            sites
+                .label(
+                    "a1",
+                    json!({NODE_POOL_LABEL: null, edge_api::keys::EDGE_WORKER_LABEL: null}),
+                )
+                .await;
+            sites.expect("a1", ["Upgrading", "Waiting"]).await;
+        }
+        sites.end_job("a1", ["FailureTarget", "Failed"]).await;
+        sites.0.assert_no_writes().await;
+        let request =
+            |image| json!({"image": image, "revision": 2, "maxUnavailable": 2, "rollbackAfterSeconds": 120});
+        let (entry, job, reason) = match step {
+            "go back" => (json!({"a": request("old").to_string()}), "a1", "Upgrading"),
+            "cancel" => (json!({"a": null}), "", ""),
+            "retry" => (json!({"a": request("new").to_string()}), "a1", "Upgrading"),
+            _ => (json!({}), "", "UpgradeFailed"),
+        };
+        sites
+            .0
+            .patch(&CONFIG_MAPS, OURS, CONFIG_MAP, &json!({"data": entry}))
+            .await;
+        sites.expect(job, [reason, "Waiting"]).await;
+        if !job.is_empty() {
+            sites.succeed("a1").await;
+            let (job, reason) = if step == "retry" {
+                ("b1", "Upgrading")
+            } else {
+                ("", "Waiting")
+            };
+            sites.expect(job, ["Upgraded", reason]).await;
+        }
+    }
+}
