@@ -2,6 +2,8 @@
 
 /// On a Node: the name of its NodePool.
 pub const NODE_POOL_LABEL: &str = "apps.openyurt.io/nodepool";
+/// On a Node: its zone. A conversion sets it to the pool's name if there is none.
+pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// On a Node without a pool: the pool to join.
 pub const DESIRED_NODE_POOL_LABEL: &str = "apps.openyurt.io/desired-nodepool";
 /// On a Node: `true` if it is an edge node.

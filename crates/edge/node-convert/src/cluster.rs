@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use edge_api::builtin::{NODES, PODS};
-use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
+use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL, ZONE_LABEL};
 use edge_api::proxy_upgrade::IMAGE_ANNOTATION;
 use k8s_client::{Client, ConfigOverrides, Kubeconfig, ListOptions, Patch};
 use machinery::json::text;
@@ -51,7 +51,7 @@ impl Cluster {
 
     /// Whether the API server would accept [`Cluster::set_pool`].
     pub(crate) async fn dry_run_set_pool(&self, pool: Option<&str>) -> Result<(), Error> {
-        let patch = labels(pool);
+        let patch = labels(&self.node, pool);
         let dry_run_result = self
             .client
             .dry_run_patch(&NODES, None, self.name(), Patch::Merge, &patch)
@@ -64,7 +64,7 @@ impl Cluster {
     /// Sets or removes both the pool label and the edge worker label. They change in one write, so that the conversion
     /// controller never sees them disagree and starts a Job of its own.
     pub(crate) async fn set_pool(&self, pool: Option<&str>) -> Result<(), Error> {
-        let patch = labels(pool);
+        let patch = labels(&self.node, pool);
         let patched = self
             .client
             .patch(&NODES, None, self.name(), None, Patch::Merge, &patch)
@@ -72,6 +72,21 @@ impl Cluster {
         patched
             .map(drop)
             .map_err(Error::api(format!("label Node {:?}", self.name())))
+    }
+
+    /// Records that the proxy is no longer the one that an upgrade installed, as [`Cluster::set_pool`] does.
+    pub(crate) async fn forget_image(&self) -> Result<(), Error> {
+        if meta::annotation(&self.node, IMAGE_ANNOTATION).is_none() {
+            return Ok(());
+        }
+        let patch = json!({"metadata": {"annotations": {IMAGE_ANNOTATION: null}}});
+        let patched = self
+            .client
+            .patch(&NODES, None, self.name(), None, Patch::Merge, &patch)
+            .await;
+        patched
+            .map(drop)
+            .map_err(Error::api(format!("annotate Node {:?}", self.name())))
     }
 
     /// Returns the UIDs of the node's pods with `restartPolicy: Always`. The containers of a static pod never match
@@ -88,12 +103,17 @@ impl Cluster {
     }
 }
 
-fn labels(pool: Option<&str>) -> Value {
+fn labels(node: &Value, pool: Option<&str>) -> Value {
     // The proxy is no longer the one that an upgrade installed.
-    json!({"metadata": {
+    let mut patch = json!({"metadata": {
         "labels": {NODE_POOL_LABEL: pool, EDGE_WORKER_LABEL: pool.map(|_| "true")},
         "annotations": {IMAGE_ANNOTATION: null},
-    }})
+    }});
+    let zone = meta::label(node, ZONE_LABEL);
+    if pool.is_none() && zone.is_some() && zone == meta::label(node, NODE_POOL_LABEL) {
+        patch["metadata"]["labels"][ZONE_LABEL] = Value::Null;
+    }
+    patch
 }
 
 async fn node_name_from_credential(client: &Client) -> Result<String, Error> {

@@ -214,10 +214,11 @@ impl<'a> Converter<'a> {
             .write(REDIRECT_KUBECONFIG, 0o600, kubeconfig.as_bytes())?;
         self.restart_kubelet(kubelet_flags).await?;
         self.print_progress("The kubelet uses the edge proxy");
-        if !self.args.keep_labels {
-            self.cluster.set_pool(Some(pool)).await?;
+        if self.args.keep_labels {
+            self.cluster.forget_image().await
+        } else {
+            self.cluster.set_pool(Some(pool)).await
         }
-        Ok(())
     }
 
     /// Returns the command line of the proxy. Without `--edge-arg`, it keeps those of an earlier conversion.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use edge_api::builtin::{JOBS, NODES};
 use edge_api::keys::{
     EDGE_WORKER_LABEL, NODE_CONVERSION_FAILED_CONDITION, NODE_CONVERSION_FINALIZER, WAS_CORDONED_ANNOTATION,
+    ZONE_LABEL,
 };
 use edge_api::node_pool::NodePool;
 use jiff::Timestamp;
@@ -24,7 +25,6 @@ pub use job::node_of;
 
 use crate::node::pool;
 
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 const RUNNING_MESSAGE: &str = "waiting for the conversion Job";
 
 /// The inputs for planning a node's conversion.
@@ -91,6 +91,11 @@ fn unfinished_direction(node: &Value) -> Option<Direction> {
     [Direction::Convert, Direction::Revert]
         .into_iter()
         .find(|&it| is_in_stage(it, Stage::Running) || is_in_stage(it, Stage::Failed))
+}
+
+/// Whether a conversion that has cordoned `old` ends with the edge worker label of `new`.
+pub(crate) fn is_finished_by(old: &Value, new: &Value) -> bool {
+    unfinished_direction(old).is_some_and(|it| is_edge(new) == (it == Direction::Convert))
 }
 
 /// Whether a node without a Job needs a plan at all.

@@ -8,7 +8,8 @@ mod machine;
 mod upgrade;
 
 use edge_api::builtin::{NODES, PODS};
-use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL};
+use edge_api::keys::{EDGE_WORKER_LABEL, NODE_POOL_LABEL, ZONE_LABEL};
+use edge_api::proxy_upgrade::IMAGE_ANNOTATION;
 use machinery::meta;
 use serde_json::json;
 
@@ -79,6 +80,34 @@ async fn leaving_restores_the_files_and_the_labels() {
     assert_eq!(machine.labels().await, json!({}));
     machine.leave(&[]).await.unwrap();
     assert_eq!(machine.take_calls(), [""; 0]);
+}
+
+#[tokio::test]
+async fn leaving_removes_only_a_zone_that_is_the_pool() {
+    for (zone, left) in [
+        ("site", json!({})),
+        ("eu-west-1a", json!({ZONE_LABEL: "eu-west-1a"})),
+    ] {
+        let machine = Machine::start().await;
+        machine.join("site", &[]).await.unwrap();
+        let patch = json!({"metadata": {"labels": {ZONE_LABEL: zone}}});
+        machine.plane.patch(&NODES, None, "n1", &patch).await;
+        machine.leave(&[]).await.unwrap();
+        assert_eq!(machine.labels().await, left);
+    }
+}
+
+#[tokio::test]
+async fn joining_again_forgets_the_image_of_an_upgrade() {
+    let machine = Machine::start().await;
+    machine.join("site", &[]).await.unwrap();
+    for flags in [&[][..], &["--keep-labels"]] {
+        let patch = json!({"metadata": {"annotations": {IMAGE_ANNOTATION: "tombolo:2"}}});
+        machine.plane.patch(&NODES, None, "n1", &patch).await;
+        machine.join("site", flags).await.unwrap();
+        let node = machine.plane.get(&NODES, None, "n1").await;
+        assert_eq!(meta::annotation(&node, IMAGE_ANNOTATION), None, "{flags:?}");
+    }
 }
 
 #[tokio::test]

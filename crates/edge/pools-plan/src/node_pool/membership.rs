@@ -4,7 +4,7 @@
 use edge_api::builtin::{CONFIG_MAPS, NODES};
 use edge_api::keys::{
     AUTONOMY_ANNOTATION, AUTONOMY_DURATION_ANNOTATION, BINDING_ANNOTATION, EDGE_WORKER_LABEL,
-    NODE_POOL_LABEL, PREVIOUS_ATTRIBUTES_ANNOTATION, REGISTERED_BY_PROXY_ANNOTATION,
+    NODE_POOL_LABEL, PREVIOUS_ATTRIBUTES_ANNOTATION, REGISTERED_BY_PROXY_ANNOTATION, ZONE_LABEL,
 };
 use edge_api::proxy_upgrade::{IMAGE_ANNOTATION, SKIP_LABEL};
 use machinery::meta;
@@ -18,10 +18,12 @@ use crate::node;
 pub const RECORD_LABEL: &str = "edge.tombolo.io/node-membership";
 /// The longest node name that fits into a record's name with its prefix and a hash.
 const MAX_NAME_BYTES: usize = 230;
+/// The recorded zone of a node whose zone is its pool. It is no valid label value, and follows an edit of the pool.
+const POOL_AS_ZONE: &str = "(pool)";
 /// What is restored: the key in the record, and the map and key in the Node's metadata.
 const FIELDS: [(&str, &str, &str); 8] = [
     ("pool", "labels", NODE_POOL_LABEL),
-    ("zone", "labels", "topology.kubernetes.io/zone"),
+    ("zone", "labels", ZONE_LABEL),
     ("skip-proxy-upgrade", "labels", SKIP_LABEL),
     ("proxy-image", "annotations", IMAGE_ANNOTATION),
     ("autonomy", "annotations", AUTONOMY_ANNOTATION),
@@ -60,6 +62,9 @@ pub(super) fn restore<'a>(node: &mut Value, record: &'a Value) -> Option<&'a str
             meta::ensure_map(&mut node["metadata"], map).insert(key.to_owned(), value.clone());
         }
     }
+    if meta::label(node, ZONE_LABEL) == Some(POOL_AS_ZONE) {
+        meta::set_label(node, ZONE_LABEL, pool);
+    }
     Some(pool)
 }
 
@@ -86,7 +91,10 @@ pub fn plan(node: &Value, record: Option<&Value>, namespace: &str) -> Plan {
     let fields = FIELDS
         .into_iter()
         .filter_map(|(field, map, key)| Some((field, node["metadata"][map][key].as_str()?)));
-    let data: Value = fields.chain([("node", meta::name(node))]).collect();
+    let mut data: Value = fields.chain([("node", meta::name(node))]).collect();
+    if data["zone"] == data["pool"] {
+        data["zone"] = json!(POOL_AS_ZONE);
+    }
     Plan::from_iter(match record {
         Some(record) => (record["data"] != data).then(|| {
             Action::patch(

@@ -144,6 +144,8 @@ fn validate_labels(request: &Request, _: &Lookups) -> Result<(), ApiError> {
     }
     if changed(EDGE_WORKER_LABEL)
         && !is_controller
+        // Controllers that run with a kubeconfig have another name.
+        && !crate::node_conversion::is_finished_by(old, new)
         && request.user != format!("system:node:{}", meta::name(new))
     {
         forbid(

@@ -247,6 +247,28 @@ fn the_pool_labels_of_a_node_change_only_as_allowed() {
 }
 
 #[test]
+fn a_conversion_can_be_finished_under_any_name() {
+    let (edge, other) = (json!({EDGE_WORKER_LABEL: "true"}), json!({}));
+    for (reason, old, new, is_allowed) in [
+        ("Converting", &other, &edge, true),
+        ("Reverting", &edge, &other, true),
+        ("Reverting", &other, &edge, false),
+        ("Converted", &edge, &other, false),
+    ] {
+        let mut old = node(old.clone());
+        old["status"] = json!({"conditions": [{"type": "YurtNodeConversionFailed", "reason": reason}]});
+        let outcome = admit_as(
+            "admin",
+            VALIDATE_NODE,
+            &old,
+            &node(new.clone()),
+            &Lookups::default(),
+        );
+        assert_eq!(summarize_outcome(outcome) == "ok", is_allowed, "{reason}: {new}");
+    }
+}
+
+#[test]
 fn a_webhook_rejects_an_object_of_another_kind() {
     let pod = json!({"apiVersion": "v1", "kind": "Pod"});
     assert_eq!(summarize_outcome(admit(VALIDATE_NODE, &pod, &pod)), "400");

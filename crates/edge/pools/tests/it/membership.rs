@@ -4,7 +4,7 @@ use edge_api::NAMESPACE;
 use edge_api::builtin::{CONFIG_MAPS, JOBS, NODES};
 use edge_api::keys::{
     AUTONOMY_DURATION_ANNOTATION, BINDING_ANNOTATION, EDGE_WORKER_LABEL, NODE_POOL_LABEL,
-    REGISTERED_BY_PROXY_ANNOTATION,
+    REGISTERED_BY_PROXY_ANNOTATION, ZONE_LABEL,
 };
 use machinery::meta;
 use pools::Config;
@@ -117,5 +117,31 @@ async fn a_node_that_was_moved_retired_or_replaced_does_not_return_to_its_old_po
             assert_eq!(node["metadata"]["labels"][key], labels[key], "{case}");
         }
         assert_eq!(meta::annotation(&node, BINDING_ANNOTATION), None, "{case}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_zone_that_is_the_pool_moves_with_the_record() {
+    for (zone, moved) in [("a", "b"), ("eu-west-1a", "eu-west-1a")] {
+        let cluster = cluster_with("n").await;
+        cluster
+            .patch(
+                &NODES,
+                None,
+                "n",
+                &json!({"metadata": {"labels": {ZONE_LABEL: zone}}}),
+            )
+            .await;
+        delete(&cluster, "n").await;
+        cluster
+            .patch(
+                &CONFIG_MAPS,
+                Some(NAMESPACE),
+                "edge-node-n",
+                &json!({"data": {"pool": "b"}}),
+            )
+            .await;
+        let node = register(&cluster, "n", json!({})).await;
+        assert_eq!(meta::label(&node, ZONE_LABEL), Some(moved));
     }
 }
