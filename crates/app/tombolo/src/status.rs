@@ -73,7 +73,9 @@ pub(crate) async fn clusters(args: ClustersArgs, out: &mut (dyn Write + Send)) -
             cli::clusters(&hub.await?, &options, Env::system().now(), out).await
         }
         Some(ClustersCommand::Upgrade(own)) => {
-            crate::agent_upgrade::start(&hub.await?, own, args.selector, out).await
+            // A misspelled approval or window would let the upgrade go ahead.
+            let hub = hub.await?.with_validation(k8s_client::FieldValidation::Strict);
+            crate::agent_upgrade::start(&hub, own, args.selector, out).await
         }
         Some(ClustersCommand::Label {
             words,

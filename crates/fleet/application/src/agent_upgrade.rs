@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use distribution::rollout::FAIL_FAST;
+use distribution::rollout::{FAIL_FAST, NEEDS_ROLLOUT};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
@@ -139,7 +139,8 @@ fn objects(name: &str, request: &Request, members: &[&Member]) -> Vec<Value> {
         Vec::from_iter(members.iter().map(|it| id(&it.cluster))),
     );
     let subscription = json!({
-        "apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind, "metadata": {"namespace": SYSTEM_NAMESPACE, "name": name},
+        "apiVersion": SUBSCRIPTIONS.api_version(), "kind": SUBSCRIPTIONS.kind,
+        "metadata": {"namespace": SYSTEM_NAMESPACE, "name": name, "annotations": {NEEDS_ROLLOUT: "true"}},
         "spec": {"feeds": [Feed::from_object(&job)], "subscribers": subscribers(&ids), "clusterTolerations": [{"operator": "Exists"}]},
     });
     vec![job, rollout(name, request), subscription]
@@ -212,7 +213,38 @@ pub async fn start(hub: &Hub, request: &Request, members: &[Member]) -> Result<O
     Ok(Some(format!("{SYSTEM_NAMESPACE}/{name}")))
 }
 
-/// The Rollout must precede and outlast the Subscription, or all clusters would get the Job at once.
+/// Takes the clusters that have left the fleet out of all upgrades. One that joins again has the same ID, and would
+/// get their image whatever it has joined with. A failure is a warning.
+pub async fn forget_departed(hub: &Hub) {
+    let forgotten = async {
+        let listed = hub
+            .client
+            .list_all(&SUBSCRIPTIONS, Some(SYSTEM_NAMESPACE), &ListOptions::default())
+            .await;
+        let mut upgrades = match listed {
+            // An account that only joins clusters may not read them.
+            Err(error) if error.is_forbidden() || error.is_not_found() => return Ok(()),
+            listed => listed.map_err(Error::hub("cannot list them"))?.items,
+        };
+        upgrades.retain(|it| meta::name(it).starts_with(PREFIX) && !meta::is_deleting(it));
+        if upgrades.is_empty() {
+            return Ok(());
+        }
+        let fleet = fleet_client::clusters::list(hub, "").await?;
+        let staying = fleet.iter().filter(|it| !meta::is_deleting(it)).map(id).collect();
+        for upgrade in &upgrades {
+            withdraw(hub, upgrade, &staying).await?;
+        }
+        Ok::<_, Error>(())
+    };
+    if let Err(error) = Box::pin(forgotten).await {
+        hub.warn(&format!(
+            "removed clusters may still be part of agent upgrades: {error}"
+        ));
+    }
+}
+
+/// Has the Rollout deleted with its Subscription.
 async fn adopt_rollout(hub: &Hub, name: &str) -> Result<Value, k8s_client::Error> {
     let subscription = hub
         .client

@@ -567,6 +567,16 @@ fn rollout_problem(rollout: &Value, subscription: Option<&Value>) -> Option<Prob
     {
         problem.hint(ROLL_BACK, undo);
     }
+    // Without a version to go back to, a cluster keeps its failed Job.
+    if reason == reasons::ROLLOUT_FAILED
+        && Rollout::view(rollout).status().stable_version().is_none()
+        && let Some(subscription) = subscription
+    {
+        problem.hint(
+            "Run failed Jobs again",
+            format!("tombolo sync {}", cli_args(subscription)),
+        );
+    }
     match reason {
         reasons::ROLLOUT_FAILED | reasons::ROLLED_BACK => problem.hint("Retry", command("retry")),
         reasons::WAITING_FOR_APPROVAL => {

@@ -399,7 +399,7 @@ impl Deployer {
         let index_key = subscription_key(&key.namespace, &key.name);
         let rollouts = self.indexes().rollouts.find(&index_key);
         let has_synced = self.shared.cache(&rollouts::ROLLOUTS).has_synced();
-        match rollout::assignment(base, has_synced.then_some(&rollouts)) {
+        match rollout::assignment(base, subscription, has_synced.then_some(&rollouts)) {
             Assignment::Current => BaseSource::Current,
             Assignment::Wait(reason) => BaseSource::Held(reason),
             Assignment::Version(name) => match self.version(&name, subscription) {

@@ -112,4 +112,12 @@ fn agents_are_upgraded_survive_bad_images_and_go_back() {
     terminal.until("phases", &["<Complete>"]);
     terminal.until("tombolo status", &[]);
     assert_eq!(terminal.run("agents 'spec.containers[0].args'"), flags);
+
+    // A finished upgrade does not wait for a removed cluster to join again.
+    let ids = "kubectl -n clusternet-system get subscriptions -o jsonpath='{..values[*]}' | wc -w";
+    terminal.until(ids, &["2"]);
+    terminal.run("tombolo clusters remove east -y");
+    terminal.until(ids, &["1"]);
+    terminal.run("tombolo clusters remove west -y");
+    terminal.until("phases", &["<>"]);
 }

@@ -485,8 +485,13 @@ fn determines_a_bases_assignment() {
         ),
         (&assigned, Some(vec![deleting]), Assignment::Current),
     ] {
+        let guarded = json!({"metadata": {"annotations": {NEEDS_ROLLOUT: "true"}}});
+        assert_ne!(
+            assignment(base, &guarded, rollouts.as_deref()),
+            Assignment::Current
+        );
         assert_eq!(
-            assignment(base, rollouts.as_deref()),
+            assignment(base, &Value::Null, rollouts.as_deref()),
             expected,
             "{base} {rollouts:?}"
         );
