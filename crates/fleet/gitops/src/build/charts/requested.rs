@@ -7,7 +7,7 @@ use fleet_api::apps::HELM_CHARTS;
 use fleet_api::feed::Feed;
 use helm::Helm;
 use machinery::json::strings;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::render::{Library, Renderer, find};
 use crate::build::{self, Problems};
@@ -59,7 +59,37 @@ pub(crate) async fn render_packed(
         .iter()
         .map(|it| output.templates.get(&Feed::from_object(it)).cloned())
         .collect();
+    built.warnings.extend(output.objects.iter().filter(|it| ends_in_blank_line(it)).map(|it| {
+        format!(
+            "{}: a text ends in blank lines, which Helm 3 drops at the end of a template and Helm 4 keeps; check the dry run's changes",
+            Feed::from_object(it)
+        )
+    }));
     built.objects = output.objects.into_iter().map(Into::into).collect();
     built.warnings.extend(warnings);
     Ok(built)
+}
+
+/// Whether any text in a value does, as a `|+` block can.
+fn ends_in_blank_line(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.ends_with("\n\n"),
+        Value::Array(items) => items.iter().any(ends_in_blank_line),
+        Value::Object(fields) => fields.values().any(ends_in_blank_line),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_blank_lines_that_a_block_keeps_count() {
+        for (block, expected) in [("|+", true), ("|", false), ("|-", false), (">+", true)] {
+            let object =
+                codec::yaml::parse_one(&format!("list:\n- f: {block}\n    a\n\n    b\n\n\n")).unwrap();
+            assert_eq!(ends_in_blank_line(&object), expected, "{block}");
+        }
+    }
 }
