@@ -470,13 +470,26 @@ fn suggests_the_next_rollout_command() {
     for (status, expected, verbs) in [
         (json!({"phase": "Complete"}), &[][..], &[][..]),
         (json!({"phase": "Progressing"}), &[], &[]),
-        (json!({"phase": "Paused"}), &["RolloutPaused"], &["resume"]),
+        (
+            json!({"phase": "Paused"}),
+            &["RolloutPaused"],
+            &["rollout resume r"],
+        ),
         (
             json!({"phase": "Failed", "targetVersion": "b"}),
             &["RolloutFailed"],
-            &["retry"],
+            &["sync web", "rollout retry r"],
         ),
-        (json!({"phase": "RolledBack"}), &["RolledBack"], &["retry"]),
+        (
+            json!({"phase": "Failed", "stableVersion": "a", "targetVersion": "b"}),
+            &["RolloutFailed"],
+            &["rollout retry r"],
+        ),
+        (
+            json!({"phase": "RolledBack"}),
+            &["RolledBack"],
+            &["rollout retry r"],
+        ),
         (
             json!({"phase": "Complete", "conditions": [{"type": "Progressing", "reason": "RolloutBlocked"}]}),
             &["RolloutBlocked"],
@@ -489,7 +502,7 @@ fn suggests_the_next_rollout_command() {
         }))];
         let expected_commands: Vec<String> = verbs
             .iter()
-            .map(|it| format!("tombolo rollout {it} r -n default"))
+            .map(|it| format!("tombolo {it} -n default"))
             .collect();
         assert_eq!(
             (&reasons(&snapshot)[..], commands(&snapshot)),

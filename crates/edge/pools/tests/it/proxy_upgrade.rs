@@ -291,7 +291,13 @@ async fn a_waiting_pool_never_gets_an_image_that_has_only_failed() {
             .0
             .patch(&CONFIG_MAPS, OURS, CONFIG_MAP, &json!({"data": entry}))
             .await;
-        sites.expect(job, [reason, "Waiting"]).await;
+        // Without its own request, the failed Job counts against the next pool that has the same one.
+        let next = if step == "cancel" {
+            "UpgradeFailed"
+        } else {
+            "Waiting"
+        };
+        sites.expect(job, [reason, next]).await;
         if !job.is_empty() {
             sites.succeed("a1").await;
             let (job, reason) = if step == "retry" {

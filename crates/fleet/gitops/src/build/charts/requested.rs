@@ -76,7 +76,7 @@ fn ends_in_blank_line(value: &Value) -> bool {
         Value::String(text) => text.ends_with("\n\n"),
         Value::Array(items) => items.iter().any(ends_in_blank_line),
         Value::Object(fields) => fields.values().any(ends_in_blank_line),
-        _ => false,
+        Value::Null | Value::Bool(_) | Value::Number(_) => false,
     }
 }
 
