@@ -88,7 +88,8 @@ impl Deployer {
     /// Returns a Subscription's plan, and whether it keeps the Base of a cluster that is no longer bound.
     fn plan_subscription(&self, object: &Value) -> (distribution::Plan, bool) {
         let (uid, namespaces) = (meta::uid(object), self.shared.cache(&kubernetes::NAMESPACES));
-        let (bases, templates) = (self.bases_of(object), self.indexes().templates_of(object));
+        let bases = [self.bases_of(object), self.bases_left_by(object)].concat();
+        let templates = self.indexes().templates_of(object);
         let change_sets = self.change_set_state(object);
         let is_retained = Cell::new(false);
         let owner = self.tenancy().owner(meta::namespace(object));
@@ -134,10 +135,25 @@ impl Deployer {
 
     /// Returns a Subscription's Bases. Decoding them is slow, so summaries read their rows instead.
     pub(super) fn bases_of(&self, subscription: &Value) -> Vec<Arc<Value>> {
-        let keys = self
-            .indexes()
-            .bases
-            .keys(&[IndexKey::Uid(meta::uid(subscription).to_owned())]);
+        self.bases_labelled(meta::uid(subscription))
+    }
+
+    /// Returns the Bases from before a restore that has given the Subscription a new UID.
+    fn bases_left_by(&self, object: &Value) -> Vec<Arc<Value>> {
+        let is_unused = |uid: &&str| {
+            !self
+                .indexes()
+                .subscriptions
+                .has(&IndexKey::Uid((*uid).to_owned()))
+        };
+        let all = subscription::former_uids(object)
+            .filter(is_unused)
+            .flat_map(|it| self.bases_labelled(it));
+        all.filter(|it| subscription::is_left_by(it, object)).collect()
+    }
+
+    fn bases_labelled(&self, uid: &str) -> Vec<Arc<Value>> {
+        let keys = self.indexes().bases.keys(&[IndexKey::Uid(uid.to_owned())]);
         keys.iter()
             .filter_map(|it| self.shared.cache(&apps::BASES).get_key(it))
             .collect()

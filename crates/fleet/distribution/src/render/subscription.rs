@@ -24,7 +24,7 @@ pub struct View<'a> {
     pub subscription: &'a Value,
     /// Looks up a bound cluster's Namespace. No Base is created if it does not exist.
     pub namespace: &'a dyn Fn(&str) -> Option<Arc<Value>>,
-    /// The Bases that are labelled with the Subscription's UID.
+    /// The Bases that are labelled with the Subscription's UID, and those that it [has left](is_left_by).
     pub bases: &'a [Arc<Value>],
     /// Looks up a feed's template.
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
@@ -95,7 +95,8 @@ pub fn plan(view: &View<'_>) -> Plan {
         .iter()
         .filter(|base| !bound.contains(meta::namespace(base)))
     {
-        if meta::is_deleting(base) {
+        // A restore loses the bindings, and a cluster that is offline or cordoned gets none until that ends.
+        if meta::is_deleting(base) || is_restored(base, subscription) {
             continue;
         }
         match (view.hold_reason)(base).filter(|_| !is_outside(meta::namespace(base))) {
@@ -131,6 +132,25 @@ pub fn plan(view: &View<'_>) -> Plan {
         plan.push(Action::normal(subscription, reasons::SYNCED, note));
     }
     plan
+}
+
+/// Returns the UIDs that a Subscription had before it was restored object by object, as Velero does. Its labels have them.
+pub fn former_uids(subscription: &Value) -> impl Iterator<Item = &str> {
+    let own = meta::labels(subscription).into_iter().flatten();
+    let uids = own.filter(|(key, kind)| *kind == meta::kind(subscription) && *key != meta::uid(subscription));
+    uids.map(|it| it.0.as_str())
+}
+
+/// Returns whether the Base of a [former UID](former_uids), which no Subscription has any more, is this one's. A copy of a
+/// Subscription has the same labels, and anybody can write them.
+pub fn is_left_by(base: &Value, subscription: &Value) -> bool {
+    let name = Some(meta::name(subscription)).filter(|it| it.len() <= NAME_LABEL_LIMIT);
+    meta::label(base, labels::SUBSCRIPTION_NAMESPACE) == Some(meta::namespace(subscription))
+        && meta::label(base, labels::SUBSCRIPTION_NAME) == name
+}
+
+fn is_restored(base: &Value, subscription: &Value) -> bool {
+    meta::label(base, labels::CONFIG_UID).is_some_and(|uid| former_uids(subscription).any(|it| it == uid))
 }
 
 /// Takes the actions up to the last write of a Base out of a plan. Returns those before the first such write, and then each
@@ -187,6 +207,12 @@ fn plan_base(view: &View<'_>, namespace: &str, bases: Vec<&Arc<Value>>, plan: &m
     };
     let (terminating, mut live): (Vec<_>, Vec<_>) =
         bases.into_iter().partition(|base| meta::is_deleting(base));
+    // A Base that was restored after its Subscription has a successor already, which takes its objects over.
+    if live.iter().any(|it| !is_restored(it, subscription)) {
+        for base in live.extract_if(.., |it| is_restored(it, subscription)) {
+            plan.push(Action::delete(&apps::BASES, base));
+        }
+    }
     live.sort_by_key(|base| (meta::creation_timestamp(base), meta::name(base)));
     let Some(base) = live.pop() else {
         // A new Base would conflict with one whose objects are still being deleted.

@@ -44,6 +44,11 @@ fn subscribe(world: &mut World, bound: &[&str]) {
 fn reconcile(world: &World) -> Plan {
     let subscription = world.get(&apps::SUBSCRIPTIONS, "default", NAME).unwrap();
     let uid = meta::uid(subscription);
+    let labelled = |uid| world.labelled(&apps::BASES, labels::CONFIG_UID, uid);
+    let left = former_uids(subscription)
+        .flat_map(labelled)
+        .filter(|it| is_left_by(it, subscription));
+    let bases = Vec::from_iter(left.chain(labelled(uid)));
     let mut index = crate::FeedIndex::default();
     for template in world
         .list(&apps::MANIFESTS)
@@ -57,7 +62,7 @@ fn reconcile(world: &World) -> Plan {
         is_outside_team: None,
         subscription,
         namespace: &|name| world.get(&NAMESPACES, "", name).cloned(),
-        bases: &world.labelled(&apps::BASES, labels::CONFIG_UID, uid),
+        bases: &bases,
         template: &|feed| index.shared(feed).cloned(),
         hold_reason: &|base| {
             let held = meta::annotation(base, "held")?;
@@ -107,6 +112,53 @@ fn warns_about_missing_feeds() {
         world.apply(&plan);
         assert_eq!(std::mem::take(&mut world.events), expected);
         add_template(&mut world, "Namespace", "missing");
+    }
+}
+
+#[test]
+fn a_restored_subscription_adopts_its_bases_and_deletes_nothing_from_their_clusters() {
+    let mut lost = world(&["a", "b", "offline"]);
+    subscribe(&mut lost, &["a", "b", "offline"]);
+    lost.apply(&reconcile(&lost));
+    let mut world = world(&["a", "b", "offline"]);
+    let restore = |world: &mut World, resource: &machinery::ApiResource, object: &Value| {
+        let mut object = object.clone();
+        object["metadata"]["uid"] = json!(format!("new-{}", meta::uid(&object)));
+        world.put(resource, object);
+    };
+    let bases = lost.list(&apps::BASES);
+    restore(&mut world, &apps::BASES, &bases[0]);
+    restore(&mut world, &apps::BASES, &bases[2]);
+    restore(
+        &mut world,
+        &apps::SUBSCRIPTIONS,
+        &lost.list(&apps::SUBSCRIPTIONS)[0],
+    );
+    subscribe(&mut world, &["a", "b"]);
+    world.apply(&reconcile(&world));
+    // This one comes after the Subscription has made another.
+    restore(&mut world, &apps::BASES, &bases[1]);
+    world.apply(&reconcile(&world));
+
+    let subscription = &world.list(&apps::SUBSCRIPTIONS)[0];
+    let state = |old: &Arc<Value>| {
+        let base = world
+            .get(&apps::BASES, meta::namespace(old), meta::name(old))
+            .unwrap();
+        (
+            meta::label(base, labels::SUBSCRIPTION_UID) == Some(meta::uid(subscription)),
+            meta::is_deleting(base),
+        )
+    };
+    assert_eq!(
+        Vec::from_iter(bases.iter().map(state)),
+        [(true, false), (false, true), (false, false)]
+    );
+    assert!(!reconcile(&world).has_writes());
+    for (field, other) in [("name", "copy"), ("namespace", "another-team")] {
+        let mut copy = Value::clone(subscription);
+        copy["metadata"][field] = json!(other);
+        assert!(!is_left_by(&bases[2], &copy));
     }
 }
 

@@ -47,6 +47,14 @@ impl Deployer {
             self.enqueue_subscription(change.object(), Job::Subscription);
             self.enqueue_rollouts_of(change.object());
         }
+        // A Base that is restored from a backup has the UID of no Subscription.
+        if let (None, Some(base)) = (&change.old, &change.new)
+            && self.subscription_of(base).is_none()
+            && let [Some(namespace), Some(name)] =
+                [labels::SUBSCRIPTION_NAMESPACE, labels::SUBSCRIPTION_NAME].map(|it| meta::label(base, it))
+        {
+            self.queue.add(Job::Subscription(ObjectKey::new(namespace, name)));
+        }
         if differs(change, |it| BaseState::of(it).blocked().map(str::to_owned))
             || changed(change, &[FINALIZERS])
         {
