@@ -14,6 +14,6 @@ if [ ! -x "$program" ]; then
   sudo=; [ "$(id -u)" = 0 ] || sudo=sudo
   { apt-get download -qq "$2" || { $sudo apt-get update -qq && apt-get download -qq "$2"; }; } >&2
   dpkg-deb -x "$2"_*.deb package
-  mv package/usr/bin/* "${program%/*}"
+  mv package/usr/*bin/* "${program%/*}"
 fi
 echo "$program"

@@ -31,7 +31,7 @@ pub(crate) const LONG: [&str; 8] = [
 ];
 
 /// What else is run against the embedded control plane.
-pub(crate) const PROGRAMS: [&str; 12] = [
+pub(crate) const PROGRAMS: [&str; 13] = [
     "oidc-provider",
     "informer",
     "helm3",
@@ -44,6 +44,7 @@ pub(crate) const PROGRAMS: [&str; 12] = [
     "docker-registry",
     "git-server",
     "prometheus",
+    "nginx",
 ];
 
 /// What runs on a real node.

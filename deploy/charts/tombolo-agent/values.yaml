@@ -26,6 +26,10 @@ resources: {}
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+# Drops the node affinity that keeps pods off edge nodes, which GKE Autopilot refuses.
+noNodeAffinity: false
+# The name of a TLS Secret in clusternet-system, whose certificate the agent's metrics endpoint serves.
+tlsSecret: ""
 # Further arguments and environment of `tombolo agent`.
 args: []
 env: []

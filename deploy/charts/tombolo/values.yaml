@@ -10,6 +10,11 @@ resources: {}
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+# Drops the node affinity that keeps pods off edge nodes, which GKE Autopilot refuses.
+noNodeAffinity: false
+# The name of a TLS Secret whose certificate the hub, the scheduler, the controllers and search serve. It must exist in
+# clusternet-system (fleet) and clusterpedia-system (search).
+tlsSecret: ""
 # Leaves the group of search's volume to OpenShift.
 openshift: false
 

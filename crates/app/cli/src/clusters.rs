@@ -5,7 +5,10 @@ use std::io::Write;
 
 use application::clusters::{confirm_labels, label};
 use application::metadata::{ExistingValues, MetadataChanges, MetadataField};
+use fleet_api::agent_cas;
 use fleet_api::clusters::{ManagedCluster, is_cordoned};
+use fleet_api::kubernetes::CONFIG_MAPS;
+use fleet_api::names::SYSTEM_NAMESPACE;
 use fleet_client::clusters::{find_by_name, list, tunnels};
 use jiff::Timestamp;
 use machinery::age::human_duration;
@@ -80,6 +83,14 @@ pub async fn clusters(
             row.push(ManagedCluster::view(cluster).agent_release().to_owned());
         }
     }
+    if let Some(wanted) = further_cas(hub).await {
+        header.push("CA".to_owned());
+        for (row, cluster) in rows.iter_mut().zip(&clusters) {
+            let state =
+                agent_cas::are_trusted(cluster, &wanted).map(|it| if it { "Trusted" } else { "Missing" });
+            row.push(state.unwrap_or("<unknown>").to_owned());
+        }
+    }
     if list_options.show_labels {
         header.push("LABELS".to_owned());
         for (row, cluster) in rows.iter_mut().zip(&clusters) {
@@ -89,6 +100,22 @@ pub async fn clusters(
         }
     }
     print_table(out, &header, &rows)
+}
+
+/// Returns the fingerprints of the CAs that the hub hands to its agents, if it has any and the user may read them.
+async fn further_cas(hub: &Hub) -> Option<Vec<String>> {
+    let found = hub
+        .client
+        .get(&CONFIG_MAPS, Some(SYSTEM_NAMESPACE), agent_cas::CONFIG_MAP)
+        .await;
+    let config_map = found.ok()?;
+    for key in agent_cas::invalid_keys(&config_map) {
+        hub.warn(&format!(
+            "ConfigMap {SYSTEM_NAMESPACE}/{}: agents do not get the key {key:?}, which is not a complete PEM certificate",
+            agent_cas::CONFIG_MAP
+        ));
+    }
+    Some(agent_cas::fingerprints(&agent_cas::pem(&config_map))).filter(|it| !it.is_empty())
 }
 
 /// Sets and removes labels of the named clusters, or of those that match a selector.

@@ -69,6 +69,8 @@ pub struct JoinOptions {
     pub name: String,
     /// The hub's address as the member cluster sees it.
     pub hub_url: HubUrl,
+    /// The CA (PEM) that verifies that address, if it is not the kubeconfig's.
+    pub hub_ca: Option<Vec<u8>>,
     /// The agent's image, if one was given.
     pub image: Option<String>,
 
@@ -94,7 +96,7 @@ pub async fn join(
     machinery::names::is_dns1123_label(&options.name)
         .map_err(|problem| Error::Usage(format!("--name {:?}: {problem}", options.name)))?;
     let ca = if options.skip_checks {
-        hub.endpoint.ca.clone()
+        options.hub_ca.clone().or_else(|| hub.endpoint.ca.clone())
     } else {
         preflight::check(hub, options).await?
     };

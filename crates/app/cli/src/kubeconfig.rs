@@ -1,16 +1,15 @@
 //! The `kubeconfig CLUSTER` and `kubeconfig --templates` commands.
 //!
-//! The kubeconfig of a member cluster has the same form as Clusternet's. It holds the hub's CA and two tokens that
-//! expire after an hour: one for the ServiceAccount that may only use the cluster proxy, and one for the member's own
-//! ServiceAccount. A user who may not read the deployer's Secret gets one with the user's own credential instead.
+//! An administrator's kubeconfig of a member cluster holds a token that the hub has bound to that person. Where the hub
+//! issues none, it has Clusternet's form, with one token for the ServiceAccount that may only use the cluster proxy, and one
+//! for the member's own. A user who may not read the deployer's Secret gets one with the user's own credential instead.
 
 use std::io::Write;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::kubernetes::{SECRETS, SERVICE_ACCOUNTS};
 use fleet_api::names::{APP_DEPLOYER, CHILD_DEPLOYER_SECRET, HUB_PROXY, SYSTEM_NAMESPACE};
+use fleet_api::proxies::{self, AS_PERSON, MEMBER_TOKEN};
 use http::Request;
 use hub::shadow::endpoint_path;
 use machinery::{ApiError, meta};
@@ -85,6 +84,28 @@ pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) 
             "cannot read the credential of cluster {cluster:?}"
         )))?,
     };
+    let context = format!("cannot get a token for cluster {cluster:?}");
+    let document = match request_token(hub, Request::post(proxies::path(MEMBER_TOKEN, id)), &json!({})).await
+    {
+        Ok(response) => {
+            let user = json!({"token": response_token(&response)?});
+            document(&hub.endpoint, cluster, &proxies::path(AS_PERSON, id), &user)
+        }
+        // An earlier release, a role without this permission, or a full disk.
+        Err(error) if error.api().is_some_and(|it| matches!(it.code, 403 | 404 | 507)) => {
+            let document = shared_kubeconfig(hub, cluster, id, &secret).await?;
+            hub.warn(&format!(
+                "this kubeconfig acts under a shared name, because the hub binds no token to you: {error}"
+            ));
+            document
+        }
+        Err(error) => return Err(Error::hub(context)(error)),
+    };
+    Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
+}
+
+async fn shared_kubeconfig(hub: &Hub, cluster: &str, id: &str, secret: &Value) -> Result<Value, Error> {
+    let namespace = meta::namespace(secret);
     let request = json!({
         "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
         "spec": {"expirationSeconds": TOKEN_LIFETIME_SECS},
@@ -102,17 +123,81 @@ pub async fn kubeconfig(hub: &Hub, cluster: &str, out: &mut (dyn Write + Send)) 
         .map_err(Error::hub(format!(
             "cannot create a token for the hub's ServiceAccount {HUB_PROXY:?}"
         )))?;
-    let stored_token = secret["data"]["token"]
-        .as_str()
-        .and_then(|token| STANDARD.decode(token).ok());
-    let stored_token = stored_token
-        .and_then(|token| String::from_utf8(token).ok())
+    let stored_token = fleet_api::secret::text(secret, "token")
         .ok_or_else(|| Error::Missing(format!("Secret {namespace}/{CHILD_DEPLOYER_SECRET} has no token")))?;
     let proxy = format!("/apis/proxies.clusternet.io/v1alpha1/sockets/{id}/proxy/direct");
-    let member = member_token(hub, cluster, &proxy, stored_token.trim(), &request).await?;
-    let document = document(hub, cluster, &proxy, &response_token(&proxy_token)?, &member);
-    write!(out, "{}", codec::yaml::to_string(&document))?;
-    Ok(())
+    let account = SERVICE_ACCOUNTS.path(Some(SYSTEM_NAMESPACE), Some(APP_DEPLOYER));
+    let as_deployer = Request::post(format!("{proxy}{account}/token"))
+        .header("impersonate-user", "clusternet")
+        .header("impersonate-extra-clusternet-token", stored_token.trim());
+    let member_token = request_token(hub, as_deployer, &request).await;
+    let member_token = member_token.map_err(Error::hub(format!(
+        "cannot create a token in cluster {cluster:?} through the hub"
+    )))?;
+    let user = json!({
+        "token": response_token(&proxy_token)?, "as": "clusternet",
+        "as-user-extra": {"clusternet-token": [response_token(&member_token)?]},
+    });
+    Ok(document(&hub.endpoint, cluster, &proxy, &user))
+}
+
+/// The settings of the `kubectl oidc-login` plugin.
+#[derive(Debug, Clone, Default)]
+pub struct OidcLogin {
+    pub issuer_url: String,
+    pub client_id: String,
+    pub extra_scopes: Vec<String>,
+    /// The hub's URL and CA, if people reach it in another way than the current kubeconfig.
+    pub server: Option<String>,
+    pub ca: Option<Vec<u8>>,
+}
+
+/// Prints a kubeconfig that holds no credential: for the hub, or for a member under the person's own identity.
+///
+/// # Errors
+/// Returns an [`Error`] if there is no such cluster, or it does not accept the hub's users.
+pub async fn oidc_kubeconfig(
+    hub: &Hub,
+    cluster: Option<&str>,
+    login: OidcLogin,
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let mut path = String::new();
+    if let Some(name) = cluster {
+        let found = find(hub, name).await?;
+        if !fleet_api::teams::is_supported(&found) {
+            return Err(Error::Failed(format!(
+                "cluster {name:?} does not accept the hub's users; an administrator enables that with `tombolo join --teams`"
+            )));
+        }
+        path = proxies::as_caller_path(ManagedCluster::view(&found).spec().cluster_id());
+    }
+    let scopes = login
+        .extra_scopes
+        .iter()
+        .map(|it| format!("--oidc-extra-scope={it}"));
+    let flags = [
+        format!("--oidc-issuer-url={}", login.issuer_url),
+        format!("--oidc-client-id={}", login.client_id),
+    ];
+    let args = ["oidc-login", "get-token"]
+        .map(str::to_owned)
+        .into_iter()
+        .chain(flags)
+        .chain(scopes);
+    let user = json!({"exec": {
+        "apiVersion": "client.authentication.k8s.io/v1", "command": "kubectl", "args": Vec::from_iter(args),
+        "interactiveMode": "IfAvailable",
+    }});
+    // Another URL usually has another CA, or a public one.
+    let endpoint = Endpoint {
+        ca: login
+            .ca
+            .or_else(|| hub.endpoint.ca.clone().filter(|_| login.server.is_none())),
+        server: login.server.unwrap_or_else(|| hub.endpoint.server.clone()),
+    };
+    let document = document(&endpoint, cluster.unwrap_or("tombolo"), &path, &user);
+    Ok(write!(out, "{}", codec::yaml::to_string(&document))?)
 }
 
 async fn caller_kubeconfig(
@@ -121,7 +206,7 @@ async fn caller_kubeconfig(
     id: &str,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let path = fleet_api::proxies::as_caller_path(id);
+    let path = proxies::as_caller_path(id);
     // kubectl would fail in discovery, where it does not show the hub's message.
     let reached = hub.client.get_path(&format!("{path}/version")).await;
     reached.map_err(Error::hub(format!(
@@ -137,54 +222,32 @@ fn response_token(response: &Value) -> Result<String, Error> {
         .ok_or_else(|| Error::Missing("the TokenRequest response has no token".into()))
 }
 
-/// Requests a short-lived token from the member, through the hub.
-async fn member_token(
+async fn request_token(
     hub: &Hub,
-    cluster: &str,
-    proxy: &str,
-    stored_token: &str,
-    request: &Value,
-) -> Result<String, Error> {
-    let path = format!(
-        "{proxy}{}/token",
-        SERVICE_ACCOUNTS.path(Some(SYSTEM_NAMESPACE), Some(APP_DEPLOYER))
-    );
-    let context = format!("cannot create a token in cluster {cluster:?} through the hub");
-    let request = Request::post(path)
+    request: http::request::Builder,
+    body: &Value,
+) -> Result<Value, k8s_client::Error> {
+    let request = request
         .header("content-type", "application/json")
-        .header("impersonate-user", "clusternet")
-        .header("impersonate-extra-clusternet-token", stored_token)
-        .body(request.to_string().into_bytes())
-        .map_err(|error| Error::Missing(format!("{context}: {error}")))?;
-    let response = hub
-        .client
-        .request(request)
-        .await
-        .map_err(Error::hub(context.clone()))?;
+        .body(body.to_string().into_bytes());
+    let request =
+        request.map_err(|error| k8s_client::Error::Api(ApiError::bad_request(error.to_string())))?;
+    let response = hub.client.request(request).await?;
     if !response.status().is_success() {
-        let error = ApiError::from_body(response.status().as_u16(), response.body());
-        return Err(Error::Client(fleet_client::Error::Hub {
-            context,
-            source: k8s_client::Error::Api(error),
-        }));
+        return Err(k8s_client::Error::Api(ApiError::from_body(
+            response.status().as_u16(),
+            response.body(),
+        )));
     }
-    let body = serde_json::from_slice(response.body())
-        .map_err(|error| Error::Missing(format!("{context}: the response is not JSON: {error}")))?;
-    response_token(&body)
+    Ok(serde_json::from_slice(response.body()).unwrap_or_default())
 }
 
-fn document(hub: &Hub, cluster: &str, proxy: &str, proxy_token: &str, member: &str) -> Value {
-    let Endpoint { server, ca } = &hub.endpoint;
-    let ca = ca.as_ref().map(|pem| STANDARD.encode(pem));
+fn document(hub: &Endpoint, name: &str, path: &str, user: &Value) -> Value {
+    let ca = hub.ca.as_ref().map(fleet_api::secret::encode);
     json!({
-        "apiVersion": "v1", "kind": "Config", "current-context": cluster,
-        "clusters": [{"name": cluster, "cluster": {
-            "server": format!("{server}{proxy}"),
-            "certificate-authority-data": ca,
-        }}],
-        "users": [{"name": cluster, "user": {
-            "token": proxy_token, "as": "clusternet", "as-user-extra": {"clusternet-token": [member]},
-        }}],
-        "contexts": [{"name": cluster, "context": {"cluster": cluster, "user": cluster}}],
+        "apiVersion": "v1", "kind": "Config", "current-context": name,
+        "clusters": [{"name": name, "cluster": {"server": format!("{}{path}", hub.server), "certificate-authority-data": ca}}],
+        "users": [{"name": name, "user": user}],
+        "contexts": [{"name": name, "context": {"cluster": name, "user": name}}],
     })
 }

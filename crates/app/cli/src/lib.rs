@@ -55,7 +55,7 @@ pub use find::{
 pub use get::{GetOptions, api_resources, get};
 pub use import_test::{ImportFiles, import_test};
 pub use join::{HubUrl, JoinOptions, check_version, join};
-pub use kubeconfig::{kubeconfig, templates_kubeconfig};
+pub use kubeconfig::{OidcLogin, kubeconfig, oidc_kubeconfig, templates_kubeconfig};
 pub use leave::{DeliveredObjects, leave};
 pub use logs::{LogsOptions, logs};
 pub use manifests::{crds, print as print_manifests, print_rbac, search_crds};

@@ -20,5 +20,5 @@ mod view;
 
 pub use oidc::OidcSettings;
 pub use origin::Origin;
-pub use server::{Config, Console, Tls, request_login};
+pub use server::{Config, Console, request_login};
 pub use source::HubAccess;

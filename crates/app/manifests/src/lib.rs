@@ -121,6 +121,8 @@ impl Agent<'_> {
             node_selector,
             tolerations,
             pull_secrets,
+            omits_node_affinity,
+            tls_secret,
         } = self.workloads;
         let added = allow.iter().skip(MemberOptions::default().allow.len());
         let allow = added.flat_map(|it| {
@@ -132,6 +134,7 @@ impl Agent<'_> {
             "image": self.image, "name": self.name, "parentURL": self.hub_url, "token": self.token, "ca": self.ca, "labels": self.labels,
             "allow": Vec::from_iter(allow), "allowAll": allow_all, "teams": team_roles.is_some(), "teamRoles": team_roles, "metered": self.is_metered,
             "replicas": replicas, "resources": resources, "nodeSelector": node_selector, "tolerations": tolerations, "imagePullSecrets": pull_secrets,
+            "noNodeAffinity": omits_node_affinity, "tlsSecret": tls_secret,
         });
         // Defaults are left out, so that they do not override another values file.
         let fields = all.as_object().cloned().unwrap_or_default().into_iter();

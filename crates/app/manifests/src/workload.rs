@@ -2,7 +2,7 @@
 
 use edge_api::keys::EDGE_WORKER_LABEL;
 use fleet_api::names::AGENT;
-use machinery::json::items;
+use machinery::json::{items, text};
 use machinery::meta;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
@@ -21,6 +21,10 @@ pub struct Workloads {
     pub tolerations: Vec<Value>,
     /// These apply to DaemonSets too.
     pub pull_secrets: Vec<Value>,
+    /// Drops the affinity that keeps pods off edge nodes, whose label GKE Autopilot refuses.
+    pub omits_node_affinity: bool,
+    /// A TLS Secret, in each workload's namespace, that the roles of a fleet and search serve.
+    pub tls_secret: Option<String>,
 }
 
 pub(crate) fn container(workload: &mut Value) -> &mut Value {
@@ -73,11 +77,14 @@ impl Workloads {
             }
             _ => json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [in_cloud]}}),
         };
+        if let Some(name) = &self.tls_secret {
+            mount_certificate(deployment, name);
+        }
         let pod = &mut deployment["spec"]["template"]["spec"];
-        merge_patch(
-            pod,
-            &json!({"affinity": {"nodeAffinity": affinity}, "nodeSelector": self.node_selector}),
-        );
+        merge_patch(pod, &json!({"nodeSelector": self.node_selector}));
+        if !self.omits_node_affinity {
+            merge_patch(pod, &json!({"affinity": {"nodeAffinity": affinity}}));
+        }
         if !self.tolerations.is_empty() {
             extend(&mut pod["tolerations"], self.tolerations.clone());
         }
@@ -96,6 +103,28 @@ impl Workloads {
             &json!({"periodSeconds": 2, "failureThreshold": 900}),
         );
     }
+}
+
+fn mount_certificate(deployment: &mut Value, secret: &str) {
+    const PATH: &str = "/etc/tombolo/serving";
+    let container = container(deployment);
+    if !matches!(
+        text(&container["args"][0]),
+        "agent" | "controllers" | "hub" | "scheduler" | "search"
+    ) {
+        return;
+    }
+    let flags = [
+        format!("--tls-cert-file={PATH}/tls.crt"),
+        format!("--tls-private-key-file={PATH}/tls.key"),
+    ];
+    extend(&mut container["args"], flags.map(Value::from));
+    extend(
+        &mut container["volumeMounts"],
+        [json!({"name": "serving", "mountPath": PATH, "readOnly": true})],
+    );
+    let volume = json!({"name": "serving", "secret": {"secretName": secret}});
+    extend(&mut deployment["spec"]["template"]["spec"]["volumes"], [volume]);
 }
 
 /// Spreads a Deployment's pods and updates them one by one. Returns its PodDisruptionBudget.

@@ -142,7 +142,8 @@ fn write_archive(
 ) -> Result<(), BoxError> {
     let archive = Archive::new(out)?;
     let dir = archive.folder(PKI_DIR)?;
-    let is_key_file = |name: &String| name.ends_with(".key") || name.ends_with(".crt");
+    let is_key_file =
+        |name: &String| name.ends_with(".key") || name.ends_with(".crt") || name == crate::release::FILE;
     for name in keys.list()?.into_iter().filter(is_key_file) {
         dir.create(&name)?.write_at(0, &keys.read(&name)?)?;
     }

@@ -20,6 +20,13 @@ pub enum Error {
         /// The holder of the lock.
         holder: String,
     },
+    /// A newer release has written the data directory.
+    #[error(
+        "Tombolo {release} has written {path:?}, and this is {current}: start that release, or `tombolo restore` a backup \
+         from before the upgrade. --allow-downgrade starts anyway, and may delete what only {release} knows",
+        current = crate::release::CURRENT
+    )]
+    NewerRelease { path: PathBuf, release: String },
     /// The search database cannot be opened.
     #[error("cannot open the search database")]
     Catalog(#[from] catalog::Error),

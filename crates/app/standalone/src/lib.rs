@@ -17,6 +17,7 @@ mod hub_roles;
 mod member;
 mod plane;
 mod pools;
+mod release;
 mod search;
 mod settings;
 mod signer;

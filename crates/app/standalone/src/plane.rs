@@ -18,7 +18,7 @@ use k8s_client::Client;
 use kube_http::UserInfo;
 use kube_http::authn::{FrontProxy, FrontProxyHeaders};
 use kube_http::listen::{self, Limits};
-use kube_http::pki::{Pki, ServingCertificate, server_config};
+use kube_http::pki::{CLUSTER_NAMES, Pki, ServingCertificate};
 use runtime::{CancellationToken, Chain, Supervisor, TaskTracker};
 use store::{Mode, Options, Store};
 use tokio::net::{TcpListener, TcpSocket};
@@ -141,7 +141,8 @@ impl ControlPlane {
         });
         let certificate = ServingCertificate::new(&pki.serving)?;
         let cas = [pki.trusted_pem.as_str(), pki.front_proxy_ca.certificate_pem()];
-        let tls = server_config(certificate.clone(), &cas)?;
+        let pinned = [&CLUSTER_NAMES.map(str::to_owned)[..], &settings.tls_sans].concat();
+        let tls = settings.tls.server_config(certificate.clone(), pinned, &cas)?;
         let (handler, shutdown) = (server.clone(), tasks.shutdown().clone());
         tasks.spawn(format!("{name}: listener"), async move {
             listen::serve(listener, tls, handler, Limits::default(), shutdown).await;

@@ -12,7 +12,7 @@ use extension::{Registration, ServingCertManager};
 use k8s_client::controller::{self, Manager};
 use k8s_client::{Cache, CacheOptions, Client, ElectorConfig};
 use kube_http::listen::{self, Limits};
-use kube_http::pki::server_config;
+use kube_http::pki::TlsOptions;
 use kube_http::{GroupHandler, UserInfo};
 use machinery::json::list;
 use prometheus_client::registry::Registry;
@@ -50,6 +50,8 @@ pub struct SearchConfig {
     pub sync_election: Option<ElectorConfig>,
     /// The Lease of the import controllers.
     pub import_election: Option<ElectorConfig>,
+    /// The settings of its own listener.
+    pub tls: TlsOptions,
 }
 
 impl SearchConfig {
@@ -293,6 +295,7 @@ pub async fn serve_search(
         api_services: Vec::from_iter(has_api.then(|| API_SERVICE.to_owned())),
         names: Vec::new(),
     };
+    let pinned = registration.service_names();
     let starting = ServingCertManager::start(registration, client.clone(), env.clone());
     let Some(serving) = shutdown.run_until_cancelled(starting).await.transpose()? else {
         return Ok(());
@@ -337,7 +340,7 @@ pub async fn serve_search(
         .add_scrape_hook(move |text| text.push_str(&metrics.render()));
     let listening = listen::serve(
         listener,
-        server_config(serving.certificate(), &[])?,
+        config.tls.server_config(serving.certificate(), pinned, &[])?,
         server.clone(),
         Limits::default(),
         shutdown.clone(),

@@ -17,4 +17,17 @@ pub struct Settings {
     pub audit: Option<AuditSettings>,
     /// Host names and addresses of the serving certificate, besides the loopback ones and the one listened on.
     pub tls_sans: Vec<String>,
+    /// The operator's own certificates, and the allowed versions and cipher suites.
+    pub tls: kube_http::pki::TlsOptions,
+}
+
+impl Settings {
+    /// Lists the TLS flags that are not in effect.
+    pub(crate) fn tls_problems(&self) -> Vec<String> {
+        let shadowed = self.tls_sans.iter().filter(|it| self.tls.has_certificate_for(it));
+        let shadowed = shadowed.map(|name| {
+            format!("{name} keeps the generated certificate; remove it from --tls-san once all agents have your CA")
+        });
+        self.tls.problems().into_iter().chain(shadowed).collect()
+    }
 }

@@ -25,6 +25,7 @@ use crate::member::{MemberConfig, start_member};
 use crate::search::{self, SearchConfig};
 use crate::{
     ControlPlane, DataDir, Error, HttpsHub, Settings, backup, data_dir, demo_source, hub_roles, plane, pools,
+    release,
 };
 
 /// How long the roles may take to stop and release their Leases.
@@ -52,6 +53,8 @@ pub struct UpConfig {
     pub demo: bool,
     /// Whether to exit once everything is ready.
     pub exit_when_ready: bool,
+    /// Whether to start on the data of a newer release.
+    pub allows_downgrade: bool,
     /// Whether to first advance the rotation of the hub's CA by one step.
     pub rotate_ca: bool,
     /// Whether a new key signs ServiceAccount tokens from now on.
@@ -103,6 +106,12 @@ pub async fn up(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let dir = DataDir::lock(&config.data_dir)?;
+    let keys = dir.root().join(plane::PKI_DIR);
+    if let Some(release) = release::newer(&keys)?.filter(|_| !config.allows_downgrade) {
+        let path = config.data_dir;
+        return Err(Error::NewerRelease { path, release });
+    }
+    release::record(&keys)?;
     // The roles stop first, while the control planes can still accept the release of their Leases.
     let mut tasks = Tasks {
         roles: Supervisor::new(shutdown.clone()),
@@ -259,16 +268,19 @@ async fn start(
 /// Serves what `tombolo status` cannot learn from objects, since a hub with a full disk may be unable to write any.
 fn serve_state(
     plane: &ControlPlane,
-    without: &[Role],
+    config: &UpConfig,
     backup_error: tokio::sync::watch::Receiver<Option<String>>,
 ) {
-    let store = plane.store.clone();
+    let (store, settings, without) = (plane.store.clone(), config.settings.clone(), &config.without);
     let roles = [(Role::Scheduler, SCHEDULER), (Role::Controllers, CONTROLLERS)];
     let external = Vec::from_iter(roles.iter().filter(|it| without.contains(&it.0)).map(|it| it.1));
     let handler = move || {
         kube_http::respond::json(
             http::StatusCode::OK,
-            &json!({"diskFull": store.stats().read_only, "backupError": *backup_error.borrow(), "externalRoles": external}),
+            &json!({
+                "diskFull": store.stats().read_only, "backupError": *backup_error.borrow(), "externalRoles": external,
+                "tlsProblems": settings.tls_problems(),
+            }),
         )
     };
     plane.server.add_path(HUB_STATE_PATH, Arc::new(handler));
@@ -371,7 +383,7 @@ async fn start_roles(
         hub_roles::manifests().into_iter().chain(products).collect()
     };
     let backup_error = tokio::sync::watch::Sender::default();
-    serve_state(hub_plane, &config.without, backup_error.subscribe());
+    serve_state(hub_plane, config, backup_error.subscribe());
     let counts = hub_roles::install(&hub_plane.admin_client(), manifests, roles).await?;
     let queues = k8s_client::controller::Metrics::default();
     let metrics = queues.clone();

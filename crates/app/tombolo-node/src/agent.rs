@@ -314,6 +314,7 @@ pub fn agent_config(args: &AgentArgs, env: &Env) -> anyhow::Result<::agent::Conf
         port: args.predictor_port,
     };
     config.helm = args.helm.in_member();
+    config.tls = args.status.tls.options();
     config.check()?;
     Ok(config)
 }

@@ -43,18 +43,20 @@ const fn for_all_roles(flags: &'static [(&'static str, Arity)], reason: &'static
 
 pub const IGNORED: &[FlagGroup] = &[
     for_all_roles(
-        &[
-            ("cert-dir", Value),
+        &[("cert-dir", Value)],
+        "name a certificate of your own with --tls-cert-file",
+    ),
+    FlagGroup {
+        flags: &[
             ("tls-cert-file", Value),
+            ("tls-cipher-suites", Value),
+            ("tls-min-version", Value),
             ("tls-private-key-file", Value),
             ("tls-sni-cert-key", Value),
         ],
-        "it generates its own serving certificate",
-    ),
-    for_all_roles(
-        &[("tls-cipher-suites", Value), ("tls-min-version", Value)],
-        "it serves TLS 1.2 and 1.3 with a fixed set of ciphers",
-    ),
+        roles: &["iot"],
+        reason: "it has no TLS listener",
+    },
     for_all_roles(
         &[
             ("disable-http2-serving", Switch),

@@ -74,6 +74,8 @@ pub struct EdgeArgs {
     listeners: ListenerArgs,
     #[command(flatten, next_help_heading = "Filters")]
     filters: FilterArgs,
+    #[command(flatten)]
+    tls: crate::tls::TlsArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -238,9 +240,9 @@ pub async fn run(args: EdgeArgs, shutdown: CancellationToken) -> Result<(), Fail
         return Ok(done.context("interrupted")??);
     }
     let config = config(args).map_err(Failure::Usage)?;
-    Ok(::edge::run(config, Env::system(), shutdown)
-        .await
-        .map_err(anyhow::Error::from)?)
+    let tls = config.tls.clone();
+    let running = crate::tls::report_during(&tls, None, ::edge::run(config, Env::system(), shutdown));
+    Ok(running.await.map_err(anyhow::Error::from)?)
 }
 
 async fn run_action(action: &Action) -> anyhow::Result<()> {
@@ -325,6 +327,7 @@ fn config(args: EdgeArgs) -> anyhow::Result<Config> {
             true => non_empty(&filters.disabled_resource_filters).collect(),
             false => vec!["*".to_owned()],
         },
+        tls: args.tls.options(),
         node_pool_topology: filters.enable_node_pool,
         node_bucket_topology: filters.enable_pool_service_topology,
         ..defaults

@@ -111,6 +111,8 @@ pub struct StatusArgs {
     /// The address for --secure-port.
     #[arg(long, default_value = "0.0.0.0", env = "TOMBOLO_BIND_ADDRESS")]
     pub bind_address: IpAddr,
+    #[command(flatten)]
+    pub tls: crate::tls::TlsArgs,
 }
 
 pub async fn client(cluster: &ClusterArgs) -> anyhow::Result<Client> {

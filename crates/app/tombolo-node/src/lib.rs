@@ -18,3 +18,4 @@ pub mod raven;
 mod raven_diagnose;
 mod raven_proxy;
 pub mod status;
+pub mod tls;

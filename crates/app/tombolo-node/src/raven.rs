@@ -119,22 +119,18 @@ pub async fn run(args: RavenArgs, shutdown: CancellationToken) -> Result<(), Fai
     let (proxy, client) = (proxy.map_err(Failure::Usage)?, client(&args.cluster).await?);
     let client = client.with_long_watches();
     let gateways = ::raven::watch_gateways(client.clone());
+    let tls = proxy.tls.clone();
+    let proxy = ::raven_proxy::run(
+        proxy,
+        client.clone(),
+        gateways.clone(),
+        Env::system(),
+        shutdown.clone(),
+    );
     // Separate tasks, so that a panic in one layer does not stop the other.
     let (layer3, layer7) = tokio::join!(
-        tokio::spawn(::raven::run(
-            config,
-            client.clone(),
-            gateways.clone(),
-            Env::system(),
-            shutdown.clone()
-        )),
-        tokio::spawn(::raven_proxy::run(
-            proxy,
-            client,
-            gateways,
-            Env::system(),
-            shutdown
-        )),
+        tokio::spawn(::raven::run(config, client, gateways, Env::system(), shutdown)),
+        tokio::spawn(async move { crate::tls::report_during(&tls, None, proxy).await }),
     );
     Ok(layer3.and(layer7).context("a layer of the agent failed")?)
 }

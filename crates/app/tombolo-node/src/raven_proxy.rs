@@ -41,6 +41,8 @@ pub(crate) struct ProxyFlags {
     /// More IP addresses for the serving certificate, separated by commas.
     #[arg(long, value_name = "IPS", env = "SERVER_CERT_IPS")]
     server_cert_ips: Option<String>,
+    #[command(flatten)]
+    tls: crate::tls::TlsArgs,
 }
 
 impl ProxyFlags {
@@ -85,6 +87,7 @@ impl ProxyFlags {
             )?,
             client_cert_dir: self.client_cert_dir.clone(),
             server_cert_dir: self.server_cert_dir.clone(),
+            tls: self.tls.options(),
             server_cert_dns_names: names,
             server_cert_ips: ips.collect::<Result<_, _>>()?,
         })

@@ -11,11 +11,12 @@ use extension::delegated::{self, AggregatedServer};
 use jiff::SignedDuration;
 use k8s_client::Client;
 use kube_http::listen::{self, Limits};
-use kube_http::pki::{CertificateAuthority, PkiError, ServingCertificate, server_config};
+use kube_http::pki::{CertificateAuthority, PkiError, ServingCertificate, TlsOptions};
 use runtime::CancellationToken;
 use tokio::net::TcpListener;
 
 use crate::flags::StatusArgs;
+use crate::tls::{EventTarget, report_during};
 
 /// The certificate's lifetime. Each process self-signs a new one, and no client verifies it.
 const LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
@@ -44,14 +45,22 @@ impl StatusServer {
         // Keep serving until the role has fully stopped, even after `shutdown`.
         let stop = CancellationToken::new();
         let _guard = stop.clone().drop_guard();
+        let (tls, client) = (args.tls.options(), self.client.clone());
         let serving = serve_status(
             self.name,
             listener,
-            self.client,
+            &tls,
+            client,
             self.metrics,
             Env::system(),
             stop,
         );
+        let target = EventTarget {
+            client: &self.client,
+            namespace: fleet_api::names::SYSTEM_NAMESPACE,
+            role: self.name,
+        };
+        let serving = report_during(&tls, Some(target), serving);
         tokio::select! {
             biased;
             result = role => Ok(result?),
@@ -77,6 +86,7 @@ pub async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
 async fn serve_status(
     name: &str,
     listener: TcpListener,
+    tls: &TlsOptions,
     client: Client,
     metrics: impl Fn() -> String + Send + Sync + 'static,
     env: Env,
@@ -93,7 +103,7 @@ async fn serve_status(
     delegated
         .metrics()
         .add_scrape_hook(move |text| text.push_str(&metrics()));
-    let tls = server_config(ServingCertificate::new(&identity)?, &[])?;
+    let tls = tls.server_config(ServingCertificate::new(&identity)?, Vec::new(), &[])?;
     listen::serve(listener, tls, delegated, Limits::default(), shutdown).await;
     Ok(())
 }

@@ -5,13 +5,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-use ::console::{Config, Console, HubAccess, Tls, request_login};
+use ::console::{Config, Console, HubAccess, request_login};
 use anyhow::Context as _;
 use clock::Env;
 use fleet_client::HubLocation;
+use kube_http::pki::{TlsFlags, TlsOptions};
 use standalone::{CONSOLE_FILE, ConsoleAccess};
 use tokio::net::TcpListener;
 use tombolo_node::process::shutdown_on_signal;
+use tombolo_node::tls::report_during;
 
 use crate::args::{ConsoleArgs, RoleName, Serving, UpArgs};
 use crate::roles::placement_config;
@@ -35,19 +37,41 @@ struct Bound {
     console: Console,
     listener: TcpListener,
     address: SocketAddr,
-    tls: Option<Tls>,
+    tls: Option<TlsOptions>,
 }
 
+/// Serves a console, and logs when its certificate's files cannot be used.
+async fn serve(console: Console, listener: TcpListener, tls: Option<TlsOptions>) {
+    report_during(
+        &tls.clone().unwrap_or_default(),
+        None,
+        console.serve(listener, tls),
+    )
+    .await;
+}
+
+/// Of `protocol`, only the minimum version and the cipher suites count.
 async fn prepare(
     serving: Serving,
+    protocol: TlsFlags,
     hub: HubAccess,
     scheduler_config: Option<&Path>,
     preloads: bool,
 ) -> Result<Bound, Failure> {
     let placement = placement_config(scheduler_config).map_err(Failure::usage)?;
     serving.validate().map_err(Failure::usage)?;
-    let tls = serving.tls.map(|(certificate, key)| Tls::load(certificate, key));
-    let tls = tls.transpose().map_err(|error| Failure::usage(error.into()))?;
+    let tls = serving.tls.map(|(certificate, key)| {
+        TlsOptions::new(&TlsFlags {
+            cert_file: certificate.display().to_string(),
+            private_key_file: key.display().to_string(),
+            sni_cert_keys: Vec::new(),
+            ..protocol
+        })
+    });
+    if let Some(problem) = tls.iter().flat_map(TlsOptions::problems).next() {
+        let problem = problem.replacen("--tls-cert-file", &format!("{}tls-cert-file", serving.prefix), 1);
+        return Err(Failure::usage(anyhow::anyhow!(problem)));
+    }
     let listener = bind(serving.listen).await?;
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
     let (url, oidc) = (serving.url.unwrap_or(address.into()), serving.oidc);
@@ -86,14 +110,14 @@ pub(crate) async fn serve_for_up(args: &UpArgs) -> Result<Option<ConsoleAccess>,
         listener,
         mut address,
         tls,
-    } = prepare((&args.console).into(), hub, None, true).await?;
+    } = prepare((&args.console).into(), args.plane.tls.flags(), hub, None, true).await?;
     if tls.is_some() || !address.ip().is_loopback() {
         // `tombolo console` asks for logins in plain HTTP.
         let local = bind(Some((Ipv4Addr::LOCALHOST, 0).into())).await?;
         address = local.local_addr().map_err(anyhow::Error::from)?;
         tokio::spawn(console.clone().serve(local, None));
     }
-    tokio::spawn(console.clone().serve(listener, tls));
+    tokio::spawn(serve(console.clone(), listener, tls));
     Ok(Some(ConsoleAccess {
         file: console.key_file(address),
         login: (!args.no_console_link).then(|| Arc::new(move || console.login_url()) as _),
@@ -137,7 +161,14 @@ pub(crate) async fn run(args: ConsoleArgs, out: &mut (dyn Write + Send)) -> Resu
         listener,
         address,
         tls,
-    } = prepare(serving, hub, args.scheduler_config.as_deref(), is_shared).await?;
+    } = prepare(
+        serving,
+        args.protocol.flags(),
+        hub,
+        args.scheduler_config.as_deref(),
+        is_shared,
+    )
+    .await?;
     // A shared console prints no link, because its own identity may impersonate anybody. It starts during an outage.
     let greeting = if is_shared {
         format!(
@@ -155,6 +186,6 @@ pub(crate) async fn run(args: ConsoleArgs, out: &mut (dyn Write + Send)) -> Resu
     writeln!(out, "{greeting}")
         .and_then(|()| out.flush())
         .map_err(cli::Error::from)?;
-    shutdown.run_until_cancelled(console.serve(listener, tls)).await;
+    shutdown.run_until_cancelled(serve(console, listener, tls)).await;
     Ok(())
 }

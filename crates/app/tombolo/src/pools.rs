@@ -56,6 +56,7 @@ pub(crate) async fn run(args: PoolsArgs, shutdown: CancellationToken) -> Result<
             ));
         }
     }
+    let tls = config.tls.clone();
     let server = Server {
         metrics,
         config: Arc::new(config),
@@ -64,7 +65,7 @@ pub(crate) async fn run(args: PoolsArgs, shutdown: CancellationToken) -> Result<
         ca: ServingCa::Secret,
         registered,
     };
-    let served = server.run(listener, shutdown).await;
+    let served = tombolo_node::tls::report_during(&tls, None, server.run(listener, shutdown)).await;
     Ok(served.with_context(|| {
         format!(
             "the webhooks have no certificate: check --webhook-host and the Secret {}",

@@ -68,6 +68,9 @@ pub(crate) async fn kubeconfig(
         return Ok(cli::node_kubeconfig(&location, node, &Env::system(), out).await?);
     }
     let hub = hub(&args.hub).await?;
+    if let Some(login) = args.oidc.into_login() {
+        return Ok(cli::oidc_kubeconfig(&hub, args.cluster.as_deref(), login, out).await?);
+    }
     hub.qualify(args.subscription.as_mut()).await?;
     let to = args
         .to

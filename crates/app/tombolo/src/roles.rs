@@ -11,6 +11,7 @@ use k8s_client::{Client, ElectorConfig};
 use runtime::CancellationToken;
 use tombolo_node::flags::{client, identity, lease};
 use tombolo_node::status::{StatusServer, listen};
+use tombolo_node::tls::{EventTarget, report_during};
 
 use crate::args::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 use crate::run::Failure;
@@ -52,7 +53,15 @@ pub(crate) async fn hub(args: HubRoleArgs, shutdown: CancellationToken) -> Resul
             },
         }),
     };
-    Ok(::hub::serve(config, client, listener, Env::system(), shutdown)
+    let tls = args.tls.options();
+    config.tls = tls.clone();
+    let target = EventTarget {
+        client: &client,
+        namespace: names::SYSTEM_NAMESPACE,
+        role: names::HUB,
+    };
+    let serving = ::hub::serve(config, client.clone(), listener, Env::system(), shutdown);
+    Ok(report_during(&tls, Some(target), serving)
         .await
         .map_err(anyhow::Error::from)?)
 }
@@ -193,12 +202,22 @@ pub(crate) async fn search(
     let config = search_config(&args, &env).map_err(Failure::usage)?;
     let listener = listen(SocketAddr::from((args.bind_address, args.secure_port))).await?;
     let client = client(&args.role.cluster).await?;
-    Ok(standalone::serve_search(config, &args.data_dir, client, listener, env, shutdown).await?)
+    let (tls, target) = (
+        config.tls.clone(),
+        EventTarget {
+            client: &client,
+            namespace: &args.namespace,
+            role: search_api::install::NAME,
+        },
+    );
+    let serving = standalone::serve_search(config, &args.data_dir, client.clone(), listener, env, shutdown);
+    Ok(report_during(&tls, Some(target), serving).await?)
 }
 
 /// The Leases have Clusterpedia's names, so that its managers and ours never run concurrently.
 fn search_config(args: &crate::args::SearchRoleArgs, env: &Env) -> anyhow::Result<standalone::SearchConfig> {
     let mut config = args.search.config()?;
+    config.tls = args.tls.options();
     config.search.namespace.clone_from(&args.namespace);
     config.search.sharding_name.clone_from(&args.sharding_name);
     if args.page_size > 0 {

@@ -119,7 +119,9 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             let mut config = up_config(*args).map_err(Failure::usage)?;
             config.extensions = roles::extensions(&sources, &config.helm, Some(demo)).await?;
             config.console = console;
-            let result = standalone::up(config, Env::system(), shutdown_on_signal()?, &mut out).await;
+            let tls = config.settings.tls.clone();
+            let running = standalone::up(config, Env::system(), shutdown_on_signal()?, &mut out);
+            let result = tombolo_node::tls::report_during(&tls, None, running).await;
             out.finish(result.map_err(Failure::from))
         }
         Command::Console(args) => {
@@ -618,7 +620,12 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
 }
 
 fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
+    let settings = standalone::Settings::from(args.plane);
+    if let Some(problem) = settings.tls.problems().first() {
+        anyhow::bail!("{problem}");
+    }
     Ok(UpConfig {
+        allows_downgrade: args.allow_downgrade,
         search: args.search.config()?,
         helm: args.helm.on_hub(&args.sources.credential_helper),
         shared_payloads: !args.delivery.no_shared_payloads,
@@ -634,7 +641,7 @@ fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
         backups: args.backups.schedule(),
         console: None,
         extensions: Vec::new(),
-        settings: args.plane.into(),
+        settings,
     })
 }
 
@@ -715,6 +722,7 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
     let options = JoinOptions {
         name,
         hub_url,
+        hub_ca: args.parent_ca.map(String::into_bytes),
         image: args.image,
         token_lifetime: SignedDuration::from_hours(24),
         skip_checks: args.skip_checks,

@@ -154,6 +154,8 @@ pub struct Config {
     pub node_pool_topology: bool,
     /// Service topology reads a pool's nodes from NodeBuckets. Overrides `node_pool_topology`.
     pub node_bucket_topology: bool,
+    /// The settings of the TLS listeners.
+    pub tls: kube_http::pki::TlsOptions,
 }
 
 impl Config {
@@ -191,6 +193,7 @@ impl Config {
             disabled_filters: Vec::new(),
             node_pool_topology: true,
             node_bucket_topology: false,
+            tls: kube_http::pki::TlsOptions::default(),
         }
     }
 

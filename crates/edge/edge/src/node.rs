@@ -265,7 +265,11 @@ impl Daemon {
             .client_ca_pem
             .clone()
             .unwrap_or_else(|| self.cloud.ca_pem());
-        let tls = kube_http::pki::server_config(certificate, &[&client_ca])?;
+        let pinned = kube_http::pki::CLUSTER_NAMES.map(str::to_owned).into();
+        let tls = self
+            .config
+            .tls
+            .server_config(certificate, pinned, &[&client_ca])?;
         kube_http::listen::serve(socket, tls, self.handler(listener), shared_limits(), shutdown).await;
         Ok(())
     }

@@ -34,6 +34,8 @@ pub struct Config {
     pub image: Option<String>,
     /// OpenYurt's node-servant image, which then upgrades static Pods instead. Default none.
     pub node_servant_image: Option<String>,
+    /// The settings of the webhooks' listener.
+    pub tls: kube_http::pki::TlsOptions,
 }
 
 impl Default for Config {
@@ -48,6 +50,7 @@ impl Default for Config {
             max_nodes_per_bucket: 100,
             image: None,
             node_servant_image: None,
+            tls: kube_http::pki::TlsOptions::default(),
         }
     }
 }

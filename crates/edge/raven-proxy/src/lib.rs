@@ -47,6 +47,8 @@ pub struct Config {
     pub server_cert_dns_names: Vec<String>,
     /// Additional addresses for the serving certificate.
     pub server_cert_ips: Vec<IpAddr>,
+    /// The settings of a server's TLS listeners.
+    pub tls: kube_http::pki::TlsOptions,
 }
 
 /// State shared by the client and the server.

@@ -84,6 +84,8 @@ pub struct Config {
     pub retry_period: Duration,
     /// Keep a clone to serve the metrics.
     pub metrics: Metrics,
+    /// The settings of its status listener, whose problems it reports.
+    pub tls: kube_http::pki::TlsOptions,
 }
 
 /// Which node labels become labels of the ManagedCluster.
@@ -233,6 +235,7 @@ impl Config {
             renew_deadline: Duration::from_secs(10),
             retry_period: Duration::from_secs(2),
             metrics: Metrics::default(),
+            tls: kube_http::pki::TlsOptions::default(),
         }
     }
 

@@ -29,6 +29,19 @@ const CONFLICT_TRIES: u32 = 5;
 /// The number of consecutive 401 responses that ends the session.
 const MAX_UNAUTHORIZED: u32 = 3;
 
+/// The features that depend on the permissions of `join --teams`.
+const IDENTITY_FEATURES: [&str; 2] = [teams::FEATURE, teams::ADMINISTRATORS_FEATURE];
+
+/// Returns those that the cluster has, given the namespace that only `join --teams` creates.
+fn identity_features(namespace: Option<&Value>) -> Vec<&'static str> {
+    let is_bound = namespace.and_then(|it| meta::annotation(it, teams::ADMINISTRATORS_BOUND)) == Some("true");
+    let found = [
+        namespace.and(Some(teams::FEATURE)),
+        is_bound.then_some(teams::ADMINISTRATORS_FEATURE),
+    ];
+    found.into_iter().flatten().collect()
+}
+
 /// The reason why the hub no longer accepts reports.
 #[derive(Debug)]
 pub(crate) enum Deregistered {
@@ -52,6 +65,8 @@ pub(crate) struct Heartbeat {
     /// The cluster's keys. The first is reported to the hub.
     pub(crate) ring: Arc<KeyRing>,
     pub(crate) metered: Metered,
+    /// The [fingerprints](fleet_api::agent_cas::fingerprints) of the further CAs that this session trusts.
+    pub(crate) trusted_cas: Vec<String>,
     /// Logs only once that the hub rejects the promoted labels.
     pub(crate) label_warning: Once,
 }
@@ -70,7 +85,7 @@ impl Heartbeat {
         }
         let mut cidrs = Cidrs::default();
         let mut features = Vec::new();
-        let (mut has_teams, mut is_metered) = (false, false);
+        let (mut permitted, mut is_metered) = (Vec::new(), false);
         let mut last: Option<(Instant, Value)> = None;
         let mut unauthorized = 0;
         let mut backoff = Backoff::new(Duration::from_secs(1), self.config.collect_interval);
@@ -91,20 +106,20 @@ impl Heartbeat {
             if due {
                 sealing_key::refresh(&self.member, &self.config.namespace, &self.ring, &self.env).await;
             }
-            // Only `join --teams` creates this namespace.
             if let Ok(found) = self
                 .member
                 .get_opt(&kubernetes::NAMESPACES, None, teams::ACCOUNTS_NAMESPACE)
                 .await
-                && found.is_some() != has_teams
+                && let current = identity_features(found.as_ref())
+                && current != permitted
             {
-                (has_teams, last) = (found.is_some(), None);
+                (permitted, last) = (current, None);
             }
             let announced = Vec::from_iter(
                 features
                     .iter()
                     .copied()
-                    .filter(|it| has_teams || *it != teams::FEATURE)
+                    .filter(|it| !IDENTITY_FEATURES.contains(it) || permitted.contains(it))
                     .chain(is_metered.then_some(proxies::METERED_FEATURE)),
             );
             let mut sample = self.sample().await;
@@ -307,6 +322,9 @@ impl Heartbeat {
             conditions: ManagedCluster::view(cluster).status().conditions().as_slice(),
         };
         let mut status = report::status(&self.config, &snapshot);
+        // Null removes a field, which Clusternet's CRD does not have.
+        status["trustedCAs"] = json!(Some(&self.trusted_cas).filter(|it| !it.is_empty()));
+        status["tlsProblem"] = json!(self.config.tls.problems().first());
         if let Some(discovery) = &sample.discovery {
             let reported = ManagedCluster::view(cluster).status().served_apis();
             status["servedAPIs"] = json!(report::served_apis(discovery, reported.iter()));

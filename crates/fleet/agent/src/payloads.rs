@@ -131,6 +131,7 @@ fn served(resources: &Value) -> Vec<&'static str> {
         (proxies::DEMAND, proxies::KEEPALIVE_FEATURE),
         (proxies::PAYLOAD_BATCHES, fleet_api::chart_archive::CHART_FEATURE),
         (fleet_api::teams::AS_CALLER, fleet_api::teams::FEATURE),
+        (proxies::MEMBER_TOKEN, fleet_api::teams::ADMINISTRATORS_FEATURE),
     ];
     features
         .into_iter()

@@ -7,7 +7,7 @@ use ::tunnel::Dialer;
 use clock::Env;
 use deployer::{Deployer, DeployerConfig, Mode};
 use distribution::sync;
-use fleet_api::{clusters, labels, names};
+use fleet_api::{agent_cas, clusters, labels, names};
 use k8s_client::{Cache, CacheOptions, CancellationToken, Client};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -82,6 +82,9 @@ impl Session {
             clusters: own_cluster.clone(),
             ring: ring.clone(),
             metered: metered.clone(),
+            trusted_cas: agent_cas::fingerprints(
+                agent_cas::split(membership.credential.ca.as_deref().unwrap_or_default()).1,
+            ),
             label_warning: Once::new(),
         };
         let publisher = Publisher {

@@ -26,6 +26,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
         service_account: part(3),
         token: part(3),
         ca: part(3).map(|it| it.to_string()),
+        further_cas: String::new(),
         cluster_role: part(3),
         cluster_role_binding: part(3),
         role: part(3),

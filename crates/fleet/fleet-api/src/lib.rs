@@ -4,6 +4,7 @@
 //! [`kubernetes`] lists the built-in kinds that the roles use. [`crds`] returns the CRDs that [`generate_crds`]
 //! generated from the types. This crate does no I/O and enforces no rule that a schema cannot express.
 
+pub mod agent_cas;
 pub mod annotations;
 pub mod apps;
 pub mod argocd;

@@ -70,3 +70,8 @@ pub fn join_account(cluster_name: &str) -> String {
 pub fn for_cluster(cluster_id: &str) -> String {
     format!("{PREFIX}{cluster_id}")
 }
+
+/// Returns the name of the Event in which a role reports the TLS flags that it cannot use.
+pub fn tls_event(role: &str) -> String {
+    format!("{role}.tls")
+}

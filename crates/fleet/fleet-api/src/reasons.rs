@@ -242,3 +242,5 @@ pub const CLUSTERS_FAILED: &str = "ClustersFailed";
 pub const AS_EXPECTED: &str = "AsExpected";
 /// Event (warning): a write for a Rollout failed.
 pub const FAILED_ROLLING_OUT: &str = "FailedRollingOut";
+/// Event of a role, and problem of `tombolo status`: a `--tls-*` flag is not in effect.
+pub const TLS_FLAGS_UNUSABLE: &str = "TLSFlagsUnusable";

@@ -65,7 +65,7 @@ impl Hub {
         let shadow = Arc::new(Shadow::new(
             client.clone(),
             Arc::clone(&members),
-            env,
+            env.clone(),
             Arc::clone(&config),
             shutdown.clone(),
         ));
@@ -74,6 +74,7 @@ impl Hub {
             members,
             client,
             Arc::clone(&shadow),
+            env,
             shutdown.clone(),
         );
         Self {

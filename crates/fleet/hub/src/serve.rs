@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use jiff::SignedDuration;
 use k8s_client::Client;
 use kube_http::listen;
-use kube_http::pki::{self, CertificateAuthority, PkiError, ServingCertificate, server_config};
+use kube_http::pki::{self, CertificateAuthority, PkiError, ServingCertificate, TlsOptions};
 use runtime::CancellationToken;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -37,6 +37,7 @@ pub struct ServeConfig {
     /// Host names and addresses for the certificate, in addition to those of the Service.
     pub names: Vec<String>,
     pub limits: listen::Limits,
+    pub tls: TlsOptions,
     /// `None` if there is a single replica.
     pub peers: Option<PeerConfig>,
     /// Validates the queries of Rollouts' checks.
@@ -73,6 +74,7 @@ pub async fn serve(
         api_services: API_SERVICES.map(str::to_owned).to_vec(),
         names: config.names.into_iter().chain(advertised).collect(),
     };
+    let pinned = registration.service_names();
     let starting = ServingCertManager::start(registration, client.clone(), env.clone());
     let Some(certificates) = shutdown.run_until_cancelled(starting).await.transpose()? else {
         return Ok(());
@@ -107,7 +109,7 @@ pub async fn serve(
             ));
             Some(PeerServer {
                 listener,
-                tls: peer_server_config(ca, Arc::clone(&certificate))?,
+                tls: peer_server_config(&config.tls, ca, Arc::clone(&certificate))?,
                 handler: Arc::new(PeerHandler(hub.registry().clone())),
                 limits: config.limits,
                 leases,
@@ -120,7 +122,7 @@ pub async fn serve(
         .add_scrape_hook(move |text| text.push_str(&metrics_hub.metrics()));
     let serving = listen::serve(
         listener,
-        server_config(certificate, &[])?,
+        config.tls.server_config(certificate, pinned, &[])?,
         Arc::new(WithWebhook(delegated.clone(), config.query_syntax)),
         config.limits,
         shutdown.clone(),
@@ -163,6 +165,7 @@ impl PeerServer {
 
 /// Returns a TLS configuration that requires a client certificate from the hub's CA.
 fn peer_server_config(
+    tls: &TlsOptions,
     ca: &CertificateAuthority,
     certificate: Arc<ServingCertificate>,
 ) -> Result<Arc<ServerConfig>, PkiError> {
@@ -170,15 +173,14 @@ fn peer_server_config(
     for trusted in CertificateDer::pem_slice_iter(ca.certificate_pem().as_bytes()).flatten() {
         roots.add(trusted)?;
     }
-    let provider = pki::provider();
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), pki::provider())
         .build()
         .map_err(|error| PkiError::Pem {
             what: "the hub's CA",
             why: error.to_string(),
         })?;
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
+    let mut config = tls
+        .builder()
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(certificate);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -244,7 +246,7 @@ mod tests {
         );
         tokio::spawn(listen::serve(
             listener,
-            peer_server_config(&hub_ca, certificate).unwrap(),
+            peer_server_config(&TlsOptions::default(), &hub_ca, certificate).unwrap(),
             Arc::new(PeerHandler(hub.registry().clone())),
             listen::Limits::default(),
             CancellationToken::new(),

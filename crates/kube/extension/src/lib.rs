@@ -9,7 +9,7 @@ mod serving;
 use machinery::{ApiError, Reason};
 
 pub use delegated::fuzz;
-pub use reviews::ReviewClient;
+pub use reviews::{ReviewClient, parse_user};
 pub use serving::{Error, Registration, ServingCertManager};
 
 /// Converts a failed kube-apiserver request into a response: that server's `Status`, or 503.

@@ -87,7 +87,8 @@ impl AccessReviewer for ReviewClient {
     }
 }
 
-fn parse_user(value: &Value) -> UserInfo {
+/// Parses Kubernetes' `UserInfo`.
+pub fn parse_user(value: &Value) -> UserInfo {
     let texts = |value: &Value| -> Vec<String> {
         let all = value.as_array().map(Vec::as_slice).unwrap_or_default();
         all.iter().filter_map(Value::as_str).map(str::to_owned).collect()

@@ -68,13 +68,15 @@ pub struct Registration {
 }
 
 impl Registration {
-    fn issue_certificate(&self, ca: &CertificateAuthority, env: &Env) -> Result<Identity, PkiError> {
+    /// Returns the names by which kube-apiserver verifies the server.
+    pub fn service_names(&self) -> Vec<String> {
         let service = format!("{}.{}.svc", self.service, self.namespace);
-        let mut names = vec![
-            service.clone(),
-            format!("{service}.cluster.local"),
-            "localhost".to_owned(),
-        ];
+        vec![service.clone(), format!("{service}.cluster.local")]
+    }
+
+    fn issue_certificate(&self, ca: &CertificateAuthority, env: &Env) -> Result<Identity, PkiError> {
+        let mut names = self.service_names();
+        names.push("localhost".to_owned());
         for name in &self.names {
             if !names.contains(name) {
                 names.push(name.clone());

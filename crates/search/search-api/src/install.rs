@@ -97,6 +97,8 @@ pub fn roles() -> Vec<Value> {
     ]);
     let namespace_rules = [
         rule("", &["secrets"], &["get", "list", "watch", "create"]),
+        // Reports TLS flags that are not in effect.
+        rule("", &["events"], &["create", "patch"]),
         rule(
             "coordination.k8s.io",
             &["leases"],

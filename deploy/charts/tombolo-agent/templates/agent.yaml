@@ -238,6 +238,36 @@ subjects:
 {{- if .Values.teams }}
 ---
 apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "ClusterRoleBinding"
+metadata:
+  name: "tombolo:administrators-deploy"
+roleRef:
+  apiGroup: "rbac.authorization.k8s.io"
+  kind: "ClusterRole"
+  name: "clusternet:app-deployer"
+subjects:
+  - apiGroup: "rbac.authorization.k8s.io"
+    kind: "Group"
+    name: "tombolo:administrators"
+{{- end }}
+{{- if .Values.teams }}
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "ClusterRoleBinding"
+metadata:
+  name: "tombolo:administrators-visit"
+roleRef:
+  apiGroup: "rbac.authorization.k8s.io"
+  kind: "ClusterRole"
+  name: "clusternet:visitor"
+subjects:
+  - apiGroup: "rbac.authorization.k8s.io"
+    kind: "Group"
+    name: "tombolo:administrators"
+{{- end }}
+{{- if .Values.teams }}
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
 kind: "ClusterRole"
 metadata:
   name: "tombolo:teams"
@@ -284,6 +314,7 @@ kind: "Namespace"
 metadata:
   annotations:
     helm.sh/resource-policy: "keep"
+    tombolo.io/administrators-bound: "true"
   name: "tombolo-teams"
 {{- end }}
 {{- end }}
@@ -382,6 +413,7 @@ spec:
       labels:
         app: "clusternet-agent"
     spec:
+      {{- if not .Values.noNodeAffinity }}
       affinity:
         nodeAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -391,6 +423,7 @@ spec:
                     operator: "NotIn"
                     values: ["true"]
               weight: 100
+      {{- end }}
       containers:
         - args:
             - "agent"
@@ -413,6 +446,12 @@ spec:
             {{- end }}
             {{- if .Values.metered }}
             - "--metered"
+            {{- end }}
+            {{- if .Values.tlsSecret }}
+            - "--tls-cert-file=/etc/tombolo/serving/tls.crt"
+            {{- end }}
+            {{- if .Values.tlsSecret }}
+            - "--tls-private-key-file=/etc/tombolo/serving/tls.key"
             {{- end }}
             {{- range .Values.args }}
             - {{ toJson . }}
@@ -464,6 +503,11 @@ spec:
               readOnly: true
             - mountPath: "/tmp"
               name: "tmp"
+            {{- if .Values.tlsSecret }}
+            - mountPath: "/etc/tombolo/serving"
+              name: "serving"
+              readOnly: true
+            {{- end }}
       imagePullSecrets:
         {{- range .Values.imagePullSecrets }}
         - {{ toJson . }}
@@ -503,6 +547,11 @@ spec:
             secretName: "clusternet-agent-bootstrap"
         - emptyDir: {}
           name: "tmp"
+        {{- if .Values.tlsSecret }}
+        - name: "serving"
+          secret:
+            secretName: {{ .Values.tlsSecret | toJson }}
+        {{- end }}
 {{- if .Values.replicas }}
 ---
 apiVersion: "policy/v1"

@@ -98,6 +98,7 @@ spec:
       labels:
         app: "tombolo-console"
     spec:
+      {{- if not .Values.noNodeAffinity }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -106,6 +107,7 @@ spec:
                   - key: "openyurt.io/is-edge-worker"
                     operator: "NotIn"
                     values: ["true"]
+      {{- end }}
       containers:
         - args:
             - "console"

@@ -434,6 +434,7 @@ spec:
       labels:
         app: "tombolo-pools"
     spec:
+      {{- if not .Values.noNodeAffinity }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -442,6 +443,7 @@ spec:
                   - key: "openyurt.io/is-edge-worker"
                     operator: "NotIn"
                     values: ["true"]
+      {{- end }}
       containers:
         - args:
             - "pools"

@@ -136,7 +136,7 @@ rules:
     resources: ["roles","rolebindings","clusterroles","clusterrolebindings"]
     verbs: ["get","list","watch","create","update","patch","delete"]
   - apiGroups: [""]
-    resourceNames: ["kube-root-ca.crt"]
+    resourceNames: ["kube-root-ca.crt","tombolo-agent-cas"]
     resources: ["configmaps"]
     verbs: ["get","list","watch"]
   - apiGroups: [""]
@@ -554,6 +554,55 @@ subjects:
     kind: "Group"
     name: "system:authenticated"
   {{- end }}
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "ClusterRole"
+metadata:
+  name: "tombolo:person-tokens"
+rules:
+  - apiGroups: ["proxies.clusternet.io"]
+    resources: ["people/proxy"]
+    verbs: ["create","delete","get","patch","update"]
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "ClusterRoleBinding"
+metadata:
+  name: "tombolo:person-tokens"
+roleRef:
+  apiGroup: "rbac.authorization.k8s.io"
+  kind: "ClusterRole"
+  name: "tombolo:person-tokens"
+subjects:
+  - apiGroup: "rbac.authorization.k8s.io"
+    kind: "Group"
+    name: "system:serviceaccounts:clusternet-system"
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "Role"
+metadata:
+  name: "tombolo:person-tokens"
+  namespace: "clusternet-system"
+rules:
+  - apiGroups: [""]
+    resources: ["serviceaccounts"]
+    verbs: ["get","list","create","delete"]
+  - apiGroups: [""]
+    resources: ["serviceaccounts/token"]
+    verbs: ["create"]
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "RoleBinding"
+metadata:
+  name: "tombolo:person-tokens"
+  namespace: "clusternet-system"
+roleRef:
+  apiGroup: "rbac.authorization.k8s.io"
+  kind: "Role"
+  name: "tombolo:person-tokens"
+subjects:
+  - kind: "ServiceAccount"
+    name: "clusternet-hub"
+    namespace: "clusternet-system"
 ---
 apiVersion: "rbac.authorization.k8s.io/v1"
 kind: "ClusterRole"
@@ -1259,6 +1308,7 @@ spec:
       labels:
         app: "clusternet-hub"
     spec:
+      {{- if not .Values.noNodeAffinity }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -1267,12 +1317,19 @@ spec:
                   - key: "openyurt.io/is-edge-worker"
                     operator: "NotIn"
                     values: ["true"]
+      {{- end }}
       containers:
         - args:
             - "hub"
             - "--secure-port"
             - "8443"
             - "--v=2"
+            {{- if .Values.tlsSecret }}
+            - "--tls-cert-file=/etc/tombolo/serving/tls.crt"
+            {{- end }}
+            {{- if .Values.tlsSecret }}
+            - "--tls-private-key-file=/etc/tombolo/serving/tls.key"
+            {{- end }}
             {{- range .Values.hub.args }}
             - {{ toJson . }}
             {{- end }}
@@ -1322,6 +1379,12 @@ spec:
               scheme: "HTTPS"
             periodSeconds: 2
             timeoutSeconds: 5
+          {{- if .Values.tlsSecret }}
+          volumeMounts:
+            - mountPath: "/etc/tombolo/serving"
+              name: "serving"
+              readOnly: true
+          {{- end }}
       imagePullSecrets:
         {{- range .Values.imagePullSecrets }}
         - {{ toJson . }}
@@ -1355,6 +1418,12 @@ spec:
           topologyKey: "topology.kubernetes.io/zone"
           whenUnsatisfiable: "ScheduleAnyway"
       {{- end }}
+      {{- if .Values.tlsSecret }}
+      volumes:
+        - name: "serving"
+          secret:
+            secretName: {{ .Values.tlsSecret | toJson }}
+      {{- end }}
 ---
 apiVersion: "apps/v1"
 kind: "Deployment"
@@ -1383,6 +1452,7 @@ spec:
       labels:
         app: "clusternet-scheduler"
     spec:
+      {{- if not .Values.noNodeAffinity }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -1391,11 +1461,18 @@ spec:
                   - key: "openyurt.io/is-edge-worker"
                     operator: "NotIn"
                     values: ["true"]
+      {{- end }}
       containers:
         - args:
             - "scheduler"
             - "--leader-elect=true"
             - "--v=2"
+            {{- if .Values.tlsSecret }}
+            - "--tls-cert-file=/etc/tombolo/serving/tls.crt"
+            {{- end }}
+            {{- if .Values.tlsSecret }}
+            - "--tls-private-key-file=/etc/tombolo/serving/tls.key"
+            {{- end }}
             {{- range .Values.scheduler.args }}
             - {{ toJson . }}
             {{- end }}
@@ -1435,6 +1512,12 @@ spec:
               scheme: "HTTPS"
             periodSeconds: 2
             timeoutSeconds: 5
+          {{- if .Values.tlsSecret }}
+          volumeMounts:
+            - mountPath: "/etc/tombolo/serving"
+              name: "serving"
+              readOnly: true
+          {{- end }}
       imagePullSecrets:
         {{- range .Values.imagePullSecrets }}
         - {{ toJson . }}
@@ -1468,6 +1551,12 @@ spec:
           topologyKey: "topology.kubernetes.io/zone"
           whenUnsatisfiable: "ScheduleAnyway"
       {{- end }}
+      {{- if .Values.tlsSecret }}
+      volumes:
+        - name: "serving"
+          secret:
+            secretName: {{ .Values.tlsSecret | toJson }}
+      {{- end }}
 ---
 apiVersion: "apps/v1"
 kind: "Deployment"
@@ -1496,6 +1585,7 @@ spec:
       labels:
         app: "clusternet-controller-manager"
     spec:
+      {{- if not .Values.noNodeAffinity }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -1504,6 +1594,7 @@ spec:
                   - key: "openyurt.io/is-edge-worker"
                     operator: "NotIn"
                     values: ["true"]
+      {{- end }}
       containers:
         - args:
             - "controllers"
@@ -1519,6 +1610,12 @@ spec:
             {{- if .Values.fleet.sourceWebhook }}
             - "--source-webhook-address=0.0.0.0:9292"
             {{- end }}
+            {{- if .Values.tlsSecret }}
+            - "--tls-cert-file=/etc/tombolo/serving/tls.crt"
+            {{- end }}
+            {{- if .Values.tlsSecret }}
+            - "--tls-private-key-file=/etc/tombolo/serving/tls.key"
+            {{- end }}
             {{- range .Values.controllers.args }}
             - {{ toJson . }}
             {{- end }}
@@ -1531,8 +1628,8 @@ spec:
             - {{ toJson . }}
             {{- end }}
           image: {{ .Values.image | toJson }}
-          {{- if .Values.replicas }}
           {{- if .Values.fleet.sourceWebhook }}
+          {{- if .Values.replicas }}
           lifecycle:
             preStop:
               sleep:
@@ -1569,6 +1666,11 @@ spec:
           volumeMounts:
             - mountPath: "/tmp"
               name: "tmp"
+            {{- if .Values.tlsSecret }}
+            - mountPath: "/etc/tombolo/serving"
+              name: "serving"
+              readOnly: true
+            {{- end }}
       imagePullSecrets:
         {{- range .Values.imagePullSecrets }}
         - {{ toJson . }}
@@ -1605,6 +1707,11 @@ spec:
       volumes:
         - emptyDir: {}
           name: "tmp"
+        {{- if .Values.tlsSecret }}
+        - name: "serving"
+          secret:
+            secretName: {{ .Values.tlsSecret | toJson }}
+        {{- end }}
 {{- if .Values.fleet.sourceWebhook }}
 ---
 apiVersion: "v1"

@@ -105,6 +105,9 @@ rules:
   - apiGroups: [""]
     resources: ["secrets"]
     verbs: ["get","list","watch","create"]
+  - apiGroups: [""]
+    resources: ["events"]
+    verbs: ["create","patch"]
   - apiGroups: ["coordination.k8s.io"]
     resources: ["leases"]
     verbs: ["get","list","watch","create","update","patch"]
@@ -247,6 +250,7 @@ spec:
       labels:
         app: "tombolo-search"
     spec:
+      {{- if not .Values.noNodeAffinity }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -255,6 +259,7 @@ spec:
                   - key: "openyurt.io/is-edge-worker"
                     operator: "NotIn"
                     values: ["true"]
+      {{- end }}
       containers:
         - args:
             - "search"
@@ -264,6 +269,12 @@ spec:
             - "/data"
             {{- if .Values.search.storageSecret }}
             - "--storage-config=/etc/tombolo/storage.yaml"
+            {{- end }}
+            {{- if .Values.tlsSecret }}
+            - "--tls-cert-file=/etc/tombolo/serving/tls.crt"
+            {{- end }}
+            {{- if .Values.tlsSecret }}
+            - "--tls-private-key-file=/etc/tombolo/serving/tls.key"
             {{- end }}
             {{- range .Values.search.args }}
             - {{ toJson . }}
@@ -331,6 +342,11 @@ spec:
               name: "storage"
               readOnly: true
             {{- end }}
+            {{- if .Values.tlsSecret }}
+            - mountPath: "/etc/tombolo/serving"
+              name: "serving"
+              readOnly: true
+            {{- end }}
       imagePullSecrets:
         {{- range .Values.imagePullSecrets }}
         - {{ toJson . }}
@@ -389,6 +405,11 @@ spec:
         - name: "storage"
           secret:
             secretName: {{ .Values.search.storageSecret | toJson }}
+        {{- end }}
+        {{- if .Values.tlsSecret }}
+        - name: "serving"
+          secret:
+            secretName: {{ .Values.tlsSecret | toJson }}
         {{- end }}
 {{- if .Values.search.storageSecret }}
 {{- if not .Values.search.volumeSize }}

@@ -9,6 +9,7 @@ use fleet_api::install::MIN_KUBERNETES_MINOR;
 use http::Uri;
 use k8s_client::{Client, Connection, Trust};
 use runtime::Chain;
+use rustls::CertificateError::{Expired, ExpiredContext, NotValidForName, NotValidForNameContext};
 
 use super::JoinOptions;
 use crate::Error;
@@ -34,7 +35,7 @@ pub(super) async fn check(hub: &Hub, options: &JoinOptions) -> Result<Option<Vec
             "{problem}: run the agent on this machine, with `tombolo agent --join-file`"
         ));
     }
-    check_certificate(hub, url).await
+    check_certificate(hub, url, options.hub_ca.as_deref()).await
 }
 
 async fn check_is_hub(hub: &Hub) -> Result<(), Error> {
@@ -85,9 +86,10 @@ fn is_loopback(url: &str) -> bool {
     }
 }
 
-/// Verifies the hub's certificate for the URL as the agent will: with the kubeconfig's CA, else with the system's.
-async fn check_certificate(hub: &Hub, url: &str) -> Result<Option<Vec<u8>>, Error> {
-    let ca = hub.endpoint.ca.clone();
+/// Verifies the hub's certificate for the URL as the agent will: with the given CA, or else with the kubeconfig's or the
+/// system's.
+async fn check_certificate(hub: &Hub, url: &str, given: Option<&[u8]>) -> Result<Option<Vec<u8>>, Error> {
+    let ca = given.map(<[u8]>::to_vec).or_else(|| hub.endpoint.ca.clone());
     let trust = ca.clone().map_or(Trust::System, Trust::Ca);
     let mut probe = Probe {
         url: url.to_owned(),
@@ -107,13 +109,18 @@ async fn check_certificate(hub: &Hub, url: &str) -> Result<Option<Vec<u8>>, Erro
     let Some(tls_error) = outcome.err().filter(|error| is_tls_error(error)) else {
         return Ok(ca);
     };
-    if ca.is_some() && probe.connect(Trust::System).await.is_ok() {
+    if ca.is_some() && given.is_none() && probe.connect(Trust::System).await.is_ok() {
         return Ok(None);
     }
-    let remedy = if ca.is_some() {
-        "use a name that the certificate has, or add this one to it (`tombolo up --tls-san NAME`; kubeadm: certSANs)"
-    } else {
-        "the kubeconfig has no CA, so add certificate-authority to it"
+    let remedy = match tls_cause(&tls_error) {
+        Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
+            "use a name that the certificate has, or add this one to it (`tombolo up --tls-san NAME`; kubeadm: certSANs)"
+        }
+        Some(rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. })) => "renew the certificate",
+        Some(_) | None if given.is_some() => {
+            "--parent-ca must hold its root CA, and the server must send the intermediate ones"
+        }
+        Some(_) | None => "give the CA that signed it with --parent-ca FILE",
     };
     Err(Error::Failed(format!(
         "the agent could not verify the hub's certificate at {url}: {}; {remedy}; --skip-checks joins anyway",
@@ -130,6 +137,13 @@ fn is_tls_error(error: &(dyn std::error::Error + 'static)) -> bool {
                 || error.get_ref().is_some_and(|inner| is_tls_error(inner))
         }
         None => error.source().is_some_and(is_tls_error),
+    }
+}
+
+fn tls_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
+    match error.downcast_ref::<io::Error>() {
+        Some(error) => tls_cause(error.get_ref()?),
+        None => error.downcast_ref().or_else(|| tls_cause(error.source()?)),
     }
 }
 

@@ -1,5 +1,5 @@
 //! Issues the token with which a member cluster registers: a bootstrap token, or a ServiceAccount token if the hub
-//! accepts no bootstrap tokens.
+//! accepts or stores no bootstrap tokens.
 
 use std::time::Duration;
 
@@ -31,13 +31,20 @@ pub(super) struct Token {
 impl Token {
     /// Creates a token, or extends the bootstrap token that the cluster has.
     pub(super) async fn issue(hub: &Hub, env: &Env, options: &JoinOptions) -> Result<Self, Error> {
-        let token = bootstrap_token(hub, env, options).await?;
-        if is_accepted(hub, &token.text).await {
-            return Ok(token);
-        }
-        token.revoke(hub).await?;
+        let cause = match bootstrap_token(hub, env, options).await {
+            Ok(token) if is_accepted(hub, &token.text).await => return Ok(token),
+            Ok(token) => {
+                token.revoke(hub).await?;
+                "the hub does not accept bootstrap tokens"
+            }
+            // GKE Autopilot lets nobody write to kube-system.
+            Err(Error::Client(fleet_client::Error::Hub { source, .. })) if source.is_forbidden() => {
+                "the hub does not let you store a bootstrap token in kube-system"
+            }
+            Err(error) => return Err(error),
+        };
         hub.warn(&format!(
-            "the hub does not accept bootstrap tokens, so the agent gets a token of the ServiceAccount {SYSTEM_NAMESPACE}/{}",
+            "{cause}, so the agent gets a token of the ServiceAccount {SYSTEM_NAMESPACE}/{}",
             names::join_account(&options.name)
         ));
         let text = account_token(hub, options).await;

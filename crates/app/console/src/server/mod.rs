@@ -17,7 +17,6 @@ use machinery::ApiError;
 use tokio::net::TcpListener;
 
 pub use self::login::request_login;
-pub use self::tls::Tls;
 use crate::oidc::{Identity, Provider};
 use crate::pages::Location;
 use crate::sessions::{self, Sessions, digest};
@@ -131,13 +130,17 @@ impl Console {
     }
 
     /// Never returns.
-    pub fn serve(self, listener: TcpListener, tls: Option<Tls>) -> BoxFuture<'static, ()> {
+    pub fn serve(
+        self,
+        listener: TcpListener,
+        tls: Option<kube_http::pki::TlsOptions>,
+    ) -> BoxFuture<'static, ()> {
         let console = self.clone();
         let handler: plain::Handler = Arc::new(move |request| Box::pin(console.clone().handle(request)));
         Box::pin(async move {
             let serve = async {
                 match tls {
-                    Some(tls) => tls.serve(listener, handler).await,
+                    Some(tls) => tls::serve(&tls, listener, handler).await,
                     None => plain::serve_async(listener, BODY_LIMIT, handler).await,
                 }
             };

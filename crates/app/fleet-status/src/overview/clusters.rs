@@ -121,11 +121,14 @@ pub(super) fn check_members(
 
 /// Warns about running clusters that need attention.
 pub(super) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>) {
-    let [mut cordoned, mut holding, mut at_risk, mut outdated] = <[Group; 4]>::default();
+    let [mut cordoned, mut holding, mut at_risk, mut outdated, mut tls] = <[Group; 5]>::default();
     for cluster in members.values() {
         let name = meta::name(cluster);
         if ManagedCluster::view(cluster).status().edge_nodes_at_risk() > Some(0) {
             at_risk.add(cluster, name, "they may not survive a reboot while offline", None);
+        }
+        if let Some(problem) = ManagedCluster::view(cluster).status().tls_problem() {
+            tls.add(cluster, name, &fleet_client::sanitize(problem), None);
         }
         // Clusternet's agent announces no features.
         let features = ManagedCluster::view(cluster).status().features();
@@ -168,6 +171,16 @@ pub(super) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
     }
     let summary = ("cluster has an outdated agent", "clusters have outdated agents");
     problems.extend(outdated.into_problem(Severity::Warning, "AgentOutdated", "ManagedCluster", summary));
+    let summary = (
+        "agent has TLS flags that are not in effect",
+        "agents have TLS flags that are not in effect",
+    );
+    problems.extend(tls.into_problem(
+        Severity::Warning,
+        reasons::TLS_FLAGS_UNUSABLE,
+        "ManagedCluster",
+        summary,
+    ));
     let summary = ("cluster is cordoned", "clusters are cordoned");
     if let Some(mut problem) = cordoned.into_problem(Severity::Warning, "Cordoned", "ManagedCluster", summary)
     {

@@ -19,6 +19,8 @@ pub struct HubState {
     pub is_search_missing: bool,
     /// Why the last scheduled backup failed.
     pub backup_error: Option<String>,
+    /// The TLS flags that are not in effect, each with its role.
+    pub tls_problems: Vec<String>,
     /// The Leases of the scheduler and the controllers.
     pub leases: Vec<Value>,
 }
@@ -68,6 +70,19 @@ pub(super) fn check(hub: &HubState, now: Timestamp, problems: &mut Vec<Problem>)
     }
     if let Some(cause) = &hub.search_error {
         add("SearchUnavailable", "search is unavailable", cause);
+    }
+    if !hub.tls_problems.is_empty() {
+        let summary = "TLS flags are not in effect".to_owned();
+        problems.push(Problem {
+            causes: hub.tls_problems.clone(),
+            ..Problem::new(
+                Severity::Warning,
+                fleet_api::reasons::TLS_FLAGS_UNUSABLE,
+                "Hub",
+                Vec::new(),
+                summary,
+            )
+        });
     }
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use application::history;
 use find::search_path;
-use fleet_api::kubernetes::LEASES;
-use fleet_api::names::{CONTROLLERS, HUB_STATE_PATH, SCHEDULER, SYSTEM_NAMESPACE};
+use fleet_api::kubernetes::{EVENTS, LEASES};
+use fleet_api::names::{CONTROLLERS, HUB, HUB_STATE_PATH, SCHEDULER, SYSTEM_NAMESPACE, tls_event};
 use fleet_api::reasons::AVAILABLE;
 use fleet_client::{Hub, Objects};
 use futures::StreamExt as _;
@@ -90,11 +90,33 @@ impl UnavailableItems {
 pub(crate) async fn hub_state(client: &Client, search_probe: Option<&str>) -> HubState {
     let mut state = HubState::default();
     let mut roles = vec![SCHEDULER, CONTROLLERS];
+    let mut servers = vec![
+        (SYSTEM_NAMESPACE, HUB),
+        (search_api::NAMESPACE, search_api::install::NAME),
+    ];
     // Only the embedded control plane has this path, and the roles that run in it elect no leader.
     if let Ok(embedded) = client.get_path(HUB_STATE_PATH).await {
         state.is_disk_full = embedded["diskFull"] == true;
         state.backup_error = embedded["backupError"].as_str().map(str::to_owned);
         roles.retain(|role| machinery::json::items(&embedded["externalRoles"]).any(|it| it == role));
+        state
+            .tls_problems
+            .extend(machinery::json::strings(&embedded["tlsProblems"]).map(str::to_owned));
+        servers.clear();
+    }
+    for (namespace, role) in servers
+        .into_iter()
+        .chain(roles.iter().map(|it| (SYSTEM_NAMESPACE, *it)))
+    {
+        let event = client
+            .get(&EVENTS, Some(namespace), &tls_event(role))
+            .await
+            .unwrap_or_default();
+        if event["type"] == "Warning" {
+            state
+                .tls_problems
+                .push(format!("{role}: {}", machinery::json::text(&event["message"])));
+        }
     }
     for role in roles {
         state

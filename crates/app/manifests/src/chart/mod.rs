@@ -26,8 +26,17 @@ const KEPT: [&str; 6] = [
     "ValidatingAdmissionPolicyBinding",
 ];
 
-fn workloads(has_replicas: bool) -> Workloads {
+const REPLICAS: &str = ".Values.replicas";
+const NO_AFFINITY: &str = ".Values.noNodeAffinity";
+const TLS_SECRET: &str = ".Values.tlsSecret";
+
+/// Whether [`REPLICAS`], [`NO_AFFINITY`] and [`TLS_SECRET`] are set.
+type WorkloadCase = [bool; 3];
+
+fn workloads([has_replicas, omits_node_affinity, has_tls_secret]: WorkloadCase) -> Workloads {
     Workloads {
+        omits_node_affinity,
+        tls_secret: has_tls_secret.then(|| "{{ .Values.tlsSecret }}".into()),
         replicas: json!(has_replicas.then_some("{{ .Values.replicas }}")),
         resources: Value::Null,
         node_selector: json!("{{ .Values.nodeSelector }}"),
@@ -36,22 +45,22 @@ fn workloads(has_replicas: bool) -> Workloads {
     }
 }
 
-fn hub(has_replicas: bool) -> Hub {
+fn hub(case: WorkloadCase) -> Hub {
     Hub {
         image: Some(IMAGE.into()),
-        workloads: workloads(has_replicas),
+        workloads: workloads(case),
         ..Hub::default()
     }
 }
 
 fn fleet(
     [
-        replicas,
         has_source_webhook,
         compat_anonymous_proxy,
         admin_namespaces,
         has_helpers,
-    ]: [bool; 5],
+        case @ ..,
+    ]: [bool; 7],
 ) -> Hub {
     let options = HubClusterOptions {
         image: Some(IMAGE.into()),
@@ -67,11 +76,11 @@ fn fleet(
             has_helpers.then(|| r#"{{ join "," .Values.fleet.credentialHelpers }}"#.into()),
         ),
         has_source_webhook,
-        ..hub(replicas)
+        ..hub(case)
     }
 }
 
-fn search([database, volume, replicas, openshift, class]: [bool; 5]) -> Hub {
+fn search([database, volume, openshift, class, case @ ..]: [bool; 7]) -> Hub {
     let options = search_api::install::Options {
         image: Some(IMAGE.into()),
         storage_secret: database.then(|| "{{ .Values.search.storageSecret }}".into()),
@@ -82,11 +91,11 @@ fn search([database, volume, replicas, openshift, class]: [bool; 5]) -> Hub {
     };
     Hub {
         search: Some(options),
-        ..hub(replicas)
+        ..hub(case)
     }
 }
 
-fn console([client_secret, issuer_ca, tls_secret]: [bool; 3]) -> Vec<Value> {
+fn console([client_secret, issuer_ca, tls_secret, no_affinity]: [bool; 4]) -> Vec<Value> {
     let value = |name: &str| format!("{{{{ .Values.console.{name} }}}}");
     let required =
         |name: &str| format!("{{{{ required `console.{name} is required` .Values.console.{name} }}}}");
@@ -100,12 +109,12 @@ fn console([client_secret, issuer_ca, tls_secret]: [bool; 3]) -> Vec<Value> {
     };
     let hub = Hub {
         console: Some(console),
-        ..hub(false)
+        ..hub([false, no_affinity, false])
     };
     hub.objects().into_iter().map(for_helm).collect()
 }
 
-fn agent([replicas, ca, labels, allow_all, teams, is_metered]: [bool; 6]) -> Vec<Value> {
+fn agent([ca, labels, allow_all, teams, is_metered, case @ ..]: [bool; 8]) -> Vec<Value> {
     let team_roles = teams.then(|| vec!["{{ range .Values.teamRoles }}".into()]);
     let mut permissions = MemberOptions {
         allow_all,
@@ -126,7 +135,7 @@ fn agent([replicas, ca, labels, allow_all, teams, is_metered]: [bool; 6]) -> Vec
         labels: &Vec::from_iter(labels.then(|| r#"{{ join "," .Values.labels }}"#.to_owned())),
         is_metered,
         permissions: &permissions,
-        workloads: &workloads(replicas),
+        workloads: &workloads(case),
     };
     let mut objects = agent.objects();
     for object in &mut objects {
@@ -238,15 +247,16 @@ fn check(file: &str, content: &str) {
 
 #[test]
 fn the_charts_are_current() {
-    let replicas = ".Values.replicas";
     check_component(
         "fleet",
         [
-            replicas,
             ".Values.fleet.sourceWebhook",
             ".Values.fleet.compatAnonymousProxy",
             ".Values.fleet.adminNamespaces",
             ".Values.fleet.credentialHelpers",
+            REPLICAS,
+            NO_AFFINITY,
+            TLS_SECRET,
         ],
         fleet,
     );
@@ -255,20 +265,23 @@ fn the_charts_are_current() {
         [
             ".Values.search.storageSecret",
             ".Values.search.volumeSize",
-            replicas,
             ".Values.openshift",
             ".Values.search.storageClass",
+            REPLICAS,
+            NO_AFFINITY,
+            TLS_SECRET,
         ],
         search,
     );
-    check_component("edge", [replicas], |[replicas]| Hub {
+    check_component("edge", [REPLICAS, NO_AFFINITY], |[replicas, no_affinity]| Hub {
         has_edge: true,
-        ..hub(replicas)
+        ..hub([replicas, no_affinity, false])
     });
     let secrets = [
         ".Values.console.clientSecret",
         ".Values.console.issuerCA",
         ".Values.console.tlsSecret",
+        NO_AFFINITY,
     ];
     // With `--reuse-values`, a release of an earlier chart has no such key.
     let start = "{{- if (.Values.console).enabled }}\n";
@@ -278,18 +291,20 @@ fn the_charts_are_current() {
     );
     let body = generate(
         [
-            replicas,
             ".Values.ca",
             ".Values.labels",
             ".Values.allowAll",
             ".Values.teams",
             ".Values.metered",
+            REPLICAS,
+            NO_AFFINITY,
+            TLS_SECRET,
         ],
         agent,
     );
     check(
         "tombolo-agent/templates/agent.yaml",
-        &[HEADER, &body, &adoption_guards(&agent([false; 6]))].concat(),
+        &[HEADER, &body, &adoption_guards(&agent([false; 8]))].concat(),
     );
     for (name, description) in [
         ("tombolo", "Tombolo's hub, search and node pools"),

@@ -69,6 +69,7 @@ impl Hub {
             extensions: Vec::new(),
             exit_when_ready: false,
             without: Vec::new(),
+            allows_downgrade: false,
             rotate_ca,
             rotate_token_key: false,
             settings: standalone::Settings::default(),

@@ -18,6 +18,8 @@ pub(crate) struct ConsoleArgs {
     pub(crate) scheduler_config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) serving: ServingArgs,
+    #[command(flatten)]
+    pub(crate) protocol: tombolo_node::tls::ProtocolArgs,
 }
 
 /// How the console is served, whichever command has the flags.

@@ -464,7 +464,7 @@ pub(crate) struct BackupArgs {
 #[derive(Debug, Args)]
 pub(crate) struct KubeconfigArgs {
     /// The member cluster to reach through the hub: its name, NAMESPACE/NAME or ID. The credential expires after an hour.
-    #[arg(required_unless_present_any = ["search", "node", "templates"])]
+    #[arg(required_unless_present_any = ["search", "node", "templates", "oidc"])]
     pub(crate) cluster: Option<String>,
     /// For kubectl, Helm and other tools to manage templates. A template has the status of its worst cluster, and no
     /// pods. It contains your own credential.
@@ -489,6 +489,8 @@ pub(crate) struct KubeconfigArgs {
     #[arg(long, value_name = "NAME", conflicts_with_all = ["cluster", "search"])]
     pub(crate) node: Option<String>,
     #[command(flatten)]
+    pub(crate) oidc: super::security::OidcLoginArgs,
+    #[command(flatten)]
     pub(crate) hub: HubArgs,
 }
 
@@ -501,7 +503,7 @@ fn edge_flags_exclude(others: &'static [&'static str]) -> impl Fn(clap::Arg) -> 
 }
 
 #[derive(Debug, Args)]
-#[command(mut_args(edge_flags_exclude(&["print_rights", "name", "parent_url", "image", "skip_checks", "allow", "allow_all", "teams", "team_role", "kubeconfig"])))]
+#[command(mut_args(edge_flags_exclude(&["print_rights", "name", "parent_url", "parent_ca", "image", "skip_checks", "allow", "allow_all", "teams", "team_role", "kubeconfig"])))]
 pub(crate) struct JoinArgs {
     /// Print only the agent's namespace, ServiceAccounts and RBAC objects. Needs no hub.
     #[arg(long)]
@@ -512,6 +514,10 @@ pub(crate) struct JoinArgs {
     /// The hub's API server as the member cluster reaches it, such as `https://hub.example.com:6443`.
     #[arg(long, required_unless_present_any = ["print_rights", "edge"], value_name = "URL")]
     pub(crate) parent_url: Option<HubUrl>,
+    /// The CA (PEM) of the certificate at --parent-url, such as that of a proxy in front of the hub [default: the
+    /// kubeconfig's, or else the system's].
+    #[arg(long, value_name = "FILE", value_parser = super::security::ca_file, conflicts_with = "print_rights")]
+    pub(crate) parent_ca: Option<String>,
     /// A label that the cluster gets when it first joins; may be repeated. Change it later with `tombolo clusters label`.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = super::status::label, conflicts_with_all = ["edge", "print_rights"])]
     pub(crate) label: Vec<String>,

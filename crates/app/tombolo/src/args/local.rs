@@ -50,6 +50,9 @@ pub(crate) struct UpArgs {
     /// Sign service account tokens with a new key. Tokens signed with earlier keys stay valid.
     #[arg(long)]
     pub(crate) rotate_service_account_key: bool,
+    /// Start although a newer release has written the data directory. What only that release knows may be ignored or deleted.
+    #[arg(long)]
+    pub(crate) allow_downgrade: bool,
     /// Components to leave out, separated by commas, for example to run `tombolo scheduler` elsewhere.
     #[arg(long, value_name = "ROLE", value_enum, value_delimiter = ',')]
     pub(crate) without: Vec<RoleName>,

@@ -14,9 +14,12 @@ pub(crate) struct ControlPlaneArgs {
     member_policy: MemberPolicyArgs,
     #[command(flatten)]
     encryption: EncryptionArgs,
-    /// An additional host name or IP address for the serving certificate. May be repeated.
+    /// An additional host name or IP address for the generated certificate, which is served for it even if
+    /// --tls-cert-file has that name too. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = subject_name)]
     tls_san: Vec<String>,
+    #[command(flatten)]
+    pub(crate) tls: tombolo_node::tls::TlsArgs,
     #[command(flatten)]
     oidc: OidcArgs,
     #[command(flatten)]
@@ -32,6 +35,7 @@ impl From<ControlPlaneArgs> for Settings {
             oidc: args.oidc.into_config(),
             audit: args.audit.into_settings(),
             tls_sans: args.tls_san,
+            tls: args.tls.options(),
         }
     }
 }

@@ -15,6 +15,8 @@ use super::roles::RoleArgs;
 pub(crate) struct PoolsArgs {
     #[command(flatten)]
     pub(crate) role: RoleArgs,
+    #[command(flatten)]
+    tls: tombolo_node::tls::TlsArgs,
     /// The controllers to run: NAME enables one, -NAME disables it, and * enables all others.
     #[arg(
         long,
@@ -121,6 +123,7 @@ impl PoolsArgs {
             sync_node_attributes: self.enable_sync_nodepool_configurations,
             max_nodes_per_bucket: self.max_nodes_per_bucket.get(),
             node_lifecycle: self.lifecycle.settings()?,
+            tls: self.tls.options(),
             image: self.image.clone(),
             node_servant_image: self.node_servant_image.clone(),
         };

@@ -42,6 +42,8 @@ pub(crate) struct HubRoleArgs {
     pub(crate) reserved_namespace: String,
     #[command(flatten)]
     pub(crate) peers: PeerArgs,
+    #[command(flatten)]
+    pub(crate) tls: tombolo_node::tls::TlsArgs,
     /// Feature gates, NAME=true|false separated by commas: ShadowAPI (templates), SocketConnection (tunnels and the
     /// cluster proxy).
     #[arg(long, default_value = "", env = "TOMBOLO_FEATURE_GATES")]

@@ -182,6 +182,8 @@ pub(crate) struct SearchRoleArgs {
     /// The address to listen on.
     #[arg(long, default_value = "0.0.0.0", env = "TOMBOLO_BIND_ADDRESS")]
     pub(crate) bind_address: IpAddr,
+    #[command(flatten)]
+    pub(crate) tls: tombolo_node::tls::TlsArgs,
     /// The namespace of the Secrets that PediaClusters refer to, and of the serving CA.
     #[arg(long, default_value = search_api::NAMESPACE, env = "CLUSTERPEDIA_NAMESPACE")]
     pub(crate) namespace: String,

@@ -1,4 +1,4 @@
-//! The OpenID Connect and audit log flags of `up`, named as in kube-apiserver.
+//! The OpenID Connect flags of `up` and `kubeconfig`, and those of the audit log, named as in kube-apiserver.
 
 use std::path::PathBuf;
 
@@ -52,6 +52,49 @@ impl OidcArgs {
             required_claims: self.oidc_required_claim,
         })
     }
+}
+
+#[derive(Debug, Args)]
+#[group(requires = "oidc")]
+pub(crate) struct OidcLoginArgs {
+    /// For a person who signs in with the `kubectl oidc-login` plugin. It holds no credential. With CLUSTER, it reaches that
+    /// member under the person's own identity.
+    #[arg(long, requires_all = ["oidc_issuer_url", "oidc_client_id"], conflicts_with_all = ["search", "node", "templates"])]
+    oidc: bool,
+    /// With --oidc: the issuer that the hub trusts.
+    #[arg(long, value_name = "URL", value_parser = issuer)]
+    oidc_issuer_url: Option<String>,
+    /// With --oidc: the client ID that the hub expects.
+    #[arg(long, value_name = "ID")]
+    oidc_client_id: Option<String>,
+    /// With --oidc: further scopes, separated by commas, such as `email,groups`.
+    #[arg(long, value_name = "SCOPE", value_delimiter = ',')]
+    oidc_extra_scope: Vec<String>,
+    /// With --oidc: the hub's API server as people reach it [default: as in your kubeconfig].
+    #[arg(long, value_name = "URL")]
+    parent_url: Option<cli::HubUrl>,
+    /// With --oidc: the CA (PEM) of its certificate [default: with --parent-url the system's, or else your kubeconfig's].
+    #[arg(long, value_name = "FILE", value_parser = ca_file)]
+    parent_ca: Option<String>,
+}
+
+impl OidcLoginArgs {
+    pub(crate) fn into_login(self) -> Option<cli::OidcLogin> {
+        Some(cli::OidcLogin {
+            issuer_url: self.oidc_issuer_url.filter(|_| self.oidc)?,
+            client_id: self.oidc_client_id?,
+            extra_scopes: self.oidc_extra_scope,
+            server: self.parent_url.map(|it| it.as_str().to_owned()),
+            ca: self.parent_ca.map(String::into_bytes),
+        })
+    }
+}
+
+/// Reads the certificates of a PEM file, without the private key that it may also hold.
+pub(super) fn ca_file(path: &str) -> anyhow::Result<String> {
+    let text = String::from_utf8_lossy(&std::fs::read(path)?).into_owned();
+    fleet_api::agent_cas::certificates(&text)
+        .ok_or_else(|| anyhow::anyhow!("it is not a complete PEM certificate"))
 }
 
 fn issuer(url: &str) -> Result<String, &'static str> {

@@ -27,6 +27,12 @@ pub(crate) struct WorkloadArgs {
     /// A Secret for pulling the image, in each workload's namespace; may be repeated.
     #[arg(long, value_name = "NAME", value_parser = pull_secret)]
     image_pull_secret: Vec<Value>,
+    /// Do not keep the pods off edge nodes. GKE Autopilot refuses that node affinity.
+    #[arg(long)]
+    no_node_affinity: bool,
+    /// A TLS Secret, in each workload's namespace, whose certificate the roles of the fleet and search serve.
+    #[arg(long, value_name = "NAME", value_parser = |it: &str| pull_secret(it).map(|_| it.to_owned()))]
+    tls_secret: Option<String>,
 }
 
 pub(super) fn quantity(text: &str) -> Result<String, String> {
@@ -85,6 +91,8 @@ impl From<&WorkloadArgs> for manifests::Workloads {
             node_selector: json!(map(&args.node_selector)),
             tolerations: args.toleration.clone(),
             pull_secrets: args.image_pull_secret.clone(),
+            omits_node_affinity: args.no_node_affinity,
+            tls_secret: args.tls_secret.clone(),
         }
     }
 }

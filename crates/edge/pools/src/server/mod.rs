@@ -13,7 +13,7 @@ use jiff::SignedDuration;
 use k8s_client::CancellationToken;
 use k8s_client::controller::Manager;
 use kube_http::listen::{self, Limits};
-use kube_http::pki::{CertificateAuthority, Identity, PkiError, ServingCertificate, server_config};
+use kube_http::pki::{CertificateAuthority, Identity, PkiError, ServingCertificate};
 use runtime::Chain;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -84,7 +84,8 @@ impl Server {
             };
             let certificate = ServingCertificate::new(&identity)?;
             let handler = webhooks::Webhooks::new(self.config.clone(), self.manager.client.clone());
-            let tls = server_config(certificate.clone(), &[])?;
+            let pinned = vec![self.endpoint.host(&self.config.working_namespace)];
+            let tls = self.config.tls.server_config(certificate.clone(), pinned, &[])?;
             let controllers = async {
                 // Start the controllers only after the webhooks are registered. The controllers' writes go through the
                 // webhooks, and until then the configurations may still name a server that is gone.

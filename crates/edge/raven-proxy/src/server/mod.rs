@@ -25,7 +25,7 @@ use hyper_util::rt::TokioIo;
 use k8s_client::{BoxError, Cache, CacheOptions, CancellationToken, Client, ConfigOverrides, Kubeconfig};
 use kube_http::listen::{Handle, Limits};
 use kube_http::negotiate::Encoding;
-use kube_http::pki::{Identity, ServingCertificate, server_config};
+use kube_http::pki::{Identity, ServingCertificate};
 use kube_http::{Body, Peer, respond};
 use machinery::ApiError;
 use runtime::Chain;
@@ -125,7 +125,10 @@ async fn serve(
             ServingCertificate::new(&certificates::wait_for_certificate(serving_identity).await)?,
             client_ca(),
         );
-        let mut tls = server_config(certificate.clone(), &[&ca])?;
+        // The API server dials nodes by any name, and trusts only the cluster's CA.
+        let mut tls = config
+            .tls
+            .server_config(certificate.clone(), vec!["*".to_owned()], &[&ca])?;
         // Upgrades need HTTP/1.1.
         Arc::make_mut(&mut tls).alpn_protocols = vec![b"http/1.1".to_vec()];
         let server = Arc::new(Server {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use distribution::{EventKind, Next};
 use fleet_api::clusters::ClusterRegistrationRequest;
-use fleet_api::{clusters, kubernetes, labels, names, secret};
+use fleet_api::{agent_cas, clusters, kubernetes, labels, names, secret};
 use k8s_client::controller::Controller;
 use k8s_client::{Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, meta};
@@ -259,17 +259,28 @@ async fn snapshot(
             .get_opt(&kubernetes::SECRETS, cluster_namespace, meta::name(account))
             .await?;
     }
-    let system = Some(names::SYSTEM_NAMESPACE);
-    let ca = client
-        .get_opt(&kubernetes::CONFIG_MAPS, system, names::ROOT_CA_CONFIG_MAP)
-        .await;
-    view.ca = match ca {
-        Ok(found) => found.as_ref().and_then(encoded_ca),
-        // The hub was set up by an earlier version.
-        Err(error) if error.is_forbidden() => None,
-        Err(error) => return Err(error),
-    };
+    view.ca = config_map(shared, names::ROOT_CA_CONFIG_MAP)
+        .await?
+        .as_ref()
+        .and_then(encoded_ca);
+    view.further_cas = agent_cas::pem(
+        &config_map(shared, agent_cas::CONFIG_MAP)
+            .await?
+            .unwrap_or_default(),
+    );
     Ok(view)
+}
+
+async fn config_map(shared: &Shared, name: &str) -> Result<Option<Value>, Error> {
+    let found = shared
+        .client
+        .get_opt(&kubernetes::CONFIG_MAPS, Some(names::SYSTEM_NAMESPACE), name)
+        .await;
+    match found {
+        // The hub was set up by an earlier version.
+        Err(error) if error.is_forbidden() => Ok(None),
+        other => other,
+    }
 }
 
 /// Returns the hub's CA bundle from a ConfigMap, base64-encoded as in a request's status.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use distribution::{Action, Next, Plan, Target};
 use fleet_api::clusters::ClusterRegistrationRequest;
-use fleet_api::{annotations, clusters, kubernetes, labels, names, reasons};
+use fleet_api::{agent_cas, annotations, clusters, kubernetes, labels, names, reasons};
 use jiff::Timestamp;
 use machinery::{ApiResource, meta, names as rules};
 use serde_json::{Map, Value, json};
@@ -42,6 +42,8 @@ pub struct View {
     pub token: Option<Value>,
     /// The hub's CA bundle from its ConfigMap, in base64.
     pub ca: Option<String>,
+    /// The [further CAs](agent_cas), in PEM.
+    pub further_cas: String,
     pub cluster_role: Option<Value>,
     pub cluster_role_binding: Option<Value>,
     pub role: Option<Value>,
@@ -161,7 +163,7 @@ pub fn maintain(view: &View) -> Plan {
     if renews_own_token(cluster, view.now) {
         revoke_token(view, account, &mut plan);
     } else if let Some(secret) = ensure_token(view, account, &mut plan) {
-        publish_token(request, secret, &mut plan);
+        publish_token(view, secret, &mut plan);
     }
     plan
 }
@@ -211,7 +213,11 @@ fn revoke_token(view: &View, account: &Value, plan: &mut Plan) {
     if !status.token().is_null() {
         changes.insert("token".to_owned(), Value::Null);
     }
-    if let Some(ca) = view.ca.as_deref().filter(|it| status.ca_certificate() != *it) {
+    let ca = view
+        .ca
+        .as_deref()
+        .map(|it| agent_cas::bundle(it, &view.further_cas));
+    if let Some(ca) = ca.filter(|it| status.ca_certificate() != it) {
         changes.insert("caCertificate".to_owned(), ca.into());
     }
     if !changes.is_empty() {
@@ -226,8 +232,9 @@ fn is_token_of(secret: &Value, account: &Value) -> bool {
 }
 
 /// Updates the credential in a request's status if it differs from the Secret's.
-fn publish_token(request: &Value, secret: &Value, plan: &mut Plan) {
-    let Some((token, ca)) = credential(secret) else {
+fn publish_token(view: &View, secret: &Value, plan: &mut Plan) {
+    let request = &view.request;
+    let Some((token, ca)) = credential(view, secret) else {
         plan.next = Next::RequeueAfter(TOKEN_POLL);
         return;
     };
@@ -240,10 +247,13 @@ fn publish_token(request: &Value, secret: &Value, plan: &mut Plan) {
     }
 }
 
-/// Returns the base64 token and CA of a token Secret, once both are populated.
-fn credential(secret: &Value) -> Option<(&str, &str)> {
+/// Returns the base64 token and CA bundle, once the token Secret is populated.
+fn credential<'a>(view: &View, secret: &'a Value) -> Option<(&'a str, String)> {
     let data = |key: &str| secret["data"][key].as_str().filter(|text| !text.is_empty());
-    data("token").zip(data("ca.crt"))
+    Some((
+        data("token")?,
+        agent_cas::bundle(data("ca.crt")?, &view.further_cas),
+    ))
 }
 
 /// Returns why a request cannot be approved as it is. It may still be corrected.
@@ -274,7 +284,7 @@ fn name_taken_message(request: &Value) -> String {
 
 /// Approves the request once the credential is populated.
 fn approve(view: &View, secret: &Value, plan: &mut Plan) {
-    let Some((token, ca)) = credential(secret) else {
+    let Some((token, ca)) = credential(view, secret) else {
         plan.next = Next::RequeueAfter(TOKEN_POLL);
         return;
     };

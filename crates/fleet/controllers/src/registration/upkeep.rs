@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use distribution::{EventKind, Next};
 use fleet_api::clusters::ClusterRegistrationRequest;
-use fleet_api::{clusters, kubernetes, labels, names};
+use fleet_api::{agent_cas, clusters, kubernetes, labels, names, secret};
 use k8s_client::controller::Controller;
 use k8s_client::{Cache, CacheOptions, Change, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, meta};
@@ -37,6 +37,11 @@ pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &Cancellatio
     let queue = shared.context.queue("cluster_credentials", options);
     let requests = shared.cache(&clusters::REGISTRATION_REQUESTS);
     let owner = |change: &Change| request_of(meta::label(change.object(), labels::CLUSTER_ID));
+    let enqueue_all = |_: &Change| {
+        for request in requests.list() {
+            queue.add(ObjectKey::from_object(&request));
+        }
+    };
     Controller::for_queue(&queue, workers)
         .reconciles(requests)
         .watches_changes(shared.cache(&clusters::MANAGED_CLUSTERS), |change| {
@@ -49,11 +54,8 @@ pub(super) async fn run(shared: &Arc<Shared>, workers: usize, stop: &Cancellatio
                 .filter(|id| !id.is_empty()),
             )
         })
-        .on_change(&grants.ca, |_| {
-            for request in requests.list() {
-                queue.add(ObjectKey::from_object(&request));
-            }
-        })
+        .on_change(&grants.ca, enqueue_all)
+        .on_change(&grants.further_cas, enqueue_all)
         .watches_changes(&grants.cluster_roles, owner)
         .watches_changes(&grants.cluster_role_bindings, owner)
         .watches_changes(&grants.roles, owner)
@@ -73,6 +75,7 @@ struct Grants {
     /// The hub's CA ConfigMap. Its sync is not awaited, because a hub set up by an earlier version does not let the
     /// controllers read it.
     ca: Cache,
+    further_cas: Cache,
 }
 
 impl Grants {
@@ -101,9 +104,12 @@ impl Grants {
                 labels::CLUSTER_ID
             ))
         };
-        let ca = CacheOptions {
-            field_selector: format!("metadata.name={}", names::ROOT_CA_CONFIG_MAP),
-            ..CacheOptions::namespace(names::SYSTEM_NAMESPACE)
+        let config_map = |name: &str| {
+            let options = CacheOptions {
+                field_selector: format!("metadata.name={name}"),
+                ..CacheOptions::namespace(names::SYSTEM_NAMESPACE)
+            };
+            Cache::start(shared.client.clone(), kubernetes::CONFIG_MAPS, options)
         };
         Self {
             cluster_roles: rbac(kubernetes::CLUSTER_ROLES),
@@ -111,7 +117,8 @@ impl Grants {
             roles: rbac(kubernetes::ROLES),
             role_bindings: rbac(kubernetes::ROLE_BINDINGS),
             tokens: Cache::start(shared.client.clone(), kubernetes::SECRETS, tokens),
-            ca: Cache::start(shared.client.clone(), kubernetes::CONFIG_MAPS, ca),
+            ca: config_map(names::ROOT_CA_CONFIG_MAP),
+            further_cas: config_map(agent_cas::CONFIG_MAP),
         }
     }
 
@@ -135,11 +142,14 @@ impl Grants {
         let cluster = shared
             .cache(&clusters::MANAGED_CLUSTERS)
             .get(cluster_namespace, cluster);
+        let bundle = secret::decode(status.ca_certificate()).unwrap_or_default();
+        let (own_ca, further_cas) = agent_cas::split(&bundle);
+        let own_ca = json!(secret::encode(own_ca));
         let has_credential = if cluster.is_some_and(|it| plan::renews_own_token(&it, shared.env.now())) {
             let ca = self.ca.list().first().and_then(|it| encoded_ca(it));
-            token.is_none() && status.token().is_null() && ca.is_none_or(|ca| *status.ca_certificate() == ca)
+            token.is_none() && status.token().is_null() && ca.is_none_or(|ca| own_ca == ca)
         } else {
-            let published = fingerprint(status.token(), status.ca_certificate());
+            let published = fingerprint(status.token(), &own_ca);
             token.is_some_and(|token| token[FINGERPRINT] == published)
         };
         cluster_role[UP_TO_DATE] == true
@@ -148,6 +158,7 @@ impl Grants {
                 == rbac::cluster_subjects(&account, plan::cluster_name(request))
             && [meta::name(&account), ""].contains(&role[TOKEN_ACCOUNT].as_str().unwrap_or_default())
             && has_credential
+            && further_cas == agent_cas::pem(&self.further_cas.list().pop().unwrap_or_default())
     }
 }
 

@@ -142,6 +142,12 @@ pub struct ManagedClusterStatus {
     /// The number of nodes whose condition OfflineReady is False or Unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edge_nodes_at_risk: Option<i32>,
+    /// The start of the SHA-256 fingerprint of each CA of the ConfigMap `tombolo-agent-cas` that the agent has.
+    #[serde(default, rename = "trustedCAs", skip_serializing_if = "Vec::is_empty")]
+    pub trusted_cas: Vec<String>,
+    /// The agent's `--tls-*` flags that are not in effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls_problem: Option<String>,
     /// Optional features that the agent supports, such as `payload-references`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub features: Vec<String>,

@@ -90,6 +90,7 @@ pub fn roles(options: &HubClusterOptions) -> Vec<Value> {
     objects.extend(hub());
     objects.extend(source_account());
     objects.extend(proxy_users(options));
+    objects.extend(person_tokens());
     objects.extend(people::roles());
     for account in [HUB, SCHEDULER, CONTROLLERS] {
         objects.push(cluster_binding(account, account, vec![account_subject(account)]));
@@ -355,6 +356,30 @@ fn proxy_users(options: &HubClusterOptions) -> Vec<Value> {
             ],
         ),
         cluster_binding(IMPERSONATOR_ROLE, IMPERSONATOR_ROLE, callers),
+    ]
+}
+
+/// Returns the RBAC objects for tokens that are bound to a person. The hub refuses every ServiceAccount that it did not
+/// create for one.
+fn person_tokens() -> [Value; 4] {
+    const NAME: &str = "tombolo:person-tokens";
+    let accounts = group_subject(&format!("system:serviceaccounts:{SYSTEM_NAMESPACE}"));
+    let issuing = vec![
+        rule(&[""], &["serviceaccounts"], &["get", "list", "create", "delete"]),
+        rule(&[""], &["serviceaccounts/token"], &["create"]),
+    ];
+    [
+        cluster_role(
+            NAME,
+            vec![rule(
+                &[PROXIES],
+                &[crate::proxies::AS_PERSON],
+                people::PROXY_VERBS,
+            )],
+        ),
+        cluster_binding(NAME, NAME, vec![accounts]),
+        role(NAME, SYSTEM_NAMESPACE, issuing),
+        binding(NAME, SYSTEM_NAMESPACE, "Role", NAME, vec![account_subject(HUB)]),
     ]
 }
 

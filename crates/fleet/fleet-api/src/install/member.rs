@@ -3,10 +3,11 @@
 use serde_json::Value;
 
 use super::{
-    account_subject, binding, cluster_binding, cluster_role, named_rule, namespace, reviews, role, rule,
-    service_account,
+    account_subject, binding, cluster_binding, cluster_role, group_subject, named_rule, namespace, reviews,
+    role, rule, service_account,
 };
 use crate::names::{AGENT, APP_DEPLOYER, SEARCH_READER, SYSTEM_NAMESPACE};
+use crate::teams;
 
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["get", "list", "watch", "create", "update", "patch", "delete"];
@@ -147,7 +148,7 @@ fn deployer(options: &MemberOptions) -> Value {
 
 /// Returns the objects with which the agent and the hub set up Teams, and act as them and as the hub's users. RBAC cannot
 /// limit impersonation to a prefix, so this amounts to cluster-admin.
-fn team_support(roles: &[String]) -> [Value; 3] {
+fn team_support(roles: &[String]) -> [Value; 5] {
     const NAME: &str = "tombolo:teams";
     let rbac = &["rbac.authorization.k8s.io"];
     let roles = Vec::from_iter(
@@ -160,11 +161,16 @@ fn team_support(roles: &[String]) -> [Value; 3] {
         named_rule(rbac, &["clusterroles"], &roles, &["bind"]),
         rule(&[""], &["users", "groups", "serviceaccounts"], &["impersonate"]),
     ];
+    let administrators = || vec![group_subject(teams::ADMINISTRATORS_GROUP)];
+    let mut accounts = namespace(teams::ACCOUNTS_NAMESPACE);
+    machinery::meta::set_annotation(&mut accounts, teams::ADMINISTRATORS_BOUND, "true");
     [
+        cluster_binding("tombolo:administrators-deploy", DEPLOYER, administrators()),
+        cluster_binding("tombolo:administrators-visit", PROXY_USER, administrators()),
         cluster_role(NAME, rules),
         cluster_binding(NAME, NAME, [AGENT, APP_DEPLOYER].map(account_subject).into()),
         // Last, because the agent announces support once this exists.
-        namespace(crate::teams::ACCOUNTS_NAMESPACE),
+        accounts,
     ]
 }
 

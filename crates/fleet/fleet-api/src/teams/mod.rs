@@ -25,6 +25,12 @@ pub const DEFAULT_POD_SECURITY: &str = "apps.tombolo.io/default-pod-security";
 pub const FEATURE: &str = "teams";
 /// The namespace in a member with the Teams' ServiceAccounts. Only `join --teams` creates it.
 pub const ACCOUNTS_NAMESPACE: &str = "tombolo-teams";
+/// In `ManagedCluster.status.features`: [`ADMINISTRATORS_GROUP`] has the deployer's permissions in the cluster.
+pub const ADMINISTRATORS_FEATURE: &str = "administrators";
+/// The group in a member of those who may act as the deployer. It lacks [`IDENTITY_PREFIX`], so no group on the hub is it.
+pub const ADMINISTRATORS_GROUP: &str = "tombolo:administrators";
+/// On [`ACCOUNTS_NAMESPACE`], once `join` has bound [`ADMINISTRATORS_GROUP`].
+pub const ADMINISTRATORS_BOUND: &str = "tombolo.io/administrators-bound";
 /// The prefix that the hub's users and groups have in a member.
 pub const IDENTITY_PREFIX: &str = "tombolo:hub:";
 /// The subresource in `proxies.clusternet.io` that forwards a request to a member under the caller's own identity.

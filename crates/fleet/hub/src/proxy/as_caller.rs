@@ -6,6 +6,7 @@
 use fleet_api::teams::{self, IDENTITY_PREFIX};
 use http::header::{COOKIE, SEC_WEBSOCKET_PROTOCOL};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use kube_http::authz::Attributes;
 use kube_http::{Body, RequestInfo, UserInfo};
 use machinery::{ApiError, meta};
 
@@ -22,15 +23,8 @@ impl Proxy {
         mut request: Request<Body>,
     ) -> Result<Response<Body>, ApiError> {
         let id = info.name.as_str();
-        let path = request.uri().path_and_query().map_or("", |it| it.as_str());
-        let path = path.strip_prefix(&fleet_api::proxies::as_caller_path(id));
-        // The API server's URL may have a path, which the request must stay below.
-        let path = path.filter(|_| !info.rest.split('/').any(|it| it == ".."));
-        let path = path.ok_or_else(kube_http::error::no_such_path)?;
-        let path_and_query = format!("/{}", path.trim_start_matches('/'));
-        let cluster = self.members.clusters.find(id).await?;
-        let cluster =
-            cluster.ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))?;
+        let path_and_query = member_path(info, &request, &fleet_api::proxies::as_caller_path(id))?;
+        let cluster = self.cluster(id).await?;
         let name = meta::name(&cluster);
         if !teams::is_supported(&cluster) {
             return Err(ApiError::bad_request(format!(
@@ -38,13 +32,30 @@ impl Proxy {
             )));
         }
         remove_browser_credentials(request.headers_mut());
+        let grant = self.access.grant(user.clone(), Attributes::from_request(info));
+        request.extensions_mut().insert(grant);
         self.members
             .send(&cluster, path_and_query, impersonation(user)?, request)
             .await
     }
 }
 
-fn impersonation(user: &UserInfo) -> Result<Vec<(HeaderName, HeaderValue)>, ApiError> {
+/// Returns the path and query in the member of a request below `prefix`.
+pub(super) fn member_path(
+    info: &RequestInfo,
+    request: &Request<Body>,
+    prefix: &str,
+) -> Result<String, ApiError> {
+    let path = request.uri().path_and_query().map_or("", |it| it.as_str());
+    // The API server's URL may have a path, which the request must stay below.
+    let path = path
+        .strip_prefix(prefix)
+        .filter(|_| !info.rest.split('/').any(|it| it == ".."));
+    let path = path.ok_or_else(kube_http::error::no_such_path)?;
+    Ok(format!("/{}", path.trim_start_matches('/')))
+}
+
+pub(super) fn impersonation(user: &UserInfo) -> Result<Vec<(HeaderName, HeaderValue)>, ApiError> {
     let groups = user.groups.iter().map(|group| ("impersonate-group", group));
     let header = |(header, name): (&'static str, &String)| match HeaderValue::try_from(format!(
         "{IDENTITY_PREFIX}{name}"
@@ -62,7 +73,7 @@ fn impersonation(user: &UserInfo) -> Result<Vec<(HeaderName, HeaderValue)>, ApiE
 }
 
 /// Removes the credentials that [`super::forward`] leaves for the applications behind the other proxy paths.
-fn remove_browser_credentials(headers: &mut HeaderMap) {
+pub(super) fn remove_browser_credentials(headers: &mut HeaderMap) {
     headers.remove(COOKIE);
     let offered = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter();
     let offered = offered.flat_map(|it| it.to_str().unwrap_or_default().split(','));

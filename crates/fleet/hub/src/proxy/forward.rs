@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::header::{HOST, LOCATION};
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
@@ -21,6 +22,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tunnel::{BoxIo, DialFailure, Registry};
 
+use super::access::{self, Grant};
 use super::credentials::Credentials;
 use super::pool::{Key, Pool};
 use super::target::Destination;
@@ -79,6 +81,7 @@ pub(crate) async fn forward(
 ) -> Result<Response<Body>, ApiError> {
     let upgrading = relay::requested_upgrade(request.headers()).is_some();
     let caller = upgrading.then(|| hyper::upgrade::on(&mut request));
+    let grant = request.extensions_mut().remove::<Grant>();
     let mut request = prepare(call, request)?;
     let needs_keep_alive = watch_keepalive::remove_bookmarks(&mut request);
     let key = Key {
@@ -98,7 +101,7 @@ pub(crate) async fn forward(
             call.destination.address()
         )));
     }
-    let response = into_response(response, sender, caller, Arc::clone(transport.pool), key);
+    let response = into_response(response, sender, caller, grant, Arc::clone(transport.pool), key);
     Ok(if needs_keep_alive {
         watch_keepalive::keep_alive(response)
     } else {
@@ -219,13 +222,18 @@ fn into_response(
     mut response: Response<Incoming>,
     sender: SendRequest<Body>,
     caller: Option<OnUpgrade>,
+    grant: Option<Grant>,
     pool: Arc<Pool>,
     key: Key,
 ) -> Response<Body> {
     let switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let (true, Some(caller)) = (switching, caller) {
         let cluster = hyper::upgrade::on(&mut response);
-        tokio::spawn(relay::splice(caller, cluster));
+        let revoked = Box::pin(access::revoked(grant.clone()));
+        tokio::spawn(futures::future::select(
+            revoked,
+            Box::pin(relay::splice(caller, cluster)),
+        ));
     }
     relay::filter_response(&mut response);
     let (mut parts, body) = response.into_parts();
@@ -237,6 +245,7 @@ fn into_response(
     let body = PooledBody {
         body,
         connection: Some((pool, key, sender)),
+        revoked: Some(Box::pin(access::revoked(grant))),
     };
     Response::from_parts(parts, Body::new(body))
 }
@@ -245,6 +254,8 @@ fn into_response(
 struct PooledBody {
     body: Incoming,
     connection: Option<(Arc<Pool>, Key, SendRequest<Body>)>,
+    /// Completes when the caller has lost access, and is `None` from then on.
+    revoked: Option<BoxFuture<'static, ()>>,
 }
 
 impl PooledBody {
@@ -263,6 +274,14 @@ impl http_body::Body for PooledBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if self
+            .revoked
+            .as_mut()
+            .is_none_or(|it| it.as_mut().poll(context).is_ready())
+        {
+            (self.revoked, self.connection) = (None, None);
+            return Poll::Ready(Some(Err("the user has lost access to the cluster".into())));
+        }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         match &frame {
             None => self.release(),

@@ -5,18 +5,21 @@
 //!   request into the cluster. It authenticates with the member credential in the caller's impersonation extras
 //!   ([`credentials`]). The caller's own credential is never forwarded.
 //! - `members/{id}/proxy/…` forwards a request to the cluster's API server as the caller ([`as_caller`]).
+//! - `POST members/{id}/token` issues a token for `people/{id}/proxy/…`, which forwards as an administrator ([`people`]).
 //! - `GET sockets/{id}/payloads/{digest}?description=NAME` returns a payload that was rendered into one of the cluster's
 //!   Descriptions, and `…/payloads?description=NAME&digests=PREFIX,…` several, compressed.
 //! - `GET sockets/{id}/demand` returns the objects that Subscriptions require in the cluster ([`deployer::demand`]).
 //! - `templates/{name}/proxy/…` is the [templates endpoint](crate::shadow::endpoint_path).
 //! - `teams/{name}/proxy/…` is a [Team's view](team_view) of the hub.
 
+mod access;
 mod as_caller;
 mod clusters;
 mod credentials;
 mod forward;
 mod members;
 mod payloads;
+mod people;
 mod pool;
 mod target;
 pub mod team_view;
@@ -57,6 +60,9 @@ pub struct Proxy {
     demand: demand::Reader,
     payloads: payloads::Payloads,
     shadow: Arc<Shadow>,
+    access: access::Access,
+    people: people::Verdicts,
+    env: clock::Env,
     shutdown: CancellationToken,
 }
 
@@ -66,6 +72,7 @@ impl Proxy {
         members: Arc<Members>,
         client: Client,
         shadow: Arc<Shadow>,
+        env: clock::Env,
         shutdown: CancellationToken,
     ) -> Self {
         Self {
@@ -74,8 +81,11 @@ impl Proxy {
             members,
             cluster_labels: team_view::ClusterLabels::default(),
             payloads: payloads::Payloads::new(client.clone()),
+            access: access::Access(Arc::new(crate::reviews(client.clone()))),
+            people: people::Verdicts::default(),
             client,
             shadow,
+            env,
             shutdown,
         }
     }
@@ -119,8 +129,13 @@ impl Proxy {
             let text = "tunnels are disabled on this hub (feature gate SocketConnection)";
             return Err(ApiError::new(Reason::ServiceUnavailable, text));
         }
-        if info.qualified_resource() == fleet_api::teams::AS_CALLER {
-            return self.forward_as_caller(&info, &user, request).await;
+        match &*info.qualified_resource() {
+            fleet_api::teams::AS_CALLER => return self.forward_as_caller(&info, &user, request).await,
+            fleet_api::proxies::AS_PERSON => return self.forward_as_person(&info, &user, request).await,
+            fleet_api::proxies::MEMBER_TOKEN if request.method() == Method::POST => {
+                return Box::pin(self.issue_token(&info.name, &user)).await;
+            }
+            _ => {}
         }
         if *info.resource != *fleet_api::proxies::SOCKETS.plural {
             return Err(ApiError::not_found(
@@ -156,6 +171,11 @@ impl Proxy {
                 id,
             )),
         }
+    }
+
+    async fn cluster(&self, id: &str) -> Result<Arc<Value>, ApiError> {
+        let cluster = self.members.clusters.find(id).await?;
+        cluster.ok_or_else(|| ApiError::not_found("clusters.clusternet.io", "managedclusters", id))
     }
 
     /// Fails only with 503, because after a 403 or 404 an agent would delete objects without this check.
@@ -339,6 +359,7 @@ impl GroupHandler for StartingProxy {
                     "name": fleet_api::teams::AS_CALLER, "singularName": "", "namespaced": false, "kind": "Member",
                     "verbs": fleet_api::install::people::PROXY_VERBS,
                 },
+                {"name": fleet_api::proxies::MEMBER_TOKEN, "singularName": "", "namespaced": false, "kind": "Member", "verbs": ["create"]},
                 {
                     "name": fleet_api::proxies::PAYLOADS, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],

@@ -5,6 +5,7 @@ pub mod expiry;
 mod files;
 mod issue;
 mod kubeconfig;
+mod options;
 pub mod rotation;
 mod tls;
 
@@ -16,6 +17,7 @@ use jiff::{SignedDuration, Timestamp};
 
 pub use issue::{CertificateAuthority, Identity};
 pub use kubeconfig::{Credential, Kubeconfig};
+pub use options::{TlsFlags, TlsOptions};
 pub use rotation::{Phase, Step};
 pub use tls::{ServingCertificate, client_config, provider, server_config};
 pub use tls::{certificates, client_config_with_roots, roots};
@@ -35,11 +37,10 @@ pub const CA_REISSUE: SignedDuration = SignedDuration::from_hours(90 * 24);
 /// The common name of the front proxy's client certificate.
 pub const FRONT_PROXY: &str = "front-proxy-client";
 
-/// The subject alternative names (SANs) of every serving certificate.
-const SERVING_NAMES: [&str; 7] = [
-    "localhost",
-    "127.0.0.1",
-    "::1",
+const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// The names by which pods reach their API server.
+pub const CLUSTER_NAMES: [&str; 4] = [
     "kubernetes",
     "kubernetes.default",
     "kubernetes.default.svc",
@@ -234,7 +235,7 @@ impl Pki {
 }
 
 fn serving_subject(names: &[String]) -> issue::LeafSubject {
-    let mut all: Vec<String> = SERVING_NAMES.iter().map(|name| (*name).to_owned()).collect();
+    let mut all = Vec::from_iter(LOOPBACK_NAMES.into_iter().chain(CLUSTER_NAMES).map(str::to_owned));
     for name in names {
         if !name.is_empty() && !all.contains(name) {
             all.push(name.clone());

@@ -15,7 +15,7 @@ use rustls::{
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
-use super::{Identity, PkiError};
+use super::{Identity, PkiError, TlsOptions};
 
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
@@ -51,7 +51,7 @@ pub fn roots(pem: &str) -> Result<RootCertStore, PkiError> {
     Ok(store)
 }
 
-fn certified_key(identity: &Identity) -> Result<CertifiedKey, PkiError> {
+pub(super) fn certified_key(identity: &Identity) -> Result<CertifiedKey, PkiError> {
     let chain = certificates(&identity.certificate_pem)?;
     let key = private_key(identity)?;
     Ok(CertifiedKey::from_der(chain, key, &provider())?)
@@ -116,20 +116,18 @@ pub fn server_config(
     certificate: Arc<ServingCertificate>,
     client_cas_pem: &[&str],
 ) -> Result<Arc<ServerConfig>, PkiError> {
+    TlsOptions::default().server_config(certificate, Vec::new(), client_cas_pem)
+}
+
+pub(super) fn deferred_verifier(client_cas_pem: &[&str]) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
     let mut hints = Vec::new();
     for pem in client_cas_pem {
         hints.extend(roots(pem)?.subjects());
     }
-    let verifier = Arc::new(DeferredVerifier {
+    Ok(Arc::new(DeferredVerifier {
         hints,
         provider: provider(),
-    });
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier)
-        .with_cert_resolver(certificate);
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    }))
 }
 
 /// Returns a client configuration that trusts only the given CAs and presents `identity`, if any.

@@ -3,11 +3,13 @@
 
 mod addons;
 mod agent_upgrades;
+mod certificates;
 mod charts;
 mod examples;
 mod gitops;
 mod guide;
 mod manual;
+mod people;
 mod platforms;
 mod production;
 mod readme;

@@ -62,7 +62,7 @@ fn join_names_the_cause_before_it_creates_a_token() {
         (
             &without_ca,
             format!("--name a --parent-url {url}"),
-            &["the kubeconfig has no CA"],
+            &["with --parent-ca"],
         ),
         (
             &admin,
@@ -212,4 +212,37 @@ fn a_cluster_joins_a_hub_without_bootstrap_tokens_and_follows_it_to_another_url(
             "ClusterRoleBinding clusternet-join-west",
         ],
     );
+}
+
+#[test]
+fn a_cluster_joins_a_hub_whose_kube_system_cannot_be_written() {
+    let Some(bench) = Bench::find() else {
+        return;
+    };
+    let hub = Up::start(&bench, &["--without", "search,pools"]);
+    let (kubectl, admin) = (hub.kubectl(), hub.data().join("kubeconfig"));
+    // As on GKE Autopilot.
+    let policy = "
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: managed}
+spec:
+  matchConstraints: {resourceRules: [{apiGroups: [''], apiVersions: [v1], operations: [CREATE], resources: [secrets]}]}
+  validations: [{expression: \"request.namespace != 'kube-system'\", reason: Forbidden}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: managed}
+spec: {policyName: managed, validationActions: [Deny]}";
+    kubectl.with_input("create -f -", policy);
+    wait_for("the policy takes effect", LIMIT, || {
+        let created = kubectl.try_run("-n kube-system create secret generic probe --dry-run=server");
+        created.map_or(Ok(()), Err)
+    });
+    let join =
+        "join --name west --parent-url https://hub.test --skip-checks --image tombolo:1 --no-node-affinity";
+    let (succeeded, manifests, warnings) = run(&bench, &admin, join);
+    assert!(succeeded && !manifests.contains("affinity"), "{warnings}");
+    contains(&warnings, &["kube-system", "clusternet-join-west"]);
+    kubectl.run("-n clusternet-system get serviceaccount clusternet-join-west");
 }

@@ -79,8 +79,13 @@ fn approver() -> Registration {
         rule(&[CLUSTERS], &["clusterregistrationrequests/status"], STATUS),
         rule(&[""], &["namespaces", "serviceaccounts", "secrets"], WRITE),
         rule(&[RBAC_GROUP], &rbac, WRITE),
-        // The CA that members must trust.
-        named_rule(&[""], &["configmaps"], &[names::ROOT_CA_CONFIG_MAP], READ),
+        // The CAs that members must trust.
+        named_rule(
+            &[""],
+            &["configmaps"],
+            &[names::ROOT_CA_CONFIG_MAP, crate::agent_cas::CONFIG_MAP],
+            READ,
+        ),
         // These are granted to members, and RBAC lets a user grant only what it holds.
         rule(&[""], &["serviceaccounts/token"], &["create"]),
         rule(&[PROXIES], &sockets, WRITE),
