@@ -171,7 +171,7 @@ fn a_source_is_not_ready_while_a_deletion_waits_for_its_chart() {
 
 #[test]
 fn a_source_is_not_ready_while_a_deletion_waits_for_an_uninstall() {
-    run_git(100_400, &["remove item-3; rename item-4", "Ready=False Pruning"]);
+    run_git(100_404, &["move item-3 to the new Source", "Ready=False Pruning"]);
 }
 
 #[test]
