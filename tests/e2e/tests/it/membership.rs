@@ -327,7 +327,7 @@ fn odd_keys_and_secret_values_are_safe_and_a_corrupt_database_is_reported() {
 
     assert_eq!(
         up.kubectl().run("get --raw /tombolo/state").trim(),
-        r#"{"backupError":null,"diskFull":false,"externalRoles":[]}"#
+        r#"{"backupError":null,"diskFull":false,"externalRoles":[],"tlsProblems":[]}"#
     );
     up.kill_and(|up| {
         for file in ["search.db", "search.db-wal"] {
