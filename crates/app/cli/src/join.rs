@@ -108,7 +108,6 @@ pub async fn join(
         token.revoke(hub).await?;
     }
     printed?;
-    application::agent_upgrade::forget_departed(hub).await;
     if let Err(error) = readmit(hub, &options.name).await {
         hub.warn(&format!(
             "cannot check whether a cluster of this name was removed, and stays out: {error}"

@@ -87,7 +87,6 @@ pub async fn leave(
             remaining.join("; ")
         )));
     }
-    application::agent_upgrade::forget_departed(hub).await;
     // Only the static manifests are deleted after this Secret, so that until here a retry still finds the token.
     remove(
         member_client,

@@ -112,7 +112,6 @@ pub async fn remove_cluster(
         .delete(&MANAGED_CLUSTERS, namespace, name, &options)
         .await
         .map_err(failed())?;
-    application::agent_upgrade::forget_departed(hub).await;
     let kept = if keep { "; its objects stay in it" } else { "" };
     for _ in 0..REMOVAL_POLL_ATTEMPTS {
         if hub

@@ -8,9 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use edge_api::NODE_POOLS;
-use edge_api::builtin::{CONFIG_MAPS, NODES};
-use edge_api::keys::NODE_POOL_LABEL;
-use edge_api::proxy_upgrade::{CONDITION, CONFIG_MAP, IMAGE_ANNOTATION, Reason, Request};
+use edge_api::builtin::CONFIG_MAPS;
+use edge_api::proxy_upgrade::{CONDITION, CONFIG_MAP, Reason, Request};
 use k8s_client::{Client, ConfigOverrides, Kubeconfig, ListOptions, Patch};
 use machinery::json::text;
 use machinery::{conditions, meta};
@@ -29,7 +28,7 @@ pub(crate) struct EdgeUpgradeArgs {
     /// The Tombolo image whose program the nodes get. It may be of the previous release.
     #[arg(long, value_parser = image)]
     image: String,
-    /// The NodePools to upgrade, separated by commas [default: all]. One that has the image is verified again.
+    /// The NodePools to upgrade, separated by commas [default: all].
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pool: Vec<String>,
     /// How many nodes of a pool are upgraded at a time, after the first has succeeded.
@@ -162,14 +161,6 @@ async fn write_requests(
         .await
         .with_context(failed)?;
     let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}});
-    for pool in pools
-        .iter()
-        .filter(|it| args.pool.iter().any(|name| name == meta::name(it)))
-    {
-        if conditions::condition(pool, CONDITION).is_some_and(|it| it["status"] == "True") {
-            forget_image(client, meta::name(pool), &args.image).await?;
-        }
-    }
     let mut requests = BTreeMap::new();
     for name in if args.pool.is_empty() { &names } else { &args.pool } {
         let previous = stored
@@ -193,28 +184,6 @@ async fn write_requests(
         None => client.create(&CONFIG_MAPS, namespace, &object).await,
     };
     written.map(|_| requests).with_context(failed)
-}
-
-/// Has a pool's nodes compare their program with `image` again. Root may have replaced it, unknown to the cluster.
-async fn forget_image(client: &Client, pool: &str, image: &str) -> anyhow::Result<()> {
-    let failed = || format!("cannot update the Nodes of NodePool {pool:?}");
-    let members = ListOptions::labels(format!("{NODE_POOL_LABEL}={pool}"));
-    let nodes = client
-        .list_all(&NODES, None, &members)
-        .await
-        .with_context(failed)?
-        .items;
-    let patch = json!({"metadata": {"annotations": {IMAGE_ANNOTATION: null}}});
-    for node in nodes
-        .iter()
-        .filter(|it| meta::annotation(it, IMAGE_ANNOTATION) == Some(image))
-    {
-        let patched = client
-            .patch(&NODES, None, meta::name(node), None, Patch::Merge, &patch)
-            .await;
-        patched.with_context(failed)?;
-    }
-    Ok(())
 }
 
 pub(crate) fn copy_program(destination: &Path) -> anyhow::Result<()> {

@@ -2,8 +2,11 @@
 
 use std::num::{NonZeroU64, NonZeroUsize};
 
+use machinery::conditions::condition;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::keys::OFFLINE_READY_CONDITION;
 
 /// The ConfigMap in the working namespace that holds a [`Request`] under each pool's name. The request is not part of
 /// the NodePool, because whoever writes it runs a program as root on the nodes.
@@ -12,8 +15,16 @@ pub const CONFIG_MAP: &str = "tombolo-edge-upgrade";
 pub const CONDITION: &str = "ProxyUpgraded";
 /// On a Node: the image from which its proxy was upgraded.
 pub const IMAGE_ANNOTATION: &str = "edge.tombolo.io/proxy-image";
+/// On a Node: the [`reported_version`] of the proxy from that image.
+pub const VERSION_ANNOTATION: &str = "edge.tombolo.io/proxy-version";
 /// On a Node: `true` excludes it from upgrades.
 pub const SKIP_LABEL: &str = "edge.tombolo.io/skip-proxy-upgrade";
+
+/// Returns the version of the proxy that runs on a node. Every release begins its `OfflineReady` message with it.
+pub fn reported_version(node: &Value) -> Option<&str> {
+    let message = condition(node, OFFLINE_READY_CONDITION)?["message"].as_str()?;
+    Some(message.strip_prefix("tombolo-edge ")?.split_once(',')?.0)
+}
 
 /// The proxy that a pool's nodes should run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

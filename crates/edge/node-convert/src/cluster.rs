@@ -64,14 +64,7 @@ impl Cluster {
     /// Sets or removes both the pool label and the edge worker label. They change in one write, so that the conversion
     /// controller never sees them disagree and starts a Job of its own.
     pub(crate) async fn set_pool(&self, pool: Option<&str>) -> Result<(), Error> {
-        let patch = labels(&self.node, pool);
-        let patched = self
-            .client
-            .patch(&NODES, None, self.name(), None, Patch::Merge, &patch)
-            .await;
-        patched
-            .map(drop)
-            .map_err(Error::api(format!("label Node {:?}", self.name())))
+        self.patch("label", &labels(&self.node, pool)).await
     }
 
     /// Records that the proxy is no longer the one that an upgrade installed, as [`Cluster::set_pool`] does.
@@ -80,13 +73,17 @@ impl Cluster {
             return Ok(());
         }
         let patch = json!({"metadata": {"annotations": {IMAGE_ANNOTATION: null}}});
+        self.patch("annotate", &patch).await
+    }
+
+    async fn patch(&self, action: &str, patch: &Value) -> Result<(), Error> {
         let patched = self
             .client
-            .patch(&NODES, None, self.name(), None, Patch::Merge, &patch)
+            .patch(&NODES, None, self.name(), None, Patch::Merge, patch)
             .await;
         patched
             .map(drop)
-            .map_err(Error::api(format!("annotate Node {:?}", self.name())))
+            .map_err(Error::api(format!("{action} Node {:?}", self.name())))
     }
 
     /// Returns the UIDs of the node's pods with `restartPolicy: Always`. The containers of a static pod never match

@@ -6,19 +6,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use distribution::agent_upgrade::{PREFIX, cluster_ids, subscribers};
 use distribution::rollout::{FAIL_FAST, NEEDS_ROLLOUT};
-use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
+use fleet_api::apps::SUBSCRIPTIONS;
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::feed::Feed;
 use fleet_api::install::{self, AgentOptions, agent_image};
-use fleet_api::labels::CLUSTER_ID;
 use fleet_api::names::{AGENT_VERSION_PREFIX, SYSTEM_NAMESPACE};
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
 use fleet_api::run;
 use fleet_client::Hub;
 use fleet_client::resolve::Selection;
 use k8s_client::{ListOptions, Patch};
-use machinery::json::{items, strings};
+use machinery::json::items;
 use machinery::meta;
 use machinery::patch::merge_patch;
 use serde_json::{Value, json};
@@ -28,8 +28,6 @@ use crate::delete::{Delete, delete};
 use crate::observer::Unattended;
 use crate::write::Tracking;
 use crate::{DryRunMode, Error};
-
-const PREFIX: &str = "agent-upgrade-";
 
 #[derive(Debug, Default)]
 pub struct Request {
@@ -128,10 +126,6 @@ fn rollout(name: &str, request: &Request) -> Value {
     json!({"apiVersion": ROLLOUTS.api_version(), "kind": ROLLOUTS.kind, "metadata": metadata, "spec": spec})
 }
 
-fn subscribers(ids: &[&str]) -> Value {
-    json!([{"clusterAffinity": {"matchExpressions": [{"key": CLUSTER_ID, "operator": "In", "values": ids}]}}])
-}
-
 /// Its toleration binds clusters that are offline or cordoned too.
 fn objects(name: &str, request: &Request, members: &[&Member]) -> Vec<Value> {
     let (job, ids) = (
@@ -213,37 +207,6 @@ pub async fn start(hub: &Hub, request: &Request, members: &[Member]) -> Result<O
     Ok(Some(format!("{SYSTEM_NAMESPACE}/{name}")))
 }
 
-/// Takes the clusters that have left the fleet out of all upgrades. One that joins again has the same ID, and would
-/// get their image whatever it has joined with. A failure is a warning.
-pub async fn forget_departed(hub: &Hub) {
-    let forgotten = async {
-        let listed = hub
-            .client
-            .list_all(&SUBSCRIPTIONS, Some(SYSTEM_NAMESPACE), &ListOptions::default())
-            .await;
-        let mut upgrades = match listed {
-            // An account that only joins clusters may not read them.
-            Err(error) if error.is_forbidden() || error.is_not_found() => return Ok(()),
-            listed => listed.map_err(Error::hub("cannot list them"))?.items,
-        };
-        upgrades.retain(|it| meta::name(it).starts_with(PREFIX) && !meta::is_deleting(it));
-        if upgrades.is_empty() {
-            return Ok(());
-        }
-        let fleet = fleet_client::clusters::list(hub, "").await?;
-        let staying = fleet.iter().filter(|it| !meta::is_deleting(it)).map(id).collect();
-        for upgrade in &upgrades {
-            withdraw(hub, upgrade, &staying).await?;
-        }
-        Ok::<_, Error>(())
-    };
-    if let Err(error) = Box::pin(forgotten).await {
-        hub.warn(&format!(
-            "removed clusters may still be part of agent upgrades: {error}"
-        ));
-    }
-}
-
 /// Has the Rollout deleted with its Subscription.
 async fn adopt_rollout(hub: &Hub, name: &str) -> Result<Value, k8s_client::Error> {
     let subscription = hub
@@ -265,14 +228,8 @@ async fn adopt_rollout(hub: &Hub, name: &str) -> Result<Value, k8s_client::Error
 
 /// Takes clusters out of an earlier upgrade, and deletes it with its last one. Returns how many are left.
 async fn withdraw(hub: &Hub, upgrade: &Value, staying: &BTreeSet<&str>) -> Result<usize, Error> {
-    let (name, all) = (
-        meta::name(upgrade),
-        Subscription::view(upgrade).spec().subscribers(),
-    );
-    let own = all
-        .iter()
-        .flat_map(|it| strings(&it.cluster_affinity()["matchExpressions"][0]["values"]));
-    let rest = Vec::from_iter(own.filter(|it| staying.contains(it)));
+    let (name, mut rest) = (meta::name(upgrade), cluster_ids(upgrade));
+    rest.retain(|it| staying.contains(it));
     if rest.is_empty() {
         let (objects, flags) = (
             vec![job(name, &Request::default(), &[]), upgrade.clone()],

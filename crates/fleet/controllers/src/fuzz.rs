@@ -58,6 +58,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
         registration::plan::plan(&fresh),
         registration::plan::maintain(&view),
         lifecycle::deregister::plan(&lifecycle::deregister::View {
+            withdrawals: Vec::new(),
             subscriptions: Vec::new(),
             cluster: cluster.clone(),
             is_only_cluster: true,

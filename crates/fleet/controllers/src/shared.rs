@@ -33,6 +33,7 @@ pub(crate) struct Shared {
     pub(crate) context: Context,
     /// The `ClusterInit` gate, read by the registration and lifecycle controllers.
     pub(crate) cluster_init: bool,
+    pub(crate) reserved_namespace: String,
     pub(crate) helm: helm::Helm,
     /// The Namespaces with a Team's label.
     pub(crate) team_namespaces: Cache,
@@ -58,6 +59,7 @@ impl Shared {
             env: context.env().clone(),
             context: context.clone(),
             cluster_init: config.cluster_init,
+            reserved_namespace: config.reserved_namespace.clone(),
             helm: config.helm.clone(),
             team_namespaces: context.informer(kubernetes::NAMESPACES, CacheOptions::labels(teams::LABEL)),
             caches,

@@ -9,6 +9,7 @@
 //! [`services`] handles the opposite direction: the Services that clusters export and import.
 
 pub mod action;
+pub mod agent_upgrade;
 pub mod attachment;
 pub mod cleanup;
 pub mod cluster_path;

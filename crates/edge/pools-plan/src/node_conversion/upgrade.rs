@@ -8,7 +8,10 @@ use edge_api::NODE_POOLS;
 use edge_api::builtin::{JOBS, NODES};
 use edge_api::keys::NODE_CONVERSION_FINALIZER;
 use edge_api::node_pool::NodePool;
-use edge_api::proxy_upgrade::{CONDITION, CONFIG_MAP, IMAGE_ANNOTATION, Reason, Request, SKIP_LABEL};
+use edge_api::proxy_upgrade::{
+    CONDITION, CONFIG_MAP, IMAGE_ANNOTATION, Reason, Request, SKIP_LABEL, VERSION_ANNOTATION,
+    reported_version,
+};
 use jiff::Timestamp;
 use machinery::json::text;
 use machinery::reconcile::{Action, Plan};
@@ -39,7 +42,10 @@ pub struct Snapshot<'a> {
 
 /// Whether an update of a Node can change the plan.
 pub fn is_relevant_node_update(old: &Value, new: &Value) -> bool {
-    is_ready(old) != is_ready(new) || meta::labels(old) != meta::labels(new) || image_of(old) != image_of(new)
+    is_ready(old) != is_ready(new)
+        || meta::labels(old) != meta::labels(new)
+        || image_of(old) != image_of(new)
+        || reported_version(old) != reported_version(new)
 }
 
 pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
@@ -158,7 +164,8 @@ fn add_node<'a>(
     match (running, upgrade) {
         (Some((job, request)), upgrade) => return track_job(snapshot, node, job, &request, upgrade),
         (None, Some(upgrade)) if image_of(node) == Some(&upgrade.request.image) => {
-            upgrade.nodes.upgraded += 1
+            upgrade.nodes.upgraded += 1;
+            return Vec::from_iter(record_image(node, image_of(node)));
         }
         (None, Some(upgrade)) if is_ready(node) => upgrade.nodes.pending.push((node, job)),
         (None, Some(upgrade)) => upgrade.nodes.offline.push(name),
@@ -345,18 +352,17 @@ impl Progress<'_> {
     }
 }
 
+/// Returns the image that a node's proxy came from, unless it reports another version since: root may have replaced it.
 fn image_of(node: &Value) -> Option<&str> {
-    meta::annotation(node, IMAGE_ANNOTATION)
+    let versions = meta::annotation(node, VERSION_ANNOTATION).zip(reported_version(node));
+    meta::annotation(node, IMAGE_ANNOTATION).filter(|_| versions.is_none_or(|(then, now)| then == now))
 }
 
 fn record_image(node: &Value, image: Option<&str>) -> Option<Action> {
-    (image_of(node) != image).then(|| {
-        Action::patch(
-            &NODES,
-            node,
-            json!({"metadata": {"annotations": {IMAGE_ANNOTATION: image}}}),
-        )
-    })
+    let version = image.and(reported_version(node).or(meta::annotation(node, VERSION_ANNOTATION)));
+    let recorded = [IMAGE_ANNOTATION, VERSION_ANNOTATION].map(|it| meta::annotation(node, it));
+    let patch = json!({"metadata": {"annotations": {IMAGE_ANNOTATION: image, VERSION_ANNOTATION: version}}});
+    (recorded != [image, version]).then(|| Action::patch(&NODES, node, patch))
 }
 
 fn set_condition(pool: &Value, report: Option<(Reason, String)>, now: Timestamp) -> Option<Action> {

@@ -309,3 +309,34 @@ async fn a_waiting_pool_never_gets_an_image_that_has_only_failed() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_proxy_reports_another_version_is_upgraded_again() {
+    let sites = Sites::start("a1 b1").await;
+    let report = async |node, message: &str| {
+        let conditions = json!({"conditions": [
+            {"type": "Ready", "status": "True"},
+            {"type": "OfflineReady", "status": "True", "message": message},
+        ]});
+        sites.0.patch_status(&NODES, None, node, &conditions).await;
+    };
+    report("a1", "tombolo-edge 0.5.0, 0 queued writes").await;
+    sites.succeed("a1").await;
+    sites.expect("b1", ["Upgraded", "Upgrading"]).await;
+    sites.succeed("b1").await;
+    sites.expect("", ["Upgraded", "Upgraded"]).await;
+    for node in ["a1", "b1"] {
+        report(node, "tombolo-edge 0.5.0, 3 queued writes").await;
+    }
+    sites.expect("", ["Upgraded", "Upgraded"]).await;
+    for (node, reasons) in [
+        ("a1", ["Upgrading", "Upgraded"]),
+        ("b1", ["Upgraded", "Upgrading"]),
+    ] {
+        report(node, "tombolo-edge 0.1.0, 0 queued writes").await;
+        sites.expect(node, reasons).await;
+        report(node, "tombolo-edge 0.5.0, 0 queued writes").await;
+        sites.succeed(node).await;
+        sites.expect("", ["Upgraded", "Upgraded"]).await;
+    }
+}

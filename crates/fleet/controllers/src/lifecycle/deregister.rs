@@ -39,6 +39,8 @@ pub struct View {
     pub descriptions: Vec<Arc<Value>>,
     /// All Subscriptions, if the cluster is expelled.
     pub subscriptions: Vec<Arc<Value>>,
+    /// The writes that take it out of the upgrades of agents.
+    pub withdrawals: Vec<Action>,
     /// Its ClusterRegistrationRequest.
     pub request: Option<Value>,
     /// Its ClusterRole.
@@ -96,6 +98,7 @@ pub fn plan(view: &View) -> Plan {
         return plan;
     }
     revoke([&view.request, &view.role, &view.binding], &mut plan);
+    plan.actions.extend(view.withdrawals.iter().cloned());
     if let Some(credential) = &view.credential
         && meta::has_finalizer(credential, finalizers::APP)
     {
@@ -264,6 +267,7 @@ mod tests {
             bases: Vec::new(),
             descriptions: Vec::new(),
             subscriptions: Vec::new(),
+            withdrawals: Vec::new(),
             request: None,
             role: Some(object("role")),
             binding: Some(object("binding")),

@@ -7,6 +7,7 @@ mod heartbeats;
 pub mod init;
 pub mod plan;
 
+use distribution::agent_upgrade;
 use fleet_api::{apps, clusters, kubernetes, labels, names, reasons};
 use k8s_client::controller::{Controller, Next, Plan};
 use k8s_client::{Change, Error, ListOptions, ObjectKey};
@@ -160,7 +161,12 @@ async fn snapshot(shared: &Shared, key: &ObjectKey, cluster: &Value) -> Result<d
         }
         subscriptions = shared.cache(&apps::SUBSCRIPTIONS).list();
     }
+    let upgrades = shared
+        .cache(&apps::SUBSCRIPTIONS)
+        .list_namespace(names::SYSTEM_NAMESPACE);
+    let withdraw = |it| agent_upgrade::withdraw(it, id.unwrap_or_default(), &shared.reserved_namespace);
     Ok(deregister::View {
+        withdrawals: upgrades.iter().map(|it| &**it).flat_map(withdraw).collect(),
         access,
         remaining,
         subscriptions,

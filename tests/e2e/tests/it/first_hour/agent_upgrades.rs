@@ -118,6 +118,7 @@ fn agents_are_upgraded_survive_bad_images_and_go_back() {
     terminal.until(ids, &["2"]);
     terminal.run("tombolo clusters remove east -y");
     terminal.until(ids, &["1"]);
-    terminal.run("tombolo clusters remove west -y");
+    terminal.run("kubectl delete mcls --all -A --wait=false");
     terminal.until("phases", &["<>"]);
+    terminal.until("echo \"<$(kubectl get manifests -A -o name)>\"", &["<>"]);
 }

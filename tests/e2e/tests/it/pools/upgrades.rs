@@ -170,9 +170,11 @@ fn proxies_survive_bad_images_and_go_to_this_release_and_back() {
     site.await_object("np site", |it| condition(it, "ProxyUpgraded")["status"] == "True");
     runs(machine, &program(&network, "new")).unwrap();
 
-    // The previous release installs itself again, and does not tell the cluster.
+    // The previous release installs itself again, and only its report tells the cluster.
     machine.tombolo("join --nodepool-name=site --edge-arg=--offline-leases=default/other");
     runs(machine, &program(&network, "old")).unwrap();
-    upgrade(&site, "new", &["--wait", "--pool=site"]).unwrap();
-    runs(machine, &program(&network, "new")).unwrap();
+    wait_for("the pool's image returns", LIMIT, || {
+        runs(machine, &program(&network, "new"))
+    });
+    site.await_object("np site", |it| condition(it, "ProxyUpgraded")["status"] == "True");
 }
