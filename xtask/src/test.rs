@@ -17,12 +17,13 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 41] = [
+const LONG_TESTS: [&str; 42] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
     // Three clusters with real kubelets, through crashes and upgrades.
     "first_hour::readme::the_roles_run_as_pods",
+    "first_hour::lost_hub::",
     // The embedded control plane's compatibility with Kubernetes, and its limits.
     "aggregation::",
     "definitions::",
@@ -84,12 +85,13 @@ const NEWEST_TESTS: [&str; 8] = [
 const OLDEST_TESTS: [&str; 2] = ["real_kubernetes::", "edge::first_steps::"];
 
 /// The end-to-end tests of [`versions`], `bench helm`, `bench traffic`, `applications` and `tests/e2e/skew.sh`, which supply their inputs.
-const OTHER_COMMANDS_TESTS: [&str; 5] = [
+const OTHER_COMMANDS_TESTS: [&str; 6] = [
     "traffic_bench::",
     "versions::",
     "charts_bench::",
     "delivery::other_peoples_applications",
     "skew::",
+    "first_hour::earlier_commands::",
 ];
 
 /// The limit of end-to-end tests that run at a time; one may start three control planes.

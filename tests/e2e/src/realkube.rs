@@ -70,6 +70,15 @@ impl ControlPlane {
         self.script("up", "api");
     }
 
+    /// Destroys it, and starts another at the same address, with new keys and no data.
+    ///
+    /// # Panics
+    /// When it does not become ready.
+    pub fn replace(&self, parts: &str) {
+        self.script("down", parts);
+        self.script("up", parts);
+    }
+
     fn script(&self, verb: &str, parts: &str) {
         self.run_script(verb, parts, "1");
     }

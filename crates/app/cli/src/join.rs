@@ -15,8 +15,8 @@ use k8s_client::{DeleteOptions, ListOptions};
 use machinery::meta;
 
 pub use self::preflight::check_version;
-pub(crate) use self::token::TOKEN_TYPE;
 use self::token::Token;
+pub(crate) use self::token::{TOKEN_TYPE, is_accepted};
 use crate::Error;
 use crate::manifests::print;
 use fleet_client::Hub;

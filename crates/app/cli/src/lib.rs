@@ -30,6 +30,7 @@ mod output;
 mod pause;
 mod plan;
 mod purge;
+pub mod recovery;
 mod rollout;
 pub mod roots;
 mod scale;

@@ -324,6 +324,9 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
         })
         .collect();
     print_table(out, &header, &rows)?;
+    for (wave, user) in waves.iter().filter_map(|it| Some((it.name(), it.approved_by()?))) {
+        writeln!(out, "wave {wave} was approved by {}", sanitize(user))?;
+    }
     for failure in status.failures() {
         let reason = sanitize(failure.reason());
         writeln!(out, "{}: {reason}", failure.cluster())?;

@@ -2,6 +2,7 @@
 //! own.
 
 mod audit;
+mod authors;
 mod backup;
 mod backup_schedule;
 mod certificates;

@@ -355,7 +355,12 @@ pub(crate) async fn start_api_server(
         authenticator.set_oidc(Oidc::new(config, store.clone()).map_err(Error::Oidc)?);
     }
     let authorizer = NodeAuthorizer::new(store.clone(), Rbac::new(store.clone()));
+    let authors = Arc::new(crate::authors::Authors {
+        server: std::sync::OnceLock::new(),
+        env: env.clone(),
+    });
     let config = apiserver::Config {
+        hook: Some(authors.clone()),
         authenticator: Some(Arc::new(authenticator)),
         pods,
         describe: Some(fleet_api::descriptions::describe),
@@ -365,7 +370,9 @@ pub(crate) async fn start_api_server(
         guard: Some(write_guard(settings.member_label_prefixes.clone())),
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(authorizer))
     };
-    Ok(ApiServer::start(config).await?)
+    let server = ApiServer::start(config).await?;
+    authors.server.get_or_init(|| Arc::downgrade(&server));
+    Ok(server)
 }
 
 #[cfg(test)]

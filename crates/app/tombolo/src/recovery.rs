@@ -1,4 +1,4 @@
-//! The `backup` and `restore` commands: maps their flags, and prints their progress and summary.
+//! The `backup`, `restore` and `recovery` commands: maps their flags, and prints their progress and summary.
 
 use std::io::{IsTerminal as _, Write};
 use std::time::{Duration, Instant};
@@ -7,13 +7,23 @@ use clock::Env;
 use serde_json::json;
 use standalone::{BackupSource, Contents, ExistingFile, Restored};
 
-use crate::args::{BackupArgs, RestoreArgs, SummaryFormat};
+use crate::args::{BackupArgs, RecoveryCommand, RestoreArgs, SummaryFormat};
 use crate::run::{Failure, hub};
 
 /// The interval between two progress updates.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) async fn backup(args: BackupArgs, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    if args.identity {
+        return Ok(cli::recovery::backup_identity(
+            &hub(&args.hub).await?,
+            &Env::system(),
+            &args.file,
+            args.force,
+            out,
+        )
+        .await?);
+    }
     let encryption = args.encryption.encryption_provider_config.as_deref();
     let offline = args
         .hub
@@ -83,4 +93,52 @@ pub(crate) async fn restore(args: RestoreArgs, out: &mut (dyn Write + Send)) -> 
     }
     .map_err(anyhow::Error::from)?;
     Ok(())
+}
+
+pub(crate) async fn recover(command: RecoveryCommand, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    let env = Env::system();
+    Ok(match command {
+        RecoveryCommand::Open {
+            identity,
+            parent_ca,
+            force,
+            hub: args,
+        } => {
+            cli::recovery::open(
+                &hub(&args).await?,
+                &env,
+                identity.as_deref(),
+                parent_ca.as_deref(),
+                force,
+                out,
+            )
+            .await
+        }
+        RecoveryCommand::Status { hub: args } => {
+            cli::recovery::status(&hub(&args).await?, env.now(), out).await
+        }
+        RecoveryCommand::Confirm { names, scope } => {
+            let (hub, ask) = (hub(&scope.hub).await?, scope.confirm());
+            cli::recovery::confirm(&hub, &names, &scope.selector.unwrap_or_default(), ask, out).await
+        }
+        RecoveryCommand::Release {
+            subscriptions,
+            cluster,
+            scope,
+        } => {
+            let (hub, ask) = (hub(&scope.hub).await?, scope.confirm());
+            cli::recovery::release(
+                &hub,
+                &subscriptions,
+                &cluster,
+                &scope.selector.unwrap_or_default(),
+                ask,
+                out,
+            )
+            .await
+        }
+        RecoveryCommand::Close { force, hub: args } => {
+            cli::recovery::close(&hub(&args).await?, force, out).await
+        }
+    }?)
 }

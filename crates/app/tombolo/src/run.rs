@@ -201,6 +201,7 @@ fn on_write_error(command: &ClientCommand) -> OnWriteError {
         | ClientCommand::Leave(_)
         | ClientCommand::Import(_)
         | ClientCommand::Backup(_)
+        | ClientCommand::Recovery(_)
         | ClientCommand::Restore(_) => OnWriteError::Continue,
     }
 }
@@ -306,6 +307,7 @@ async fn run_client_command(command: ClientCommand, out: &mut (dyn Write + Send)
         ClientCommand::Leave(args) if args.node.host.edge => conversion::leave(&args.node, out).await?,
         ClientCommand::Join(args) => join(args, out).await?,
         ClientCommand::Leave(args) => leave(args, out).await?,
+        ClientCommand::Recovery(command) => recovery::recover(command, out).await?,
         ClientCommand::Backup(args) => recovery::backup(args, out).await?,
         ClientCommand::Restore(args) => recovery::restore(args, out).await?,
         ClientCommand::Import(args) => import_test(&args, out)?,

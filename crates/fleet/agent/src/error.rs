@@ -31,6 +31,9 @@ pub enum Error {
         /// How to give a cloned cluster its own ID.
         remedy: String,
     },
+    /// The hub has taken the cluster's record, and gives it no credential for this reason.
+    #[error("the hub is being recovered: {0}")]
+    Recovering(String),
     /// Why an image cannot replace the running agent.
     #[error("{0}")]
     Upgrade(String),

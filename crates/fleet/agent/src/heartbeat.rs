@@ -19,6 +19,7 @@ use crate::error::chain;
 use crate::informers::Informers;
 use crate::metered::{self, Metered};
 use crate::payloads;
+use crate::recovery::{Recovery, is_untrusted};
 use crate::report::{self, Cidrs, Health, Snapshot, Usage};
 use crate::sealing_key;
 
@@ -49,6 +50,8 @@ pub(crate) enum Deregistered {
     Unauthorized,
     /// The hub has no ManagedCluster for this member.
     Gone,
+    /// A recovered hub with another CA has its address.
+    Replaced,
 }
 
 /// The status reporter of one session.
@@ -73,7 +76,7 @@ pub(crate) struct Heartbeat {
 
 impl Heartbeat {
     /// Reports until the cluster is deregistered or the future is dropped.
-    pub(crate) async fn run(self) -> Deregistered {
+    pub(crate) async fn run(self, recovery: Recovery<'_>) -> Deregistered {
         let wait = async {
             self.informers.nodes().ready().await;
             if let Some(pods) = self.pods() {
@@ -146,6 +149,9 @@ impl Heartbeat {
                         };
                         if unauthorized >= MAX_UNAUTHORIZED {
                             return Deregistered::Unauthorized;
+                        }
+                        if is_untrusted(&error) && Box::pin(recovery.is_hub_replaced()).await {
+                            return Deregistered::Replaced;
                         }
                         delay = backoff.next_delay(self.env.random_u64());
                     }

@@ -55,6 +55,19 @@ impl HubConnector for HttpsHub {
         Client::from_token(&connection).ok()
     }
 
+    fn can_recover(&self) -> bool {
+        true
+    }
+
+    fn connect_unverified(&self, token: &str) -> Option<Client> {
+        let connection = Connection {
+            server: self.url.clone(),
+            trust: Trust::Insecure,
+            token: token.to_owned(),
+        };
+        Client::from_token(&connection).ok()
+    }
+
     fn tunnel(&self, credential: &Credential) -> Result<Arc<dyn Connector>, BoxError> {
         Ok(Arc::new(TunnelDialer(Dialer::new(&self.connection(credential))?)))
     }

@@ -34,6 +34,16 @@ pub trait HubConnector: Send + Sync {
         None
     }
 
+    /// Whether the agent keeps a record with which it can return to a recovered hub.
+    fn can_recover(&self) -> bool {
+        false
+    }
+
+    /// A client that accepts any certificate. It is for the recovery token alone, and for answers that are signed.
+    fn connect_unverified(&self, _token: &str) -> Option<Client> {
+        None
+    }
+
     /// Returns the connector that opens the tunnel's sockets.
     ///
     /// # Errors

@@ -116,7 +116,26 @@ pub async fn leave(
     if report.remains_on_hub {
         return Ok(report);
     }
+    let system = Some(names::SYSTEM_NAMESPACE);
+    let records = member
+        .list_all(
+            &kubernetes::SECRETS,
+            system,
+            &k8s_client::ListOptions::labels(fleet_api::recovery::JOB_RECORD_LABEL),
+        )
+        .await;
+    for record in records.unwrap_or_default().items {
+        delete(
+            member,
+            &kubernetes::SECRETS,
+            system,
+            machinery::meta::name(&record),
+            &mut report,
+        )
+        .await;
+    }
     for (resource, name) in [
+        (&kubernetes::SECRETS, fleet_api::recovery::RECORD_SECRET),
         (&kubernetes::SECRETS, names::PARENT_CLUSTER_SECRET),
         (&kubernetes::SECRETS, names::AGENT_KEY_SECRET),
         (&kubernetes::LEASES, names::AGENT),

@@ -18,6 +18,7 @@ use crate::error::{Error, chain};
 use crate::exchange::exchange;
 use crate::hub::{Credential, HubConnector};
 use crate::identity;
+use crate::recovery::Recovery;
 use crate::registration::{self, Decision, Membership};
 use crate::session::{Session, SessionEnd};
 use crate::standby::Standby;
@@ -219,10 +220,14 @@ impl Agent {
             } else {
                 Ok(None)
             };
-            let result = match result {
-                Ok(Some(membership)) => return membership,
-                Ok(None) => self.register(cluster_id).await,
-                Err(error) => Err(error),
+            if let Ok(Some(membership)) = result {
+                return membership;
+            }
+            // A record comes first, because a registration has the labels of the cluster's first day.
+            let result = match (Box::pin(self.recover(cluster_id)).await, result) {
+                (Some(recovered), _) => recovered,
+                (None, Ok(_)) => self.register(cluster_id).await,
+                (None, Err(error)) => Err(error),
             };
             match result {
                 Ok(membership) => return membership,
@@ -234,6 +239,38 @@ impl Agent {
             use_stored = true;
             tokio::time::sleep(self.jittered(POLL_PERIOD)).await;
         }
+    }
+
+    /// Presents the cluster's record, if a recovery is open. One that the hub refuses leaves the way to a registration.
+    async fn recover(&self, cluster_id: &str) -> Option<Result<Membership, Error>> {
+        let recovery = Recovery {
+            config: &self.config,
+            member: &self.member.client,
+            connector: &*self.connector,
+            cluster_id,
+            env: &self.env,
+        };
+        if !self.connector.can_recover() {
+            return None;
+        }
+        let stored = registration::load(&self.config, cluster_id, &self.stored_secret().await.ok()??)?;
+        Some(match recovery.present(stored.credential.ca).await? {
+            Ok(Decision::Approved(membership)) => {
+                tracing::info!(cluster = %cluster_id, name = membership.cluster, "returned to the recovered hub");
+                self.store(cluster_id, &membership.cluster, &membership)
+                    .await
+                    .map(|()| membership)
+            }
+            Ok(Decision::Rejected(why)) => Err(Error::Recovering(why)),
+            Ok(Decision::Pending | Decision::InUse) => Err(Error::Recovering(
+                "it has no credential for the cluster yet".to_owned(),
+            )),
+            Err(error) if error.is_forbidden() => {
+                tracing::warn!(cluster = %cluster_id, error = %chain(&error), "the recovered hub refuses the cluster's record");
+                return None;
+            }
+            Err(error) => Err(Error::context("present the cluster's record")(error)),
+        })
     }
 
     /// Returns the stored membership, if the hub still accepts its credential.

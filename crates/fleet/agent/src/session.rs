@@ -21,6 +21,7 @@ use crate::heartbeat::{Deregistered, Heartbeat};
 use crate::hub::HubConnector;
 use crate::informers::Informers;
 use crate::predictor::Predictor;
+use crate::recovery::Recovery;
 use crate::registration::Membership;
 use crate::run::MemberCluster;
 use crate::{demand, metered, payloads, renewal, sealing_key, tunnel};
@@ -131,6 +132,13 @@ impl Session {
             component: names::AGENT,
             env: env.clone(),
         };
+        let recovery = Recovery {
+            config: &config,
+            member: &member,
+            connector: &*connector,
+            cluster_id: &cluster_id,
+            env: &env,
+        };
         let lifetime = config.token_lifetime;
         let renewed = renewal::await_renewal(
             &hub,
@@ -178,7 +186,7 @@ impl Session {
                 }
                 Ok(SessionEnd::Stopped)
             }
-            reason = heartbeat.run() => Ok(SessionEnd::Deregistered(reason)),
+            reason = heartbeat.run(recovery) => Ok(SessionEnd::Deregistered(reason)),
             membership = renewed => Ok(SessionEnd::Renewed(membership)),
             _ = &mut deploying => Ok(SessionEnd::Stopped),
             () = metered::follow(&own_cluster, &metered_tx) => Ok(SessionEnd::Stopped),
@@ -186,6 +194,7 @@ impl Session {
             () = tunnel => Ok(SessionEnd::Stopped),
             () = exports.run(config.gates.exports(), &session_stop) => Ok(SessionEnd::Stopped),
             () = exchange::report_expiry(&hub, &own_cluster, lifetime, &membership) => Ok(SessionEnd::Stopped),
+            () = Box::pin(recovery.keep_record(&hub, &own_cluster)) => Ok(SessionEnd::Stopped),
             () = follow_mode(&config, &own_cluster, &mode_tx, &chart_mode_tx) => Ok(SessionEnd::Stopped),
         }
     }

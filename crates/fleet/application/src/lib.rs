@@ -28,6 +28,7 @@ pub mod pause;
 pub mod plan;
 pub mod preview;
 pub mod purge;
+pub mod recovery;
 pub mod rollout;
 pub mod scale;
 

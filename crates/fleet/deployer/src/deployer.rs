@@ -2,6 +2,7 @@
 
 mod confirm;
 mod deploy;
+mod job_records;
 mod observe;
 mod orphans;
 mod parking;
@@ -118,6 +119,8 @@ pub struct Deployer {
     records: Mutex<Records>,
     /// The last turn that each Description with an order has begun.
     turns: Mutex<BTreeMap<ObjectKey, (turns::Attempt, Turn)>>,
+    /// What was last written to the member for each Description that has Jobs.
+    job_records: Mutex<BTreeMap<ObjectKey, crate::job_record::JobRecord>>,
     orphans: Orphans,
     parking: Parking,
     predecessor: PredecessorWatch,
@@ -171,6 +174,7 @@ impl Deployer {
             reported: Mutex::default(),
             records: Mutex::default(),
             turns: Mutex::default(),
+            job_records: Mutex::default(),
             orphans: Orphans::default(),
             parking: Parking::default(),
             predecessor: PredecessorWatch::default(),

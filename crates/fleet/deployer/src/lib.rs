@@ -23,6 +23,7 @@ mod dropped;
 mod fields;
 mod finished;
 pub mod fuzz;
+mod job_record;
 mod metrics;
 mod namespaces;
 mod needs;

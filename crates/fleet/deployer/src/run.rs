@@ -7,6 +7,7 @@ use distribution::status;
 use fleet_api::apps::Description;
 use fleet_api::kubernetes::{CONTROLLER_REVISIONS, REPLICA_SETS};
 use fleet_api::outline::covers_workload;
+use fleet_api::recovery::RECOVERED;
 use fleet_api::run::{Marks, RUN_ID, When};
 use machinery::json::{entries, items, text};
 use machinery::{ApiResource, meta};
@@ -58,7 +59,20 @@ pub(crate) fn stamp(object: &mut Value, description: &Value) {
         if let Some(name) = application {
             meta::set_annotation(pod, "apps.tombolo.io/run-for", &name);
         }
+        // So does a recovered hub.
+        if let Some(recovery) = meta::annotation(description, RECOVERED) {
+            meta::set_annotation(pod, RECOVERED, recovery);
+        }
     }
+}
+
+/// Returns a Job without the number of its run, or `None` if it has no [`stamp`].
+pub(crate) fn unstamped(object: &Value) -> Option<Value> {
+    meta::annotation(&object["spec"]["template"], RUN_ID)?;
+    let mut object = object.clone();
+    meta::ensure_annotations(&mut object["spec"]["template"])
+        .retain(|key, _| key != RUN_ID && key != RECOVERED);
+    Some(object)
 }
 
 /// Returns whether a live Job is that of an earlier run, and is still at work. One that is stuck without a ready pod is replaced.

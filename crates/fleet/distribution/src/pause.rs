@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use fleet_api::pause::{self, IN_EFFECT, Pause};
+use fleet_api::pause::{self, Confirmation, IN_EFFECT, Pause};
+use fleet_api::recovery::{self, HOLD, RECOVERED};
 use fleet_api::teams::{self, Owner};
 use fleet_api::{apps, reasons};
 use jiff::Timestamp;
@@ -16,7 +17,9 @@ use crate::action::{Action, Next, Plan};
 /// The pauses of one Subscription in one cluster.
 #[derive(Debug)]
 pub struct Pauses {
-    ids: Option<String>,
+    ids: Vec<String>,
+    /// The open recovery in which the cluster has returned. It holds each new Description.
+    recovery: Option<String>,
     /// Whether the cluster is being removed, or the Subscription's Team has lost it. A deletion does not wait then.
     is_revoked: bool,
 }
@@ -24,20 +27,33 @@ pub struct Pauses {
 impl Pauses {
     /// `owner` is that of the Subscription's namespace.
     pub fn new(subscription: &Value, owner: &Owner, cluster: &Value) -> Self {
-        let ids = Vec::from_iter(Pause::all(subscription, cluster).iter().map(Pause::id));
         Self {
-            ids: (!ids.is_empty()).then(|| ids.join(",")),
+            ids: Pause::all(subscription, cluster).iter().map(Pause::id).collect(),
+            recovery: meta::annotation(cluster, RECOVERED).map(str::to_owned),
             is_revoked: meta::is_deleting(cluster)
                 || matches!(owner, Owner::Frozen(_))
                 || owner.bounds().is_some_and(|it| !it.selects(cluster)),
         }
     }
 
+    fn list(&self, is_held: bool) -> Option<String> {
+        let all = Vec::from_iter(
+            is_held
+                .then_some(HOLD)
+                .into_iter()
+                .chain(self.ids.iter().map(String::as_str)),
+        );
+        (!all.is_empty()).then(|| all.join(","))
+    }
+
     /// Returns the patch that brings a Description's list of pauses up to date, if it needs one.
     pub fn patch(&self, description: &Value) -> Option<Action> {
         let is_exempt =
             teams::set_up_by(description).is_some() || self.is_revoked && meta::is_deleting(description);
-        let ids = self.ids.as_deref().filter(|_| !is_exempt);
+        let is_held = recovery::is_held(description)
+            && !Confirmation::of(description).is_some_and(|it| it.changes.is_empty());
+        let ids = self.list(is_held).filter(|_| !is_exempt);
+        let ids = ids.as_deref();
         let version = meta::resource_version(description);
         let patch = || json!({"metadata": {"resourceVersion": version, "annotations": {IN_EFFECT: ids}}});
         (pause::in_effect(description) != ids)
@@ -46,7 +62,7 @@ impl Pauses {
 
     /// Extends a Base's plan, so that a deployer sees none of its writes before the pauses.
     pub fn add_to(&self, plan: &mut Plan, descriptions: &[Arc<Value>]) {
-        let Some(ids) = &self.ids else {
+        let Some(ids) = &self.list(self.recovery.is_some()) else {
             return;
         };
         for action in &mut plan.actions {
@@ -54,6 +70,9 @@ impl Pauses {
                 && *resource == apps::DESCRIPTIONS
             {
                 meta::set_annotation(object, IN_EFFECT, ids);
+                if let Some(recovery) = &self.recovery {
+                    meta::set_annotation(object, RECOVERED, recovery);
+                }
             }
         }
         plan.actions
@@ -92,6 +111,42 @@ pub fn plan_expiry(resource: &ApiResource, object: &Value, now: Timestamp) -> Pl
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_recovery_holds_a_new_description_until_it_would_change_nothing() {
+        let cluster = json!({"metadata": {"annotations": {RECOVERED: "r", pause::CLUSTER: "hotfix"}}});
+        let pauses = Pauses::new(&Value::Null, &Owner::default(), &cluster);
+        let mut plan = Plan::from_iter([Action::Create {
+            resource: apps::DESCRIPTIONS,
+            object: json!({}),
+        }]);
+        pauses.add_to(&mut plan, &[]);
+        let Some(Action::Create { mut object, .. }) = plan.actions.pop() else {
+            panic!("expected a create")
+        };
+        assert!(recovery::is_held(&object) && pauses.patch(&object).is_none());
+        for (changes, expected) in [
+            (vec!["update".to_owned()], None),
+            (vec![], Some(json!(Pause::default().id()))),
+        ] {
+            let confirmation = Confirmation {
+                pauses: HOLD.to_owned(),
+                changes,
+            };
+            object["status"] = json!({"conditions": [confirmation.to_condition(Timestamp::UNIX_EPOCH)]});
+            let written = pauses.patch(&object).map(|action| {
+                let Action::Patch { patch, .. } = action else {
+                    panic!("expected a patch")
+                };
+                patch["metadata"]["annotations"][IN_EFFECT].clone()
+            });
+            assert_eq!(written, expected);
+        }
+        // One that was released is not held again.
+        meta::set_annotation(&mut object, IN_EFFECT, &Pause::default().id());
+        object["status"] = Value::Null;
+        assert!(pauses.patch(&object).is_none());
+    }
 
     #[test]
     fn a_pause_delays_no_revocation_and_no_removal_of_a_cluster() {

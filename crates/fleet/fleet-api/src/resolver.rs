@@ -233,8 +233,9 @@ pub fn show(chart: &mut Value) -> Slot {
     Slot::of_shown(chart)
 }
 
-/// Removes the slot from a shown object, which leaves only its content. A stored one keeps its slot.
+/// Removes the slot and the author from a shown object, which leaves only its content. A stored one keeps its slot.
 pub fn strip_shown(shown: &mut Value) {
+    remove(shown, "annotations", crate::revisions::WRITTEN_BY);
     if copies::owner(shown).is_none() {
         remove(shown, "annotations", copies::OWNER);
     }

@@ -31,8 +31,8 @@ pub const CURRENT_COMMIT: &str = "apps.tombolo.io/current-revision-commit";
 pub const REQUEST: &str = "apps.tombolo.io/revision-request";
 /// On a Subscription: the user who made the [`REQUEST`]. Admission lets users name only themselves.
 pub const AUTHOR: &str = "apps.tombolo.io/revision-author";
-/// On a Manifest, set by the hub: `GENERATION:USER`, the user who wrote that generation of its template.
-const WRITTEN_BY: &str = "apps.tombolo.io/written-by";
+/// Set by the hub: `GENERATION:USER`, the user who wrote that generation of a template, override or Subscription.
+pub(crate) const WRITTEN_BY: &str = "apps.tombolo.io/written-by";
 /// How many commits a revision lists.
 pub const MAX_COMMITS: usize = 20;
 
@@ -273,7 +273,7 @@ pub fn set_writer(manifest: &mut Value, user: &str) {
     meta::set_annotation(manifest, WRITTEN_BY, &format!("{generation}:{user}"));
 }
 
-/// Returns the user who wrote a Manifest's template, unless it was written past the hub since.
+/// Returns the user who wrote such an object, unless it was written past the hub since.
 pub fn writer(manifest: &Value) -> Option<&str> {
     let (generation, user) = meta::annotation(manifest, WRITTEN_BY)?.split_once(':')?;
     (generation.parse() == Ok(meta::generation(manifest))).then_some(user)

@@ -232,7 +232,10 @@ impl Controller<'_> {
     fn description_changed(&self, change: &Change) {
         self.reports.add_after(change.key.name.clone(), DEBOUNCE);
         let [before, after] = [&change.old, &change.new].map(|it| pause::in_effect(it.as_deref()?));
-        if before != after {
+        if before != after
+            || change.old.is_none()
+                && meta::annotation(change.object(), fleet_api::recovery::RECOVERED).is_some()
+        {
             let delay = if after.is_some() {
                 Duration::ZERO
             } else {

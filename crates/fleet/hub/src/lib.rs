@@ -8,6 +8,7 @@
 //! Scheduling, delivery and registration are in the crates `scheduler` and `controllers`.
 
 pub mod config;
+mod deletions;
 mod error;
 pub mod fuzz;
 pub mod peers;
@@ -30,6 +31,7 @@ use tunnel::Registry;
 
 pub use crate::proxy::StartingProxy;
 pub use config::{Config, ConfigError};
+pub use deletions::report_deletion;
 pub use error::Error;
 pub use serve::{PeerConfig, ServeConfig, serve};
 pub use webhook::{validate, validate_with};

@@ -123,7 +123,12 @@ pub async fn serve(
     let serving = listen::serve(
         listener,
         config.tls.server_config(certificate, pinned, &[])?,
-        Arc::new(WithWebhook(delegated.clone(), config.query_syntax)),
+        Arc::new(WithWebhook {
+            server: delegated.clone(),
+            syntax: config.query_syntax,
+            client: client.clone(),
+            env: env.clone(),
+        }),
         config.limits,
         shutdown.clone(),
     );

@@ -1,4 +1,5 @@
 //! Validates what the CRDs cannot: the patches and templates of Overrides, and the windows and checks of Rollouts.
+//! On Kubernetes it also names the [authors] of writes and deletions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,14 +7,18 @@ use std::time::Duration;
 use distribution::overrides::scoped;
 use distribution::rollout::checks::{self, QuerySyntax};
 use extension::delegated::AggregatedServer;
-use fleet_api::install::admission::WEBHOOK_PATH;
+use fleet_api::authors;
+use fleet_api::install::admission::{AUTHORS_PATH, WEBHOOK_PATH};
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use kube_http::Body;
 use kube_http::listen::Handle;
 use kube_http::user::Peer;
+use machinery::json::text;
 use machinery::{ApiError, meta};
 use serde_json::{Value, json};
+
+use crate::deletions::{is_intact, report_deletion};
 
 /// A review holds the old and the new object, of at most 1.5 MiB each.
 const MAX_REVIEW_BYTES: usize = 4 << 20;
@@ -54,27 +59,90 @@ pub fn validate_with(old: &Value, new: &Value, syntax: Option<QuerySyntax>) -> R
     }
 }
 
-/// Serves the webhook beside the aggregated API. kube-apiserver sends it no credential, and it reads no state.
-pub(crate) struct WithWebhook(pub(crate) Arc<AggregatedServer>, pub(crate) Option<QuerySyntax>);
+/// Serves the webhooks beside the aggregated API. kube-apiserver sends them no credential.
+pub(crate) struct WithWebhook {
+    pub(crate) server: Arc<AggregatedServer>,
+    pub(crate) syntax: Option<QuerySyntax>,
+    pub(crate) client: k8s_client::Client,
+    pub(crate) env: clock::Env,
+}
 
 impl Handle for WithWebhook {
     fn handle(self: Arc<Self>, request: Request<Body>, peer: Peer) -> BoxFuture<'static, Response<Body>> {
-        if request.uri().path() != WEBHOOK_PATH {
-            return Arc::clone(&self.0).handle(request, peer);
+        let is_mutating = request.uri().path() == AUTHORS_PATH;
+        if !is_mutating && request.uri().path() != WEBHOOK_PATH {
+            return Arc::clone(&self.server).handle(request, peer);
         }
         Box::pin(async move {
-            match review(request.into_body(), self.1).await {
-                Some(review) => kube_http::respond::json(StatusCode::OK, &review),
-                None => crate::respond::error(&ApiError::bad_request("expected an AdmissionReview")),
-            }
+            let body = tokio::time::timeout(READ_TIMEOUT, request.into_body().read(MAX_REVIEW_BYTES)).await;
+            let review = body
+                .ok()
+                .and_then(|it| serde_json::from_slice::<Value>(&it.ok()?).ok());
+            let Some(review) = review.filter(|it| it["request"].is_object()) else {
+                return crate::respond::error(&ApiError::bad_request("expected an AdmissionReview"));
+            };
+            let request = &review["request"];
+            let mut response = if request["operation"] == "DELETE" {
+                self.observe_deletion(request).await;
+                json!({"allowed": true})
+            } else if is_mutating {
+                stamp(request)
+            } else {
+                verdict(request, self.syntax)
+            };
+            response["uid"] = request["uid"].clone();
+            let review =
+                json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
+            kube_http::respond::json(StatusCode::OK, &review)
         })
     }
 }
 
-async fn review(body: Body, syntax: Option<QuerySyntax>) -> Option<Value> {
-    let body = tokio::time::timeout(READ_TIMEOUT, body.read(MAX_REVIEW_BYTES)).await;
-    let review: Value = serde_json::from_slice(&body.ok()?.ok()?).ok()?;
-    let request = review.get("request")?;
+impl WithWebhook {
+    /// Anybody who reaches the port can send a review, so it counts only for an object that exists, and is then deleted.
+    async fn observe_deletion(&self, request: &Value) {
+        let (user, object) = (text(&request["userInfo"]["username"]), &request["oldObject"]);
+        if let Some(resource) =
+            resource_of(request).filter(|_| request["dryRun"] != true && !authors::is_component(user))
+            && is_intact(&self.client, &resource, object).await == Some(true)
+        {
+            tokio::spawn(report_deletion(
+                self.client.clone(),
+                self.env.clone(),
+                user.to_owned(),
+                resource,
+                object.clone(),
+            ));
+        }
+    }
+}
+
+fn resource_of(request: &Value) -> Option<machinery::ApiResource> {
+    authors::resource(
+        text(&request["resource"]["group"]),
+        text(&request["resource"]["resource"]),
+    )
+}
+
+fn stamp(request: &Value) -> Value {
+    let mut object = request["object"].clone();
+    if let Some(resource) = resource_of(request).filter(|_| object["metadata"].is_object()) {
+        authors::stamp(
+            text(&request["userInfo"]["username"]),
+            &resource,
+            &request["oldObject"],
+            &mut object,
+        );
+    }
+    if object == request["object"] {
+        return json!({"allowed": true});
+    }
+    let patch =
+        json!([{"op": "add", "path": "/metadata/annotations", "value": object["metadata"]["annotations"]}]);
+    json!({"allowed": true, "patchType": "JSONPatch", "patch": fleet_api::secret::encode(patch.to_string())})
+}
+
+fn verdict(request: &Value, syntax: Option<QuerySyntax>) -> Value {
     let object = &request["object"];
     let status = validate_with(&request["oldObject"], object, syntax)
         .err()
@@ -86,6 +154,5 @@ async fn review(body: Body, syntax: Option<QuerySyntax>) -> Option<Value> {
             ))
             .to_value()
         });
-    let response = json!({"uid": request["uid"], "allowed": status.is_none(), "status": status});
-    Some(json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response}))
+    json!({"allowed": status.is_none(), "status": status})
 }

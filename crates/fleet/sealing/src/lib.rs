@@ -6,6 +6,8 @@
 //! content. This crate uses no files, clients or clocks, and takes randomness from the crypto provider only for
 //! sealing.
 
+pub mod signing;
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};

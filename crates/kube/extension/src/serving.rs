@@ -27,12 +27,21 @@ const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 60);
 
 const API_SERVICES: ApiResource =
     ApiResource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
-const WEBHOOKS: ApiResource = ApiResource::cluster(
-    "admissionregistration.k8s.io",
-    "v1",
-    "validatingwebhookconfigurations",
-    "ValidatingWebhookConfiguration",
-);
+const ADMISSION: &str = "admissionregistration.k8s.io";
+static WEBHOOKS: [ApiResource; 2] = [
+    ApiResource::cluster(
+        ADMISSION,
+        "v1",
+        "validatingwebhookconfigurations",
+        "ValidatingWebhookConfiguration",
+    ),
+    ApiResource::cluster(
+        ADMISSION,
+        "v1",
+        "mutatingwebhookconfigurations",
+        "MutatingWebhookConfiguration",
+    ),
+];
 const CONFIG_MAPS: ApiResource = ApiResource::namespaced("", "v1", "configmaps", "ConfigMap");
 const SECRETS: ApiResource = ApiResource::namespaced("", "v1", "secrets", "Secret");
 
@@ -60,8 +69,8 @@ pub struct Registration {
     pub labels: Value,
     /// The APIServices that receive the CA in their `caBundle`. Missing ones are skipped.
     pub api_services: Vec<String>,
-    /// The name of a ValidatingWebhookConfiguration with a single webhook, which receives the CA in its `caBundle`. It
-    /// is skipped if it does not exist.
+    /// The name of a validating and a mutating webhook configuration, whose single webhooks receive the CA in their
+    /// `caBundle`. Missing ones are skipped.
     pub webhook: Option<String>,
     /// Host names and addresses for the certificate, besides those of the Service.
     pub names: Vec<String>,
@@ -255,20 +264,22 @@ impl ServingCertManager {
         let Some(name) = &self.registration.webhook else {
             return Ok(());
         };
-        match self.client.get(&WEBHOOKS, None, name).await {
-            Ok(configuration)
-                if configuration["webhooks"][0]["clientConfig"]["caBundle"] != bundle.as_str() =>
-            {
-                let patch =
-                    json!([{"op": "add", "path": "/webhooks/0/clientConfig/caBundle", "value": bundle}]);
-                self.client
-                    .patch(&WEBHOOKS, None, name, None, Patch::Json, &patch)
-                    .await?;
+        for resource in &WEBHOOKS {
+            match self.client.get(resource, None, name).await {
+                Ok(configuration)
+                    if configuration["webhooks"][0]["clientConfig"]["caBundle"] != bundle.as_str() =>
+                {
+                    let patch =
+                        json!([{"op": "add", "path": "/webhooks/0/clientConfig/caBundle", "value": bundle}]);
+                    self.client
+                        .patch(resource, None, name, None, Patch::Json, &patch)
+                        .await?;
+                }
+                // Ignore `NotFound` and `Forbidden`. The manifests of an earlier release have neither the webhook nor the
+                // RBAC permission to read it.
+                Err(error) if !error.is_not_found() && !error.is_forbidden() => return Err(error.into()),
+                Ok(_) | Err(_) => {}
             }
-            // Ignore `NotFound` and `Forbidden`. The manifests of an earlier release have neither the webhook nor the
-            // RBAC permission to read it.
-            Err(error) if !error.is_not_found() && !error.is_forbidden() => return Err(error.into()),
-            Ok(_) | Err(_) => {}
         }
         Ok(())
     }

@@ -31,5 +31,6 @@ mod stored;
 pub mod tokens;
 
 pub use self::admission::during_startup;
+pub use ::admission::Request as AdmissionRequest;
 pub use backend::{ConnectTarget, PodBackend};
-pub use server::{ApiServer, Config, Guard};
+pub use server::{AdmissionHook, ApiServer, Config, Guard};

@@ -59,6 +59,8 @@ pub struct Config {
     pub describe: Option<Describe>,
     /// An optional check that can reject writes that RBAC allows.
     pub guard: Option<Guard>,
+    /// Stands in for webhooks that run in the same process.
+    pub hook: Option<Arc<dyn AdmissionHook>>,
     /// Resources, as `GROUP/PLURAL`, whose objects have no `managedFields` until their first server-side apply. Until
     /// then, a patch of their status does not parse their spec.
     pub lazy_managed_fields: &'static [&'static str],
@@ -70,6 +72,15 @@ pub struct Config {
 /// Takes a user name, a kind as `GROUP/PLURAL` (core: `PLURAL`), the old object (null for a create) and the new one.
 /// Returns why the write is refused, if it is.
 pub type Guard = Arc<dyn Fn(&str, &str, &Value, &Value) -> Option<String> + Send + Sync>;
+
+/// Sees the writes of whole objects during admission.
+pub trait AdmissionHook: Send + Sync {
+    fn applies_to(&self, request: &admission::Request<'_>) -> bool;
+    /// May change the object of a create or update.
+    fn mutate(&self, request: &admission::Request<'_>, new: &mut Value);
+    /// Is told of an admitted deletion that is no dry run.
+    fn deleting(&self, request: &admission::Request<'_>);
+}
 
 /// Adds descriptions to schemas, which are keyed by OpenAPI name.
 pub type Describe = fn(&mut serde_json::Map<String, Value>);
@@ -86,6 +97,7 @@ impl Config {
             namespaces_must_exist: true,
             describe: None,
             guard: None,
+            hook: None,
             lazy_managed_fields: &[],
             uid_labelled_resources: &[],
         }

@@ -50,6 +50,28 @@ metadata:
 apiVersion: "rbac.authorization.k8s.io/v1"
 kind: "ClusterRole"
 metadata:
+  name: "tombolo:recovery"
+rules:
+  - apiGroups: ["proxies.clusternet.io"]
+    resources: ["recoveries"]
+    verbs: ["create","get"]
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "ClusterRoleBinding"
+metadata:
+  name: "tombolo:recovery"
+roleRef:
+  apiGroup: "rbac.authorization.k8s.io"
+  kind: "ClusterRole"
+  name: "tombolo:recovery"
+subjects:
+  - apiGroup: "rbac.authorization.k8s.io"
+    kind: "Group"
+    name: "system:bootstrappers:tombolo:recovery"
+---
+apiVersion: "rbac.authorization.k8s.io/v1"
+kind: "ClusterRole"
+metadata:
   name: "clusternet:system:bootstrapping"
 rules:
   - apiGroups: ["clusters.clusternet.io"]
@@ -143,7 +165,7 @@ rules:
     resources: ["serviceaccounts/token"]
     verbs: ["create"]
   - apiGroups: ["proxies.clusternet.io"]
-    resources: ["sockets","sockets/proxy","sockets/payloads","sockets/demand"]
+    resources: ["sockets","sockets/proxy","sockets/payloads","sockets/demand","sockets/record"]
     verbs: ["get","list","watch","create","update","patch","delete"]
   - apiGroups: ["clusters.clusternet.io"]
     resources: ["managedclusters","clusterregistrationrequests"]
@@ -308,6 +330,9 @@ rules:
   - apiGroups: ["clusters.clusternet.io"]
     resources: ["managedclusters"]
     verbs: ["get","list","watch"]
+  - apiGroups: ["clusters.clusternet.io"]
+    resources: ["clusterregistrationrequests"]
+    verbs: ["get"]
   - apiGroups: ["apps.tombolo.io"]
     resources: ["payloads"]
     verbs: ["get"]
@@ -339,7 +364,7 @@ rules:
     verbs: ["get","patch"]
   - apiGroups: ["admissionregistration.k8s.io"]
     resourceNames: ["tombolo-hub"]
-    resources: ["validatingwebhookconfigurations"]
+    resources: ["mutatingwebhookconfigurations","validatingwebhookconfigurations"]
     verbs: ["get","patch"]
   - apiGroups: ["","events.k8s.io"]
     resources: ["events"]
@@ -1231,12 +1256,46 @@ webhooks:
         path: "/validate"
         port: 443
     failurePolicy: "Ignore"
+    matchConditions:
+      - expression: "request.operation != 'DELETE' || !request.userInfo.username.startsWith('system:serviceaccount:clusternet-system:') && !(request.resource.resource == 'managedclusters' && request.userInfo.username.startsWith('system:serviceaccount:' + request.namespace + ':'))"
+        name: "not-a-cleanup"
     name: "validate.apps.tombolo.io"
     rules:
       - apiGroups: ["apps.tombolo.io"]
         apiVersions: ["*"]
         operations: ["CREATE","UPDATE"]
         resources: ["overrides","rollouts","sources"]
+        scope: "*"
+      - apiGroups: ["apps.clusternet.io","apps.tombolo.io","clusters.clusternet.io"]
+        apiVersions: ["*"]
+        operations: ["DELETE"]
+        resources: ["subscriptions","helmcharts","globalizations","localizations","overrides","rollouts","sources","teams","managedclusters"]
+        scope: "*"
+    sideEffects: "NoneOnDryRun"
+    timeoutSeconds: 5
+---
+apiVersion: "admissionregistration.k8s.io/v1"
+kind: "MutatingWebhookConfiguration"
+metadata:
+  name: "tombolo-hub"
+webhooks:
+  - admissionReviewVersions: ["v1"]
+    clientConfig:
+      service:
+        name: "clusternet-hub"
+        namespace: "clusternet-system"
+        path: "/authors"
+        port: 443
+    failurePolicy: "Ignore"
+    matchConditions:
+      - expression: "!request.userInfo.username.startsWith('system:serviceaccount:clusternet-system:') && !(request.resource.resource == 'managedclusters' && request.userInfo.username.startsWith('system:serviceaccount:' + request.namespace + ':'))"
+        name: "by-a-user"
+    name: "authors.apps.tombolo.io"
+    rules:
+      - apiGroups: ["apps.clusternet.io","apps.tombolo.io","clusters.clusternet.io"]
+        apiVersions: ["*"]
+        operations: ["CREATE","UPDATE"]
+        resources: ["subscriptions","helmcharts","globalizations","localizations","overrides","rollouts","sources","teams","managedclusters"]
         scope: "*"
     sideEffects: "None"
     timeoutSeconds: 5

@@ -109,7 +109,7 @@ async fn bootstrap_token(hub: &Hub, env: &Env, options: &JoinOptions) -> Result<
 }
 
 /// Whether the hub authenticates a token. Also true if the user may not create TokenReviews.
-async fn is_accepted(hub: &Hub, token: &str) -> bool {
+pub(crate) async fn is_accepted(hub: &Hub, token: &str) -> bool {
     let review =
         json!({"apiVersion": TOKEN_REVIEWS.api_version(), "kind": "TokenReview", "spec": {"token": token}});
     for pause in REVIEW_PAUSES_MS {

@@ -163,6 +163,9 @@ pub(crate) struct Provider {
     /// Set once a sign-in got no refresh token. The standard ties `offline_access` to `prompt=consent` (Core 1.0,
     /// section 11), but most providers do not need it, and would then ask at every sign-in.
     needs_consent: AtomicBool,
+    /// Set once the provider has refused `offline_access`. Keycloak does for users without its role of that name, and
+    /// issues refresh tokens all the same.
+    refuses_offline: AtomicBool,
     /// The latest sign-in of each subject.
     sign_ins: Mutex<BTreeMap<String, Weak<SignIn>>>,
     metadata: RefreshCache<Result<Arc<Value>, ApiError>>,
@@ -232,6 +235,7 @@ impl Provider {
             redirect_url: redirect_url.map_err(|error| unavailable(format!("{console}: {error}")))?,
             metadata: RefreshCache::default(),
             needs_consent: false.into(),
+            refuses_offline: false.into(),
             sign_ins: Mutex::default(),
             settings,
             http,
@@ -287,6 +291,7 @@ impl Provider {
         let mut scopes = self.settings.scopes.clone();
         if scopes.is_empty() {
             scopes.extend(USEFUL_SCOPES.into_iter().filter(is_offered).map(str::to_owned));
+            scopes.retain(|it| it != "offline_access" || !self.refuses_offline.load(Ordering::Relaxed));
         }
         scopes.retain(|it| it != "openid");
         scopes.insert(0, "openid".to_owned());
@@ -313,12 +318,13 @@ impl Provider {
         })
     }
 
-    /// Completes a sign-in. `None` if it should be repeated, to ask for consent.
+    /// Completes a sign-in. `None` if it should be repeated, to ask for consent or without `offline_access`.
     pub(crate) async fn exchange(
         self: &Arc<Self>,
         code: &str,
         verifier: &str,
     ) -> Result<Option<Arc<SignIn>>, ApiError> {
+        use BasicErrorResponseType::{InvalidClient, InvalidRequest, UnauthorizedClient};
         let (client, _) = self.client().await?;
         let mut auth_type = AuthType::BasicAuth;
         let tokens = loop {
@@ -329,9 +335,20 @@ impl Provider {
                 // Discovery does not say which method a client is registered for.
                 Err(RequestTokenError::ServerResponse(response))
                     if matches!(auth_type, AuthType::BasicAuth)
-                        && *response.error() != BasicErrorResponseType::InvalidGrant =>
+                        && matches!(
+                            response.error(),
+                            InvalidClient | InvalidRequest | UnauthorizedClient
+                        ) =>
                 {
                     auth_type = AuthType::RequestBody;
+                }
+                // Any other refusal has spent the code.
+                Err(RequestTokenError::ServerResponse(response))
+                    if response.error().as_ref() == "not_allowed"
+                        && self.settings.scopes.is_empty()
+                        && !self.refuses_offline.swap(true, Ordering::Relaxed) =>
+                {
+                    return Ok(None);
                 }
                 outcome => break outcome.map_err(|error| refused(describe(&error)))?,
             }

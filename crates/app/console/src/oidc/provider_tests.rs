@@ -126,3 +126,16 @@ async fn a_provider_without_the_offline_scope_is_asked_as_google_expects() {
     let url = provider.authorize().await.unwrap().url;
     assert!(url.contains("access_type=offline&prompt=consent"), "{url}");
 }
+
+#[tokio::test]
+async fn a_refused_code_is_not_sent_again() {
+    let refusal = json!({"error": "not_allowed", "error_description": "Offline tokens not allowed for the user or client"});
+    let provider = provider(vec![(400, refusal.clone()), (400, refusal)]).await;
+    let verifier = "v".repeat(43);
+    assert!(
+        provider.exchange("first", &verifier).await.unwrap().is_none(),
+        "the sign-in is repeated"
+    );
+    let error = provider.exchange("second", &verifier).await.err().unwrap();
+    assert!(error.message.contains("Offline tokens not allowed"), "{error}");
+}

@@ -28,6 +28,7 @@ pub(super) fn check(snapshot: &Snapshot, members: &Members<'_>, problems: &mut V
     }
     let by_namespace = BTreeMap::from_iter(members.values().map(|it| (meta::namespace(it), *it)));
     problems.extend(ignored(snapshot, members));
+    problems.extend(recovering(members));
     for subscription in &snapshot.subscriptions {
         let (mut group, mut first) = (Group::default(), None);
         for (namespace, pause) in Pause::of_subscription(subscription) {
@@ -81,4 +82,23 @@ fn ignored(snapshot: &Snapshot, members: &Members<'_>) -> Option<Problem> {
     }
     let summary = ("cluster ignores its pause", "clusters ignore their pauses");
     group.into_problem(Severity::Error, "PauseIgnored", "ManagedCluster", summary)
+}
+
+fn recovering(members: &Members<'_>) -> Option<Problem> {
+    let mut group = Group::default();
+    for cluster in members
+        .values()
+        .filter(|it| meta::annotation(it, fleet_api::recovery::RECOVERED).is_some())
+    {
+        group.add(
+            cluster,
+            meta::name(cluster),
+            "an application that would change it is paused until it is released",
+            None,
+        );
+    }
+    let summary = ("cluster is in a recovery", "clusters are in a recovery");
+    let mut problem = group.into_problem(Severity::Warning, "RecoveryOpen", "ManagedCluster", summary)?;
+    problem.hint("Next", "tombolo recovery status".to_owned());
+    Some(problem)
 }

@@ -138,7 +138,14 @@ tombolo leave --child-kubeconfig edge-7.kubeconfig --keep-objects
 tombolo leave --edge
 # Take it out of its cluster
 tombolo leave --edge --reset"),
-    ("backup", "tombolo backup hub.backup"),
+    ("backup", "tombolo backup hub.backup
+# Keep what a recovery from Git needs
+tombolo backup --identity hub-identity.yaml"),
+    ("recovery", "tombolo recovery open --identity hub-identity.yaml
+tombolo recovery status
+tombolo recovery confirm --all
+tombolo recovery release shop -l env=staging
+tombolo recovery close"),
     ("restore", "# Restore a backup into a new data directory and serve it
 tombolo restore hub.backup --data-dir restored
 tombolo up --data-dir restored"),

@@ -450,6 +450,9 @@ pub(crate) struct BackupArgs {
     /// The backup file to write, with mode 0600.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
+    /// Write only the key with which `tombolo recovery` brings the clusters back to a new hub. The hub must be running.
+    #[arg(long, conflicts_with = "output")]
+    pub(crate) identity: bool,
     /// Overwrite an existing file, once the backup is complete.
     #[arg(long)]
     pub(crate) force: bool,

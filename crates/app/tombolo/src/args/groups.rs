@@ -9,7 +9,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Deliver applications", &["source", "plan", "diff", "render", "explain", "rollout", "sync", "delete"]),
     ("Work with templates", &["get", "create", "edit", "scale", "label", "annotate", "api-resources"]),
     ("Reach into member clusters", &["logs", "exec", "port-forward", "kubeconfig"]),
-    ("Manage the fleet", &["clusters", "join", "leave", "install", "crds", "backup", "restore"]),
+    ("Manage the fleet", &["clusters", "join", "leave", "install", "crds", "backup", "restore", "recovery"]),
     ("Run a role of the fleet or of search", &["hub", "scheduler", "controllers", "agent", "search"]),
     ("Run a role of the edge", &["edge", "pools", "raven", "iot"]),
     ("Other commands", &["import", "simulate-edgex", "completion", "version"]),

@@ -13,6 +13,7 @@ mod logs;
 mod page;
 mod plane;
 mod pools;
+mod recovery;
 mod roles;
 mod search;
 mod security;
@@ -40,6 +41,7 @@ pub(crate) use import::{ImportAction, ImportArgs};
 pub(crate) use local::{InstallArgs, RestoreArgs, RoleName, SimArgs, SummaryArgs, SummaryFormat, UpArgs};
 pub(crate) use logs::LogsArgs;
 pub(crate) use pools::PoolsArgs;
+pub(crate) use recovery::RecoveryCommand;
 pub(crate) use roles::{ControllersArgs, HubRoleArgs, RoleArgs, SchedulerArgs};
 pub(crate) use search::{Component, ComponentArgs, FindArgs, SearchRoleArgs};
 pub(crate) use source::{SourceCommand, SourceControllerArgs};
@@ -190,7 +192,7 @@ pub(crate) enum ClientCommand {
     Join(JoinArgs),
     /// Remove a member cluster from the fleet and clean up both sides, or revert an edge node (--edge).
     Leave(LeaveArgs),
-    /// Back up the hub of `tombolo up` to a file.
+    /// Back up the hub of `tombolo up`, or the identity of any hub, to a file.
     ///
     /// The backup is a consistent snapshot of all objects, plus the hub's keys. The hub may be running; with --data-dir
     /// it may also be stopped. The file holds the CA keys and all Secrets, so anyone who can read it can act as the
@@ -201,6 +203,9 @@ pub(crate) enum ClientCommand {
     /// Objects in member clusters that the backup does not know are kept until you remove the annotation
     /// clusters.tombolo.io/hold-orphans from their ManagedCluster.
     Restore(RestoreArgs),
+    /// Bring the clusters of a lost hub back to a new one at the same address.
+    #[command(subcommand)]
+    Recovery(RecoveryCommand),
     /// Test an import policy against objects from files.
     ///
     /// It needs no cluster, and explains each result. Exit code 1 if the policy fails.

@@ -282,6 +282,7 @@ impl Deployer {
             return Ok(());
         }
         let current = inputs.snapshot(subscription);
+        let mut standalone = Vec::new();
         if !record::is_recorded(subscription, &history, &current) {
             let options = ListOptions::labels(standalone::selector(subscription));
             let listed = self
@@ -289,39 +290,51 @@ impl Deployer {
                 .client
                 .list_all(&SECRETS, Some(&key.namespace), &options)
                 .await?;
-            history = revision::history(
-                &stored.records,
-                &Vec::from_iter(listed.items.into_iter().map(Arc::new)),
-            );
+            standalone.extend(listed.items.into_iter().map(Arc::new));
+            history = revision::history(&stored.records, &standalone);
         }
         let rollout_versions = inputs
             .rollout
             .as_ref()
             .map(|it| rollout::versions_in_use(it, &self.bases_of(subscription)));
         let secrets = stored.secrets_by_name();
-        let recording = record::plan(&record::View {
+        let mut recording = record::plan(&record::View {
             subscription,
             history: &history,
             current: &current,
             origin: request.as_ref().map(|it| &it.origin),
             writer: &|feed| {
-                Some(
-                    writer(
-                        inputs
-                            .templates
-                            .iter()
-                            .find(|it| it.0.is_same(feed))?
-                            .1
-                            .as_ref()?,
-                    )?
-                    .to_owned(),
-                )
+                let template = inputs
+                    .templates
+                    .iter()
+                    .find(|it| it.0.is_same(feed))
+                    .and_then(|it| it.1.as_ref());
+                let mut overrides = inputs
+                    .applied
+                    .iter()
+                    .chain(&inputs.overrides)
+                    .chain(&inputs.versioned);
+                writer(template.or_else(|| overrides.find(|it| Feed::from_object(it).is_same(feed)))?)
+                    .map(str::to_owned)
             },
             rollout_versions: rollout_versions.as_deref(),
             secrets: &|name| secrets.get(name).copied().cloned(),
             reserved_namespace: &self.reserved_namespace,
             now: self.shared.env.now(),
         });
+        let newest = revision::history(
+            &Vec::from_iter(recording.records.iter().cloned().map(Arc::new)),
+            &[],
+        )
+        .pop();
+        let barrier = newest.and_then(|it| standalone::barrier(subscription, &standalone, it.spec.number));
+        recording.actions.splice(
+            ..0,
+            barrier.map(|object| Action::Create {
+                resource: SECRETS,
+                object,
+            }),
+        );
         self.write(subscription, recording).await?;
         self.with_progress(subscription, |it| {
             (it.recorded, it.edited) = (Some(fingerprint), None)

@@ -14,7 +14,7 @@ pub fn cluster_rules(cluster_id: &str) -> Value {
         read_request(cluster_id),
         {"apiGroups": ["proxies.clusternet.io"], "resources": ["sockets"], "resourceNames": [cluster_id],
          "verbs": ["create", "get", "update", "patch", "delete"]},
-        {"apiGroups": ["proxies.clusternet.io"], "resources": ["sockets/payloads", "sockets/demand"],
+        {"apiGroups": ["proxies.clusternet.io"], "resources": ["sockets/payloads", "sockets/demand", fleet_api::recovery::RECORD],
          "resourceNames": [cluster_id], "verbs": ["get"]},
     ])
 }

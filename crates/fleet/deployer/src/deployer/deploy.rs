@@ -138,6 +138,7 @@ impl Deployer {
         if !yielding.is_empty() {
             pass = self.apply_all(Work { yielding, ..work }).await;
         }
+        Box::pin(self.record_jobs(work, &pass)).await;
         for problem in &problems {
             if let Problem::Unavailable { id, .. } = problem {
                 pass.states.insert(id.clone(), self.read_state(key, id).await);

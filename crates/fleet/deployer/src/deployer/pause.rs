@@ -3,6 +3,7 @@
 use distribution::status::jobs;
 use fleet_api::apps::Description;
 use fleet_api::pause::{self, Confirmation};
+use fleet_api::recovery;
 use fleet_api::run::{Marks, When};
 use k8s_client::{ObjectKey, Outcome};
 use machinery::{conditions, meta};
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 use super::deploy::Resolved;
 use super::{Deployer, Mode};
 use crate::desired::Desired;
+use crate::job_record::RECOVERED;
 use crate::step::{Step, step};
 use crate::{drift, finished, outcome, plan, write};
 
@@ -33,11 +35,15 @@ impl Deployer {
         if view.is_helm() || mode == Mode::Prune {
             return Ok(Outcome::Done);
         }
-        let (manifests, outcome) = self.read_statuses(key, description).await;
+        let (mut manifests, mut outcome) = self.read_statuses(key, description).await;
         let confirmation = Confirmation {
             pauses: pause::in_effect(description).unwrap_or_default().to_owned(),
-            changes: self.pending_changes(key, description).await?,
+            changes: self.pending_changes(key, description, &mut manifests).await?,
         };
+        // No watch shows the objects of a lost hub.
+        if recovery::is_held(description) {
+            outcome = Outcome::After(super::POLL_PERIOD);
+        }
         // The phase and the observed generation stay those of the last pass that applied.
         let mut status = view.status().json().clone();
         let condition = confirmation.to_condition(self.config.env.now());
@@ -52,10 +58,12 @@ impl Deployer {
         Ok(outcome)
     }
 
+    /// In a recovery, it also notes in `manifests` which Jobs have run.
     async fn pending_changes(
         &self,
         key: &ObjectKey,
         description: &Value,
+        manifests: &mut Value,
     ) -> Result<Vec<String>, k8s_client::Error> {
         let (entries, mut problems) = if meta::is_deleting(description) {
             Default::default()
@@ -80,13 +88,19 @@ impl Deployer {
                 format!("remove {id}")
             }
         }));
-        for resolved in self
+        let objects = self
             .resolve_entries(key, description, entries, &mut problems)
-            .await?
+            .await?;
+        let mut recovered = Vec::new();
+        if recovery::is_held(description) {
+            recovered = Box::pin(self.recover_jobs(description, &objects, manifests)).await?;
+        }
+        for desired in objects
+            .iter()
+            .filter_map(Resolved::desired)
+            .filter(|it| !recovered.contains(&it.id))
         {
-            if let Resolved::Desired(desired, _) = resolved {
-                changes.extend(self.pending_change(&desired, description).await);
-            }
+            changes.extend(self.pending_change(desired, description).await);
         }
         changes.extend(problems.iter().map(|it| format!("cannot compare {it}")));
         Ok(changes)
@@ -94,9 +108,10 @@ impl Deployer {
 
     async fn pending_change(&self, desired: &Desired, description: &Value) -> Option<String> {
         let (id, member) = (&desired.id, self.applier.client(description));
-        let marks = Marks::of(&desired.object);
+        let (marks, is_held) = (Marks::of(&desired.object), recovery::is_held(description));
+        let last_seen = outcome::last_seen(description, id).filter(|_| !is_held);
         if marks.when == Some(When::Failure)
-            || marks.is_once && outcome::last_seen(description, id).is_some_and(jobs::has_run)
+            || last_seen.is_some_and(|it| marks.is_once && jobs::has_run(it) || it[RECOVERED] == desired.hash)
         {
             return None;
         }
@@ -109,7 +124,7 @@ impl Deployer {
         };
         let live = match member.get_opt(&resource, id.key.namespace(), &id.key.name).await {
             Ok(Some(live)) => drift::view(live),
-            Ok(None) if finished::runs_once(id) && outcome::last_seen(description, id).is_some() => {
+            Ok(None) if finished::runs_once(id) && last_seen.is_some() => {
                 return None;
             }
             Ok(None) => return Some(format!("create {id}")),
@@ -120,8 +135,14 @@ impl Deployer {
             .get(&desired.owner)
             .and_then(|it| it.get(id).cloned());
         let exists = |key: &ObjectKey| self.description_exists(key);
-        if step(desired, &live, record.as_ref(), exists, self.config.env.now()) != Step::Write {
-            return None;
+        match step(desired, &live, record.as_ref(), exists, self.config.env.now()) {
+            Step::Write => {}
+            // A hold that is lifted is not set again, and the other owner may leave.
+            Step::Conflict(_) | Step::Wait if is_held => return Some(format!("replace {id}")),
+            Step::InSync | Step::Wait | Step::Share | Step::Conflict(_) => return None,
+        }
+        if crate::run::unstamped(&desired.object).is_some() && is_held {
+            return Some(format!("run {id}"));
         }
         // An apply keeps what others have added to a merged list, and values that the server normalizes.
         let applied = write::dry_run(&member, &resource, desired, &live)
@@ -142,8 +163,8 @@ impl Deployer {
         {
             return None;
         }
-        // A Namespace is applied merged with those of other Descriptions.
-        if paths.is_empty() && id.is("", "Namespace") {
+        // A Namespace is applied merged with those of other Descriptions. The object of a lost hub gets only a new owner.
+        if paths.is_empty() && (id.is("", "Namespace") || is_held && desired.was_applied_to(&live)) {
             return None;
         }
         let verb = if desired.was_applied_to(&live) {

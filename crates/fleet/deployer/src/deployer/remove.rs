@@ -146,6 +146,7 @@ impl Deployer {
                 self.orphans.release(key, description, &ids);
             }
             self.orphans.remember(key, &removed.deferred);
+            Box::pin(self.forget_jobs(key, description)).await;
             self.set_finalizer(key, description, false).await?;
             return Ok(Outcome::Done);
         }

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::Deployer;
 use crate::desired::Desired;
 use crate::fields::argocd;
+use crate::job_record::RECOVERED;
 use crate::outcome::{self, Problem};
 use crate::plan::{self, ObjectId};
 use crate::{finished, release_moves, run};
@@ -48,6 +49,10 @@ impl Deployer {
             skipped.extend(status.map(|it| (job.id.clone(), it)));
         }
         skipped.extend(self.hooks_of_takeover(description, all).await?);
+        for job in all.iter().filter(|it| finished::runs_once(&it.id)) {
+            let recovered = outcome::last_seen(description, &job.id).filter(|it| it[RECOVERED] == job.hash);
+            skipped.extend(recovered.map(|it| (job.id.clone(), it.clone())));
+        }
         Ok(skipped)
     }
 

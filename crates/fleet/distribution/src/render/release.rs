@@ -22,7 +22,8 @@ const CHART_ANNOTATIONS: [&str; 4] = [
     annotations::IGNORE_FIELDS,
 ];
 /// Those that it takes from its Description.
-const DESCRIPTION_ANNOTATIONS: [&str; 3] = [
+const DESCRIPTION_ANNOTATIONS: [&str; 4] = [
+    fleet_api::recovery::RECOVERED,
     fleet_api::terms::REPLACES,
     annotations::SYNC,
     fleet_api::run::ORDERED,
@@ -46,8 +47,9 @@ pub type HasHelper<'a> = &'a dyn Fn(&str) -> bool;
 pub fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let description = view.description;
-    // A deployer could see a new HelmRelease before it sees the pause on its Description.
-    let is_paused = fleet_api::pause::in_effect(description).is_some();
+    // A deployer could see a new HelmRelease before it sees the pause on its Description, unless that was created with it.
+    let is_paused =
+        fleet_api::pause::in_effect(description).is_some() && !fleet_api::recovery::is_held(description);
     if is_paused || meta::is_deleting(description) || !Description::view(description).is_helm() {
         return plan;
     }

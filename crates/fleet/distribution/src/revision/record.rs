@@ -33,7 +33,7 @@ pub struct View<'a> {
     pub current: &'a Snapshot,
     /// The origin that the Subscription's request names.
     pub origin: Option<&'a Origin>,
-    /// Returns the user who wrote a template.
+    /// Returns the user who wrote the spec of a template or override.
     pub writer: &'a dyn Fn(&Feed) -> Option<String>,
     /// The versions that its Rollout refers to, oldest first, or `None` if it has no Rollout.
     pub rollout_versions: Option<&'a [String]>,
@@ -229,7 +229,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Without a request that says more, the author is the user who wrote all the objects that have changed.
+    /// Without a request that says more, the authors are the users who wrote the objects that have changed, if all are known.
     fn origin(&self, before: Option<&Snapshot>) -> Origin {
         if let Some(origin) = self.view.origin.filter(|it| **it != Origin::default()) {
             return origin.clone();
@@ -238,9 +238,27 @@ impl Planner<'_> {
             before.map_or(&Content::default(), |it| &it.content),
             &self.view.current.content,
         );
-        let writers = BTreeSet::from_iter(changed.iter().map(|it| (self.view.writer)(&it.feed)));
+        let of_feeds = || fleet_api::revisions::writer(self.view.subscription).map(str::to_owned);
+        let writers = changed.iter().map(|it| {
+            let (own, is_template) = (
+                (self.view.writer)(&it.feed),
+                fleet_api::overrides::resource_of(&it.feed).is_none(),
+            );
+            match (&it.before, &it.after) {
+                (None, _) if is_template => of_feeds().or(own),
+                (_, None) if is_template => of_feeds(),
+                // Only an edit of their spec names its author.
+                (Some(old), Some(new))
+                    if old["spec"] == new["spec"] && (!is_template || it.feed.is_chart()) =>
+                {
+                    None
+                }
+                _ => own,
+            }
+        });
+        let writers = Option::<BTreeSet<String>>::from_iter(writers).filter(|it| !it.is_empty());
         Origin {
-            author: writers.first().filter(|_| writers.len() == 1).cloned().flatten(),
+            author: writers.map(|it| Vec::from_iter(it).join(", ")),
             ..Origin::default()
         }
     }

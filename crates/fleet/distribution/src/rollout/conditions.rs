@@ -103,7 +103,11 @@ impl Reconciler<'_> {
                 ),
                 None => (true, reasons::ROLLOUT_STARTED, format!("rolling out {target}")),
             },
-            Some(Paused) => (false, reasons::ROLLOUT_PAUSED, format!("{target} is paused")),
+            Some(Paused) => (
+                false,
+                reasons::ROLLOUT_PAUSED,
+                format!("{target} is paused{}", self.by(fleet_api::authors::PAUSED_BY)),
+            ),
             Some(Complete) => (
                 false,
                 reasons::ROLLOUT_COMPLETE,

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use fleet_api::annotations::{self, TIME_ZONE};
+use fleet_api::authors::APPROVED_BY;
 use fleet_api::reasons;
 use jiff::Timestamp;
 use machinery::meta;
@@ -41,10 +42,17 @@ impl Reconciler<'_> {
             .find(|it| is_target && it.name == name)
         {
             Some(wave) => {
-                wave.approved.get_or_insert(self.view.now);
+                if wave.approved.is_none() {
+                    wave.approved = Some(self.view.now);
+                    wave.approved_by = meta::annotation(self.rollout, APPROVED_BY).map(str::to_owned);
+                }
                 self.emit(
                     reasons::WAVE_APPROVED,
-                    format!("{} is approved for wave {name}", self.view.title(version)),
+                    format!(
+                        "{} is approved for wave {name}{}",
+                        self.view.title(version),
+                        self.by(APPROVED_BY)
+                    ),
                 );
             }
             None => self.warn(

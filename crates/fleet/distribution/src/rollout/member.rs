@@ -96,7 +96,13 @@ impl Member {
                     .as_deref()
                     .map(|it| BaseState::of(it).progress())
                     .unwrap_or_default();
-                let is_paused = !Pause::all(subscription, &cluster).is_empty();
+                let is_held = meta::annotation(&cluster, fleet_api::recovery::RECOVERED).is_some()
+                    && descriptions
+                        .get(namespace)
+                        .into_iter()
+                        .flatten()
+                        .any(|it| it.state.is_paused);
+                let is_paused = is_held || !Pause::all(subscription, &cluster).is_empty();
                 Some(Self {
                     is_paused,
                     updated_at: progress.updated_at,

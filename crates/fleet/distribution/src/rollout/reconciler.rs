@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use fleet_api::authors::{APPROVED_BY, PAUSED_BY, REQUESTED_BY};
 use fleet_api::base_state::BaseState;
 use fleet_api::rollouts::RolloutPhase::{
     self, Complete, Failed, Paused, Progressing, RolledBack, RollingBack,
@@ -226,6 +227,13 @@ impl Reconciler<'_> {
         secrets
     }
 
+    /// Such as ` by alice`, if the Rollout names the author of a request in this annotation.
+    pub(super) fn by(&self, key: &str) -> String {
+        meta::annotation(self.rollout, key)
+            .map(|it| format!(" by {it}"))
+            .unwrap_or_default()
+    }
+
     /// Handles the undo and retry annotations.
     fn handle_requests(&mut self) {
         let requested = |key: &str| meta::annotation(self.rollout, key).map(str::to_owned);
@@ -256,7 +264,8 @@ impl Reconciler<'_> {
                         self.state.previous = None;
                     }
                     self.state.stable = Some(rollback_to);
-                    self.roll_back("requested by a user");
+                    let user = meta::annotation(self.rollout, REQUESTED_BY).unwrap_or("a user");
+                    self.roll_back(&format!("requested by {user}"));
                 }
             }
             return;
@@ -269,7 +278,13 @@ impl Reconciler<'_> {
             self.state.phase = Some(Progressing);
             self.state.begin(self.view.now);
             self.members.iter_mut().for_each(|it| it.failed_check = None);
-            let note = format!("retrying {}", self.view.title(&version));
+            let author =
+                meta::annotation(self.rollout, REQUESTED_BY).map(|it| format!(", as {it} requested"));
+            let note = format!(
+                "retrying {}{}",
+                self.view.title(&version),
+                author.unwrap_or_default()
+            );
             self.emit(reasons::ROLLOUT_STARTED, note);
         }
     }
@@ -309,8 +324,12 @@ impl Reconciler<'_> {
                 Progressing
             };
             if desired != phase {
-                let note = if desired == Paused { "paused" } else { "resumed" };
-                self.emit(reasons::ROLLOUT_PAUSED, note.to_owned());
+                let note = if desired == Paused {
+                    format!("paused{}", self.by(PAUSED_BY))
+                } else {
+                    "resumed".to_owned()
+                };
+                self.emit(reasons::ROLLOUT_PAUSED, note);
             }
             phase = desired;
             self.state.phase = Some(phase);
@@ -470,7 +489,13 @@ impl Reconciler<'_> {
         if let Some(write) = state.status_patch(view, rollout) {
             plan.push(write);
         }
-        let requested = [annotations::UNDO, annotations::RETRY, annotations::APPROVE];
+        let requested = [
+            annotations::UNDO,
+            annotations::RETRY,
+            annotations::APPROVE,
+            APPROVED_BY,
+            REQUESTED_BY,
+        ];
         let requested = requested
             .into_iter()
             .filter(|key| meta::annotation(rollout, key).is_some());

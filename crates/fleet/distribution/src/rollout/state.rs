@@ -19,6 +19,7 @@ use crate::action::{Action, replacing};
 pub(super) struct WaveState {
     pub(super) name: String,
     pub(super) approved: Option<Timestamp>,
+    pub(super) approved_by: Option<String>,
     pub(super) started: Option<Timestamp>,
     pub(super) available_since: Option<Timestamp>,
     pub(super) checked_since: Option<Timestamp>,
@@ -197,6 +198,7 @@ impl WaveState {
         Self {
             name: wave.name().to_owned(),
             approved: time(wave.approved_at()),
+            approved_by: wave.approved_by().map(str::to_owned),
             started: time(wave.started_at()),
             available_since: time(wave.available_since()),
             checked_since: time(wave.checked_since()),
@@ -216,6 +218,7 @@ impl WaveState {
         let Self {
             name,
             approved,
+            approved_by,
             started,
             available_since,
             checked_since,
@@ -240,6 +243,7 @@ impl WaveState {
             ("failed", Some(json!(failed))),
             ("unreachable", Some(json!(unreachable))),
             ("approvedAt", timestamp(approved)),
+            ("approvedBy", approved_by.as_ref().map(|it| json!(it))),
             ("startedAt", timestamp(started)),
             ("availableSince", timestamp(available_since)),
             ("checkedSince", timestamp(checked_since)),

@@ -1,9 +1,10 @@
-//! Admission of the fleet's kinds: the permissions that RBAC cannot express, and the hub's validating webhook.
+//! Admission of the fleet's kinds: the permissions that RBAC cannot express, and the hub's webhooks.
 
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
 use crate::annotations::APPROVE;
+use crate::authors;
 use crate::names::{HUB, SYSTEM_NAMESPACE};
 use crate::revisions::AUTHOR;
 use crate::rollouts::GROUP;
@@ -23,9 +24,11 @@ pub const BINDINGS: ApiResource = ApiResource::cluster(
     "ValidatingAdmissionPolicyBinding",
 );
 
-/// The name of the hub's ValidatingWebhookConfiguration.
+/// The name of the hub's two webhook configurations.
 pub const WEBHOOK: &str = "tombolo-hub";
 pub const WEBHOOK_PATH: &str = "/validate";
+/// The path of the webhook that [stamps authors](crate::authors).
+pub const AUTHORS_PATH: &str = "/authors";
 
 /// Returns the ValidatingAdmissionPolicies and their bindings.
 pub fn policies() -> Vec<Value> {
@@ -258,15 +261,41 @@ fn policy(name: &str, resources: &Value, rules: impl IntoIterator<Item = (String
     specs.map(|(it, spec)| json!({"apiVersion": it.api_version(), "kind": it.kind, "metadata": {"name": name}, "spec": spec}))
 }
 
-/// The hub injects its CA bundle. Writes pass while it is down, because the controllers report the same errors.
-pub(super) fn webhook(port: u16) -> Value {
-    json!({
-        "apiVersion": POLICIES.api_version(), "kind": "ValidatingWebhookConfiguration", "metadata": {"name": WEBHOOK},
-        "webhooks": [{
-            "name": format!("validate.{GROUP}"), "admissionReviewVersions": ["v1"], "sideEffects": "None",
-            "failurePolicy": "Ignore", "timeoutSeconds": 5,
-            "clientConfig": {"service": {"namespace": SYSTEM_NAMESPACE, "name": HUB, "port": port, "path": WEBHOOK_PATH}},
-            "rules": resource_rules(&["overrides", "rollouts", "sources"], &["CREATE", "UPDATE"]),
-        }],
-    })
+/// The hub injects its CA bundle. Writes pass while it is down, because the controllers report the same errors, and
+/// an author is not worth an outage.
+pub(super) fn webhooks(port: u16) -> [Value; 2] {
+    let configuration = |kind: &str, name: &str, path: &str, rules: Value| {
+        json!({
+            "apiVersion": POLICIES.api_version(), "kind": kind, "metadata": {"name": WEBHOOK},
+            "webhooks": [{
+                "name": format!("{name}.{GROUP}"), "admissionReviewVersions": ["v1"], "sideEffects": "None",
+                "failurePolicy": "Ignore", "timeoutSeconds": 5, "rules": rules,
+                "clientConfig": {"service": {"namespace": SYSTEM_NAMESPACE, "name": HUB, "port": port, "path": path}},
+            }],
+        })
+    };
+    let of_authors = |operations: &[&str]| {
+        let groups = std::collections::BTreeSet::from_iter(authors::RESOURCES.map(|it| it.group.to_string()));
+        let mut rules = resource_rules(&[], operations);
+        (rules[0]["apiGroups"], rules[0]["resources"]) = (
+            json!(groups),
+            json!(authors::RESOURCES.map(|it| it.plural.to_string())),
+        );
+        rules
+    };
+    let writes = resource_rules(&["overrides", "rollouts", "sources"], &["CREATE", "UPDATE"]);
+    let rules = json!([writes[0], of_authors(&["DELETE"])[0]]);
+    let mut validating = configuration("ValidatingWebhookConfiguration", "validate", WEBHOOK_PATH, rules);
+    // A deletion is reported in an Event.
+    validating["webhooks"][0]["sideEffects"] = json!("NoneOnDryRun");
+    let is_by_user = authors::by_user_expression();
+    validating["webhooks"][0]["matchConditions"] = json!([{"name": "not-a-cleanup", "expression": format!("request.operation != 'DELETE' || {is_by_user}")}]);
+    let mut mutating = configuration(
+        "MutatingWebhookConfiguration",
+        "authors",
+        AUTHORS_PATH,
+        of_authors(&["CREATE", "UPDATE"]),
+    );
+    mutating["webhooks"][0]["matchConditions"] = json!([{"name": "by-a-user", "expression": is_by_user}]);
+    [validating, mutating]
 }

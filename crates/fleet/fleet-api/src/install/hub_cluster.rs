@@ -72,7 +72,7 @@ pub fn hub_cluster(options: &HubClusterOptions) -> Vec<Value> {
     objects.extend(roles(options));
     objects.extend(limits::policy(&options.member_label_prefixes));
     objects.extend(admission::policies());
-    objects.push(admission::webhook(options.hub_port));
+    objects.extend(admission::webhooks(options.hub_port));
     objects.extend(hub_service(options));
     if let Some(image) = &options.image {
         objects.extend(deployments(image, options));
@@ -159,7 +159,14 @@ fn leases(account: &str) -> Value {
 fn registration() -> Vec<Value> {
     const REQUESTS: &[&str] = &["clusterregistrationrequests"];
     const SHARED: &str = "clusternet:system:bootstrapping";
+    const RECOVERY: &str = "tombolo:recovery";
     vec![
+        // Its token exists only while a recovery is open.
+        cluster_role(
+            RECOVERY,
+            vec![rule(&[PROXIES], &[crate::recovery::RESOURCE], &["create", "get"])],
+        ),
+        cluster_binding(RECOVERY, RECOVERY, vec![group_subject(crate::recovery::GROUP)]),
         cluster_role(SHARED, vec![rule(&[CLUSTERS], REQUESTS, &["create", "get"])]),
         cluster_binding(SHARED, SHARED, vec![group_subject(BOOTSTRAP_GROUP)]),
         cluster_role(JOIN_ROLE, vec![rule(&[CLUSTERS], REQUESTS, &["create"])]),
@@ -254,6 +261,8 @@ fn hub() -> Vec<Value> {
                 // Marks a status as stale until the controllers have seen an edit.
                 rule(&[APPS], &["subscriptions/status"], &["patch"]),
                 rule(&[CLUSTERS], &["managedclusters"], READ),
+                // Hands a recovered cluster its credential.
+                rule(&[CLUSTERS], &["clusterregistrationrequests"], &["get"]),
                 // Serves a member the payloads that its Descriptions reference.
                 rule(&[TOMBOLO], &["payloads"], &["get"]),
                 // A namespace's labels identify the cluster that it was created for.
@@ -273,7 +282,7 @@ fn hub() -> Vec<Value> {
                 ),
                 named_rule(
                     &["admissionregistration.k8s.io"],
-                    &["validatingwebhookconfigurations"],
+                    &["mutatingwebhookconfigurations", "validatingwebhookconfigurations"],
                     &[admission::WEBHOOK],
                     &["get", "patch"],
                 ),

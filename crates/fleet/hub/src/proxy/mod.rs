@@ -9,6 +9,7 @@
 //! - `GET sockets/{id}/payloads/{digest}?description=NAME` returns a payload that was rendered into one of the cluster's
 //!   Descriptions, and `…/payloads?description=NAME&digests=PREFIX,…` several, compressed.
 //! - `GET sockets/{id}/demand` returns the objects that Subscriptions require in the cluster ([`deployer::demand`]).
+//! - `GET sockets/{id}/record?key=KEY` signs a cluster's record, which it presents to `recoveries` ([`recovery`]).
 //! - `templates/{name}/proxy/…` is the [templates endpoint](crate::shadow::endpoint_path).
 //! - `teams/{name}/proxy/…` is a [Team's view](team_view) of the hub.
 
@@ -21,6 +22,7 @@ mod members;
 mod payloads;
 mod people;
 mod pool;
+mod recovery;
 mod target;
 pub mod team_view;
 mod tls;
@@ -124,6 +126,15 @@ impl Proxy {
                 return Err(kube_http::error::no_such_verb());
             }
             return self.demand(&info.name, request.uri()).await;
+        }
+        match (&*info.qualified_resource(), request.method()) {
+            (fleet_api::recovery::RECORD, &Method::GET) => {
+                return Box::pin(self.issue_record(&info.name, request)).await;
+            }
+            (fleet_api::recovery::RESOURCE, &Method::GET | &Method::POST) => {
+                return Box::pin(self.recover(request)).await;
+            }
+            _ => {}
         }
         if !self.config.socket_connection {
             let text = "tunnels are disabled on this hub (feature gate SocketConnection)";

@@ -32,6 +32,9 @@ pub(super) async fn mutate(
     let name = SmolStr::new(meta::name(new));
     let request = write_request(call, &name, old);
     crate::admission::check_namespace(call.server, &request, new).await?;
+    if let Some(hook) = hook(call, &request) {
+        hook.mutate(&request, new);
+    }
     let Some(chain) = AdmissionChain::for_request(call.server, &request).await? else {
         return Ok(());
     };
@@ -129,20 +132,32 @@ pub(super) async fn delete(
     options: &DeleteOptions,
 ) -> Result<(), ApiError> {
     let request = request(call, Operation::Delete, "", &Value::Null);
-    let (Some(chain), "") = (
+    let (chain, hook) = (
         AdmissionChain::for_request(call.server, &request).await?,
-        request.subresource,
-    ) else {
+        hook(call, &request),
+    );
+    if chain.is_none() && hook.is_none() || !request.subresource.is_empty() {
         return Ok(());
-    };
+    }
     Box::pin(async move {
         let old = object::parse(&call.served, &stored.json)?;
         let request = Request { old: &old, ..request };
-        let options = |_: &ApiCall<'_>, _| options.to_value();
-        chain.mutate(call, request, options, &mut Value::Null).await?;
-        chain.validate(call, request, options, &Value::Null).await
+        if let Some(chain) = chain {
+            let options = |_: &ApiCall<'_>, _| options.to_value();
+            chain.mutate(call, request, options, &mut Value::Null).await?;
+            chain.validate(call, request, options, &Value::Null).await?;
+        }
+        if let Some(hook) = hook.filter(|_| !options.dry_run) {
+            hook.deleting(&request);
+        }
+        Ok(())
     })
     .await
+}
+
+fn hook<'a>(call: &ApiCall<'a>, request: &Request<'_>) -> Option<&'a dyn crate::AdmissionHook> {
+    let hook = call.server.config.hook.as_deref();
+    hook.filter(|it| request.subresource.is_empty() && it.applies_to(request))
 }
 
 /// Runs mutating and validating admission for an exec, an attach, a port forward or a proxy. Reading a log is not a

@@ -5,14 +5,17 @@ mod addons;
 mod agent_upgrades;
 mod certificates;
 mod charts;
+mod earlier_commands;
 mod examples;
 mod gitops;
 mod guide;
+mod lost_hub;
 mod manual;
 mod people;
 mod platforms;
 mod production;
 mod readme;
+mod recovery;
 mod teams;
 mod terminal;
 

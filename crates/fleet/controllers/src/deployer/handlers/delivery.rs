@@ -123,7 +123,12 @@ impl Deployer {
                 || fleet_api::terms::replaces_argocd(it)
                 || has_other_pauses && self.pauses_of(it).patch(it).is_some()
         };
-        if is_changed && change.new.as_deref().is_some_and(is_due) {
+        // A hold also ends by what the deployer reports.
+        if change
+            .new
+            .as_deref()
+            .is_some_and(|it| is_changed && is_due(it) || fleet_api::recovery::is_held(it))
+        {
             self.queue.add(Job::Description(change.key.clone()));
         }
         let has_references = |it: &Value| Description::view(it).spec().raw().iter().any(entry::is_reference);

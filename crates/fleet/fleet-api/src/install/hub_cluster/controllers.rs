@@ -74,7 +74,13 @@ fn manage(group: &str, resources: &[&str]) -> [Value; 2] {
 
 fn approver() -> Registration {
     let rbac = ["roles", "rolebindings", "clusterroles", "clusterrolebindings"];
-    let sockets = ["sockets", "sockets/proxy", "sockets/payloads", "sockets/demand"];
+    let sockets = [
+        "sockets",
+        "sockets/proxy",
+        "sockets/payloads",
+        "sockets/demand",
+        crate::recovery::RECORD,
+    ];
     let mut rules = vec![
         rule(&[CLUSTERS], &["clusterregistrationrequests/status"], STATUS),
         rule(&[""], &["namespaces", "serviceaccounts", "secrets"], WRITE),

@@ -4,6 +4,7 @@ use deployer::{DriftPolicy, ReleaseDrift};
 use fleet_api::annotations::SYNC;
 use fleet_api::cause::Reason;
 use fleet_api::pause::{self, Confirmation};
+use fleet_api::recovery;
 use helm_plan::plan::{self, Step};
 use helm_plan::spec::{DesiredRelease, Target};
 use helm_plan::status::{self, State};
@@ -25,7 +26,12 @@ impl Controller<'_> {
     /// Returns the pauses of a HelmRelease's Description, if it has any.
     pub(super) fn pauses_of(&self, release: &Value) -> Option<String> {
         let (config, owner) = (self.config, meta::controller(release)?);
-        let description = config.descriptions.get(Some(&config.namespace), &owner.name)?;
+        let Some(description) = config.descriptions.get(Some(&config.namespace), &owner.name) else {
+            // A recovery creates the HelmReleases of a held Description, which this cache may not have yet.
+            let is_recovered =
+                meta::annotation(release, recovery::RECOVERED).is_some() && !meta::is_deleting(release);
+            return is_recovered.then(|| recovery::HOLD.to_owned());
+        };
         pause::in_effect(&description).map(str::to_owned)
     }
 
