@@ -147,6 +147,15 @@ pub async fn resume(
 /// The pause of a cluster and those of its Subscriptions end separately.
 async fn warn_of_other_pauses(hub: &Hub, scope: &Scope) {
     let warn = |title: String, pause: Pause| hub.warn(&sanitize(&format!("{title} stays {pause}")));
+    if scope
+        .clusters
+        .iter()
+        .any(|it| meta::annotation(it, fleet_api::recovery::RECOVERED).is_some())
+    {
+        hub.warn(
+            "a recovery holds the applications that would change a cluster; see `tombolo recovery status`",
+        );
+    }
     if scope.subscription.is_some() {
         for cluster in &scope.clusters {
             Pause::of_cluster(cluster)

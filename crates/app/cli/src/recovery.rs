@@ -1,11 +1,11 @@
 //! The commands `recovery` and `backup --identity`.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 
 use application::recovery::{self, Candidate, Held, Recovery, Standing};
 use clock::Env;
-use fleet_api::annotations::HOLD_ORPHANS;
 use fleet_api::clusters::is_ready;
 use fleet_api::labels::{CLUSTER_ID, CLUSTER_NAME, CREATED_BY};
 use fleet_api::names::SYSTEM_NAMESPACE;
@@ -187,6 +187,7 @@ fn row(candidate: &Candidate, recovery: &Recovery) -> Vec<String> {
             state,
             &format!("{:.0}", record.issued_at),
             cluster.id(),
+            &cluster.namespace,
             &labels,
         ]
         .map(|it| sanitize(it).into_owned()),
@@ -220,13 +221,14 @@ pub async fn status(hub: &Hub, now: Timestamp, out: &mut (dyn Write + Send)) -> 
     if recovery.candidates.is_empty() {
         return Ok(writeln!(
             out,
-            "No cluster has presented a record yet. An agent notices the new hub with its next report."
+            "No cluster has presented a record yet. An agent notices the new hub with its next report.\n\
+             If their logs show a certificate error, run `tombolo recovery open --parent-ca FILE`."
         )?);
     }
     let rows = Vec::from_iter(recovery.candidates.iter().map(|it| row(it, &recovery)));
     print_table(
         out,
-        &["NAME", "STATE", "RECORDED", "ID", "LABELS"].map(str::to_owned),
+        &["NAME", "STATE", "RECORDED", "ID", "NAMESPACE", "LABELS"].map(str::to_owned),
         &rows,
     )?;
     for Candidate { claim, standing, .. } in &recovery.candidates {
@@ -312,7 +314,7 @@ pub async fn confirm(
             Standing::Confirmed => {}
         }
     }
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     if let Some(twice) = chosen
         .iter()
         .map(|it| &it.claim.record.cluster.name)
@@ -333,9 +335,10 @@ pub async fn confirm(
     let mut failures = Vec::new();
     for candidate in chosen {
         let name = &candidate.claim.record.cluster.name;
-        match recovery.confirm(hub, candidate).await? {
-            None => writeln!(out, "cluster {name} confirmed")?,
-            Some(why) => failures.push(Error::Failed(format!("cluster {name}: {why}"))),
+        match recovery.confirm(hub, candidate).await {
+            Ok(None) => writeln!(out, "cluster {name} confirmed")?,
+            Ok(Some(why)) => failures.push(Error::Failed(format!("cluster {name}: {why}"))),
+            Err(error) => failures.push(error.into()),
         }
     }
     if failures.is_empty() {
@@ -386,6 +389,13 @@ pub async fn release(
     )?;
     for held in &chosen {
         held.release(hub).await?;
+        if let Some(pause) = fleet_api::pause::Pause::of_cluster(&held.cluster) {
+            hub.warn(&sanitize(&format!(
+                "{} waits on, because cluster {} is {pause}",
+                held.subscription,
+                meta::name(&held.cluster)
+            )));
+        }
     }
     if lines.is_empty() {
         writeln!(out, "no selected change waits")?;
@@ -396,42 +406,46 @@ pub async fn release(
 /// Closes the recovery.
 ///
 /// # Errors
-/// [`Error::Failed`] while a change waits. Without `force`, also while a cluster is unconfirmed or lacks an application.
+/// Without `force`, an [`Error`] while a change waits, or a cluster is unconfirmed or lacks an application.
 pub async fn close(hub: &Hub, force: bool, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let recovery = read(hub).await?;
     let unconfirmed = recovery
         .candidates
         .iter()
         .filter(|it| it.standing != Standing::Confirmed);
+    let held = BTreeSet::from_iter(
+        recovery
+            .held
+            .iter()
+            .map(|it| format!("{} in {}", it.subscription, meta::name(&it.cluster))),
+    );
     let obstacles = [
         (
-            some_of(std::collections::BTreeSet::from_iter(
-                recovery.held.iter().map(|it| &*it.subscription),
-            )),
-            false,
-            "changes wait for `tombolo recovery release`",
+            some_of(held.iter().map(String::as_str)),
+            "changes wait for `tombolo recovery release`, and for another recovery after --force",
         ),
         (
             some_of(unconfirmed.map(|it| &*it.claim.record.cluster.name)),
-            force,
             "clusters are not confirmed, and stay out with --force",
         ),
         (
             some_of(recovery.undelivered.iter().map(String::as_str)),
-            force,
             "applications have not reached their clusters, and are not compared with them after --force",
         ),
     ];
-    if let Some((names, _, problem)) = obstacles
-        .iter()
-        .find(|(names, is_waived, _)| !names.is_empty() && !is_waived)
-    {
-        return Err(Error::Failed(format!("{problem}: {}", sanitize(names))));
+    let problems = Vec::from_iter(
+        obstacles
+            .iter()
+            .filter(|it| !it.0.is_empty())
+            .map(|(names, problem)| Error::Failed(format!("{problem}: {}", sanitize(names)))),
+    );
+    if !problems.is_empty() && !force {
+        return Err(Error::Several(problems));
     }
     recovery.close(hub).await?;
     Ok(writeln!(
         out,
-        "recovery closed\nThe clusters keep objects that this hub does not know. Review them, then allow their deletion:\n  \
-         kubectl get events -A --field-selector=reason=OrphansHeld\n  kubectl annotate managedclusters.clusters.clusternet.io -A --all {HOLD_ORPHANS}-"
+        "recovery closed\nWhat no application has taken over stays in the clusters. In a minute, this lists it:\n  \
+         kubectl get events -A --field-selector=reason=ObjectKept"
     )?)
 }

@@ -34,6 +34,7 @@ mod paired_edits;
 mod pause;
 mod payloads;
 mod recorded;
+mod recovery;
 mod run;
 mod scenario;
 mod teams;

@@ -2,6 +2,7 @@
 //! time another cluster is paused and fixed by hand: nothing may change in it, the others must not wait for it, and it
 //! must catch up after the resume. Half of the seeds pause before each step, and the others while it is under way.
 //! The exception is a canary that is paused with the new version: the others must keep the old one until it is resumed.
+//! In a third of the seeds, a [recovery] takes the place of each pause that holds an update or a rollback.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use super::handover::hub_object;
 use super::run::{Run, error_text};
 use super::trace::Trace;
 use super::world::{DEPLOYMENTS, DESCRIPTIONS, HUB, SECRETS, World, deployment};
-use super::{SimConfig, helm, invariants};
+use super::{SimConfig, helm, invariants, recovery};
 
 const NAMESPACE: &str = "default";
 /// The name of the Subscription, its Rollout and its Deployment.
@@ -83,7 +84,7 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<()
         } else {
             Box::pin(pause_during(&mut run, member, step)).await?
         };
-        Box::pin(check_and_resume(&run, &pause, goal))
+        Box::pin(check_and_resume(&run, &pause, goal, config.seed % 3 == 0))
             .await
             .map_err(|error| format!("{step:?}: {error}"))?;
     }
@@ -220,13 +221,18 @@ async fn pause_during(run: &mut Run<'_>, member: usize, step: Step) -> Result<(P
     run.wait_for_faults(faults).await.map(|()| (pause, goal))
 }
 
-async fn check_and_resume(run: &Run<'_>, pause: &Pause, goal: Goal) -> Result<(), String> {
+async fn check_and_resume(run: &Run<'_>, pause: &Pause, goal: Goal, may_recover: bool) -> Result<(), String> {
+    let is_recovered = may_recover && goal.is_some();
     let (cluster, before) = (&pause.cluster, &pause.fixed);
     if pause.is_canary {
         let held = Some((VERSIONS[0], RolloutPhase::Progressing));
         converge(run, held, cluster, "the other clusters wait for the canary").await?;
     } else {
         converge(run, goal, cluster, "the other clusters have gone on").await?;
+    }
+    if is_recovered {
+        recovery::lose(run, &pause.cluster_namespace, cluster).await?;
+        pause.annotate(run, None).await?;
     }
     // Every backoff and resync of a minute passes.
     tokio::time::sleep(Duration::from_secs(70)).await;
@@ -240,6 +246,9 @@ async fn check_and_resume(run: &Run<'_>, pause: &Pause, goal: Goal) -> Result<()
         ));
     }
     run.trace.line(cluster, "is resumed");
+    if is_recovered {
+        recovery::finish(run, &pause.cluster_namespace, cluster).await?;
+    }
     pause.annotate(run, None).await?;
     converge(run, goal, "", "the paused cluster has caught up").await
 }

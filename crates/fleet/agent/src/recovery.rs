@@ -229,3 +229,39 @@ impl Recovery<'_> {
         }))
     }
 }
+
+#[test]
+fn a_record_of_the_first_format_is_renewed_when_its_cluster_changes_or_after_a_day() {
+    let record = json!({
+        "text": r#"{"agentKey":"k","cluster":{"annotations":{},"labels":{"env":"prod"},"name":"a","namespace":"n","spec":{"clusterId":"id","taints":[]}},"issuedAt":"2027-01-01T00:00:00Z"}"#,
+        "signature": "tL5dAG9+36b++vpOPrLbfN2vOmBsbecaStlMGOynrIOwGgtoyR7j+12H9I2p4UNLHybG94Evysgje1Dh9RguCA==",
+    });
+    let grant =
+        json!({"record": record, "hubKey": "iojj3XQJ8ZX9UtstPLpdcspnCb8dlBIb83SIAbQPb1w=", "token": "a.b"});
+    let data = [
+        ("grant", &*grant.to_string()),
+        ("signingKey", &"k".repeat(32)),
+        ("apiserver-advertise-url", "https://hub"),
+        ("renewedAt", "2027-01-01T00:00:00Z"),
+    ]
+    .map(|(key, value)| (key, secret::encode(value)));
+    let stored = Stored::from_secret(&json!({"data": Value::from_iter(data)})).unwrap();
+    let signer = recovery::fingerprint(&stored.grant.hub_key);
+    for (env, signer, hours, expected) in [
+        ("prod", &*signer, 23, true),
+        ("test", &signer, 0, false),
+        ("prod", "other", 0, false),
+        ("prod", &signer, 24, false),
+    ] {
+        let metadata = json!({"namespace": "n", "name": "a", "labels": {"env": env}, "annotations": {SIGNED_BY: signer}});
+        let (cluster, now) = (
+            json!({"metadata": metadata, "spec": {"clusterId": "id"}}),
+            stored.renewed_at + SignedDuration::from_hours(hours),
+        );
+        assert_eq!(
+            stored.is_current(&cluster, now),
+            expected,
+            "{env} {signer} {hours}"
+        );
+    }
+}

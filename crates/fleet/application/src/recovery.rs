@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use distribution::render::base::base_name;
 use fleet_api::apps::{BASES, DESCRIPTIONS};
-use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS};
+use fleet_api::clusters::{
+    ClusterRegistrationRequest, MANAGED_CLUSTERS, ManagedCluster, REGISTRATION_REQUESTS,
+};
 use fleet_api::kubernetes::{CONFIG_MAPS, NAMESPACES, SECRETS};
 use fleet_api::names::{ROOT_CA_CONFIG_MAP, SYSTEM_NAMESPACE};
 use fleet_api::pause::{self, Confirmation, IN_EFFECT};
@@ -93,13 +95,16 @@ async fn store(hub: &Hub, object: &Value) -> Result<(), Error> {
     Ok(())
 }
 
-async fn delete_secret(hub: &Hub, namespace: Option<&str>, name: &str) -> Result<(), Error> {
+async fn delete(hub: &Hub, resource: ApiResource, namespace: Option<&str>, name: &str) -> Result<(), Error> {
     match hub
         .client
-        .delete(&SECRETS, namespace, name, &DeleteOptions::background())
+        .delete(&resource, namespace, name, &DeleteOptions::background())
         .await
     {
-        Err(error) if !error.is_not_found() => Err(Error::hub(format!("cannot delete Secret {name}"))(error)),
+        Err(error) if !error.is_not_found() => Err(Error::hub(format!(
+            "cannot delete {} {name}",
+            resource.kind
+        ))(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
@@ -152,7 +157,7 @@ pub async fn allow_token(hub: &Hub, identity: &SigningKey, until: Timestamp) -> 
 /// # Errors
 /// The hub's refusal.
 pub async fn revoke_token(hub: &Hub, identity: &SigningKey) -> Result<(), Error> {
-    delete_secret(hub, TOKENS, &token_name(identity)).await
+    delete(hub, SECRETS, TOKENS, &token_name(identity)).await
 }
 
 /// Gives the hub an identity, and opens a recovery until a time. `front_ca` verifies a proxy in front of the hub.
@@ -385,8 +390,15 @@ impl Recovery {
             })
         };
         let earlier = get(hub, REGISTRATION_REQUESTS, None, meta::name(&request)).await?;
-        if let Some(problem) = earlier.as_ref().and_then(foreign) {
-            return Ok(Some(problem));
+        if let Some((problem, earlier)) = earlier.as_ref().and_then(foreign).zip(earlier.as_ref()) {
+            if ClusterRegistrationRequest::view(earlier)
+                .status()
+                .result()
+                .is_some_and(|it| !it.is_empty())
+            {
+                return Ok(Some(problem));
+            }
+            delete(hub, REGISTRATION_REQUESTS, None, meta::name(earlier)).await?;
         }
         if let Some(problem) = foreign(&create(hub, NAMESPACES, &namespace).await?) {
             return Ok(Some(problem));
@@ -420,9 +432,14 @@ impl Recovery {
             revoke_token(hub, &identity).await?;
         }
         for claim in list(hub, SECRETS, SYSTEM, CLAIM_LABEL).await? {
-            delete_secret(hub, SYSTEM, meta::name(&claim)).await?;
+            delete(hub, SECRETS, SYSTEM, meta::name(&claim)).await?;
         }
-        for cluster in &self.clusters {
+        // A cluster in which a change waits stays marked, so that `status` and the next recovery list it.
+        for cluster in self.clusters.iter().filter(|it| {
+            self.held
+                .iter()
+                .all(|held| meta::uid(&held.cluster) != meta::uid(it))
+        }) {
             patch(
                 hub,
                 MANAGED_CLUSTERS,
@@ -432,7 +449,7 @@ impl Recovery {
             )
             .await?;
         }
-        delete_secret(hub, SYSTEM, OPEN_SECRET).await
+        delete(hub, SECRETS, SYSTEM, OPEN_SECRET).await
     }
 }
 

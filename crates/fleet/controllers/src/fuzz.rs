@@ -16,6 +16,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
     };
     let part = |index: usize| parts.get(index).cloned();
     let view = registration::plan::View {
+        is_uninvited: false,
         suffix: "x7k2p".to_owned(),
         request: part(0).unwrap_or_default(),
         waits_for_init: true,

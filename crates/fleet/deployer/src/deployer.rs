@@ -3,6 +3,7 @@
 mod confirm;
 mod deploy;
 mod job_records;
+mod lost;
 mod observe;
 mod orphans;
 mod parking;

@@ -152,6 +152,28 @@ mod tests {
     }
 
     #[test]
+    fn reads_the_first_stored_format() {
+        let text = r#"{"owner":"web-x-generic","content":"2465ebe4c0048a3e9e648be09420f4fc","jobs":{"Job a/j":{"appliedHash":null,"result":{"apps.tombolo.io/run":"skipped"}}}}"#;
+        let record = JobRecord::from_secret(&json!({"data": {"record": secret::encode(text)}})).unwrap();
+        let description = json!({"metadata": {
+            "annotations": {RUN_ID: "1.0"}, "labels": {labels::SUBSCRIPTION_NAMESPACE: "shop", labels::SUBSCRIPTION_NAME: "web"},
+        }});
+        assert_eq!(
+            secret_name(&description).unwrap(),
+            "tombolo-jobs-97375646b1deb3d2d5c406cd15750035"
+        );
+        let (job, content) = (
+            job(&json!({RUN: "before"}), "v1", &description),
+            content(vec!["a".to_owned()], None),
+        );
+        assert!(
+            record
+                .recovered(&job, &Value::Null, &description, &content)
+                .is_some()
+        );
+    }
+
+    #[test]
     fn a_job_is_recovered_only_if_it_has_finished_for_the_same_content() {
         let lost = json!({"metadata": {"annotations": {RUN_ID: "1.0"}}});
         let new = json!({"metadata": {"annotations": {RUN_ID: "1.0", fleet_api::recovery::RECOVERED: "r"}}});

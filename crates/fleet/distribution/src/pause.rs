@@ -50,7 +50,9 @@ impl Pauses {
     pub fn patch(&self, description: &Value) -> Option<Action> {
         let is_exempt =
             teams::set_up_by(description).is_some() || self.is_revoked && meta::is_deleting(description);
+        // A held Description has applied nothing, so its deletion removes nothing.
         let is_held = recovery::is_held(description)
+            && !meta::is_deleting(description)
             && !Confirmation::of(description).is_some_and(|it| it.changes.is_empty());
         let ids = self.list(is_held).filter(|_| !is_exempt);
         let ids = ids.as_deref();

@@ -6,14 +6,14 @@ use serde_json::Value;
 use crate::annotations::{APPROVE, RETRY, UNDO};
 use crate::names::SYSTEM_NAMESPACE;
 use crate::pause::{self, Pause};
-use crate::revisions::WRITTEN_BY;
+use crate::revisions::{AUTHOR, REQUEST, WRITTEN_BY};
 use crate::{apps, clusters, overrides, rollouts, sources, teams};
 
 /// On a Rollout: the user who has set [`APPROVE`].
 pub const APPROVED_BY: &str = "apps.tombolo.io/approved-by";
 /// On a Rollout: the user who has set [`UNDO`] or [`RETRY`].
 pub const REQUESTED_BY: &str = "apps.tombolo.io/requested-by";
-/// On a Rollout: the user who has set `spec.paused`.
+/// On a Rollout: the user who has set `spec.paused`. On a Source: the same for `spec.suspend`.
 pub const PAUSED_BY: &str = "apps.tombolo.io/paused-by";
 
 /// The kinds that are stamped, and whose deletion is reported with its author.
@@ -48,11 +48,9 @@ fn system_accounts() -> String {
     format!("system:serviceaccount:{SYSTEM_NAMESPACE}:")
 }
 
-/// Returns whether a user acts for others, and so is no author.
+/// Returns whether a user acts for others, and so is no author. A Team's Sources are not trusted with that.
 pub fn is_component(user: &str) -> bool {
-    let is_source =
-        user.starts_with("system:serviceaccount:") && user.rsplit(':').next() == Some(sources::ACCOUNT);
-    is_source || user.starts_with(&system_accounts()) || COLLECTORS.contains(&user)
+    user.starts_with(&system_accounts()) || COLLECTORS.contains(&user)
 }
 
 /// Returns the CEL expression that spares a webhook the requests of the hub's own roles and of the agents.
@@ -70,14 +68,17 @@ pub fn stamp(user: &str, resource: &ApiResource, old: &Value, new: &mut Value) {
     if is_component(user) {
         return;
     }
-    if *resource == rollouts::ROLLOUTS {
+    if *resource == rollouts::ROLLOUTS || *resource == sources::SOURCES {
         let requests = |it: &Value| {
             let [approve, undo, retry] =
                 [APPROVE, UNDO, RETRY].map(|key| meta::annotation(it, key).map(|it| format!("{key}={it}")));
             [
                 (APPROVED_BY, approve),
                 (REQUESTED_BY, undo.or(retry)),
-                (PAUSED_BY, (it["spec"]["paused"] == true).then(String::new)),
+                (
+                    PAUSED_BY,
+                    (it["spec"]["paused"] == true || it["spec"]["suspend"] == true).then(String::new),
+                ),
             ]
         };
         for ((key, before), (_, after)) in requests(old).into_iter().zip(requests(new)) {
@@ -88,7 +89,7 @@ pub fn stamp(user: &str, resource: &ApiResource, old: &Value, new: &mut Value) {
             };
             set(new, key, after.and(author));
         }
-    } else if ![sources::SOURCES, teams::TEAMS, clusters::MANAGED_CLUSTERS].contains(resource) {
+    } else if ![teams::TEAMS, clusters::MANAGED_CLUSTERS].contains(resource) && !is_source(user) {
         let written = (old["spec"] != new["spec"]).then(|| format!("{}:{user}", meta::generation(old) + 1));
         set(
             new,
@@ -96,10 +97,21 @@ pub fn stamp(user: &str, resource: &ApiResource, old: &Value, new: &mut Value) {
             written.as_deref().or(meta::annotation(old, WRITTEN_BY)),
         );
     }
+    // The commit that a request names is the client's word.
+    if meta::annotation(new, REQUEST).is_some_and(|it| Some(it) != meta::annotation(old, REQUEST))
+        && !is_source(user)
+    {
+        meta::set_annotation(new, AUTHOR, user);
+    }
     // A ManagedCluster is created with a pause only by a restore or a recovery.
     if *resource == apps::SUBSCRIPTIONS || *resource == clusters::MANAGED_CLUSTERS && !old.is_null() {
         stamp_pauses(user, old, new);
     }
+}
+
+/// The revisions of a Source have the author of their commit.
+fn is_source(user: &str) -> bool {
+    user.starts_with("system:serviceaccount:") && user.rsplit(':').next() == Some(sources::ACCOUNT)
 }
 
 fn stamp_pauses(user: &str, old: &Value, new: &mut Value) {
@@ -201,6 +213,30 @@ mod tests {
         ] {
             stamp("ann", resource, &plain(old), &mut new);
             assert_eq!(new["metadata"]["annotations"], expected);
+        }
+        let source = format!("system:serviceaccount:shop:{}", sources::ACCOUNT);
+        for (user, resource, mut new, key) in [
+            (
+                &*source,
+                rollout,
+                object(json!({"paused": true}), json!({PAUSED_BY: "root"})),
+                PAUSED_BY,
+            ),
+            (
+                "ann",
+                &sources::SOURCES,
+                object(json!({"suspend": true}), json!({})),
+                PAUSED_BY,
+            ),
+            (
+                "ann",
+                &apps::SUBSCRIPTIONS,
+                plain(json!({REQUEST: r#"{"origin": {"commitId": "1a2b"}}"#})),
+                AUTHOR,
+            ),
+        ] {
+            stamp(user, resource, &Value::Null, &mut new);
+            assert_eq!(meta::annotation(&new, key), Some(user));
         }
     }
 }

@@ -36,8 +36,13 @@ pub const RECOVERED: &str = "clusters.tombolo.io/recovery";
 /// The ID of the [pause](crate::pause) that holds such a Description, until it would change nothing or is confirmed.
 pub const HOLD: &str = "recovery";
 
+/// On a ManagedCluster: the comma-separated Descriptions of the lost hub that objects in it name, which are never pruned.
+pub const LOST: &str = "clusters.tombolo.io/lost-descriptions";
+/// The value of [`LOST`] until the deployer has scanned the cluster.
+pub const UNLISTED: &str = "*";
+
 /// The annotations of a ManagedCluster that describe the state of one hub.
-const TRANSIENT: [&str; 10] = [
+const TRANSIENT: [&str; 11] = [
     annotations::CLUSTER_INIT_BASE,
     annotations::CREDENTIAL_EXPIRY,
     annotations::DETACHED,
@@ -46,6 +51,7 @@ const TRANSIENT: [&str; 10] = [
     annotations::HOLD_ORPHANS,
     annotations::KUBECTL_LAST_APPLIED,
     annotations::READY_TRANSITIONS,
+    LOST,
     RECOVERED,
     SIGNED_BY,
 ];
@@ -109,11 +115,7 @@ impl Cluster {
             },
         });
         meta::set_annotation(&mut cluster, RECOVERED, recovery);
-        meta::set_annotation(
-            &mut cluster,
-            annotations::HOLD_ORPHANS,
-            "the hub was recovered from its clusters' records",
-        );
+        meta::set_annotation(&mut cluster, LOST, UNLISTED);
         let silent = json!({"key": reasons::TAINT_UNSCHEDULABLE, "value": reasons::CLUSTER_STATUS_NEVER_UPDATED, "effect": "NoSchedule"});
         cluster["spec"]["taints"] = machinery::json::items(&self.spec["taints"])
             .cloned()
@@ -279,7 +281,7 @@ mod tests {
             recovered["spec"]["taints"][1]["value"],
             reasons::CLUSTER_STATUS_NEVER_UPDATED
         );
-        assert!(meta::annotation(&recovered, annotations::HOLD_ORPHANS).is_some());
+        assert_eq!(meta::annotation(&recovered, LOST), Some(UNLISTED));
         assert_eq!(request["spec"]["syncMode"], "Push");
     }
 

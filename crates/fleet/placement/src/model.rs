@@ -98,6 +98,11 @@ impl Cluster {
                 .taints()
                 .iter()
                 .map(Taint::from_value)
+                // A new hub has no bindings that a cordon could keep, and the recovery holds what would be new.
+                .filter(|it| {
+                    !it.is_cordon()
+                        || machinery::meta::annotation(object, fleet_api::recovery::RECOVERED).is_none()
+                })
                 .collect(),
             deleting: !metadata["deletionTimestamp"].is_null() && !is_detaching,
             id: ManagedCluster::view(object).spec().cluster_id().to_owned(),

@@ -55,7 +55,7 @@ pub(crate) enum RecoveryCommand {
     },
     /// Admit no more records, and deliver new applications without comparing them first.
     Close {
-        /// Also if a cluster is not confirmed, or an application has not reached one yet.
+        /// Also if a change waits, a cluster is not confirmed, or an application has not reached one yet.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

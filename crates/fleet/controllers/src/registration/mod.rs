@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use distribution::{EventKind, Next};
 use fleet_api::clusters::ClusterRegistrationRequest;
-use fleet_api::{agent_cas, clusters, kubernetes, labels, names, secret};
+use fleet_api::{agent_cas, clusters, kubernetes, labels, names, recovery, secret};
 use k8s_client::controller::Controller;
 use k8s_client::{Error, ListOptions, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, meta};
@@ -226,6 +226,7 @@ async fn snapshot(
         .map(|namespace| meta::name(namespace).to_owned())
     else {
         view.name_conflict = find_name_conflict(shared, request, id).await?;
+        view.is_uninvited = is_uninvited(shared, request).await?;
         return Ok(view);
     };
     let cluster_namespace = Some(cluster_namespace.as_str());
@@ -269,6 +270,33 @@ async fn snapshot(
             .unwrap_or_default(),
     );
     Ok(view)
+}
+
+/// Returns whether a request arrives in an open recovery without a token for its name.
+async fn is_uninvited(shared: &Shared, request: &Value) -> Result<bool, Error> {
+    let (client, system) = (&shared.client, Some(names::SYSTEM_NAMESPACE));
+    let fleet = shared.cache(&clusters::MANAGED_CLUSTERS).list();
+    if fleet
+        .iter()
+        .all(|it| meta::annotation(it, recovery::RECOVERED).is_none())
+        || plan::validation_error(request).is_some()
+        || client
+            .get_opt(&kubernetes::SECRETS, system, recovery::OPEN_SECRET)
+            .await?
+            .is_none()
+    {
+        return Ok(false);
+    }
+    let named = ListOptions::labels(format!(
+        "{}={}",
+        labels::CLUSTER_NAME,
+        plan::cluster_name(request)
+    ));
+    Ok(client
+        .list(&kubernetes::SECRETS, Some("kube-system"), &named)
+        .await?
+        .items
+        .is_empty())
 }
 
 async fn config_map(shared: &Shared, name: &str) -> Result<Option<Value>, Error> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use distribution::{Action, Next, Plan, Target};
 use fleet_api::clusters::ClusterRegistrationRequest;
+use fleet_api::recovery::RECOVERED;
 use fleet_api::{agent_cas, annotations, clusters, kubernetes, labels, names, reasons};
 use jiff::Timestamp;
 use machinery::{ApiResource, meta, names as rules};
@@ -36,6 +37,8 @@ pub struct View {
     pub cluster: Option<Value>,
     /// Another cluster's ManagedCluster with the same name. Only looked up while this cluster has none.
     pub name_conflict: Option<Value>,
+    /// Whether a recovery is open, and `tombolo join` has issued no token for this name. Only looked up like `name_conflict`.
+    pub is_uninvited: bool,
     /// The member's ServiceAccount.
     pub service_account: Option<Value>,
     /// Its token Secret.
@@ -116,6 +119,20 @@ pub fn plan(view: &View) -> Plan {
     }
     if view.cluster.is_none() && view.name_conflict.is_some() {
         plan.next = Next::Blocked(name_taken_message(request));
+        return plan;
+    }
+    // Every member may create requests, and could take the name or ID of a cluster that has yet to return.
+    let is_recovered = |it: &&Value| meta::annotation(it, RECOVERED).is_some();
+    if view.is_uninvited
+        || view
+            .cluster
+            .as_ref()
+            .filter(is_recovered)
+            .is_some_and(|it| meta::name(it) != cluster_name(request))
+    {
+        plan.next = Next::Blocked(
+            "while a recovery is open, a cluster needs its record or a token of `tombolo join`".to_owned(),
+        );
         return plan;
     }
     let Some(namespace) = &view.namespace else {

@@ -136,6 +136,9 @@ fn claim(view: &View<'_>, bounds: &Bounds, name: &str) -> Result<Option<Action>,
     };
     match teams::of(current) {
         _ if name == view.reserved_namespace => Err("holds the hub's Manifests".to_owned()),
+        _ if meta::label(current, fleet_api::labels::CLUSTER_ID).is_some() => {
+            Err("is the namespace of a member cluster, which can read its Secrets".to_owned())
+        }
         _ if meta::is_deleting(current) => Err("is being deleted".to_owned()),
         Some(owner) if owner == team => Ok(None),
         Some(owner) => Err(format!(

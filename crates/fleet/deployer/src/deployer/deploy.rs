@@ -212,7 +212,7 @@ impl Deployer {
 
     /// Reads an object whose entry could not be resolved. Without its content, it is unknown whether one of another owner
     /// is shared, or an absent Job has run.
-    async fn read_state(&self, key: &ObjectKey, id: &ObjectId) -> ObjectState {
+    pub(super) async fn read_state(&self, key: &ObjectKey, id: &ObjectId) -> ObjectState {
         let Ok(resource) = self.applier.resource(id).await else {
             return ObjectState::Unknown;
         };

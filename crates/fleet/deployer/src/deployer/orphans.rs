@@ -13,6 +13,7 @@ use clock::{Backoff, MutexExt as _};
 use fleet_api::annotations::HOLD_ORPHANS;
 use fleet_api::apps::Description;
 use fleet_api::pause::Pause;
+use fleet_api::recovery::{LOST, RECOVERED, UNLISTED};
 use fleet_api::{apps, clusters, reasons, teams};
 use k8s_client::{Change, EventType, ListOptions, ObjectKey, Outcome};
 use machinery::meta;
@@ -49,6 +50,16 @@ struct State {
     held: BTreeMap<ObjectKey, Vec<ObjectId>>,
     /// Whether the last scan could list every kind.
     sees_everything: bool,
+    /// Whether a scan has listed every kind that the deployer may list.
+    is_scanned: bool,
+}
+
+/// Why objects that the hub has no record of are kept.
+enum Hold {
+    /// Until a pause, a restore or a recovery ends.
+    ForNow,
+    /// They are a lost hub's, in this ManagedCluster.
+    ForGood(Value),
 }
 
 /// The objects that may be removed for a Description, in addition to those it lists itself.
@@ -180,6 +191,10 @@ impl Orphans {
         self.lock().sees_everything
     }
 
+    pub(super) fn is_scanned(&self) -> bool {
+        self.lock().is_scanned
+    }
+
     /// Requests a full scan.
     pub(super) fn request_scan(&self) {
         self.rescan.notify_one();
@@ -231,7 +246,9 @@ impl Deployer {
         }
         self.parking.scanned();
         let is_complete = found.missed.is_empty() && found.unavailable.is_empty();
-        self.orphans.lock().sees_everything = is_complete && !found.is_restricted;
+        let mut state = self.orphans.lock();
+        state.sees_everything = is_complete && !found.is_restricted;
+        state.is_scanned |= is_complete;
         is_complete
     }
 
@@ -258,8 +275,13 @@ impl Deployer {
             // It will reach the cache soon and be reconciled then.
             return Ok(Outcome::After(REMOVAL_PERIOD));
         }
-        if self.hold(key, &ids).await? {
-            return Ok(Outcome::After(POLL_PERIOD));
+        match self.hold(key, &ids).await? {
+            Some(Hold::ForNow) => return Ok(Outcome::After(POLL_PERIOD)),
+            Some(Hold::ForGood(cluster)) => {
+                Box::pin(self.report_lost(&cluster, key, &ids)).await;
+                return Ok(self.finish_prune(key, &ids));
+            }
+            None => {}
         }
         let removed = self.remove_all(key, &Value::Null, &ids).await;
         for problem in &removed.problems {
@@ -332,7 +354,7 @@ impl Deployer {
                 unknown.retain(|it| *it != id);
             }
         }
-        let held = !unknown.is_empty() && self.hold(key, &unknown).await?;
+        let held = !unknown.is_empty() && self.hold(key, &unknown).await?.is_some();
         if held {
             ids.retain(is_known);
         }
@@ -341,7 +363,7 @@ impl Deployer {
 
     /// Returns whether objects that the hub has no record of must be kept, and reports them if so. The hub is queried
     /// after the Description was read, so that both responses come from the same hub.
-    async fn hold(&self, key: &ObjectKey, ids: &[ObjectId]) -> Result<bool, k8s_client::Error> {
+    async fn hold(&self, key: &ObjectKey, ids: &[ObjectId]) -> Result<Option<Hold>, k8s_client::Error> {
         let namespace = self.config.namespace.as_str();
         let everything = ListOptions::default();
         let members = self
@@ -350,6 +372,18 @@ impl Deployer {
             .list_all(&clusters::MANAGED_CLUSTERS, Some(namespace), &everything)
             .await?
             .items;
+        for cluster in members.iter().filter(|it| meta::annotation(it, LOST).is_some()) {
+            self.orphans.remember(key, ids);
+            if Box::pin(self.is_lost(cluster, key)).await? {
+                let is_open = meta::annotation(cluster, RECOVERED).is_some()
+                    || meta::annotation(cluster, LOST) == Some(UNLISTED);
+                return Ok(Some(if is_open {
+                    Hold::ForNow
+                } else {
+                    Hold::ForGood(cluster.clone())
+                }));
+            }
+        }
         // A Team's setup has no Base, and its revocation does not wait for a pause.
         let can_pause =
             distribution::render::base::base_name(&key.name).is_some() || key.name == UNKNOWN_OWNER;
@@ -359,10 +393,10 @@ impl Deployer {
                 .any(|it| Pause::of_cluster(it).is_some() && !meta::is_deleting(it))
         {
             self.orphans.remember(key, ids);
-            return Ok(true);
+            return Ok(Some(Hold::ForNow));
         }
         let Some(reason) = plan::hold_reason(&members) else {
-            return Ok(false);
+            return Ok(None);
         };
         if self.orphans.hold(key, ids) {
             let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
@@ -377,7 +411,7 @@ impl Deployer {
                     .record(member, EventType::Warning, reasons::ORPHANS_HELD, &note);
             }
         }
-        Ok(true)
+        Ok(Some(Hold::ForNow))
     }
 
     fn finish_prune(&self, key: &ObjectKey, ids: &[ObjectId]) -> Outcome {

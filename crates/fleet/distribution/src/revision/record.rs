@@ -229,10 +229,11 @@ impl Planner<'_> {
         }
     }
 
-    /// Without a request that says more, the authors are the users who wrote the objects that have changed, if all are known.
+    /// The authors are the user of the request, and those who wrote the objects that have changed. Without a request, all must be known.
     fn origin(&self, before: Option<&Snapshot>) -> Origin {
-        if let Some(origin) = self.view.origin.filter(|it| **it != Origin::default()) {
-            return origin.clone();
+        let requested = self.view.origin.filter(|it| **it != Origin::default());
+        if let Some(of_source) = requested.filter(|it| it.author.is_none()) {
+            return of_source.clone();
         }
         let changed = changes(
             before.map_or(&Content::default(), |it| &it.content),
@@ -256,10 +257,20 @@ impl Planner<'_> {
                 _ => own,
             }
         });
-        let writers = Option::<BTreeSet<String>>::from_iter(writers).filter(|it| !it.is_empty());
+        // A command's revision also takes in the edits that others have made just before.
+        let writers = match requested {
+            Some(origin) => {
+                let edits = changed
+                    .iter()
+                    .zip(writers)
+                    .filter(|(it, _)| it.before.is_some() && it.after.is_some());
+                Some(edits.filter_map(|it| it.1).chain(origin.author.clone()).collect())
+            }
+            None => Option::<BTreeSet<String>>::from_iter(writers).filter(|it| !it.is_empty()),
+        };
         Origin {
             author: writers.map(|it| Vec::from_iter(it).join(", ")),
-            ..Origin::default()
+            ..requested.cloned().unwrap_or_default()
         }
     }
 

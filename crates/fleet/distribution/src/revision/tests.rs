@@ -165,7 +165,10 @@ fn revisions_share_pieces_with_each_other_and_with_their_versions() {
             Some("writer-a".to_owned())
         )
     );
-    assert_eq!(app.history()[0].spec.author, None, "two users wrote the first");
+    assert_eq!(
+        app.history()[0].spec.author.as_deref(),
+        Some("writer-a, writer-b")
+    );
     assert_eq!(app.load(2), app.current());
     assert_eq!(meta::annotation(&app.subscription(), CURRENT), Some("2"));
     let names = record::secret_names(&app.subscription(), &app.history(), &|it| app.secret(it));

@@ -41,6 +41,8 @@ pub(super) struct Member {
     pub(super) needs_heartbeat: bool,
     /// A paused cluster is neither updated by a wave, nor waited for, nor checked.
     pub(super) is_paused: bool,
+    /// Whether only a recovery pauses it. It still follows its wave, so that it is compared with the newest version.
+    pub(super) is_held: bool,
     /// Since when checks apply to the cluster. It outlasts a pause, so that a resume judges what happened meanwhile.
     pub(super) updated_at: Option<Timestamp>,
     /// The check that it has failed since then.
@@ -102,9 +104,11 @@ impl Member {
                         .into_iter()
                         .flatten()
                         .any(|it| it.state.is_paused);
-                let is_paused = is_held || !Pause::all(subscription, &cluster).is_empty();
+                let has_pause = !Pause::all(subscription, &cluster).is_empty();
+                let is_paused = is_held || has_pause;
                 Some(Self {
                     is_paused,
+                    is_held: is_held && !has_pause,
                     updated_at: progress.updated_at,
                     failed_check: progress.failed_check.filter(|_| !is_paused).map(str::to_owned),
                     descriptions: descriptions.get(namespace).cloned().unwrap_or_default(),

@@ -228,9 +228,11 @@ impl Reconciler<'_> {
             let (paused, members): (Vec<usize>, Vec<usize>) =
                 members.iter().partition(|it| self.members[**it].is_paused);
             let members = &members;
+            let held = paused.iter().filter(|it| self.members[**it].is_held);
+            let movable = &Vec::from_iter(members.iter().chain(held).copied());
             let has_nothing_left = self.is_part_of_fleet() && waves[index..].iter().all(|it| it.1.is_empty());
             let gate = self
-                .hold_wave(index, members, target)
+                .hold_wave(index, movable, target)
                 .filter(|_| !has_nothing_left);
             if let Some(gate) = gate.filter(|_| self.state.waves[index].completed.is_none()) {
                 // A wave whose window closes may still complete, if only offline clusters are left.
@@ -247,7 +249,7 @@ impl Reconciler<'_> {
                 let note = format!("wave {name}: {} cluster(s)", members.len());
                 self.emit(reasons::WAVE_STARTED, note);
             }
-            self.move_wave(index, members, target, failed);
+            self.move_wave(index, movable, target, failed);
             if self.state.waves[index].completed.is_some() {
                 continue;
             }
@@ -318,6 +320,9 @@ impl Reconciler<'_> {
         let wave = &self.spec.waves[index];
         let is_tested = self.members.iter().any(|it| it.is_at(target) && !it.is_paused);
         (!paused.is_empty() && !is_tested && !wave.is_optional).then(|| {
+            if paused.iter().any(|it| self.members[*it].is_held) {
+                return format!("wave {} would change its clusters ({}); see `tombolo recovery status`", wave.name, self.names(paused));
+            }
             format!(
                 "all clusters of wave {} are paused ({}), and no other has run this version; resume one, or set \
                  `optional: true` on the wave",

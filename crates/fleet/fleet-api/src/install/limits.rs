@@ -8,7 +8,7 @@
 use machinery::ApiResource;
 use serde_json::{Value, json};
 
-use crate::{apps, argocd, clusters, pause};
+use crate::{apps, argocd, clusters, pause, recovery};
 
 /// Name of the policy and of its binding.
 pub const POLICY: &str = "tombolo-children";
@@ -48,10 +48,11 @@ pub(super) fn policy(prefixes: &[String]) -> Vec<Value> {
         .map(|it| format!("{it}.metadata.?annotations[?'{}']", pause::CLUSTER))
         .join(" == ");
     let same_annotations = format!(
-        "(oldObject.metadata.?annotations[?'{0}'].orValue('').split(',') + ['{0}', '{1}'])\
+        "(oldObject.metadata.?annotations[?'{0}'].orValue('').split(',') + ['{0}', '{1}', '{2}'])\
          .all(k, object.metadata.?annotations[?k.trim()] == oldObject.metadata.?annotations[?k.trim()])",
         argocd::PROTECTED,
-        argocd::SERVER
+        argocd::SERVER,
+        recovery::RECOVERED
     );
     let for_clusters = |rule: &str| {
         format!(
@@ -126,6 +127,7 @@ pub fn denial(prefixes: &[String], user: &str, kind: &str, old: &Value, new: &Va
         return Some(PAUSE_DENIED);
     }
     if argocd::protected_annotations(old)
+        .chain([recovery::RECOVERED])
         .any(|it| old["metadata"]["annotations"][it] != new["metadata"]["annotations"][it])
     {
         return Some(ANNOTATIONS_DENIED);

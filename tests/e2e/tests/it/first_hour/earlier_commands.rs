@@ -6,7 +6,12 @@ use super::Terminal;
 
 const FUNCTIONS: &str = r#"
 map() { echo "--- {apiVersion: v1, kind: ConfigMap, metadata: {name: $1, namespace: default}, data: {v: '$2'}}"; }
-deliver() { map $name $2 | $1 apply -f - --subscription ${3:-$name} --to ${4:-clusters.clusternet.io/cluster-name=member-1}; }
+# The first release has no applications, and writes only the objects of its files.
+is_first() { ! $1 apply --help | grep -e --subscription >/dev/null; }
+deliver() { map $name $2 | $1 apply -f - $(is_first $1 || echo --subscription ${3:-$name} --to ${4:-clusters.clusternet.io/cluster-name=member-1}); }
+remove() {
+    if is_first $old; then { echo ---; kubectl get subscription $name -o yaml; map $name 0; } | $old delete -f -; else map $name 0 | $old delete -f - --subscription $name; fi
+}
 value() { kubectl --kubeconfig member-${1:-1} get configmap $name --ignore-not-found -o jsonpath='{.data.v}' | sed 's/^/</'; echo '>'; }
 export KUBECONFIG=.tombolo/kubeconfig
 "#;
@@ -47,7 +52,9 @@ fn an_earlier_release_gets_a_right_result_or_a_refusal() {
     let second = "clusters.clusternet.io/cluster-name=member-2";
     for (index, program) in std::env::split_paths(&programs).enumerate() {
         // On its own.
-        terminal.run(&format!("old={program:?} name=own{index}"));
+        terminal.run(&format!(
+            "old={program:?} name=own{index}; ! is_first $old || deliver tombolo 0"
+        ));
         assert!(right_or_refused(terminal, "deliver $old 1", "<1>"));
         assert!(right_or_refused(terminal, "deliver $old 2", "<2>"));
         right_or_refused(terminal, "$old rollout undo $name", "<1>");
@@ -63,11 +70,7 @@ fn an_earlier_release_gets_a_right_result_or_a_refusal() {
         right_or_refused(terminal, "$old rollout undo $name", "<4>");
         right_or_refused(terminal, "deliver $old 6", "<6>");
         terminal.run("tombolo rollout history $name");
-        right_or_refused(
-            terminal,
-            "map $name 6 | $old delete -f - --subscription $name",
-            ">",
-        );
+        right_or_refused(terminal, "remove", ">");
 
         // With a template of which another application has its own content.
         for (first, then) in [
@@ -84,11 +87,7 @@ fn an_earlier_release_gets_a_right_result_or_a_refusal() {
             if right_or_refused(terminal, "deliver $old 2", "<2>") {
                 right_or_refused(terminal, "$old rollout undo $name", "<1>");
             }
-            right_or_refused(
-                terminal,
-                "map $name 1 | $old delete -f - --subscription $name",
-                ">",
-            );
+            right_or_refused(terminal, "remove", ">");
             terminal.run("kubectl wait subscription $name-b --for condition=Available");
             assert_eq!(terminal.run("value 2").trim(), "<other>", "{program:?}");
         }

@@ -16,7 +16,7 @@ job() { echo "--- {apiVersion: batch/v1, kind: Job, metadata: {name: $1, annotat
 echo '{apiVersion: v2, name: db, version: 1.0.0}' >repo/db/Chart.yaml
 echo '{apiVersion: v1, kind: Secret, metadata: {name: db}, stringData: {password: "{{ randAlpha 9 }}"}}' >repo/db/templates/secret.yaml
 job schema 'helm.sh/hook: "pre-install,pre-upgrade"' | cut -c5- >repo/db/templates/hook.yaml
-echo '{apiVersion: apps.tombolo.io/v1alpha1, kind: Rollout, metadata: {name: shop}, spec: {subscription: shop, waves: [{name: staging, clusterSelector: {matchLabels: {env: staging}}}, {name: prod, approval: true}]}}' >repo/shop/rollout.yaml
+echo '{apiVersion: apps.tombolo.io/v1alpha1, kind: Rollout, metadata: {name: shop}, spec: {subscription: shop, waves: [{name: staging, clusterSelector: {matchLabels: {env: staging}}}, {name: prod, clusterSelector: {matchLabels: {env: prod}}, approval: true}]}}' >repo/shop/rollout.yaml
 { job migrate 'apps.tombolo.io/run: before'; job seed '' 'ttlSecondsAfterFinished: 3,'; } >repo/shop/jobs.yaml
 echo '{apiVersion: v1, kind: Secret, metadata: {name: shop}, stringData: {key: k}}' >repo/shop/secret.yaml
 release() {
@@ -103,11 +103,10 @@ fn lose_and_recover(site: &Site, terminal: &mut Terminal, url: &str, replace: im
 
     terminal.run("tombolo recovery release shop --cluster east");
     terminal.until("versions", &["west=10002 east=10002 north=10001"]);
-    terminal.until("! tombolo recovery close --force", &["changes wait"]);
+    terminal.until("! tombolo recovery close", &["changes wait"]);
     terminal.run("tombolo recovery release --all");
     terminal.until(ready, &[]);
-    terminal
-        .run("tombolo recovery close && kubectl annotate mcls -A --all clusters.tombolo.io/hold-orphans-");
+    terminal.run("tombolo recovery close");
     // A hook, a seed and two migrations in each.
     terminal.until(
         "versions; for it in west east north; do runs $it; done",
@@ -124,7 +123,7 @@ fn lose_and_recover(site: &Site, terminal: &mut Terminal, url: &str, replace: im
     terminal.until(approve, &[]);
     terminal.until("tombolo rollout status shop", &["wave prod was approved by"]);
     terminal.until(ready, &[]);
-    terminal.run("kubectl delete source all && kubectl delete source shop db");
+    terminal.run("kubectl delete source all && kubectl delete source shop db --wait=false && kubectl delete rollout shop && kubectl wait source shop --for delete --timeout 3m");
     terminal.until(
         "kubectl get events --field-selector reason=Deleted",
         &["source/shop deleted by"],

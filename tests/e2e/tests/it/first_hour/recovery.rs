@@ -9,6 +9,11 @@ up() { tombolo up --data-dir $1 --listen 127.0.0.1:$2 --members 0 --without sear
 agent() { tombolo agent --join-file $1.yaml --kubeconfig $1/kubeconfig --secure-port 0 --cluster-status-update-frequency 2s --cluster-status-collect-frequency 2s 2>>$1.agent & }
 map() { kubectl create configmap $1 --from-literal=v=$2 --dry-run=client -o yaml | tombolo apply -f - --subscription $1 --to env=prod; }
 values() { kubectl --kubeconfig west/kubeconfig get configmaps same other -o jsonpath='{.items[*].data.v}'; }
+release() {
+    kubectl create configmap staged --from-literal=v=$1 --dry-run=client -o yaml >app.yaml
+    echo '--- {apiVersion: apps.tombolo.io/v1alpha1, kind: Rollout, metadata: {name: staged}, spec: {subscription: staged, waves: [{count: 1}]}}' >>app.yaml
+    tombolo apply -f app.yaml --subscription staged --to env=prod
+}
 record() { kubectl --kubeconfig $1/kubeconfig -n clusternet-system get secret tombolo-cluster-record -o jsonpath='{.data.grant}' | base64 -d; }
 export KUBECONFIG=hub/kubeconfig
 "#;
@@ -32,8 +37,12 @@ fn a_new_hub_admits_only_what_its_administrator_confirms() {
         "tombolo backup --identity --force hub-identity.yaml",
         &["2 of 2 clusters"],
     );
-    terminal.run("tombolo clusters remove gone -y && map same 1 && map other 1");
-    terminal.until("values", &["1 1"]);
+    terminal.run("tombolo clusters remove gone -y && map same 1 && map other 1 && map left 1 && release 1");
+    terminal.until(
+        "values && kubectl wait subscription left staged --for condition=Available --timeout 2s",
+        &["1 1"],
+    );
+    terminal.run("tombolo clusters cordon west");
     terminal.run("kubectl annotate mcls -A --all clusters.tombolo.io/paused=hotfix && tombolo clusters label west tier=a");
     terminal.until("values; record west", &["1 1", "hotfix", "tier"]);
     terminal.until(
@@ -43,7 +52,7 @@ fn a_new_hub_admits_only_what_its_administrator_confirms() {
 
     terminal.run("kill -9 $hub; wait $hub; rm -r hub hub.out; up hub 8443");
     terminal.until("cat hub.out", &["hub/kubeconfig"]);
-    terminal.run("map same 1 && map other 2");
+    terminal.run("map same 1 && map other 2 && release 2");
     terminal.follow("docs/operate/recovery.md", "### Open a recovery", &[]);
     terminal.until(
         "tombolo recovery status",
@@ -69,12 +78,38 @@ fn a_new_hub_admits_only_what_its_administrator_confirms() {
         "tombolo recovery status; values",
         &["default/other in west: update ConfigMap default/other", "1 1"],
     );
-    terminal.run("tombolo recovery release other");
+
+    // A revert ends a hold, also in a Rollout.
+    terminal.until("tombolo recovery status", &["default/staged in west: update"]);
+    terminal.run("release 1");
+    terminal.until("kubectl wait rollout staged --for jsonpath={.status.phase}=Complete --timeout 2s && ! tombolo recovery status | grep staged", &[]);
+
+    // A member cannot take the name or ID of one that has yet to return, and a Team cannot have a member's namespace.
+    terminal.run(r#"id=$(tombolo recovery status | awk '$1 == "gone" {print $4}'); echo "{apiVersion: clusters.clusternet.io/v1beta1, kind: ClusterRegistrationRequest, metadata: {name: clusternet-$id}, spec: {clusterId: $id, clusterName: gone, syncMode: Pull}}" | kubectl create -f -"#);
+    terminal.until(
+        "kubectl get clsrr clusternet-$id -o yaml",
+        &["while a recovery is open"],
+    );
+    terminal.run(
+        "kubectl create namespace pay && kubectl label namespace pay clusters.clusternet.io/cluster-id=any",
+    );
+    terminal.run("echo '{apiVersion: apps.tombolo.io/v1alpha1, kind: Team, metadata: {name: pay}, spec: {namespaces: [pay], clusterSelector: {matchLabels: {env: test}}, members: [{kind: Group, name: pay}]}}' | kubectl create -f -");
+    terminal.until(
+        "kubectl get team pay -o yaml",
+        &["is the namespace of a member cluster"],
+    );
+    terminal.run("kubectl delete clsrr clusternet-$id && tombolo recovery release other");
     terminal.until(
         "values && ! tombolo recovery close",
         &["1 2", "not confirmed, and stay out with --force: gone"],
     );
     terminal.run("tombolo recovery close --force");
+    terminal.until(
+        "kubectl get events -A --field-selector reason=ObjectKept",
+        &["not deleted: ConfigMap default/left"],
+    );
+    terminal
+        .run("kubectl --kubeconfig west/kubeconfig get configmap left && tombolo clusters | grep Cordoned");
     terminal.until(
         "! as_gone get --raw '/apis/proxies.clusternet.io/v1alpha1/recoveries/open?nonce=a'",
         &["logged in"],
