@@ -987,7 +987,7 @@ spec:
     - expression: "request.resource.resource != 'managedclusters' || (object.metadata.?annotations[?'clusters.tombolo.io/paused'] == oldObject.metadata.?annotations[?'clusters.tombolo.io/paused'])"
       message: "a member cluster may not pause or resume itself"
       reason: "Forbidden"
-    - expression: "request.resource.resource != 'managedclusters' || ((oldObject.metadata.?annotations[?'apps.tombolo.io/protected-annotations'].orValue('').split(',') + ['apps.tombolo.io/protected-annotations', 'apps.tombolo.io/server']).all(k, object.metadata.?annotations[?k.trim()] == oldObject.metadata.?annotations[?k.trim()]))"
+    - expression: "request.resource.resource != 'managedclusters' || ((oldObject.metadata.?annotations[?'apps.tombolo.io/protected-annotations'].orValue('').split(',') + ['apps.tombolo.io/protected-annotations', 'apps.tombolo.io/server', 'clusters.tombolo.io/recovery']).all(k, object.metadata.?annotations[?k.trim()] == oldObject.metadata.?annotations[?k.trim()]))"
       message: "a member cluster may not change the annotations that choose its applications"
       reason: "Forbidden"
 ---
