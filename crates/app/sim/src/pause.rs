@@ -84,9 +84,14 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<()
         } else {
             Box::pin(pause_during(&mut run, member, step)).await?
         };
-        Box::pin(check_and_resume(&run, &pause, goal, config.seed % 3 == 0))
-            .await
-            .map_err(|error| format!("{step:?}: {error}"))?;
+        Box::pin(check_and_resume(
+            &run,
+            &pause,
+            goal,
+            config.seed.is_multiple_of(3),
+        ))
+        .await
+        .map_err(|error| format!("{step:?}: {error}"))?;
     }
     Ok(())
 }

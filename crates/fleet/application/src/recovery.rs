@@ -375,9 +375,8 @@ impl Recovery {
         let [namespace, cluster, request] = own.objects(&self.uid);
         // The name in a request decides whose join token may read its credential.
         let foreign = |found: &Value| {
-            let has_spec = found
-                .get("spec")
-                .is_none_or(|it| it.get("clusterId").is_none() || *it == request["spec"]);
+            let has_spec =
+                meta::kind(found) != REGISTRATION_REQUESTS.kind || found["spec"] == request["spec"];
             (!has_spec
                 || meta::is_deleting(found)
                 || meta::label(found, labels::CLUSTER_ID) != Some(own.id()))

@@ -64,7 +64,10 @@ fn nothing_changes_in_a_paused_cluster_and_it_converges_after_the_resume() {
             (count("is resumed"), count("the step is under way")),
             (3, under_way)
         );
-        assert_eq!(count("is in a recovery"), if seed % 3 == 0 { 2 } else { 0 });
+        assert_eq!(
+            count("is in a recovery"),
+            if u64::is_multiple_of(seed, 3) { 2 } else { 0 }
+        );
         assert_eq!(count("wait for the canary"), canaries);
     }
 }

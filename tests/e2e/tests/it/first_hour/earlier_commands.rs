@@ -10,7 +10,8 @@ map() { echo "--- {apiVersion: v1, kind: ConfigMap, metadata: {name: $1, namespa
 is_first() { ! $1 apply --help | grep -e --subscription >/dev/null; }
 deliver() { map $name $2 | $1 apply -f - $(is_first $1 || echo --subscription ${3:-$name} --to ${4:-clusters.clusternet.io/cluster-name=member-1}); }
 remove() {
-    if is_first $old; then { echo ---; kubectl get subscription $name -o yaml; map $name 0; } | $old delete -f -; else map $name 0 | $old delete -f - --subscription $name; fi
+    is_first $old || { map $name 0 | $old delete -f - --subscription $name; return; }
+    kubectl get subscription $name -o yaml | $old delete -f - && { map $name 0 | $old delete -f - || echo kept; }
 }
 value() { kubectl --kubeconfig member-${1:-1} get configmap $name --ignore-not-found -o jsonpath='{.data.v}' | sed 's/^/</'; echo '>'; }
 export KUBECONFIG=.tombolo/kubeconfig
@@ -20,7 +21,6 @@ export KUBECONFIG=.tombolo/kubeconfig
 fn right_or_refused(terminal: &mut Terminal, command: &str, right: &str) -> bool {
     let before = terminal.run("value");
     let output = terminal.run(&format!("{command} && echo SUCCEEDED || true"));
-    println!("{command}\n{output}");
     let has_succeeded = output.contains("SUCCEEDED");
     terminal.until("kubectl get subscription $name --ignore-not-found -o name | xargs -r kubectl wait --for condition=Available --timeout 2s", &[]);
     let expected = if has_succeeded { right } else { before.trim() };
