@@ -35,7 +35,7 @@ state() {
         member $it get deployments,pods,jobs,secrets -o jsonpath='{.items[*].metadata.uid} {..restartCount} {..password} {..deletionTimestamp}' && runs $it
     done
 }
-fleet() { kubectl get mcls -A -o jsonpath='{range .items[*]}{.metadata.namespace} {.metadata.labels} {.metadata.annotations.owner} {.spec}{"\n"}{end}'; }
+fleet() { kubectl get mcls -A -o jsonpath='{range .items[*]}{.metadata.namespace} {.metadata.labels} {.metadata.annotations.owner} {.spec.clusterId} {.spec.syncMode}{"\n"}{end}'; }
 "#;
 
 /// `replace` destroys the hub and starts an empty one.
