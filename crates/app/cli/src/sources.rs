@@ -6,7 +6,7 @@ use std::time::Duration;
 use application::DryRunMode;
 use application::source::change;
 use application::write::WriteResult;
-use fleet_api::sources::{FETCH, SOURCES, SYNCED, Source};
+use fleet_api::sources::{FETCH, REPORTED, SOURCES, SYNCED, Source};
 use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
@@ -18,6 +18,8 @@ use fleet_client::sanitize;
 use fleet_client::{Hub, SubscriptionName};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a command that configures a Source waits for its first commit status.
+const COMMIT_STATUS_WAIT: Duration = Duration::from_secs(5);
 
 /// Changes a Source and, for at most `wait`, waits until the controllers have acted on that.
 ///
@@ -41,6 +43,7 @@ pub async fn run(
     };
     let is_suspend = matches!(operation, Operation::Suspend);
     let is_new = matches!(operation, Operation::Add { .. });
+    let is_configured = is_new || matches!(operation, Operation::Set(_));
     let WriteResult {
         object: source,
         action,
@@ -56,6 +59,14 @@ pub async fn run(
     let source = await_report(hub, source, wait).await?;
     let synced = machinery::conditions::condition(&source, SYNCED).unwrap_or(&Value::Null);
     let message = sanitize(text(&synced["message"]));
+    if is_configured && Source::view(&source).spec().report().is_present() {
+        // A slow host is no reason to fail, and `status` shows the result later.
+        let problem =
+            tokio::time::timeout(wait.min(COMMIT_STATUS_WAIT), commit_status_problem(hub, &source)).await;
+        if let Ok(Some(problem)) = problem {
+            hub.warn(&format!("{title} cannot report its commits: {problem}"));
+        }
+    }
     match synced["status"] == "True" {
         _ if is_suspend => Ok(()),
         true if is_root => {
@@ -101,6 +112,23 @@ pub async fn run(
                 errors.join("\nerror: ") + &hint.unwrap_or_default(),
             ))
         }
+    }
+}
+
+/// Waits for the condition `Reported`, and returns its message if it is false.
+async fn commit_status_problem(hub: &Hub, source: &Value) -> Option<String> {
+    loop {
+        let live = hub
+            .client
+            .get(&SOURCES, Some(meta::namespace(source)), meta::name(source))
+            .await
+            .ok()?;
+        let reported = machinery::conditions::condition(&live, REPORTED).unwrap_or_default();
+        if reported["observedGeneration"] == meta::generation(&live) {
+            return (reported["status"] == "False")
+                .then(|| sanitize(text(&reported["message"])).into_owned());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -30,6 +30,7 @@ pub(crate) mod checks;
 mod edits;
 mod flux;
 mod layout;
+mod reports;
 mod server;
 mod signatures;
 
@@ -58,6 +59,9 @@ struct Git<'a> {
 /// Returns the violated invariant.
 pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<(), String> {
     let (mut git, mut rounds) = (Box::pin(Git::start(config, trace)).await?, 0);
+    if clock::SplitMix::named(config.seed, "reports").below(3) == 0 {
+        Box::pin(git.start_reports()).await?;
+    }
     while rounds < ROUNDS || git.run.has_time_left() {
         Box::pin(git.round()).await?;
         rounds += 1;
@@ -78,6 +82,7 @@ impl<'a> Git<'a> {
         let server = Arc::new(Server::new(config.seed));
         let sources = gitops::Sources {
             cloud_identity: None,
+            console_url: None,
             local: gitops::LocalRepositories::Only(None),
             backend: server.clone(),
             webhooks: Mutex::default(),
@@ -125,6 +130,10 @@ impl<'a> Git<'a> {
         .await?;
         self.run.wait_for_faults(std::mem::take(&mut self.faults)).await?;
         self.wait("the newest commit runs", |it| self.unmet(it)).await?;
+        self.poll("the commits have their statuses", async || {
+            Ok(self.wrong_statuses())
+        })
+        .await?;
         let now = self.run.trace.elapsed_ms();
         self.record(|it| *it = it.next(now));
         self.run.trace.with_world(World::clear_manual_changes);

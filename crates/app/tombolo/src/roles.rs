@@ -148,9 +148,13 @@ pub(crate) async fn extensions(
     ])
 }
 
-pub(crate) async fn controllers(args: ControllersArgs, shutdown: CancellationToken) -> Result<(), Failure> {
+pub(crate) async fn controllers(
+    mut args: ControllersArgs,
+    shutdown: CancellationToken,
+) -> Result<(), Failure> {
     let env = Env::system();
     let mut config = controllers_config(&args, &env).map_err(Failure::usage)?;
+    args.sources.console = args.console_url.take();
     config.extensions = extensions(&args.sources, &config.helm, None).await?;
     let client = client(&args.role.cluster).await?;
     let cluster_api = match &args.cluster_api_kubeconfig {

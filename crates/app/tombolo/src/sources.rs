@@ -33,6 +33,7 @@ pub(crate) async fn controller(
         cloud_identity: args
             .sops_cloud_identity
             .then(|| gitops::Keys::cloud_identity(|name| std::env::var(name).ok())),
+        console_url: args.console.as_ref().map(ToString::to_string),
         webhooks: webhooks.into(),
     }))
 }

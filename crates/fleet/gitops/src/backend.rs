@@ -16,6 +16,7 @@ use crate::fetch::refs::{Refs, Target};
 use crate::fetch::signatures::Signers;
 use crate::fetch::tree::Tree;
 use crate::fetch::{git, oci};
+use crate::report::StatusRequest;
 
 /// A result, or a message for the Source's status.
 pub type Response<'a, T> = BoxFuture<'a, Result<T, String>>;
@@ -79,6 +80,11 @@ pub trait Backend: fmt::Debug + Send + Sync {
         settings: &'a Settings,
         context: &'a Context,
     ) -> BoxFuture<'a, Result<Build, Problems>>;
+
+    /// Posts a commit status. It follows no redirect.
+    fn post_status(&self, request: StatusRequest) -> Response<'_, http::Response<Vec<u8>>> {
+        request.send().boxed()
+    }
 
     /// Returns the Helm that builds use.
     fn helm(&self) -> Helm;

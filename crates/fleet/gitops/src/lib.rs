@@ -13,6 +13,7 @@ mod openpgp;
 mod plan;
 mod reconcile;
 mod remotes;
+mod report;
 pub mod roots;
 mod secrets;
 mod tool;
@@ -37,6 +38,7 @@ pub use crate::fetch::commits::Logged;
 pub use crate::fetch::refs::{Refs, Target};
 pub use crate::fetch::signatures::Signers;
 pub use crate::fetch::tree::Tree;
+pub use crate::report::StatusRequest;
 
 /// The repositories on this machine that Sources outside Teams may read.
 #[derive(Debug, Clone)]
@@ -60,6 +62,8 @@ pub struct Sources {
     pub local: LocalRepositories,
     /// The controllers' own identity, if Sources outside Teams may decrypt with it.
     pub cloud_identity: Option<Keys>,
+    /// The origin of the console, which commit statuses link to.
+    pub console_url: Option<String>,
     pub backend: Arc<dyn Backend>,
     /// The socket of the webhook, until it is served.
     pub webhooks: Mutex<Option<TcpListener>>,

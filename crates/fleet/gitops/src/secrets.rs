@@ -1,4 +1,4 @@
-//! Reads the Secrets of `spec.secretRef`, `spec.decryption` and `spec.verify`.
+//! Reads the Secrets of `spec.secretRef`, `spec.decryption`, `spec.verify` and `spec.report`.
 
 use fleet_api::kubernetes::SECRETS;
 use fleet_api::sources::Source;
@@ -10,7 +10,7 @@ use runtime::Chain;
 use serde_json::Value;
 
 use crate::fetch::credentials::Credentials;
-use crate::fetch::github::Tokens;
+use crate::fetch::github::{self, Tokens};
 use crate::{Keys, Signers};
 
 async fn read<T>(
@@ -81,6 +81,39 @@ pub(crate) async fn credentials(
         credentials.add_helper_login(helm, spec.url()).await?;
     }
     Ok(credentials)
+}
+
+/// Returns the credentials of `spec.report`, with the key `token` as `bearerToken`. `github` has the URL of GitHub's API, which
+/// is the only one that an App asks for its token.
+pub(crate) async fn for_report(
+    client: &Client,
+    source: &Value,
+    github: Option<(&Tokens, &str)>,
+    now: Timestamp,
+) -> Result<Credentials, String> {
+    let spec = Source::view(source).spec();
+    let parse = |secret: &Value| {
+        let has = |key: &&str| fleet_api::secret::text(secret, key).is_some_and(|it| !it.trim().is_empty());
+        let mut copy = secret.clone();
+        match (
+            github.filter(|_| github::KEYS.iter().any(has)),
+            ["token", "bearerToken", "password"].into_iter().find(has),
+        ) {
+            (Some((_, api)), _) => copy["data"]["githubAppBaseURL"] = fleet_api::secret::encode(api).into(),
+            (None, Some(key)) => copy["data"]["bearerToken"] = secret["data"][key].clone(),
+            (None, None) => return Err("it needs the key token".to_owned()),
+        }
+        Credentials::from_secret(&copy)
+    };
+    let credentials = read(client, source, spec.report().secret_ref().name(), parse).await?;
+    match github {
+        Some((tokens, _)) => {
+            tokens
+                .complete(credentials, spec.insecure() == Some(true), now)
+                .await
+        }
+        None => Ok(credentials),
+    }
 }
 
 /// Adds the helpers' logins for the registries in `spec.remotes`.

@@ -78,7 +78,7 @@ async fn handle(
     Ok((StatusCode::ACCEPTED, "fetch requested\n"))
 }
 
-fn is_authentic(request: &Request<Bytes>, token: &str) -> bool {
+pub(crate) fn is_authentic(request: &Request<Bytes>, token: &str) -> bool {
     let digest = hmac::sign(
         &hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes()),
         request.body(),

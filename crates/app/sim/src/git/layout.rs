@@ -137,7 +137,7 @@ impl Layout {
         if self.format.is_some() {
             spec = self.root_spec();
         }
-        let repository = json!({"url": "https://git.sim/fleet.git", "interval": "10s", "allowForcePush": self.allows_force_push});
+        let repository = json!({"url": "https://git.sim/sim/fleet.git", "interval": "10s", "allowForcePush": self.allows_force_push});
         machinery::patch::merge_patch(&mut spec, &repository);
         if name != ROOT {
             spec["chartMode"] = json!(if self.charts_as_objects {

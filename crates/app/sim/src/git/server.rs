@@ -10,6 +10,8 @@ use futures::future::BoxFuture;
 use gitops::{
     Backend, Build, Checkout, Context, Logged, Problems, Refs, Remote, Response, Settings, Target, Tree,
 };
+use machinery::json::text;
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::layout::Layout;
@@ -59,6 +61,8 @@ struct State {
     /// The last one, and its end.
     outage: Option<(Outage, Instant)>,
     random: SplitMix,
+    /// The last commit status, by context and commit.
+    statuses: BTreeMap<(String, String), Value>,
     /// Only this commit has a valid signature.
     signed: Option<String>,
     /// The commit that every build reads instead of its own, to test the invariant.
@@ -75,6 +79,7 @@ impl Server {
             random,
             stale: None,
             signed: None,
+            statuses: BTreeMap::new(),
         }))
     }
 
@@ -99,6 +104,10 @@ impl Server {
         state.commits.insert(id, Arc::clone(&commit));
         state.branches.insert(branch, Arc::clone(&commit));
         commit
+    }
+
+    pub(super) fn statuses(&self) -> BTreeMap<(String, String), Value> {
+        self.0.locked().statuses.clone()
     }
 
     pub(super) fn sign(&self, commit: &Commit) {
@@ -134,11 +143,11 @@ impl Server {
 
     fn respond<'a, T: Send + 'a>(
         &'a self,
-        read: impl FnOnce(&State) -> Result<T, String> + Send + 'a,
+        read: impl FnOnce(&mut State) -> Result<T, String> + Send + 'a,
     ) -> Response<'a, T> {
         Box::pin(async move {
             self.delay().await;
-            let response = read(&self.0.locked());
+            let response = read(&mut self.0.locked());
             match self.delay().await {
                 Some(Outage::Down) => Err("the Git server is down".to_owned()),
                 Some(Outage::Slow) | None => response,
@@ -192,6 +201,18 @@ impl Backend for Server {
     /// The log only names revisions, which no invariant reads.
     fn log<'a>(&'a self, _: &'a Remote<'_>, _: &'a Target, _: &'a str) -> Response<'a, Vec<Logged>> {
         self.respond(|_| Ok(Vec::new()))
+    }
+
+    /// During an outage the status is stored, and the response is lost.
+    fn post_status(&self, request: gitops::StatusRequest) -> Response<'_, http::Response<Vec<u8>>> {
+        self.respond(move |state| {
+            let status: Value = serde_json::from_str(request.http.body()).map_err(|it| it.to_string())?;
+            let commit = request.http.uri().path().rsplit('/').next().unwrap_or_default();
+            state
+                .statuses
+                .insert((text(&status["context"]).to_owned(), commit.to_owned()), status);
+            Ok(http::Response::default())
+        })
     }
 
     fn helm(&self) -> ::helm::Helm {

@@ -137,6 +137,9 @@ pub(crate) struct ControllersArgs {
     pub(crate) feature_gates: String,
     #[command(flatten, next_help_heading = "Sources")]
     pub(crate) sources: super::SourceControllerArgs,
+    /// The URL of the console, which commit statuses link to.
+    #[arg(long, value_name = "URL", env = "TOMBOLO_CONSOLE_URL")]
+    pub(crate) console_url: Option<console::Origin>,
     #[command(flatten, next_help_heading = "Helm")]
     pub(crate) helm: tombolo_node::helm::HelmArgs,
 }

@@ -16,7 +16,7 @@ use super::fleet::{HubArgs, NamespaceArgs, NamespacesArgs, OutputArgs};
 pub(crate) enum SourceCommand {
     /// Create a Source, which delivers each new revision of a directory.
     Add(Box<AddArgs>),
-    /// Let a Source fetch more remotes, or change how it is built or a root's waves.
+    /// Let a Source fetch more remotes, or change how it is built, where it reports, or a root's waves.
     #[command(mut_group("BuildArgs", |it| it.required(true)))]
     Set {
         #[command(flatten)]
@@ -212,6 +212,18 @@ pub(crate) struct BuildArgs {
     /// The Secret with the SSH signers or OpenPGP keys, one of which must have signed the commit or tag.
     #[arg(long, value_name = "NAME")]
     verify_secret: Option<String>,
+    /// Post the status of each commit to the Git host, or as signed JSON to --report-url.
+    #[arg(long, value_name = "PROVIDER", value_parser = ["github", "gitlab", "gitea", "webhook"], requires = "report_secret", requires_if("webhook", "report_url"))]
+    report: Option<String>,
+    /// The Secret whose key `token` authenticates or signs the reports.
+    #[arg(long, value_name = "NAME")]
+    report_secret: Option<String>,
+    /// The webhook's URL, or the base URL of the Git host's API [default: the API of the repository's host].
+    #[arg(long, value_name = "URL")]
+    report_url: Option<String>,
+    /// The name of the commit status [default: tombolo/NAMESPACE/NAME].
+    #[arg(long, value_name = "NAME")]
+    report_context: Option<String>,
     /// Install charts as Helm releases, or deliver the objects that `helm template` renders [default: release].
     #[arg(long, value_name = "MODE", value_parser = ["release", "objects"])]
     chart_mode: Option<String>,
@@ -271,7 +283,13 @@ impl BuildArgs {
             no_cross_namespace_refs: self.no_cross_namespace_refs,
             no_remote_bases: self.no_remote_bases,
         };
+        let report = json!({
+            "provider": self.report, "url": self.report_url, "context": self.report_context,
+            "secretRef": self.report_secret.as_ref().map(|name| json!({"name": name})),
+        });
+        let has_report = machinery::json::entries(&report).any(|it| !it.1.is_null());
         Ok(json!({
+            "report": has_report.then_some(report),
             "remotes": self.remote, "decryption": decryption, "verify": verify, "chartMode": self.chart_mode,
             "flux": (flux != FluxFlags::default()).then_some(flux),
             "argocd": (argocd != ArgocdSettings::default()).then_some(argocd), "valuesFiles": self.values_file,
@@ -297,6 +315,9 @@ pub(crate) struct SourceControllerArgs {
         env = "TOMBOLO_CREDENTIAL_HELPER"
     )]
     pub(crate) credential_helper: Vec<helm::CredentialHelper>,
+    /// From `--console-url`, which `up` has among the console's flags.
+    #[arg(skip)]
+    pub(crate) console: Option<console::Origin>,
     /// Serve the Sources' webhooks on this address, over plain HTTP.
     #[arg(long, value_name = "IP:PORT", env = "TOMBOLO_SOURCE_WEBHOOK_ADDRESS")]
     pub(crate) source_webhook_address: Option<SocketAddr>,

@@ -6,6 +6,7 @@ mod data;
 mod directories;
 mod new_sources;
 mod ownership;
+mod reports;
 mod repositories;
 mod revisions;
 mod upgrade;

@@ -81,12 +81,13 @@ pub async fn of_same_team(hub: &Hub, source: &Value) -> Result<Vec<Arc<Value>>, 
 
 /// The fields that [`Operation::Add`] changes in an existing Source, so that a refused command can be repeated with the flag
 /// that it lacked.
-const BUILD_FIELDS: [&str; 8] = [
+const BUILD_FIELDS: [&str; 9] = [
     "argocd",
     "valuesFiles",
     "remotes",
     "decryption",
     "verify",
+    "report",
     "chartMode",
     "flux",
     "rollout",

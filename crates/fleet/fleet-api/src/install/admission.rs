@@ -197,7 +197,13 @@ fn sources() -> [Value; 2] {
             ),
         )
     });
-    let secrets = ["secretRef", "decryption.secretRef", "verify.secretRef"].map(|field| {
+    let secrets = [
+        "secretRef",
+        "decryption.secretRef",
+        "verify.secretRef",
+        "report.secretRef",
+    ]
+    .map(|field| {
         rule(
             &format!(
                 "!object.spec.?{}.hasValue() || {is_child} || authorizer.group('').resource('secrets')\

@@ -1,6 +1,7 @@
 //! Source (`apps.tombolo.io/v1alpha1`), a kind that Clusternet does not have: a directory in Git or in an OCI artifact
 //! that the hub delivers. [`Spec`] is its validated form.
 
+mod report;
 mod types;
 
 use std::time::Duration;
@@ -9,6 +10,7 @@ use machinery::selector::LabelSelector;
 use machinery::{ApiResource, names};
 use serde_json::Value;
 
+pub use self::report::*;
 pub use self::types::*;
 use crate::rollouts::{GROUP, VERSION};
 use crate::teams::Bounds;
@@ -31,6 +33,8 @@ pub const PARENT: &str = "apps.tombolo.io/parent-source";
 
 /// Condition type: the hub's templates are those of the newest revision.
 pub const SYNCED: &str = "Synced";
+/// Condition type: the commit statuses of `spec.report` are posted. It does not affect `Ready`.
+pub const REPORTED: &str = "Reported";
 /// Reason of [`SYNCED`].
 pub const SUSPENDED: &str = "Suspended";
 /// Reason of [`SYNCED`]: the application was edited or rolled back on the hub.

@@ -6,6 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{AttemptedRevision, ReportSpec, ReportStatus};
 use crate::crd_spec::CrdSpec;
 use crate::feed::Feed;
 
@@ -85,6 +86,9 @@ pub struct SourceSpec {
     /// Delivers only signed commits and tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify: Option<Verification>,
+    /// Posts the status of each commit to the Git host or a webhook.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report: Option<ReportSpec>,
     /// How charts are delivered. Defaults to `release`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chart_mode: Option<ChartMode>,
@@ -314,6 +318,12 @@ pub struct SourceStatus {
     /// The last revision that was applied to the hub.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<Revision>,
+    /// The commit that the condition `Synced` is false for. Set only if the Source or its root has `spec.report`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attempted_revision: Option<AttemptedRevision>,
+    /// The commit statuses of `spec.report`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report: Option<ReportStatus>,
     /// The revision that waits for another Source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<Pending>,
@@ -327,6 +337,7 @@ pub struct SourceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_handled_force: Option<String>,
     /// `Synced` tells whether the hub has the newest revision, and `Ready` whether the clusters run it.
+    /// `Reported` tells whether the commit statuses of `spec.report` are posted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<crd::Condition>,

@@ -18,7 +18,7 @@ use fleet_api::teams::{self, Owner, Tenancy};
 use fleet_api::{apps, kubernetes};
 use fleet_client::Hub;
 use fleet_client::informers::{Cached, Informers};
-use futures::future::{BoxFuture, FutureExt as _, ready};
+use futures::future::{BoxFuture, FutureExt as _, join, ready};
 use k8s_client::controller::{Context, Controller, Index};
 use k8s_client::{Cache, CacheOptions, ObjectKey, Outcome, Queue, QueueOptions};
 use machinery::{ApiResource, meta};
@@ -35,6 +35,7 @@ use crate::fetch::repository::RemoteKey;
 use crate::plan::siblings::{SourceInfo, repository_of};
 use crate::plan::status::{Reason, Unsynced};
 use crate::reconcile::State;
+use crate::report::Reporter;
 use crate::{Keys, LocalRepositories, Sources, remotes};
 
 const WORKERS: usize = 32;
@@ -76,7 +77,7 @@ pub(crate) fn key_of(source: &SourceInfo) -> ObjectKey {
     ObjectKey::new(&*source.namespace, &*source.name)
 }
 
-fn subscription_of(rollout: &Value) -> ObjectKey {
+pub(crate) fn subscription_of(rollout: &Value) -> ObjectKey {
     ObjectKey::new(
         meta::namespace(rollout),
         Rollout::view(rollout).spec().subscription(),
@@ -89,6 +90,7 @@ pub(crate) struct Reconciler {
     cloud_identity: Option<Keys>,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) queue: Queue<Job>,
+    pub(crate) report_queue: Queue<ObjectKey>,
 
     pub(crate) sources: Cache,
     pub(crate) source_index: Index<SourceKey, Arc<SourceInfo>>,
@@ -125,6 +127,7 @@ pub(crate) fn run(
     let reconciler = Reconciler::new(context, informer, config);
     let [rollouts, manifests, charts, overrides] =
         [&ROLLOUTS, &apps::MANIFESTS, &apps::HELM_CHARTS, &OVERRIDES].map(informer);
+    let console_url = config.console_url.clone();
     Box::pin(async move {
         let work = |job| match job {
             Job::Reconcile(key) => reconciler.reconcile(key).boxed(),
@@ -135,7 +138,7 @@ pub(crate) fn run(
                 ready(Outcome::Done).boxed()
             }
         };
-        Controller::for_queue(&reconciler.queue, WORKERS)
+        let delivery = Controller::for_queue(&reconciler.queue, WORKERS)
             .on_change(&reconciler.sources, |it| reconciler.on_source(it))
             .on_change(&reconciler.teams, |it| reconciler.on_team(it))
             .on_change(&reconciler.team_namespaces, |_| {
@@ -147,8 +150,12 @@ pub(crate) fn run(
             .on_change(&manifests, |it| reconciler.on_template(it))
             .on_change(&charts, |it| reconciler.on_template(it))
             .on_change(&overrides, |it| reconciler.on_override(it))
-            .serve(reconciler.context.stop(), work)
-            .await;
+            .serve(reconciler.context.stop(), work);
+        join(
+            delivery,
+            Reporter::run(&reconciler, &rollouts, console_url).boxed(),
+        )
+        .await;
     })
 }
 
@@ -194,6 +201,7 @@ impl Reconciler {
             cloud_identity: config.cloud_identity.clone(),
             backend: Arc::clone(&config.backend),
             queue: context.queue("source", retries),
+            report_queue: context.queue("source-report", retries),
             source_index: Index::with_values(&sources, keys, |it| Arc::new(SourceInfo::new(it))),
             informers: Arc::new(Informers::new(sources.clone(), informer)),
             sources,

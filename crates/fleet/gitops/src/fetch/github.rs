@@ -19,7 +19,7 @@ use super::credentials::Credentials;
 use super::oci;
 use crate::plan::status;
 
-const KEYS: [&str; 3] = ["githubAppID", "githubAppInstallationID", "githubAppPrivateKey"];
+pub(crate) const KEYS: [&str; 3] = ["githubAppID", "githubAppInstallationID", "githubAppPrivateKey"];
 const DEFAULT_API: &str = "https://api.github.com";
 /// A token is valid for an hour, and a fetch may take ten minutes.
 const REUSE: Duration = Duration::from_mins(45);
@@ -47,7 +47,12 @@ fn sign(app: &str, pem: &str, now: Timestamp) -> Option<String> {
     Some(format!("{message}.{}", BASE64URL_NOPAD.encode(&signature)))
 }
 
-async fn request_token(credentials: &Credentials, insecure: bool, now: Timestamp) -> Result<String, String> {
+async fn request_token(
+    credentials: &Credentials,
+    scope: Scope,
+    insecure: bool,
+    now: Timestamp,
+) -> Result<String, String> {
     let [app, installation, key] = KEYS.map(|key| {
         credentials
             .get(key)
@@ -71,10 +76,20 @@ async fn request_token(credentials: &Credentials, insecure: bool, now: Timestamp
         );
     }
     let failed = |error: reqwest::Error| format!("cannot get a token for the GitHub App: {}", Chain(&error));
-    let request =
-        oci::http_client(credentials)?.post(format!("{api}/app/installations/{installation}/access_tokens"));
+    let client = oci::http_builder(credentials)?;
     // The token can do nothing else, whatever the App may.
-    let body = json!({"permissions": {"contents": "read"}}).to_string();
+    let (client, permissions) = match scope {
+        Scope::ReadContents => (client, json!({"contents": "read"})),
+        Scope::WriteStatuses => (
+            client.redirect(reqwest::redirect::Policy::none()),
+            json!({"statuses": "write"}),
+        ),
+    };
+    let request = client
+        .build()
+        .map_err(failed)?
+        .post(format!("{api}/app/installations/{installation}/access_tokens"));
+    let body = json!({"permissions": permissions}).to_string();
     let request = request
         .bearer_auth(token)
         .header("Accept", "application/vnd.github+json")
@@ -94,11 +109,23 @@ async fn request_token(credentials: &Credentials, insecure: bool, now: Timestamp
     }
 }
 
+#[derive(Default, Clone, Copy)]
+enum Scope {
+    #[default]
+    ReadContents,
+    WriteStatuses,
+}
+
 /// The tokens that are in use, by the credentials of their Apps.
 #[derive(Default)]
-pub(crate) struct Tokens(Mutex<BTreeMap<Credentials, (String, Timestamp)>>);
+pub(crate) struct Tokens(Mutex<BTreeMap<Credentials, (String, Timestamp)>>, Scope);
 
 impl Tokens {
+    /// Returns tokens that post commit statuses instead of fetching.
+    pub(crate) fn for_statuses() -> Self {
+        Self(Mutex::default(), Scope::WriteStatuses)
+    }
+
     /// Returns the credentials to fetch with. Those of a GitHub App get a token.
     pub(crate) async fn complete(
         &self,
@@ -116,7 +143,7 @@ impl Tokens {
         let (token, _) = match cached {
             Some(cached) => cached,
             None => {
-                let token = request_token(&credentials, insecure, now).await?;
+                let token = request_token(&credentials, self.1, insecure, now).await?;
                 // Sources with one token share their fetches.
                 self.0
                     .locked()

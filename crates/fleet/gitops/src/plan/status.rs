@@ -6,7 +6,9 @@ use fleet_api::kstatus::Health;
 use fleet_api::reasons::{READY, ROLLED_BACK, ROLLING_BACK, ROLLOUT_FAILED};
 use fleet_api::revisions::{self, Name};
 use fleet_api::rollouts::Rollout;
-use fleet_api::sources::{self, FETCH, FORCE, Pending, SOURCES, SYNCED, Source, SourceStatus};
+use fleet_api::sources::{
+    self, AttemptedRevision, FETCH, FORCE, Pending, SOURCES, SYNCED, Source, SourceStatus,
+};
 use jiff::Timestamp;
 use machinery::json::text;
 use machinery::reconcile::{Action, Target as ObjectTarget};
@@ -53,6 +55,7 @@ impl Reason {
                 Vec::new()
             },
             pending: None,
+            target: None,
         }
     }
 }
@@ -66,6 +69,8 @@ pub(crate) struct Unsynced {
     pub(super) problems: Vec<String>,
     /// The other Source that it waits for.
     pub(crate) pending: Option<Pending>,
+    /// The commit that it is about, if any.
+    pub(crate) target: Option<Target>,
 }
 
 impl Unsynced {
@@ -73,6 +78,7 @@ impl Unsynced {
     pub(crate) fn at(self, target: &Target) -> Self {
         Self {
             pending: self.pending,
+            target: Some(target.clone()),
             problems: self.problems,
             ..self.reason.with(format!("{}: {}", target.name(), self.message))
         }
@@ -129,7 +135,10 @@ fn health<'a>(object: &'a Value, subscription: &Value) -> (Health, Option<&'a Va
 }
 
 /// Returns the worst [`health`] of a Subscription and its Rollouts.
-fn delivery<'a>(subscription: &'a Value, rollouts: &'a [Arc<Value>]) -> (Health, Option<&'a Value>) {
+pub(crate) fn delivery<'a>(
+    subscription: &'a Value,
+    rollouts: &'a [Arc<Value>],
+) -> (Health, Option<&'a Value>) {
     let worse = |a, b| std::cmp::max_by_key(a, b, |it: &(Health, Option<_>)| (it.0, it.1.is_some()));
     rollouts
         .iter()
@@ -217,6 +226,15 @@ impl Report<'_> {
         let status = SourceStatus {
             observed_generation: Some(generation),
             revision: self.applied.cloned(),
+            attempted_revision: self
+                .unsynced
+                .and_then(|it| it.target.clone())
+                .map(|it| AttemptedRevision {
+                    id: it.id,
+                    resolved_ref: it.reference,
+                }),
+            // The reporter writes it.
+            report: None,
             pending: self.unsynced.and_then(|it| it.pending.clone()),
             problems: self.unsynced.map(|it| it.problems.clone()).unwrap_or_default(),
             last_handled_fetch: meta::annotation(source, FETCH).map(str::to_owned),
@@ -226,7 +244,9 @@ impl Report<'_> {
                 .filter_map(|it| serde_json::from_value(it).ok())
                 .collect(),
         };
-        if serde_json::from_value(old.json().clone()).is_ok_and(|old: SourceStatus| old == status) {
+        if serde_json::from_value(old.json().clone())
+            .is_ok_and(|old: SourceStatus| SourceStatus { report: None, ..old } == status)
+        {
             return (health, Vec::new());
         }
         let write = Action::Patch {
@@ -298,7 +318,7 @@ impl Report<'_> {
 /// Returns the merge patch that replaces any status, so it also names the fields that are absent.
 fn to_patch(status: &SourceStatus) -> Value {
     let mut patch = json!({
-        "lastHandledFetch": null, "lastHandledForce": null, "problems": null,
+        "lastHandledFetch": null, "lastHandledForce": null, "problems": null, "attemptedRevision": null,
         "pending": status.pending.as_ref().map(|_| json!({"object": null})),
         "revision": status.revision.as_ref().map(|_| json!({"warnings": [], "remotes": null})),
     });

@@ -205,10 +205,11 @@ impl<'a> Pass<'a> {
         let unsynced = match synced {
             Ok(()) => None,
             Err(Stop::Busy) => return Ok(self.requeue()),
-            Err(Stop::Failed(cause) | Stop::Blocked(cause)) => Some(cause),
+            Err(Stop::Failed(cause) | Stop::Blocked(cause)) => Some(self.with_reported_target(cause)),
         };
         self.state.attempt = None;
         let health = self.write_status(unsynced.as_ref()).await?;
+        reconciler.report_soon(source);
         // Until a revision runs everywhere, some clusters may need the charts of the previous one.
         if health == Health::Ready
             && !self.state.is_pruned
@@ -220,6 +221,16 @@ impl<'a> Pass<'a> {
             Some(Reason::InvalidSpec | Reason::InvalidSecret) => Outcome::Retry,
             Some(_) | None => self.requeue(),
         })
+    }
+
+    /// Keeps a cause's commit only if that is reported, because an earlier CRD would drop it from each write.
+    fn with_reported_target(&self, mut cause: Unsynced) -> Unsynced {
+        let root = root_of(self.source).and_then(|it| self.reconciler.sources.get_key(&it));
+        let report = Source::view(root.as_deref().unwrap_or(self.source))
+            .spec()
+            .report();
+        cause.target.take_if(|_| !report.is_present());
+        cause
     }
 
     /// Brings the hub to the commit that `spec.ref` resolves to.

@@ -9,7 +9,7 @@ use reqwest::Url;
 pub(crate) struct Address {
     /// The scheme, host and port.
     pub(crate) origin: String,
-    segments: Vec<String>,
+    pub(crate) segments: Vec<String>,
 }
 
 impl Address {
