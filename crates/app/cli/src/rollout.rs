@@ -3,7 +3,8 @@
 use std::io::Write;
 
 use application::rollout::{
-    Approval, Outcome, Resolved, RolloutError, RolloutOperation, UNSET, approve, find, perform, summary,
+    Approval, Outcome, Resolved, RolloutError, RolloutOperation, UNSET, approve, failure_effect, find,
+    perform, summary,
 };
 use fleet_api::reasons;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
@@ -326,6 +327,10 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
     print_table(out, &header, &rows)?;
     for (wave, user) in waves.iter().filter_map(|it| Some((it.name(), it.approved_by()?))) {
         writeln!(out, "wave {wave} was approved by {}", sanitize(user))?;
+    }
+    if let Some((time, effect)) = status.fails_at().zip(failure_effect(rollout)) {
+        let line = format!("deadline {time}; if the updated clusters are not available by then: {effect}");
+        writeln!(out, "{}", sanitize(&line))?;
     }
     for failure in status.failures() {
         let reason = sanitize(failure.reason());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleet_api::annotations::{APPROVE, RETRY, UNDO};
 use fleet_api::apps::SUBSCRIPTIONS;
-use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
+use fleet_api::rollouts::{OnFailure, ROLLOUTS, Rollout, RolloutPhase};
 use fleet_api::sources::{SOURCES, SYNCED};
 use fleet_client::{Hub, sanitize};
 use k8s_client::{ListOptions, Patch};
@@ -279,6 +279,23 @@ pub fn summary(rollout: &Value) -> String {
         status.updated().unwrap_or(UNSET),
         sanitize(message(rollout, "Progressing")),
     )
+}
+
+/// Says whether a Rollout rolls back by itself if its target version fails. `None` if the rollback has started.
+pub fn failure_effect(rollout: &Value) -> Option<String> {
+    let (spec, status) = (Rollout::view(rollout).spec(), Rollout::view(rollout).status());
+    let obstacle = match (status.phase().known()?, status.stable_version()) {
+        (RolloutPhase::RollingBack | RolloutPhase::RolledBack, _) => return None,
+        _ if !status.has_new_target() => "this revision has completed all waves",
+        (_, None) => "there is no earlier revision",
+        _ if spec.on_failure() == OnFailure::Pause => "onFailure is Pause",
+        (RolloutPhase::Paused, _) => "the rollout is paused",
+        (RolloutPhase::Failed | RolloutPhase::Complete, _) => "the rollout has ended",
+        (RolloutPhase::Progressing, Some(stable)) => {
+            return Some(format!("automatic rollback to {}", status.title_of(stable)));
+        }
+    };
+    Some(format!("no automatic rollback, because {obstacle}"))
 }
 
 fn message<'a>(rollout: &'a Value, kind: &str) -> &'a str {

@@ -234,6 +234,9 @@ pub struct RolloutStatus {
     /// When the rollout of the target version started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
+    /// When the target version exceeds the failure threshold, unless its unavailable clusters become available.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fails_at: Option<Time>,
     /// Number of the current wave, starting at 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current_wave: Option<i32>,

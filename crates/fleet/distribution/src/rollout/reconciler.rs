@@ -351,6 +351,7 @@ impl Reconciler<'_> {
         self.converge_on_stable(&target);
         self.assign_stable();
         self.update_counts(&target);
+        self.state.fails_at = self.failure_time(&target);
     }
 
     /// If all clusters must run the stable version, moves them to it immediately, without waves. A rollback is finished

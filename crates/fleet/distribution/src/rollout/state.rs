@@ -47,6 +47,8 @@ pub(super) struct State {
     pub(super) previous: Option<String>,
     pub(super) failed: Option<String>,
     pub(super) started: Option<Timestamp>,
+    /// Each reconcile computes it anew.
+    pub(super) fails_at: Option<Timestamp>,
     pub(super) waves: Vec<WaveState>,
     /// The number of the current wave, starting at 1.
     pub(super) current_wave: Option<usize>,
@@ -66,6 +68,7 @@ impl State {
             previous: status.previous_version().map(str::to_owned),
             failed: status.failed_version().map(str::to_owned),
             started: time(status.started_at()),
+            fails_at: None,
             waves: status.waves().iter().map(WaveState::new).collect(),
             current_wave: unsigned(status.current_wave()),
             updated: status.updated().and_then(|it| {
@@ -149,6 +152,7 @@ impl State {
             previous,
             failed,
             started,
+            fails_at,
             waves,
             current_wave,
             updated,
@@ -175,6 +179,7 @@ impl State {
             ("failedVersion", failed.as_ref().map(|it| json!(it))),
             ("revisions", non_empty(&revisions)),
             ("startedAt", started.map(|it| json!(conditions::time(it)))),
+            ("failsAt", fails_at.map(|it| json!(conditions::time(it)))),
             ("currentWave", current_wave.map(|it| json!(it))),
             (
                 "wave",

@@ -169,6 +169,27 @@ impl Reconciler<'_> {
             .collect()
     }
 
+    /// Returns when the failure threshold is exceeded if no member becomes available.
+    pub(super) fn failure_time(&self, target: &str) -> Option<Timestamp> {
+        if self.state.phase != Some(Progressing) || self.state.stable.as_deref() == Some(target) {
+            return None;
+        }
+        let updated = Vec::from_iter((0..self.members.len()).filter(|it| self.members[*it].is_at(target)));
+        let mut deadlines =
+            Vec::from_iter(
+                updated
+                    .iter()
+                    .filter_map(|member| match self.members[*member].failed_check {
+                        Some(_) => self.state.started,
+                        None => self.deadline(*member),
+                    }),
+            );
+        deadlines.sort_unstable();
+        let threshold = self.spec.failure_threshold;
+        let failures = (1..=deadlines.len()).find(|it| threshold.is_exceeded_by(*it, updated.len()))?;
+        Some(deadlines[failures - 1])
+    }
+
     /// Tracks the progress deadlines of the members that have a version. Only a reachable cluster is given the target,
     /// so one that has it and is unreachable was lost afterwards. That counts against the version until the cluster's
     /// wave is complete.

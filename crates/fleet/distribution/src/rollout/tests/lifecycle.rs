@@ -497,3 +497,37 @@ fn determines_a_bases_assignment() {
         );
     }
 }
+
+#[test]
+fn the_status_predicts_when_a_version_fails() {
+    for (image, threshold, fails) in [
+        ("bad-a", json!(0), true),
+        ("bad-a", json!(1), false),
+        ("bad-ab", json!(1), true),
+        ("bad-ab", json!("50%"), false),
+        ("2", json!(0), false),
+    ] {
+        let mut fleet = stable(
+            "abcd",
+            &json!({"progressDeadline": "5m", "failureThreshold": threshold}),
+        );
+        fleet.set_image(image);
+        for seconds in [0, 299] {
+            fleet.pass_time(seconds);
+            fleet.converge();
+            assert_eq!(
+                fleet.rollout()["status"]["failsAt"].as_str(),
+                fails.then_some("2026-03-01T00:05:00Z"),
+                "{image} {threshold}"
+            );
+        }
+        fleet.pass_time(1);
+        fleet.converge();
+        assert_eq!(
+            fleet.summary().starts_with("RolledBack"),
+            fails,
+            "{image} {threshold}"
+        );
+        assert_eq!(fleet.rollout()["status"]["failsAt"], Value::Null);
+    }
+}
