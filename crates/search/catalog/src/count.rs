@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use machinery::ApiError;
-use query::{Attribute, Query, normalized_image, text_of};
+use query::{Attribute, Kinds, Query, normalized_image, text_of};
 use serde_json::Value;
 
 use crate::Error;
-use crate::page::MAX_PAGE_BYTES;
+use crate::page::{MAX_PAGE_BYTES, Snapshot};
 
 /// The maximum number of groups in a result.
 const MAX_GROUPS: usize = 50_000;
@@ -24,14 +24,16 @@ pub struct Counts {
 
 pub(crate) struct CountsBuilder<'a> {
     attributes: &'a [Attribute],
+    snapshot: &'a Snapshot,
     counts: Counts,
     bytes: usize,
 }
 
 impl<'a> CountsBuilder<'a> {
-    pub(crate) fn new(query: &'a Query) -> Self {
+    pub(crate) fn new(query: &'a Query, snapshot: &'a Snapshot) -> Self {
         Self {
             attributes: &query.count_by,
+            snapshot,
             counts: Counts {
                 groups: BTreeMap::new(),
                 total: 0,
@@ -41,13 +43,13 @@ impl<'a> CountsBuilder<'a> {
     }
 
     /// Adds a row of [`crate::sql::groups`]: a number of objects, and a column for each attribute. A field's column is
-    /// a JSON array.
+    /// a JSON array, and a kind's is `TYPE_ID KIND`.
     pub(crate) fn push(&mut self, count: i64, columns: &[Option<&str>]) -> Result<(), Error> {
         let lists = self
             .attributes
             .iter()
             .zip(columns)
-            .map(|(attribute, column)| distinct_values(attribute, *column));
+            .map(|(attribute, column)| distinct_values(self.snapshot, attribute, *column));
         let lists: Vec<Vec<String>> = lists.collect::<Result<_, _>>()?;
         let combinations = lists
             .iter()
@@ -74,19 +76,42 @@ impl<'a> CountsBuilder<'a> {
         Ok(())
     }
 
-    pub(crate) fn finish(self) -> Counts {
+    /// A kind keeps its API group only if another group has that kind too.
+    pub(crate) fn finish(mut self) -> Counts {
+        for column in (0..self.attributes.len()).filter(|it| self.attributes[*it] == Attribute::Kind) {
+            let groups = std::mem::take(&mut self.counts.groups);
+            let kinds = Kinds::from_iter(
+                groups
+                    .keys()
+                    .filter_map(|it| it[column].as_ref()?.rsplit_once('/')),
+            );
+            for (mut values, count) in groups {
+                let pair = values[column].as_ref().and_then(|it| it.rsplit_once('/'));
+                values[column] = pair.map(|(kind, group)| kinds.name(kind, group));
+                *self.counts.groups.entry(values).or_default() += count;
+            }
+        }
         self.counts
     }
 }
 
-/// The distinct values in a column.
-fn distinct_values(attribute: &Attribute, column: Option<&str>) -> Result<Vec<String>, Error> {
+/// The distinct values in a column. A kind is `KIND/GROUP`.
+fn distinct_values(
+    snapshot: &Snapshot,
+    attribute: &Attribute,
+    column: Option<&str>,
+) -> Result<Vec<String>, Error> {
     let Some(text) = column.filter(|text| !text.is_empty()) else {
         return Ok(Vec::new());
     };
     let distinct: BTreeSet<String> = match attribute {
-        Attribute::Cluster | Attribute::Namespace | Attribute::Kind | Attribute::Name | Attribute::Status => {
+        Attribute::Cluster | Attribute::Namespace | Attribute::Name | Attribute::Status => {
             return Ok(vec![text.to_owned()]);
+        }
+        Attribute::Kind => {
+            let (type_id, kind) = text.split_once(' ').unwrap_or_default();
+            let gvr = snapshot.gvr(type_id.parse().unwrap_or_default())?;
+            return Ok(vec![format!("{kind}/{}", gvr.group)]);
         }
         Attribute::Image => text.lines().map(normalized_image).collect(),
         Attribute::Field(_) => {

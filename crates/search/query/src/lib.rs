@@ -9,6 +9,7 @@ mod find;
 pub mod fuzz;
 mod history;
 mod image;
+mod kinds;
 mod order;
 mod page;
 mod parameters;
@@ -33,6 +34,7 @@ pub use filter::{Clause, Condition, Filter, Pattern, Test, parse_number, text_of
 pub use find::{Attribute, PathSegment, find_query, needs_cluster_labels};
 pub use history::{Period, duration_micros, remove_volatile_fields};
 pub use image::{ImageFilter, ImagePattern, images, normalized_image};
+pub use kinds::Kinds;
 pub use order::{Order, sort_text};
 pub use page::{PageKey, PagePosition};
 pub use parameters::Context;

@@ -138,7 +138,7 @@ pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -
 
 pub(crate) async fn count(client: &mut Client, query: Query, timeout: Duration) -> Result<Counts, Error> {
     let snapshot = begin(client, timeout).await?;
-    let mut counts = CountsBuilder::new(&query);
+    let mut counts = CountsBuilder::new(&query, &snapshot);
     if sql::mysql::is_query_exact_in_sql(&query) && !sql::counts_by_field(&query) {
         let select = sql::groups(Dialect::Mysql, &snapshot, &query, None);
         let push = |row: &wire::Row<'_>| {

@@ -143,7 +143,7 @@ pub(super) async fn count_matches(
         let column = |attribute: &Attribute| {
             let values = || attribute.values(candidate.stored.cluster, candidate.object());
             match attribute {
-                Attribute::Kind => candidate.stored.kind.to_owned(),
+                Attribute::Kind => format!("{} {}", candidate.stored.type_id, candidate.stored.kind),
                 Attribute::Field(_) => json!(values()).to_string(),
                 Attribute::Cluster
                 | Attribute::Namespace

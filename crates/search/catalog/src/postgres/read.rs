@@ -134,7 +134,7 @@ pub(crate) async fn list(client: &mut Client, query: Query, timeout: Duration) -
 
 pub(crate) async fn count(client: &mut Client, query: Query, timeout: Duration) -> Result<Counts, Error> {
     let (session, snapshot) = TimedTransaction::begin(client, timeout, "").await?;
-    let mut counts = CountsBuilder::new(&query);
+    let mut counts = CountsBuilder::new(&query, &snapshot);
     let push = |row: &tokio_postgres::Row| {
         let columns = (1..row.len()).map(|at| row.try_get(at));
         counts.push(row.try_get(0)?, &columns.collect::<Result<Vec<_>, _>>()?)?;

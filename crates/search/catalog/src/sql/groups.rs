@@ -76,7 +76,10 @@ impl Builder<'_> {
             Attribute::Cluster => format!("{key_alias}.cluster"),
             Attribute::Namespace => format!("{key_alias}.namespace"),
             Attribute::Name => format!("{key_alias}.name"),
-            Attribute::Kind => "o.kind".into(),
+            Attribute::Kind => match self.dialect {
+                Dialect::Sqlite | Dialect::Postgres => "o.type || ' ' || o.kind".into(),
+                Dialect::Mysql => "concat(o.type, ' ', o.kind)".into(),
+            },
             Attribute::Image => "o.images".into(),
             Attribute::Status => "o.status".into(),
             Attribute::Field(segments) => self.field_values(segments),

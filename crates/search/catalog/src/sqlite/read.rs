@@ -165,7 +165,7 @@ pub(super) fn count(connection: &Connection, query: &Query) -> Result<Counts, Er
     if lookup.is_none() && query.owner.is_none() && !sql::counts_by_field(query) {
         lookup = Some(summary_lookup(connection, &snapshot, query, Vec::new())?);
     }
-    let mut counts = CountsBuilder::new(query);
+    let mut counts = CountsBuilder::new(query, &snapshot);
     each_row(
         connection,
         sql::groups(Dialect::Sqlite, &snapshot, query, lookup.as_ref()),

@@ -84,6 +84,24 @@ pub(crate) async fn counts_agree_with_lists(catalog: &dyn Catalog) {
             "{url}"
         );
     }
+
+    for (cluster, version) in [("a", "v1"), ("b", "v2")] {
+        let mut custom = batch(cluster, "nodes", [put(&object("", "node", json!({})))]);
+        custom.stream.gvr.group = "longhorn.io".into();
+        custom.stream.gvr.version = version.into();
+        catalog.write(custom).await.unwrap();
+    }
+    for (url, expected) in [
+        ("countBy=kind", "NODE=1 NODE.longhorn.io=2 POD=3"),
+        ("countBy=kind,.spec.absent", "NODE=1 NODE.longhorn.io=2 POD=3"),
+        ("countBy=kind&clusters=a", "NODE=1 POD=3"),
+    ] {
+        let groups = catalog.count(&query(url)).await.unwrap().groups;
+        let groups = groups
+            .iter()
+            .map(|(values, count)| format!("{}={count}", values[0].as_ref().unwrap()));
+        assert_eq!(Vec::from_iter(groups).join(" "), expected, "{url}");
+    }
 }
 
 pub(crate) async fn refuses_too_many_groups(catalog: &dyn Catalog) {
