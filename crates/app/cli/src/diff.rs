@@ -6,9 +6,7 @@ use application::DryRunMode;
 use application::confinement::Confinement;
 use application::three_way::remove_last_applied;
 use application::write::{apply_client_side, comparable_content};
-use fleet_api::overrides::Override;
-use machinery::meta;
-use serde_json::{Value, json};
+use serde_json::Value;
 use similar::{Algorithm, ChangeTag, capture_diff_slices};
 
 use crate::objects::read_desired;
@@ -47,51 +45,15 @@ pub(crate) fn changes(before: Option<&Value>, after: &Value) -> Vec<String> {
         before.map(comparable_content).unwrap_or_default(),
         comparable_content(after),
     );
-    mask(&mut old, &mut new);
+    for object in [&mut old, &mut new] {
+        remove_last_applied(object);
+        object.get_mut("template").into_iter().for_each(|it| {
+            remove_last_applied(it);
+        });
+    }
+    let [old, new] = application::mask::pair(&old, &new);
     let old = before.map(|_| codec::yaml::to_string(&old)).unwrap_or_default();
     changed_lines(&old, &codec::yaml::to_string(&new))
-}
-
-/// Hides a Secret's values as kubectl does, also inside a Manifest or an Override.
-/// The last-applied annotation repeats them.
-fn mask(old: &mut Value, new: &mut Value) {
-    remove_last_applied(old);
-    remove_last_applied(new);
-    let is = |kind: &str| meta::kind(old) == kind || meta::kind(new) == kind;
-    let (is_secret, is_manifest) = (is("Secret"), is("Manifest"));
-    let (mut no_old, mut no_new) = (Value::Null, Value::Null);
-    if is_manifest {
-        mask(
-            old.get_mut("template").unwrap_or(&mut no_old),
-            new.get_mut("template").unwrap_or(&mut no_new),
-        );
-    }
-    let differs = Override::view(old).spec().patch() != Override::view(new).spec().patch();
-    for (object, changed) in [(&mut *old, "*** (before)"), (&mut *new, "*** (after)")] {
-        let may_be_secret = fleet_api::overrides::is_override(object)
-            && ["", "Secret"].contains(&Override::view(object).spec().target().kind());
-        if let Some(patch) = object.pointer_mut("/spec/patch").filter(|_| may_be_secret) {
-            *patch = json!(if differs { changed } else { "***" });
-        }
-    }
-    for field in ["data", "stringData"].into_iter().filter(|_| is_secret) {
-        let (before, after) = (old[field].clone(), new[field].clone());
-        for (object, other, changed) in [
-            (&mut *old, after, "*** (before)"),
-            (&mut *new, before, "*** (after)"),
-        ] {
-            match object.get_mut(field) {
-                Some(Value::Object(values)) => {
-                    for (key, value) in values {
-                        let differs = other.get(key).is_some_and(|other| other != value);
-                        *value = json!(if differs { changed } else { "***" });
-                    }
-                }
-                Some(malformed) => *malformed = json!("***"),
-                None => {}
-            }
-        }
-    }
 }
 
 /// Returns the lines that only one of two texts has, in order, marked `-` and `+`. Myers' algorithm takes linear
@@ -115,6 +77,7 @@ fn changed_lines(before: &str, after: &str) -> Vec<String> {
 mod tests {
     use super::*;
     use application::three_way::with_last_applied;
+    use serde_json::json;
 
     #[test]
     fn shows_changed_lines_only() {

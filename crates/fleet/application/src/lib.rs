@@ -21,6 +21,7 @@ pub mod history;
 mod hold;
 mod kept_objects;
 pub mod manifest;
+pub mod mask;
 pub mod metadata;
 mod observer;
 pub mod ownership;

@@ -1,10 +1,11 @@
-//! Compares two objects field by field. The values of a Secret are never shown.
+//! Compares two objects field by field. [Secret values](crate::mask) are never shown.
 
 use std::collections::BTreeSet;
 
 use fleet_api::annotations::KUBECTL_LAST_APPLIED as LAST_APPLIED;
-use machinery::meta;
 use serde_json::{Map, Value, json};
+
+use crate::mask;
 
 /// One field that differs.
 #[derive(Debug, Clone, PartialEq)]
@@ -47,12 +48,11 @@ impl Field {
 
 /// Returns the fields that differ between two objects, ordered by name. The last-applied annotation is ignored.
 pub fn diff(old: &Value, new: &Value) -> Vec<Field> {
-    let is_secret = |object: &Value| meta::kind(object) == "Secret" && meta::api_version(object) == "v1";
-    let mut differ = Differ {
-        is_secret: is_secret(old) || is_secret(new),
-        fields: Vec::new(),
-    };
-    differ.values(&mut Vec::new(), Some(old), Some(new));
+    let mut differ = Differ { fields: Vec::new() };
+    if old != new {
+        let [old, new] = mask::numbered(old, new);
+        differ.values(&mut Vec::new(), Some(&old), Some(&new));
+    }
     differ.fields
 }
 
@@ -62,7 +62,6 @@ pub fn changed_fields(old: &Value, new: &Value) -> Vec<String> {
 }
 
 struct Differ {
-    is_secret: bool,
     fields: Vec<Field>,
 }
 
@@ -78,8 +77,7 @@ impl Differ {
         if old == new || is_last_applied(path) {
             return;
         }
-        let hidden = self.is_secret
-            && matches!(path.first(), Some(Step::Key(key)) if key == "data" || key == "stringData");
+        let hidden = old.into_iter().chain(new).any(mask::has_numbered);
         match (old, new) {
             (Some(Value::Object(old)), Some(Value::Object(new))) => self.maps(path, old, new),
             (Some(Value::Array(old)), Some(Value::Array(new))) => self.lists(path, old, new),
@@ -160,7 +158,12 @@ fn is_last_applied(path: &[Step]) -> bool {
 fn names(list: &[Value]) -> Option<Vec<&str>> {
     let names: Vec<&str> = list
         .iter()
-        .map(|item| item.as_object()?.get("name")?.as_str())
+        .map(|item| {
+            item.as_object()?
+                .get("name")
+                .filter(|it| !mask::has_numbered(it))?
+                .as_str()
+        })
         .collect::<Option<_>>()?;
     let distinct: BTreeSet<&&str> = names.iter().collect();
     (distinct.len() == names.len()).then_some(names)

@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 
 use super::compare::{Content, decode};
 use super::{Edits, read_live_state};
-use crate::Error;
+use crate::{Error, mask};
 
 /// What the hub has rendered of a Subscription for one cluster.
 #[derive(Debug)]
 pub struct Rendered {
-    /// The objects of the cluster's Descriptions. A HelmChart has its values, and a Secret is masked.
+    /// The objects of the cluster's Descriptions. A HelmChart has its values, and secret values are masked.
     pub objects: Vec<Value>,
     /// Why the latest edit is not rendered, if it is not.
     pub blocked: Option<String>,
@@ -76,16 +76,14 @@ fn printable(content: &Content) -> Value {
     })
 }
 
-/// Returns an object as it is printed: without a Secret's values, and without the annotation that deployers drop.
+/// Returns an object as it is printed: without secret values, and without the annotation that deployers drop.
 pub fn masked(mut object: Value) -> Value {
     let feed = Feed::from_object(&object);
-    if let Some(values) = object
-        .get_mut(fleet_api::releases::SEALED_VALUES)
-        .and_then(|it| it.get_mut("values"))
-    {
-        *values = json!("(masked)");
-    }
+    // Unlike a live object's annotations, a template's are as its author wrote them.
+    let authored = std::mem::take(meta::ensure_annotations(&mut object));
+    mask::object(&mut object);
     let annotations = meta::ensure_annotations(&mut object);
+    *annotations = authored;
     annotations.retain(|key, _| key != KUBECTL_LAST_APPLIED && key != LAST_APPLIED);
     if annotations.is_empty() {
         meta::ensure_metadata(&mut object).remove("annotations");
@@ -93,7 +91,7 @@ pub fn masked(mut object: Value) -> Value {
     if let Some(secret) = object.as_object_mut().filter(|_| is_secret(&feed)) {
         secret.remove("stringData");
         // This is no valid object, so applying the output cannot overwrite the real one.
-        secret.insert("data".to_owned(), json!("(masked)"));
+        secret.insert("data".to_owned(), json!(mask::MASKED));
     }
     object
 }
