@@ -2,12 +2,12 @@
 
 use application::history::ObjectChange;
 use application::preview::Preview;
+use find::{Kinds, group_of};
 use fleet_api::annotations::{KUBECTL_LAST_APPLIED, LAST_APPLIED};
 use machinery::meta;
 use serde_json::Value;
 use similar::{Algorithm, ChangeTag};
 
-use crate::redact;
 use crate::view::{Block, Health};
 
 const CONTEXT_LINES: usize = 3;
@@ -41,37 +41,41 @@ fn lines(before: &str, after: &str) -> Vec<(&'static str, String)> {
     lines
 }
 
-fn block(change: &ObjectChange) -> Block {
-    let title = format!("{}: {}", change.feed, change.verb());
+fn block(title: String, change: &ObjectChange) -> Block {
     if change.before.iter().chain(&change.after).any(Value::is_null) {
         return Block::Diff(title, vec![("gap", "You may not read its content.".to_owned())]);
     }
-    let states = [&change.before, &change.after].map(|it| without_bookkeeping(it.as_ref()));
-    let redacted = states.clone().map(|mut it| {
-        it.iter_mut().for_each(redact::template);
-        it
+    let [before, after] =
+        [&change.before, &change.after].map(|it| without_bookkeeping(it.as_ref()).unwrap_or_default());
+    let [before, after] = application::mask::pair(&before, &after).map(|it| {
+        if it.is_null() {
+            String::new()
+        } else {
+            codec::yaml::to_string(&it)
+        }
     });
-    let [before, after] = redacted
-        .each_ref()
-        .map(|it| it.as_ref().map(codec::yaml::to_string).unwrap_or_default());
     let mut lines = lines(&before, &after);
     if lines.len() > MAX_LINES {
         let more = lines.split_off(MAX_LINES).len();
         lines.push(("gap", format!("{more} more lines are not shown.")));
     }
-    if let ([Some(before), Some(after)], [Some(shown_before), Some(shown_after)]) = (&states, &redacted)
-        && application::plan::changed_fields(before, after).len()
-            > application::plan::changed_fields(shown_before, shown_after).len()
-    {
-        lines.push(("gap", "Hidden values have changed.".to_owned()));
-    }
     Block::Diff(title, lines)
 }
 
 pub(crate) fn blocks(changes: &[ObjectChange]) -> Vec<Block> {
-    let mut blocks = Vec::from_iter(changes.iter().take(MAX_OBJECTS).map(block));
+    let kinds = Kinds::from_iter(
+        changes
+            .iter()
+            .map(|it| (&*it.feed.kind, group_of(&it.feed.api_version))),
+    );
+    let title = |change: &ObjectChange| {
+        let mut feed = change.feed.clone();
+        feed.kind = kinds.name(&feed.kind, group_of(&feed.api_version));
+        format!("{feed}: {}", change.verb())
+    };
+    let mut blocks = Vec::from_iter(changes.iter().take(MAX_OBJECTS).map(|it| block(title(it), it)));
     let rest = changes.iter().skip(MAX_OBJECTS);
-    blocks.extend(rest.map(|it| Block::text(format!("{}: {}", it.feed, it.verb()))));
+    blocks.extend(rest.map(|it| Block::text(title(it))));
     blocks.extend(
         changes
             .is_empty()
@@ -95,7 +99,7 @@ mod tests {
     fn shown(object: impl Fn(&str) -> Value) -> String {
         let [before, after] = ["hunter1", "hunter2"].map(object);
         let (feed, before, after) = (Feed::from_object(&after), Some(before), Some(after));
-        format!("{:?}", block(&ObjectChange { feed, before, after }))
+        format!("{:?}", blocks(&[ObjectChange { feed, before, after }]))
     }
 
     #[test]
@@ -122,10 +126,7 @@ mod tests {
             |it| json!({"kind": "Globalization", "spec": {"overrides": [{"type": "Helm", "value": format!("token: {it}")}]}}),
         ];
         for text in objects.map(shown) {
-            assert!(
-                !text.contains("hunter") && text.contains("Hidden values have changed"),
-                "{text}"
-            );
+            assert!(!text.contains("hunter") && text.contains("*** (after)"), "{text}");
         }
     }
 }

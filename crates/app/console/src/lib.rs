@@ -10,7 +10,6 @@ mod drift;
 mod oidc;
 mod origin;
 mod pages;
-mod redact;
 mod refresh_cache;
 mod search_results;
 mod server;

@@ -23,11 +23,13 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(25);
 /// What a table shows of an object. Many users' results are kept, so whole objects would take too much memory.
 #[derive(Debug)]
 pub(crate) struct Row {
-    /// Cluster, namespace, name and kind, by which search sorts.
-    pub(crate) key: [String; 4],
+    /// Cluster, namespace, name, kind and API group, by which search sorts.
+    pub(crate) key: [String; 5],
     pub(crate) api_version: String,
     pub(crate) created: String,
     pub(crate) status: Option<Status>,
+    /// A pod's readiness, restarts and node.
+    pub(crate) pod: [String; 3],
 }
 
 impl From<&Value> for Row {
@@ -37,6 +39,7 @@ impl From<&Value> for Row {
             api_version: meta::api_version(object).to_owned(),
             created: meta::creation_timestamp(object).to_owned(),
             status: crate::pages::object_status(object),
+            pod: find::pod_cells(object),
         }
     }
 }
@@ -50,12 +53,13 @@ pub(crate) struct SearchResults<T = Row> {
     resource_version: String,
 }
 
-fn key(object: &Value) -> [&str; 4] {
+fn key(object: &Value) -> [&str; 5] {
     [
         cluster_of(object),
         meta::namespace(object),
         meta::name(object),
         meta::kind(object),
+        find::group_of(meta::api_version(object)),
     ]
 }
 
@@ -159,6 +163,26 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_event_changes_only_the_object_of_its_api_group() {
+        let object =
+            |version: &str| json!({"apiVersion": version, "kind": "Cluster", "metadata": {"name": "x"}});
+        let mut results = SearchResults {
+            objects: Vec::new(),
+            next: String::new(),
+            warnings: Vec::new(),
+            resource_version: String::new(),
+        };
+        for version in ["a.io/v1", "b.io/v1", "b.io/v2", "c.io/v1"] {
+            results.apply(WatchEvent::Added(object(version)), true);
+        }
+        results.apply(WatchEvent::Deleted(object("c.io/v1")), true);
+        assert_eq!(
+            Vec::from_iter(results.objects.iter().map(|it| &it.api_version)),
+            ["a.io/v1", "b.io/v2"]
+        );
+    }
 
     #[test]
     fn applies_only_changes_within_the_page() {

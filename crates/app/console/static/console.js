@@ -62,9 +62,11 @@ function showAges() {
   /** @type {[number, string][]} */
   const units = [[86400, "d"], [3600, "h"], [60, "m"]];
   for (const time of document.querySelectorAll("time")) {
-    const seconds = Math.max(0, (Date.now() - Date.parse(time.dateTime)) / 1000);
+    const isDeadline = time.classList.contains("deadline");
+    const seconds = Math.max(0, (Date.now() - Date.parse(time.dateTime)) / (isDeadline ? -1000 : 1000));
     const [size, unit] = units.find(([size]) => seconds >= 2 * size) ?? [1, "s"];
-    const age = Number.isNaN(seconds) ? time.dateTime : `${Math.floor(seconds / size)}${unit} ago`;
+    const span = `${Math.floor(seconds / size)}${unit}`;
+    const age = Number.isNaN(seconds) ? time.dateTime : isDeadline ? `in ${span}` : `${span} ago`;
     if (time.textContent !== age) time.textContent = age;
   }
 }

@@ -7,7 +7,7 @@ use fleet_client::sanitize;
 use machinery::meta;
 
 use crate::list::sort_key;
-use crate::{Change, Counts, Error, PAGE_SIZE, Row, Search, continue_token, take_items};
+use crate::{Change, Counts, Error, Kinds, PAGE_SIZE, Row, Search, continue_token, take_items};
 
 /// Formats one row, with its line ending.
 pub fn line(cells: &[impl AsRef<str>]) -> String {
@@ -19,7 +19,7 @@ pub fn line(cells: &[impl AsRef<str>]) -> String {
 /// # Errors
 /// Returns an [`Error`] if the search fails or has more than `max_rows` results.
 pub async fn objects(search: &mut Search<'_>, max_rows: usize) -> Result<String, Error> {
-    let mut csv = line(&Row::header("CREATED"));
+    let mut rows = Vec::new();
     let (mut token, mut seen) = (String::new(), BTreeSet::new());
     loop {
         let mut page = search.get(&[("limit", PAGE_SIZE), ("continue", &token)]).await?;
@@ -28,17 +28,16 @@ pub async fn objects(search: &mut Search<'_>, max_rows: usize) -> Result<String,
         if seen.len() > max_rows {
             return Err(Error::TooManyResults(max_rows));
         }
-        csv.extend(
-            objects
-                .iter()
-                .map(Row::of)
-                .map(|row| line(&row.cells(row.created))),
-        );
+        rows.extend(objects.iter().map(Row::of));
         token = continue_token(&page);
         if token.is_empty() {
-            return Ok(csv);
+            break;
         }
     }
+    let kinds = Kinds::from_iter(rows.iter().map(Row::kind_and_group));
+    let mut csv = line(&Row::header("CREATED"));
+    csv.extend(rows.into_iter().map(|row| line(&row.cells(&kinds, &row.created))));
+    Ok(csv)
 }
 
 /// Formats counts, with a row for each group.

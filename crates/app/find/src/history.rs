@@ -9,7 +9,7 @@ use machinery::json::text;
 use machinery::meta;
 use serde_json::Value;
 
-use crate::{Error, PAGE_SIZE, Search, continue_token, take_items};
+use crate::{Error, Kinds, PAGE_SIZE, Search, continue_token, group_of, take_items};
 
 const HIDDEN: &str = "(not stored)";
 const LATE_WARNING: &str = "some changes were noticed late, as after an outage: each happened within the interval shown, and \
@@ -33,8 +33,9 @@ pub struct History<'a> {
 /// One change of one object.
 #[derive(Debug, Clone)]
 pub struct Change {
-    /// Cluster, namespace, kind and name.
+    /// Cluster, namespace, kind and name. The kind has its API group if the history has that kind in several.
     pub key: [String; 4],
+    pub kind: String,
     pub api_version: String,
     /// `Created`, `Changed` or `Deleted`.
     pub action: String,
@@ -73,6 +74,7 @@ impl Change {
         let cluster = item["cluster"].as_str().unwrap_or_default();
         Self {
             key: [cluster, meta::namespace(&new), meta::kind(&new), meta::name(&new)].map(str::to_owned),
+            kind: meta::kind(&new).to_owned(),
             uid: meta::uid(&new).to_owned(),
             api_version: meta::api_version(&new).to_owned(),
             action: text(&item["action"]).to_owned(),
@@ -179,8 +181,13 @@ impl Search<'_> {
             }
             token = continue_token(&page);
             if token.is_empty() {
-                return Ok(changes);
+                break;
             }
         }
+        let kinds = Kinds::from_iter(changes.iter().map(|it| (&*it.kind, group_of(&it.api_version))));
+        for change in &mut changes {
+            change.key[2] = kinds.name(&change.kind, group_of(&change.api_version));
+        }
+        Ok(changes)
     }
 }

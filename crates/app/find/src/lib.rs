@@ -9,6 +9,7 @@ pub mod csv;
 mod error;
 mod history;
 mod list;
+mod row;
 mod sort;
 
 use fleet_client::Hub;
@@ -20,7 +21,9 @@ pub use compare::{Comparison, Variant};
 pub use count::{Counts, Group};
 pub use error::{Error, OptionNames, search_error};
 pub use history::{Change, History, warn_if_late};
-pub use list::{EventType, Row};
+pub use list::EventType;
+pub use query::Kinds;
+pub use row::{Row, pod_cells, status};
 pub use sort::Order;
 
 /// The URL path of the search API.
@@ -113,7 +116,7 @@ pub fn cluster_of(object: &Value) -> &str {
     meta::annotation(object, CLUSTER_ANNOTATION).unwrap_or_default()
 }
 
-/// Returns the value of the STATUS column.
-pub fn short_status(object: &Value) -> String {
-    query::status(object).unwrap_or_else(|| "-".to_owned())
+/// Returns the API group of an `apiVersion`.
+pub fn group_of(api_version: &str) -> &str {
+    machinery::resource::split_api_version(api_version).0
 }

@@ -24,39 +24,6 @@ pub enum EventType {
     Deleted,
 }
 
-/// What a table shows of an object.
-#[derive(Debug)]
-pub struct Row<'a> {
-    /// Cluster, namespace, kind and name.
-    pub key: [&'a str; 4],
-    /// Empty if the object has none.
-    pub status: String,
-    pub created: &'a str,
-    pub images: String,
-}
-
-impl<'a> Row<'a> {
-    pub fn of(object: &'a Value) -> Self {
-        Self {
-            key: sort_key(object),
-            status: query::status(object).unwrap_or_default(),
-            created: meta::creation_timestamp(object),
-            images: query::images(object).join(","),
-        }
-    }
-
-    /// Returns the header of [`Self::cells`], with `time` for the column of the creation time.
-    pub fn header(time: &str) -> [&str; 7] {
-        ["CLUSTER", "NAMESPACE", "KIND", "NAME", "STATUS", time, "IMAGES"]
-    }
-
-    /// Returns the cells, with `time` as the caller's form of the creation time.
-    pub fn cells<'b>(&'b self, time: &'b str) -> [&'b str; 7] {
-        let [cluster, namespace, kind, name] = self.key;
-        [cluster, namespace, kind, name, &self.status, time, &self.images]
-    }
-}
-
 impl Search<'_> {
     /// Returns the objects that match, by default sorted by cluster, namespace, kind and name. With `min_count`, it may
     /// return only the start of the list, with more objects than that.

@@ -154,11 +154,6 @@ impl Explanation {
     pub fn waiting(&self, namespace: &str) -> Option<&str> {
         self.rollout_states.get(namespace)?.waiting.as_deref()
     }
-
-    /// The version of the cluster with this namespace, under a Rollout.
-    pub fn version(&self, namespace: &str) -> Option<&str> {
-        self.rollout_states.get(namespace)?.version.as_deref()
-    }
 }
 
 /// Returns whether the scheduler moves replicas away from clusters that are not ready, according to its condition.

@@ -3,9 +3,9 @@
 use std::io::Write;
 
 use clock::Env;
-use find::{EventType, Row, Search, cluster_of};
+use find::{EventType, Kinds, Row, Search};
 use fleet_client::sanitize;
-use machinery::{age, meta};
+use machinery::age;
 use serde_json::Value;
 
 use super::FindOptions;
@@ -26,7 +26,7 @@ pub(super) fn list(
     if objects.is_empty() && printer.report_empty(NO_OBJECTS)? {
         return Ok(());
     }
-    print(&mut printer, env, None, objects, out)
+    print(&mut printer, &mut Kinds::default(), env, None, objects, out)
 }
 
 pub(super) async fn watch(
@@ -36,53 +36,55 @@ pub(super) async fn watch(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let mut printer = Printer::new(options);
+    let mut kinds = Kinds::default();
     let report = |event, objects| {
         let event = match event {
             EventType::Added => "ADDED",
             EventType::Modified => "MODIFIED",
             EventType::Deleted => "DELETED",
         };
-        print(&mut printer, env, Some(event), objects, out)?;
+        print(&mut printer, &mut kinds, env, Some(event), objects, out)?;
         Ok(out.flush()?)
     };
     search.watch(report).await
 }
 
-/// Prints objects; `event` is set in a watch.
+/// Prints objects; `event` is set in a watch. `kinds` has those of all objects so far.
 fn print(
     printer: &mut Printer<'_>,
+    kinds: &mut Kinds,
     env: &Env,
     event: Option<&str>,
     objects: Vec<Value>,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
+    let rows = Vec::from_iter(objects.iter().map(Row::of));
+    kinds.extend(rows.iter().map(Row::kind_and_group));
     if printer.is_table() {
-        // Only a wide table has the last column.
-        let (is_csv, width) = (printer.is_csv(), 6 + usize::from(printer.is_wide()));
+        let is_csv = printer.is_csv();
+        let width = if printer.is_wide() {
+            usize::MAX
+        } else {
+            Row::NARROW
+        };
         let header = Row::header(if is_csv { "CREATED" } else { "AGE" })
             .into_iter()
             .take(width);
         let header = Vec::from_iter(event.map(|_| "EVENT").into_iter().chain(header));
-        let cells = |row: Row<'_>| {
+        let cells = |row: Row| {
             let time = if is_csv {
-                row.created.to_owned()
+                row.created.clone()
             } else {
-                age::since(row.created, env.now())
+                age::since(&row.created, env.now())
             };
-            let cells = row.cells(&time).into_iter().take(width);
-            event.into_iter().chain(cells).map(str::to_owned).collect()
+            let cells = row.cells(kinds, &time).into_iter().take(width);
+            event.map(str::to_owned).into_iter().chain(cells).collect()
         };
-        return printer.rows(out, &header, objects.iter().map(Row::of).map(cells).collect());
+        return printer.rows(out, &header, rows.into_iter().map(cells).collect());
     }
     if printer.is(&Format::Name) {
-        for object in &objects {
-            let (cluster, namespace) = (cluster_of(object), meta::namespace(object));
-            let (kind, name) = (meta::kind(object).to_lowercase(), meta::name(object));
-            writeln!(
-                out,
-                "{}",
-                sanitize(&format!("{cluster}/{namespace}/{kind}/{name}"))
-            )?;
+        for row in &rows {
+            writeln!(out, "{}", sanitize(&row.name(kinds)))?;
         }
         return Ok(());
     }

@@ -148,7 +148,7 @@ async fn control_characters_do_not_break_table_rows() {
         ("no-headers", "a   -   Widget   w   =1,^[[2J...   <unknown>\n"),
         (
             "o=csv",
-            "CLUSTER,NAMESPACE,KIND,NAME,STATUS,CREATED,IMAGES\r\na,,Widget,w,\"'=1,^[[2J\\nb\",,\r\n",
+            "CLUSTER,NAMESPACE,KIND,NAME,STATUS,CREATED,IMAGES,READY,RESTARTS,NODE\r\na,,Widget,w,\"'=1,^[[2J\\nb\",,,,,\r\n",
         ),
         ("o=custom-columns=PHASE:.status.phase", "PHASE\n=1,^[[2J...\n"),
         ("o=custom-columns=NAME:.metadata.name no-headers", "w\n"),
@@ -157,7 +157,7 @@ async fn control_characters_do_not_break_table_rows() {
     }
     assert_eq!(
         run("o=csv no-headers limit=1", pods).await.0,
-        "a,web,Pod,p1,,2026-01-02T00:00:00Z,nginx\r\n"
+        "a,web,Pod,p1,,2026-01-02T00:00:00Z,nginx,0/1,0,\r\n"
     );
     assert_eq!(run("o=csv", |_| json!({})).await.0.lines().count(), 1);
 }
@@ -315,4 +315,50 @@ async fn a_comparison_needs_exactly_one_object() {
         let (text, _) = run("compare", move |_| json!({"items": items, "clusters": {}})).await;
         assert!(text.contains(expected), "{text}");
     }
+}
+
+#[tokio::test]
+async fn a_kind_has_its_group_only_where_groups_collide() {
+    let objects = |_: &str| {
+        let all = [
+            ("v1", "Service"),
+            ("serving.knative.dev/v1", "Service"),
+            ("a.io/v1", "Widget"),
+            ("a.io/v2", "Widget"),
+        ];
+        json!({"items": all.map(|(version, kind)| object("a", kind, "x", &json!({"apiVersion": version, "metadata": {"uid": version}})))})
+    };
+    for (format, separator) in [("name", '/'), ("csv", ','), ("table", ' ')] {
+        let text = run(&format!("no-headers o={format}"), objects)
+            .await
+            .0
+            .to_lowercase();
+        let kinds = text
+            .lines()
+            .filter_map(|line| line.split(separator).filter(|it| !it.is_empty()).nth(2));
+        assert_eq!(
+            Vec::from_iter(kinds),
+            ["service", "service.serving.knative.dev", "widget", "widget"],
+            "{format}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_pod_has_its_readiness_restarts_and_node() {
+    let pod = |_: &str| {
+        let running = |name, ready, restarts| json!([{"name": name, "ready": ready, "started": true, "restartCount": restarts, "state": {"running": {}}}]);
+        let rest = json!({
+            "spec": {"nodeName": "n", "containers": [{"name": "app"}], "initContainers": [{"name": "side", "restartPolicy": "Always"}]},
+            "status": {
+                "phase": "Running", "conditions": [{"type": "Ready", "status": "False"}],
+                "containerStatuses": running("app", false, 1), "initContainerStatuses": running("side", true, 90),
+            },
+        });
+        json!({"items": [object("a", "Pod", "p", &rest)]})
+    };
+    assert_eq!(
+        run("o=csv no-headers", pod).await.0,
+        "a,web,Pod,p,Running (not ready),,,1/2,91,n\r\n"
+    );
 }

@@ -35,12 +35,11 @@ pub(super) async fn buttons(source: &Source, subscription: &Value, rollout: &Val
     let buttons = [
         (Rollout::view(rollout).unapproved_wave().is_some() && can("approve").await)
             .then(|| Action::link("Approve…", href("approve"))),
-        // Stopping a bad version should take one click.
-        (!is_paused && !has_failed).then(|| Action::post("Pause", href("pause"))),
-        is_paused.then(|| Action::post("Resume", href("resume"))),
         UNDO.applies_to(rollout)
             .then(|| Action::link("Undo…", href("undo"))),
         has_failed.then(|| Action::link("Retry…", href("retry"))),
+        (!is_paused && !has_failed).then(|| Action::link("Pause…", href("pause"))),
+        is_paused.then(|| Action::link("Resume…", href("resume"))),
     ];
     buttons.into_iter().flatten().collect()
 }
@@ -135,7 +134,10 @@ pub(super) async fn plan<'a>(
             plan.say(format!("The failed {newer} is rolled out again."));
             compare(source, &mut plan, subscription, [&stable, &target], Forward).await;
         }
-        RolloutOperation::Pause => plan.say("No further cluster is updated, and failures are not evaluated."),
+        RolloutOperation::Pause => {
+            plan.say("No further cluster is updated. Those that have the new revision keep it.");
+            plan.warn("Failures are not evaluated, so nothing rolls back by itself until you resume.");
+        }
         RolloutOperation::Resume => plan.say(format!("The rollout of {newer} continues.")),
     }
     Ok(plan.writing(async move { operation.send(hub, &rollout).await.map(drop) }))

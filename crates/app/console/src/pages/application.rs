@@ -1,4 +1,4 @@
-//! An application: its problems and their likely cause, its rollout, its clusters, its revisions and its placement.
+//! An application: whether it serves, its problems and their likely cause, its rollout, clusters, revisions and placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::listing::Filter;
 use super::matrix::{self, Delivery};
 use super::{
     Location, ROWS, commits, dependencies, health, href, names, not_found, overrides, problems, revisions,
-    rollout, tree,
+    rollout, serving, tree,
 };
 use crate::actions;
 use crate::source::{Source, api_error};
@@ -64,34 +64,28 @@ pub(super) async fn load(
     clusters.retain(|it| it.member().is_some());
     let field = (clusters.len() >= FILTER_FROM || !filter.is_empty()).then(|| filter.field());
     clusters.retain(|it| filter.matches(it.object));
-    let keys: BTreeSet<_> = Subscription::view(&subscription)
-        .status()
-        .bound_clusters()
-        .collect();
-    let bound = clusters
-        .iter()
-        .filter(|it| keys.contains(&(meta::namespace(it.object), it.name())));
-    let bound: Vec<Cluster<'_>> = bound.copied().collect();
+    let bound = bound_clusters(&subscription, &clusters);
 
     let explained = explanation.as_ref().and_then(|it| it.as_deref().ok());
-    let delivery = |cluster: &Value| {
-        let field = |get: for<'a> fn(&'a Explanation, &str) -> Option<&'a str>| {
-            explained
-                .and_then(|it| get(it, meta::namespace(cluster)))
-                .unwrap_or_default()
-        };
-        Delivery {
-            is_silent: has_lost_tunnel(cluster, snapshot.tunnels.as_ref()),
-            wave: field(Explanation::wave),
-            version: field(Explanation::version),
-            waiting: field(Explanation::waiting),
-        }
+    let known_revisions = log.as_ref().and_then(|it| it.as_ref().ok()).map_or(&[][..], list);
+    let assigned = revisions::Assigned::new(&subscription, explained, known_revisions);
+    let delivery = |cluster: &Value| Delivery {
+        is_silent: has_lost_tunnel(cluster, snapshot.tunnels.as_ref()),
+        wave: explained
+            .and_then(|it| it.wave(meta::namespace(cluster)))
+            .unwrap_or_default(),
+        revision: assigned.in_cluster(cluster).unwrap_or_default(),
+        waiting: explained
+            .and_then(|it| it.waiting(meta::namespace(cluster)))
+            .unwrap_or_default(),
     };
     let known = source.known_states(&subscription).await;
     let groups =
         descriptions.map(|it| matrix::groups(&mut known.locked(), &subscription, &bound, &it, delivery));
     let readiness = match &groups {
-        _ if keys.is_empty() => vec![Block::text("It is not scheduled to any cluster.")],
+        _ if report.subscriptions[0].clusters == 0 => {
+            vec![Block::text("It is not scheduled to any cluster.")]
+        }
         Ok(_) if bound.is_empty() && !filter.is_empty() => vec![filter.no_match()],
         Ok(groups) if !bound.is_empty() => matrix::blocks(&subscription, groups, unavailable, location),
         Ok(_) | Err(_) => vec![
@@ -111,8 +105,8 @@ pub(super) async fn load(
         .map(|it| meta::namespace(it.object));
     let (suspects, overrides) =
         overrides::blocks(&subscription, &bound, &failing.collect(), &snapshot, location);
-    let known_revisions = log.as_ref().and_then(|it| it.as_ref().ok()).map_or(&[][..], list);
     let strategy = explained.map_or("", Explanation::strategy);
+    let rollout = snapshot.rollout_of(&subscription);
     Ok(Page {
         context: vec![
             link("Applications", "/applications".to_owned()).into(),
@@ -122,11 +116,11 @@ pub(super) async fn load(
         status: Some(status),
         actions: buttons(source, &subscription, &snapshot, known_revisions).await,
         sections: vec![
+            serving::section(groups, rollout.as_deref(), unavailable),
             problems::section(&report, &snapshot, location),
             Section::new("Likely cause", suspects).subtitled("overrides that apply only where it fails"),
-            snapshot
-                .rollout_of(&subscription)
-                .map(|it| rollout::section(&it))
+            rollout
+                .map(|it| rollout::section(&it, unavailable))
                 .unwrap_or_default(),
             Section::new("Readiness", field.into_iter().chain(readiness)),
             tree::section(source, &subscription, groups, unavailable, location).await,
@@ -143,6 +137,14 @@ pub(super) async fn load(
             .subtitled(strategy),
         ],
     })
+}
+
+fn bound_clusters<'a>(subscription: &Value, clusters: &[Cluster<'a>]) -> Vec<Cluster<'a>> {
+    let keys = BTreeSet::from_iter(Subscription::view(subscription).status().bound_clusters());
+    let bound = clusters
+        .iter()
+        .filter(|it| keys.contains(&(meta::namespace(it.object), it.name())));
+    bound.copied().collect()
 }
 
 async fn buttons(

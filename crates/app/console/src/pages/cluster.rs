@@ -1,4 +1,5 @@
-//! The cluster page: connection, capacity, labels, applications and edge resources. Also the hub's own edge resources.
+//! The cluster page: unhealthy pods, warning events, connection, capacity, labels, applications and edge resources.
+//! Also the hub's own edge resources.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,9 +20,12 @@ use serde_json::Value;
 
 use super::amount;
 use super::fleet::{self, Cluster};
-use super::{Location, ROWS, count, edge, href, labels, matrix, not_found, time};
+use super::serving::{self, Serving};
+use super::{Location, ROWS, count, edge, events, href, labels, matrix, not_found, time};
 use crate::source::{Source, api_error};
 use crate::view::{Block, Cell, Health, Page, Section, link};
+
+const MAX_PODS: usize = 10;
 
 pub(super) async fn load(
     source: &Source,
@@ -54,7 +58,8 @@ pub(super) async fn load(
     {
         facts.extend(search(cluster));
     }
-    let mut sections = vec![Section::new("Connection", [Block::Facts(facts)]).half()];
+    let mut sections = symptoms(source, cluster, tunnels.as_ref()).await;
+    sections.push(Section::new("Connection", [Block::Facts(facts)]).half());
     let (mut status, mut edge, mut actions) =
         (cluster.status(tunnels.as_ref()).note(""), Vec::new(), Vec::new());
     if let Some(member) = cluster.member() {
@@ -114,6 +119,51 @@ pub(super) async fn load(
         actions,
         sections,
     })
+}
+
+/// Returns the sections of the unhealthy pods and the warning events, which are empty if there are none.
+async fn symptoms(source: &Source, cluster: Cluster<'_>, tunnels: Option<&BTreeSet<String>>) -> Vec<Section> {
+    let name = cluster.search_name();
+    let warnings = async {
+        match cluster.member() {
+            Some(member) if has_lost_tunnel(member, tunnels) => {
+                vec![Block::text("Events cannot be read while the tunnel is down.")]
+            }
+            Some(member) => events::warnings(source, &Some(source.member(member).await), name).await,
+            None => events::warnings(source, &None, name).await,
+        }
+    };
+    let (pods, warnings) = tokio::join!(unhealthy_pods(source, name), warnings);
+    vec![
+        Section::new("Unhealthy pods", pods),
+        Section::new("Warning events", warnings),
+    ]
+}
+
+async fn unhealthy_pods(source: &Source, cluster: &str) -> Vec<Block> {
+    let query = format!("kind:pod is:unhealthy cluster:{cluster}");
+    let results = match source.search(&query, "").await {
+        Ok(results) => results,
+        Err(error) => return vec![Block::text(format!("Not checked: {}", error.message))],
+    };
+    let results = results.borrow();
+    let (shown, rest) = results.objects.split_at(results.objects.len().min(MAX_PODS));
+    let mut blocks = Vec::from_iter(
+        results
+            .warnings
+            .iter()
+            .map(|it| Block::Notice(Health::Warning.status(it))),
+    );
+    blocks.extend(
+        (!shown.is_empty()).then(|| super::search::table(shown).without_columns(&["Cluster", "Kind"])),
+    );
+    blocks.extend((!rest.is_empty()).then(|| {
+        Block::Pager(
+            String::new(),
+            vec![link("All unhealthy pods", href::search(&query))],
+        )
+    }));
+    blocks
 }
 
 /// The hub cluster may have node pools of its own, with or without a fleet.
@@ -287,6 +337,8 @@ fn applications(
         let is_failing = states
             .iter()
             .any(|it| it.cause.is_some() && !matrix::is_paused(it));
+        let is_current = !is_silent && fleet_api::clusters::is_ready(member);
+        let is_degraded = is_current && Serving::of(&states) == Serving::Degraded;
         let causes: Vec<String> = feeds
             .iter()
             .zip(states)
@@ -298,7 +350,13 @@ fn applications(
         } else if !is_failing && let Some(pause) = Pause::all(subscription, member).pop() {
             Health::Warning.status("Paused").note(pause.to_string())
         } else if let Some(cause) = causes.first() {
-            Health::Error.status("Not available").note(cause)
+            Health::Error
+                .status(if is_degraded {
+                    serving::DEGRADED
+                } else {
+                    "Not available"
+                })
+                .note(cause)
         } else if scheduled["status"] == "False" {
             Health::Error
                 .status("Not scheduled")

@@ -15,7 +15,7 @@ use machinery::{ApiError, meta};
 use serde_json::Value;
 
 use super::fleet::Cluster;
-use super::{href, matrix, problems};
+use super::{href, matrix, problems, serving};
 use crate::source::{Source, api_error};
 use crate::view::{Cell, Health, Status, link};
 
@@ -51,6 +51,12 @@ pub(super) fn applications<'a>(snapshot: &'a Snapshot, report: &'a Report) -> Ve
     let silent = clusters
         .filter(|it| has_lost_tunnel(it, snapshot.tunnels.as_ref()) && fleet_api::clusters::is_ready(it));
     let silent = BTreeSet::from_iter(silent.map(|it| meta::namespace(it)));
+    let unready = snapshot
+        .clusters
+        .iter()
+        .flatten()
+        .filter(|it| !fleet_api::clusters::is_ready(it));
+    let unready = BTreeSet::from_iter(unready.map(|it| meta::namespace(it)));
     let objects = BTreeMap::from_iter(
         snapshot
             .subscriptions
@@ -67,7 +73,14 @@ pub(super) fn applications<'a>(snapshot: &'a Snapshot, report: &'a Report) -> Ve
                 .filter(|it| silent.contains(it))
                 .count(),
         };
+        let is_degraded = || {
+            let mut bound = Subscription::view(object).status().bound_namespaces();
+            unknown == 0 && !bound.any(|it| unready.contains(it)) && serving::is_degraded(object, summary)
+        };
         let status = match problems::app_status(summary, report) {
+            status if status.health == Health::Error && summary.state == "NotAvailable" && is_degraded() => {
+                Health::Error.status(serving::DEGRADED)
+            }
             status if status.health != Health::Ok || unknown == 0 => status,
             _ => Health::Warning.status(format!(
                 "Unknown in {}",

@@ -66,6 +66,13 @@ impl<'a> Object<'a> {
         }
     }
 
+    /// Returns the query for this object in all clusters. A kind that ends with a dot is in the core group.
+    pub(crate) fn query(self) -> String {
+        let (kind, group) = (self.kind.to_lowercase(), find::group_of(self.api_version));
+        let scope = if self.namespace.is_empty() { "" } else { " ns:" };
+        format!("kind:{kind}.{group}{scope}{} name:{}", self.namespace, self.name)
+    }
+
     pub(crate) fn href(self) -> String {
         self.at("/object")
     }

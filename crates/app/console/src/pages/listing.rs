@@ -84,7 +84,7 @@ fn natural(text: &str) -> Vec<(usize, String)> {
 
 fn sort_key(cell: &Cell) -> (i128, Vec<(usize, String)>) {
     match cell {
-        Cell::Text(text) | Cell::Time(text) => (0, natural(text)),
+        Cell::Text(text) | Cell::Time(text) | Cell::Deadline(text) => (0, natural(text)),
         Cell::Link(link) | Cell::Branch(_, _, link) => (0, natural(&link.text)),
         Cell::Status(status) => (status.health as i128, natural(&status.text)),
         Cell::Meter(part, whole, _) => ((whole << 32) + part, Vec::new()),

@@ -1,12 +1,13 @@
 //! The logs of an application or a workload, in one cluster or several: as a page, and as a file.
 
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_client::Lister as _;
-use fleet_status::logs::{Options, Target};
+use fleet_status::logs::{Container, Options, Target};
 use fleet_status::overview::{pluralize, workload_resource};
 use futures::{StreamExt as _, stream};
 use kube_http::Body;
@@ -19,6 +20,7 @@ use crate::view::{Action, Block, Field, Health, Page, Section, link};
 
 const SHOWN_LINES: usize = 1_000;
 const MAX_TABS: usize = 8;
+const MAX_FAILING: usize = 3;
 /// The parameters that decide what is read.
 const SELECTING: [&str; 7] = [
     "application",
@@ -92,7 +94,41 @@ fn matches(filter: &str, origin: &str, text: &str) -> bool {
     }
 }
 
-fn lines(tails: &Tails, filter: &str) -> Vec<Block> {
+/// Lists the failing pods, each with a link to its lines, and then the logs that are missing.
+fn notices(tails: &Tails, location: &Location) -> Vec<Block> {
+    let pods = BTreeSet::from_iter(
+        tails
+            .selection
+            .containers
+            .iter()
+            .filter_map(Container::failing_pod),
+    );
+    let failing = pods.iter().take(MAX_FAILING).map(|pod| {
+        Health::Error
+            .status(format!("{pod} is failing"))
+            .link(location.with("q", &format!("{pod}/")))
+    });
+    let more = (pods.len() > MAX_FAILING)
+        .then(|| Health::Error.status(format!("and {} more", pods.len() - MAX_FAILING)));
+    let failures = tails
+        .failures
+        .iter()
+        .map(|it| Health::Warning.status("Cannot read a log").note(it));
+    let omitted = tails
+        .selection
+        .omitted
+        .iter()
+        .map(|it| Health::Neutral.status("There are more").note(it));
+    failing
+        .chain(more)
+        .chain(failures)
+        .chain(omitted)
+        .map(Block::Notice)
+        .collect()
+}
+
+fn lines(tails: &Tails, location: &Location) -> Vec<Block> {
+    let filter = location.get("q");
     let origins = Vec::from_iter(tails.selection.containers.iter().map(ToString::to_string));
     let matching = Vec::from_iter(
         tails
@@ -108,23 +144,14 @@ fn lines(tails: &Tails, filter: &str) -> Vec<Block> {
             it.text.clone(),
         )
     });
-    let mut blocks = Vec::from_iter((!shown.is_empty()).then(|| Block::Logs(rows.collect())));
+    let mut blocks = notices(tails, location);
+    blocks.extend((!shown.is_empty()).then(|| Block::Logs(rows.collect())));
     blocks.push(Block::text(format!(
         "{} of {} from {}.",
         shown.len(),
         pluralize(tails.lines.len(), "line", "lines"),
         pluralize(origins.len(), "container", "containers")
     )));
-    let omitted = tails
-        .selection
-        .omitted
-        .iter()
-        .map(|it| Health::Neutral.status("There are more").note(it));
-    let failures = tails
-        .failures
-        .iter()
-        .map(|it| Health::Warning.status("Cannot read a log").note(it));
-    blocks.extend(omitted.chain(failures).map(Block::Notice));
     blocks
 }
 
@@ -187,7 +214,7 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
     };
     let body = controls
         .into_iter()
-        .chain(blocks("the logs", tails, |it| lines(&it, filter)));
+        .chain(blocks("the logs", tails, |it| lines(&it, location)));
     Ok(Page {
         context: context
             .into_iter()

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use distribution::status::{FeedState, feed_states, map_feed_states};
+use find::{Kinds, group_of};
 use fleet_api::cause::{Cause, Message, Reason};
 use fleet_api::feed::Feed;
 use fleet_api::resolver::Resolver;
@@ -86,9 +87,21 @@ fn cell(cluster: Cluster<'_>, feed: &Feed, status: Status) -> Cell {
         .into()
 }
 
-fn title(feed: &Feed) -> String {
+pub(super) fn kinds(feeds: &[Feed]) -> Kinds {
+    feeds
+        .iter()
+        .map(|it| (&*it.kind, group_of(&it.api_version)))
+        .collect()
+}
+
+fn title(feed: &Feed, kinds: &Kinds) -> String {
     let separator = if feed.namespace.is_empty() { "" } else { "/" };
-    format!("{}\n{}{separator}{}", feed.kind, feed.namespace, feed.name)
+    format!(
+        "{}\n{}{separator}{}",
+        kinds.name(&feed.kind, group_of(&feed.api_version)),
+        feed.namespace,
+        feed.name
+    )
 }
 
 pub(super) fn by_namespace(descriptions: &[Arc<Value>]) -> BTreeMap<&str, Vec<Arc<Value>>> {
@@ -105,7 +118,7 @@ pub(super) fn by_namespace(descriptions: &[Arc<Value>]) -> BTreeMap<&str, Vec<Ar
 pub(super) struct Group<'a> {
     pub(super) clusters: Vec<Cluster<'a>>,
     pub(super) states: Arc<[FeedState]>,
-    delivery: Delivery<'a>,
+    pub(super) delivery: Delivery<'a>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,7 +126,8 @@ pub(super) struct Delivery<'a> {
     /// Whether the tunnel is lost, so that the states are only the last that were reported.
     pub(super) is_silent: bool,
     pub(super) wave: &'a str,
-    pub(super) version: &'a str,
+    /// Such as `revision 7 (main@1a2b3c4d)`; empty if it is not known.
+    pub(super) revision: &'a str,
     /// Why the newest content is not delivered.
     pub(super) waiting: &'a str,
 }
@@ -188,6 +202,7 @@ pub(super) fn blocks(
     location: &Location,
 ) -> Vec<Block> {
     let feeds = Resolver::new(subscription).objects();
+    let kinds = kinds(&feeds);
     let mut columns: Vec<usize> = (0..feeds.len()).collect();
     columns.sort_by_cached_key(|index| {
         let states = || rows.iter().map(|it| &it.states[*index]);
@@ -208,8 +223,8 @@ pub(super) fn blocks(
     // The objects come before the delivery, so that a phone shows the one that fails.
     let head = ["Clusters".to_owned()]
         .into_iter()
-        .chain(columns.iter().map(|it| title(&feeds[*it])))
-        .chain(["Wave", "Version", "Delivery"].map(str::to_owned));
+        .chain(columns.iter().map(|it| title(&feeds[*it], &kinds)))
+        .chain(["Wave", "Revision", "Delivery"].map(str::to_owned));
     let rows = rows.iter().map(
         |Group {
              clusters,
@@ -239,7 +254,7 @@ pub(super) fn blocks(
             [names]
                 .into_iter()
                 .chain(cells)
-                .chain([delivery.wave.into(), delivery.version.into(), waiting])
+                .chain([delivery.wave.into(), delivery.revision.into(), waiting])
                 .collect()
         },
     );

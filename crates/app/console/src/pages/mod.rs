@@ -5,6 +5,7 @@ mod cluster;
 mod commits;
 mod dependencies;
 mod edge;
+mod events;
 mod fleet;
 mod health;
 pub(crate) mod href;
@@ -21,6 +22,7 @@ mod revisions;
 mod rollout;
 mod search;
 mod search_views;
+mod serving;
 mod summary;
 mod tree;
 

@@ -1,6 +1,7 @@
 //! One object of a cluster: its YAML, owners, dependents and events, and a pod's logs.
 //!
-//! The object comes from search. If search lacks it, it is read from the member through the hub.
+//! The object comes from search. If search lacks it, it is read from the member through the hub. A deleted object
+//! comes from the history of search.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,28 +9,30 @@ use std::time::Duration;
 use fleet_api::clusters::MANAGED_CLUSTERS;
 use fleet_status::overview::text;
 use http::Request;
-use k8s_client::{CacheOptions, Client, query_string};
+use k8s_client::{Client, query_string};
 use machinery::json::items;
 use machinery::resource::split_api_version;
-use machinery::{ApiError, ApiResource, meta};
+use machinery::{ApiError, meta};
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
+use super::events::{self, Member};
 use super::href::Object;
-use super::{Location, ROWS, blocks, fleet, is_name, labels, not_found, pod, search, time};
+use super::search_views::{collecting_warnings, find_error};
+use super::{Location, blocks, fleet, is_name, labels, not_found, pod, search, time};
+use crate::actions;
 use crate::search_results::{Row, SearchResults};
-use crate::source::{Loaded, Server, Source, api_error, without_colours};
+use crate::source::{Loaded, Source, api_error, without_colours};
 use crate::view::{Action, Block, Cell, Health, Page, Section, link};
-use crate::{actions, redact};
 
-const EVENTS: ApiResource = ApiResource::namespaced("", "v1", "events", "Event");
 const POLL: Duration = Duration::from_millis(500);
 const LOG_LINES: &str = "500";
 const LOG_BYTES: usize = 1 << 20;
 const MAX_OWNERS: usize = 4;
-
-/// A member's API server, or `None` for a search-only cluster.
-type Member = Option<Loaded<Server>>;
+/// How far back an object's history is read.
+const HISTORY_PERIOD: &str = "7d";
+const HISTORY_POLL: Duration = Duration::from_secs(2);
+const MAX_CHANGES: usize = 2_000;
 
 pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Page, ApiError> {
     let target @ Object {
@@ -57,36 +60,33 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
     let context = [
         Some(link(cluster, format!("/clusters/{cluster}")).into()),
         (!namespace.is_empty()).then(|| namespace.into()),
-        Some(kind.into()),
+        Some(
+            format!("{kind}.{}", find::group_of(api_version))
+                .trim_end_matches('.')
+                .into(),
+        ),
     ];
     let mut page = Page {
         context: context.into_iter().flatten().collect(),
         title: name.to_owned(),
         ..Page::default()
     };
-    let Some((mut object, warnings)) = read(source, &member, target).await.transpose()? else {
-        page.sections.push(Section::new("", [Block::loading()]));
-        return Ok(page);
+    let (object, warnings) = match read(source, &member, target).await {
+        Some(Ok(found)) => found,
+        Some(Err(error)) => return deleted(source, &member, target, page).await.ok_or(error),
+        None => {
+            page.sections.push(Section::new("", [Block::loading()]));
+            return Ok(page);
+        }
     };
     let (owners, dependents, events, logs) = tokio::join!(
         owners(source, target, &object),
         dependents(source, cluster, &object),
-        events(source, &member, cluster, &object),
+        events::of_object(source, &member, cluster, &object),
         logs(source, &member, target, &object, location),
     );
     page.status = search::status(&object);
-    let scope = if namespace.is_empty() {
-        String::new()
-    } else {
-        format!(" ns:{namespace}")
-    };
-    let query = super::href::search(&format!("kind:{}{scope} name:{name}", kind.to_lowercase()));
-    if [cluster, kind, name].into_iter().all(is_name) {
-        page.actions = vec![
-            Action::link("Compare across clusters", format!("{query}&compare=true")),
-            Action::link("History", format!("{query}+cluster:{cluster}&since=24h")),
-        ];
-    }
+    page.actions = search_links(target);
     page.actions.extend(
         managed
             .into_iter()
@@ -112,14 +112,87 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
         Section::new("Dependents", dependents),
         Section::new("Events", events),
         logs,
+        yaml(object),
     ];
-    meta::ensure_metadata(&mut object).remove("managedFields");
-    redact::template(&mut object);
-    page.sections.push(Section::new(
-        "YAML",
-        [Block::Yaml(codec::yaml::to_string(&object))],
-    ));
     Ok(page)
+}
+
+fn yaml(mut object: Value) -> Section {
+    meta::ensure_metadata(&mut object).remove("managedFields");
+    application::mask::object(&mut object);
+    Section::new("YAML", [Block::Yaml(codec::yaml::to_string(&object))])
+}
+
+/// Returns the query for the object in its cluster, unless a name would be read as query syntax.
+fn exact_query(target: Object<'_>) -> Option<String> {
+    let names = [
+        target.cluster,
+        find::group_of(target.api_version),
+        target.kind,
+        target.namespace,
+        target.name,
+    ];
+    names
+        .into_iter()
+        .all(|it| it.is_empty() || is_name(it))
+        .then(|| format!("{} cluster:{}", target.query(), target.cluster))
+}
+
+fn search_links(target: Object<'_>) -> Vec<Action> {
+    let Some(query) = exact_query(target) else {
+        return Vec::new();
+    };
+    let [everywhere, here] = [target.query(), query].map(|it| super::href::search(&it));
+    vec![
+        Action::link("Compare across clusters", format!("{everywhere}&compare=true")),
+        Action::link("History", format!("{here}&since={HISTORY_PERIOD}")),
+    ]
+}
+
+/// Completes the page of an object whose last recorded change is its deletion.
+async fn deleted(source: &Source, member: &Member, target: Object<'_>, mut page: Page) -> Option<Page> {
+    let (hub, query) = (collecting_warnings(source), exact_query(target)?);
+    let key = format!("last change {query}");
+    let last_change = |_| async move {
+        let filter = find::History {
+            since: Some(HISTORY_PERIOD),
+            keeps_objects: true,
+            max_changes: Some(MAX_CHANGES),
+            ..find::History::default()
+        };
+        let changes = find::Search::new(&hub, query).history(&filter).await;
+        Ok(changes
+            .map_err(find_error)?
+            .pop()
+            .map(|it| it.item)
+            .unwrap_or_default())
+    };
+    let change = source
+        .poll(&source.hub_server(), &key, HISTORY_POLL, last_change)
+        .await?
+        .ok()?;
+    let action = ["Deleted", "Disappeared"]
+        .into_iter()
+        .find(|it| change["action"] == *it)?;
+    let object = &change["object"];
+    let (owners, events) = tokio::join!(
+        owners(source, target, object),
+        events::of_object(source, member, target.cluster, object)
+    );
+    let mut facts = vec![
+        (action, time(change["time"].as_str())),
+        ("Created", time(Some(meta::creation_timestamp(object)))),
+    ];
+    facts.extend(find::status(object).map(|it| ("Last status", it.into())));
+    page.status = Some(Health::Neutral.status(action));
+    page.actions.extend(search_links(target).pop());
+    page.sections = vec![
+        Section::card([Block::Facts(facts)]),
+        Section::new("Owners", owners),
+        Section::new("Events", events),
+        yaml(object.clone()).subtitled("as search last stored it"),
+    ];
+    Some(page)
 }
 
 /// The object in search, with the warnings about its cluster.
@@ -234,69 +307,6 @@ async fn dependents(source: &Source, cluster: &str, object: &Value) -> Vec<Block
     .collect()
 }
 
-async fn events(source: &Source, member: &Member, cluster: &str, object: &Value) -> Vec<Block> {
-    let (uid, namespace) = (
-        meta::uid(object),
-        Some(meta::namespace(object)).filter(|it| !it.is_empty()),
-    );
-    if !namespace.into_iter().chain([uid]).all(is_name) {
-        return Vec::new();
-    }
-    let field_selector = format!("involvedObject.uid={uid}");
-    let events = match member.clone() {
-        Some(Some(Ok(server))) => {
-            let options = CacheOptions {
-                namespace: namespace.map(str::to_owned),
-                field_selector,
-                ..CacheOptions::default()
-            };
-            source.list(&server, &EVENTS, options).await
-        }
-        Some(loaded) => loaded.map(|it| it.map(|_| Vec::new())),
-        // Search has the events if the PediaCluster syncs them.
-        None => match SearchResults::<Value>::list(
-            &source.hub.client,
-            &[
-                ("clusters", cluster),
-                ("q", "kind:event"),
-                ("fieldSelector", &field_selector),
-            ],
-        )
-        .await
-        {
-            Ok(found) => Some(Ok(found.objects.into_iter().map(Arc::new).collect())),
-            Err(_) => return Vec::new(),
-        },
-    };
-    blocks("its events", events, |mut events| {
-        fn last_seen(event: &Value) -> &Value {
-            let times = [
-                &event["series"]["lastObservedTime"],
-                &event["lastTimestamp"],
-                &event["eventTime"],
-            ];
-            times
-                .into_iter()
-                .find(|it| it.is_string())
-                .unwrap_or(&event["metadata"]["creationTimestamp"])
-        }
-        events.sort_by(|a, b| text(last_seen(b)).cmp(text(last_seen(a))));
-        let rows = events.iter().take(ROWS).map(|it| {
-            let health = if it["type"] == "Warning" {
-                Health::Warning
-            } else {
-                Health::Neutral
-            };
-            [
-                health.status(text(&it["reason"])).into(),
-                text(&it["message"]).into(),
-                time(last_seen(it).as_str()),
-            ]
-        });
-        Vec::from_iter((!events.is_empty()).then(|| Block::table(["Reason", "Message", "Last seen"], rows)))
-    })
-}
-
 async fn read_log(client: Client, path: String) -> Result<Value, ApiError> {
     let request = Request::get(path)
         .body(Vec::new())
@@ -331,6 +341,7 @@ async fn logs(
     let names: Vec<&str> = names.map(|it| text(&it["name"])).collect();
     let preferred = [
         location.get("container"),
+        pod::failing_container(pod).unwrap_or_default(),
         meta::annotation(pod, "kubectl.kubernetes.io/default-container").unwrap_or_default(),
     ];
     let container = preferred

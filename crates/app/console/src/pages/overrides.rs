@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::fleet::Cluster;
 use super::{Location, is_hidden, names};
-use crate::redact;
 use crate::view::{Block, Cell, Health};
 
 const PER_PAGE: usize = 20;
@@ -46,9 +45,11 @@ fn render(
         return Ok((overrides::manifest(&all, feed, template, &mut applied)?, applied));
     }
     let (values, chart) = overrides::chart(&all, feed, template, &mut applied)?;
-    let mut values = serde_json::from_str(&values).unwrap_or(json!({}));
-    redact::helm_values(&mut values);
-    Ok((json!({"values": values, "spec": chart["spec"]}), applied))
+    let values = serde_json::from_str(&values).unwrap_or(json!({}));
+    Ok((
+        json!({"kind": feed.kind, "values": values, "spec": chart["spec"]}),
+        applied,
+    ))
 }
 
 fn changes(it: &AppliedOverride<'_>, template: Option<&Value>) -> Cell {
@@ -62,7 +63,12 @@ fn changes(it: &AppliedOverride<'_>, template: Option<&Value>) -> Cell {
     let is_withheld = |it: &Arc<Value>| {
         let fields =
             ["patch", "values", "overrides", "valuesFrom", "problem"].map(|field| &it["spec"][field]);
+        let files = fleet_api::overrides::Override::view(it)
+            .spec()
+            .values_file_contents()
+            .json();
         fields.iter().all(|it| it.is_null() || **it == json!({}))
+            && machinery::json::entries(files).all(|(_, text)| text == "")
     };
     if it.stack.last().is_some_and(is_withheld) {
         return Health::Neutral

@@ -23,7 +23,7 @@ fn state(status: &Value) -> Status {
         return Health::Warning.ok_or(is_ready).status(if is_ready {
             "Running"
         } else {
-            "Running, not ready"
+            "Running (not ready)"
         });
     }
     if terminated.is_object() {
@@ -37,9 +37,7 @@ fn state(status: &Value) -> Status {
     }
 }
 
-pub(super) fn section(cluster: &str, pod: &Value) -> Section {
-    let (spec, status) = (&pod["spec"], &pod["status"]);
-    let name = text(&spec["nodeName"]);
+pub(super) fn node_link(cluster: &str, name: &str) -> Cell {
     let node = Object {
         cluster,
         api_version: "v1",
@@ -47,20 +45,34 @@ pub(super) fn section(cluster: &str, pod: &Value) -> Section {
         namespace: "",
         name,
     };
+    if name.is_empty() {
+        "".into()
+    } else {
+        link(name, node.href()).into()
+    }
+}
+
+/// Returns the container in the worst state, if one has failed or is not ready.
+pub(super) fn failing_container(pod: &Value) -> Option<&str> {
+    let statuses = ["initContainerStatuses", "containerStatuses"]
+        .into_iter()
+        .flat_map(|it| items(&pod["status"][it]));
+    let worst = statuses.min_by_key(|it| state(it).health)?;
+    (state(worst).health <= Health::Warning).then(|| text(&worst["name"]))
+}
+
+pub(super) fn section(cluster: &str, pod: &Value) -> Section {
+    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let [ready, restarts, node] = find::pod_cells(pod);
     let unmet = items(&status["conditions"]).find(|it| it["status"] == "False" && it["message"].is_string());
     let cause = status["message"]
         .as_str()
         .or(unmet.map(|it| text(&it["message"])));
     let mut facts = Vec::from_iter(cause.map(|it| ("Cause", it.into())));
     facts.extend([
-        (
-            "Node",
-            if name.is_empty() {
-                "".into()
-            } else {
-                link(name, node.href()).into()
-            },
-        ),
+        ("Ready", ready.into()),
+        ("Restarts", restarts.into()),
+        ("Node", node_link(cluster, &node)),
         ("Address", text(&status["podIP"]).into()),
         ("Started", time(status["startTime"].as_str())),
     ]);
@@ -88,4 +100,29 @@ pub(super) fn section(cluster: &str, pod: &Value) -> Section {
         "Summary",
         [Block::Facts(facts), containers.without_empty_columns()],
     )
+}
+
+#[test]
+fn the_failing_container_is_the_one_in_the_worst_state() {
+    use serde_json::json;
+    let running = |name, ready| json!({"name": name, "ready": ready, "state": {"running": {}}});
+    let waiting = |name, reason| json!({"name": name, "state": {"waiting": {"reason": reason}}});
+    let exited = |code| json!({"name": "init", "state": {"terminated": {"exitCode": code}}});
+    for (init, containers, expected) in [
+        (exited(0), [running("a", true), running("b", true)], None),
+        (exited(0), [running("a", true), running("b", false)], Some("b")),
+        (
+            exited(0),
+            [running("a", false), waiting("b", "CrashLoopBackOff")],
+            Some("b"),
+        ),
+        (
+            exited(1),
+            ["a", "b"].map(|it| waiting(it, "PodInitializing")),
+            Some("init"),
+        ),
+    ] {
+        let pod = json!({"status": {"initContainerStatuses": [init], "containerStatuses": containers}});
+        assert_eq!(failing_container(&pod), expected, "{pod}");
+    }
 }

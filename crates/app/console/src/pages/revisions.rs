@@ -1,11 +1,14 @@
 //! An application's revisions: who made each one, and what it changed.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use application::explain::Explanation;
 use application::history::{revision_changes, revision_log};
 use distribution::revision::abbreviate;
-use fleet_api::revisions::RevisionSpec;
-use fleet_api::rollouts::{Rollout, short_version};
+use fleet_api::pause::Pause;
+use fleet_api::revisions::{Name, RevisionSpec};
+use fleet_api::rollouts::{Rollout, short_version, version_title};
 use k8s_client::query_string;
 
 use machinery::{ApiError, meta};
@@ -35,6 +38,50 @@ pub(super) async fn read(source: &Source, subscription: &Value) -> Loaded<Value>
 
 fn parse(log: Value) -> Vec<RevisionSpec> {
     serde_json::from_value(log).unwrap_or_default()
+}
+
+/// Names the revision that each cluster is assigned.
+pub(super) struct Assigned<'a> {
+    subscription: &'a Value,
+    explanation: Option<&'a Explanation>,
+    /// The name for clusters that no Rollout or pause holds back.
+    newest: Option<String>,
+    /// By abbreviated version.
+    names: BTreeMap<String, String>,
+}
+
+impl<'a> Assigned<'a> {
+    pub(super) fn new(subscription: &'a Value, explanation: Option<&'a Explanation>, log: &[Value]) -> Self {
+        // A Rollout's status names only its own versions, and not everybody may read the log.
+        let logged = parse(log.into()).into_iter().filter_map(|it| {
+            Some((
+                short_version(&it.version?).to_owned(),
+                Name::new(it.number, it.commit.as_deref()).to_string(),
+            ))
+        });
+        let mut names = BTreeMap::from_iter(logged);
+        for state in explanation.iter().flat_map(|it| it.rollout_states.values()) {
+            if let Some(version) = state.version.as_ref().filter(|it| !names.contains_key(*it)) {
+                names.insert(version.clone(), version_title(version, state.revision.clone()));
+            }
+        }
+        Self {
+            subscription,
+            explanation,
+            newest: Name::current(subscription).map(|it| it.to_string()),
+            names,
+        }
+    }
+
+    /// Returns `None` if the cluster has none yet, or keeps an earlier one that is not recorded.
+    pub(super) fn in_cluster(&self, cluster: &Value) -> Option<&str> {
+        let name = match self.explanation?.rollout_states.get(meta::namespace(cluster)) {
+            _ if !Pause::all(self.subscription, cluster).is_empty() => None,
+            Some(state) => self.names.get(state.version.as_ref()?),
+            None => self.newest.as_ref(),
+        };
+        name.map(String::as_str)
+    }
 }
 
 /// A commit's description names its author.

@@ -32,6 +32,7 @@ fn wave(
     wave: fleet_api::rollouts::WaveStatusView<'_>,
     phase: Option<RolloutPhase>,
     unapproved: Option<&str>,
+    unavailable: Health,
 ) -> Wave {
     let [clusters, updated, available, failed, unreachable] = [
         wave.clusters(),
@@ -47,6 +48,9 @@ fn wave(
         Some(RolloutPhase::RollingBack) if has_started => Health::Warning.status("Rolling back"),
         Some(RolloutPhase::RolledBack) if has_started => Health::Neutral.status("Rolled back"),
         Some(RolloutPhase::Complete) => Health::Ok.status("Complete"),
+        _ if unavailable == Health::Error && updated > available => {
+            Health::Error.status(format!("{} failing", updated - available))
+        }
         _ if wave.completed_at().is_some() => Health::Ok.status("Complete"),
         _ if unapproved == Some(wave.name()) => Health::Warning.status("Waiting for approval"),
         Some(RolloutPhase::Paused) if has_started => Health::Warning.status("Paused"),
@@ -72,7 +76,8 @@ fn wave(
     }
 }
 
-pub(super) fn section(rollout: &Value) -> Section {
+/// `unavailable` is the health to show for an updated cluster that is not available.
+pub(super) fn section(rollout: &Value, unavailable: Health) -> Section {
     let status = Rollout::view(rollout).status();
     let versions = [
         ("target", status.target_version()),
@@ -88,20 +93,25 @@ pub(super) fn section(rollout: &Value) -> Section {
             it,
             status.phase().known(),
             Rollout::view(rollout).unapproved_wave(),
+            unavailable,
         )
     });
+    let (waves, mut state) = (Vec::from_iter(waves), phase(name));
+    if state.health == Health::Busy && waves.iter().any(|it| it.status.health == Health::Error) {
+        state = Health::Warning.status("Progressing, with failures");
+    }
     let mut blocks = vec![
         Block::Facts(vec![
             (
                 "Phase",
-                phase(name)
+                state
                     .note(text(&condition(rollout, PROGRESSING)["message"]))
                     .into(),
             ),
             ("Revisions", versions.collect::<Vec<_>>().join(", ").into()),
             ("Started", time(status.started_at())),
         ]),
-        Block::Waves(waves.collect()),
+        Block::Waves(waves),
     ];
     let failures = status.failures();
     let rows = failures
@@ -114,4 +124,17 @@ pub(super) fn section(rollout: &Value) -> Section {
         )));
     }
     Section::new("Rollout", blocks).subtitled(meta::name(rollout))
+}
+
+#[test]
+fn a_wave_with_crashing_pods_is_an_error_before_its_deadline() {
+    let canary =
+        serde_json::json!({"clusters": 2, "updated": 2, "available": 1, "startedAt": "2026-01-01T00:00:00Z"});
+    for (health, text) in [(Health::Busy, "Progressing"), (Health::Error, "1 failing")] {
+        let view = fleet_api::rollouts::WaveStatus::view(&canary);
+        assert_eq!(
+            wave(view, Some(RolloutPhase::Progressing), None, health).status,
+            health.status(text)
+        );
+    }
 }

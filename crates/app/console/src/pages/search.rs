@@ -1,15 +1,15 @@
 //! Search: the query line of `tombolo find`, and its results.
 
-use find::short_status;
+use find::Kinds;
 use fleet_client::Lister as _;
-use fleet_status::overview::{self, pluralize};
+use fleet_status::overview::pluralize;
 use k8s_client::query_string;
 use machinery::ApiError;
 use search_api::PEDIA_CLUSTERS;
 use serde_json::Value;
 
 use super::search_views::{self, View};
-use super::{Location, href};
+use super::{Location, href, pod};
 use crate::search_results::{Row, SearchResults};
 use crate::source::Source;
 use crate::view::{Action, Block, Cell, Field, Health, Page, Section, Status, link};
@@ -25,15 +25,15 @@ const EXAMPLES: [&str; 6] = [
 
 /// Returns the STATUS column of `tombolo find`, classified by health.
 pub(crate) fn status(object: &Value) -> Option<Status> {
-    let text = short_status(object);
+    let text = find::status(object)?;
     let counts = text.strip_suffix(" ready").and_then(|it| it.split_once('/'));
     let health = match (&*text, counts) {
-        ("-", _) => return None,
         (_, Some((ready, all))) => Health::Warning.ok_or(ready == all),
-        ("Running", _) => Health::Warning.ok_or(overview::condition(object, "Ready")["status"] != "False"),
-        ("Ready" | "Active" | "Bound" | "Succeeded" | "Available" | "Complete" | "Completed", _) => {
-            Health::Ok
-        }
+        _ if text.ends_with("(not ready)") => Health::Warning,
+        (
+            "Running" | "Ready" | "Active" | "Bound" | "Succeeded" | "Available" | "Complete" | "Completed",
+            _,
+        ) => Health::Ok,
         ("Pending" | "ContainerCreating" | "PodInitializing" | "Terminating", _) => Health::Busy,
         _ if [
             "Err",
@@ -56,17 +56,13 @@ pub(crate) fn status(object: &Value) -> Option<Status> {
         _ if text.starts_with("Init:") => Health::Busy,
         _ => Health::Neutral,
     };
-    let is_unready = text == "Running" && health == Health::Warning;
-    Some(health.status(if is_unready {
-        "Running, not ready".to_owned()
-    } else {
-        text
-    }))
+    Some(health.status(text))
 }
 
 pub(super) fn table(objects: &[Row]) -> Block {
+    let kinds = Kinds::from_iter(objects.iter().map(|it| (&*it.key[3], &*it.key[4])));
     let rows = objects.iter().map(|it| {
-        let [cluster, namespace, name, kind] = it.key.each_ref().map(String::as_str);
+        let [cluster, namespace, name, kind, group] = it.key.each_ref().map(String::as_str);
         let object = href::Object {
             cluster,
             api_version: &it.api_version,
@@ -74,19 +70,34 @@ pub(super) fn table(objects: &[Row]) -> Block {
             namespace,
             name,
         };
+        let [ready, restarts, node] = it.pod.clone();
         [
             link(name, object.href()).into(),
             link(cluster, format!("/clusters/{cluster}")).into(),
             it.status.clone().map_or("".into(), Cell::from),
-            kind.into(),
+            ready.into(),
+            restarts.into(),
+            kinds.name(kind, group).into(),
             namespace.into(),
+            pod::node_link(cluster, &node),
             Cell::Time(it.created.clone()),
         ]
     });
     Block::table(
-        ["Name", "Cluster", "Status", "Kind", "Namespace", "Created"],
+        [
+            "Name",
+            "Cluster",
+            "Status",
+            "Ready",
+            "Restarts",
+            "Kind",
+            "Namespace",
+            "Node",
+            "Created",
+        ],
         rows,
     )
+    .without_empty_columns()
 }
 
 /// Extracts the query from a pasted `tombolo find` command.

@@ -11,7 +11,6 @@ use machinery::{ApiError, Reason, meta};
 use serde_json::Value;
 
 use super::{Location, ROWS, count, href, names};
-use crate::redact;
 use crate::source::{Source, api_error, refusal};
 use crate::view::{Block, Cell, Event, Health, link};
 
@@ -134,14 +133,14 @@ impl View {
     }
 }
 
-fn find_error(error: find::Error) -> ApiError {
+pub(super) fn find_error(error: find::Error) -> ApiError {
     match error.kind() {
         Some(kind) => refusal(kind, error.message(&OPTION_NAMES)),
         None => api_error(&error),
     }
 }
 
-fn collecting_warnings(source: &Source) -> Hub {
+pub(super) fn collecting_warnings(source: &Source) -> Hub {
     source.hub.clone().with_warnings(|_| {})
 }
 
@@ -202,11 +201,6 @@ fn event(change: &Change) -> Event {
     let all = change.fields.as_deref().unwrap_or_default();
     let mut fields = Vec::from_iter(all.iter().take(MAX_FIELDS).map(Field::to_line));
     let more = all.len().saturating_sub(MAX_FIELDS);
-    if redact::may_hold_secrets(kind) {
-        fields
-            .iter_mut()
-            .for_each(|line| line.truncate(line.find(": ").unwrap_or(0)));
-    }
     fields.extend((more > 0).then(|| format!("and {more} more fields")));
     let interval = change.interval();
     let late = (interval != change.time).then(|| format!(", within {interval}"));
@@ -214,7 +208,7 @@ fn event(change: &Change) -> Event {
         href::Object {
             cluster,
             api_version,
-            kind,
+            kind: &change.kind,
             namespace,
             name,
         },
@@ -255,10 +249,10 @@ fn comparison(result: &Comparison) -> Vec<Block> {
     };
     let shown = |value: &Option<Value>| plain(value.as_ref().unwrap_or(&Value::Null));
     let difference = |it: &Field| match &it.change {
-        fields::Change::Shown(old, new) if !redact::may_hold_secrets(kind) => {
+        fields::Change::Shown(old, new) => {
             format!("{}: {} -> {}", it.path, shown(old), shown(new))
         }
-        fields::Change::Shown(..) | fields::Change::Hidden(_) => format!("{}: differs", it.path),
+        fields::Change::Hidden(_) => format!("{}: differs", it.path),
     };
     let variants = &result.variants;
     let mut rows = Vec::from_iter(variants.iter().enumerate().map(|(index, variant)| {
@@ -284,7 +278,8 @@ fn comparison(result: &Comparison) -> Vec<Block> {
     }
     let total: usize = variants.iter().map(|it| it.clusters.len()).sum();
     let summary = format!(
-        "{kind} {name} has {} in {}.",
+        "{} has {} in {}.",
+        result.title(),
         pluralize(variants.len(), "variant", "variants"),
         count(&total.into(), "cluster")
     );

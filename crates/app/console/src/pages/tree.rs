@@ -72,6 +72,7 @@ pub(super) async fn section(
         let mut tree = Tree {
             subscription,
             cluster: name,
+            kinds: matrix::kinds(&Resolver::new(subscription).objects()),
             rows: Vec::new(),
             changes: Vec::new(),
         };
@@ -88,6 +89,7 @@ pub(super) async fn section(
 struct Tree<'a> {
     subscription: &'a Value,
     cluster: &'a str,
+    kinds: find::Kinds,
     rows: Vec<[Cell; 4]>,
     changes: Vec<ObjectChange>,
 }
@@ -104,7 +106,11 @@ impl Tree<'_> {
             .or_else(|| (depth == 0).then(|| Health::Neutral.status("Not compared")));
         let [status, comparison] = [status, comparison].map(|it| it.map_or("".into(), Cell::from));
         self.rows.push([
-            Cell::Branch(depth, feed.kind.clone(), name),
+            Cell::Branch(
+                depth,
+                self.kinds.name(&feed.kind, find::group_of(&feed.api_version)),
+                name,
+            ),
             status,
             comparison,
             logs.map_or("".into(), Cell::from),

@@ -96,6 +96,8 @@ pub(crate) enum Cell {
     Status(Status),
     /// RFC 3339. The script shows it as an age, so a page does not change with every second.
     Time(String),
+    /// Like a time, but the script shows how long it is until then.
+    Deadline(String),
     /// A progress bar: value, maximum and caption.
     Meter(i128, i128, String),
     /// Links. With a summary they are folded away under it.
@@ -155,7 +157,7 @@ pub(crate) struct Wave {
 pub(crate) struct Action {
     label: &'static str,
     href: String,
-    /// `link` leads to a page; `post` and `confirm` write.
+    /// `link` leads to a page; `confirm` writes.
     kind: &'static str,
 }
 
@@ -165,14 +167,6 @@ impl Action {
             label,
             href,
             kind: "link",
-        }
-    }
-
-    pub(crate) fn post(label: &'static str, href: String) -> Self {
-        Self {
-            label,
-            href,
-            kind: "post",
         }
     }
 
@@ -314,6 +308,16 @@ impl Block {
             head.map(|it| it.to_owned().into()).into(),
             rows.into_iter().map(Vec::from).collect(),
         )
+    }
+
+    pub(crate) fn without_columns(mut self, titles: &[&str]) -> Self {
+        if let Self::Table(head, rows) = &mut self {
+            let cells = rows.iter_mut().flat_map(|row| row.iter_mut().zip(head.iter()));
+            cells
+                .filter(|(_, column)| titles.contains(&&*column.title))
+                .for_each(|(cell, _)| *cell = "".into());
+        }
+        self.without_empty_columns()
     }
 
     pub(crate) fn without_empty_columns(mut self) -> Self {

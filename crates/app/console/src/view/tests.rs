@@ -21,6 +21,7 @@ fn markup_in_any_string_stays_text() {
             link(BAD, bad()).into(),
             status().into(),
             Cell::Time(bad()),
+            Cell::Deadline(bad()),
             Cell::Branch(1, bad(), link(BAD, bad())),
             Cell::Meter(1, 2, bad()),
             Cell::Names(bad(), vec![link(BAD, bad())]),
@@ -81,7 +82,7 @@ fn markup_in_any_string_stays_text() {
             status: status(),
             progress: BAD.into(),
         }]),
-        Block::Actions(vec![Action::link(BAD, bad()), Action::post(BAD, bad())]),
+        Block::Actions(vec![Action::link(BAD, bad()), Action::confirm(BAD, bad())]),
         Block::Field(field()),
         Block::Drawing(Drawing {
             label: bad(),

@@ -49,6 +49,14 @@ pub struct Container {
     is_failing: bool,
 }
 
+impl Container {
+    /// Returns `CLUSTER/POD` if its pod is failing.
+    pub fn failing_pod(&self) -> Option<String> {
+        self.is_failing
+            .then(|| format!("{}/{}", meta::name(&self.cluster), self.pod))
+    }
+}
+
 impl fmt::Display for Container {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}/{}", meta::name(&self.cluster), self.pod, self.name)

@@ -5,7 +5,7 @@ mod autoscalers;
 mod cells;
 mod columns;
 mod custom;
-mod pods;
+pub mod pods;
 
 use jiff::Timestamp;
 use machinery::ApiError;

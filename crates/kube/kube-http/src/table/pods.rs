@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::age::since;
 
 /// `READY`: ready and total containers.
-pub(super) fn ready_cell(pod: &Value) -> String {
+pub fn ready_cell(pod: &Value) -> String {
     let sidecars = items(&pod["spec"]["initContainers"])
         .filter(|container| container["restartPolicy"] == "Always")
         .count();
@@ -22,8 +22,8 @@ pub(super) fn ready_cell(pod: &Value) -> String {
     format!("{}/{total}", ready_containers + ready_sidecars)
 }
 
-/// `RESTARTS`, with the time since the last one.
-pub(super) fn restarts_cell(pod: &Value, now: Timestamp) -> String {
+/// Returns the restarts that kubectl counts, and the time of the last one.
+pub fn restarts(pod: &Value) -> (i64, Option<&str>) {
     let init = list(&pod["status"]["initContainerStatuses"]);
     let init_only = is_initializing(pod);
     let counted = init
@@ -37,6 +37,12 @@ pub(super) fn restarts_cell(pod: &Value, now: Timestamp) -> String {
         let finished = status["lastState"]["terminated"]["finishedAt"].as_str();
         last = last.max(finished);
     }
+    (count, last)
+}
+
+/// `RESTARTS`, with the time since the last one.
+pub(super) fn restarts_cell(pod: &Value, now: Timestamp) -> String {
+    let (count, last) = restarts(pod);
     match last {
         Some(time) if count > 0 => format!("{count} ({} ago)", since(time, now)),
         _ => count.to_string(),
