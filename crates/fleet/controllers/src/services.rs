@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use distribution::services::backends::{self, Backends};
 use distribution::services::import::{self, SourceCluster, View};
+use distribution::services::outage::Outage;
 use distribution::services::{self, ServiceId};
-use fleet_api::{clusters, kubernetes, labels, mcs, reasons};
+use fleet_api::{apps, clusters, kubernetes, labels, mcs, reasons};
 use k8s_client::controller::{Action, Controller, EventKind, Index, Next, Plan};
 use k8s_client::{Change, Error, ListOptions, ObjectKey};
 use machinery::meta;
@@ -27,11 +29,14 @@ enum Job {
     Compare(ServiceId),
 }
 
-/// The indexes are by the Service that an object's labels name.
+/// The indexes are by the Service that an object's labels name, or by a namespace of the member clusters.
 struct Imports<'a> {
     shared: &'a Shared,
     imports: Index<ServiceId>,
     slices: Index<ServiceId>,
+    imports_by_namespace: Index<String>,
+    manifests: Index<String>,
+    subscriptions: Index<String>,
 }
 
 /// Runs the controller until the context is stopped.
@@ -52,12 +57,20 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
         shared.cache(&mcs::SERVICE_IMPORTS),
         shared.cache(&kubernetes::ENDPOINT_SLICES),
     );
+    let (manifests, subscriptions) = (shared.cache(&apps::MANIFESTS), shared.cache(&apps::SUBSCRIPTIONS));
     let service = |object: &Value| Vec::from_iter(ServiceId::from_labels(object));
     let this = Imports {
         shared,
         imports: Index::new(imports, service),
         slices: Index::new(slices, service),
+        imports_by_namespace: Index::new(imports, |it| {
+            Vec::from_iter(ServiceId::from_labels(it).map(|id| id.namespace))
+        }),
+        manifests: Index::new(manifests, |it| Vec::from_iter(backends::manifest_namespace(it))),
+        subscriptions: Index::new(subscriptions, backends::feed_namespaces),
     };
+    this.manifests.fill().await;
+    this.subscriptions.fill().await;
     Controller::new("serviceimport", &shared.context)
         .workers(workers)
         .watches_changes(imports, |change| this.import_changed(change))
@@ -69,6 +82,11 @@ pub(crate) async fn run(shared: &Shared, workers: usize) {
         .watches_changes(shared.cache(&kubernetes::NAMESPACES), |change| {
             this.cluster_changed(change, &change.key.name)
         })
+        .watches(manifests, |manifest| {
+            this.manifests.catch_up();
+            this.jobs_of_namespaces(backends::manifest_namespace(manifest))
+        })
+        .watches_changes(subscriptions, |change| this.subscription_changed(change))
         .on_error(|job, error| {
             if let Job::Import { namespace, id } = job
                 && let Some(import) = this.imports_in(namespace, id).first()
@@ -126,6 +144,7 @@ fn import_job(object: &Value) -> Vec<Job> {
 
 impl Imports<'_> {
     fn import_changed(&self, change: &Change) -> Vec<Job> {
+        self.imports_by_namespace.catch_up();
         if let Some(import) = change.new.as_deref()
             && ServiceId::from_labels(import).is_none()
             && !meta::is_deleting(import)
@@ -156,7 +175,24 @@ impl Imports<'_> {
         jobs.chain([Job::Compare(id)]).collect()
     }
 
-    /// Handles a change to a ManagedCluster or cluster namespace, which decides whether the slices in it count.
+    fn subscription_changed(&self, change: &Change) -> Vec<Job> {
+        self.subscriptions.catch_up();
+        if change.old.as_deref().map(backends::schedule) == change.new.as_deref().map(backends::schedule) {
+            return Vec::new();
+        }
+        self.jobs_of_namespaces(change.states().flat_map(backends::feed_namespaces))
+    }
+
+    /// Returns the jobs for the imports of any Service in these namespaces of the member clusters.
+    fn jobs_of_namespaces(&self, namespaces: impl IntoIterator<Item = String>) -> Vec<Job> {
+        let imports = namespaces
+            .into_iter()
+            .flat_map(|it| self.imports_by_namespace.find(&it));
+        imports.flat_map(|import| import_job(&import)).collect()
+    }
+
+    /// Handles a change to a ManagedCluster or cluster namespace, which decides whether the slices in it count. A
+    /// heartbeat yields no job.
     fn cluster_changed(&self, change: &Change, namespace: &str) -> Vec<Job> {
         let view = |it: &Arc<Value>| {
             let id = meta::label(it, labels::CLUSTER_ID).map(str::to_owned);
@@ -167,6 +203,7 @@ impl Imports<'_> {
                     .to_owned(),
                 id,
                 meta::is_deleting(it),
+                Outage::of_cluster(it),
             )
         };
         if change.old.as_ref().map(view) == change.new.as_ref().map(view) {
@@ -229,8 +266,15 @@ impl Imports<'_> {
             imports,
             slices: &slices.into_values().collect::<Vec<_>>(),
             source_cluster: &|namespace| self.cluster_of(namespace),
+            backends: &|| self.backends(id),
             service: service.as_deref(),
         }))
+    }
+
+    fn backends(&self, id: &ServiceId) -> Backends {
+        let mut manifests = self.manifests.find(&id.namespace);
+        manifests.retain(|it| meta::namespace(it) == self.shared.reserved_namespace);
+        Backends::find(id, &manifests, &self.subscriptions.find(&id.namespace))
     }
 
     /// Returns the cluster that a cluster namespace belongs to.

@@ -161,6 +161,7 @@ pub fn fuzz_services(bytes: &[u8]) {
             imports: &imports,
             slices: &slices,
             source_cluster: &source,
+            backends: &|| services::backends::Backends::find(id, &slices, &imports),
             service: Some(&service),
         }));
         drop(services::import::plan_conflicts(id, &slices, &source));

@@ -5,7 +5,7 @@ use std::fmt;
 
 /// All of Clusternet's gates. Every role accepts all of them, so that one list serves all roles, and ignores those that
 /// it does not support.
-const KNOWN: [&str; 13] = [
+pub const KNOWN: [&str; 13] = [
     "AllBeta",
     "AppPusher",
     "ClusterInit",

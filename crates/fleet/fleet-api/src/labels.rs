@@ -45,6 +45,8 @@ pub const SUBSCRIPTION_NAMESPACE: &str = "apps.clusternet.io/subs.namespace";
 pub const MULTI_CLUSTER_SERVICE_NAME: &str = "services.clusternet.io/multi-cluster-service-name";
 /// The namespace of the exported Service that an EndpointSlice or ServiceImport belongs to.
 pub const MULTI_CLUSTER_SERVICE_NAMESPACE: &str = "services.clusternet.io/multi-cluster-service-namespace";
+/// On an exported EndpointSlice: the hub has delivered its ServiceExport.
+pub const EXPORT_DELIVERED: &str = "services.tombolo.io/delivered";
 
 /// On a Secret that stores part of a version: `index`, `template` or `globalization`, or `override` for an `ApplyLater`
 /// override that is in effect. A Tombolo extension.

@@ -15,7 +15,23 @@ mod types;
 pub use types::*;
 
 use crate::crd_spec::CrdSpec;
+use crate::install::GroupResources;
 use schemars::JsonSchema;
+
+/// Returns the CRD that a member cluster needs to export Services.
+pub fn export_crd() -> serde_json::Value {
+    let mut crds = crate::crds().into_iter();
+    crds.find(|it| it["spec"]["names"]["kind"] == *SERVICE_EXPORTS.kind)
+        .expect("ServiceExport is a fleet kind")
+}
+
+/// Returns what a member cluster must allow for the hub to deliver ServiceExports.
+pub fn export_resources() -> GroupResources {
+    GroupResources {
+        group: GROUP.to_owned(),
+        resources: vec![SERVICE_EXPORTS.plural.to_string()],
+    }
+}
 
 pub(crate) const CRD_SPECS: &[CrdSpec] = &[
     CrdSpec {

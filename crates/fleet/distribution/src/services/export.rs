@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use fleet_api::{finalizers, labels, mcs, reasons};
+use fleet_api::{annotations, finalizers, labels, mcs, reasons};
 use jiff::Timestamp;
 use machinery::{conditions, meta};
 use serde_json::{Value, json};
@@ -151,6 +151,9 @@ fn desired_copies(
         copy_labels.insert(SERVICE_NAME.to_owned(), json!(id.derived_name()));
         if let Some(namespace) = meta::label(export, labels::SUBSCRIPTION_NAMESPACE) {
             copy_labels.insert(labels::SUBSCRIPTION_NAMESPACE.to_owned(), json!(namespace));
+        }
+        if meta::annotation(export, annotations::OWNED_BY_DESCRIPTION).is_some() {
+            copy_labels.insert(labels::EXPORT_DELIVERED.to_owned(), json!("true"));
         }
         let name = copy_name(&id.namespace, meta::name(slice), &is_taken);
         let copy = DesiredSlice {

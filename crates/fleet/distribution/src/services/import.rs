@@ -3,6 +3,7 @@
 //! A slice is attributed to the cluster whose namespace it is in, which a member cannot choose. Its labels are trusted
 //! only to identify its Service.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -12,6 +13,8 @@ use fleet_api::{annotations, kubernetes, labels, mcs, reasons};
 use machinery::meta;
 use serde_json::{Value, json};
 
+use super::backends::Backends;
+use super::outage::Outage;
 use super::slice::{self, DesiredSlice, sync, with_metadata};
 use super::{SERVICE_NAME, ServiceId, copy_name};
 use crate::action::{Action, Next, Plan, Target};
@@ -23,6 +26,7 @@ pub struct SourceCluster {
     /// The cluster's name.
     pub cluster: String,
     pub id: String,
+    pub outage: Option<Outage>,
 }
 
 /// Returns the ManagedCluster that a namespace was created for, unless either is terminating.
@@ -43,6 +47,7 @@ pub fn source_cluster(namespace: Option<&Value>, members: &[Arc<Value>]) -> Opti
     Some(SourceCluster {
         cluster: meta::name(cluster).to_owned(),
         id: id.to_owned(),
+        outage: Outage::of_cluster(cluster),
     })
 }
 
@@ -58,6 +63,8 @@ pub struct View<'a> {
     pub slices: &'a [Arc<Value>],
     /// Looks up the cluster that owns a namespace.
     pub source_cluster: &'a dyn Fn(&str) -> Option<SourceCluster>,
+    /// Finds where the Service's pods are scheduled. It is called only if an exporting cluster is not ready.
+    pub backends: &'a dyn Fn() -> Backends,
     /// The Service with the derived name in the namespace, regardless of its owner.
     pub service: Option<&'a Value>,
 }
@@ -80,7 +87,7 @@ pub fn plan(view: &View<'_>) -> Plan {
                 "the Service \"{name}\" in this namespace does not belong to the import: delete it, so that \
                  the derived Service can be created"
             );
-            plan.actions.extend(status_patch(import, &BTreeSet::new()));
+            plan.actions.extend(status_patch(import, &BTreeMap::new()));
             plan.push(Action::warning(
                 import,
                 reasons::DERIVED_NAME_TAKEN,
@@ -100,8 +107,7 @@ pub fn plan(view: &View<'_>) -> Plan {
     let slices = sync_slices(view, &gathered.desired);
     let has_changes = !slices.is_empty();
     plan.actions.extend(slices);
-    let clusters: BTreeSet<String> = gathered.port_sets.keys().cloned().collect();
-    plan.actions.extend(status_patch(import, &clusters));
+    plan.actions.extend(status_patch(import, &gathered.clusters));
     if has_changes {
         gathered.emit_warnings(import, &mut plan);
     }
@@ -156,7 +162,9 @@ fn creation_order(object: &Value) -> (&str, &str) {
 type PortSet = BTreeSet<(String, String)>;
 
 /// The slices and ports of the exporting clusters.
+#[derive(Default)]
 struct Gathered {
+    clusters: BTreeMap<String, Option<Outage>>,
     desired: BTreeMap<String, DesiredSlice>,
     /// The ports by cluster. They are empty for a cluster without endpoints, which reports no ports.
     port_sets: BTreeMap<String, PortSet>,
@@ -164,16 +172,15 @@ struct Gathered {
 }
 
 fn gather(view: &View<'_>, import: &Value) -> Gathered {
-    let mut gathered = Gathered {
-        desired: BTreeMap::new(),
-        port_sets: BTreeMap::new(),
-        omitted: BTreeMap::new(),
-    };
+    let mut gathered = Gathered::default();
+    let backends = LazyCell::new(view.backends);
     let id = view.id;
-    let is_taken = |name: &str| {
-        let mut others = view.slices.iter().filter(|it| meta::name(it) == name);
-        others.any(|it| meta::namespace(it) == view.namespace && !id.owns(it, labels::CREATED_BY_CONTROLLERS))
-    };
+    let foreign: BTreeSet<&str> = view
+        .slices
+        .iter()
+        .filter(|it| meta::namespace(it) == view.namespace && !id.owns(it, labels::CREATED_BY_CONTROLLERS))
+        .map(|it| meta::name(it))
+        .collect();
     let mut sources: Vec<&Arc<Value>> = view
         .slices
         .iter()
@@ -187,9 +194,20 @@ fn gather(view: &View<'_>, import: &Value) -> Gathered {
             continue;
         };
         let omitted = gathered.omitted.entry(source.cluster.clone()).or_default();
-        let Some(content) = slice::read(slice, omitted) else {
+        let Some(mut content) = slice::read(slice, omitted) else {
             continue;
         };
+        // A ready cluster reports its own scale-down, which a minimum availability may delay.
+        let outage = match source.outage {
+            Some(outage) if outage.keeps_traffic() && backends.have_left(slice) => {
+                Some(Outage::ReplicasMoved)
+            }
+            outage => outage,
+        };
+        if outage.is_some_and(|it| !it.keeps_traffic()) {
+            content.mark_not_ready();
+        }
+        gathered.clusters.insert(source.cluster.clone(), outage);
         let port_set = gathered.port_sets.entry(source.cluster.clone()).or_default();
         port_set.extend(content.ports.iter().map(port_id));
         let mut own_labels = id.labels(labels::CREATED_BY_CONTROLLERS);
@@ -201,7 +219,7 @@ fn gather(view: &View<'_>, import: &Value) -> Gathered {
             &source.cluster,
             LABEL_VALUE_LIMIT,
         );
-        let taken = |name: &str| is_taken(name) || gathered.desired.contains_key(name);
+        let taken = |name: &str| foreign.contains(name) || gathered.desired.contains_key(name);
         let name = copy_name(meta::namespace(slice), meta::name(slice), &taken);
         let copy = DesiredSlice {
             labels: own_labels,
@@ -338,16 +356,23 @@ fn service_patch(view: &View<'_>, import: &Value, service: &Value) -> Option<Val
 }
 
 /// Returns the patch that lists the exporting clusters in the import's status, if they differ.
-fn status_patch(import: &Value, clusters: &BTreeSet<String>) -> Option<Action> {
+fn status_patch(import: &Value, clusters: &BTreeMap<String, Option<Outage>>) -> Option<Action> {
     let current = ServiceImport::view(import)
         .status()
         .clusters()
         .iter()
-        .map(|it| it.cluster());
-    if current.eq(clusters.iter()) {
+        .map(|it| (it.cluster(), it.reason()));
+    if current.eq(clusters
+        .iter()
+        .map(|(name, outage)| (name.as_str(), outage.map(Outage::reason))))
+    {
         return None;
     }
-    let clusters: Vec<Value> = clusters.iter().map(|it| json!({"cluster": it})).collect();
+    let clusters = Vec::from_iter(clusters.iter().map(|(name, outage)| mcs::SourceCluster {
+        cluster: name.clone(),
+        reason: outage.map(|it| it.reason().to_owned()),
+        message: outage.map(|it| it.message().to_owned()),
+    }));
     let mut patch = json!({"status": {"clusters": clusters}});
     if !meta::resource_version(import).is_empty() {
         patch["metadata"]["resourceVersion"] = json!(meta::resource_version(import));

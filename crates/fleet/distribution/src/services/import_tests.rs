@@ -1,6 +1,6 @@
 //! Tests of importing a Service from clusters that join, change and leave.
 
-use fleet_api::clusters;
+use fleet_api::{apps, clusters};
 use proptest::prelude::*;
 
 use super::*;
@@ -81,6 +81,13 @@ impl Hub {
             imports: &self.0.list(&mcs::SERVICE_IMPORTS),
             slices: &self.0.list(&kubernetes::ENDPOINT_SLICES),
             source_cluster: &|namespace| self.source_cluster(namespace),
+            backends: &|| {
+                Backends::find(
+                    &id(),
+                    &self.0.list(&apps::MANIFESTS),
+                    &self.0.list(&apps::SUBSCRIPTIONS),
+                )
+            },
             service: service.map(|it| &**it),
         })
     }
@@ -528,4 +535,111 @@ proptest! {
             prop_assert_eq!(hub.service().is_some(), !imports.is_empty());
         }
     }
+}
+
+impl Hub {
+    fn set_south(&mut self, ready: &str, fenced: &str) {
+        let cluster = json!({
+            "metadata": {"namespace": "ns-south", "name": "south", "labels": {annotations::FENCED: fenced}},
+            "spec": {"clusterId": "id-south"}, "status": {"conditions": [{"type": "Ready", "status": ready}]},
+        });
+        self.0.put(&clusters::MANAGED_CLUSTERS, cluster);
+    }
+
+    /// Stores a template, and a Subscription of it alone. The Service selects the pods of the app `web`.
+    fn deliver(&mut self, kind: &str, app: &str, bound: &[&str], shares: &[u32]) {
+        let (group, name, spec) = match kind {
+            "Service" => ("", "my-service", json!({"selector": {"app": app}})),
+            _ => (
+                "apps",
+                app,
+                json!({"template": {"metadata": {"labels": {"app": app, "tier": "a"}}}}),
+            ),
+        };
+        let metadata = json!({"namespace": "hub", "name": format!("{kind}-{name}"), "labels": {
+            labels::CONFIG_GROUP: group, labels::CONFIG_VERSION: "v1", labels::CONFIG_KIND: kind,
+            labels::CONFIG_NAMESPACE: "test", labels::CONFIG_NAME: name}});
+        let manifest = json!({"metadata": metadata, "template": {"kind": kind, "spec": spec}});
+        let feed = crate::feed::Feed::from_template(&manifest).unwrap();
+        let bound = Vec::from_iter(bound.iter().map(|it| format!("ns-{it}/{it}")));
+        let subscription = json!({"metadata": metadata, "spec": {"feeds": [feed]},
+            "status": {"bindingClusters": bound, "replicas": {feed.key(): shares}}});
+        self.0.put(&apps::MANIFESTS, manifest);
+        self.0.put(&apps::SUBSCRIPTIONS, subscription);
+    }
+
+    /// Returns the reason of `south`, and whether kube-proxy may use its address.
+    fn south(&mut self) -> (&str, bool) {
+        self.reconcile();
+        let [north, south] = ["north", "south"].map(|cluster| {
+            let name = format!("ns-{cluster}-test-my-service-x7k");
+            let slice = self.0.get(&kubernetes::ENDPOINT_SLICES, "shop", &name).unwrap();
+            slice["endpoints"][0]["conditions"] != json!({"ready": false, "serving": false})
+        });
+        assert!(north);
+        let import = self.0.get(&mcs::SERVICE_IMPORTS, "shop", "mine").unwrap();
+        (
+            import["status"]["clusters"][1]["reason"]
+                .as_str()
+                .unwrap_or_default(),
+            south,
+        )
+    }
+}
+
+const CLUSTERS: &[&str] = &["north", "south"];
+
+#[test]
+fn addresses_follow_the_cluster_from_every_state_to_every_other() {
+    let states = [
+        ("True", "false", [1, 1], ("", true)),
+        ("True", "true", [2, 0], ("", true)),
+        ("Unknown", "false", [1, 1], ("Silent", true)),
+        ("Unknown", "false", [0, 0], ("Silent", true)),
+        ("False", "false", [1, 1], ("Unhealthy", true)),
+        ("Unknown", "true", [1, 1], ("Fenced", false)),
+        ("False", "true", [2, 0], ("Fenced", false)),
+        ("Unknown", "false", [2, 0], ("ReplicasMoved", false)),
+        ("False", "false", [2, 0], ("ReplicasMoved", false)),
+    ];
+    let mut hub = Hub::new();
+    hub.deliver("Service", "web", CLUSTERS, &[]);
+    for from in states {
+        for (ready, fenced, shares, expected) in states.into_iter().flat_map(|to| [from, to]) {
+            hub.set_south(ready, fenced);
+            hub.deliver("Deployment", "web", CLUSTERS, &shares);
+            assert_eq!(hub.south(), expected, "{ready} {fenced} {shares:?}");
+        }
+    }
+}
+
+#[test]
+fn only_the_workloads_that_the_service_selects_count_as_moved() {
+    for (web, (kind, app, shares), expected) in [
+        ([2, 0], ("StatefulSet", "db", &[1, 1][..]), "ReplicasMoved"),
+        ([2, 0], ("StatefulSet", "web", &[1, 1]), "Silent"),
+        ([2, 0], ("DaemonSet", "web", &[]), "Silent"),
+        ([1, 1], ("Deployment", "worker", &[2, 0]), "Silent"),
+    ] {
+        let mut hub = Hub::new();
+        hub.set_south("Unknown", "false");
+        hub.deliver("Service", "web", CLUSTERS, &[]);
+        hub.deliver("Deployment", "web", CLUSTERS, &web);
+        hub.deliver(kind, app, CLUSTERS, shares);
+        assert_eq!(hub.south().0, expected, "{kind} {app}");
+    }
+}
+
+#[test]
+fn an_unbound_cluster_loses_its_traffic_only_if_the_hub_delivered_its_export() {
+    let mut hub = Hub::new();
+    hub.set_south("Unknown", "false");
+    hub.deliver("Service", "web", &["north"], &[]);
+    hub.deliver("Deployment", "web", &["north"], &[]);
+    assert_eq!(hub.south(), ("Silent", true));
+    let mut own = json!(id().labels(labels::CREATED_BY_AGENT));
+    own[SERVICE_NAME] = json!(DERIVED);
+    own[labels::EXPORT_DELIVERED] = json!("true");
+    hub.slice_as("ns-south", "test-my-service-x7k", &["10.2.0.1"], "http", &own);
+    assert_eq!(hub.south(), ("ReplicasMoved", false));
 }

@@ -3,8 +3,10 @@
 //!
 //! This module has the names that both sides derive and the Kubernetes version that they require.
 
+pub mod backends;
 pub mod export;
 pub mod import;
+pub mod outage;
 mod slice;
 
 use fleet_api::labels;

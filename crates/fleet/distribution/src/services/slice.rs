@@ -15,7 +15,8 @@ const MAX_LISTED: usize = 5;
 /// The maximum length of an untrusted address in a message.
 const MAX_ADDRESS_LENGTH: usize = 45;
 /// The labels that are removed from a copy if they are not desired.
-const OPTIONAL_LABELS: [&str; 3] = [
+const OPTIONAL_LABELS: [&str; 4] = [
+    labels::EXPORT_DELIVERED,
     labels::SUBSCRIPTION_NAMESPACE,
     labels::CLUSTER_ID,
     labels::CLUSTER_NAME,
@@ -30,6 +31,16 @@ pub(super) struct Content {
     pub(super) endpoints: Vec<Value>,
     /// The ports, with the API server's defaults applied.
     pub(super) ports: Vec<Value>,
+}
+
+impl Content {
+    /// Clears `serving` too, because kube-proxy falls back to terminating endpoints that still serve.
+    pub(super) fn mark_not_ready(&mut self) {
+        for endpoint in &mut self.endpoints {
+            endpoint["conditions"]["ready"] = json!(false);
+            endpoint["conditions"]["serving"] = json!(false);
+        }
+    }
 }
 
 /// Reads a slice, or returns `None` if it holds names instead of IP addresses. Invalid and host-local addresses are
@@ -135,8 +146,9 @@ pub(super) fn sync(
 ) -> Vec<Action> {
     let slices = &kubernetes::ENDPOINT_SLICES;
     let mut actions = Vec::new();
+    let by_name = BTreeMap::from_iter(current.iter().map(|it| (meta::name(it), *it)));
     for (name, copy) in desired {
-        match current.iter().find(|it| meta::name(it) == name) {
+        match by_name.get(name.as_str()) {
             Some(current) if current["addressType"] == copy.content.address_type => {
                 let patch = slice_patch(current, copy);
                 actions.extend(patch.map(|patch| Action::patch(slices, current, patch)));

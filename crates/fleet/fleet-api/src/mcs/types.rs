@@ -99,4 +99,11 @@ pub struct ServiceImportStatus {
 pub struct SourceCluster {
     /// Name of the cluster.
     pub cluster: String,
+    /// Set while the cluster is not ready. With `Silent` or `Unhealthy` its addresses stay as it last reported them. With
+    /// `Fenced` or `ReplicasMoved` none of them is ready. A Tombolo extension.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// What the reason means for the Service's traffic. A Tombolo extension.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
 }

@@ -1,6 +1,6 @@
 //! Tests importing a Service from two clusters into the hub.
 
-use fleet_api::{clusters, kubernetes, labels, mcs};
+use fleet_api::{annotations, apps, clusters, kubernetes, labels, mcs};
 use k8s_client::ListOptions;
 use machinery::meta;
 use serde_json::{Value, json};
@@ -69,6 +69,17 @@ impl Fleet {
             (all == expected).then_some(())
         };
         self.wait(&format!("{expected:?}"), check).await;
+    }
+
+    /// Waits for the reason of the only exporting cluster, and returns whether its address is ready.
+    async fn await_reason(&self, reason: Option<&str>) -> bool {
+        self.await_object(&mcs::SERVICE_IMPORTS, Some("shop"), "mine", |it| {
+            let cluster = &it["status"]["clusters"][0];
+            cluster.is_object() && cluster["reason"].as_str() == reason
+        })
+        .await;
+        let slice = self.await_one(&kubernetes::ENDPOINT_SLICES, "shop").await;
+        slice["endpoints"][0]["conditions"]["ready"] == true
     }
 
     /// Waits until an import names these clusters.
@@ -237,5 +248,59 @@ async fn without_the_gate_nothing_is_imported() {
         .get_opt(&kubernetes::SERVICES, Some("shop"), DERIVED)
         .await;
     assert_eq!(derived.unwrap(), None);
+    fleet.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn addresses_follow_an_outage_across_restarts() {
+    let mut fleet = Fleet::with_services().await;
+    let (north, south) = (fleet.join("north").await, fleet.join("south").await);
+    fleet.heartbeat(&south, "south").await;
+    fleet.export(&south, "10.2.0.1", "http").await;
+    fleet.import("mine", service_labels()).await;
+    assert!(fleet.await_reason(None).await);
+    tokio::time::advance(std::time::Duration::from_mins(4)).await;
+    assert!(fleet.await_reason(Some("Silent")).await);
+    for (fenced, reason) in [(true, "Fenced"), (false, "Silent")] {
+        let patch = json!({"metadata": {"labels": {annotations::FENCED: fenced.to_string()}}});
+        fleet
+            .patch(&clusters::MANAGED_CLUSTERS, &south, "south", None, &patch)
+            .await;
+        assert_eq!(fleet.await_reason(Some(reason)).await, !fenced);
+    }
+
+    fleet.manifest("v1", "Service", "test", "my-service").await;
+    fleet.manifest("apps/v1", "Deployment", "test", "web").await;
+    for (name, spec) in [
+        ("services.test.my-service", json!({"selector": {"app": "web"}})),
+        (
+            "deployments.test.web",
+            json!({"template": {"metadata": {"labels": {"app": "web"}}}}),
+        ),
+    ] {
+        let patch = json!({"template": {"spec": spec}});
+        fleet
+            .patch(&apps::MANIFESTS, "clusternet-reserved", name, None, &patch)
+            .await;
+    }
+    fleet.subscribe(&[&north, &south]).await;
+    for (share, reason) in [(0, "ReplicasMoved"), (1, "Silent"), (0, "ReplicasMoved")] {
+        let patch = json!({"status": {"replicas": {"apps/v1/Deployment/test/web": [2 - share, share]}}});
+        fleet
+            .patch(&apps::SUBSCRIPTIONS, "default", "app", Some("status"), &patch)
+            .await;
+        assert_eq!(fleet.await_reason(Some(reason)).await, share > 0);
+    }
+
+    let before = fleet.await_one(&kubernetes::ENDPOINT_SLICES, "shop").await;
+    fleet.stop().await;
+    fleet.run();
+    fleet.idle().await;
+    assert_eq!(
+        fleet.await_one(&kubernetes::ENDPOINT_SLICES, "shop").await,
+        before
+    );
+    fleet.heartbeat(&south, "south").await;
+    assert!(fleet.await_reason(None).await);
     fleet.stop().await;
 }

@@ -151,6 +151,7 @@ fn deployer() -> Registration {
         // For the fleet's metrics.
         rule(&["cluster.clusterpedia.io"], &["pediaclusters"], &["list"]),
         rule(&[""], &["nodes"], &["list"]),
+        super::site_health(),
         serde_json::json!({"nonResourceURLs": [names::HUB_STATE_PATH], "verbs": ["get"]}),
         rule(&[TOMBOLO], &["payloads", "subscriptionrevisions"], WRITE),
         rule(&[TOMBOLO], &["overrides"], READ),
@@ -226,6 +227,7 @@ fn service_import() -> Registration {
         kubernetes::ENDPOINT_SLICES,
     ];
     watches.extend([clusters::MANAGED_CLUSTERS, kubernetes::NAMESPACES]);
+    watches.extend([apps::MANIFESTS, apps::SUBSCRIPTIONS]);
     Registration {
         name: "serviceimport",
         watches,
