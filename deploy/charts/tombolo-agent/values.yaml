@@ -9,6 +9,10 @@ ca: ""
 labels: []
 # Saves traffic to the hub with longer intervals.
 metered: false
+# The agent's --feature-gates, such as MultiClusterService=true.
+featureGates: ""
+# Installs the CRD that MultiClusterService needs. Leave it off if the cluster has that CRD already.
+serviceExportCRD: false
 
 # What the hub may do in the cluster, as the flags of `tombolo join`.
 allow: []

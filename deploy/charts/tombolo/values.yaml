@@ -24,6 +24,8 @@ fleet:
   sourceWebhook: false
   # Docker credential helpers in the image, for registries whose passwords expire, such as [registry.example.com=ecr-login].
   credentialHelpers: []
+  # The --feature-gates of the hub, the scheduler and the controllers, such as MultiClusterService=true.
+  featureGates: ""
   # As the flags of `tombolo install`.
   adminNamespaces: []
   childLabelPrefixes: [node.clusternet.io/]

@@ -18,6 +18,11 @@ use crate::workload::{container, extend};
 
 const SOURCE_WEBHOOK_PORT: u16 = 9_292;
 
+fn add_feature_gates(deployment: &mut Value, gates: Option<&str>) {
+    let flag = gates.map(|it| json!(format!("--feature-gates={it}")));
+    extend(&mut container(deployment)["args"], flag);
+}
+
 /// The components of a hub cluster.
 #[derive(Debug, Default)]
 pub struct Hub {
@@ -30,6 +35,8 @@ pub struct Hub {
     pub has_source_webhook: bool,
     /// As `HOST=HELPER`.
     pub credential_helpers: Vec<String>,
+    /// The `--feature-gates` of the fleet's roles.
+    pub feature_gates: Option<String>,
     pub workloads: Workloads,
 }
 
@@ -37,6 +44,9 @@ impl Hub {
     /// Returns the objects in creation order.
     pub fn objects(&self) -> Vec<Value> {
         let mut objects = self.fleet.as_ref().map(hub_cluster).unwrap_or_default();
+        for deployment in objects.iter_mut().filter(|it| it["kind"] == "Deployment") {
+            add_feature_gates(deployment, self.feature_gates.as_deref());
+        }
         if let Some(controllers) = objects
             .iter_mut()
             .find(|it| it["kind"] == "Deployment" && it["metadata"]["name"] == CONTROLLERS)
@@ -78,6 +88,9 @@ pub struct Agent<'a> {
     /// As `KEY=VALUE`.
     pub labels: &'a [String],
     pub is_metered: bool,
+    pub feature_gates: Option<&'a str>,
+    /// Whether the objects include the ServiceExport CRD.
+    pub has_export_crd: bool,
     pub permissions: &'a MemberOptions,
     pub workloads: &'a Workloads,
 }
@@ -103,7 +116,9 @@ impl Agent<'_> {
             &mut container(&mut deployment)["args"],
             self.is_metered.then(|| json!("--metered")),
         );
+        add_feature_gates(&mut deployment, self.feature_gates);
         let mut objects = member(self.permissions);
+        objects.extend(self.has_export_crd.then(fleet_api::mcs::export_crd));
         objects.extend([bootstrap_secret(self.token, self.ca), deployment]);
         self.workloads.configure(objects)
     }
@@ -134,7 +149,7 @@ impl Agent<'_> {
             "image": self.image, "name": self.name, "parentURL": self.hub_url, "token": self.token, "ca": self.ca, "labels": self.labels,
             "allow": Vec::from_iter(allow), "allowAll": allow_all, "teams": team_roles.is_some(), "teamRoles": team_roles, "metered": self.is_metered,
             "replicas": replicas, "resources": resources, "nodeSelector": node_selector, "tolerations": tolerations, "imagePullSecrets": pull_secrets,
-            "noNodeAffinity": omits_node_affinity, "tlsSecret": tls_secret,
+            "noNodeAffinity": omits_node_affinity, "tlsSecret": tls_secret, "featureGates": self.feature_gates, "serviceExportCRD": self.has_export_crd,
         });
         // Defaults are left out, so that they do not override another values file.
         let fields = all.as_object().cloned().unwrap_or_default().into_iter();

@@ -4,6 +4,12 @@ use std::path::PathBuf;
 /// The reason that a fleet fails to start, or stops.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// The feature gates are invalid.
+    #[error(transparent)]
+    Gates(#[from] fleet_api::gates::GateError),
+    /// The controllers' configuration is invalid.
+    #[error(transparent)]
+    Controllers(#[from] controllers::ConfigError),
     /// The data directory cannot be used.
     #[error("cannot use the data directory {path:?}")]
     Directory {

@@ -106,14 +106,15 @@ pub(crate) fn start_roles(
     plane: &ControlPlane,
     env: &Env,
     excluded: &[Role],
+    feature_gates: &str,
     controllers_config: controllers::Config,
     tasks: &mut Supervisor,
-) -> Hub {
+) -> Result<Hub, Error> {
     let shutdown = tasks.shutdown().clone();
     let hub = Hub::new(
         plane.account(names::HUB).with_server(&plane.url),
         env.clone(),
-        hub::Config::default(),
+        hub::Config::default().with_gates(feature_gates)?,
         shutdown.clone(),
     );
     for group in hub.groups() {
@@ -125,7 +126,7 @@ pub(crate) fn start_roles(
         .metrics()
         .add_scrape_hook(move |text| text.push_str(&metrics_source.metrics()));
     if !excluded.contains(&Role::Scheduler) {
-        let scheduler_config = scheduler::Config::default();
+        let scheduler_config = scheduler::Config::default().with_gates(feature_gates)?;
         let metrics = scheduler_config.metrics.clone();
         plane
             .server
@@ -140,6 +141,7 @@ pub(crate) fn start_roles(
     if excluded.contains(&Role::Controllers) {
         hub.watch_controllers();
     } else {
+        let controllers_config = controllers_config.with_gates(feature_gates)?;
         let metrics = controllers_config.metrics_renderer();
         plane
             .server
@@ -151,5 +153,5 @@ pub(crate) fn start_roles(
             controllers::run(controllers_config, client, env.clone(), shutdown),
         );
     }
-    hub
+    Ok(hub)
 }

@@ -10,7 +10,7 @@ use agent::{HubConnector, MemberCluster};
 use clock::Env;
 use fake_nodes::{NodeSpec, SimulatedMetrics, SimulatedPods};
 use fleet_api::install::{MemberOptions, member};
-use fleet_api::names;
+use fleet_api::{mcs, names};
 use runtime::Supervisor;
 use tunnel::TcpDialer;
 
@@ -36,6 +36,8 @@ pub struct MemberConfig {
     pub allow_all: bool,
     /// The Helm binary that its agent runs.
     pub helm: helm::Helm,
+    /// Its agent's feature gates.
+    pub gates: agent::Gates,
 }
 
 /// Starts a member in `data_dir`, and joins it to `hub`.
@@ -65,15 +67,20 @@ pub async fn start_member(
         planes,
     )
     .await?;
-    let allow_all = config.allow_all;
-    let rbac = move || {
-        member(&MemberOptions {
+    let (allow_all, exports) = (config.allow_all, config.gates.multi_cluster_service);
+    let objects = move || {
+        let mut options = MemberOptions {
             allow_all,
             team_roles: Some(vec!["admin".to_owned()]),
             ..MemberOptions::default()
-        })
+        };
+        options.allow.extend(exports.then(mcs::export_resources));
+        member(&options)
+            .into_iter()
+            .chain(exports.then(mcs::export_crd))
+            .collect()
     };
-    install(&plane.admin_client(), rbac, roles).await?;
+    install(&plane.admin_client(), objects, roles).await?;
 
     let metrics = SimulatedMetrics::new(plane.admin_client(), env.clone());
     plane.server.add_group(Arc::new(metrics));
@@ -94,6 +101,7 @@ pub async fn start_member(
     agent_config.cluster_name = Some(name.clone());
     agent_config.cluster_labels = config.labels;
     agent_config.helm = config.helm;
+    agent_config.gates = config.gates;
     agent_config.use_metrics_server = true;
     agent_config.report_interval = REPORT_INTERVAL;
     agent_config.collect_interval = REPORT_INTERVAL / 2;

@@ -61,6 +61,8 @@ pub struct UpConfig {
     pub rotate_token_key: bool,
     /// The roles that do not run in this process.
     pub without: Vec<Role>,
+    /// The `--feature-gates` of the fleet's roles, including the simulated members' agents.
+    pub feature_gates: String,
     /// The settings of the hub's control plane.
     pub settings: Settings,
     /// The Helm binary of the controllers and of the simulated members.
@@ -321,6 +323,7 @@ async fn start_members(
     let mut edge = None;
     for name in &names {
         let member = MemberConfig {
+            gates: agent::Gates::parse(&config.feature_gates)?,
             helm: config.helm.clone(),
             name: name.clone(),
             nodes: MEMBER_NODES,
@@ -403,7 +406,14 @@ async fn start_roles(
         extensions: config.extensions.clone(),
         ..controllers::Config::default()
     };
-    let hub = hub_roles::start_roles(hub_plane, env, &config.without, controllers, roles);
+    let hub = hub_roles::start_roles(
+        hub_plane,
+        env,
+        &config.without,
+        &config.feature_gates,
+        controllers,
+        roles,
+    )?;
     if has_pools {
         pools::start(hub_plane, pools::config(), env, &queues, roles).await?;
         crate::signer::start(hub_plane, env, roles);

@@ -228,6 +228,7 @@ pub async fn run(mut args: AgentArgs, shutdown: CancellationToken) -> Result<(),
 impl AgentArgs {
     fn fill_from(&mut self, file: &JoinFile) {
         self.metered |= file.is_metered;
+        self.feature_gates = format!("{},{}", file.feature_gates, self.feature_gates);
         self.cluster_reg_parent_url
             .get_or_insert_with(|| file.parent_url.clone());
         self.cluster_reg_token.get_or_insert_with(|| file.token.clone());

@@ -21,6 +21,7 @@ pub(crate) struct JoinFile {
     pub(crate) name: Option<String>,
     pub(crate) labels: String,
     pub(crate) is_metered: bool,
+    pub(crate) feature_gates: String,
     /// All but the Deployment.
     objects: Vec<Value>,
 }
@@ -65,6 +66,7 @@ impl JoinFile {
                 "--cluster-reg-parent-url" => file.parent_url = value(),
                 "--cluster-reg-name" => file.name = Some(value()),
                 "--cluster-labels" => file.labels = value(),
+                "--feature-gates" => file.feature_gates = value(),
                 "--metered" => file.is_metered = true,
                 "--cluster-reg-parent-ca" | "--v" => drop(value()),
                 _ => bail!("its Deployment has the argument {flag}: move that to the command line"),
@@ -81,6 +83,16 @@ impl JoinFile {
             let resource =
                 resource.with_context(|| format!("--join-file: `tombolo join` prints no {kind}"))?;
             let namespace = Some(meta::namespace(object)).filter(|_| resource.namespaced);
+            // Another implementation of multi-cluster Services may own the CRD.
+            if *resource == kubernetes::CUSTOM_RESOURCE_DEFINITIONS {
+                let existing = admin.get_opt(resource, None, name).await;
+                if existing
+                    .with_context(|| format!("cannot read {kind} {name} in the member cluster"))?
+                    .is_some()
+                {
+                    continue;
+                }
+            }
             let apply = Patch::Apply {
                 manager: AGENT.to_owned(),
                 force: true,
@@ -145,6 +157,17 @@ mod tests {
     }
 
     #[test]
+    fn reads_the_feature_gates() {
+        let text = printed()
+            .replace("--cluster-reg-name", "--feature-gates")
+            .replace("west", "MultiClusterService=true");
+        assert_eq!(
+            JoinFile::parse(&text).unwrap().feature_gates,
+            "MultiClusterService=true"
+        );
+    }
+
+    #[test]
     fn rejects_other_files_with_the_cause() {
         for (text, expected) in [
             (String::new(), "has no Secret clusternet-agent-bootstrap"),
@@ -153,8 +176,8 @@ mod tests {
                 "has no Deployment",
             ),
             (
-                printed().replace("--cluster-reg-name", "--feature-gates"),
-                "the argument --feature-gates",
+                printed().replace("--cluster-reg-name", "--predictor-addr"),
+                "the argument --predictor-addr",
             ),
         ] {
             let error = JoinFile::parse(&text).err().unwrap().to_string();

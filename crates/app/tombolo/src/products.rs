@@ -123,6 +123,7 @@ pub(crate) async fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> 
         has_edge: has(Component::Edge),
         image: args.image.clone(),
         has_source_webhook: args.source_webhook,
+        feature_gates: args.feature_gates.clone(),
         credential_helpers: args.credential_helper.clone(),
         workloads: (&args.workloads).into(),
         fleet: has(Component::Fleet).then(|| args.into()),

@@ -621,13 +621,15 @@ fn simulate(args: &SimArgs, out: &mut dyn Write) -> Result<(), Failure> {
     Ok(writeln!(out, "{runs} seeds passed, starting at {first}").map_err(anyhow::Error::from)?)
 }
 
-fn up_config(args: UpArgs) -> anyhow::Result<UpConfig> {
+fn up_config(mut args: UpArgs) -> anyhow::Result<UpConfig> {
+    let feature_gates = args.take_fleet_gates()?;
     let settings = standalone::Settings::from(args.plane);
     if let Some(problem) = settings.tls.problems().first() {
         anyhow::bail!("{problem}");
     }
     Ok(UpConfig {
         allows_downgrade: args.allow_downgrade,
+        feature_gates,
         search: args.search.config()?,
         helm: args.helm.on_hub(&args.sources.credential_helper),
         shared_payloads: !args.delivery.no_shared_payloads,
@@ -712,6 +714,9 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             resources: vec![resource.to_owned()],
         });
     }
+    let feature_gates = args.feature_gates.as_deref();
+    let gates = agent::Gates::parse(feature_gates.unwrap_or_default()).map_err(anyhow::Error::from)?;
+    allow.extend(gates.multi_cluster_service.then(fleet_api::mcs::export_resources));
     let permissions = MemberOptions {
         allow,
         allow_all: args.allow_all,
@@ -738,6 +743,8 @@ async fn join(args: JoinArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             ca,
             labels: &args.label,
             is_metered: args.metered,
+            feature_gates,
+            has_export_crd: gates.multi_cluster_service,
             permissions: &permissions,
             workloads: &(&args.workloads).into(),
         };

@@ -72,6 +72,7 @@ fn fleet(
     };
     Hub {
         fleet: Some(options),
+        feature_gates: Some(".Values.fleet.featureGates".into()),
         credential_helpers: Vec::from_iter(
             has_helpers.then(|| r#"{{ join "," .Values.fleet.credentialHelpers }}"#.into()),
         ),
@@ -134,6 +135,8 @@ fn agent([ca, labels, allow_all, teams, is_metered, case @ ..]: [bool; 8]) -> Ve
         ca: ca.then_some(""),
         labels: &Vec::from_iter(labels.then(|| r#"{{ join "," .Values.labels }}"#.to_owned())),
         is_metered,
+        feature_gates: Some(".Values.featureGates"),
+        has_export_crd: false,
         permissions: &permissions,
         workloads: &workloads(case),
     };
@@ -152,6 +155,12 @@ fn agent([ca, labels, allow_all, teams, is_metered, case @ ..]: [bool; 8]) -> Ve
             .for_each(|it| it[ACTION] = json!("range .Values.allow"));
     }
     objects.into_iter().map(for_helm).collect()
+}
+
+fn export_crd() -> String {
+    let mut crd = for_helm(fleet_api::mcs::export_crd());
+    crd[ACTION] = json!("if .Values.serviceExportCRD");
+    generate([], |[]| vec![crd.clone()])
 }
 
 /// Adds what only a chart has: the resource policy, and the settings of each role.
@@ -180,6 +189,14 @@ fn for_helm(mut object: Value) -> Value {
             "{{{{ mergeOverwrite (fromJson `{}`) {resources} }}}}",
             container["resources"]
         ));
+        // A list of one flag or none, because each further condition makes generating four times as slow.
+        for arg in container["args"].as_array_mut().into_iter().flatten() {
+            if let Some(gates) = text(arg).strip_prefix("--feature-gates=") {
+                *arg = json!(format!(
+                    "{{{{ range ternary (list) (list (print `--feature-gates=` {gates})) (empty {gates}) }}}}"
+                ));
+            }
+        }
         for field in ["args", "env"] {
             extend(
                 &mut container[field],
@@ -304,7 +321,7 @@ fn the_charts_are_current() {
     );
     check(
         "tombolo-agent/templates/agent.yaml",
-        &[HEADER, &body, &adoption_guards(&agent([false; 8]))].concat(),
+        &[HEADER, &body, &export_crd(), &adoption_guards(&agent([false; 8]))].concat(),
     );
     for (name, description) in [
         ("tombolo", "Tombolo's hub, search and node pools"),

@@ -56,6 +56,7 @@ impl Hub {
     async fn start(dir: &Path, listen: &str, rotate_ca: bool) -> Self {
         let kubeconfig = dir.join("kubeconfig");
         let config = UpConfig {
+            feature_gates: String::new(),
             helm: helm::Helm::default(),
             shared_payloads: true,
             retain_data: None,
@@ -223,6 +224,7 @@ impl Member {
 
     async fn named(name: &str, dir: &Path, connector: &HttpsHub, token: String) -> Self {
         let config = MemberConfig {
+            gates: agent::Gates::default(),
             allow_all: false,
             helm: helm::Helm::default(),
             encryption_config: None,

@@ -547,6 +547,10 @@ pub(crate) struct JoinArgs {
     /// Save traffic between the cluster and the hub with longer intervals.
     #[arg(long, conflicts_with_all = ["edge", "print_rights"])]
     pub(crate) metered: bool,
+    /// The agent's feature gates, NAME=true|false separated by commas. MultiClusterService=true also adds the
+    /// ServiceExport CRD, and lets the hub deliver ServiceExports.
+    #[arg(long, conflicts_with = "edge", value_parser = |it: &str| agent::Gates::parse(it).map(|_| it.to_owned()))]
+    pub(crate) feature_gates: Option<String>,
     /// Print the values of the chart tombolo-agent instead of manifests.
     #[arg(long, requires = "image", conflicts_with_all = ["edge", "print_rights"])]
     pub(crate) helm_values: bool,

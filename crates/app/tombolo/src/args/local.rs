@@ -7,12 +7,17 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
+use fleet_api::gates;
 use fleet_api::install::HubClusterOptions;
 use jiff::SignedDuration;
 
 use super::plane::ControlPlaneArgs;
 
+const UP_GATES_HELP: &str = "Feature gates of the hub, the scheduler, the controllers, the simulated members' agents and \
+    search, NAME=true|false separated by commas, such as MultiClusterService=true";
+
 #[derive(Debug, Args)]
+#[command(mut_arg("feature_gates", |it| it.help(UP_GATES_HELP).help_heading(None)))]
 pub(crate) struct UpArgs {
     /// Start simulated member clusters and deliver a sample application to them; the third is an edge cluster.
     /// They accept any kind, as after `join --allow-all`.
@@ -72,6 +77,24 @@ pub(crate) struct UpArgs {
     pub(crate) search: super::search::SearchArgs,
 }
 
+impl UpArgs {
+    /// Removes the fleet's gates from `--feature-gates` and returns them, which leaves those of search.
+    pub(crate) fn take_fleet_gates(&mut self) -> anyhow::Result<String> {
+        let is_fleet = |pair: &&str| {
+            pair.split('=')
+                .next()
+                .is_some_and(|name| gates::KNOWN.contains(&name.trim()))
+        };
+        let (fleet, rest): (Vec<_>, Vec<_>) = self.search.feature_gates.split(',').partition(is_fleet);
+        let (fleet, rest) = (feature_gates(&fleet.join(","))?, rest.join(","));
+        if let Err(error @ search::FlagError::UnknownGate(_)) = search::Gates::parse(&rest) {
+            anyhow::bail!("{error}, {}", gates::KNOWN.join(", "));
+        }
+        self.search.feature_gates = rest;
+        Ok(fleet)
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct BackupScheduleArgs {
     /// Write scheduled backups to this directory. They hold the hub's keys.
@@ -96,6 +119,10 @@ impl BackupScheduleArgs {
         let Self { dir, interval, keep } = self;
         dir.map(|dir| standalone::BackupSchedule { dir, interval, keep })
     }
+}
+
+fn feature_gates(text: &str) -> Result<String, gates::GateError> {
+    gates::parse(text, &gates::KNOWN).map(|_| text.to_owned())
 }
 
 fn backup_interval(text: &str) -> Result<Duration, &'static str> {
@@ -273,6 +300,10 @@ pub(crate) struct InstallArgs {
     /// The controllers' --credential-helper. The image must contain the helper.
     #[arg(long, value_name = "HOST=HELPER", requires = "image", value_parser = |it: &str| it.parse::<helm::CredentialHelper>().map(|_| it.to_owned()))]
     pub(crate) credential_helper: Vec<String>,
+    /// Feature gates of the hub, the scheduler and the controllers, NAME=true|false separated by commas, such as
+    /// MultiClusterService=true.
+    #[arg(long, requires = "image", value_parser = feature_gates)]
+    pub(crate) feature_gates: Option<String>,
     #[command(flatten)]
     pub(crate) workloads: super::workloads::WorkloadArgs,
     /// `tombolo hub` runs outside the cluster, at this DNS name that the cluster's API server can resolve. That server
@@ -310,6 +341,38 @@ impl From<InstallArgs> for HubClusterOptions {
             compat_anonymous_proxy: args.compat_anonymous_proxy,
             member_label_prefixes: args.member_policy.child_label_prefix,
             admin_namespaces: args.member_policy.teams.admin_namespaces,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches as _;
+
+    use super::*;
+
+    #[test]
+    fn up_splits_its_gates_between_the_fleet_and_search() {
+        for (list, expected) in [
+            ("", "<|>"),
+            ("AllowRawSQLQuery=True", "<|AllowRawSQLQuery=True>"),
+            (
+                "MultiClusterService=true,AllowRawSQLQuery=true, FailOver=false",
+                "<MultiClusterService=true, FailOver=false|AllowRawSQLQuery=true>",
+            ),
+            ("MultiClusterService", "is not NAME=true or NAME=false"),
+            ("MultiClusterServices=true", ", MultiClusterService,"),
+        ] {
+            let command = UpArgs::augment_args(clap::Command::new("up"));
+            let matches = command
+                .try_get_matches_from(["up", "--feature-gates", list])
+                .unwrap();
+            let mut args = UpArgs::from_arg_matches(&matches).unwrap();
+            let outcome = match args.take_fleet_gates() {
+                Ok(fleet) => format!("<{fleet}|{}>", args.search.feature_gates),
+                Err(error) => error.to_string(),
+            };
+            assert!(outcome.contains(expected), "{list}: {outcome}");
         }
     }
 }

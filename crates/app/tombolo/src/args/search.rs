@@ -75,7 +75,7 @@ pub(crate) struct SearchArgs {
     storage_config: Option<PathBuf>,
     /// Clusterpedia's feature gates, NAME=true|false separated by commas.
     #[arg(long, default_value = "")]
-    feature_gates: String,
+    pub(super) feature_gates: String,
     /// Accept kubeconfigs in objects that run programs or read files. Whoever writes one then controls this process.
     #[arg(long)]
     allow_unsafe_kubeconfigs: bool,

@@ -61,6 +61,10 @@ fn charts_render_what_the_commands_print() {
     for (flags, values) in [
         ("", ""),
         (
+            "--feature-gates MultiClusterService=true",
+            "fleet: {featureGates: MultiClusterService=true}",
+        ),
+        (
             &format!("--components fleet,search,edge --search-storage-secret db {FLAGS}"),
             &format!("search: {{enabled: true, storageSecret: db}}, edge: {{enabled: true}}, {VALUES}"),
         ),
@@ -85,6 +89,7 @@ fn charts_render_what_the_commands_print() {
         FLAGS,
         "--label a=b,c=d --allow nodes --allow x.io/things/status",
         "--allow-all --teams --team-role admin",
+        "--metered --feature-gates MultiClusterService=true,Predictor=false",
     ] {
         let join = format!(
             "tombolo join --name 007 --parent-url https://127.0.0.1:1 --skip-checks --image i:1 {flags}"
