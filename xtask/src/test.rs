@@ -17,13 +17,14 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 42] = [
+const LONG_TESTS: [&str; 43] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
     // Three clusters with real kubelets, through crashes and upgrades.
     "first_hour::readme::the_roles_run_as_pods",
     "first_hour::lost_hub::",
+    "first_hour::services::",
     // The embedded control plane's compatibility with Kubernetes, and its limits.
     "aggregation::",
     "definitions::",

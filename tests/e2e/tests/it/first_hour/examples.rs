@@ -33,7 +33,7 @@ fn every_folder_works() {
     for folder in folders {
         let available = |name: &str| format!("kubectl wait subscription {name} --for=condition=Available");
         let (apply, check, words): (String, String, &[&str]) = match folder.to_str().unwrap() {
-            "addons" | "demo" | "shop" | "teams" => continue,
+            "addons" | "demo" | "services" | "shop" | "teams" => continue,
             "devices" => (
                 "kubectl apply -f examples/edge/pools.yaml -f examples/devices".into(),
                 "kubectl get deployments,devices".into(),

@@ -16,6 +16,7 @@ mod platforms;
 mod production;
 mod readme;
 mod recovery;
+mod services;
 mod teams;
 mod terminal;
 
