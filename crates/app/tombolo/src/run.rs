@@ -115,7 +115,8 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
             // The hub keeps running if its output is closed.
             let mut out = CommandOutput::new(std::io::stdout(), OnWriteError::Continue);
             let console = crate::console::serve_for_up(&args).await?;
-            let (sources, demo) = (args.sources.clone(), standalone::demo_repository(&args.data_dir));
+            let (mut sources, demo) = (args.sources.clone(), standalone::demo_repository(&args.data_dir));
+            sources.console = crate::args::Serving::from(&args.console).url;
             let mut config = up_config(*args).map_err(Failure::usage)?;
             config.extensions = roles::extensions(&sources, &config.helm, Some(demo)).await?;
             config.console = console;
