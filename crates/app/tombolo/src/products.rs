@@ -47,7 +47,15 @@ pub(crate) async fn find(args: FindArgs, out: &mut (dyn Write + Send)) -> Result
     let coverage = cli::find(&hub(&args.hub).await?, &options, &Env::system(), out).await?;
     out.flush().map_err(cli::Error::from)?;
     if let Some(cli::Coverage { complete, in_scope }) = coverage {
-        let _ignored = writeln!(std::io::stderr(), "searched {complete} of {in_scope} clusters");
+        let summary = if matches!(options.mode, cli::FindMode::History(_)) && complete < in_scope {
+            format!(
+                "history is incomplete in {} of {in_scope} clusters",
+                in_scope - complete
+            )
+        } else {
+            format!("searched {complete} of {in_scope} clusters")
+        };
+        let _ignored = writeln!(std::io::stderr(), "{summary}");
     }
     match coverage {
         Some(coverage) if args.strict && coverage.missing() > 0 => Err(Failure { error: None, code: 3 }),
