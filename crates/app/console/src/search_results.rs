@@ -21,7 +21,7 @@ const PAGE_SIZE: usize = 100;
 const WATCH_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// What a table shows of an object. Many users' results are kept, so whole objects would take too much memory.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Row {
     /// Cluster, namespace, name, kind and API group, by which search sorts.
     pub(crate) key: [String; 5],

@@ -79,8 +79,8 @@ pub(super) async fn load(
                 let (failing, blocks) =
                     applications(member, is_silent, &subscriptions, &bases, &descriptions, location);
                 if failing > 0 && status.health > Health::Error {
-                    status = Health::Error
-                        .status(format!("{} not available", count(&failing.into(), "application")));
+                    status =
+                        Health::Error.status(format!("{} failing", count(&failing.into(), "application")));
                 }
                 blocks
             }
@@ -147,7 +147,9 @@ async fn unhealthy_pods(source: &Source, cluster: &str) -> Vec<Block> {
         Err(error) => return vec![Block::text(format!("Not checked: {}", error.message))],
     };
     let results = results.borrow();
-    let (shown, rest) = results.objects.split_at(results.objects.len().min(MAX_PODS));
+    let mut pods = results.objects.clone();
+    pods.sort_by_key(|it| it.status.as_ref().map(|it| it.health));
+    let (shown, rest) = pods.split_at(pods.len().min(MAX_PODS));
     let mut blocks = Vec::from_iter(
         results
             .warnings

@@ -34,11 +34,7 @@ async fn read(source: &Source, member: &Member, cluster: &str, options: CacheOpt
                 ("orderby", "created_at desc"),
             ];
             let found = SearchResults::<Value>::list(&source.hub.client, &parameters).await;
-            Ok(found
-                .into_iter()
-                .flat_map(|it| it.objects)
-                .map(Arc::new)
-                .collect())
+            found.map(|it| it.objects.into_iter().map(Arc::new).collect())
         }
     };
     Some(events.map(|mut events| {
@@ -85,16 +81,14 @@ pub(super) async fn of_object(source: &Source, member: &Member, cluster: &str, o
         field_selector: format!("involvedObject.uid={uid}"),
         ..CacheOptions::default()
     };
-    blocks(
-        "its events",
-        read(source, member, cluster, options).await,
-        |events| {
-            let rows = events.iter().take(ROWS).map(|it| cells(it));
-            Vec::from_iter(
-                (!events.is_empty()).then(|| Block::table(["Reason", "Message", "Last seen"], rows)),
-            )
-        },
-    )
+    let events = read(source, member, cluster, options).await;
+    if member.is_none() && matches!(events, Some(Err(_))) {
+        return Vec::new();
+    }
+    blocks("its events", events, |events| {
+        let rows = events.iter().take(ROWS).map(|it| cells(it));
+        Vec::from_iter((!events.is_empty()).then(|| Block::table(["Reason", "Message", "Last seen"], rows)))
+    })
 }
 
 pub(super) async fn warnings(source: &Source, member: &Member, cluster: &str) -> Vec<Block> {
@@ -124,6 +118,7 @@ pub(super) async fn warnings(source: &Source, member: &Member, cluster: &str) ->
     };
     match read(source, member, cluster, options).await {
         Some(Err(error)) if error.code == 403 => vec![Block::text("You may not list this cluster's events.")],
+        Some(Err(error)) if member.is_none() => vec![Block::text(format!("Not checked: {}", error.message))],
         Some(Ok(events)) if events.is_empty() => Vec::new(),
         events => blocks("its events", events, |events| {
             let table = Block::table(

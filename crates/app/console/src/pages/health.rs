@@ -194,7 +194,7 @@ impl<'a> ClusterHealth<'a> {
         let status = match unavailable.worst {
             Some(Health::Busy) => Health::Busy.status(format!("{} updating", applications())),
             Some(Health::Warning) => Health::Warning.status(format!("{} waiting", applications())),
-            Some(worst) => worst.status(format!("{} not available", applications())),
+            Some(worst) => worst.status(format!("{} failing", applications())),
             None if unavailable.is_incomplete => Health::Neutral.status("Applications not checked"),
             None => return own,
         };
@@ -293,7 +293,7 @@ mod tests {
             health.add(&applications(&snapshot, &report)[0], &["a"].into(), is_incomplete);
             let clusters = fleet::all(snapshot.clusters.as_deref().unwrap(), &[]);
             let texts = Vec::from_iter(clusters.into_iter().map(|it| health.status(it, None).text));
-            assert_eq!(texts, ["1 application not available", second, "Ready"]);
+            assert_eq!(texts, ["1 application failing", second, "Ready"]);
         }
     }
 }

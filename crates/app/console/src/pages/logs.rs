@@ -21,6 +21,8 @@ use crate::view::{Action, Block, Field, Health, Page, Section, link};
 const SHOWN_LINES: usize = 1_000;
 const MAX_TABS: usize = 8;
 const MAX_FAILING: usize = 3;
+/// The most notices above the lines. The rest follow them.
+const MAX_NOTICES: usize = 5;
 /// The parameters that decide what is read.
 const SELECTING: [&str; 7] = [
     "application",
@@ -145,6 +147,7 @@ fn lines(tails: &Tails, location: &Location) -> Vec<Block> {
         )
     });
     let mut blocks = notices(tails, location);
+    let below = blocks.split_off(blocks.len().min(MAX_NOTICES));
     blocks.extend((!shown.is_empty()).then(|| Block::Logs(rows.collect())));
     blocks.push(Block::text(format!(
         "{} of {} from {}.",
@@ -152,6 +155,7 @@ fn lines(tails: &Tails, location: &Location) -> Vec<Block> {
         pluralize(tails.lines.len(), "line", "lines"),
         pluralize(origins.len(), "container", "containers")
     )));
+    blocks.extend(below);
     blocks
 }
 

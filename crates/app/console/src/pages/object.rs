@@ -73,9 +73,11 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
     };
     let (object, warnings) = match read(source, &member, target).await {
         Some(Ok(found)) => found,
-        Some(Err(error)) => return deleted(source, &member, target, page).await.ok_or(error),
-        None => {
-            page.sections.push(Section::new("", [Block::loading()]));
+        absent => {
+            if show_deletion(source, &member, target, &mut page).await.is_none() {
+                absent.transpose()?;
+                page.sections.push(Section::new("", [Block::loading()]));
+            }
             return Ok(page);
         }
     };
@@ -102,11 +104,7 @@ pub(super) async fn load(source: &Arc<Source>, location: &Location) -> Result<Pa
                 .iter()
                 .map(|it| Block::Notice(Health::Warning.status(it))),
         ),
-        if (api_version, kind) == ("v1", "Pod") {
-            pod::section(cluster, &object)
-        } else {
-            Section::default()
-        },
+        pod::section(cluster, &object),
         Section::new("Owners", owners).half(),
         Section::new("Labels", (!chips.is_empty()).then_some(Block::Chips(chips))).half(),
         Section::new("Dependents", dependents),
@@ -149,8 +147,8 @@ fn search_links(target: Object<'_>) -> Vec<Action> {
     ]
 }
 
-/// Completes the page of an object whose last recorded change is its deletion.
-async fn deleted(source: &Source, member: &Member, target: Object<'_>, mut page: Page) -> Option<Page> {
+/// Completes the page of an object whose last recorded change is its deletion. Returns `None` for any other.
+async fn show_deletion(source: &Source, member: &Member, target: Object<'_>, page: &mut Page) -> Option<()> {
     let (hub, query) = (collecting_warnings(source), exact_query(target)?);
     let key = format!("last change {query}");
     let last_change = |_| async move {
@@ -188,11 +186,12 @@ async fn deleted(source: &Source, member: &Member, target: Object<'_>, mut page:
     page.actions.extend(search_links(target).pop());
     page.sections = vec![
         Section::card([Block::Facts(facts)]),
+        pod::section(target.cluster, object).subtitled("before its deletion"),
         Section::new("Owners", owners),
         Section::new("Events", events),
         yaml(object.clone()).subtitled("as search last stored it"),
     ];
-    Some(page)
+    Some(())
 }
 
 /// The object in search, with the warnings about its cluster.

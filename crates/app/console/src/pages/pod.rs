@@ -61,7 +61,11 @@ pub(super) fn failing_container(pod: &Value) -> Option<&str> {
     (state(worst).health <= Health::Warning).then(|| text(&worst["name"]))
 }
 
+/// Empty for another kind.
 pub(super) fn section(cluster: &str, pod: &Value) -> Section {
+    if pod["apiVersion"] != "v1" || pod["kind"] != "Pod" {
+        return Section::default();
+    }
     let (spec, status) = (&pod["spec"], &pod["status"]);
     let [ready, restarts, node] = find::pod_cells(pod);
     let unmet = items(&status["conditions"]).find(|it| it["status"] == "False" && it["message"].is_string());

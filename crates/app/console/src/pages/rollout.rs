@@ -9,6 +9,15 @@ use serde_json::Value;
 use super::{problems, time};
 use crate::view::{Block, Cell, Health, Section, Status, Wave};
 
+/// A rollout that goes on although its application fails is a warning.
+pub(super) fn with_failures(state: Status, application: Health) -> Status {
+    if (state.health, application) == (Health::Busy, Health::Error) {
+        Health::Warning.status("Progressing, with failures")
+    } else {
+        state
+    }
+}
+
 /// Returns what a Rollout waits for, or else its phase.
 pub(super) fn state(rollout: &RolloutStatus) -> Status {
     rollout.waiting.map_or_else(
@@ -96,10 +105,9 @@ pub(super) fn section(rollout: &Value, unavailable: Health) -> Section {
             unavailable,
         )
     });
-    let (waves, mut state) = (Vec::from_iter(waves), phase(name));
-    if state.health == Health::Busy && waves.iter().any(|it| it.status.health == Health::Error) {
-        state = Health::Warning.status("Progressing, with failures");
-    }
+    let waves = Vec::from_iter(waves);
+    let worst = waves.iter().map(|it| it.status.health).min();
+    let state = with_failures(phase(name), worst.unwrap_or_default());
     let mut blocks = vec![
         Block::Facts(vec![
             (

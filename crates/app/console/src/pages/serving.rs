@@ -83,6 +83,7 @@ pub(super) fn is_degraded(subscription: &Value, summary: &SubscriptionStatus) ->
             let details = feed.feed_status_details();
             let failures = Vec::from_iter(details.iter().filter(|it| it.available() != Some(true)));
             details.len().max(failures.len() + summary.available_clusters) >= summary.clusters
+                && !failures.is_empty()
                 && failures
                     .iter()
                     .all(|it| it.replica_status().ready_replicas() > Some(0))
@@ -101,10 +102,7 @@ fn rollback(rollout: Option<&Value>) -> Option<Block> {
     if status.phase() == RolloutPhase::Progressing && status.has_new_target() {
         facts.push(match status.fails_at() {
             Some(time) => ("Deadline", Cell::Deadline(time.to_owned())),
-            None => (
-                "Deadline",
-                "none at present: the unavailable clusters do not exceed the failure threshold".into(),
-            ),
+            None => ("Deadline", "none is reported".into()),
         });
         let has_checks = !spec.checks().is_empty() || spec.waves().iter().any(|it| !it.checks().is_empty());
         facts.extend(has_checks.then(|| ("Checks", "a failed check does not wait for the deadline".into())));
@@ -171,10 +169,7 @@ mod tests {
                 json!({}),
                 r#"automatic rollback to revision 4")), ("Deadline", Deadline("T"))"#,
             ),
-            (
-                json!({"status": {"failsAt": null}}),
-                "do not exceed the failure threshold",
-            ),
+            (json!({"status": {"failsAt": null}}), "none is reported"),
             (
                 json!({"spec": {"onFailure": "Pause"}}),
                 "because onFailure is Pause",

@@ -256,7 +256,7 @@ fn rollouts(applications: &[Application<'_>], snapshot: &Snapshot, location: &Lo
     let rows = shown.iter().map(|(application, it)| {
         [
             application.link(),
-            rollout::state(it).into(),
+            rollout::with_failures(rollout::state(it), application.status.health).into(),
             it.wave.clone().into(),
             it.updated.clone().into(),
         ]
