@@ -93,9 +93,8 @@ fn broken_rollout(visit: &Visit) {
     browser.await_text("#rollout dd .ok", "Complete");
     browser.await_text("#readiness .ok", "2/2 ready");
     browser.await_text("#placement", "chosen");
-    browser.press("#pause button", ENTER);
-    browser.await_text(":focus", "Resume");
-    browser.press(":focus", ENTER);
+    visit.confirm("Pause", "", "nothing rolls back by itself");
+    visit.confirm("Resume", "", "continues");
     browser.await_text("#pause", "Pause");
 
     browser.evaluate("window.isSameDocument = true");
@@ -108,6 +107,11 @@ fn broken_rollout(visit: &Visit) {
         &[],
     );
     browser.await_text("#problems .error", "ImagePullBackOff");
+    browser.await_text("#heading .error", "still serving");
+    browser.await_text("#serving tr:has(.error)", "member-1");
+    browser.await_text("#serving", "because onFailure is Pause");
+    browser.await_text("#serving .deadline", "in ");
+    browser.await_text(".waves .error", "1 failing");
     kubectl.run(r#"patch rollout shop --type=merge -p {"spec":{"progressDeadline":"1s"}}"#);
     browser.await_text("#rollout dd .error", "Failed");
     browser.await_text(".waves .error", "1 failed");
@@ -119,7 +123,7 @@ fn broken_rollout(visit: &Visit) {
     visit.open("/");
     browser.await_text("#problems", "ImagePullBackOff");
     browser.await_text("#rollouts .error", "Failed");
-    browser.await_text("#clusters .tiles .error", "1 application not available");
+    browser.await_text("#clusters .tiles .error", "1 application failing");
     visit.check_page("overview");
 
     browser.follow("Rollout default/shop failed");
@@ -145,9 +149,33 @@ fn on_call(visit: &Visit) {
     browser.await_text("#logs", "from 1 container.");
 
     let pod = browser.evaluate("document.querySelector('h1').innerText");
+    browser.await_text("#logs .notice.error", "is failing");
     browser.follow("Pod");
+    browser.await_text("#summary", "Restarts");
+    let pod_page = browser.evaluate("location.href");
     visit.confirm("Delete", "", "replaces it");
     browser.await_text(".context", "ReplicaSet");
+    wait_for("the deleted pod's page", LIMIT, || {
+        let html = browser
+            .evaluate(&format!("fetch({pod_page}).then(it => it.text())"))
+            .to_string();
+        html.contains("Last status").then_some(()).ok_or(html)
+    });
+    // The pod is not found between its deletion and the record of that.
+    browser.errors();
+    browser.open(pod_page.as_str().unwrap());
+    visit.check_page("deleted");
+    browser.follow("History");
+    browser.await_text(".timeline", "deleted in member-");
+    let event = json!({
+        "apiVersion": "v1", "kind": "Event", "metadata": {"name": "oom"}, "type": "Warning", "reason": "SystemOOM",
+        "message": MARKUP, "involvedObject": {"kind": "Node", "name": "member-1-node-1"},
+    });
+    member.with_input("create -f -", &event.to_string());
+    visit.open("/clusters/member-1");
+    browser.await_text("#unhealthy-pods", "CrashLoopBackOff");
+    browser.await_text("#warning-events", MARKUP);
+    visit.check_page("unhealthy");
     visit.open("/applications/default/till");
     browser.follow("All logs");
     wait_for("the pod's replacement", LIMIT, || {
@@ -442,6 +470,7 @@ fn secrets_overrides_and_history(visit: &Visit) {
     has_no_secret();
     visit.check_page("overrides");
     browser.await_text("#revisions", "admin");
+    browser.await_text("#serving", "revision 2");
     browser.follow("Undo");
     browser.await_text(".diff .added", "color: green");
     app("orange");
@@ -462,7 +491,7 @@ fn secrets_overrides_and_history(visit: &Visit) {
     });
     // Search does not have Secrets, so this one comes from the member.
     browser.press("#readiness a[href*='kind=Secret']", ENTER);
-    browser.await_text("#yaml", "password: (hidden)");
+    browser.await_text("#yaml", "password: (masked)");
     has_no_secret();
 }
 
