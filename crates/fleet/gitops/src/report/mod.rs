@@ -221,7 +221,7 @@ impl<'a> Reporter<'a> {
         }
         let throttled = outbox::update(
             commits,
-            &self.application(Arc::clone(source)).commits(),
+            &self.application(Arc::clone(source)).commits(&before),
             self.shared.context.env().now(),
         );
         state.backoff.until.take_if(|_| before != *commits);

@@ -8,7 +8,7 @@ use fleet_api::reasons::{self, PROGRESSING, READY, ROLLED_BACK, ROLLING_BACK, WA
 use fleet_api::revisions::{self, Name};
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::sources::CommitState::{self, Failure, Pending, Success};
-use fleet_api::sources::{MODIFIED, RENDERED_DIGEST, SUSPENDED, SYNCED, Source};
+use fleet_api::sources::{CommitStatus, MODIFIED, RENDERED_DIGEST, SUSPENDED, SYNCED, Source};
 use machinery::json::text;
 use machinery::{conditions, meta};
 use serde_json::Value;
@@ -75,15 +75,26 @@ fn condition<'a>(object: &'a Value, condition_type: &str) -> &'a Value {
 
 impl Application {
     /// Returns the applied commit, and then a newer one that cannot be applied. The clusters go on with the first.
-    pub(super) fn commits(&self) -> Vec<(Target, Progress)> {
+    /// `known` are the commits that have a status.
+    pub(super) fn commits(&self, known: &[CommitStatus]) -> Vec<(Target, Progress)> {
         let source = Source::view(&self.source);
         let (applied, attempted) = (source.status().revision(), source.status().attempted_revision());
+        // A Source that is suspended or cannot list its repository names no newer commit, although it may have one.
+        let is_head_known = self.is_synced()
+            || attempted.is_present()
+            || condition(&self.source, SYNCED)["reason"] == MODIFIED;
+        let newer = known
+            .iter()
+            .skip_while(|it| it.id != applied.id())
+            .nth(1)
+            .filter(|_| !is_head_known);
         let targets = [
             (applied.url() == source.spec().url() && applied.id() != attempted.id())
                 .then(|| Target::new(applied.resolved_ref(), applied.id())),
             attempted
                 .is_present()
                 .then(|| Target::new(attempted.resolved_ref(), attempted.id())),
+            newer.map(|it| Target::new(&it.resolved_ref, &it.id)),
         ];
         targets
             .into_iter()
@@ -174,8 +185,9 @@ impl Application {
             }
             Health::Stalled | Health::Reconciling if is_rolling_out => Some(of_waves(rollout)),
             Health::Stalled | Health::Reconciling => {
+                // The Source's condition lags, and may still describe a Rollout that is complete.
+                let cause = condition(&self.subscription, READY);
                 let is_known = cause["status"] == "False"
-                    && cause["reason"] != PROGRESSING
                     && revisions::is_observed(&self.subscription)
                     && self.rollouts.is_empty() == rollout.is_null();
                 let available = status.completed_releases().unwrap_or_default();

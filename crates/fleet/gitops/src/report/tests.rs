@@ -145,8 +145,49 @@ fn a_root_describes_its_worst_application() {
             suspended_children: 1,
             ..applied("root", "b")
         };
-        let (_, found) = root.commits().remove(0);
+        let (_, found) = root.commits(&[]).remove(0);
         assert_eq!((found.state, &*found.message), (state, message));
+    }
+}
+
+#[test]
+fn a_commit_that_waits_keeps_its_status_while_the_repository_is_not_listed() {
+    for (reason, expected) in [
+        ("FetchFailed", ""),
+        ("Suspended", ""),
+        ("Synced", "abc Canceled superseded by a"),
+    ] {
+        let mut all = vec![
+            CommitStatus {
+                id: "a".to_owned(),
+                ..status(Success, "")
+            },
+            status(Pending, ""),
+        ];
+        drain(&mut all);
+        let synced = json!({"type": "Synced", "status": if reason == "Synced" { "True" } else { "False" }, "reason": reason});
+        let source = json!({"status": {"revision": {"id": "a"}, "conditions": [synced]}}).into();
+        let current = Application {
+            source,
+            ..Application::default()
+        }
+        .commits(&all);
+        outbox::update(&mut all, &current, Timestamp::UNIX_EPOCH);
+        assert_eq!(drain(&mut all), expected, "{reason}");
+    }
+}
+
+#[test]
+fn progress_comes_from_the_subscription_while_the_sources_status_lags() {
+    let conditions = json!([{"type": "Synced", "status": "True"}, {"type": "Ready", "status": "False", "message": "outdated"}]);
+    for (ready, expected) in [("False", "1 of 2 clusters; starting"), ("True", "applying")] {
+        let ready = json!({"type": "Ready", "status": ready, "message": "starting"});
+        let application = Application {
+            source: json!({"status": {"revision": {"id": "a"}, "conditions": conditions}}).into(),
+            subscription: json!({"status": {"bindingClusters": ["a/a", "b/b"], "completedReleases": 1, "conditions": [ready]}}).into(),
+            ..Application::default()
+        };
+        assert_eq!(application.commits(&[])[0].1.message, expected);
     }
 }
 
