@@ -33,6 +33,8 @@ pub struct Hub {
     /// The image of the edge component and the console.
     pub image: Option<String>,
     pub has_source_webhook: bool,
+    /// What commit statuses link to.
+    pub console_url: Option<String>,
     /// As `HOST=HELPER`.
     pub credential_helpers: Vec<String>,
     /// The `--feature-gates` of the fleet's roles.
@@ -53,6 +55,7 @@ impl Hub {
         {
             let helpers = self.credential_helpers.join(",");
             let flags = [
+                self.console_url.as_ref().map(|it| format!("--console-url={it}")),
                 (!helpers.is_empty()).then(|| format!("--credential-helper={helpers}")),
                 self.has_source_webhook
                     .then(|| format!("--source-webhook-address=0.0.0.0:{SOURCE_WEBHOOK_PORT}")),

@@ -130,6 +130,7 @@ pub(crate) async fn install(args: InstallArgs, out: &mut (dyn Write + Send)) -> 
         console: None,
         has_edge: has(Component::Edge),
         image: args.image.clone(),
+        console_url: None,
         has_source_webhook: args.source_webhook,
         feature_gates: args.feature_gates.clone(),
         credential_helpers: args.credential_helper.clone(),

@@ -72,6 +72,7 @@ fn fleet(
     };
     Hub {
         fleet: Some(options),
+        console_url: Some(".Values.console.url".into()),
         feature_gates: Some(".Values.fleet.featureGates".into()),
         credential_helpers: Vec::from_iter(
             has_helpers.then(|| r#"{{ join "," .Values.fleet.credentialHelpers }}"#.into()),
@@ -191,9 +192,9 @@ fn for_helm(mut object: Value) -> Value {
         ));
         // A list of one flag or none, because each further condition makes generating four times as slow.
         for arg in container["args"].as_array_mut().into_iter().flatten() {
-            if let Some(gates) = text(arg).strip_prefix("--feature-gates=") {
+            if let Some((flag @ ("--feature-gates" | "--console-url"), value)) = text(arg).split_once('=') {
                 *arg = json!(format!(
-                    "{{{{ range ternary (list) (list (print `--feature-gates=` {gates})) (empty {gates}) }}}}"
+                    "{{{{ range ternary (list) (list (print `{flag}=` {value})) (empty {value}) }}}}"
                 ));
             }
         }
