@@ -123,6 +123,20 @@ tests:
         exp_alerts: [{exp_labels: {namespace: a, name: b, severity: warning}, exp_annotations: {summary: Edge nodes of cluster b may not survive a reboot offline}}]
   - interval: 1m
     input_series:
+      - {series: 'tombolo_site_problems{name="b",level="Error",reason="NotReadyInPool",pool="shop"}', values: '1x4 stale 1x20'}
+      - {series: 'tombolo_site_problems{name="b",level="Warning",reason="SitesNotChecked"}', values: '1x30'}
+      - {series: 'tombolo_site_problems{name="b",level="Warning",reason="EdgeNodesAtRisk",pool="shop"}', values: '1x30'}
+    alert_rule_test:
+      - {alertname: TomboloSiteUnhealthy, eval_time: 9m}
+      - alertname: TomboloSiteUnhealthy
+        eval_time: 10m
+        exp_alerts: [{exp_labels: {name: b, reason: NotReadyInPool, pool: shop, severity: critical}, exp_annotations: {summary: "NotReadyInPool in cluster b, pool shop"}}]
+      - {alertname: TomboloSiteDegraded, eval_time: 14m}
+      - alertname: TomboloSiteDegraded
+        eval_time: 15m
+        exp_alerts: [{exp_labels: {name: b, reason: SitesNotChecked, severity: warning}, exp_annotations: {summary: SitesNotChecked in cluster b}}]
+  - interval: 1m
+    input_series:
       - {series: 'up{job="tombolo-hub"}', values: '0x30'}
       - {series: 'up{job="other"}', values: '0x30'}
     alert_rule_test:

@@ -6,6 +6,7 @@ pub mod autonomy;
 pub mod builtin;
 pub mod device;
 pub mod gateway;
+pub mod health;
 pub mod keys;
 pub mod node_bucket;
 pub mod node_pool;

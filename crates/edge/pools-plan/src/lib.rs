@@ -8,6 +8,7 @@ pub mod conversion;
 pub mod csr;
 pub mod daemon_set;
 pub mod gateway;
+pub mod health;
 pub mod load_balancer;
 pub mod node;
 pub mod node_conversion;

@@ -32,17 +32,15 @@ pub fn pool_selector(service: &Value) -> Option<&str> {
         .filter(|text| is_eligible && !text.trim().is_empty())
 }
 
-/// Projects a Service for the informer cache. A Service without PoolServices keeps only its name and topology.
+/// Projects a Service for the informer cache. One with neither PoolServices nor a topology keeps only its name.
 pub fn project(service: Value) -> Value {
-    if pool_selector(&service).is_some() || meta::has_finalizer(&service, POOL_SERVICE_FINALIZER) {
+    if pool_selector(&service).is_some()
+        || meta::has_finalizer(&service, POOL_SERVICE_FINALIZER)
+        || crate::topology::topology_keys(&service).is_some()
+    {
         return crate::project::strip_managed_fields(service);
     }
-    let mut projected =
-        json!({"metadata": {"namespace": meta::namespace(&service), "name": meta::name(&service)}});
-    if let Some(keys) = crate::topology::topology_keys(&service) {
-        meta::set_annotation(&mut projected, edge_api::keys::TOPOLOGY_KEYS_ANNOTATION, keys);
-    }
-    projected
+    json!({"metadata": {"namespace": meta::namespace(&service), "name": meta::name(&service)}})
 }
 
 /// Returns the names of all Services that could own a PoolService. Its name is `SERVICE-POOL` and both parts may

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clock::{Backoff, Env};
 use fleet_api::clusters::ManagedCluster;
+use fleet_api::problems::ProblemReport;
 use fleet_api::{clusters, kubernetes, labels, proxies, teams};
 use http::Request;
 use k8s_client::{Cache, Client, Discovery, ListOptions, ObjectKey, Patch};
@@ -19,6 +20,7 @@ use crate::error::chain;
 use crate::informers::Informers;
 use crate::metered::{self, Metered};
 use crate::payloads;
+use crate::problems::Problems;
 use crate::recovery::{Recovery, is_untrusted};
 use crate::report::{self, Cidrs, Health, Snapshot, Usage};
 use crate::sealing_key;
@@ -86,7 +88,7 @@ impl Heartbeat {
         if tokio::time::timeout(SYNC_TIMEOUT, wait).await.is_err() {
             tracing::warn!("cannot watch nodes or pods; the cluster status will omit them");
         }
-        let mut cidrs = Cidrs::default();
+        let (mut cidrs, mut problems) = (Cidrs::default(), Problems::default());
         let mut features = Vec::new();
         let (mut permitted, mut is_metered) = (Vec::new(), false);
         let mut last: Option<(Instant, Value)> = None;
@@ -125,7 +127,7 @@ impl Heartbeat {
                     .filter(|it| !IDENTITY_FEATURES.contains(it) || permitted.contains(it))
                     .chain(is_metered.then_some(proxies::METERED_FEATURE)),
             );
-            let mut sample = self.sample().await;
+            let mut sample = self.sample(&mut problems).await;
             let changed = last
                 .as_ref()
                 .is_none_or(|(_, key)| *key != sample.fingerprint(&self.config));
@@ -175,7 +177,7 @@ impl Heartbeat {
         (!self.config.use_metrics_server).then(|| self.informers.pods())
     }
 
-    async fn sample(&self) -> Sample {
+    async fn sample(&self, problems: &mut Problems) -> Sample {
         let (healthz, livez, readyz, version, groups) = tokio::join!(
             self.probe("/healthz"),
             self.probe("/livez"),
@@ -198,6 +200,12 @@ impl Heartbeat {
             Some(_) => Usage::default(),
             None => self.metrics_usage().await,
         };
+        let nodes = self.informers.nodes().list();
+        if let Ok(groups) = &groups {
+            problems
+                .refresh(&self.config, &self.member, groups, &nodes, self.env.now())
+                .await;
+        }
         Sample {
             health: Health {
                 healthz,
@@ -207,7 +215,8 @@ impl Heartbeat {
             version: version.unwrap_or_default(),
             groups: clock::fnv1a(groups.unwrap_or_default().to_string().bytes()),
             discovery: None,
-            nodes: self.informers.nodes().list(),
+            nodes,
+            problems: problems.report(&self.config),
             usage,
         }
     }
@@ -331,6 +340,7 @@ impl Heartbeat {
         // Null removes a field, which Clusternet's CRD does not have.
         status["trustedCAs"] = json!(Some(&self.trusted_cas).filter(|it| !it.is_empty()));
         status["tlsProblem"] = json!(self.config.tls.problems().first());
+        status["problemReport"] = json!(sample.problems);
         if let Some(discovery) = &sample.discovery {
             let reported = ManagedCluster::view(cluster).status().served_apis();
             status["servedAPIs"] = json!(report::served_apis(discovery, reported.iter()));
@@ -392,6 +402,7 @@ struct Sample {
     /// Is read only for a report.
     discovery: Option<Discovery>,
     nodes: Vec<Arc<Value>>,
+    problems: Option<ProblemReport>,
     usage: Usage,
 }
 
@@ -403,6 +414,7 @@ impl Sample {
             [self.health.healthz, self.health.livez, self.health.readyz],
             self.version["gitVersion"],
             self.groups,
+            self.problems,
             report::statistics(&self.nodes),
             clusters::nodes_at_risk(&self.nodes).count(),
             report::sums(&self.nodes, "allocatable"),

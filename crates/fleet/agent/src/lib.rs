@@ -22,6 +22,7 @@ mod metered;
 mod metrics;
 mod payloads;
 mod predictor;
+mod problems;
 mod recovery;
 pub mod registration;
 mod renewal;

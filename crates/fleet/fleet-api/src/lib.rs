@@ -38,6 +38,7 @@ pub mod overrides;
 mod patterns;
 pub mod pause;
 pub mod payloads;
+pub mod problems;
 pub mod proxies;
 pub mod reasons;
 pub mod recovery;

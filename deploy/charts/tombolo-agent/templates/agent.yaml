@@ -447,6 +447,9 @@ spec:
             {{- if .Values.metered }}
             - "--metered"
             {{- end }}
+            {{- range ternary (list) (list (print `--feature-gates=` .Values.featureGates)) (empty .Values.featureGates) }}
+            - {{ toJson . }}
+            {{- end }}
             {{- if .Values.tlsSecret }}
             - "--tls-cert-file=/etc/tombolo/serving/tls.crt"
             {{- end }}
@@ -565,6 +568,89 @@ spec:
     matchLabels:
       app: "clusternet-agent"
   unhealthyPodEvictionPolicy: "AlwaysAllow"
+{{- end }}
+{{- if .Values.serviceExportCRD }}
+---
+apiVersion: "apiextensions.k8s.io/v1"
+kind: "CustomResourceDefinition"
+metadata:
+  annotations:
+    helm.sh/resource-policy: "keep"
+  name: "serviceexports.multicluster.x-k8s.io"
+spec:
+  group: "multicluster.x-k8s.io"
+  names:
+    kind: "ServiceExport"
+    listKind: "ServiceExportList"
+    plural: "serviceexports"
+    shortNames: ["svcex"]
+    singular: "serviceexport"
+  scope: "Namespaced"
+  versions:
+    - additionalPrinterColumns:
+        - jsonPath: ".metadata.creationTimestamp"
+          name: "Age"
+          type: "date"
+      name: "v1alpha1"
+      schema:
+        openAPIV3Schema:
+          description: "A ServiceExport exports the Service of the same name to other clusters."
+          properties:
+            apiVersion:
+              description: "Version of the schema of this object."
+              type: "string"
+            kind:
+              description: "Kind of this object."
+              type: "string"
+            metadata:
+              type: "object"
+            status:
+              description: "The observed state."
+              properties:
+                conditions:
+                  description: "The conditions `Valid` and `Conflict`."
+                  items:
+                    description: "A condition of an object."
+                    properties:
+                      lastTransitionTime:
+                        description: "When the status last changed."
+                        format: "date-time"
+                        type: "string"
+                      message:
+                        description: "Human-readable details."
+                        maxLength: 32768
+                        type: "string"
+                      observedGeneration:
+                        description: "The `metadata.generation` that the condition is based on."
+                        format: "int64"
+                        minimum: 0
+                        type: "integer"
+                      reason:
+                        description: "Machine-readable reason, in CamelCase."
+                        maxLength: 1024
+                        minLength: 1
+                        pattern: "^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$"
+                        type: "string"
+                      status:
+                        description: "Status of the condition: `True`, `False` or `Unknown`."
+                        enum: ["True","False","Unknown"]
+                        type: "string"
+                      type:
+                        description: "Type of the condition."
+                        maxLength: 316
+                        pattern: "^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$"
+                        type: "string"
+                    required: ["lastTransitionTime","message","reason","status","type"]
+                    type: "object"
+                  type: "array"
+                  x-kubernetes-list-map-keys: ["type"]
+                  x-kubernetes-list-type: "map"
+              type: "object"
+          type: "object"
+      served: true
+      storage: true
+      subresources:
+        status: {}
 {{- end }}
 {{- $live := lookup `apps/v1` `Deployment` `clusternet-system` `clusternet-agent` }}
 {{- if and $live (not (dig `metadata` `annotations` `meta.helm.sh/release-name` `` $live)) }}

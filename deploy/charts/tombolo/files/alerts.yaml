@@ -66,6 +66,17 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations: {summary: "Edge nodes of cluster {{ $labels.name }} may not survive a reboot offline"}
+      - alert: TomboloSiteUnhealthy
+        # A crashing pod without a readiness probe is ready now and then.
+        expr: max without (instance, pod, level) (max_over_time(tombolo_site_problems{level="Error"}[2m]))
+        for: 10m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.reason }} in cluster {{ $labels.name }}{{ with $labels.pool }}, pool {{ . }}{{ end }}"}
+      - alert: TomboloSiteDegraded
+        expr: max without (instance, pod, level) (tombolo_site_problems{level="Warning",reason!="EdgeNodesAtRisk"})
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.reason }} in cluster {{ $labels.name }}{{ with $labels.pool }}, pool {{ . }}{{ end }}"}
   - name: tombolo
     rules:
       - alert: TomboloTargetDown

@@ -195,6 +195,10 @@ rules:
   - apiGroups: [""]
     resources: ["nodes"]
     verbs: ["list"]
+  - apiGroups: ["coordination.k8s.io"]
+    resourceNames: ["tombolo-site-health"]
+    resources: ["leases"]
+    verbs: ["get"]
   - nonResourceURLs: ["/tombolo/state"]
     verbs: ["get"]
   - apiGroups: ["apps.tombolo.io"]
@@ -745,6 +749,10 @@ rules:
   - apiGroups: ["apps.tombolo.io"]
     resources: ["teams"]
     verbs: ["get","list","watch"]
+  - apiGroups: ["coordination.k8s.io"]
+    resourceNames: ["tombolo-site-health"]
+    resources: ["leases"]
+    verbs: ["get"]
   - apiGroups: ["proxies.clusternet.io"]
     resources: ["sockets"]
     verbs: ["list"]
@@ -784,6 +792,10 @@ rules:
   - apiGroups: ["apps.tombolo.io"]
     resources: ["teams"]
     verbs: ["get","list","watch"]
+  - apiGroups: ["coordination.k8s.io"]
+    resourceNames: ["tombolo-site-health"]
+    resources: ["leases"]
+    verbs: ["get"]
   - apiGroups: ["proxies.clusternet.io"]
     resources: ["sockets"]
     verbs: ["list"]
@@ -814,6 +826,10 @@ rules:
   - apiGroups: ["clusterpedia.io","search.tombolo.io"]
     resources: ["*"]
     verbs: ["get","list","watch"]
+  - apiGroups: ["coordination.k8s.io"]
+    resourceNames: ["tombolo-site-health"]
+    resources: ["leases"]
+    verbs: ["get"]
   - apiGroups: [""]
     resources: ["namespaces","secrets"]
     verbs: ["get","list","watch","create","update","patch","delete"]
@@ -1124,6 +1140,9 @@ spec:
     - expression: "oldObject != null && object.spec == oldObject.spec || !object.spec.?verify.?secretRef.hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('').resource('secrets').namespace(request.namespace).name(object.spec.verify.secretRef.name).check('get').allowed()"
       message: "spec.verify.secretRef needs permission to get that Secret"
       reason: "Forbidden"
+    - expression: "oldObject != null && object.spec == oldObject.spec || !object.spec.?report.?secretRef.hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('').resource('secrets').namespace(request.namespace).name(object.spec.report.secretRef.name).check('get').allowed()"
+      message: "spec.report.secretRef needs permission to get that Secret"
+      reason: "Forbidden"
     - expression: "oldObject != null && object.spec == oldObject.spec || namespaceObject.metadata.?labels[?'apps.tombolo.io/team'].hasValue() || request.userInfo.username == 'system:serviceaccount:clusternet-system:tombolo-hub-source' || authorizer.group('shadow').resource('*').check('*').allowed()"
       message: "outside a Team's namespaces, a Source needs all permissions on templates, which the ClusterRole tombolo:fleet-admin grants"
       reason: "Forbidden"
@@ -1383,6 +1402,9 @@ spec:
             - "--secure-port"
             - "8443"
             - "--v=2"
+            {{- range ternary (list) (list (print `--feature-gates=` .Values.fleet.featureGates)) (empty .Values.fleet.featureGates) }}
+            - {{ toJson . }}
+            {{- end }}
             {{- if .Values.tlsSecret }}
             - "--tls-cert-file=/etc/tombolo/serving/tls.crt"
             {{- end }}
@@ -1526,6 +1548,9 @@ spec:
             - "scheduler"
             - "--leader-elect=true"
             - "--v=2"
+            {{- range ternary (list) (list (print `--feature-gates=` .Values.fleet.featureGates)) (empty .Values.fleet.featureGates) }}
+            - {{ toJson . }}
+            {{- end }}
             {{- if .Values.tlsSecret }}
             - "--tls-cert-file=/etc/tombolo/serving/tls.crt"
             {{- end }}
@@ -1662,6 +1687,12 @@ spec:
             - "--v=2"
             {{- if .Values.fleet.adminNamespaces }}
             - {{ print "--admin-namespaces=" (join "," .Values.fleet.adminNamespaces) | toJson }}
+            {{- end }}
+            {{- range ternary (list) (list (print `--feature-gates=` .Values.fleet.featureGates)) (empty .Values.fleet.featureGates) }}
+            - {{ toJson . }}
+            {{- end }}
+            {{- range ternary (list) (list (print `--console-url=` .Values.console.url)) (empty .Values.console.url) }}
+            - {{ toJson . }}
             {{- end }}
             {{- if .Values.fleet.credentialHelpers }}
             - {{ print "--credential-helper=" (join "," .Values.fleet.credentialHelpers) | toJson }}

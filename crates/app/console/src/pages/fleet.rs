@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::reasons::READY;
-use fleet_status::overview::{condition, has_lost_tunnel, pluralize, search_lag};
+use fleet_status::overview::{
+    Severity, condition, has_lost_tunnel, pluralize, search_lag, site_problems, site_reason,
+};
 use machinery::meta;
 use serde_json::Value;
 
 use super::href;
+use super::problems::humanize;
 use crate::view::{Health, Link, Status, link};
 
 /// A ManagedCluster, its PediaCluster, or both.
@@ -107,10 +110,13 @@ impl<'a> Cluster<'a> {
             return status.note("search only");
         };
         let (ready, nodes) = self.nodes();
+        let worst = site_problems(member).iter().map(site_reason).min();
         let status = if condition(member, READY)["status"] != "True" {
             Health::Error.status("Not ready")
         } else if has_lost_tunnel(member, tunnels) {
             Health::Error.status("Tunnel lost")
+        } else if let Some((Severity::Error, reason)) = worst {
+            Health::Error.status(humanize(reason))
         } else if fleet_api::pause::Pause::of_cluster(member).is_some() {
             Health::Warning.status("Paused")
         } else if let Some(count) = nodes_at_risk(member) {
@@ -121,6 +127,8 @@ impl<'a> Cluster<'a> {
                 "node not ready",
                 "nodes not ready",
             ))
+        } else if let Some((_, reason)) = worst {
+            Health::Warning.status(humanize(reason))
         } else if is_stale {
             Health::Warning.status("Search is stale")
         } else if fleet_api::clusters::is_cordoned(member) {

@@ -66,13 +66,20 @@ pub(super) fn humanize(reason: &str) -> String {
     letters.flatten().collect()
 }
 
+fn cluster_page(object: &str) -> String {
+    match object {
+        overview::HUB_NAME => "/hub".to_owned(),
+        member => format!("/clusters/{member}"),
+    }
+}
+
 fn page_of(problem: &overview::Problem, snapshot: &Snapshot) -> Option<String> {
     let [object] = &problem.objects[..] else {
         return None;
     };
     match &*problem.kind {
         "Subscription" => Some(format!("/applications/{object}")),
-        "ManagedCluster" | "PediaCluster" => Some(format!("/clusters/{object}")),
+        "ManagedCluster" | "PediaCluster" => Some(cluster_page(object)),
         "Rollout" => {
             let rollout = snapshot
                 .rollouts
@@ -126,14 +133,17 @@ fn causes(problem: &overview::Problem) -> Vec<Cell> {
     let mut cells = Vec::from_iter(texts.chain(problem.pods.iter().take(MAX_LINES).map(pod)));
     let more = problem.causes.len() + problem.pods.len() - cells.len();
     cells.extend((more > 0).then(|| format!("and {more} more").into()));
-    if problem.kind == "Subscription" && problem.objects.len() > 1 {
-        let links = problem
-            .objects
-            .iter()
-            .take(MAX_LINES)
-            .map(|it| link(it, format!("/applications/{it}")));
-        cells.push(Cell::Names(String::new(), links.collect()));
-    }
+    let links = problem
+        .objects
+        .iter()
+        .take(MAX_LINES)
+        .filter_map(|it| match &*problem.kind {
+            "Subscription" => Some(link(it, format!("/applications/{it}"))),
+            "ManagedCluster" => Some(link(it.rsplit('/').next()?, cluster_page(it))),
+            _ => None,
+        });
+    let links = Vec::from_iter(links);
+    cells.extend((links.len() > 1).then(|| Cell::Names(String::new(), links)));
     cells
 }
 

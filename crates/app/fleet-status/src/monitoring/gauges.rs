@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::pause::Pause;
+use fleet_api::problems::ReportedProblem;
 use fleet_api::reasons::READY;
 use fleet_api::{annotations, clusters, labels, secret};
 use jiff::Timestamp;
@@ -13,7 +14,10 @@ use kube_http::pki::expiry;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::overview::{self, Report, Snapshot, condition};
+use crate::overview::{self, HUB_NAME, Report, Snapshot, condition};
+
+/// The most series of one reason that name a pool of one cluster.
+const MAX_POOLS: usize = 20;
 
 type Gauge = [&'static str; 2];
 
@@ -42,6 +46,10 @@ const TUNNEL: Gauge = [
 const AT_RISK: Gauge = [
     "tombolo_edge_nodes_at_risk",
     "Edge nodes that may not survive a reboot offline",
+];
+const SITE: Gauge = [
+    "tombolo_site_problems",
+    "Problems that a cluster reports, by reason and node pool",
 ];
 const CREDENTIAL: Gauge = [
     "tombolo_cluster_credential_expiration_timestamp_seconds",
@@ -123,8 +131,13 @@ pub(crate) fn render(snapshot: &Snapshot, credentials: &[Arc<Value>], nodes: &[A
     }
     gauges.add(
         AT_RISK,
-        &[("name", "(hub)")],
+        &[("name", HUB_NAME)],
         clusters::nodes_at_risk(nodes).count(),
+    );
+    add_sites(
+        &mut gauges,
+        &[("name", HUB_NAME)],
+        &snapshot.hub.site_problems(snapshot.now),
     );
     add_clusters(&mut gauges, snapshot, credentials);
     add_applications(&mut gauges, snapshot, &report);
@@ -146,10 +159,36 @@ pub(crate) fn render(snapshot: &Snapshot, credentials: &[Arc<Value>], nodes: &[A
     gauges.to_text()
 }
 
+fn add_sites(gauges: &mut Gauges, cluster: &[(&str, &str)], problems: &[ReportedProblem]) {
+    let mut by_reason = BTreeMap::<_, BTreeMap<String, usize>>::new();
+    for problem in problems {
+        let pools = by_reason.entry(overview::site_reason(problem)).or_default();
+        for pool in problem
+            .pools
+            .iter()
+            .map(String::as_str)
+            .chain(problem.pools.is_empty().then_some(""))
+        {
+            *pools.entry(format!("{pool:.63}")).or_default() += 1;
+        }
+    }
+    for ((severity, reason), pools) in by_reason {
+        for (pool, count) in pools.into_iter().take(MAX_POOLS) {
+            let labels = [
+                ("level", &*format!("{severity:?}")),
+                ("reason", reason),
+                ("pool", &pool),
+            ];
+            gauges.add(SITE, &[cluster, &labels].concat(), count);
+        }
+    }
+}
+
 fn add_clusters(gauges: &mut Gauges, snapshot: &Snapshot, credentials: &[Arc<Value>]) {
     let published = BTreeMap::from_iter(credentials.iter().map(|it| (meta::namespace(it), it)));
     for cluster in snapshot.clusters.iter().flatten() {
         let id = id(cluster);
+        add_sites(gauges, &id, &overview::site_problems(cluster));
         gauges.add(
             AGENT,
             &[
@@ -313,10 +352,15 @@ mod tests {
         let secret = expiries(
             json!({"metadata": {"namespace": "n0"}, "data": {"token": secret::encode("x.eyJleHAiOjQyfQ.y")}}),
         );
+        snapshot.hub.site_lease = Some(json!({
+            "metadata": {"annotations": {edge_api::health::PROBLEMS_ANNOTATION: r#"[{"reason":"PoolOffline","message":"","pools":["shop"]}]"#}},
+            "spec": {"renewTime": "1970-01-01T00:00:00Z", "leaseDurationSeconds": 300},
+        }));
         let text = render(&snapshot, &[Arc::new(secret)], &[]);
         for part in [
             r#"at_risk{namespace="n0",name="c"} 2"#,
             r#"reason="EdgeNodesAtRisk"} 1"#,
+            r#"site_problems{name="(hub)",level="Error",reason="PoolOffline",pool="shop"} 1"#,
             r#"lag_seconds{name="p"} 60"#,
             r#"deployer-token"} 42"#,
             r#"kind="Cluster",user="admin"} 7"#,

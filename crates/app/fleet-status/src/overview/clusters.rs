@@ -121,12 +121,9 @@ pub(super) fn check_members(
 
 /// Warns about running clusters that need attention.
 pub(super) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>) {
-    let [mut cordoned, mut holding, mut at_risk, mut outdated, mut tls] = <[Group; 5]>::default();
+    let [mut cordoned, mut holding, mut outdated, mut tls] = <[Group; 4]>::default();
     for cluster in members.values() {
         let name = meta::name(cluster);
-        if ManagedCluster::view(cluster).status().edge_nodes_at_risk() > Some(0) {
-            at_risk.add(cluster, name, "they may not survive a reboot while offline", None);
-        }
         if let Some(problem) = ManagedCluster::view(cluster).status().tls_problem() {
             tls.add(cluster, name, &fleet_client::sanitize(problem), None);
         }
@@ -154,20 +151,6 @@ pub(super) fn check_warnings(members: &Members<'_>, problems: &mut Vec<Problem>)
             };
             holding.add(cluster, name, reason, None);
         }
-    }
-    let summary = (
-        "cluster has edge nodes at risk",
-        "clusters have edge nodes at risk",
-    );
-    if let Some(mut problem) =
-        at_risk.into_problem(Severity::Warning, "EdgeNodesAtRisk", "ManagedCluster", summary)
-    {
-        problem.hint(
-            "List them",
-            "tombolo find kind:node status.conditions.reason:OfflineCheckFailed,OfflineCheckIncomplete"
-                .to_owned(),
-        );
-        problems.push(problem);
     }
     let summary = ("cluster has an outdated agent", "clusters have outdated agents");
     problems.extend(outdated.into_problem(Severity::Warning, "AgentOutdated", "ManagedCluster", summary));

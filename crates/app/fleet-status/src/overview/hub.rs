@@ -1,5 +1,6 @@
 //! Problems of the hub itself.
 
+use fleet_api::problems::{ReportedProblem, from_lease};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
@@ -23,6 +24,17 @@ pub struct HubState {
     pub tls_problems: Vec<String>,
     /// The Leases of the scheduler and the controllers.
     pub leases: Vec<Value>,
+    /// The health report of the hub cluster's own sites.
+    pub site_lease: Option<Value>,
+}
+
+impl HubState {
+    pub(crate) fn site_problems(&self, now: Timestamp) -> Vec<ReportedProblem> {
+        self.site_lease
+            .iter()
+            .flat_map(|it| from_lease(it, now))
+            .collect()
+    }
 }
 
 pub(super) fn not_installed() -> Problem {

@@ -13,6 +13,7 @@ mod permissions;
 mod pods;
 mod replicas;
 mod retained;
+mod sites;
 mod sources;
 mod subscriptions;
 mod teams;
@@ -41,6 +42,7 @@ pub use model::{
 };
 pub use pods::{FailingPod, Probe, failing_pod, probes, workload_resource, workloads};
 pub(crate) use pods::{is_failing, unavailable_feeds};
+pub use sites::{HUB_NAME, site_problems, site_reason};
 pub use sources::{describe_applied, set_command, source_tree};
 pub use subscriptions::undo_target;
 
@@ -133,6 +135,7 @@ pub fn report(snapshot: &Snapshot) -> Report {
     hub::check(&snapshot.hub, snapshot.now, &mut problems);
     let counts = clusters::check_members(&covered, snapshot.tunnels.as_ref(), &mut problems);
     pauses::check(snapshot, &covered, &mut problems);
+    sites::check(snapshot, &covered, &mut problems);
     clusters::check_warnings(&covered, &mut problems);
     teams::check(snapshot, &mut problems);
     let sources = sources::check(snapshot, &mut problems);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleet_api::reasons::READY;
-use fleet_api::sources::{COMMIT, MODIFIED, SUSPENDED, SYNCED, Source, describe};
+use fleet_api::sources::{COMMIT, MODIFIED, REPORTED, SUSPENDED, SYNCED, Source, describe};
 use machinery::meta;
 use serde_json::Value;
 
@@ -71,6 +71,23 @@ pub fn source_tree<'a>(sources: impl IntoIterator<Item = &'a Value>) -> Vec<(usi
         .collect()
 }
 
+fn unreported(source: &Value) -> Option<Problem> {
+    let reported = Some(condition(source, REPORTED)).filter(|it| it["status"] == "False")?;
+    let name = qualified_name(source);
+    let summary = format!("Source {name} cannot post its commit status");
+    Some(Problem {
+        since: transition_time(reported),
+        causes: vec![text(&reported["message"]).to_owned()],
+        ..Problem::new(
+            Severity::Warning,
+            "CommitNotReported",
+            "Source",
+            vec![name],
+            summary,
+        )
+    })
+}
+
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<SourceStatus> {
     let mut all = Vec::new();
     let subscriptions = BTreeMap::from_iter(snapshot.subscriptions.iter().map(|it| (key(it), it)));
@@ -113,6 +130,7 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) -> Vec<Sou
             );
             problems.push(Problem { causes, ..problem });
         }
+        problems.extend(unreported(source));
         let (severity, purpose, command) = match text(&synced["reason"]) {
             SYNCED => continue,
             SUSPENDED if meta::annotation(source, application::source::roots::HANDING_BACK).is_some() => {
@@ -166,4 +184,25 @@ fn a_tree_has_every_source_once() {
         .into_iter()
         .map(|(depth, it)| format!("{depth}{} ", meta::name(it)));
     assert_eq!(String::from_iter(shown), "0r 1top 2a 2y 2x ");
+}
+
+#[test]
+fn a_failed_report_is_a_warning_of_a_synced_source() {
+    for (status, expected) in [
+        ("False", &[(Severity::Warning, "CommitNotReported")][..]),
+        ("True", &[]),
+    ] {
+        let conditions =
+            serde_json::json!([{"type": SYNCED, "reason": SYNCED}, {"type": REPORTED, "status": status}]);
+        let sources = vec![serde_json::json!({"status": {"conditions": conditions}}).into()];
+        let problems = super::report(&Snapshot {
+            sources,
+            ..Snapshot::default()
+        })
+        .problems;
+        assert_eq!(
+            Vec::from_iter(problems.iter().map(|it| (it.severity, it.reason))),
+            expected
+        );
+    }
 }

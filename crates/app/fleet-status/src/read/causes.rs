@@ -8,6 +8,7 @@ use application::history;
 use find::search_path;
 use fleet_api::kubernetes::{EVENTS, LEASES};
 use fleet_api::names::{CONTROLLERS, HUB, HUB_STATE_PATH, SCHEDULER, SYSTEM_NAMESPACE, tls_event};
+use fleet_api::problems::{LEASE, LEASE_NAMESPACE};
 use fleet_api::reasons::AVAILABLE;
 use fleet_client::{Hub, Objects};
 use futures::StreamExt as _;
@@ -86,7 +87,7 @@ impl UnavailableItems {
 }
 
 /// Reads the hub's own state. `search_probe` is a path of the search API; PediaClusters do not show that it is down,
-/// because their conditions stay unchanged.
+/// because their conditions stay unchanged. A report on Subscriptions has no probe, and no sites either.
 pub(crate) async fn hub_state(client: &Client, search_probe: Option<&str>) -> HubState {
     let mut state = HubState::default();
     let mut roles = vec![SCHEDULER, CONTROLLERS];
@@ -124,6 +125,7 @@ pub(crate) async fn hub_state(client: &Client, search_probe: Option<&str>) -> Hu
             .extend(client.get(&LEASES, Some(SYSTEM_NAMESPACE), role).await);
     }
     let Some(path) = search_probe else { return state };
+    state.site_lease = client.get(&LEASES, Some(LEASE_NAMESPACE), LEASE).await.ok();
     match tokio::time::timeout(SEARCH_DEADLINE, client.get_path(path)).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => {

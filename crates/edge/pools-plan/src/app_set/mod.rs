@@ -30,7 +30,7 @@ pub use self::desired::DesiredState;
 use self::desired::ParsedSpec;
 pub use self::revision::project_revision;
 pub use self::workload::project_workload;
-use self::workload::{ObservedWorkload, WorkloadProgress};
+pub(crate) use self::workload::{ObservedWorkload, WorkloadProgress};
 use crate::template::join_truncated;
 use crate::upgrade::{condition, new_condition};
 

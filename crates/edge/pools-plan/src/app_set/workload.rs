@@ -62,7 +62,7 @@ impl LastApplied {
 
 /// The rollout progress of a Deployment or StatefulSet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum WorkloadProgress {
+pub(crate) enum WorkloadProgress {
     /// Some pods are of an older template.
     #[default]
     Updating,
@@ -86,10 +86,10 @@ pub(super) struct WorkloadMetadata {
 
 /// Desired, existing and ready pods.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Replicas(i64, i64, i64);
+pub(crate) struct Replicas(i64, i64, i64);
 
 impl Replicas {
-    pub(super) fn desired(self) -> i64 {
+    pub(crate) fn desired(self) -> i64 {
         self.0
     }
 
@@ -97,26 +97,26 @@ impl Replicas {
         self.1
     }
 
-    pub(super) fn ready(self) -> i64 {
+    pub(crate) fn ready(self) -> i64 {
         self.2
     }
 }
 
 /// The workload fields that planning needs. It is flat, because a JSON map costs far more memory than its entries.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct ObservedWorkload {
+pub(crate) struct ObservedWorkload {
     pub(super) metadata: WorkloadMetadata,
     /// The name of the YurtAppSet.
     set: String,
-    pub(super) pool: String,
+    pub(crate) pool: String,
     pub(super) revision: String,
     /// The UID of the workload's controller.
-    pub(super) owner: Option<String>,
+    pub(crate) owner: Option<String>,
     /// The digest from the workload's [`LastApplied`].
     pub(super) digest: Option<String>,
     pub(super) updated_at: Option<i64>,
-    pub(super) replicas: Replicas,
-    pub(super) progress: WorkloadProgress,
+    pub(crate) replicas: Replicas,
+    pub(crate) progress: WorkloadProgress,
 }
 
 /// Projects a Deployment or StatefulSet for the informer cache.

@@ -29,7 +29,7 @@ use super::subnets::{GatewaySubnets, blocks_by_node};
 
 /// The maximum number of problems listed in the `Valid` condition.
 const MAX_LISTED_PROBLEMS: usize = 10;
-const DISABLED_REASON: &str = "Disabled";
+pub(crate) const DISABLED_REASON: &str = "Disabled";
 
 /// The inputs for a Gateway's status.
 #[derive(Debug, Clone, Copy)]

@@ -49,7 +49,7 @@ pub struct Snapshot<'a> {
 /// Projects a pod for the informer cache. Almost all fields are dropped unless it is a mirror pod or a worker.
 pub fn project_pod(mut pod: Value) -> Value {
     let has_hash = meta::annotation(&pod, STATIC_POD_HASH_ANNOTATION).is_some();
-    if !has_hash && meta::annotation(&pod, MIRROR_ANNOTATION).is_none() {
+    if !has_hash && !is_mirror(&pod) {
         return json!({"metadata": {"name": meta::name(&pod), "namespace": meta::namespace(&pod)}});
     }
     let metadata = &pod["metadata"];
@@ -75,9 +75,13 @@ pub fn project_pod(mut pod: Value) -> Value {
     projected
 }
 
+pub(crate) fn is_mirror(pod: &Value) -> bool {
+    meta::annotation(pod, MIRROR_ANNOTATION).is_some()
+}
+
 /// The name of the set that a mirror pod or a worker belongs to, if such a set exists.
 pub fn set_of(pod: &Value) -> Option<String> {
-    if meta::annotation(pod, MIRROR_ANNOTATION).is_some() {
+    if is_mirror(pod) {
         return Some(
             meta::name(pod)
                 .strip_suffix(node_of(pod))?
@@ -146,7 +150,7 @@ pub fn plan(snapshot: &Snapshot<'_>) -> Plan {
     {
         if is_controlled_by(pod, &set) {
             by_node.entry(node_of(pod)).or_default().workers.push(pod);
-        } else if meta::annotation(pod, MIRROR_ANNOTATION).is_some() && !meta::is_deleting(pod) {
+        } else if is_mirror(pod) && !meta::is_deleting(pod) {
             let pods = by_node.entry(node_of(pod)).or_default();
             (pods.mirror, pods.is_current) = (Some(pod.as_ref()), manifest::is_current(pod, &set, &hash));
         }

@@ -6,6 +6,7 @@ mod app_sets;
 mod autonomy;
 mod certificates;
 mod gateways;
+mod health;
 mod match_conditions;
 mod node_conversion;
 mod node_pools;

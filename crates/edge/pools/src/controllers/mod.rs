@@ -5,6 +5,7 @@ mod autonomy;
 mod csr;
 mod daemon_set;
 mod gateway;
+mod health;
 mod hub_leader;
 mod node_bucket;
 mod node_conversion;
@@ -52,6 +53,7 @@ pub static CONTROLLERS: &[ControllerRegistration] = &[
     static_set::REGISTRATION,
     daemon_set::UPDATER,
     daemon_set::PREHEAT,
+    health::REGISTRATION,
 ];
 
 const DEFAULT_WORKERS: usize = 3;

@@ -55,7 +55,7 @@ pub(super) const LOAD_BALANCER_SET: ControllerRegistration = ControllerRegistrat
     run: |host| Box::pin(run_load_balancers(host)),
 };
 
-fn services(host: &ControllerHost) -> Cache {
+pub(super) fn services(host: &ControllerHost) -> Cache {
     host.projected_informer(SERVICES, load_balancer::project)
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod gateways;
+mod health;
 mod membership;
 mod node_pools;
 mod nodes;

@@ -37,7 +37,7 @@ impl Fixture {
     }
 
     /// Creates the ServiceExport CRD.
-    async fn install_crd(&self) {
+    pub(crate) async fn install_crd(&self) {
         let crds = fleet_api::crds();
         let crd = crds
             .iter()
@@ -52,7 +52,7 @@ impl Fixture {
             .unwrap();
     }
 
-    async fn export(&self, name: &str) {
+    pub(crate) async fn export(&self, name: &str) {
         let export = json!({"apiVersion": "multicluster.x-k8s.io/v1alpha1", "kind": "ServiceExport", "metadata": {"name": name}});
         let (exports, namespace) = (&mcs::SERVICE_EXPORTS, Some("test"));
         // A CRD is served a moment after it is created.

@@ -16,6 +16,7 @@ mod member;
 mod metered;
 mod orphans;
 mod ownership;
+mod problems;
 mod registering;
 mod releases;
 mod retention;

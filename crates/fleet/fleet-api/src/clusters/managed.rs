@@ -142,6 +142,9 @@ pub struct ManagedClusterStatus {
     /// The number of nodes whose condition OfflineReady is False or Unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edge_nodes_at_risk: Option<i32>,
+    /// The problems of the cluster's sites and ServiceExports. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem_report: Option<crate::problems::ProblemReport>,
     /// The start of the SHA-256 fingerprint of each CA of the ConfigMap `tombolo-agent-cas` that the agent has.
     #[serde(default, rename = "trustedCAs", skip_serializing_if = "Vec::is_empty")]
     pub trusted_cas: Vec<String>,

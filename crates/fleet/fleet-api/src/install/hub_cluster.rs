@@ -141,6 +141,16 @@ fn source_account() -> [Value; 4] {
     ]
 }
 
+/// Reads the health of the hub cluster's own sites.
+fn site_health() -> Value {
+    named_rule(
+        &["coordination.k8s.io"],
+        &["leases"],
+        &[crate::problems::LEASE],
+        &["get"],
+    )
+}
+
 fn leases(account: &str) -> Value {
     let groups = &["coordination.k8s.io"];
     role(

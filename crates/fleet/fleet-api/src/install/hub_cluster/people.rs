@@ -110,6 +110,7 @@ fn fleet_viewer() -> Vec<Value> {
         rule(&[APPS], &["bases"], READ),
         rule(&[CLUSTERS], &["managedclusters"], READ),
         rule(&[TOMBOLO], &["teams"], READ),
+        super::site_health(),
         // `get` would open a cluster's tunnel.
         rule(&[PROXIES], &["sockets"], &["list"]),
         rule(&[PROXIES], &[teams::VIEW], &["get"]),
@@ -141,6 +142,7 @@ fn fleet_admin() -> Vec<Value> {
             &["*"],
         ),
         rule(&["clusterpedia.io", "search.tombolo.io"], &["*"], READ),
+        super::site_health(),
         rule(&[""], &["namespaces", "secrets"], WRITE),
         // For an Override's `valuesFrom`. Writing those of kube-system could reconfigure the hub cluster.
         rule(&[""], &["configmaps"], READ),

@@ -11,6 +11,7 @@ use fleet_api::feed::Feed;
 use fleet_api::kubernetes::NAMESPACES;
 use fleet_api::labels::SUBSCRIPTION_NAMESPACE;
 use fleet_api::overrides::OVERRIDES;
+use fleet_api::problems::{EXPORT_NOT_SERVED, ReportedProblem};
 use fleet_api::proxies::SOCKETS;
 use fleet_api::resolver::{self, Slot};
 use fleet_api::rollouts::ROLLOUTS;
@@ -171,6 +172,19 @@ impl View {
                     .any(|it| it.shows(&fleet_api::apps::SUBSCRIPTIONS, &subscription))
             });
         }
+        // Pools and regions are shared. Workloads and Services are not, and the message about exports names them all.
+        if *resource == MANAGED_CLUSTERS
+            && !self.is_whole_fleet
+            && let Some(Value::Array(problems)) = object.pointer_mut("/status/problemReport/problems")
+        {
+            problems.retain(|problem| {
+                let problem = ReportedProblem::view(problem);
+                match problem.namespace() {
+                    "" => problem.reason() != EXPORT_NOT_SERVED,
+                    namespace => self.teams.iter().any(|it| it.namespaces.contains(namespace)),
+                }
+            });
+        }
         true
     }
 }
@@ -263,6 +277,25 @@ mod tests {
         });
         object["kind"] = json!(resource.kind);
         object
+    }
+
+    #[test]
+    fn a_team_sees_the_problems_of_pools_and_of_its_own_namespaces() {
+        let problems = [
+            json!({"reason": "PoolOffline"}),
+            json!({"namespace": "a"}),
+            json!({"namespace": "b"}),
+            json!({"reason": EXPORT_NOT_SERVED}),
+        ];
+        let mut cluster = object(&MANAGED_CLUSTERS);
+        cluster["status"] = json!({"problemReport": {"problems": problems}});
+        for (teams, count) in [(&[("a", false)][..], 2), (&[], 4)] {
+            let shown = json!(view(teams).filter(&MANAGED_CLUSTERS, cluster.clone()));
+            assert_eq!(
+                shown["status"]["problemReport"]["problems"],
+                json!(problems[..count])
+            );
+        }
     }
 
     #[test]

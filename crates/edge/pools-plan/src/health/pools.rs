@@ -1,0 +1,123 @@
+//! Checks the nodes of each pool, and the endpoints of each region.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use edge_api::gateway::Gateway;
+use edge_api::health::{Reason, Subject};
+use edge_api::keys::OFFLINE_READY_CONDITION;
+use edge_api::raven::{GATEWAY_LABEL, PROXY, PROXY_ELECTED_CONDITION, TUNNEL, TUNNEL_ELECTED_CONDITION};
+use machinery::json::text;
+use machinery::meta;
+use serde_json::Value;
+
+use super::{Finding, Snapshot};
+use crate::gateway::election::DISABLED_REASON;
+use crate::node;
+use crate::template::join_truncated;
+use crate::upgrade::condition;
+
+/// The nodes by pool. Those without one have the empty name.
+pub(super) struct Pools<'a> {
+    members: BTreeMap<&'a str, Vec<&'a Value>>,
+    by_node: BTreeMap<&'a str, &'a str>,
+}
+
+fn pool_of(node: &Value) -> &str {
+    node::pool(node).unwrap_or_default()
+}
+
+impl<'a> Pools<'a> {
+    pub(super) fn new(nodes: &'a [Arc<Value>]) -> Self {
+        let mut members = BTreeMap::<_, Vec<_>>::new();
+        for node in nodes {
+            members.entry(pool_of(node)).or_default().push(&**node);
+        }
+        let by_node = nodes.iter().map(|it| (meta::name(it), pool_of(it))).collect();
+        Self { members, by_node }
+    }
+
+    /// Returns the pools that have nodes.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'a str> {
+        self.members.keys().copied().filter(|it| !it.is_empty())
+    }
+
+    pub(super) fn of_node(&self, node: &str) -> Option<&'a str> {
+        self.by_node.get(node).copied()
+    }
+
+    pub(super) fn has_nodes(&self, pool: &str) -> bool {
+        self.members.contains_key(pool)
+    }
+
+    /// Whether a pool has nodes, and none of them is ready.
+    pub(super) fn is_offline(&self, pool: &str) -> bool {
+        let nodes = self.members.get(pool).filter(|_| !pool.is_empty());
+        nodes.is_some_and(|nodes| !nodes.iter().any(|it| node::is_ready(it)))
+    }
+
+    pub(super) fn check(&self, found: &mut Vec<Finding>) {
+        for (pool, nodes) in &self.members {
+            let mut add =
+                |reason, message: String| found.push(Finding::new(Subject::new(reason), pool, message));
+            let names = |filter: &dyn Fn(&Value) -> bool| {
+                let names = nodes.iter().filter(|it| filter(it)).map(|it| meta::name(it));
+                Some(join_truncated(names)).filter(|it| !it.is_empty())
+            };
+            if self.is_offline(pool) {
+                let is_reporting = nodes
+                    .iter()
+                    .any(|it| node::ready_condition(it)["status"] == "False");
+                let message = if is_reporting {
+                    "no node is ready"
+                } else {
+                    "no node reports"
+                };
+                add(Reason::PoolOffline, message.to_owned());
+            } else if let Some(names) = names(&|it| !pool.is_empty() && !node::is_ready(it)) {
+                add(Reason::PoolNodesNotReady, names);
+            }
+            let is_at_risk = |node: &Value| {
+                matches!(
+                    text(&condition(node, OFFLINE_READY_CONDITION)["status"]),
+                    "False" | "Unknown"
+                )
+            };
+            if let Some(names) = names(&is_at_risk) {
+                add(
+                    Reason::EdgeNodesAtRisk,
+                    format!("{names} may not survive a reboot while offline"),
+                );
+            }
+        }
+    }
+}
+
+pub(super) fn check_regions(snapshot: &Snapshot, found: &mut Vec<Finding>) {
+    for gateway in &snapshot.gateways {
+        // A region that the cloud reaches directly needs no proxy.
+        let candidates = Gateway::view(gateway).spec().endpoints();
+        let needs_proxy = candidates.iter().any(|it| it.r#type() == PROXY);
+        let failed = [
+            (TUNNEL, TUNNEL_ELECTED_CONDITION),
+            (PROXY, PROXY_ELECTED_CONDITION),
+        ]
+        .into_iter()
+        .filter(|(endpoint_type, _)| *endpoint_type == TUNNEL || needs_proxy)
+        .map(|(endpoint_type, elected)| (endpoint_type, condition(gateway, elected)))
+        .find(|(_, elected)| elected["status"] == "False" && elected["reason"] != DISABLED_REASON);
+        let Some((endpoint_type, elected)) = failed else {
+            continue;
+        };
+        let is_member = |node: &&Arc<Value>| meta::label(node, GATEWAY_LABEL) == Some(meta::name(gateway));
+        let mut pools = BTreeSet::from_iter(snapshot.nodes.iter().filter(is_member).map(|it| pool_of(it)));
+        pools.extend(pools.is_empty().then_some(""));
+        let subject = Subject::of(Reason::RegionWithoutEndpoint, "Gateway", gateway);
+        let message = format!("{endpoint_type}: {}", text(&elected["message"]));
+        found.extend(
+            pools
+                .iter()
+                .map(|pool| Finding::new(subject.clone(), pool, &message)),
+        );
+    }
+}
