@@ -223,6 +223,9 @@ pub fn redact(resource: &ApiResource, object: &mut Value) {
             *content = json!({});
         }
     }
+    if let Some(Value::Object(files)) = object.pointer_mut("/spec/valuesFileContents") {
+        files.values_mut().for_each(|text| *text = json!(""));
+    }
     // Status aggregation counts the entries.
     if let Some(Value::Array(entries)) = object.pointer_mut("/spec/raw") {
         entries.fill(json!(""));
@@ -258,7 +261,9 @@ mod tests {
         let mut object = match &*resource.kind {
             "Manifest" => json!({"template": {"kind": "Secret", "data": {"p": "hunter2"}}}),
             "Description" => json!({"spec": {"raw": ["hunter2"], "chartRaw": ["hunter2"]}}),
-            "Override" => json!({"spec": {"patch": ["hunter2"], "values": {"p": "hunter2"}}}),
+            "Override" => {
+                json!({"spec": {"patch": ["hunter2"], "values": {"p": "hunter2"}, "valuesFileContents": {"a.yaml": "p: hunter2"}}})
+            }
             "HelmRelease" => {
                 json!({"spec": {"targetNamespace": "a", "overrides": "hunter2"}, "status": {"notes": "hunter2"}})
             }
