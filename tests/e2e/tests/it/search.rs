@@ -174,6 +174,11 @@ fn the_demo_is_searchable_at_once_with_a_read_only_account() {
     });
     up.kubectl().with_input("create -f -", &setting.to_string());
     strict("kind:ingress,configmap", 0, &["searched 3 of 3 clusters\n"]);
+    strict(
+        "--changed-since=1d",
+        3,
+        &["\nhistory is incomplete in 3 of 3 clusters\n"],
+    );
 }
 
 #[test]
