@@ -204,7 +204,7 @@ fn two_teams_share_a_console_in_the_browser() {
     check_page(&browser, "approval");
     browser.follow("Approve");
     browser.await_text(".diff .added", "image: nginx:1.29");
-    browser.await_text(".diff", "Hidden values have changed");
+    browser.await_text(".diff .added", "*** (after)");
     assert_lacks(&source(), &["example-pass", "ZXhhbXBsZS1wYXNz"]);
     check_page(&browser, "approve");
     browser.press("#confirm button", ENTER);
