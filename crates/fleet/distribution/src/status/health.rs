@@ -102,7 +102,7 @@ fn require_true(status: &Value, kind: &str) -> Option<String> {
 }
 
 /// Returns a problem if the condition is present and not `True`.
-fn require_true_if_present(status: &Value, kind: &str) -> Option<String> {
+pub(super) fn require_true_if_present(status: &Value, kind: &str) -> Option<String> {
     let condition = condition(status, kind)?;
     let value = condition["status"].as_str().filter(|value| *value != "True")?;
     Some(format!("has {kind}={value}{}", cause(condition)))

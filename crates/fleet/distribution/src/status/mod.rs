@@ -13,6 +13,7 @@ mod health;
 mod health_checks;
 pub mod jobs;
 mod observed;
+mod pools;
 mod readiness;
 mod report;
 mod shorten;

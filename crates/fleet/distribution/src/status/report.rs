@@ -378,8 +378,10 @@ fn replica_numbers(counts: Counts<Option<i64>>) -> ReplicaNumbers {
 
 /// Judges an object without replicas by the user's rule for its kind, or else by its conditions.
 fn judge(feed: &Feed, entry: ManifestStatusView<'_>, description: &Value, content: &Content) -> FeedReport {
-    super::health_checks::evaluate(feed, entry, description, content).unwrap_or_else(|| {
-        let status = entry.observed_status();
+    let status = entry.observed_status();
+    let judged = super::health_checks::evaluate(feed, entry, description, content)
+        .or_else(|| super::pools::judge(feed, status, entry.generation()));
+    judged.unwrap_or_else(|| {
         let cause = health::problem(feed, status, fleet_api::terms::replaces_flux(description));
         let is_true = |kind| health::with_status(status, kind, "True").is_some();
         FeedReport {
