@@ -60,12 +60,15 @@ impl Backends {
     }
 
     /// Returns whether the replicas behind an exported slice are all scheduled to other clusters. That is never so for a
-    /// cluster that runs the Service without the hub.
-    pub(super) fn have_left(&self, slice: &Value) -> bool {
+    /// cluster that runs the Service without the hub. If no cluster has replicas, as after a deletion, `had_left` stands.
+    pub(super) fn have_left(&self, slice: &Value, had_left: bool) -> bool {
+        if self.with_replicas.is_empty() {
+            return had_left;
+        }
         let cluster = meta::namespace(slice);
         let is_delivered =
             self.with_service.contains(cluster) || meta::label(slice, labels::EXPORT_DELIVERED).is_some();
-        is_delivered && !self.with_replicas.is_empty() && !self.with_replicas.contains(cluster)
+        is_delivered && !self.with_replicas.contains(cluster)
     }
 }
 

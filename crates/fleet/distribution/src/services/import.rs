@@ -104,9 +104,8 @@ pub fn plan(view: &View<'_>) -> Plan {
         ),
     }
     let mut gathered = gather(view, import);
-    let slices = sync_slices(view, &gathered.desired);
-    let has_changes = !slices.is_empty();
-    plan.actions.extend(slices);
+    plan.actions.extend(sync_slices(view, &gathered.desired));
+    let has_changes = plan.has_writes();
     plan.actions.extend(status_patch(import, &gathered.clusters));
     if has_changes {
         gathered.emit_warnings(import, &mut plan);
@@ -174,6 +173,12 @@ struct Gathered {
 fn gather(view: &View<'_>, import: &Value) -> Gathered {
     let mut gathered = Gathered::default();
     let backends = LazyCell::new(view.backends);
+    let listed = ServiceImport::view(import).status().clusters().iter();
+    let moved = BTreeSet::from_iter(
+        listed
+            .filter(|it| it.reason() == Some(Outage::ReplicasMoved.reason()))
+            .map(|it| it.cluster()),
+    );
     let id = view.id;
     let foreign: BTreeSet<&str> = view
         .slices
@@ -199,7 +204,9 @@ fn gather(view: &View<'_>, import: &Value) -> Gathered {
         };
         // A ready cluster reports its own scale-down, which a minimum availability may delay.
         let outage = match source.outage {
-            Some(outage) if outage.keeps_traffic() && backends.have_left(slice) => {
+            Some(outage)
+                if outage.keeps_traffic() && backends.have_left(slice, moved.contains(&*source.cluster)) =>
+            {
                 Some(Outage::ReplicasMoved)
             }
             outage => outage,

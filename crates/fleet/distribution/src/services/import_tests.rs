@@ -282,6 +282,13 @@ fn follows_changes_in_clusters() {
             &["AddressesLeftOut"],
         ),
         (
+            "the import's port is renamed",
+            |it| it.import("mine", &json!({"spec": {"ports": [{"name": "web", "port": 80}]}})),
+            &[NORTH, SOUTH],
+            BOTH,
+            &["PortsNotOffered", "PortsNotOffered"],
+        ),
+        (
             "a cluster lacks a port",
             |it| it.slice("ns-north", "test-my-service-x7k", &["10.1.0.2"], "web"),
             &[r#"north ["10.1.0.2"]"#, SOUTH],
@@ -595,7 +602,6 @@ fn addresses_follow_the_cluster_from_every_state_to_every_other() {
         ("True", "false", [1, 1], ("", true)),
         ("True", "true", [2, 0], ("", true)),
         ("Unknown", "false", [1, 1], ("Silent", true)),
-        ("Unknown", "false", [0, 0], ("Silent", true)),
         ("False", "false", [1, 1], ("Unhealthy", true)),
         ("Unknown", "true", [1, 1], ("Fenced", false)),
         ("False", "true", [2, 0], ("Fenced", false)),
@@ -642,4 +648,17 @@ fn an_unbound_cluster_loses_its_traffic_only_if_the_hub_delivered_its_export() {
     own[labels::EXPORT_DELIVERED] = json!("true");
     hub.slice_as("ns-south", "test-my-service-x7k", &["10.2.0.1"], "http", &own);
     assert_eq!(hub.south(), ("ReplicasMoved", false));
+}
+
+#[test]
+fn a_silent_cluster_keeps_its_state_when_the_last_replica_goes() {
+    for (shares, expected) in [([2, 0], ("ReplicasMoved", false)), ([1, 1], ("Silent", true))] {
+        let mut hub = Hub::new();
+        hub.set_south("Unknown", "false");
+        hub.deliver("Service", "web", CLUSTERS, &[]);
+        for (clusters, shares) in [(CLUSTERS, &shares[..]), (CLUSTERS, &[0, 0]), (&[], &[])] {
+            hub.deliver("Deployment", "web", clusters, shares);
+            assert_eq!(hub.south(), expected);
+        }
+    }
 }
