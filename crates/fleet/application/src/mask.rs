@@ -194,11 +194,17 @@ impl Masker<'_> {
         let is_named_secret = ["name", "path"].iter().any(|it| is_sensitive(text(&values[it])));
         // The `key` of a toleration or a selector is a label.
         let is_selector = ["operator", "effect"].iter().any(|it| values[it].is_string());
-        values
-            .as_array_mut()
-            .into_iter()
-            .flatten()
-            .for_each(|it| self.values(it));
+        let mut follows_secret_flag = false;
+        for item in values.as_array_mut().into_iter().flatten() {
+            let is_flag = text(item).starts_with('-');
+            let is_secret = follows_secret_flag && !is_flag;
+            follows_secret_flag = is_flag && !text(item).contains('=') && is_sensitive(text(item));
+            if is_secret {
+                self.all(item);
+            } else {
+                self.values(item);
+            }
+        }
         for (key, value) in entries(Some(values)) {
             let is_secret = match &**key {
                 "value" => is_named_secret,
@@ -262,7 +268,9 @@ fn has_credential(text: &str) -> bool {
     };
     text.contains("PRIVATE KEY")
         || text.split("://").skip(1).any(has_password)
-        || ["=", ": ", ":\n", "\":"]
+        // The DSN of Go's MySQL driver has no scheme.
+        || text.contains("@tcp(") && has_password(text)
+        || ["=", ": ", ":\n", "\":", ">"]
             .iter()
             .any(|separator| text.rsplit(*separator).skip(1).any(ends_with_sensitive_key))
 }
@@ -315,6 +323,9 @@ mod tests {
             json!({"extraEnv": [{"name": "API_TOKEN", "value": password}]}),
             json!({"url": format!("postgres://shop:{password}@db:5432/shop")}),
             json!({"args": [format!("--db-password={password}")]}),
+            json!({"args": ["--password", password]}),
+            json!({"dsn": format!("shop:{password}@tcp(db:3306)/shop")}),
+            json!({"xml": format!("<user><password>{password}</password></user>")}),
             json!({"config": format!("[smtp]\npassword = {password}\n")}),
             json!({"pem": format!("-----BEGIN EC PRIVATE KEY-----\n{password}")}),
         ];

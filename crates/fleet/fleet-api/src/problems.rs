@@ -87,7 +87,7 @@ pub fn reported(cluster: &Value) -> Vec<ReportedProblem> {
         .collect()
 }
 
-/// Returns the problems in the edge controllers' Lease, or [`SITES_NOT_CHECKED`] if it has expired or is malformed.
+/// Returns the problems in the edge controllers' Lease, with [`SITES_NOT_CHECKED`] if it has expired or is malformed.
 pub fn from_lease(lease: &Value, now: Timestamp) -> Vec<ReportedProblem> {
     let renewed = text(&lease["spec"]["renewTime"]).parse::<Timestamp>().ok();
     let duration = lease["spec"]["leaseDurationSeconds"].as_i64().unwrap_or(0);
@@ -100,9 +100,13 @@ pub fn from_lease(lease: &Value, now: Timestamp) -> Vec<ReportedProblem> {
             )
         }]
     };
+    let mut problems = serde_json::from_str(meta::annotation(lease, ANNOTATION).unwrap_or_default())
+        .unwrap_or_else(|error| unchecked(&format!("has a malformed annotation {ANNOTATION}: {error}")));
+    // The last problems stay, so that their alerts do not resolve.
     if renewed.is_none_or(|it| now.duration_since(it).as_secs() > duration) {
-        return unchecked("has expired: the pool controllers are not running");
+        problems.extend(unchecked(
+            "has expired: the pool controllers are not running, and their last report is shown",
+        ));
     }
-    serde_json::from_str(meta::annotation(lease, ANNOTATION).unwrap_or_default())
-        .unwrap_or_else(|error| unchecked(&format!("has a malformed annotation {ANNOTATION}: {error}")))
+    problems
 }

@@ -274,13 +274,13 @@ fn add_hints(problem: &mut Problem, reason: Reason, entry: &Entry<'_>) {
         }
         Reason::NoEndpointInPool => {
             hint(
-                "Check its selector",
+                "See its selector and endpoints",
                 format!("{kubectl} describe service {name} -n {namespace}"),
             );
             hint(
-                "If the pool does not use it",
+                "Or name all pools that do not use it",
                 format!(
-                    "{kubectl} annotate service {name} -n {namespace} {UNSERVED_POOLS_ANNOTATION}={pool}"
+                    "{kubectl} annotate --overwrite service {name} -n {namespace} {UNSERVED_POOLS_ANNOTATION}=POOL,POOL"
                 ),
             );
         }
@@ -291,8 +291,10 @@ fn add_hints(problem: &mut Problem, reason: Reason, entry: &Entry<'_>) {
             hint("On each node", "tombolo edge check".to_owned());
         }
         Reason::ExportNotServed => hint(
-            "Join again, with the cluster's other flags",
-            format!("tombolo join --name {cluster} --feature-gates MultiClusterService=true"),
+            "Delete them, or join again with the cluster's earlier flags",
+            format!(
+                "tombolo join --name {cluster} --parent-url URL --feature-gates MultiClusterService=true | kubectl --context {cluster} apply -f -"
+            ),
         ),
         Reason::SitesNotChecked => hint(
             "Check the pool controllers",

@@ -20,7 +20,7 @@ pub(crate) enum SourceCommand {
     #[command(mut_group("BuildArgs", |it| it.required(true)))]
     Set {
         #[command(flatten)]
-        build: BuildArgs,
+        build: Box<BuildArgs>,
         #[command(flatten)]
         target: TargetArgs,
     },

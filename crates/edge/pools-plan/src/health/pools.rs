@@ -83,10 +83,11 @@ impl<'a> Pools<'a> {
                     "False" | "Unknown"
                 )
             };
-            if let Some(names) = names(&is_at_risk) {
+            if let Some((names, first)) = names(&is_at_risk).zip(nodes.iter().find(|it| is_at_risk(it))) {
+                let why = text(&condition(first, OFFLINE_READY_CONDITION)["message"]);
                 add(
                     Reason::EdgeNodesAtRisk,
-                    format!("{names} may not survive a reboot while offline"),
+                    format!("{names} may not survive a reboot while offline: {why}"),
                 );
             }
         }

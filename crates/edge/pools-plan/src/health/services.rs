@@ -56,11 +56,15 @@ pub(super) fn check(snapshot: &Snapshot, pools: &Pools<'_>, found: &mut Vec<Find
                 )
             };
             match has_ready_endpoint.get(&(meta::namespace(service), meta::name(service), pool)) {
-                None => found.push(finding("none of its pods runs in the pool")),
-                Some(false) if !pools.is_offline(pool) => {
-                    found.push(finding("none of its pods in the pool is ready").may_be_starting());
+                None if service["spec"]["selector"].is_null() => {
+                    found.push(finding(
+                        "it has no selector, and its EndpointSlices name no node of the pool",
+                    ));
                 }
-                Some(_) => {}
+                Some(true) => {}
+                None | Some(false) if pools.is_offline(pool) => {}
+                None => found.push(finding("none of its pods runs in the pool")),
+                Some(false) => found.push(finding("none of its pods in the pool is ready").may_be_starting()),
             }
         }
     }

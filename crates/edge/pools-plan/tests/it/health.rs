@@ -218,6 +218,7 @@ fn a_service_needs_an_endpoint_in_each_pool_that_it_does_not_exempt() {
         ),
         (&missing, "True", "x, b", ""),
         (&missing, "True", "*", ""),
+        (&missing, "Unknown", "", "PoolOffline() b: no node reports"),
         (
             &unready,
             "True",
@@ -231,8 +232,13 @@ fn a_service_needs_an_endpoint_in_each_pool_that_it_does_not_exempt() {
             json!({TOPOLOGY_KEYS_ANNOTATION: "openyurt.io/nodepool", UNSERVED_POOLS_ANNOTATION: unserved});
         let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "dns"}}, "endpoints": [{"nodeName": "a-1"}, endpoint]});
         sites.snapshot.nodes[1] = node("b-1", "b", node_status);
-        sites.snapshot.services =
-            vec![object("dns", json!({"metadata": {"annotations": annotations}})).into()];
+        sites.snapshot.services = vec![
+            object(
+                "dns",
+                json!({"metadata": {"annotations": annotations}, "spec": {"selector": {"app": "dns"}}}),
+            )
+            .into(),
+        ];
         sites.snapshot.slices = vec![health::project_slice(object("dns-x", slice)).into()];
         assert_eq!(sites.after(40), expected);
     }

@@ -57,7 +57,7 @@ async fn sites_are_reported_between_heartbeats_and_unknown_without_their_control
         .await
         .unwrap();
     await_reasons(&fixture, &["PoolOffline"]).await;
-    await_reasons(&fixture, &["SitesNotChecked"]).await;
+    await_reasons(&fixture, &["PoolOffline", "SitesNotChecked"]).await;
     agent.stop().await;
 }
 

@@ -127,7 +127,7 @@ pub(crate) enum Decision {
     /// Translate the definitions of a root, and apply their Sources.
     Expand(AppliedCommit),
     /// A sibling must first take over an object. With a commit, its objects are applied meanwhile, and none is removed.
-    AwaitHandover(Option<AppliedCommit>, Unsynced),
+    AwaitHandover(Option<Box<AppliedCommit>>, Unsynced),
     /// This Source must apply the commit first. While it is only busy, there is nothing to report.
     AwaitDependency(Arc<SourceInfo>, Option<Unsynced>),
     /// Write nothing, and try again later.
@@ -340,7 +340,7 @@ impl<'a> Snapshot<'a> {
                     .iter()
                     .any(|feed| it.may_await(feed, gained.contains(&feed)))
             });
-        Decision::AwaitHandover(is_awaited.then_some(revision), cause).into()
+        Decision::AwaitHandover(is_awaited.then(|| Box::new(revision)), cause).into()
     }
 }
 

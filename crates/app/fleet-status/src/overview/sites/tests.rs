@@ -108,7 +108,7 @@ fn a_stale_report_is_ignored_and_an_unknown_reason_is_not() {
 }
 
 #[test]
-fn the_hubs_own_sites_count_until_their_lease_expires() {
+fn the_hubs_own_sites_count_also_after_their_lease_expires() {
     assert_eq!(
         (edge_api::NAMESPACE, health::LEASE),
         (fleet_api::problems::LEASE_NAMESPACE, fleet_api::problems::LEASE)
@@ -124,7 +124,7 @@ fn the_hubs_own_sites_count_until_their_lease_expires() {
         ["1 pool is offline", "(hub)/z: no node reports"]
     );
     snapshot.now = Timestamp::from_second(301).unwrap();
-    assert_eq!(reasons(&snapshot), ["SitesNotChecked"]);
+    assert_eq!(reasons(&snapshot), ["PoolOffline", "SitesNotChecked"]);
     snapshot.scope = Scope::Cluster;
     assert!(reasons(&snapshot).is_empty());
 }
