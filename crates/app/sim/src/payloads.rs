@@ -1,11 +1,12 @@
 //! The scenario of an application whose objects are Payloads. The hub, and then all agents, are killed after the first write
 //! of an edit, after the second write of the next edit, and so on until an edit is complete before that. The same goes for
-//! the collection of unused Payloads.
+//! the collection of unused Payloads. The editions alternate, two by two, between the plain and the indexed form.
 
 use std::time::Duration;
 
 use fleet_api::apps;
 use fleet_api::entry;
+use fleet_api::index::{self, Index};
 use fleet_api::kstatus::Health;
 use fleet_api::payloads::{self, Grant};
 use machinery::meta;
@@ -25,6 +26,30 @@ use super::world::{BASES, Change, DESCRIPTIONS, HUB, PAYLOADS, SUBSCRIPTIONS, Wo
 const EDIT_PAUSE: Duration = Duration::from_secs(4);
 /// A collection has ended, or has nothing to delete, after this long.
 const COLLECTION_PAUSE: Duration = Duration::from_mins(12);
+
+/// The field in which [`expand`] notes a Description's index.
+const EXPANDED_FROM: &str = "expandedFrom";
+
+/// Converts a Description to the plain form. If its index does not exist, [`referenced_payloads_exist`] then fails.
+pub(crate) fn expand(world: &World, description: &mut Value) {
+    let index = index::reference(description).and_then(|it| {
+        let key = Key::new(
+            &Resource::from(PAYLOADS),
+            payloads::NAMESPACE,
+            &payloads::name(&it.digest, 0),
+        );
+        Index::parse(&payloads::data(world.get(HUB, &key)?)?)
+    });
+    if let Some(index) = index {
+        index.expand(description);
+        description[EXPANDED_FROM] = json!(index.digest.to_string());
+    }
+}
+
+/// Returns the index that an expanded Description is stored with.
+pub(crate) fn index_of(description: &Value) -> Option<entry::Digest> {
+    description[EXPANDED_FROM].as_str()?.parse().ok()
+}
 
 /// The Payloads that a Description references exist, and its Base grants them.
 pub(crate) fn referenced_payloads_exist(world: &World, change: &Change<'_>) -> Option<String> {
@@ -76,14 +101,39 @@ fn config_map(name: &str, serial: usize) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": NAMESPACE, "name": name}, "data": data})
 }
 
-/// Returns one edition of the application. Each changes one object and replaces another.
-fn objects(serial: usize) -> [Value; 4] {
-    [
+/// With these, an edition is just below the size from which it gets an index.
+const CONSTANTS: usize = 9;
+
+/// Returns the objects that every edition has.
+fn lasting_objects(serial: usize) -> Vec<Value> {
+    let mut all = vec![
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}),
-        config_map("constant", 0),
         config_map("changed", serial),
-        config_map(&format!("replaced-{serial}"), serial),
-    ]
+    ];
+    all.extend((0..CONSTANTS).map(|it| config_map(&format!("constant-{it}"), 0)));
+    all
+}
+
+fn is_indexed(serial: usize) -> bool {
+    serial % 4 < 2
+}
+
+/// Returns the objects that only this edition has.
+fn replaced_objects(serial: usize) -> Vec<Value> {
+    let names = &["replaced", "further"][..=usize::from(is_indexed(serial))];
+    Vec::from_iter(
+        names
+            .iter()
+            .map(|it| config_map(&format!("{it}-{serial}"), serial)),
+    )
+}
+
+fn objects(serial: usize) -> Vec<Value> {
+    [lasting_objects(serial), replaced_objects(serial)].concat()
+}
+
+fn feeds(serial: usize) -> Value {
+    json!(Vec::from_iter(objects(serial).iter().map(feed)))
 }
 
 struct Scenario<'a> {
@@ -106,7 +156,7 @@ pub(crate) async fn run_scenario(config: &SimConfig, trace: &Trace) -> Result<()
         newest: 0,
     };
     scenario.start().await?;
-    // Each edit leaves two Payloads unused.
+    // Each edit leaves at least two Payloads unused.
     for writes in 1..=2 {
         let collected = scenario.serial;
         scenario.edit().await?;
@@ -150,8 +200,7 @@ impl Scenario<'_> {
         for object in objects(0) {
             run.create(&shadow(&object), namespace(&object), &object).await?;
         }
-        let spec =
-            json!({"subscribers": [{"clusterAffinity": {}}], "feeds": objects(0).each_ref().map(feed)});
+        let spec = json!({"subscribers": [{"clusterAffinity": {}}], "feeds": feeds(0)});
         run.create(
             &apps::SUBSCRIPTIONS,
             Some("default"),
@@ -161,9 +210,8 @@ impl Scenario<'_> {
         self.converge().await?;
         let clusters = run.goal.fleet.keys();
         let desired = clusters.flat_map(|cluster| {
-            objects(0)
+            lasting_objects(0)
                 .into_iter()
-                .take(3)
                 .map(|it| (cluster.clone(), key_of(&it)))
         });
         run.trace.with_world(|world| world.desired = desired.collect());
@@ -176,9 +224,10 @@ impl Scenario<'_> {
     }
 
     async fn deliver(&mut self, serial: usize) -> Result<(), String> {
-        let (run, all) = (&self.run, objects(serial));
-        let [.., changed, replaced] = &all;
-        run.create(&shadow(replaced), Some(NAMESPACE), replaced).await?;
+        let (run, changed) = (&self.run, &config_map("changed", serial));
+        for replaced in &replaced_objects(serial) {
+            run.create(&shadow(replaced), Some(NAMESPACE), replaced).await?;
+        }
         run.patch(
             &shadow(changed),
             Some(NAMESPACE),
@@ -186,7 +235,7 @@ impl Scenario<'_> {
             &json!({"data": changed["data"]}),
         )
         .await?;
-        let feeds = json!({"spec": {"feeds": all.each_ref().map(feed)}});
+        let feeds = json!({"spec": {"feeds": feeds(serial)}});
         self.serial = serial;
         run.patch(&apps::SUBSCRIPTIONS, Some("default"), NAME, &feeds)
             .await
@@ -259,6 +308,10 @@ impl Scenario<'_> {
                 }
             }
 
+            let other_form = world
+                .all(HUB, DESCRIPTIONS)
+                .filter(|it| index_of(it.1).is_some() != is_indexed(self.serial));
+            unmet.extend(other_form.map(|it| format!("{} has the other form", it.0)));
             let waiting = world
                 .all(HUB, SUBSCRIPTIONS)
                 .filter(|it| Health::of(it.1) != Health::Ready);

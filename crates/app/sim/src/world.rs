@@ -375,7 +375,10 @@ impl World {
         if !is_tracked {
             return;
         }
-        let full = new.and_then(|bytes| serde_json::from_slice::<Value>(bytes).ok());
+        let mut full = new.and_then(|bytes| serde_json::from_slice::<Value>(bytes).ok());
+        if let Some(description) = full.as_mut().filter(|_| resource == DESCRIPTIONS) {
+            crate::payloads::expand(self, description);
+        }
         let old = self.clusters.get(cluster).and_then(|it| it.get(key)).cloned();
         let change = Change {
             at,
@@ -440,7 +443,10 @@ impl World {
             return;
         }
         let spec = Description::view(new).spec();
-        requested.payloads = entry::references(new).map(|it| it.digest).collect();
+        requested.payloads = entry::references(new)
+            .map(|it| it.digest)
+            .chain(crate::payloads::index_of(new))
+            .collect();
         let now = if spec.charts().is_empty() {
             entry::entries(new)
                 .map(|it| key_of(&it.feed().to_value()))

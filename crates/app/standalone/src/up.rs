@@ -69,6 +69,8 @@ pub struct UpConfig {
     pub helm: helm::Helm,
     /// See [`controllers::Config::shared_payloads`].
     pub shared_payloads: bool,
+    /// See [`controllers::Config::payload_indexes`].
+    pub payload_indexes: bool,
     /// See [`controllers::Config::retain_data`].
     pub retain_data: Option<String>,
     /// The controllers of Sources and of the fleet's metrics.
@@ -400,6 +402,7 @@ async fn start_roles(
         // Concurrent writes share an fsync.
         workers: 40,
         shared_payloads: config.shared_payloads,
+        payload_indexes: config.payload_indexes,
         retain_data: config.retain_data.clone(),
         helm: config.helm.clone(),
         admin_namespaces: config.settings.admin_namespaces.clone(),

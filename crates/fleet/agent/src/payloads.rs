@@ -119,6 +119,7 @@ fn served(resources: &Value) -> Vec<&'static str> {
     let features = [
         (proxies::PAYLOADS, entry::PAYLOAD_REFERENCES),
         (proxies::PAYLOAD_BATCHES, entry::SHARED_PAYLOADS),
+        (proxies::PAYLOAD_INDEXES, fleet_api::index::FEATURE),
         (proxies::DEMAND, proxies::DEMAND_FEATURE),
         // These need no route of their own, only a Tombolo hub.
         (proxies::DEMAND, fleet_api::chart_values::FEATURE),

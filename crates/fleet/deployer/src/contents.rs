@@ -3,6 +3,7 @@
 //! Every payload is verified against its digest, whatever its source. It stays in memory for as long as its
 //! Description references it, so that drift is repaired while the hub is unreachable.
 
+mod indexes;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,12 +19,14 @@ use k8s_client::ObjectKey;
 use sealing::KeyRing;
 use serde_json::Value;
 
-pub use self::store::{ReadError, Store, read};
+pub use self::store::{ReadError, Store, expand_all, read};
 
 /// The most payloads in one request, which keeps its URL below 8 KiB.
 const BATCH_LENGTH: usize = 400;
 /// The size limit of a fetched payload. No object is larger.
 pub const MAX_PAYLOAD_BYTES: u64 = 8 << 20;
+
+const MISSING: &str = "its Payload is missing or damaged on the hub, or was not rendered for this cluster";
 
 /// An error from resolving an entry into an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +86,7 @@ pub struct Contents {
     source: Arc<dyn Source>,
     keys: Arc<KeyRing>,
     held: Arc<Mutex<BTreeMap<ObjectKey, Held>>>,
+    indexes: Arc<Mutex<BTreeMap<ObjectKey, Arc<fleet_api::index::Index>>>>,
 }
 
 impl fmt::Debug for Contents {
@@ -98,6 +102,7 @@ impl Contents {
             source,
             keys,
             held: Arc::default(),
+            indexes: Arc::default(),
         }
     }
 
@@ -134,12 +139,7 @@ impl Contents {
             let fetched = fetched.map(by_digest).map_err(ContentError::Payload);
             let result = |digest: &Digest| {
                 let found = fetched.as_ref().map_err(Clone::clone)?.get(digest).cloned();
-                found.ok_or_else(|| {
-                    ContentError::Payload(
-                        "its Payload is missing or damaged on the hub, or was not rendered for this cluster"
-                            .to_owned(),
-                    )
-                })
+                found.ok_or_else(|| ContentError::Payload(MISSING.to_owned()))
             };
             let results = batch.iter().map(|it| (it.digest.clone(), result(&it.digest)));
             self.held

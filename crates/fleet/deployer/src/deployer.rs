@@ -191,6 +191,12 @@ impl Deployer {
         self.descriptions.clone()
     }
 
+    /// Returns the cached Descriptions, in the plain form as far as their indexes are known.
+    pub(crate) fn expanded_descriptions(&self) -> Vec<Arc<Value>> {
+        let stored = self.descriptions.list().into_iter();
+        stored.map(|it| self.config.contents.expand_held(it)).collect()
+    }
+
     /// Returns the resolver of sealed entries, which the Helm deployer shares.
     pub fn contents(&self) -> &Contents {
         &self.config.contents
@@ -319,8 +325,27 @@ impl Deployer {
             return Outcome::Done;
         };
         self.orphans.begin(&key);
-        let result = match self.descriptions.get_key(&key) {
+        let (mut description, mut unreadable) = (self.descriptions.get_key(&key), None);
+        if let Some(description) = &mut description {
+            // A removal finds the objects in the status and in the member.
+            unreadable = self
+                .config
+                .contents
+                .expand(description)
+                .await
+                .err()
+                .filter(|_| !meta::is_deleting(description));
+        }
+        let result = match description {
             None => self.prune(&key, mode).await,
+            Some(description) if let Some(problem) = unreadable => {
+                if mode != Mode::Deploy || in_effect(&description).is_some() {
+                    return Outcome::Retry;
+                }
+                Box::pin(self.report_hold(&key, &description, problem))
+                    .await
+                    .map(|()| Outcome::Retry)
+            }
             Some(description) if mode != Mode::Observe && in_effect(&description).is_some() => {
                 Box::pin(self.confirm_pause(&key, &description, mode)).await
             }
@@ -332,7 +357,14 @@ impl Deployer {
             }
             Some(description) => match (mode, meta::is_deleting(&description)) {
                 (Mode::Deploy, false) => match self.predecessor_hold(&description).await {
-                    Some(message) => Box::pin(self.report_predecessor(&key, &description, message)).await,
+                    Some(message) => {
+                        let held = self.report_hold(
+                            &key,
+                            &description,
+                            crate::problem::Problem::PredecessorRunning(message),
+                        );
+                        Box::pin(held).await.map(|()| Outcome::After(POLL_PERIOD))
+                    }
                     None => self.deploy(&key, &description).await,
                 },
                 (Mode::Deploy | Mode::Finalize, true) => self.remove(&key, &description).await,

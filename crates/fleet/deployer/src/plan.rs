@@ -7,6 +7,7 @@ use fleet_api::annotations;
 use fleet_api::apps::Description;
 use fleet_api::entry::{Entry, Reference};
 use fleet_api::feed::Feed;
+use fleet_api::index;
 use k8s_client::ObjectKey;
 use machinery::{Gvk, builtin, meta};
 use serde_json::{Value, json};
@@ -150,7 +151,7 @@ fn add_new(all: &mut Vec<ObjectId>, more: impl IntoIterator<Item = ObjectId>) {
 pub fn entries(description: &Value) -> (Vec<DesiredEntry>, Vec<Problem>) {
     let mut all: Vec<DesiredEntry> = Vec::new();
     let mut problems = Vec::new();
-    for (index, raw) in Description::view(description).spec().raw().iter().enumerate() {
+    for (index, raw) in index::own_entries(description).iter().enumerate() {
         match Entry::read(raw) {
             Err(cause) => problems.push(Problem::Undecodable { index, cause }),
             Ok(entry) => {
@@ -179,7 +180,12 @@ pub fn desired_ids(description: &Value) -> Vec<ObjectId> {
     if Description::view(description).is_helm() {
         crate::release::for_description(description)
     } else {
-        ids(&entries(description).0)
+        let mut all = ids(&entries(description).0);
+        // Until its index is known, it keeps all that it had.
+        if index::reference(description).is_some() {
+            add_new(&mut all, recorded(description));
+        }
+        all
     }
 }
 

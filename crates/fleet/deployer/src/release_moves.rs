@@ -189,7 +189,7 @@ impl Deployer {
 
     /// Returns the objects that the member's Descriptions list, each with its Description's name.
     pub fn listed_objects(&self) -> Vec<(ObjectId, String)> {
-        let mut all = self.descriptions().list();
+        let mut all = self.expanded_descriptions();
         all.retain(|it| !meta::is_deleting(it) && !Description::view(it).is_helm());
         let listed = all.iter().flat_map(|it| {
             let ids = plan::desired_ids(it).into_iter();

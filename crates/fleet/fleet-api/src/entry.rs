@@ -2,7 +2,7 @@
 //!
 //! A [`Reference`] names an object by the digest of its JSON, which is stored elsewhere. A [`Sealed`] holds the object
 //! encrypted to the key of the component that applies it. Both identify the object, so only applying it requires the
-//! content. All code that reads `raw` uses this module.
+//! content. All code that reads `raw` uses this module, after expanding an [index](crate::index).
 
 use std::fmt;
 use std::str::FromStr;

@@ -27,6 +27,7 @@ pub mod feed;
 pub mod finalizers;
 pub mod flux;
 pub mod gates;
+pub mod index;
 pub mod install;
 pub mod kstatus;
 pub mod kubernetes;

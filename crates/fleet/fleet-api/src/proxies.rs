@@ -8,6 +8,8 @@ pub const VERSION: &str = "v1alpha1";
 pub const PAYLOADS: &str = "sockets/payloads";
 /// A discovery entry without a route of its own: [`PAYLOADS`] serves several payloads in one response.
 pub const PAYLOAD_BATCHES: &str = "sockets/payloadbatches";
+/// The same for serving [indexes](crate::index).
+pub const PAYLOAD_INDEXES: &str = "sockets/payloadindexes";
 /// The subresource that lists the objects that the hub's Subscriptions still require in a member.
 pub const DEMAND: &str = "sockets/demand";
 /// In `ManagedCluster.status.features`: the agent reads [`DEMAND`] before it deletes anything.

@@ -192,7 +192,12 @@ impl Source {
                     &ListOptions::labels(selector),
                 )
                 .await;
-            let descriptions = listed.map_err(|error| api_error(&error))?.items;
+            let mut descriptions = listed.map_err(|error| api_error(&error))?.items;
+            // Without an index the tree shows no drift, as without a payload.
+            let reader = source.console.as_ref().unwrap_or(&source);
+            application::plan::expand_all(&reader.hub.client, &mut descriptions)
+                .await
+                .ok();
             let entries = BTreeMap::from_iter(
                 descriptions
                     .iter()

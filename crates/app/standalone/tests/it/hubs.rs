@@ -59,6 +59,7 @@ impl Hub {
             feature_gates: String::new(),
             helm: helm::Helm::default(),
             shared_payloads: true,
+            payload_indexes: true,
             retain_data: None,
             search: standalone::SearchConfig::default(),
             data_dir: dir.to_owned(),

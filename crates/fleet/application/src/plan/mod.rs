@@ -19,6 +19,7 @@ pub use self::error::PlanError;
 pub use self::fields::changed_fields;
 pub use self::note::Note;
 pub use self::render::{Rendered, masked, render};
+pub use deployer::contents::expand_all;
 
 use std::sync::Arc;
 
@@ -713,10 +714,20 @@ async fn read_live_state(hub: &Hub, subscription: &Value) -> Result<LiveState, E
         });
     }
     let selector = format!("{}={uid}", labels::SUBSCRIPTION_UID);
+    let listed = list(hub, &DESCRIPTIONS, None, &selector).await?;
+    let mut descriptions = Vec::from_iter(listed.into_iter().map(Arc::unwrap_or_clone));
+    expand_all(&hub.client, &mut descriptions)
+        .await
+        .map_err(|error| {
+            fleet_client::Error::Missing(format!(
+                "cannot read what subscription \"{namespace}/{name}\" delivers: {}",
+                runtime::Chain(&error)
+            ))
+        })?;
     let mut live = LiveState {
         inventory,
         bases: list(hub, &BASES, None, &selector).await?,
-        descriptions: list(hub, &DESCRIPTIONS, None, &selector).await?,
+        descriptions: descriptions.into_iter().map(Arc::new).collect(),
         ..LiveState::default()
     };
     if live.has_waiting_overrides() {

@@ -28,13 +28,22 @@ impl Deployer {
             .cache(&apps::BASES)
             .get_key(key)
             .filter(|it| !meta::is_deleting(it));
-        if let Some(base) = &live
-            && let Some(subscription) = self.subscription_of(base)
-        {
-            self.load_values(&subscription).await;
-            // Reverting an edit makes a dependency current without any write.
-            self.wake_waiting(base);
-            let plan = base::plan_sync(&subscription, &self.descriptions_of(base));
+        if let Some(base) = &live {
+            let subscription = self.subscription_of(base);
+            if let Some(subscription) = &subscription {
+                self.load_values(subscription).await;
+                // Reverting an edit makes a dependency current without any write.
+                self.wake_waiting(base);
+            }
+            let stored = self.stored_descriptions_of(base);
+            if !self.shared.cache(&payloads::PAYLOADS).has_synced()
+                && stored.iter().any(|it| fleet_api::index::reference(it).is_some())
+            {
+                return Outcome::Retry;
+            }
+            let expansions = stored.iter().filter_map(|it| self.plan_expansion(it));
+            let plans = expansions.chain(subscription.map(|it| base::plan_sync(&it, &stored)));
+            let plan = distribution::Plan::from_iter(plans.flat_map(|it| it.actions));
             if plan.has_writes()
                 && self
                     .execute(base, reasons::FAILED_SYNCING_DESCRIPTION, plan)
@@ -199,6 +208,7 @@ impl Deployer {
         Packing {
             stored: None,
             shares_payloads: self.shared_payloads,
+            uses_indexes: self.uses_indexes,
             is_read: None,
             revision: None,
             cache: Some(&self.render_cache),

@@ -66,7 +66,7 @@ fn fill<V: Clone + Send + 'static>(index: Index<V>) -> impl Future<Output = Inde
 
 impl Indexes {
     /// Fills the indexes that have an entry for each application in each cluster, in parallel.
-    pub(crate) async fn new(shared: &Shared) -> Self {
+    pub(super) async fn new(shared: &Shared, payload_indexes: Arc<super::PayloadIndexes>) -> Self {
         let rows = Arc::<Mutex<Rows>>::default();
         let [for_bases, for_descriptions] = [Arc::clone(&rows), Arc::clone(&rows)];
         let bases = fill(Index::with_values(
@@ -77,7 +77,13 @@ impl Indexes {
         let descriptions = fill(Index::with_values(
             shared.cache(&apps::DESCRIPTIONS),
             description_keys,
-            move |it| Arc::new(for_descriptions.locked().description(it)),
+            move |it| {
+                Arc::new(
+                    for_descriptions
+                        .locked()
+                        .description(it, payload_indexes.of(it).as_deref()),
+                )
+            },
         ));
         let releases = fill(Index::new(shared.cache(&apps::HELM_RELEASES), release_keys));
         Self {

@@ -9,6 +9,7 @@ mod dependencies;
 mod handlers;
 mod indexes;
 mod pause;
+mod payload_indexes;
 pub(crate) mod payloads;
 mod reconcile;
 mod rendering;
@@ -40,6 +41,7 @@ use runtime::CancellationToken;
 
 use crate::config::Config;
 use crate::deployer::indexes::Indexes;
+use crate::deployer::payload_indexes::PayloadIndexes;
 use crate::deployer::rendering::Rendering;
 use crate::deployer::settle::Settle;
 use crate::deployer::summaries::Summaries;
@@ -108,6 +110,8 @@ pub(crate) struct Deployer {
     rendering: Rendering,
     render_cache: RenderCache,
     shared_payloads: bool,
+    uses_indexes: bool,
+    payload_indexes: Arc<PayloadIndexes>,
     retain_data: Option<String>,
     payloads: payloads::Ledger,
     template_statuses: template_status::Queued,
@@ -141,7 +145,8 @@ pub(crate) async fn run(
         max: Duration::from_secs(30),
     };
     let queue = shared.context.queue("deployer", options);
-    let indexes = Indexes::new(shared).await;
+    let payload_indexes = PayloadIndexes::new(shared.cache(&fleet_api::payloads::PAYLOADS));
+    let indexes = Indexes::new(shared, Arc::clone(&payload_indexes)).await;
     let deployer = Deployer {
         shared: Arc::clone(shared),
         sealer: Arc::clone(sealer),
@@ -159,6 +164,8 @@ pub(crate) async fn run(
         rendering: Rendering::default(),
         render_cache: RenderCache::default(),
         shared_payloads: config.shared_payloads,
+        uses_indexes: config.payload_indexes,
+        payload_indexes,
         retain_data: config.retain_data.clone(),
         payloads: payloads::Ledger::new(),
         template_statuses: template_status::Queued::default(),

@@ -51,12 +51,13 @@ impl Ledger {
     }
 }
 
-/// Replaces a chunk's data by its digest, which is all that the controllers compare.
+/// Replaces a chunk's data by its digest, which is all that the controllers compare. An index keeps its data.
 pub(crate) fn project(mut chunk: Value) -> Value {
-    let digest = Digest::from_bytes(&payloads::data(&chunk).unwrap_or_default());
+    let data = payloads::data(&chunk).unwrap_or_default();
+    let index = fleet_api::index::is_document(&data).then(|| Payload::view(&chunk).spec().data().clone());
     let metadata = ["namespace", "name", "uid", "resourceVersion", "deletionTimestamp"];
     meta::ensure_metadata(&mut chunk).retain(|field, _| metadata.contains(&field.as_str()));
-    chunk["spec"] = json!({"digest": digest.to_string()});
+    chunk["spec"] = json!({"digest": Digest::from_bytes(&data).to_string(), "data": index});
     chunk
 }
 
@@ -95,6 +96,7 @@ impl Deployer {
         let stores = Vec::from_iter(chunks.values().map(|it| self.store_chunk(it)));
         let mut stored = futures::stream::iter(stores).buffer_unordered(CONCURRENCY);
         while let Some(chunk) = stored.try_next().await? {
+            self.payload_indexes.learn(&chunk);
             self.payloads.usage.locked().stored(meta::name(&chunk));
             if let Ok(version) = meta::resource_version(&chunk).parse() {
                 writes.insert(meta::name(&chunk).to_owned(), version);
@@ -129,7 +131,11 @@ impl Deployer {
             return Outcome::Done;
         }
         let mut writes = self.payloads.writes.lock().await;
+        self.complete_rows();
         let referenced = self.indexes().referenced_payloads();
+        writes.retain(|_, version| !self.payload_cache().has_observed(*version));
+        self.payload_indexes
+            .retain(|it| referenced.contains_key(it) || writes.contains_key(&payloads::name(it, 0)));
         self.repair_payloads(&referenced);
         let (chunks, now) = (self.payload_cache().list(), self.payloads.started.elapsed());
         let plan = self.payloads.usage.locked().plan(&chunks, &referenced, now);
@@ -138,6 +144,26 @@ impl Deployer {
         }
         let subject = json!({"kind": PAYLOADS.kind, "metadata": {"namespace": NAMESPACE}});
         self.execute(&subject, reasons::FAILED_SYNCED, plan).await
+    }
+
+    /// Reads the Descriptions again whose index has appeared, so that its payloads count as referenced.
+    fn complete_rows(&self) {
+        let mut rows = self.indexes().descriptions.find(&IndexKey::HasPayloads);
+        rows.retain(|it| it.is_partial());
+        for row in rows {
+            if let Some(description) = self
+                .description_of(&row)
+                .filter(|it| fleet_api::index::reference(it).is_none())
+            {
+                self.indexes()
+                    .descriptions
+                    .refresh(&ObjectKey::from_object(&description));
+                self.enqueue_subscription(&description, Job::Status);
+                if let Some(name) = base::base_name(&row.name) {
+                    self.queue.add(Job::Base(ObjectKey::new(&*row.namespace, name)));
+                }
+            }
+        }
     }
 
     fn repair_payloads(&self, referenced: &BTreeMap<Digest, u64>) {
@@ -178,6 +204,18 @@ impl Deployer {
         let mut plan = self.with_current_replicas(&base, &subscription, &rendered, &effective, |view| {
             restore::plan(view, &rendered, &|name, digest| self.claim_payload(name, digest))
         });
+        for index in self
+            .stored_descriptions_of(&base)
+            .iter()
+            .filter_map(|it| self.payload_indexes.of(it))
+        {
+            for object in payloads::chunks(&index.digest, &index.json) {
+                plan.push(Action::Create {
+                    resource: PAYLOADS,
+                    object,
+                });
+            }
+        }
         match self.store_payloads(&mut plan).await {
             Ok(()) => Outcome::Done,
             Err(error) => self

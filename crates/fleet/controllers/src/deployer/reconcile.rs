@@ -160,22 +160,29 @@ impl Deployer {
     }
 
     pub(super) fn description_of(&self, row: &DescriptionRow) -> Option<Arc<Value>> {
-        self.shared
+        let stored = self
+            .shared
             .cache(&apps::DESCRIPTIONS)
-            .get(Some(&row.namespace), &row.name)
+            .get(Some(&row.namespace), &row.name);
+        stored.map(|it| self.payload_indexes.expand(it))
     }
 
-    /// Returns the Descriptions of a Base. They are found by name as well as by UID label, because a member can remove
-    /// the label or add it in another namespace.
+    /// Returns the Descriptions of a Base, in the plain form.
     pub(super) fn descriptions_of(&self, base: &Value) -> Vec<Arc<Value>> {
+        let stored = self.stored_descriptions_of(base).into_iter();
+        stored.map(|it| self.payload_indexes.expand(it)).collect()
+    }
+
+    /// Finds them by name as well as by UID label, because a member can remove the label or add it in another namespace.
+    pub(super) fn stored_descriptions_of(&self, base: &Value) -> Vec<Arc<Value>> {
         let namespace = meta::namespace(base);
         let mut rows = self
             .indexes()
             .descriptions
             .find(&IndexKey::Uid(meta::uid(base).to_owned()));
         rows.retain(|it| *it.namespace == *namespace);
-        let mut found = Vec::from_iter(rows.iter().filter_map(|it| self.description_of(it)));
         let all = self.shared.cache(&apps::DESCRIPTIONS);
+        let mut found = Vec::from_iter(rows.iter().filter_map(|it| all.get(Some(namespace), &it.name)));
         for name in base::description_names(meta::name(base)) {
             let is_known = found.iter().any(|it| meta::name(it) == name);
             found.extend(all.get(Some(namespace), &name).filter(|_| !is_known));
@@ -274,6 +281,7 @@ impl Deployer {
         let Some(object) = self.shared.cache(&apps::DESCRIPTIONS).get_key(key) else {
             return Outcome::Done;
         };
+        let object = self.payload_indexes.expand(object);
         if let Some(patch) = self
             .pauses_of(&object)
             .patch(&object)

@@ -6,6 +6,7 @@ use clock::{LruCache, MutexExt as _};
 use distribution::render::base::base_name;
 use fleet_api::apps::{BASES, DESCRIPTIONS};
 use fleet_api::entry::{self, Digest, Reference};
+use fleet_api::index::{self, Index};
 use fleet_api::payloads::{self, Grant, NAMESPACE, PAYLOADS};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -49,6 +50,50 @@ pub async fn read(client: &Client, reference: &Reference) -> Result<Vec<u8>, Rea
     Ok(bytes)
 }
 
+/// The indexes that were read recently.
+type Indexes = Mutex<LruCache<Digest, Arc<Index>>>;
+
+/// Converts a Description to the plain form, and returns the reference to the index that it had.
+async fn expand(
+    client: &Client,
+    known: &Indexes,
+    description: &mut serde_json::Value,
+) -> Result<Option<Reference>, ReadError> {
+    let Some(reference) = index::reference(description) else {
+        return Ok(None);
+    };
+    let cached = known.locked().get(&reference.digest);
+    let index = if let Some(index) = cached {
+        index
+    } else {
+        let index = Index::parse(&read(client, &reference).await?).map(Arc::new);
+        let index =
+            index.ok_or_else(|| ReadError::Damaged(format!("{} is not an index", reference.digest)))?;
+        known
+            .locked()
+            .insert(reference.digest.clone(), Arc::clone(&index), 3 * index.json.len());
+        index
+    };
+    index.expand(description);
+    Ok(Some(reference))
+}
+
+/// Converts Descriptions to the plain form, with the client's permission to get Payloads.
+///
+/// # Errors
+/// If an index cannot be read. After a damaged one, the others are still expanded.
+pub async fn expand_all(client: &Client, descriptions: &mut [serde_json::Value]) -> Result<(), ReadError> {
+    let (known, mut result) = (Mutex::new(LruCache::new(CACHE_BYTES)), Ok(()));
+    for description in descriptions {
+        match expand(client, &known, description).await {
+            Ok(_) => {}
+            Err(error @ ReadError::Damaged(_)) => result = Err(error),
+            Err(error @ ReadError::Request(_)) => return Err(error),
+        }
+    }
+    result
+}
+
 /// Gives each cluster the payloads that were rendered for it, from a cache that all share.
 #[derive(Debug)]
 pub struct Store {
@@ -56,6 +101,7 @@ pub struct Store {
     /// Converts a payload into the form in which it is cached and returned.
     encode: fn(Vec<u8>) -> Vec<u8>,
     cache: Mutex<LruCache<Digest, Arc<[u8]>>>,
+    indexes: Indexes,
     /// Held while the cache is filled, because all clusters ask for a new payload at once.
     filling: tokio::sync::Mutex<()>,
 }
@@ -66,22 +112,29 @@ impl Store {
             client,
             encode,
             cache: Mutex::new(LruCache::new(CACHE_BYTES)),
+            indexes: Mutex::new(LruCache::new(CACHE_BYTES)),
             filling: tokio::sync::Mutex::default(),
         }
     }
 
-    /// Returns the references of a Description, or none unless its Base has their [`Grant`].
+    /// Returns the references of a Description and that of its index, or none unless its Base has their [`Grant`].
     ///
     /// # Errors
     /// If the Description does not exist, or a request fails.
     pub async fn granted(&self, description: &ObjectKey) -> Result<Vec<Reference>, k8s_client::Error> {
         let namespace = description.namespace();
-        let object = self
+        let mut object = self
             .client
             .get(&DESCRIPTIONS, namespace, &description.name)
             .await?;
-        let references = Vec::from_iter(entry::references(&object));
+        let index = match expand(&self.client, &self.indexes, &mut object).await {
+            Ok(index) => index,
+            Err(ReadError::Damaged(_)) => return Ok(Vec::new()),
+            Err(ReadError::Request(error)) => return Err(error),
+        };
+        let mut references = Vec::from_iter(entry::references(&object));
         let grant = Grant::new(references.iter().map(|it| &it.digest));
+        references.extend(index);
         let Some((grant, name)) = grant.zip(base_name(&description.name)) else {
             return Ok(Vec::new());
         };

@@ -87,7 +87,7 @@ impl Deployer {
     ) -> Vec<(ObjectId, RemovalResult)> {
         // The cache may not show yet that the application's other Description is being deleted too. If a HelmRelease is
         // the remover, the same holds for its own Description.
-        let mut descriptions = self.descriptions.list();
+        let mut descriptions = self.expanded_descriptions();
         descriptions.retain(|it| {
             meta::name(it) == key.name && remover.is_none()
                 || base_name(meta::name(it)) != base_name(&key.name)
@@ -147,12 +147,22 @@ impl Deployer {
     /// Computes the [`Needs`] from uncached reads of the hub.
     async fn confirm(&self, cached: HubState<'_>) -> Result<Arc<Needs>, String> {
         let demand = self.demand().await?;
-        let descriptions: Vec<_> = self
+        let mut descriptions: Vec<_> = self
             .list(&apps::DESCRIPTIONS)
             .await?
             .into_iter()
             .map(Arc::new)
             .collect();
+        for description in &mut descriptions {
+            if let Err(problem) = self.config.contents.expand(description).await
+                && !meta::is_deleting(description)
+            {
+                return Err(format!(
+                    "cannot read Description {}: {problem}",
+                    meta::name(description)
+                ));
+            }
+        }
         let releases = self.list(&apps::HELM_RELEASES).await?;
         let clusters = self.list(&clusters::MANAGED_CLUSTERS).await?;
         if clusters.is_empty() {

@@ -258,7 +258,7 @@ impl Deployer {
         self.reported.locked().remove(key);
         self.records().remove(key);
         self.turns.locked().remove(key);
-        self.config.contents.retain(key, &[]);
+        self.config.contents.forget(key);
         let mut ids = self.orphans.get(key);
         ids.extend(self.applier.watches.owned(key));
         ids.sort();

@@ -74,7 +74,7 @@ impl Deployer {
         let mut others = if leftovers.is_empty() {
             Vec::new()
         } else {
-            self.descriptions.list()
+            self.expanded_descriptions()
         };
         others.retain(|it| !meta::is_deleting(it));
         let needed = Vec::from_iter(others.iter().flat_map(|it| plan::desired_ids(it)));

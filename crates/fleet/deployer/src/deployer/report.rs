@@ -58,6 +58,31 @@ impl Deployer {
         }
     }
 
+    /// Reports why nothing is applied, and leaves the statuses of the objects as they are.
+    pub(super) async fn report_hold(
+        &self,
+        key: &ObjectKey,
+        description: &Value,
+        problem: Problem,
+    ) -> Result<(), k8s_client::Error> {
+        let manifests = Description::view(description)
+            .status()
+            .manifest_statuses()
+            .as_slice()
+            .to_vec();
+        let problems = [problem];
+        self.report(
+            key,
+            description,
+            Progress::Done(&problems),
+            &Notices::default(),
+            manifests,
+        )
+        .await?;
+        self.record_result(key, description, &problems);
+        Ok(())
+    }
+
     /// Hashes the fields of a status that this deployer decides. A deployer that only observes decides `manifestStatuses`.
     fn status_hash(&self, description: &Value) -> u64 {
         let status = fleet_api::apps::Description::view(description).status();

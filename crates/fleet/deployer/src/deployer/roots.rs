@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use fleet_api::apps::Description;
 use fleet_api::terms;
 use futures::future::BoxFuture;
-use k8s_client::{ObjectKey, Outcome};
+use k8s_client::ObjectKey;
 use serde_json::Value;
 
-use super::{Deployer, POLL_PERIOD};
-use crate::outcome::{Notices, Problem, Progress};
+use super::Deployer;
+use crate::outcome::Problem;
 use crate::plan::{self, DesiredEntry};
 
 impl Deployer {
@@ -23,30 +22,6 @@ impl Deployer {
                     .await?
             ))
         })
-    }
-
-    pub(super) async fn report_predecessor(
-        &self,
-        key: &ObjectKey,
-        description: &Value,
-        message: String,
-    ) -> Result<Outcome, k8s_client::Error> {
-        let manifests = Description::view(description)
-            .status()
-            .manifest_statuses()
-            .as_slice()
-            .to_vec();
-        let problems = [Problem::PredecessorRunning(message)];
-        self.report(
-            key,
-            description,
-            Progress::Done(&problems),
-            &Notices::default(),
-            manifests,
-        )
-        .await?;
-        self.record_result(key, description, &problems);
-        Ok(Outcome::After(POLL_PERIOD))
     }
 
     pub(super) fn requeue_successors(&self) {

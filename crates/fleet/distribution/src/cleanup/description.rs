@@ -128,7 +128,10 @@ pub fn left_behind_event(subscription: &Value, description: &Value, reason: &str
     let reported = view.status().manifest_statuses();
     let remaining: Vec<Feed> = if view.is_helm() {
         view.spec().charts().iter().map(|chart| chart.feed()).collect()
-    } else if view.status().phase() == DescriptionPhase::Uninstalling && !reported.is_empty() {
+    } else if (view.status().phase() == DescriptionPhase::Uninstalling
+        || fleet_api::index::reference(description).is_some())
+        && !reported.is_empty()
+    {
         reported.iter().map(|entry| entry.feed()).collect()
     } else {
         entry::entries(description).map(|it| it.feed()).collect()

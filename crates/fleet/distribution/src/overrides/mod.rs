@@ -94,6 +94,10 @@ pub struct Applied {
 }
 
 impl Applied {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.policies.is_empty()
+    }
+
     fn record(&mut self, policy: &Value, ineffective: &[&str]) {
         let mut text = display_name(policy);
         if !ineffective.is_empty() {

@@ -67,7 +67,7 @@ pub struct View<'a> {
     /// Looks up a feed's template.
     pub template: &'a dyn Fn(&Feed) -> Option<Arc<Value>>,
     /// The Descriptions that are labelled with the Base's UID or have one of its Description names. The member can edit
-    /// labels, but names are immutable.
+    /// labels, but names are immutable. They are [expanded](fleet_api::index), unless their index is lost.
     pub descriptions: &'a [Arc<Value>],
     pub overrides: &'a Overrides<'a>,
     pub packing: &'a Packing<'a>,
@@ -362,6 +362,7 @@ fn render_and_sync(
     let Rendered {
         descriptions: desired,
         chunks,
+        indexed,
         grants,
         too_large,
         order,
@@ -395,8 +396,9 @@ fn render_and_sync(
         ..view.clone()
     };
     for object in &desired {
-        let runs_jobs = order.runs_jobs && !Description::view(object).is_helm();
-        sync_description(view, object, runs_jobs, plan);
+        let is_generic = !Description::view(object).is_helm();
+        let indexed = indexed.as_deref().filter(|_| is_generic);
+        sync_description(view, object, indexed, order.runs_jobs && is_generic, plan);
     }
     for description in view.descriptions {
         let is_desired = desired
@@ -436,7 +438,13 @@ fn delete_description(view: &View<'_>, description: &Value, plan: &mut Plan) {
     plan.push(Action::delete(&apps::DESCRIPTIONS, description));
 }
 
-fn sync_description(view: &View<'_>, object: &Value, runs_jobs: bool, plan: &mut Plan) {
+fn sync_description(
+    view: &View<'_>,
+    object: &Value,
+    indexed: Option<&[Value]>,
+    runs_jobs: bool,
+    plan: &mut Plan,
+) {
     let name = meta::namespaced_name(object);
     let revision = runs_jobs.then(|| view.packing.revision.map(|it| it()).unwrap_or_default());
     let Some(current) = view
@@ -445,6 +453,9 @@ fn sync_description(view: &View<'_>, object: &Value, runs_jobs: bool, plan: &mut
         .find(|current| meta::name(current) == meta::name(object))
     else {
         let mut object = object.clone();
+        if let Some(raw) = indexed {
+            object["spec"]["raw"] = raw.into();
+        }
         for (key, value) in run::for_new_spec(None, revision.as_ref()) {
             if let Some(value) = value {
                 meta::set_annotation(&mut object, key, &value);
@@ -464,6 +475,9 @@ fn sync_description(view: &View<'_>, object: &Value, runs_jobs: bool, plan: &mut
     }
     let mut patch = update_patch(current, object, &object["spec"]);
     if let Some(patch) = patch.as_mut().filter(|it| it.get("spec").is_some()) {
+        if !Description::view(object).is_helm() {
+            super::index::adjust_patch(patch, current, indexed);
+        }
         let kept = kept::annotation(current, &object["spec"], view.template);
         let runs = run::for_new_spec(Some(current), revision.as_ref());
         for (key, value) in runs.into_iter().chain([(kept::ANNOTATION, kept)]) {

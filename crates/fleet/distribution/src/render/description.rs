@@ -66,6 +66,8 @@ pub(super) struct Rendered {
     pub(super) descriptions: Vec<Value>,
     /// The payload chunks that the Descriptions need and that are not stored yet.
     pub(super) chunks: Vec<Value>,
+    /// The form in which to store the generic Description's entries, unless it is the plain one.
+    pub(super) indexed: Option<Vec<Value>>,
     pub(super) grants: Vec<Grant>,
     /// The objects that were left out or not updated.
     pub(super) too_large: Vec<TooLarge>,
@@ -240,7 +242,7 @@ impl Rendered {
         )?;
         self.chunks.extend(packed.chunks);
         self.grants.extend(packed.grant);
-        self.too_large = packed.too_large;
+        (self.too_large, self.indexed) = (packed.too_large, packed.indexed);
         let mut spec = Value::from_iter([("raw", packed.raw)]);
         if let Some(helm) = self.descriptions.first().filter(|_| self.order.has_steps) {
             spec["chartRaw"] = steps::link(helm);

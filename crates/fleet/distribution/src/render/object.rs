@@ -37,6 +37,8 @@ pub(crate) struct RenderedObject {
     pub(crate) is_workload: bool,
     /// Whether it is of a built-in kind that can be divided.
     pub(crate) is_divisible: bool,
+    /// Whether it may hold data, must not run twice, or must be kept.
+    pub(crate) guards_data: bool,
     pub(crate) marks: Result<Marks, String>,
 }
 
@@ -65,6 +67,9 @@ impl RenderedObject {
                 || object["spec"]["replicas"].is_u64()
                 || stateful::is_stateful_object(object),
             is_divisible: CustomKinds::default().paths(&feed, object).is_some(),
+            guards_data: fleet_api::data::needs_confirmation(&feed)
+                || stateful::is_stateful_object(object)
+                || super::kept::is_marked(object),
             marks: Marks::parse(object),
             reference: Value::Null,
             feed,

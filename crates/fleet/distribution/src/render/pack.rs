@@ -32,8 +32,8 @@ const LARGE_OBJECT_BYTES: usize = 32 << 10;
 /// While a Description's entries exceed this size, smaller objects are stored as payloads too, largest first.
 const MAX_INLINE_BYTES: usize = 1 << 20;
 
-/// Shared payloads must save this much of a Description, because they cost each agent a request.
-const MIN_SAVED_BYTES: usize = 4 << 10;
+/// Shared payloads, and an index, must save this much of a Description, because they cost each agent a request.
+pub(super) const MIN_SAVED_BYTES: usize = 4 << 10;
 
 /// Every hub can store a Description whose entries are smaller than this; etcd's limit is 1.5 MiB.
 const ALWAYS_STORABLE_BYTES: usize = 1_400_000;
@@ -71,6 +71,8 @@ pub struct Packing<'a> {
     pub stored: Option<IsStored<'a>>,
     /// Whether agents that support [shared payloads](entry::SHARED_PAYLOADS) get them.
     pub shares_payloads: bool,
+    /// Whether agents that support [indexes](fleet_api::index) get them.
+    pub uses_indexes: bool,
     /// Returns whether the controllers read more of an object than its outline, so that it must be inline.
     pub is_read: Option<&'a dyn Fn(&Feed) -> bool>,
     pub cache: Option<&'a RenderCache>,
@@ -95,7 +97,7 @@ pub fn oversize_candidate(plan: &Plan) -> Option<usize> {
     sizes.max().filter(|size| *size > ALWAYS_STORABLE_BYTES)
 }
 
-fn length(entry: &Value) -> usize {
+pub(super) fn length(entry: &Value) -> usize {
     entry.as_str().map_or(0, str::len)
 }
 
@@ -127,6 +129,8 @@ impl Item<'_> {
 pub(crate) struct Packed {
     /// `spec.raw`.
     pub(crate) raw: Vec<Value>,
+    /// The indexed form of `raw`, if it has changed and is to be stored so.
+    pub(crate) indexed: Option<Vec<Value>>,
     /// The payload chunks that must be stored first.
     pub(crate) chunks: Vec<Value>,
     /// What the Base must record first.
@@ -292,6 +296,17 @@ pub(crate) fn pack(
             .is_some_and(|it| it.is_recorded_on(base));
         packed.too_large = shrink_to_fit(&mut raw, items, current, rejected_size, is_granted);
         packed.grant = Grant::for_description(&json!({"spec": {"raw": raw}}));
+    } else if raw != current_raw
+        && cluster.is_some_and(|it| super::index::is_allowed(it, packing))
+        && let Some((indexed, chunks)) = super::index::pack(items, &raw, packing)
+    {
+        packed.chunks.extend(chunks);
+        if indexed == current_raw {
+            // The Description could not be expanded, and lacks only the Payload of its index.
+            raw = indexed;
+        } else {
+            packed.indexed = Some(indexed);
+        }
     }
     packed.raw = raw;
     Ok(packed)

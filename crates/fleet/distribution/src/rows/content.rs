@@ -2,11 +2,13 @@
 
 use fleet_api::apps::Description;
 use fleet_api::entry::{self, Digest, Entry};
+use fleet_api::index::{self, Index};
 use fleet_api::outline;
 use fleet_api::payloads::Grant;
 use machinery::{builtin, meta};
 use serde_json::Value;
 
+use super::interner::Interner;
 use super::{Rows, Shared, named};
 use crate::dividing::replicas::CustomKinds;
 use crate::feed::Feed;
@@ -57,42 +59,64 @@ fn is_covered(feed: &Feed, object: &Value) -> bool {
 pub(crate) struct Content {
     /// Sorted by name, each with its position in `spec.raw`.
     entries: Vec<(Shared<Listed>, usize)>,
-    /// The length of `spec.raw`.
+    /// The number of entries.
     pub(crate) count: usize,
     pub(crate) grant: Option<Grant>,
+    /// The reference to its index.
+    index: Option<Shared<Listed>>,
+    /// Whether that index is unknown, so that only the cluster's own entries are listed.
+    pub(crate) is_partial: bool,
+}
+
+/// Reads the valid ones of some entries, each with its position.
+fn read_all<'a>(
+    all: impl Iterator<Item = (usize, &'a Value)>,
+    known: &mut Interner<Listed>,
+) -> Vec<(Shared<Listed>, usize)> {
+    let listed = all.filter_map(|(position, raw)| {
+        let read = || Entry::read(raw).ok().map(Listed::new);
+        // A sealed entry differs in each cluster, but what is kept of it does not.
+        let listed = if entry::is_sealed(raw) {
+            read().map(|it| known.derive(&it.feed.clone(), || it))
+        } else {
+            known.try_derive(raw, read)
+        };
+        Some((listed?, position))
+    });
+    listed.collect()
 }
 
 impl Content {
-    pub(super) fn derive(description: &Value, rows: &mut Rows) -> Shared<Self> {
-        let (archives, description) = (
+    pub(super) fn derive(description: &Value, index: Option<&Index>, rows: &mut Rows) -> Shared<Self> {
+        let (archives, view) = (
             entry::archive_entries(description),
             Description::view(description),
         );
-        let raw = description.spec().raw().as_slice();
-        let mut entries = Vec::new();
-        for (position, raw) in if description.is_helm() { &archives } else { raw }
-            .iter()
-            .enumerate()
-        {
-            let read = || Entry::read(raw).ok().map(Listed::new);
-            // A sealed entry differs in each cluster, but what is kept of it does not.
-            let listed = if entry::is_sealed(raw) {
-                read().map(|it| rows.entries.derive(&it.feed.clone(), || it))
-            } else {
-                rows.entries.try_derive(raw, read)
-            };
-            entries.extend(listed.map(|it| (it, position)));
-        }
-        rows.contents.derive(&(&entries, raw.len()), || {
-            let digests = entries.iter().filter_map(|it| Some(&it.0.payload.as_ref()?.0));
-            let (grant, mut entries) = (Grant::new(digests), entries.clone());
-            entries.sort_by(|a, b| a.0.feed.name.cmp(&b.0.feed.name));
-            Self {
-                entries,
-                count: raw.len(),
-                grant,
-            }
-        })
+        let raw = view.spec().raw().as_slice();
+        let reference = index::reference(description).map(|it| {
+            rows.entries
+                .derive(&it.digest.clone(), || Listed::new(Entry::Reference(it)))
+        });
+        let own = if view.is_helm() { &archives } else { raw }.iter().enumerate();
+        let own = read_all(own.skip(usize::from(reference.is_some())), &mut rows.entries);
+        let is_partial = reference.is_some() && index.is_none();
+        rows.contents
+            .derive(&(&own, raw.len(), &reference, is_partial), || {
+                let (count, mut entries) = match index.map(|it| it.entries(description)) {
+                    Some(all) => (all.len(), read_all(all.into_iter(), &mut rows.entries)),
+                    None => (raw.len(), own.clone()),
+                };
+                let digests = entries.iter().filter_map(|it| Some(&it.0.payload.as_ref()?.0));
+                let grant = Grant::new(digests).filter(|_| !is_partial);
+                entries.sort_by(|a, b| a.0.feed.name.cmp(&b.0.feed.name));
+                Self {
+                    entries,
+                    count,
+                    grant,
+                    index: reference.clone(),
+                    is_partial,
+                }
+            })
     }
 
     /// Returns a feed's entry and its position.
@@ -108,8 +132,7 @@ impl Content {
     }
 
     pub(crate) fn digests(&self) -> impl Iterator<Item = &Digest> {
-        self.entries
-            .iter()
-            .filter_map(|it| Some(&it.0.payload.as_ref()?.0))
+        let all = self.entries.iter().map(|it| &it.0).chain(&self.index);
+        all.filter_map(|it| Some(&it.payload.as_ref()?.0))
     }
 }

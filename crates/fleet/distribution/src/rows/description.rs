@@ -91,10 +91,16 @@ impl DescriptionState {
             .or_else(|| {
                 self.named(feed).find(|it| {
                     it.feed.namespace.is_empty()
-                        && self.content.find(feed).is_some()
+                        && (self.content.is_partial || self.content.find(feed).is_some())
                         && feed.is_reported_as(&it.feed)
                 })
             })
+    }
+
+    /// Returns whether it may deliver a feed that it has no report of. A current report lists the objects of an unknown index.
+    pub(crate) fn may_list(&self, feed: &Feed) -> bool {
+        self.content.find(feed).is_some()
+            || self.content.is_partial && (!self.is_observed || self.objects.is_empty())
     }
 
     /// Returns the report of an object that is [the same](Feed::is_same) as this feed's.
@@ -125,12 +131,19 @@ pub struct DescriptionRow {
 impl DescriptionRow {
     /// Derives a row that shares nothing.
     pub fn new(description: &Value) -> Self {
-        Rows::default().description(description)
+        Rows::default().description(description, None)
     }
 
-    pub(super) fn derive(description: &Value, rows: &mut Rows) -> Self {
+    pub(super) fn derive(
+        description: &Value,
+        index: Option<&fleet_api::index::Index>,
+        rows: &mut Rows,
+    ) -> Self {
         let description = &*status::jobs::of_current_run(description);
-        let (view, content) = (Description::view(description), Content::derive(description, rows));
+        let (view, content) = (
+            Description::view(description),
+            Content::derive(description, index, rows),
+        );
         let charts = view.spec().charts().iter();
         let charts = charts.map(|it| ObjectRow::for_chart(it.feed(), view.is_success()));
         let reported = view.status().manifest_statuses().iter();
@@ -160,6 +173,11 @@ impl DescriptionRow {
     /// Returns the grant that its payloads need.
     pub fn grant(&self) -> Option<&Grant> {
         self.state.content.grant.as_ref()
+    }
+
+    /// Returns whether it was derived without its index.
+    pub fn is_partial(&self) -> bool {
+        self.state.content.is_partial
     }
 
     pub fn payloads(&self) -> impl Iterator<Item = &Digest> {

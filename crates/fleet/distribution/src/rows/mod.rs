@@ -34,8 +34,13 @@ pub struct Rows {
 }
 
 impl Rows {
-    pub fn description(&mut self, description: &Value) -> DescriptionRow {
-        DescriptionRow::derive(description, self)
+    /// `index` is the one that the Description names, if that is known.
+    pub fn description(
+        &mut self,
+        description: &Value,
+        index: Option<&fleet_api::index::Index>,
+    ) -> DescriptionRow {
+        DescriptionRow::derive(description, index, self)
     }
 
     pub fn base(&mut self, base: &Value) -> BaseRow {

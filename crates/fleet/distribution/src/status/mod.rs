@@ -205,8 +205,9 @@ pub fn map_feed_states<T: Clone>(
     present: impl Fn(Vec<FeedState>) -> T,
 ) -> Vec<T> {
     let mut shared = crate::rows::Rows::default();
-    let mut derive =
-        |descriptions: &[Arc<Value>]| Vec::from_iter(descriptions.iter().map(|it| shared.description(it)));
+    let mut derive = |descriptions: &[Arc<Value>]| {
+        Vec::from_iter(descriptions.iter().map(|it| shared.description(it, None)))
+    };
     let rows = Vec::from_iter(clusters.iter().map(|it| derive(it.1)));
     let mut known = std::collections::HashMap::new();
     let presented = clusters.iter().zip(&rows).map(|((cluster, _), rows)| {

@@ -103,7 +103,7 @@ proptest! {
     ) {
         let mut shared = Rows::default();
         let mut descriptions = Vec::from_iter((0..CLUSTERS).map(|it| description(it, [2, 2, 0, 0, 0], it)));
-        let mut rows = Vec::from_iter(descriptions.iter().map(|it| Arc::new(shared.description(it))));
+        let mut rows = Vec::from_iter(descriptions.iter().map(|it| Arc::new(shared.description(it, None))));
         prop_assert_eq!(plans(&rows, &descriptions, CLUSTERS).1, 1, "clusters in one state are one group");
 for (time, (cluster, state, offline)) in changes.into_iter().enumerate() {
             descriptions[cluster] = description(cluster, states[state], time);

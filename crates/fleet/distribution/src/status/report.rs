@@ -194,7 +194,7 @@ impl<'a> ClusterReport<'a> {
             return object.report.clone();
         }
         let has_directory = self.descriptions.iter().any(|it| it.has_directory);
-        let is_listed = || self.descriptions.iter().any(|it| it.content.find(feed).is_some());
+        let is_listed = || self.descriptions.iter().any(|it| it.may_list(feed));
         if !resolver::is_object(feed) || has_directory && !is_listed() {
             return FeedReport {
                 is_absent: true,

@@ -375,6 +375,7 @@ impl GroupHandler for StartingProxy {
                     "name": fleet_api::proxies::PAYLOADS, "singularName": "", "namespaced": false, "kind": "Socket",
                     "verbs": ["get"],
                 },
+                {"name": fleet_api::proxies::PAYLOAD_INDEXES, "singularName": "", "namespaced": false, "kind": "Socket", "verbs": []},
                 {"name": fleet_api::proxies::PAYLOAD_BATCHES, "singularName": "", "namespaced": false, "kind": "Socket", "verbs": []},
                 {
                     "name": fleet_api::proxies::DEMAND, "singularName": "", "namespaced": false, "kind": "Socket",

@@ -121,6 +121,23 @@ impl<K: Ord, V: Clone> Index<K, V> {
         drop(self.synced_state());
     }
 
+    /// Derives an object's value again, because something else that it depends on has changed.
+    pub fn refresh(&self, object_key: &ObjectKey) {
+        let mut state = self.synced_state();
+        let Some(object) = self.informer.get_key(object_key) else {
+            return;
+        };
+        let item = IndexedValue::Derived((self.derive)(&object));
+        for key in (self.keys)(&object) {
+            let stored = match state.objects.get_mut(&key) {
+                Some(Bucket::One(only, stored)) => Some(stored).filter(|_| **only == *object_key),
+                Some(Bucket::Many(all)) => all.get_mut(object_key),
+                None => None,
+            };
+            stored.into_iter().for_each(|it| *it = item.clone());
+        }
+    }
+
     /// Returns the objects with a key, ordered by namespace and name.
     pub fn find(&self, key: &K) -> Vec<V> {
         let state = self.synced_state();

@@ -153,7 +153,7 @@ impl Deployer {
         }
     }
 
-    fn enqueue_subscription(&self, object: &Value, job: fn(ObjectKey) -> Job) {
+    pub(super) fn enqueue_subscription(&self, object: &Value, job: fn(ObjectKey) -> Job) {
         let owner = uid_key(object, labels::SUBSCRIPTION_UID);
         for subscription in self.indexes().subscriptions.find(&owner) {
             self.queue.add_after(

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use deployer::contents::{ReadError, expand_all};
 use extension::delegated::AccessReviewer as _;
 use extension::to_api_error;
 use fleet_api::clusters::{MANAGED_CLUSTERS, ManagedCluster};
@@ -258,7 +259,21 @@ impl Reader {
         }
         let value = k8s_client::deep_nesting::parse_response(response.body())
             .map_err(|error| ApiError::internal(error.to_string()))?;
-        Ok(view.filter(self.resource, value))
+        let mut shown = view.filter(self.resource, value);
+        // A Team may not read Payloads, so it could not expand an index.
+        if let Some(shown) = shown
+            .as_mut()
+            .filter(|_| *self.resource == fleet_api::apps::DESCRIPTIONS)
+        {
+            let descriptions = match shown.get_mut("items") {
+                Some(Value::Array(items)) => &mut items[..],
+                Some(_) | None => std::slice::from_mut(shown),
+            };
+            if let Err(ReadError::Request(error)) = expand_all(&self.client, descriptions).await {
+                return Err(to_api_error(error));
+            }
+        }
+        Ok(shown)
     }
 
     /// Joins all pages of a list, because a continue token names an object that may be another Team's.
