@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use distribution::Feed;
 use distribution::render::run;
 use distribution::revision::version::Version;
 use distribution::revision::{self, Content, Entry, Snapshot, record, standalone};
 use distribution::rollout;
+use distribution::{Feed, Plan};
 use fleet_api::annotations::APPLIED_OBJECTS;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::kubernetes::SECRETS;
@@ -367,16 +367,36 @@ impl Deployer {
         QUIET.checked_sub(since.elapsed()).filter(|it| !it.is_zero())
     }
 
+    /// Creates a Secret or record, which counts as [stored](Self::stored) before the informer has it.
+    async fn create_stored(
+        &self,
+        subscription: &Value,
+        resource: ApiResource,
+        object: Value,
+    ) -> Result<(), Error> {
+        let created = self
+            .shared
+            .client
+            .create(&resource, Some(meta::namespace(&object)), &object)
+            .await?;
+        self.with_progress(subscription, |it| it.unseen.push(Arc::new(created)));
+        Ok(())
+    }
+
+    /// Takes the new Secrets out of a Rollout's plan and creates them. A Rollout forgets a version that is not stored.
+    pub(super) async fn store_versions(&self, subscription: &Value, plan: &mut Plan) -> Result<(), Error> {
+        let is_secret =
+            |it: &mut Action| matches!(it, Action::Create { resource, .. } if *resource == SECRETS);
+        for action in Vec::from_iter(plan.actions.extract_if(.., is_secret)) {
+            if let Action::Create { resource, object } = action {
+                self.create_stored(subscription, resource, object).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn write(&self, subscription: &Value, recording: record::Recording) -> Result<(), Error> {
-        let create = |resource: ApiResource, object: Value| async move {
-            let created = self
-                .shared
-                .client
-                .create(&resource, Some(meta::namespace(&object)), &object)
-                .await?;
-            self.with_progress(subscription, |it| it.unseen.push(Arc::new(created)));
-            Ok::<_, Error>(())
-        };
+        let create = |resource, object| self.create_stored(subscription, resource, object);
         let pieces = Vec::from_iter(recording.secrets.into_iter().map(|secret| async {
             // A piece is named after its content.
             create(SECRETS, secret)

@@ -197,6 +197,13 @@ impl Deployer {
             }
             plan = self.plan_rollouts(&inputs, &payloads).0;
         }
+        if let Some(subscription) = &subscription
+            && let Err(error) = self.store_versions(subscription, &mut plan).await
+        {
+            return self
+                .shared
+                .report_failure(&event_object, reasons::FAILED_ROLLING_OUT, &error);
+        }
         let outcome = self
             .execute(&event_object, reasons::FAILED_ROLLING_OUT, plan)
             .await;

@@ -216,14 +216,19 @@ async fn works_on_a_hub_without_the_rollout_crd() {
 #[tokio::test(start_paused = true)]
 async fn a_feed_that_was_dropped_keeps_its_share_until_the_wave_comes() {
     for with_first_rollout in [false, true] {
-        drop_a_feed(with_first_rollout).await;
+        for lagging in [None, Some("secrets")] {
+            drop_a_feed(with_first_rollout, lagging).await;
+        }
     }
 }
 
 /// With `with_first_rollout`, the feed is dropped as the first Rollout is created, so only the clusters' Descriptions
 /// still record it.
-async fn drop_a_feed(with_first_rollout: bool) {
+async fn drop_a_feed(with_first_rollout: bool, lagging: Option<&'static str>) {
     let mut fleet = Fleet::start().await;
+    fleet.stop().await;
+    fleet.lagging = lagging;
+    fleet.run();
     let (canary, edge) = (fleet.join("canary").await, fleet.join("edge").await);
     fleet.heartbeat(&canary, "canary").await;
     fleet.heartbeat(&edge, "edge").await;
