@@ -31,7 +31,15 @@ use crate::{Error, Settings, data_dir, encryption};
 /// The resources that have an object for every application in every cluster.
 pub const PER_PAIR: &[&str] = &["apps.clusternet.io/bases", "apps.clusternet.io/descriptions"];
 
-/// Those, and the resources that have objects for every application.
+/// Those, and what else the controllers write often. Their field managers would be two fifths of their size.
+const UNMANAGED: &[&str] = &[
+    PER_PAIR[0],
+    PER_PAIR[1],
+    "apps.clusternet.io/manifests",
+    "apps.tombolo.io/payloads",
+];
+
+/// [`PER_PAIR`], and the resources that have objects for every application.
 const NUMEROUS: &[&str] = &[
     PER_PAIR[0],
     PER_PAIR[1],
@@ -364,8 +372,7 @@ pub(crate) async fn start_api_server(
         authenticator: Some(Arc::new(authenticator)),
         pods,
         describe: Some(fleet_api::descriptions::describe),
-        // Their managers would be two fifths of their size.
-        lazy_managed_fields: PER_PAIR,
+        lazy_managed_fields: UNMANAGED,
         uid_labelled_resources: &["apps.clusternet.io/bases"],
         guard: Some(write_guard(settings.member_label_prefixes.clone())),
         ..apiserver::Config::new(store.clone(), env.clone(), Arc::new(authorizer))

@@ -18,6 +18,7 @@ use k8s_client::controller::Plan;
 use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::indexes::{feed_key, subscription_key};
 use super::status::content_id;
@@ -29,6 +30,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The same for each feed of a Subscription. All its templates change together, and a larger one takes longer to deliver, so
 /// at a fixed interval the writes would grow with the square of its size.
 const INTERVAL_PER_FEED: Duration = Duration::from_millis(15);
+/// A status that [only reports progress](template::is_progress) waits this many times as long.
+const PROGRESS_SLOWDOWN: u32 = 10;
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Returns how long the status of a Subscription's templates waits for further changes.
@@ -39,7 +42,11 @@ pub(super) fn delay(subscription: &Value) -> Duration {
 
 /// The templates whose jobs are queued.
 #[derive(Default)]
-pub(super) struct Queued(Mutex<BTreeMap<ObjectKey, State>>);
+pub(super) struct Queued {
+    states: Mutex<BTreeMap<ObjectKey, State>>,
+    /// When the progress of a template is written next.
+    progress_due: Mutex<BTreeMap<ObjectKey, Instant>>,
+}
 
 enum State {
     Due,
@@ -53,13 +60,13 @@ impl Queued {
     /// Returns the job of a template, and discards what was planned for it.
     pub(super) fn job(&self, manifest: &Value) -> Job {
         let key = ObjectKey::from_object(manifest);
-        self.0.locked().insert(key.clone(), State::Due);
+        self.states.locked().insert(key.clone(), State::Due);
         Job::TemplateStatus(key)
     }
 
     /// Keeps those of the Manifests that are due, for which the caller then plans.
     fn claim(&self, manifests: &mut Vec<Arc<Value>>) {
-        let mut all = self.0.locked();
+        let mut all = self.states.locked();
         manifests.retain(|manifest| match all.get_mut(&ObjectKey::from_object(manifest)) {
             Some(state @ State::Due) => {
                 *state = State::Planning;
@@ -70,13 +77,14 @@ impl Queued {
     }
 
     fn store(&self, manifest: &Value, plan: Plan) {
-        if let Some(state @ State::Planning) = self.0.locked().get_mut(&ObjectKey::from_object(manifest)) {
+        if let Some(state @ State::Planning) = self.states.locked().get_mut(&ObjectKey::from_object(manifest))
+        {
             *state = State::Planned(plan);
         }
     }
 
     fn take(&self, key: &ObjectKey) -> Option<Plan> {
-        match self.0.locked().remove(key)? {
+        match self.states.locked().remove(key)? {
             State::Planned(plan) => Some(plan),
             State::Due | State::Planning => None,
         }
@@ -93,11 +101,35 @@ impl Deployer {
 
     pub(super) async fn sync_template_status(&self, key: &ObjectKey) -> Outcome {
         let planned = self.template_statuses.take(key);
+        let due = self.template_statuses.progress_due.locked().remove(key);
         let manifest = self.shared.cache(&apps::MANIFESTS).get_key(key);
         let Some(manifest) = manifest.filter(|it| !meta::is_deleting(it)) else {
             return Outcome::Done;
         };
         let plan = planned.unwrap_or_else(|| self.plan_with_siblings(&manifest));
+        if template::is_progress(&manifest, &plan) {
+            let now = Instant::now();
+            let due = due.unwrap_or_else(|| {
+                let longest = self
+                    .users_of(&manifest)
+                    .iter()
+                    .map(|it| delay(it))
+                    .max()
+                    .unwrap_or_default();
+                now + (longest * PROGRESS_SLOWDOWN)
+                    .min(MAX_INTERVAL)
+                    .saturating_sub(INTERVAL)
+            });
+            if due > now {
+                self.template_statuses
+                    .progress_due
+                    .locked()
+                    .insert(key.clone(), due);
+                self.queue
+                    .add_after(self.template_statuses.job(&manifest), due - now);
+                return Outcome::Done;
+            }
+        }
         self.execute(&manifest, reasons::FAILED_AGGREGATE_STATUS, plan)
             .await
     }

@@ -280,6 +280,14 @@ fn observed_generation(manifest: &Value) -> i64 {
         .unwrap_or(0)
 }
 
+/// Returns whether a [`plan`] only reports progress: the template was reconciling and still is, so no waiting tool would stop.
+pub fn is_progress(manifest: &Value, plan: &Plan) -> bool {
+    let is_reconciling = |it: &Value| {
+        kstatus::fleet_status(it).is_some_and(|it| health::with_status(&it, RECONCILING, "True").is_some())
+    };
+    matches!(&plan.actions[..], [Action::Patch { patch, .. }] if is_reconciling(patch) && is_reconciling(manifest))
+}
+
 /// Stores on a Manifest the worst of its Subscriptions' statuses, or removes the status if nothing delivers it.
 pub fn plan(manifest: &Value, subscriptions: &[Folded]) -> Plan {
     let status = worst(subscriptions).map(|Folded { mut status, health, message, is_current }| {
