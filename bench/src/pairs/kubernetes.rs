@@ -109,7 +109,7 @@ async fn fill(clients: &[Client], applications: &[Vec<Value>]) -> anyhow::Result
     )
     .await?;
     add_clusters(clients, CLUSTERS_PER_APPLICATION).await?;
-    let agent_status = || json!({"features": [PAYLOAD_REFERENCES, SHARED_PAYLOADS], "encryptionKey": ENCRYPTION_KEY, "agentVersion": AGENT_VERSION_PREFIX});
+    let agent_status = || json!({"features": [PAYLOAD_REFERENCES, SHARED_PAYLOADS, fleet_api::index::FEATURE], "encryptionKey": ENCRYPTION_KEY, "agentVersion": AGENT_VERSION_PREFIX});
     patch_cluster_status(clients, CLUSTERS_PER_APPLICATION, move |_| agent_status()).await?;
     let mut requests = Vec::new();
     for (index, objects) in applications.iter().enumerate() {

@@ -82,29 +82,3 @@ pub(super) async fn realistic(
     figures.add("… its peak memory, MB", peak_mb(&hub.process)?);
     Ok(figures)
 }
-
-/// Returns what a further pair adds to the hub's memory, for 50 objects of two sizes.
-pub(super) async fn by_bytes(scratch: &Path) -> anyhow::Result<String> {
-    const APPLICATIONS: usize = 10;
-    const CLUSTERS: [usize; 2] = [400, 1_000];
-    let mut columns = Vec::new();
-    for (title, bytes) in [("50 objects of 1 KB", 1_000), ("of 10 KB", 10_000)] {
-        let mut added = Vec::new();
-        for clusters in CLUSTERS {
-            let (hub, _agents) = start(clusters, &scratch.join(format!("{bytes}-{clusters}"))).await?;
-            let before = hub.process.memory_kib("RssAnon")?;
-            deliver(&hub, Shape::ConfigMaps(50, bytes), APPLICATIONS).await?;
-            added.push((hub.process.memory_kib("RssAnon")? - before) * 1.024);
-        }
-        let mut figures = Figures::default();
-        let pairs = APPLICATIONS * (CLUSTERS[1] - CLUSTERS[0]);
-        figures.add(
-            "the hub's memory for a further pair, KB",
-            (added[1] - added[0]) / pairs as f64,
-        );
-        columns.push((title, figures));
-    }
-    Ok(Figures::print_columns(&Vec::from_iter(
-        columns.iter().map(|it| (it.0, &it.1)),
-    )))
-}

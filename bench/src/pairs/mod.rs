@@ -79,8 +79,7 @@ async fn run_part(part: &str, realkube: &Path, scratch: &Path) -> anyhow::Result
             }
         }
         "growth" => {
-            let tables = cost::by_objects(scratch).await? + &memory::by_bytes(scratch).await?;
-            page::write("pairs growth", "One run", &tables)?;
+            page::write("pairs growth", "One run", &cost::by_objects(scratch).await?)?;
         }
         "embedded" => {
             let (tenth, whole) = (
