@@ -102,7 +102,7 @@ fn config_map(name: &str, serial: usize) -> Value {
 }
 
 /// With these, an edition is just below the size from which it gets an index.
-const CONSTANTS: usize = 9;
+const CONSTANTS: usize = 10;
 
 /// Returns the objects that every edition has.
 fn lasting_objects(serial: usize) -> Vec<Value> {

@@ -1,6 +1,8 @@
 //! The selection and settings of the controllers.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use distribution::cleanup::protection::InUse;
@@ -67,6 +69,8 @@ pub struct Config {
     pub election: Option<ElectorConfig>,
     /// The metrics of pushing to members. Keep a clone to serve them.
     pub metrics: ::deployer::Metrics,
+    /// How often a Base was rendered.
+    pub renderings: Arc<AtomicU64>,
     /// The controllers' `workqueue_*` metrics. Keep a clone to serve them.
     pub queue_metrics: k8s_client::controller::Metrics,
 }
@@ -93,6 +97,7 @@ impl Default for Config {
             extensions: Vec::new(),
             admin_namespaces: None,
             metrics: ::deployer::Metrics::default(),
+            renderings: Arc::default(),
             queue_metrics: k8s_client::controller::Metrics::default(),
         }
     }
@@ -102,7 +107,14 @@ impl Config {
     /// Returns a function that renders the metrics of the deployer and the extensions.
     pub fn metrics_renderer(&self) -> impl Fn() -> String + Send + Sync + use<> {
         let (metrics, extensions) = (self.metrics.clone(), self.extensions.clone());
-        move || metrics.render() + &String::from_iter(extensions.iter().map(|it| it.metrics()))
+        let renderings = Arc::clone(&self.renderings);
+        move || {
+            let (name, count) = ("tombolo_base_renderings", renderings.load(Ordering::Relaxed));
+            let own = format!(
+                "# HELP {name} Times that a Base was rendered.\n# TYPE {name} counter\n{name}_total {count}\n"
+            );
+            metrics.render() + &own + &String::from_iter(extensions.iter().map(|it| it.metrics()))
+        }
     }
 
     /// Applies the values of `--controllers`: `*` enables all, `NAME` enables one and `-NAME` disables one. An empty

@@ -47,6 +47,12 @@ impl Sealer {
         .await
     }
 
+    /// Returns a keyed digest, which changes with either key.
+    pub(crate) fn digest(&self, bytes: &[u8]) -> String {
+        self.fingerprints
+            .digest(&[self.hub_key().as_bytes(), bytes].concat())
+    }
+
     async fn try_load(client: &Client, env: &Env) -> Result<Self, String> {
         let (secrets, namespace) = (&kubernetes::SECRETS, Some(names::SYSTEM_NAMESPACE));
         let describe = |error: k8s_client::Error| Chain(&error).to_string();

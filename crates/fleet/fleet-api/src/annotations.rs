@@ -136,6 +136,8 @@ pub const REVISION_OF: &str = "apps.tombolo.io/revision-of";
 pub const CHARTS_DIGEST: &str = "apps.tombolo.io/charts-digest";
 /// On a Base: the [grants](crate::payloads::Grant) of its Description's latest two lists of payloads.
 pub const PAYLOAD_GRANTS: &str = "apps.tombolo.io/payload-grants";
+/// On a Base: a digest of what it was rendered from, and of the result.
+pub const INPUTS_DIGEST: &str = "apps.tombolo.io/inputs-digest";
 /// On a Helm release Secret in a member: digests of the chart reference and of the values.
 pub const RELEASE_INPUTS: &str = "apps.tombolo.io/release-inputs";
 /// On a HelmRelease: the resourceVersion of its copy of the pull secret. A change retries a failed release.

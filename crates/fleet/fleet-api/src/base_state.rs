@@ -5,8 +5,8 @@ use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use crate::annotations::{
-    BLOCKED, CHARTS_DIGEST, FAILED_CHECK, HELD_VERSION, LAST_HEARTBEAT, OVERRIDES_IN_FORCE, PAYLOAD_GRANTS,
-    UPDATED_AT, VERSION, WAITING_FOR, WAITING_OVERRIDES, WAITING_SINCE, WAVE,
+    BLOCKED, CHARTS_DIGEST, FAILED_CHECK, HELD_VERSION, INPUTS_DIGEST, LAST_HEARTBEAT, OVERRIDES_IN_FORCE,
+    PAYLOAD_GRANTS, UPDATED_AT, VERSION, WAITING_FOR, WAITING_OVERRIDES, WAITING_SINCE, WAVE,
 };
 
 /// A cluster's progress in a Rollout. The default is that of a Base without a Rollout.
@@ -89,6 +89,25 @@ impl<'a> BaseState<'a> {
     /// Returns the pending `ApplyLater` overrides, as JSON.
     pub fn waiting_overrides(self) -> Option<&'a str> {
         meta::annotation(self.0, WAITING_OVERRIDES)
+    }
+
+    pub fn inputs_digest(self) -> Option<&'a str> {
+        meta::annotation(self.0, INPUTS_DIGEST)
+    }
+
+    /// Returns the annotations that rendering reads or writes. It leaves those of a Rollout's progress to the Rollout.
+    pub fn rendered_annotations(self) -> impl Iterator<Item = (&'a String, &'a Value)> {
+        let progress = [
+            WAVE,
+            WAITING_SINCE,
+            UPDATED_AT,
+            FAILED_CHECK,
+            LAST_HEARTBEAT,
+            WAITING_FOR,
+        ];
+        let is_progress = move |key: &str| self.version().is_some() && progress.contains(&key);
+        machinery::json::entries(&self.0["metadata"]["annotations"])
+            .filter(move |it| it.0 != INPUTS_DIGEST && !is_progress(it.0))
     }
 
     pub fn set_progress(self, progress: &Progress<'_>) -> Option<Value> {

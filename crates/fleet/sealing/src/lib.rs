@@ -271,6 +271,14 @@ impl Fingerprints {
         self.compute(sealed, json) == sealed.fingerprint
     }
 
+    /// Returns a digest from which nobody without the key can guess the bytes. It never equals a sealed object's fingerprint.
+    pub fn digest(&self, bytes: &[u8]) -> String {
+        let mut context = hmac::Context::with_key(&self.0);
+        context.update(&u64::MAX.to_be_bytes());
+        context.update(bytes);
+        STANDARD.encode(&context.sign().as_ref()[..18])
+    }
+
     fn compute(&self, sealed: &Sealed, json: &[u8]) -> String {
         let mut context = hmac::Context::with_key(&self.0);
         for part in [

@@ -33,6 +33,14 @@ fn config_map(namespace: &str, name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": namespace, "name": name}})
 }
 
+/// How a Description stores its objects.
+#[derive(Clone, Copy, PartialEq)]
+enum Form {
+    Inline,
+    References,
+    Indexed,
+}
+
 struct Fleet {
     agent: Option<Process>,
     hub: Up,
@@ -368,7 +376,7 @@ fn newer_features_behave_as_documented_with_an_old_agent() {
 /// The application `large`, whose objects are worth storing as Payloads.
 impl Fleet {
     fn apply_large(&self, version: &str) {
-        let settings = (0..6).map(|index| {
+        let settings = (0..14).map(|index| {
             let mut object = config_map("suite", &format!("large-{index}"));
             let version = if index == 0 { version } else { "unchanged" };
             object["data"] = json!({"version": version, "file": "setting: value\n".repeat(200)});
@@ -386,14 +394,17 @@ impl Fleet {
             .run("wait subscription large --for=condition=Available --timeout=3m");
     }
 
-    fn wait_until_large_is_inline(&self, expected: bool) {
+    fn await_form(&self, expected: Form) {
         wait_for("the Description has the expected form", LIMIT, || {
             let size = self.hub.kubectl().try_run(
                 "get descriptions -A -l apps.clusternet.io/subs.name=large -o jsonpath={.items[0].spec.raw}",
             )?.len();
-            ((size > 18_000) == expected)
-                .then_some(())
-                .ok_or(format!("{size} bytes"))
+            let form = match size {
+                ..2_000 => Form::Indexed,
+                2_000..18_000 => Form::References,
+                _ => Form::Inline,
+            };
+            (form == expected).then_some(()).ok_or(format!("{size} bytes"))
         });
     }
 
@@ -418,7 +429,7 @@ fn converting_to_payloads_and_back_applies_nothing_again() {
     let mut fleet = Fleet::start("convert", &old, &new, "Pull");
     fleet.restart_hub_with(&["--no-shared-payloads"]);
     fleet.apply_large("first");
-    fleet.wait_until_large_is_inline(true);
+    fleet.await_form(Form::Inline);
     let before = fleet.unchanged_objects();
 
     fleet.hub.bench = new;
@@ -429,11 +440,11 @@ fn converting_to_payloads_and_back_applies_nothing_again() {
         "shared-payloads",
     );
     fleet.apply_large("second");
-    fleet.wait_until_large_is_inline(false);
+    fleet.await_form(Form::Indexed);
     assert_eq!(fleet.unchanged_objects(), before);
 
     fleet.restart_hub_with(&["--no-shared-payloads"]);
-    fleet.wait_until_large_is_inline(true);
+    fleet.await_form(Form::Inline);
     fleet.apply_large("third");
     assert_eq!(fleet.unchanged_objects(), before);
 }
@@ -442,8 +453,9 @@ fn converting_to_payloads_and_back_applies_nothing_again() {
 fn an_old_agent_keeps_every_object_of_a_description_with_payloads() {
     let Some((old, new)) = releases() else { return };
     let mut fleet = Fleet::start("payloads", &new, &new, "Pull");
+    fleet.restart_hub_with(&["--no-payload-indexes"]);
     fleet.apply_large("first");
-    fleet.wait_until_large_is_inline(false);
+    fleet.await_form(Form::References);
     let before = fleet.unchanged_objects();
 
     fleet.restart_hub_with(&["--without=controllers,scheduler"]);
@@ -451,11 +463,59 @@ fn an_old_agent_keeps_every_object_of_a_description_with_payloads() {
     // The repair shows that the old agent has processed the Description.
     fleet.member.run("-n suite delete configmap large-5");
     until(&fleet.member, "-n suite get configmap large-5", "large-5");
-    fleet.wait_until_large_is_inline(false);
+    fleet.await_form(Form::References);
     assert_eq!(fleet.unchanged_objects(), before);
 
     fleet.restart_hub_with(&[]);
     fleet.apply_large("second");
+    assert_eq!(fleet.unchanged_objects(), before);
+}
+
+#[test]
+fn an_old_agent_holds_an_indexed_description_until_it_is_converted() {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("index", &new, &new, "Pull");
+    fleet.apply_large("first");
+    fleet.await_form(Form::Indexed);
+    let before = fleet.unchanged_objects();
+
+    fleet.restart_hub_with(&["--without=controllers,scheduler"]);
+    fleet.run_agent(&old);
+    let status = "get descriptions -A -l apps.clusternet.io/subs.name=large -o jsonpath={..status}";
+    until(&fleet.hub.kubectl(), status, "PayloadUnavailable");
+    // This start finds the status that the old agent has written itself.
+    fleet.run_agent(&old);
+    assert_eq!(fleet.unchanged_objects(), before);
+
+    fleet.restart_hub_with(&[]);
+    fleet.await_form(Form::References);
+    fleet.apply_large("second");
+    assert_eq!(fleet.unchanged_objects(), before);
+}
+
+#[test]
+fn a_downgrade_from_indexed_descriptions_applies_nothing_again() {
+    let Some((old, new)) = releases() else { return };
+    let mut fleet = Fleet::start("unindex", &old, &old, "Pull");
+    fleet.apply_large("first");
+    let before = fleet.unchanged_objects();
+    fleet.hub.bench = new.clone();
+    fleet.hub.restart();
+    fleet.run_agent(&new);
+    until(
+        &fleet.hub.kubectl(),
+        "get mcls -A -o jsonpath={..features}",
+        "payload-indexes",
+    );
+    fleet.apply_large("second");
+    fleet.await_form(Form::Indexed);
+
+    fleet.restart_hub_with(&["--no-payload-indexes"]);
+    fleet.await_form(Form::References);
+    fleet.run_agent(&old);
+    fleet.hub.bench = old;
+    fleet.restart_hub_with(&[]);
+    fleet.apply_large("third");
     assert_eq!(fleet.unchanged_objects(), before);
 }
 

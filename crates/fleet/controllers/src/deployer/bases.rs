@@ -1,7 +1,8 @@
 //! Reconciles a Base: renders its Descriptions, and stores their Payloads.
 
+use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use distribution::dividing::division::{self, Division};
 use distribution::dividing::moves::MoveContext;
@@ -18,8 +19,26 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::indexes::lookup;
+use super::inputs::Inputs;
 use super::settle::BaseInputs;
 use super::{Deployer, Job};
+
+/// Whether a rendering needed its Subscription's revision, as one with Jobs does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RevisionUse {
+    None,
+    Recorded,
+    /// The revision does not exist yet, so the rendering must not be delivered.
+    Unrecorded,
+}
+
+/// A Base without a Subscription, such as a hand-made one, is not divided.
+fn division_of(base: &Value, subscription: Option<&Value>, inventory: Option<&Value>) -> Division {
+    match meta::label(base, labels::SUBSCRIPTION_UID) {
+        Some(_) => division::for_cluster(subscription, inventory, meta::namespace(base)),
+        None => Division::Undivided,
+    }
+}
 
 impl Deployer {
     pub(super) async fn sync_base(&self, key: &ObjectKey) -> Outcome {
@@ -83,11 +102,7 @@ impl Deployer {
         {
             return outcome;
         }
-        // A Base without a Subscription, such as a hand-made one, is not divided.
-        let division = match meta::label(&object, labels::SUBSCRIPTION_UID) {
-            Some(_) => division::for_cluster(subscription.as_deref(), inventory.as_deref(), &key.namespace),
-            None => Division::Undivided,
-        };
+        let division = division_of(&object, reader, inventory.as_deref());
         let source = self.base_source(&object, subscription.as_deref());
         let mut rendered = source.templates(&templates);
         let (division, withheld) = match subscription.as_deref() {
@@ -97,11 +112,7 @@ impl Deployer {
         rendered.retain(|(feed, _)| !withheld.contains(feed));
         let effective = match subscription.as_deref() {
             Some(it) => self.effective_overrides(&object, it, &rendered, source.version()),
-            None => EffectiveOverrides {
-                globalizations: self.shared.cache(&apps::GLOBALIZATIONS).list(),
-                localizations: (self.shared.cache(&apps::LOCALIZATIONS)).list_namespace(&key.namespace),
-                actions: Vec::new(),
-            },
+            None => self.all_overrides(&key.namespace),
         };
         let clusters = self.clusters_of(&key.namespace);
         let waiting = subscription.as_deref().and_then(|it| {
@@ -109,20 +120,31 @@ impl Deployer {
                 !self.changed_feeds(&object, it, &rendered, &effective).is_empty()
             })
         });
-        let is_stored = |name: &str, digest: &Digest| self.claim_payload(name, digest);
-        let is_read = |feed: &Feed| self.reads_content(reader.unwrap_or_default(), feed);
-        let has_payloads = self.shared.cache(&payloads::PAYLOADS).has_synced();
-        let is_unrecorded = AtomicBool::new(false);
-        let revision = || {
-            let found = reader.map(|it| self.revision_of(&object, it, source.version()));
-            is_unrecorded.store(found == Some(None), Ordering::Relaxed);
-            found.flatten().unwrap_or_default()
-        };
-        let mut plan = base::plan_without(
+        let content = waiting.map_or_else(|| source.content(), base::Content::Waiting);
+        let content_id = super::status::content_id(source.version(), &templates);
+        let is_comparable = matches!(division, Division::Undivided)
+            && matches!(content, base::Content::Current | base::Content::Version(_))
+            && withheld.is_empty()
+            && !meta::is_deleting(&object);
+        let inputs = reader.filter(|_| is_comparable).map(|subscription| Inputs {
+            subscription,
+            content: content_id,
+            templates: &templates,
+            overrides: &effective,
+            clusters: &clusters,
+        });
+        if let Some(inputs) = inputs
+            .as_ref()
+            .filter(|it| self.rendering.is_first(key) && self.is_unchanged(it, &object))
+        {
+            self.finish_rendering(&object, inputs.subscription, Some(content_id));
+            return Outcome::Done;
+        }
+        let (mut plan, revision) = self.plan_descriptions(
             &base::View {
                 tenancy: &self.tenancy(),
                 base: &object,
-                content: waiting.map_or_else(|| source.content(), base::Content::Waiting),
+                content,
                 template: &self.lookup_with_dropped(reader.unwrap_or_default(), &templates),
                 descriptions: &descriptions,
                 overrides: &Overrides {
@@ -131,32 +153,75 @@ impl Deployer {
                     clusters: &clusters,
                     division: Some(&division),
                 },
-                packing: &Packing {
-                    stored: has_payloads.then_some(&is_stored),
-                    is_read: Some(&is_read),
-                    revision: Some(&revision),
-                    ..self.packing()
-                },
+                packing: &self.packing(),
             },
+            reader,
             &withheld,
         );
-        if is_unrecorded.into_inner() {
+        if revision == RevisionUse::Unrecorded {
             return Outcome::Retry;
         }
         let is_rendered = !meta::is_deleting(&object) && !matches!(plan.next, Next::Blocked(_));
         if is_rendered {
-            plan.actions.splice(..0, effective.actions);
+            plan.actions.splice(..0, effective.actions.iter().cloned());
         }
         let awaits_informer = base::adds_or_removes(&plan, &descriptions);
+        let inputs = inputs.filter(|_| revision == RevisionUse::None && descriptions.len() < 2);
         let outcome = self
-            .write_descriptions(&object, reader, &descriptions, plan)
+            .write_descriptions(&object, reader, &descriptions, inputs, plan)
             .await;
         if let Some(subscription) = reader.filter(|_| !awaits_informer && !matches!(outcome, Outcome::Retry))
         {
-            let content = is_rendered.then(|| super::status::content_id(source.version(), &templates));
-            self.finish_rendering(&object, subscription, content);
+            self.finish_rendering(&object, subscription, is_rendered.then_some(content_id));
         }
         outcome
+    }
+
+    fn all_overrides(&self, namespace: &str) -> EffectiveOverrides {
+        EffectiveOverrides {
+            globalizations: self.shared.cache(&apps::GLOBALIZATIONS).list(),
+            localizations: self.shared.cache(&apps::LOCALIZATIONS).list_namespace(namespace),
+            actions: Vec::new(),
+        }
+    }
+
+    /// Renders a Base, with payloads to store.
+    fn plan_descriptions(
+        &self,
+        view: &base::View<'_>,
+        subscription: Option<&Value>,
+        withheld: &[Feed],
+    ) -> (distribution::Plan, RevisionUse) {
+        self.renderings.fetch_add(1, Ordering::Relaxed);
+        let is_stored = |name: &str, digest: &Digest| self.claim_payload(name, digest);
+        let is_read = |feed: &Feed| self.reads_content(subscription.unwrap_or_default(), feed);
+        let has_payloads = self.shared.cache(&payloads::PAYLOADS).has_synced();
+        let used = Cell::new(RevisionUse::None);
+        let revision = || {
+            let found = subscription.map(|it| self.revision_of(view.base, it, view.content.version()));
+            used.set(if found == Some(None) {
+                RevisionUse::Unrecorded
+            } else {
+                RevisionUse::Recorded
+            });
+            found.flatten().unwrap_or_default()
+        };
+        let packing = &Packing {
+            stored: has_payloads.then_some(&is_stored),
+            is_read: Some(&is_read),
+            revision: Some(&revision),
+            ..*view.packing
+        };
+        (
+            base::plan_without(
+                &base::View {
+                    packing,
+                    ..view.clone()
+                },
+                withheld,
+            ),
+            used.get(),
+        )
     }
 
     async fn write_descriptions(
@@ -164,6 +229,7 @@ impl Deployer {
         base: &Value,
         subscription: Option<&Value>,
         descriptions: &[Arc<Value>],
+        inputs: Option<Inputs<'_>>,
         mut plan: distribution::Plan,
     ) -> Outcome {
         self.pauses_of(base).add_to(&mut plan, descriptions);
@@ -171,6 +237,9 @@ impl Deployer {
             base::add_health_checks(&mut plan, subscription);
             if let Some(description) = base::final_description(&plan, subscription, descriptions) {
                 self.rendering.expect(&ObjectKey::from_object(base), &description);
+                if let Some(inputs) = inputs {
+                    self.record_inputs(&inputs, base, &description, &mut plan);
+                }
             }
         }
         match self.store_payloads(&mut plan).await {

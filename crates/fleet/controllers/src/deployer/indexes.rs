@@ -1,7 +1,7 @@
 //! The informer indexes that relate the deployer's objects to each other.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
@@ -11,6 +11,7 @@ use fleet_api::apps::{Description, Subscription};
 use fleet_api::base_state::BaseState;
 use fleet_api::entry::Digest;
 use fleet_api::overrides::{OVERRIDES, Override};
+use fleet_api::resolver::Resolver;
 use fleet_api::rollouts::Rollout;
 use fleet_api::{annotations, apps, entry, kubernetes, labels, rollouts};
 use k8s_client::{Changes, ObjectKey, StoredObject};
@@ -19,6 +20,9 @@ use serde_json::Value;
 
 use crate::index::{Index, IndexKey};
 use crate::shared::Shared;
+
+/// A Subscription's Bases are reconciled one after another, with jobs of a few others in between.
+const DECODED_SUBSCRIPTIONS: usize = 4;
 
 /// The indexes that planning needs.
 pub(crate) struct Indexes {
@@ -51,6 +55,8 @@ pub(crate) struct Indexes {
     pub(crate) records: Index,
 
     templates: FeedIndex<StoredObject<Value>>,
+    /// The templates of the Subscriptions that were read last, by UID. Holding them keeps them decoded for the next Base.
+    decoded: VecDeque<(String, Vec<Arc<Value>>)>,
     manifests: Changes,
     charts: Changes,
 }
@@ -124,6 +130,7 @@ impl Indexes {
             ),
 
             templates: FeedIndex::default(),
+            decoded: VecDeque::new(),
             manifests: shared.cache(&apps::MANIFESTS).subscribe(),
             charts: shared.cache(&apps::HELM_CHARTS).subscribe(),
         }
@@ -237,12 +244,22 @@ impl Indexes {
         subscription: &Value,
         feeds: Vec<Feed>,
     ) -> Vec<(Feed, Option<Arc<Value>>)> {
-        let templates = self.templates();
+        let (templates, resolver) = (self.templates(), Resolver::new(subscription));
         let with_template = |feed: Feed| {
-            let template = templates.get(subscription, &feed).map(StoredObject::get);
+            let template = templates
+                .in_slot(&feed, resolver.slot(&feed))
+                .map(StoredObject::get);
             (feed, template)
         };
-        feeds.into_iter().map(with_template).collect()
+        let found = Vec::from_iter(feeds.into_iter().map(with_template));
+        let uid = meta::uid(subscription);
+        self.decoded.retain(|it| it.0 != uid);
+        self.decoded.truncate(DECODED_SUBSCRIPTIONS - 1);
+        self.decoded.push_front((
+            uid.to_owned(),
+            found.iter().filter_map(|it| it.1.clone()).collect(),
+        ));
+        found
     }
 }
 

@@ -8,6 +8,7 @@ mod checks;
 mod dependencies;
 mod handlers;
 mod indexes;
+mod inputs;
 mod pause;
 mod payload_indexes;
 pub(crate) mod payloads;
@@ -25,7 +26,7 @@ mod values;
 mod waits;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -108,6 +109,7 @@ pub(crate) struct Deployer {
     dependency_waits: Waits,
     values_sources: ObjectWatches<Job>,
     rendering: Rendering,
+    renderings: Arc<AtomicU64>,
     render_cache: RenderCache,
     shared_payloads: bool,
     uses_indexes: bool,
@@ -162,6 +164,7 @@ pub(crate) async fn run(
         summaries: Mutex::default(),
         waits: Waits::default(),
         rendering: Rendering::default(),
+        renderings: Arc::clone(&config.renderings),
         render_cache: RenderCache::default(),
         shared_payloads: config.shared_payloads,
         uses_indexes: config.payload_indexes,

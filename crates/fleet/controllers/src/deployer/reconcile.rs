@@ -20,6 +20,7 @@ use k8s_client::controller::FailedAction;
 use k8s_client::{ObjectKey, Outcome, StoredObject};
 use machinery::{ApiResource, meta};
 use serde_json::Value;
+use tracing::Instrument as _;
 
 use super::indexes::lookup;
 use super::{Deployer, Job};
@@ -410,9 +411,24 @@ impl Deployer {
         self.shared.report_failure(object, reason, &failed.error)
     }
 
+    /// All jobs are planned in one task, in order with the handlers. Their writes cost more, and run on any core.
+    async fn execute_in_task(&self, plan: distribution::Plan) -> Result<(), Box<FailedAction>> {
+        if !plan.has_writes() || tokio::runtime::Handle::current().metrics().num_workers() == 1 {
+            return self.shared.context.execute_actions(plan.actions).await;
+        }
+        let (shared, mut task) = (Arc::clone(&self.shared), tokio::task::JoinSet::new());
+        task.spawn(async move { shared.context.execute_actions(plan.actions).await }.in_current_span());
+        match task.join_next().await {
+            Some(Ok(result)) => result,
+            Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down.
+            Some(Err(_)) | None => std::future::pending().await,
+        }
+    }
+
     pub(super) async fn execute(&self, object: &Value, reason: &str, plan: distribution::Plan) -> Outcome {
         let (next, size) = (plan.next.clone(), pack::oversize_candidate(&plan));
-        if let Err(failed) = self.shared.context.execute_actions(plan.actions).await {
+        if let Err(failed) = self.execute_in_task(plan).await {
             // The API server reports an oversized object with 413, but etcd's limit only shows in the text of a 500.
             if let Some(size) =
                 size.filter(|_| failed.error.api().is_some_and(|it| matches!(it.code, 413 | 500)))

@@ -2,7 +2,7 @@
 //! earlier content.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::{Mutex, MutexGuard};
 
 use clock::MutexExt as _;
@@ -42,6 +42,22 @@ pub(super) struct Rendering {
     hasher: RandomState,
 }
 
+/// Returns the fields of a Description that rendering compares.
+pub(super) fn compared_fields(description: &Value) -> impl Hash + use<'_> {
+    let fields = [
+        "name",
+        "labels",
+        "annotations",
+        "ownerReferences",
+        "finalizers",
+        "deletionTimestamp",
+    ];
+    (
+        fields.map(|it| &description["metadata"][it]),
+        &description["spec"],
+    )
+}
+
 impl Rendering {
     pub(super) fn generations(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, i64>> {
         self.generations.locked()
@@ -74,18 +90,13 @@ impl Rendering {
         expected.is_some() && expected == description.map(|it| self.fingerprint(it))
     }
 
-    /// Hashes the fields of a Description that rendering compares.
     fn fingerprint(&self, description: &Value) -> u64 {
-        let fields = [
-            "name",
-            "labels",
-            "annotations",
-            "ownerReferences",
-            "finalizers",
-            "deletionTimestamp",
-        ];
-        let metadata = fields.map(|it| &description["metadata"][it]);
-        self.hasher.hash_one((metadata, &description["spec"]))
+        self.hasher.hash_one(compared_fields(description))
+    }
+
+    /// Returns whether no reconcile of a Base has finished since the controller started.
+    pub(super) fn is_first(&self, base: &ObjectKey) -> bool {
+        !self.states.locked().contains_key(base)
     }
 
     /// Records that the reconcile has written the Descriptions. Returns whether this made the Base current.

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use clock::{LruCache, MutexExt as _};
 use distribution::render::base::base_name;
-use fleet_api::apps::{BASES, DESCRIPTIONS};
+use fleet_api::apps::{BASES, DESCRIPTIONS, Description};
 use fleet_api::entry::{self, Digest, Reference};
 use fleet_api::index::{self, Index};
 use fleet_api::payloads::{self, Grant, NAMESPACE, PAYLOADS};
@@ -12,11 +12,14 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use k8s_client::{Client, ObjectKey};
 use runtime::Chain;
+use serde_json::{Value, json};
 
 use super::{Fetched, MAX_PAYLOAD_BYTES, Source};
 
 /// The capacity of a [`Store`]'s cache.
 const CACHE_BYTES: usize = 32 << 20;
+/// About how much memory a [`Reference`] takes.
+const REFERENCE_BYTES: usize = 512;
 const CONCURRENCY: usize = 8;
 
 /// Why a payload cannot be read.
@@ -57,7 +60,7 @@ type Indexes = Mutex<LruCache<Digest, Arc<Index>>>;
 async fn expand(
     client: &Client,
     known: &Indexes,
-    description: &mut serde_json::Value,
+    description: &mut Value,
 ) -> Result<Option<Reference>, ReadError> {
     let Some(reference) = index::reference(description) else {
         return Ok(None);
@@ -82,7 +85,7 @@ async fn expand(
 ///
 /// # Errors
 /// If an index cannot be read. After a damaged one, the others are still expanded.
-pub async fn expand_all(client: &Client, descriptions: &mut [serde_json::Value]) -> Result<(), ReadError> {
+pub async fn expand_all(client: &Client, descriptions: &mut [Value]) -> Result<(), ReadError> {
     let (known, mut result) = (Mutex::new(LruCache::new(CACHE_BYTES)), Ok(()));
     for description in descriptions {
         match expand(client, &known, description).await {
@@ -94,6 +97,17 @@ pub async fn expand_all(client: &Client, descriptions: &mut [serde_json::Value])
     result
 }
 
+/// A Description's references, and the grant that they need.
+type Listed = (Option<Grant>, Arc<[Reference]>);
+
+fn list(expanded: &Value, index: Option<Reference>) -> Listed {
+    let references = Vec::from_iter(entry::references(expanded));
+    (
+        Grant::new(references.iter().map(|it| &it.digest)),
+        references.into_iter().chain(index).collect(),
+    )
+}
+
 /// Gives each cluster the payloads that were rendered for it, from a cache that all share.
 #[derive(Debug)]
 pub struct Store {
@@ -102,6 +116,8 @@ pub struct Store {
     encode: fn(Vec<u8>) -> Vec<u8>,
     cache: Mutex<LruCache<Digest, Arc<[u8]>>>,
     indexes: Indexes,
+    /// By the digest of the references in an indexed Description, which equal clusters share.
+    lists: Mutex<LruCache<Digest, Listed>>,
     /// Held while the cache is filled, because all clusters ask for a new payload at once.
     filling: tokio::sync::Mutex<()>,
 }
@@ -112,7 +128,8 @@ impl Store {
             client,
             encode,
             cache: Mutex::new(LruCache::new(CACHE_BYTES)),
-            indexes: Mutex::new(LruCache::new(CACHE_BYTES)),
+            indexes: Mutex::new(LruCache::new(CACHE_BYTES / 4)),
+            lists: Mutex::new(LruCache::new(CACHE_BYTES / 4)),
             filling: tokio::sync::Mutex::default(),
         }
     }
@@ -121,29 +138,47 @@ impl Store {
     ///
     /// # Errors
     /// If the Description does not exist, or a request fails.
-    pub async fn granted(&self, description: &ObjectKey) -> Result<Vec<Reference>, k8s_client::Error> {
+    pub async fn granted(&self, description: &ObjectKey) -> Result<Arc<[Reference]>, k8s_client::Error> {
         let namespace = description.namespace();
-        let mut object = self
+        let object = self
             .client
             .get(&DESCRIPTIONS, namespace, &description.name)
             .await?;
-        let index = match expand(&self.client, &self.indexes, &mut object).await {
-            Ok(index) => index,
-            Err(ReadError::Damaged(_)) => return Ok(Vec::new()),
+        let (grant, references) = match self.references_of(&object).await {
+            Ok(listed) => listed,
+            Err(ReadError::Damaged(_)) => return Ok(Arc::default()),
             Err(ReadError::Request(error)) => return Err(error),
         };
-        let mut references = Vec::from_iter(entry::references(&object));
-        let grant = Grant::new(references.iter().map(|it| &it.digest));
-        references.extend(index);
         let Some((grant, name)) = grant.zip(base_name(&description.name)) else {
-            return Ok(Vec::new());
+            return Ok(Arc::default());
         };
         let base = self.client.get_opt(&BASES, namespace, name).await?;
         Ok(if base.is_some_and(|it| grant.is_recorded_on(&it)) {
             references
         } else {
-            Vec::new()
+            Arc::default()
         })
+    }
+
+    async fn references_of(&self, description: &Value) -> Result<Listed, ReadError> {
+        if index::reference(description).is_none() {
+            return Ok(list(description, None));
+        }
+        // The result is computed from the cache key alone, so no member can influence another's.
+        let raw = Description::view(description).spec().raw().iter();
+        let mut shared =
+            json!({"spec": {"raw": Vec::from_iter(raw.map(|it| entry::is_reference(it).then_some(it)))}});
+        let key = Digest::from_bytes(shared.to_string().as_bytes());
+        let cached = self.lists.locked().get(&key);
+        if let Some(listed) = cached {
+            return Ok(listed);
+        }
+        let index = expand(&self.client, &self.indexes, &mut shared).await?;
+        let listed = list(&shared, index);
+        self.lists
+            .locked()
+            .insert(key, listed.clone(), listed.1.len() * REFERENCE_BYTES);
+        Ok(listed)
     }
 
     /// Returns the payloads of [granted](Self::granted) references, in order.

@@ -9,7 +9,7 @@ use crate::feed::Feed;
 use machinery::resource;
 
 /// The paths of a workload's replica count and pod template.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ReplicaPaths {
     /// The JSON pointer to the replica count.
     pub replicas: String,
@@ -27,7 +27,7 @@ impl ReplicaPaths {
 }
 
 /// The custom kinds that can be divided, by group and kind. Built-in kinds need no entry.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct CustomKinds(BTreeMap<(String, String), ReplicaPaths>);
 
 /// A custom kind that can be divided: `KIND.GROUP=REPLICAS[:TEMPLATE]`, such as

@@ -7,6 +7,7 @@
 //! waited for.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,6 +94,8 @@ fn wait_reason(view: &View<'_>) -> Option<WaitReason> {
 /// The scheduler's current inputs, when they were first seen, and its result at that time.
 #[derive(Debug, Clone, PartialEq)]
 struct Request {
+    /// A fast hash of the spec, which saves computing the scheduler's for each Base.
+    fingerprint: u64,
     inputs: Value,
     result: [Value; 3],
     since: Duration,
@@ -148,12 +151,17 @@ impl SchedulerWaits {
         let status = Subscription::view(view.subscription).status();
         let hash = json!(status.spec_hash());
         let result = || [status.binding_clusters().json(), status.replicas().json(), &hash];
-        let (spec, reported) = (
-            spec_hash::compute(&view.subscription["spec"]),
-            fleet_api::view::unsigned(status.spec_hash()),
-        );
-        let inputs = scheduling_inputs(spec, view);
         let last = self.0.remove(uid);
+        let fingerprint = BuildHasherDefault::<DefaultHasher>::new().hash_one(&view.subscription["spec"]);
+        let known = last.as_ref().filter(|it| it.fingerprint == fingerprint);
+        let spec = known.map_or_else(
+            || spec_hash::compute(&view.subscription["spec"]),
+            |it| it.hashes.spec,
+        );
+        let (reported, inputs) = (
+            fleet_api::view::unsigned(status.spec_hash()),
+            scheduling_inputs(spec, view),
+        );
         let mut request = match last {
             Some(request) if request.inputs == inputs => request,
             last => {
@@ -164,6 +172,7 @@ impl SchedulerWaits {
                     is_compatible: false,
                 };
                 Request {
+                    fingerprint,
                     inputs,
                     result: result().map(Value::clone),
                     since: now,

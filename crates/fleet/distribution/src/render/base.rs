@@ -51,7 +51,7 @@ pub enum Content<'a> {
 }
 
 impl<'a> Content<'a> {
-    pub(super) fn version(&self) -> Option<&'a Version> {
+    pub fn version(&self) -> Option<&'a Version> {
         match self {
             Self::Version(version) => Some(version),
             Self::Current | Self::Held(_) | Self::Waiting(_) => None,

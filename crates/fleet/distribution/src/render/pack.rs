@@ -276,7 +276,17 @@ pub(crate) fn pack(
         .sum();
     let shares = packing.shares_payloads && has_feature(entry::SHARED_PAYLOADS) && saved >= MIN_SAVED_BYTES;
     let mut raw = packer.entries(shares);
-    if shares && current.is_some() && raw != current_raw && packer.entries(false) == current_raw {
+    // Only shared payloads stand for workloads. Seeing one saves encoding every object.
+    let was_shared = items
+        .iter()
+        .zip(current_raw)
+        .any(|(item, old)| !item.is_opaque() && entry::is_reference(old));
+    if shares
+        && current.is_some()
+        && !was_shared
+        && raw != current_raw
+        && packer.entries(false) == current_raw
+    {
         raw = current_raw.to_vec();
     }
     let mut packed = Packed::default();

@@ -267,6 +267,12 @@ fn follows_changes_in_clusters() {
             BOTH,
             &[],
         ),
+    ]);
+}
+
+#[test]
+fn warns_of_unusable_addresses_and_ports() {
+    check(&[
         (
             "a loopback address",
             |it| {

@@ -107,7 +107,7 @@ proptest! {
         prop_assert_eq!(plans(&rows, &descriptions, CLUSTERS).1, 1, "clusters in one state are one group");
 for (time, (cluster, state, offline)) in changes.into_iter().enumerate() {
             descriptions[cluster] = description(cluster, states[state], time);
-            rows[cluster] = Arc::new(shared.description(&descriptions[cluster]));
+            rows[cluster] = Arc::new(shared.description(&descriptions[cluster], None));
             let fresh = Vec::from_iter(descriptions.iter().map(|it| Arc::new(DescriptionRow::new(it))));
             let (incremental, _) = plans(&rows, &descriptions, offline);
             prop_assert_eq!((incremental, CLUSTERS), plans(&fresh, &descriptions, offline));

@@ -16,7 +16,7 @@ use crate::feed::Feed;
 use crate::{clusters, labels};
 
 /// What a Team may deliver, and where.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Bounds {
     pub team: String,
     pub namespaces: BTreeSet<String>,
@@ -93,7 +93,7 @@ impl Bounds {
 }
 
 /// Who a namespace on the hub belongs to.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub enum Owner {
     /// Its Subscriptions are unconfined.
     #[default]
@@ -118,7 +118,7 @@ impl Owner {
 }
 
 /// The owners of the hub's namespaces. The default is a hub without Teams.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Tenancy {
     /// The namespaces that a Team lists or has labelled, each with that Team's name.
     owners: BTreeMap<String, (String, Owner)>,

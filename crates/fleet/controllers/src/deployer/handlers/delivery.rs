@@ -24,7 +24,7 @@ impl Deployer {
             let metadata = machinery::json::entries(&base["metadata"])
                 .filter(|it| !["resourceVersion", "labels", "annotations"].contains(&it.0.as_str()));
             let annotations = machinery::json::entries(&base["metadata"]["annotations"])
-                .filter(|it| it.0 != annotations::PAYLOAD_GRANTS);
+                .filter(|it| it.0 != annotations::PAYLOAD_GRANTS && it.0 != annotations::INPUTS_DIGEST);
             let labels = meta::labels(base)
                 .into_iter()
                 .flatten()

@@ -13,27 +13,7 @@ use crate::index::IndexKey;
 impl Deployer {
     pub(super) fn on_cluster(&self, change: &Change) {
         self.on_cluster_pause(change);
-        // Globalizations select clusters by label, and rendering depends on the features that the agent reports.
-        let render_inputs = |it: &Value| {
-            let (labels, status) = (
-                it["metadata"]["labels"].clone(),
-                ManagedCluster::view(it).status(),
-            );
-            let capabilities = serde_json::json!([
-                status.features().json(),
-                status.encryption_key(),
-                status.k8s_version(),
-                status.served_apis().json()
-            ]);
-            let has_reported = status.last_observed_time().is_some();
-            (
-                labels,
-                capabilities,
-                has_reported,
-                distribution::sync::deployer_of(it),
-            )
-        };
-        if change.old.is_some() && differs(change, render_inputs) {
+        if change.old.is_some() && differs(change, crate::deployer::inputs::of_cluster) {
             for key in self
                 .shared
                 .cache(&apps::BASES)

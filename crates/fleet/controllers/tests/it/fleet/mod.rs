@@ -4,6 +4,7 @@ mod change_sets;
 mod conditions;
 mod deletion;
 mod harness;
+mod indexes;
 mod moves;
 mod packing;
 mod policies;
