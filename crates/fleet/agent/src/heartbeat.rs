@@ -288,7 +288,8 @@ impl Heartbeat {
         features: &[&str],
     ) -> Result<bool, k8s_client::Error> {
         let mut cluster = self.clusters.list().first().map(|cluster| (**cluster).clone());
-        for _ in 0..CONFLICT_TRIES {
+        let mut tries = 1;
+        loop {
             let Some(current) = cluster else {
                 let selector = format!("{}={}", labels::CLUSTER_ID, self.cluster_id);
                 let listed = self
@@ -308,12 +309,12 @@ impl Heartbeat {
             match self.write(sample, cidrs, features, &current).await {
                 Ok(()) => return Ok(true),
                 // The object was modified or recreated, so read it again.
-                Err(error) if error.is_conflict() || error.is_not_found() => cluster = None,
+                Err(error) if tries < CONFLICT_TRIES && (error.is_conflict() || error.is_not_found()) => {
+                    (cluster, tries) = (None, tries + 1)
+                }
                 Err(error) => return Err(error),
             }
         }
-        // Too many conflicts. Leave it to the next report.
-        Ok(true)
     }
 
     async fn write(

@@ -1,7 +1,7 @@
 //! A test fixture with a hub and a member API server and an agent between them. Tests play all other components.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -120,6 +120,8 @@ pub(crate) struct Connector {
     issues_tokens: Arc<AtomicBool>,
     env: Env,
     pub(crate) tunnels: Arc<Tunnels>,
+    /// How many more status reports get a 409.
+    pub(crate) conflicts: Arc<AtomicU32>,
 }
 
 /// A hub's tunnel endpoint that never accepts. Each running tunnel client holds one reference to it.
@@ -163,6 +165,7 @@ impl HubConnector for Connector {
         let (token, tokens) = (credential.token.clone(), self.tokens.clone());
         let (unavailable, denied) = (self.unavailable.clone(), self.denied.clone());
         let (env, issues_tokens) = (self.env.clone(), self.issues_tokens.clone());
+        let conflicts = self.conflicts.clone();
         let service = self.server.client_service(UserInfo::loopback());
         Ok(Client::from_service(tower::service_fn(
             move |request: Request<Full<Bytes>>| {
@@ -171,11 +174,18 @@ impl HubConnector for Connector {
                 let line = format!("{} {}", request.method(), request.uri());
                 let (busy, denied) = (matches_any(&unavailable, &line), matches_any(&denied, &line));
                 let service = service.clone();
+                let is_conflict = line.contains("/managedclusters/edge-7/status")
+                    && conflicts
+                        .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1))
+                        .is_ok();
                 let issues_tokens = issues_tokens.load(Ordering::SeqCst);
                 let now = env.now().as_second();
                 async move {
                     if !known {
                         return Ok(error_response(Reason::Unauthorized, "Unauthorized"));
+                    }
+                    if is_conflict {
+                        return Ok(error_response(Reason::Conflict, "the object has been modified"));
                     }
                     if busy {
                         return Ok(error_response(Reason::ServiceUnavailable, "the server is busy"));
@@ -244,6 +254,7 @@ impl Fixture {
                 issues_tokens: issues_tokens.clone(),
                 env: env.clone(),
                 tunnels: Arc::new(Tunnels),
+                conflicts: Arc::default(),
             }),
             hub: hub.client,
             member: member.client,

@@ -1,5 +1,6 @@
 //! Tests registration, credential renewal and registering again.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fleet_api::{clusters, kubernetes, labels, names};
@@ -430,9 +431,7 @@ async fn keeps_the_token_if_exchange_is_disabled_or_rejected() {
         let mut fixture = Fixture::start().await;
         fixture.config.token_lifetime = lifetime;
         let long_lived = long_lived_token();
-        fixture
-            .issues_tokens
-            .store(!is_rejected, std::sync::atomic::Ordering::SeqCst);
+        fixture.issues_tokens.store(!is_rejected, Ordering::SeqCst);
         let agent = fixture.agent();
         fixture.approve(&long_lived).await;
         tokio::time::sleep(std::time::Duration::from_hours(2)).await;
@@ -460,6 +459,29 @@ async fn keeps_the_token_if_exchange_is_disabled_or_rejected() {
             meta::annotation(&cluster, fleet_api::annotations::CREDENTIAL_EXPIRY),
             None
         );
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_that_keeps_conflicting_does_not_wait_for_the_next_interval() {
+    for conflicts in [3, 12] {
+        let mut fixture = Fixture::start().await;
+        fixture.config.report_interval = Duration::from_hours(24);
+        fixture.connector.conflicts.store(conflicts, Ordering::SeqCst);
+        let agent = fixture.agent();
+        fixture.approve("token-1").await;
+        let has_reported = |it: &Value| it["status"]["lastObservedTime"].is_string();
+        fixture
+            .wait(
+                &fixture.hub,
+                &clusters::MANAGED_CLUSTERS,
+                Some(NAMESPACE),
+                "edge-7",
+                &has_reported,
+            )
+            .await;
+        assert_eq!(fixture.connector.conflicts.load(Ordering::SeqCst), 0);
         agent.stop().await;
     }
 }
