@@ -175,7 +175,10 @@ fn a_source_is_not_ready_while_a_deletion_waits_for_its_chart() {
 
 #[test]
 fn a_source_is_not_ready_while_a_deletion_waits_for_an_uninstall() {
-    run_git(100_404, &["move item-3 to the new Source", "Ready=False Pruning"]);
+    run_git(
+        100_432,
+        &["rename item-3 to item-6; remove item-5", "Ready=False Pruning"],
+    );
 }
 
 #[test]
