@@ -437,7 +437,7 @@ fn converting_to_payloads_and_back_applies_nothing_again() {
     until(
         &fleet.hub.kubectl(),
         "get mcls -A -o jsonpath={.items[0].status.features}",
-        "shared-payloads",
+        "payload-indexes",
     );
     fleet.apply_large("second");
     fleet.await_form(Form::Indexed);
@@ -495,8 +495,13 @@ fn an_old_agent_holds_an_indexed_description_until_it_is_converted() {
 
 #[test]
 fn a_downgrade_from_indexed_descriptions_applies_nothing_again() {
+    downgrade_from_indexes("Pull");
+    downgrade_from_indexes("Push");
+}
+
+fn downgrade_from_indexes(mode: &'static str) {
     let Some((old, new)) = releases() else { return };
-    let mut fleet = Fleet::start("unindex", &old, &old, "Pull");
+    let mut fleet = Fleet::start("unindex", &old, &old, mode);
     fleet.apply_large("first");
     let before = fleet.unchanged_objects();
     fleet.hub.bench = new.clone();
