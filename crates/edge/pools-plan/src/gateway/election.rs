@@ -193,7 +193,7 @@ fn elect(
         let name = &candidate.node_name;
         match snapshot.members.iter().find(|node| meta::name(node) == name) {
             None => rejections.push(format!(
-                "no Node {name:?} has the label {GATEWAY_LABEL}={}",
+                "Node {name:?} does not exist, or lacks the label {GATEWAY_LABEL}={}",
                 gateway.name()
             )),
             Some(node) if node["ready"] != true => rejections.push(format!("Node {name:?} is not ready")),

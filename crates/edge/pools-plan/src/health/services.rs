@@ -63,7 +63,7 @@ pub(super) fn check(snapshot: &Snapshot, pools: &Pools<'_>, found: &mut Vec<Find
                 }
                 Some(true) => {}
                 None | Some(false) if pools.is_offline(pool) => {}
-                None => found.push(finding("none of its pods runs in the pool")),
+                None => found.push(finding("none of its endpoints is in the pool")),
                 Some(false) => found.push(finding("none of its pods in the pool is ready").may_be_starting()),
             }
         }

@@ -203,7 +203,7 @@ fn a_condition_explains_why_no_endpoint_is_elected() {
     let (reconciled, _) = cluster.reconcile(empty);
     assert_eq!(
         condition(&reconciled, "TunnelElected"),
-        "False NoCandidate Node \"node-1\" is not ready; no Node \"node-7\" has the label raven.openyurt.io/gateway=gw"
+        "False NoCandidate Node \"node-1\" is not ready; Node \"node-7\" does not exist, or lacks the label raven.openyurt.io/gateway=gw"
     );
     assert!(condition(&reconciled, "ProxyElected").ends_with("no endpoint of type proxy"));
     for disabled_config in [None, Some(raven_config("no"))] {

@@ -214,7 +214,7 @@ fn a_service_needs_an_endpoint_in_each_pool_that_it_does_not_exempt() {
             &missing,
             "True",
             "a",
-            "NoEndpointInPool(dns) b: none of its pods runs in the pool",
+            "NoEndpointInPool(dns) b: none of its endpoints is in the pool",
         ),
         (&missing, "True", "x, b", ""),
         (&missing, "True", "*", ""),
