@@ -18,6 +18,7 @@ mod sql;
 mod sqlite;
 
 use std::fmt::Debug;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -195,6 +196,9 @@ pub trait Catalog: Send + Sync + Debug {
         after: u64,
         limit: usize,
     ) -> BoxFuture<'_, Result<Events, Error>>;
+
+    /// Reads the sequence numbers that [`Catalog::events`] accepts, with one statement.
+    fn journal_range(&self) -> BoxFuture<'_, Result<RangeInclusive<u64>, Error>>;
 
     /// Drops all but the newest `keep` changes from the journal.
     fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>>;

@@ -1,6 +1,7 @@
 //! Read queries. Each list and each journal range is read from a single snapshot.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -165,6 +166,11 @@ pub(super) fn decode_row<'a>(row: &wire::Row<'a>) -> Result<BorrowedRow<'a>, Err
         sequence: row.integer(5)?,
         json: row.text(6)?.as_bytes(),
     })
+}
+
+pub(crate) async fn journal_range(client: &mut Client) -> Result<RangeInclusive<u64>, Error> {
+    let range = |row: &wire::Row<'_>| Ok(row.integer(1)?.cast_unsigned()..=row.integer(0)?.cast_unsigned());
+    client.query_one(sql::SELECT_STATE, range).await
 }
 
 pub(crate) async fn events(

@@ -1,5 +1,6 @@
 //! Read queries. Each list and each journal range is read from a single snapshot.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -156,6 +157,13 @@ fn decode_row(row: &tokio_postgres::Row) -> Result<BorrowedRow<'_>, Error> {
         sequence: row.try_get(5)?,
         json: row.try_get::<_, &str>(6)?.as_bytes(),
     })
+}
+
+pub(crate) async fn journal_range(client: &mut Client) -> Result<RangeInclusive<u64>, Error> {
+    let row = client.query_typed(sql::SELECT_STATE, &[]).await?.pop();
+    let row = row.ok_or_else(|| Error::Unavailable("its schema is incomplete".into()))?;
+    let column = |index: usize| row.try_get(index).map(i64::cast_unsigned);
+    Ok(column(1)?..=column(0)?)
 }
 
 pub(crate) async fn events(

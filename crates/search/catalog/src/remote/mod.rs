@@ -5,6 +5,7 @@ pub(crate) mod plan;
 pub(crate) mod tls;
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -331,6 +332,10 @@ impl Catalog for ServerCatalog {
     ) -> BoxFuture<'_, Result<Events, Error>> {
         let (resources, timeout) = (resources.to_vec(), self.timeout);
         self.with_connection(dispatch!(read::events(resources, after, limit, timeout)))
+    }
+
+    fn journal_range(&self) -> BoxFuture<'_, Result<RangeInclusive<u64>, Error>> {
+        self.with_connection(dispatch!(read::journal_range()))
     }
 
     fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>> {

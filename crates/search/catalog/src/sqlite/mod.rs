@@ -6,6 +6,7 @@ mod history;
 mod read;
 mod write;
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
@@ -258,6 +259,10 @@ impl Catalog for Sqlite {
     ) -> BoxFuture<'_, Result<Events, Error>> {
         let resources = resources.to_vec();
         self.read(move |connection| read::events(connection, &resources, after, limit))
+    }
+
+    fn journal_range(&self) -> BoxFuture<'_, Result<RangeInclusive<u64>, Error>> {
+        self.read(read::journal_range)
     }
 
     fn compact(&self, keep: u64) -> BoxFuture<'_, Result<(), Error>> {

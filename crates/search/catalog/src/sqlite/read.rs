@@ -3,6 +3,7 @@
 //! `search_postings` is an inverted index from terms to objects. A term is the hash of a label, or of a summary: a
 //! distinct combination of resource type, kind, health, status and images, stored in `search_summaries`.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -233,6 +234,12 @@ fn summary_lookup(
         terms,
         is_summary: true,
     })
+}
+
+pub(super) fn journal_range(connection: &Connection) -> Result<RangeInclusive<u64>, Error> {
+    let (newest, oldest): (i64, i64) =
+        connection.query_row(sql::SELECT_STATE, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    Ok(oldest.cast_unsigned()..=newest.cast_unsigned())
 }
 
 pub(super) fn events(

@@ -211,6 +211,7 @@ pub(crate) async fn compacts_the_journal(catalog: &dyn Catalog) {
         catalog.compact(keep).await.unwrap();
         assert_eq!(catalog.events(&[], newest - 3, 10).await.as_ref(), Ok(&retained));
     }
+    assert_eq!(catalog.journal_range().await, Ok(newest - 3..=newest));
     for requested in [0, newest - 4, newest + 1, u64::MAX] {
         assert_eq!(
             catalog.events(&[], requested, 10).await,

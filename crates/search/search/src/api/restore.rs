@@ -61,10 +61,7 @@ impl RestoreDetector {
         period: Duration,
     ) -> Result<bool, ApiError> {
         let (sequence, detected_at) = self.observe();
-        match catalog.events(&[], sequence, 1).await {
-            Ok(_) => Ok(detected_at.is_some_and(|at| at.elapsed() < period)),
-            Err(catalog::Error::Expired { .. }) => Ok(true),
-            Err(error) => Err(storage_error(error)),
-        }
+        let stored = catalog.journal_range().await.map_err(storage_error)?;
+        Ok(!stored.contains(&sequence) || detected_at.is_some_and(|at| at.elapsed() < period))
     }
 }
