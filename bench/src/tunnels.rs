@@ -296,20 +296,7 @@ async fn changes(hub: &Hub, agents: &Agents, count: usize, figures: &mut Figures
     );
     await_settled(hub, count).await?;
 
-    let before = Times::of(hub, agents)?;
-    let start = hub.update(&object_name(0), "2").await?;
-    let moments = agents.await_version(&object_name(0), "2", count, start)?;
-    figures.add(
-        "one object's change reaches half of the clusters, s",
-        quantile(&moments, 0.5),
-    );
-    figures.add("… all of them, s", quantile(&moments, 1.0));
-    let after = Times::of(hub, agents)?;
-    figures.add(
-        "… the agents' share of the CPU time, %",
-        after.share_since(&before),
-    );
-    await_settled(hub, count).await?;
+    fleet_wide_changes(hub, agents, count, figures).await?;
 
     let cluster_namespaces = cluster_namespaces(hub).await?;
     let mut moments = Vec::new();
@@ -342,6 +329,34 @@ async fn changes(hub: &Hub, agents: &Agents, count: usize, figures: &mut Figures
         quantile(&moments, 0.5),
     );
     figures.add("… p99, s", quantile(&moments, 0.99));
+    Ok(())
+}
+
+/// Changes one object for all clusters, five times.
+async fn fleet_wide_changes(
+    hub: &Hub,
+    agents: &Agents,
+    count: usize,
+    figures: &mut Figures,
+) -> anyhow::Result<()> {
+    let (before, mut halves, mut wholes) = (Times::of(hub, agents)?, Vec::new(), Vec::new());
+    for version in ["2", "3", "4", "5", "6"] {
+        let start = hub.update(&object_name(0), version).await?;
+        let moments = agents.await_version(&object_name(0), version, count, start)?;
+        halves.push(quantile(&moments, 0.5));
+        wholes.push(quantile(&moments, 1.0));
+        await_settled(hub, count).await?;
+        crate::pairs::await_quiet(hub).await?;
+    }
+    figures.add(
+        "one object's change reaches half of the clusters, median of 5, s",
+        quantile(&halves, 0.5),
+    );
+    figures.add("… all of them, s", quantile(&wholes, 0.5));
+    figures.add(
+        "… the agents' share of the CPU time, %",
+        Times::of(hub, agents)?.share_since(&before),
+    );
     Ok(())
 }
 

@@ -156,13 +156,17 @@ async fn time_edit(
 }
 
 async fn read(data_dir: &Path, figures: &mut Figures) -> anyhow::Result<()> {
-    let start = Instant::now();
-    let status = Command::new(servers::tombolo()?)
-        .args(["status", "--data-dir"])
-        .arg(data_dir)
-        .output()?;
-    ensure!(status.status.success(), "{status:?}");
-    figures.add("`tombolo status`, s", start.elapsed().as_secs_f64());
+    let mut times = Vec::new();
+    for _ in 0..5 {
+        let start = Instant::now();
+        let status = Command::new(servers::tombolo()?)
+            .args(["status", "--data-dir"])
+            .arg(data_dir)
+            .output()?;
+        ensure!(status.status.success(), "{status:?}");
+        times.push(start.elapsed().as_secs_f64());
+    }
+    figures.add("`tombolo status`, median of 5, s", quantile(&times, 0.5));
     let visitor = Visitor::log_in(data_dir).await?;
     for title in ["the console's first page, first view, ms", "… next view, ms"] {
         let start = Instant::now();
