@@ -185,18 +185,23 @@ impl Plan {
 
 /// The patch that adds a finalizer, if it is missing.
 pub fn add_finalizer(object: &Value, finalizer: &str) -> Option<Value> {
-    let mut changed = object.clone();
+    let mut changed = only_finalizers(object);
     meta::add_finalizer(&mut changed, finalizer).then(|| finalizers_patch(object, &changed))
 }
 
 /// The patch that removes finalizers, if any of them is present.
 pub fn remove_finalizers(object: &Value, names: &[&str]) -> Option<Value> {
-    let mut changed = object.clone();
+    let mut changed = only_finalizers(object);
     let removed = names
         .iter()
         .filter(|finalizer| meta::remove_finalizer(&mut changed, finalizer))
         .count();
     (removed > 0).then(|| finalizers_patch(object, &changed))
+}
+
+/// Most reconciles change no finalizer, and must not pay for a copy of the whole object.
+fn only_finalizers(object: &Value) -> Value {
+    json!({"metadata": {"finalizers": Vec::from_iter(meta::finalizers(object))}})
 }
 
 fn finalizers_patch(object: &Value, changed: &Value) -> Value {

@@ -1,9 +1,9 @@
 //! Tracks the Bases whose Descriptions do not reflect the latest edits yet. Until they do, cluster reports are about
 //! earlier content.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, Hash, RandomState};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use clock::MutexExt as _;
 use k8s_client::ObjectKey;
@@ -26,17 +26,24 @@ pub(super) struct Rendered {
     pub(super) content: u64,
     /// Its Subscription's newest revision. The caches had that one's objects before they had its number.
     pub(super) revision: Option<u64>,
+    /// Its Subscription's generation.
+    pub(super) generation: i64,
+}
+
+/// What is known of one Base.
+#[derive(Debug, Default)]
+struct Record {
+    /// `None` until a reconcile has finished.
+    state: Option<State>,
+    rendered: Option<Rendered>,
 }
 
 /// The state of each Base that was rendered since the controller started. The caches replay every object at the
 /// start, which is no edit, so the others count as current.
 #[derive(Debug, Default)]
 pub(super) struct Rendering {
-    states: Mutex<BTreeMap<ObjectKey, State>>,
-    /// The generation of its Subscription that each Base was last rendered for.
-    generations: Mutex<BTreeMap<ObjectKey, i64>>,
-    /// What each Base was last rendered from.
-    pub(super) contents: Mutex<BTreeMap<ObjectKey, Rendered>>,
+    /// Every summary looks up all Bases of its Subscription here.
+    records: Mutex<HashMap<ObjectKey, Record>>,
     /// The fingerprint of the Description that a Base's latest reconcile wrote, until its watch event arrives.
     expected: Mutex<BTreeMap<ObjectKey, u64>>,
     hasher: RandomState,
@@ -59,13 +66,30 @@ pub(super) fn compared_fields(description: &Value) -> impl Hash + use<'_> {
 }
 
 impl Rendering {
-    pub(super) fn generations(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, i64>> {
-        self.generations.locked()
+    fn state(&self, base: &ObjectKey) -> Option<State> {
+        self.records.locked().get(base)?.state
+    }
+
+    /// Returns what a Base was last rendered from.
+    pub(super) fn rendered(&self, base: &ObjectKey) -> Option<Rendered> {
+        self.records.locked().get(base)?.rendered
+    }
+
+    /// Records what a Base was rendered from. Returns whether its content or revision is another than before.
+    pub(super) fn set_rendered(&self, base: &ObjectKey, new: Rendered) -> bool {
+        let mut records = self.records.locked();
+        let old = records.entry(base.clone()).or_default().rendered.replace(new);
+        old.is_none_or(|old| (old.content, old.revision) != (new.content, new.revision))
     }
 
     /// Records an edit to something that a Base is rendered from.
     pub(super) fn edited(&self, base: &ObjectKey) {
-        if let Some(state) = self.states.locked().get_mut(base) {
+        if let Some(state) = self
+            .records
+            .locked()
+            .get_mut(base)
+            .and_then(|it| it.state.as_mut())
+        {
             *state = State::Edited;
         }
     }
@@ -73,7 +97,12 @@ impl Rendering {
     /// Records that a reconcile of a Base is about to read the caches.
     pub(super) fn begin(&self, base: &ObjectKey) {
         self.expected.locked().remove(base);
-        if let Some(state @ State::Edited) = self.states.locked().get_mut(base) {
+        if let Some(state @ State::Edited) = self
+            .records
+            .locked()
+            .get_mut(base)
+            .and_then(|it| it.state.as_mut())
+        {
             *state = State::Rendering;
         }
     }
@@ -96,13 +125,17 @@ impl Rendering {
 
     /// Returns whether no reconcile of a Base has finished since the controller started.
     pub(super) fn is_first(&self, base: &ObjectKey) -> bool {
-        !self.states.locked().contains_key(base)
+        self.state(base).is_none()
     }
 
     /// Records that the reconcile has written the Descriptions. Returns whether this made the Base current.
     pub(super) fn finish(&self, base: &ObjectKey) -> bool {
-        let mut states = self.states.locked();
-        let state = states.entry(base.clone()).or_insert(State::Current);
+        let mut records = self.records.locked();
+        let state = records
+            .entry(base.clone())
+            .or_default()
+            .state
+            .get_or_insert(State::Current);
         let caught_up = *state == State::Rendering;
         if caught_up {
             *state = State::Current;
@@ -112,17 +145,12 @@ impl Rendering {
 
     /// Forgets a deleted Base.
     pub(super) fn forget(&self, base: &ObjectKey) {
-        self.states.locked().remove(base);
-        self.generations().remove(base);
-        self.contents.locked().remove(base);
+        self.records.locked().remove(base);
     }
 
     /// Whether a Base has edits that its Descriptions do not show.
     pub(super) fn is_outdated(&self, base: &ObjectKey) -> bool {
-        self.states
-            .locked()
-            .get(base)
-            .is_some_and(|state| *state != State::Current)
+        self.state(base).is_some_and(|state| state != State::Current)
     }
 }
 

@@ -478,17 +478,17 @@ impl Deployer {
             .bases
             .keys(&[IndexKey::Uid(meta::uid(subscription).to_owned())]);
         let bases = BTreeMap::from_iter(bases.iter().map(|it| (&*it.namespace, it)));
-        let contents = self.rendering.contents.locked();
         // A Base that was not rendered since the start has what the status says.
-        let has_newest = |namespace: &str| match bases.get(namespace).and_then(|it| contents.get(*it)) {
-            None => before == Some(newest),
-            Some(rendered) => {
-                let has_version = |it: &Option<String>| {
-                    it.as_deref().map(super::status::version_id) == Some(rendered.content)
-                };
-                rendered.revision == Some(newest) && version.as_ref().is_none_or(has_version)
-            }
-        };
+        let has_newest =
+            |namespace: &str| match bases.get(namespace).and_then(|it| self.rendering.rendered(it)) {
+                None => before == Some(newest),
+                Some(rendered) => {
+                    let has_version = |it: &Option<String>| {
+                        it.as_deref().map(super::status::version_id) == Some(rendered.content)
+                    };
+                    rendered.revision == Some(newest) && version.as_ref().is_none_or(has_version)
+                }
+            };
         if status.bound_namespaces().all(has_newest) {
             Some(newest)
         } else {

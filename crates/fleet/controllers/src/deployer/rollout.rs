@@ -316,7 +316,7 @@ impl Deployer {
             },
             |it| it.globalizations().to_vec(),
         );
-        let rendered_generation = self.rendering.generations().get(&key).copied();
+        let rendered_generation = self.rendering.rendered(&key).map(|it| it.generation);
         deferred::plan(&deferred::View {
             base,
             subscription,

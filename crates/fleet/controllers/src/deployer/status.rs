@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use clock::MutexExt as _;
 use distribution::Feed;
 use distribution::revision::version::Version;
 use distribution::status;
@@ -93,16 +92,17 @@ impl Deployer {
     pub(super) fn finish_rendering(&self, base: &Value, subscription: &Value, content: Option<u64>) {
         let (key, mut is_new) = (ObjectKey::from_object(base), false);
         if let Some(content) = content {
-            self.rendering
-                .generations()
-                .insert(key.clone(), meta::generation(subscription));
-            let revision = fleet_api::revisions::Name::current(subscription).map(|it| it.number);
-            let rendered = Rendered { content, revision };
-            is_new = self.rendering.contents.locked().insert(key.clone(), rendered) != Some(rendered);
+            let rendered = Rendered {
+                content,
+                revision: fleet_api::revisions::Name::current(subscription).map(|it| it.number),
+                generation: meta::generation(subscription),
+            };
+            is_new = self.rendering.set_rendered(&key, rendered);
         }
-        if Feed::all_from_spec(subscription) == Feed::all_from_spec(base) && self.rendering.finish(&key)
-            || is_new
-        {
+        let has_same_feeds = apps::Subscription::view(subscription).spec().feeds().json()
+            == apps::Base::view(base).spec().feeds().json()
+            || Feed::all_from_spec(subscription) == Feed::all_from_spec(base);
+        if has_same_feeds && self.rendering.finish(&key) || is_new {
             self.queue.add_after(
                 Job::Status(ObjectKey::from_object(subscription)),
                 self.summary_delay(subscription),

@@ -60,8 +60,12 @@ impl Queued {
     /// Returns the job of a template, and discards what was planned for it.
     pub(super) fn job(&self, manifest: &Value) -> Job {
         let key = ObjectKey::from_object(manifest);
-        self.states.locked().insert(key.clone(), State::Due);
+        self.mark_due(&key);
         Job::TemplateStatus(key)
+    }
+
+    fn mark_due(&self, key: &ObjectKey) {
+        self.states.locked().insert(key.clone(), State::Due);
     }
 
     /// Keeps those of the Manifests that are due, for which the caller then plans.
@@ -83,11 +87,10 @@ impl Queued {
         }
     }
 
-    fn take(&self, key: &ObjectKey) -> Option<Plan> {
-        match self.states.locked().remove(key)? {
-            State::Planned(plan) => Some(plan),
-            State::Due | State::Planning => None,
-        }
+    /// Returns `None` if nothing has changed since the template's job last ran. The queue may hold a job twice, with a delay
+    /// and without.
+    fn take(&self, key: &ObjectKey) -> Option<State> {
+        self.states.locked().remove(key)
     }
 }
 
@@ -100,13 +103,18 @@ impl Deployer {
     }
 
     pub(super) async fn sync_template_status(&self, key: &ObjectKey) -> Outcome {
-        let planned = self.template_statuses.take(key);
+        let Some(state) = self.template_statuses.take(key) else {
+            return Outcome::Done;
+        };
         let due = self.template_statuses.progress_due.locked().remove(key);
         let manifest = self.shared.cache(&apps::MANIFESTS).get_key(key);
         let Some(manifest) = manifest.filter(|it| !meta::is_deleting(it)) else {
             return Outcome::Done;
         };
-        let plan = planned.unwrap_or_else(|| self.plan_with_siblings(&manifest));
+        let plan = match state {
+            State::Planned(plan) => plan,
+            State::Due | State::Planning => self.plan_with_siblings(&manifest),
+        };
         if template::is_progress(&manifest, &plan) {
             let now = Instant::now();
             let due = due.unwrap_or_else(|| {
@@ -130,8 +138,13 @@ impl Deployer {
                 return Outcome::Done;
             }
         }
-        self.execute(&manifest, reasons::FAILED_AGGREGATE_STATUS, plan)
-            .await
+        let outcome = self
+            .execute(&manifest, reasons::FAILED_AGGREGATE_STATUS, plan)
+            .await;
+        if outcome != Outcome::Done {
+            self.template_statuses.mark_due(key);
+        }
+        outcome
     }
 
     /// Returns the plan for a Manifest, and stores those for the other templates of its first Subscription that are due.
@@ -210,10 +223,9 @@ impl Deployer {
         });
         let templates = self.indexes().templates_of(subscription);
         let current = content_id(version.and_then(Result::ok).as_ref(), &templates);
-        let contents = self.rendering.contents.locked();
         let rendered = view.bases.iter().filter(|it| {
-            contents
-                .get(&ObjectKey::new(&*it.namespace, &*it.name))
+            self.rendering
+                .rendered(&ObjectKey::new(&*it.namespace, &*it.name))
                 .is_some_and(|it| it.content == current)
         });
         rendered.map(|it| &*it.namespace).collect()
@@ -239,8 +251,9 @@ mod tests {
             queued.store(&manifest, Plan::default());
             change(1);
             let key = ObjectKey::from_object(&manifest);
-            assert_eq!(queued.take(&key).is_some(), change_at.is_none(), "{change_at:?}");
-            assert!(queued.take(&key).is_none(), "a retry plans again");
+            let is_planned = matches!(queued.take(&key).unwrap(), State::Planned(_));
+            assert_eq!(is_planned, change_at.is_none(), "{change_at:?}");
+            assert!(queued.take(&key).is_none(), "a repeated job has nothing to do");
         }
     }
 }

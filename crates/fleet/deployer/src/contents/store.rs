@@ -152,7 +152,8 @@ impl Store {
         let Some((grant, name)) = grant.zip(base_name(&description.name)) else {
             return Ok(Arc::default());
         };
-        let base = self.client.get_opt(&BASES, namespace, name).await?;
+        let metadata_client = self.client.clone().with_metadata_responses();
+        let base = metadata_client.get_opt(&BASES, namespace, name).await?;
         Ok(if base.is_some_and(|it| grant.is_recorded_on(&it)) {
             references
         } else {

@@ -5,7 +5,7 @@
 //! clusters. The labels are for users and Clusternet's controllers, and their number is limited, so decisions here read
 //! the Subscriptions and Bases instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use fleet_api::apps::Subscription;
@@ -132,27 +132,35 @@ fn protect(view: &View<'_>, resource: &ApiResource) -> Plan {
 /// Subscriptions take precedence, and then existing labels.
 fn labels(view: &View<'_>) -> Map<String, Value> {
     let target = Feed::from_template(view.template);
-    let subscriptions = BTreeMap::from_iter(view.subscriptions.iter().map(|it| (meta::uid(it), &**it)));
+    let is_read_by = |subscription| Resolver::new(subscription).reads(view.template);
+    let readers = BTreeMap::from_iter(
+        view.subscriptions
+            .iter()
+            .map(|it| (meta::uid(it), is_read_by(it))),
+    );
+    let is_shared = is_read_by(&Value::Null);
     let reads = |base: &BaseRow| {
-        let subscription = base
-            .subscription_uid
-            .as_deref()
-            .and_then(|it| subscriptions.get(it).copied());
-        Resolver::new(subscription.unwrap_or(&Value::Null)).reads(view.template)
+        let known = base.subscription_uid.as_deref().and_then(|it| readers.get(it));
+        known.copied().unwrap_or(is_shared)
     };
     let using = view
         .bases
         .iter()
         .filter(|base| target.as_ref().is_some_and(|it| base.has_feed(it)) && reads(base));
-    let mut users = BTreeMap::new();
+    let (mut subscriptions, mut users) = (BTreeSet::new(), Vec::new());
     for base in using {
-        if let Some(subscription) = base.subscription_uid.as_deref().filter(|uid| !uid.is_empty()) {
-            users.insert(subscription, SUBSCRIPTION);
-        }
-        users.insert(&*base.uid, BASE);
+        subscriptions.extend(base.subscription_uid.as_deref().filter(|uid| !uid.is_empty()));
+        users.push((&*base.uid, BASE));
     }
-    let mut users: Vec<(&str, &str)> = users.into_iter().collect();
-    users.sort_by_cached_key(|(uid, kind)| (*kind == BASE, meta::label(view.template, uid).is_none()));
+    users.extend(subscriptions.into_iter().map(|it| (it, SUBSCRIPTION)));
+    let existing = HashSet::<&str>::from_iter(
+        meta::labels(view.template)
+            .into_iter()
+            .flatten()
+            .map(|it| &**it.0),
+    );
+    users.sort_by_cached_key(|(uid, kind)| (*kind == BASE, !existing.contains(uid), *uid));
+    users.dedup();
     users.truncate(LABELS_LIMIT);
     let desired: Map<String, Value> = users
         .into_iter()

@@ -101,7 +101,7 @@ impl Deployer {
             jobs.extend(
                 templates
                     .iter()
-                    .flat_map(|it| [template_job(it), self.template_statuses.job(it)]),
+                    .flat_map(|it| [template_job(it), Job::TemplateStatus(ObjectKey::from_object(it))]),
             );
             groups.push((written, jobs));
         }

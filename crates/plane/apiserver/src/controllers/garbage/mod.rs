@@ -14,6 +14,7 @@ use std::time::Duration;
 use clock::MutexExt as _;
 use machinery::json::items;
 use machinery::meta::{self, OwnerReference};
+use machinery::raw::Fields;
 use machinery::{ApiError, Gvk};
 use serde_json::{Value, json};
 use storage_api::{Change, Error, Expect, Key, Object, ObjectSource, Revision, Write};
@@ -71,11 +72,13 @@ impl GarbageCollector {
         f(&mut self.graph.locked())
     }
 
+    /// Returns an object with only its metadata. Every object that has an owner is read at the start.
     async fn read(&self, key: &Key) -> Result<Option<Value>, ApiError> {
         let object = self.source.get(key).await.map_err(error::from_source)?;
         let Some(object) = object else { return Ok(None) };
-        serde_json::from_slice(&object.json)
-            .map(Some)
+        Fields::from_json(&object.json)
+            .and_then(|fields| fields.parse::<Value>("metadata"))
+            .map(|metadata| Some(Value::from_iter([("metadata", metadata)])))
             .map_err(|error| ApiError::internal(format!("{key} is damaged: {error}")))
     }
 
