@@ -8,6 +8,7 @@ pub const LEASE: &str = "tombolo-site-health";
 /// On the Lease: a JSON array of [`Problem`]s.
 pub const PROBLEMS_ANNOTATION: &str = "edge.tombolo.io/problems";
 /// On a Service with pool topology: the pools in which it needs no endpoint, separated by commas, or `*`.
+/// On a YurtAppSet, `*` says that it may select no pool.
 pub const UNSERVED_POOLS_ANNOTATION: &str = "edge.tombolo.io/unserved-pools";
 
 /// The cause of a [`Problem`].
@@ -18,6 +19,7 @@ pub enum Reason {
     EdgeNodesAtRisk,
     RegionWithoutEndpoint,
     NotReadyInPool,
+    NoPoolSelected,
     NoEndpointInPool,
 }
 

@@ -25,6 +25,7 @@ enum Reason {
     PoolNodesNotReady,
     RegionWithoutEndpoint,
     NotReadyInPool,
+    NoPoolSelected,
     NoEndpointInPool,
     EdgeNodesAtRisk,
     ExportNotServed,
@@ -34,7 +35,7 @@ enum Reason {
 }
 
 const AT_RISK: &str = "EdgeNodesAtRisk";
-const REASONS: [(Reason, &str, Severity); 8] = [
+const REASONS: [(Reason, &str, Severity); 9] = [
     (Reason::PoolOffline, "PoolOffline", Severity::Error),
     (Reason::PoolNodesNotReady, "PoolNodesNotReady", Severity::Warning),
     (
@@ -43,6 +44,7 @@ const REASONS: [(Reason, &str, Severity); 8] = [
         Severity::Error,
     ),
     (Reason::NotReadyInPool, "NotReadyInPool", Severity::Error),
+    (Reason::NoPoolSelected, "NoPoolSelected", Severity::Warning),
     (Reason::NoEndpointInPool, "NoEndpointInPool", Severity::Warning),
     (Reason::EdgeNodesAtRisk, AT_RISK, Severity::Warning),
     (Reason::ExportNotServed, EXPORT_NOT_SERVED, Severity::Warning),
@@ -181,6 +183,10 @@ fn summary(reason: Reason, object: &str, pools: usize, clusters: usize) -> Strin
         Reason::RegionWithoutEndpoint if object.is_empty() => "more regions have no endpoint".to_owned(),
         Reason::RegionWithoutEndpoint => format!("the region of {object} has no endpoint"),
         Reason::NotReadyInPool => of_object("is not ready", "more workloads are not ready in their pools"),
+        Reason::NoPoolSelected => of_object(
+            "selects no pool, so it has no pods",
+            "more YurtAppSets select no pool",
+        ),
         Reason::NoEndpointInPool => of_object("has no endpoint", "more Services have no endpoint in a pool"),
         Reason::EdgeNodesAtRisk => of_clusters("edge nodes at risk"),
         Reason::ExportNotServed => of_clusters("ServiceExports that no agent serves"),
@@ -255,6 +261,13 @@ fn add_hints(problem: &mut Problem, reason: Reason, entry: &Entry<'_>) {
                 "See its candidates",
                 format!("{kubectl} describe gateways.raven.openyurt.io {name}"),
             );
+            hint(
+                "List their agents",
+                format!(
+                    "{kubectl} get pods -o wide -n {} -l app=raven-agent-ds",
+                    edge_api::NAMESPACE
+                ),
+            );
         }
         Reason::NotReadyInPool => {
             if !pools.is_empty() {
@@ -270,6 +283,18 @@ fn add_hints(problem: &mut Problem, reason: Reason, entry: &Entry<'_>) {
             hint(
                 "See its conditions",
                 format!("{kubectl} describe {kind} {name} -n {namespace}"),
+            );
+        }
+        Reason::NoPoolSelected => {
+            hint(
+                "Compare its spec.nodepoolSelector and spec.pools with",
+                format!("{kubectl} get nodepools --show-labels"),
+            );
+            hint(
+                "Or, if this cluster is not meant to run it",
+                format!(
+                    "{kubectl} annotate --overwrite yurtappset {name} -n {namespace} '{UNSERVED_POOLS_ANNOTATION}=*'"
+                ),
             );
         }
         Reason::NoEndpointInPool => {

@@ -29,6 +29,8 @@ pub struct Snapshot {
     pub pools: Vec<Arc<Value>>,
     pub nodes: Vec<Arc<Value>>,
     pub gateways: Vec<Arc<Value>>,
+    /// The Leases of Raven's agents, if there is a Gateway.
+    pub agent_leases: Vec<Arc<Value>>,
     pub app_sets: Vec<Arc<Value>>,
     /// The Deployments and StatefulSets of YurtAppSets.
     pub workloads: Vec<Arc<Value>>,

@@ -95,30 +95,47 @@ impl<'a> Pools<'a> {
 }
 
 pub(super) fn check_regions(snapshot: &Snapshot, found: &mut Vec<Finding>) {
+    let started = BTreeSet::from_iter(snapshot.agent_leases.iter().map(|it| meta::name(it)));
     for gateway in &snapshot.gateways {
+        let view = Gateway::view(gateway);
         // A region that the cloud reaches directly needs no proxy.
-        let candidates = Gateway::view(gateway).spec().endpoints();
-        let needs_proxy = candidates.iter().any(|it| it.r#type() == PROXY);
-        let failed = [
+        let needs_proxy = view.spec().endpoints().iter().any(|it| it.r#type() == PROXY);
+        let types = [
             (TUNNEL, TUNNEL_ELECTED_CONDITION),
             (PROXY, PROXY_ELECTED_CONDITION),
-        ]
-        .into_iter()
-        .filter(|(endpoint_type, _)| *endpoint_type == TUNNEL || needs_proxy)
-        .map(|(endpoint_type, elected)| (endpoint_type, condition(gateway, elected)))
-        .find(|(_, elected)| elected["status"] == "False" && elected["reason"] != DISABLED_REASON);
-        let Some((endpoint_type, elected)) = failed else {
+        ];
+        let types = &types[..if needs_proxy { 2 } else { 1 }];
+        let failed = types.iter().find_map(|(endpoint_type, elected)| {
+            let elected = condition(gateway, elected);
+            (elected["status"] == "False" && elected["reason"] != DISABLED_REASON)
+                .then(|| format!("{endpoint_type}: {}", text(&elected["message"])))
+        });
+        // The election also picks a ready node whose agent has never run.
+        let unstarted = types.iter().find_map(|(endpoint_type, _)| {
+            let active = view.status().active_endpoints().iter();
+            let active = active.filter(|it| it.r#type() == *endpoint_type);
+            let nodes = Vec::from_iter(active.map(|it| it.node_name()));
+            (!nodes.is_empty() && !nodes.iter().any(|it| started.contains(it))).then(|| {
+                format!(
+                    "{endpoint_type}: no agent has started on {}",
+                    join_truncated(nodes)
+                )
+            })
+        });
+        let Some(message) = failed.as_ref().or(unstarted.as_ref()) else {
             continue;
         };
         let is_member = |node: &&Arc<Value>| meta::label(node, GATEWAY_LABEL) == Some(meta::name(gateway));
         let mut pools = BTreeSet::from_iter(snapshot.nodes.iter().filter(is_member).map(|it| pool_of(it)));
         pools.extend(pools.is_empty().then_some(""));
         let subject = Subject::of(Reason::RegionWithoutEndpoint, "Gateway", gateway);
-        let message = format!("{endpoint_type}: {}", text(&elected["message"]));
-        found.extend(
-            pools
-                .iter()
-                .map(|pool| Finding::new(subject.clone(), pool, &message)),
-        );
+        for pool in pools {
+            let finding = Finding::new(subject.clone(), pool, message);
+            found.push(if failed.is_some() {
+                finding
+            } else {
+                finding.may_be_starting()
+            });
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use edge_api::health::{Reason, Subject};
+use edge_api::health::{Reason, Subject, UNSERVED_POOLS_ANNOTATION};
 use edge_api::platform_admin::{GENERATED_LABEL, PlatformAdmin};
 use machinery::json::{items, text};
 use machinery::meta;
@@ -15,7 +15,7 @@ use crate::static_set;
 use crate::template::join_truncated;
 use crate::upgrade::{condition, is_condition_true, node_of};
 
-/// The reasons of false conditions that are no failure, or that the checks of each pool cover.
+/// The reasons of false conditions that are no failure, or that another check covers.
 const OTHER_REASONS: [&str; 11] = [
     "NotAllWorkloadsReady",
     "NoWorkloadFound",
@@ -25,8 +25,8 @@ const OTHER_REASONS: [&str; 11] = [
     "ComponentProvisioning",
     "ConfigmapProvisioning",
     "NoNodePools",
-    // A set may be delivered to all clusters, also to those that have nothing for it.
     "NoFindPools",
+    // A set may be delivered to all clusters, also to those that have nothing for it.
     "NoStaticPod",
     "",
 ];
@@ -80,6 +80,16 @@ fn finding(kind: &str, object: &Value, pool: &str, message: impl Into<String>) -
     Finding::new(Subject::of(Reason::NotReadyInPool, kind, object), pool, message)
 }
 
+/// Reports a YurtAppSet that selects none of the cluster's pools, and so runs no pod.
+fn empty_selection(set: &Value, pools: &Pools<'_>) -> Option<Finding> {
+    let found = condition(set, "PoolFound");
+    let is_intended = meta::annotation(set, UNSERVED_POOLS_ANNOTATION).map(str::trim) == Some("*");
+    (found["status"] == "False" && pools.names().next().is_some() && !is_intended).then(|| {
+        let subject = Subject::of(Reason::NoPoolSelected, "YurtAppSet", set);
+        Finding::new(subject, "", text(&found["message"]))
+    })
+}
+
 pub(super) fn check_app_sets(snapshot: &Snapshot, pools: &Pools<'_>, found: &mut Vec<Finding>) {
     const KIND: &str = "YurtAppSet";
     // A PlatformAdmin reports on the sets that it generates.
@@ -89,6 +99,7 @@ pub(super) fn check_app_sets(snapshot: &Snapshot, pools: &Pools<'_>, found: &mut
         .filter(|it| meta::label(it, GENERATED_LABEL).is_none());
     let sets = BTreeMap::from_iter(sets.map(|it| (meta::uid(it), it)));
     found.extend(sets.values().filter_map(|set| failed_condition(KIND, set)));
+    found.extend(sets.values().filter_map(|set| empty_selection(set, pools)));
     let failures = BTreeMap::from_iter(snapshot.pods.iter().filter_map(|pod| {
         Some((
             (meta::namespace(pod), text(&pod["workload"])),

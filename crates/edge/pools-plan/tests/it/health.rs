@@ -203,6 +203,52 @@ fn a_set_that_has_no_workload_reports_its_controllers_error() {
 }
 
 #[test]
+fn a_set_that_selects_no_pool_is_reported_unless_that_is_expected() {
+    for (has_pools, unserved, expected) in [
+        (true, "", "NoPoolSelected(till) : why"),
+        (true, "a", "NoPoolSelected(till) : why"),
+        (true, "*", ""),
+        (false, "", ""),
+    ] {
+        let mut sites = Sites::new();
+        let set = json!({"metadata": {"annotations": {UNSERVED_POOLS_ANNOTATION: unserved}}});
+        sites.snapshot.pools = vec![object("empty", json!({})).into()];
+        sites.snapshot.nodes.retain(|_| has_pools);
+        sites.snapshot.app_sets =
+            vec![object("till", merged(set, failed("PoolFound", "NoFindPools"))).into()];
+        assert_eq!(sites.after(5), expected);
+    }
+}
+
+#[test]
+fn a_region_needs_an_agent_on_one_active_endpoint_of_each_type() {
+    for (started, expected) in [
+        (
+            &[][..],
+            "RegionWithoutEndpoint(a) a: tunnel: no agent has started on a-1",
+        ),
+        (
+            &["a-2", "a-3"],
+            "RegionWithoutEndpoint(a) a: tunnel: no agent has started on a-1",
+        ),
+        (
+            &["a-1"],
+            "RegionWithoutEndpoint(a) a: proxy: no agent has started on a-2, a-3",
+        ),
+        (&["a-1", "a-3"], ""),
+    ] {
+        let endpoints = [("a-1", "tunnel"), ("a-2", "proxy"), ("a-3", "proxy")]
+            .map(|(node, endpoint_type)| json!({"nodeName": node, "type": endpoint_type}));
+        let gateway = json!({"spec": {"endpoints": endpoints}, "status": {"activeEndpoints": endpoints}});
+        let mut sites = Sites::new();
+        sites.snapshot.gateways = vec![object("a", gateway).into()];
+        sites.snapshot.agent_leases = started.iter().map(|it| object(it, json!({})).into()).collect();
+        assert_eq!(sites.after(5), "", "the agents may be starting");
+        assert_eq!(sites.after(30), expected);
+    }
+}
+
+#[test]
 fn a_service_needs_an_endpoint_in_each_pool_that_it_does_not_exempt() {
     let (unready, missing) = (
         json!({"nodeName": "b-1", "conditions": {"ready": false}}),

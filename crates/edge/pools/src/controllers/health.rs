@@ -14,6 +14,7 @@ use edge_api::{APPS_GROUP, NAMESPACE, Rule, YURT_APP_SETS, YURT_STATIC_SETS, dev
 use k8s_client::controller::{Next, Plan};
 use k8s_client::{Cache, CacheOptions};
 use machinery::{ApiResource, meta};
+use pools_plan::gateway::liveness;
 use pools_plan::health::{self, Reporter, Snapshot};
 use pools_plan::{app_set, project, static_set};
 use serde_json::Value;
@@ -39,6 +40,7 @@ pub(super) const REGISTRATION: ControllerRegistration = ControllerRegistration {
             &["list", "watch", "create", "patch", "delete"],
         )
         .named(&[LEASE]),
+        Rule::new("coordination.k8s.io", &["leases"], WATCH),
     ],
     run: |host| Box::pin(run(host)),
 };
@@ -119,6 +121,10 @@ impl Reader<'_> {
             now: host.context.env().now(),
             ..Snapshot::default()
         };
+        if !snapshot.gateways.is_empty() {
+            let options = CacheOptions::namespace(raven::REPORT_NAMESPACE);
+            snapshot.agent_leases = self.select(LEASES, options, liveness::project);
+        }
         if snapshot.workloads.iter().any(|it| health::needs_pods(it)) {
             snapshot.pods = self.select(PODS, CacheOptions::labels(POOL_NAME_LABEL), health::project_pod);
         }

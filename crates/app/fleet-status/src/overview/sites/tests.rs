@@ -76,6 +76,7 @@ fn every_reason_has_a_next_step_without_a_members_text() {
         Reason::EdgeNodesAtRisk,
         Reason::RegionWithoutEndpoint,
         Reason::NotReadyInPool,
+        Reason::NoPoolSelected,
         Reason::NoEndpointInPool,
     ] {
         let found = report(&fleet([cluster(
