@@ -24,7 +24,8 @@ const SERVICE_RESOURCES: [ApiResource; 3] = [
 /// How long to wait for the Payload cache. A hub set up by an earlier version may not serve the kind.
 const PAYLOADS_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-const MANY_MANIFESTS: usize = 4_000;
+/// A decoded Manifest with the status of a large fleet takes about 90 KB.
+const MANY_MANIFESTS: usize = 1_000;
 
 /// The client and the caches.
 pub(crate) struct Shared {

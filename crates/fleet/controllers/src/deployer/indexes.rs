@@ -22,7 +22,7 @@ use crate::index::{Index, IndexKey};
 use crate::shared::Shared;
 
 /// A Subscription's Bases are reconciled one after another, with jobs of a few others in between.
-const DECODED_SUBSCRIPTIONS: usize = 4;
+const DECODED_SUBSCRIPTIONS: usize = 8;
 
 /// The indexes that planning needs.
 pub(crate) struct Indexes {
