@@ -1,4 +1,4 @@
-//! The steps of the getting-started guide, without root.
+//! An edge proxy with kubectl as its client, without root or a kubelet.
 
 use std::process::Command;
 

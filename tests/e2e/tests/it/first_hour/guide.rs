@@ -7,68 +7,30 @@ use super::{Terminal, clusters};
 
 const PAGE: &str = "docs/getting-started.md";
 
-const SECTIONS: [(&str, &[Expectation<'_>]); 8] = [
+/// The page's `console` blocks show the rest of what is expected.
+const SECTIONS: [(&str, &[Expectation<'_>]); 6] = [
     (
         "## 1. Run the demo",
         &[
-            (
-                "tombolo up",
-                &[
-                    "nginx runs in all of them",
-                    "/login?token=",
-                    "Ctrl-C stops everything",
-                ],
-            ),
+            ("tombolo up", &["/login?token=", "Ctrl-C stops everything"]),
             ("tombolo status", &["nginx"]),
-            ("tombolo explain", &["member-3"]),
         ],
     ),
-    ("## 2. Start a hub", &[("tombolo up", &["kubeconfig: "])]),
     (
-        "## 3. Join two real clusters",
+        "## 2. Join two real clusters",
         &[
+            ("tombolo up", &["kubeconfig: "]),
             ("tombolo agent", &["joined the hub"]),
             ("tombolo agent", &["joined the hub"]),
-            ("tombolo clusters", &["west", "east", "env=prod"]),
+            ("tombolo clusters", &["stage=staging", "stage=production"]),
             ("tombolo kubeconfig", &[]),
             ("kubectl --kubeconfig", &["west Ready"]),
         ],
     ),
-    (
-        "## 4. Deliver an application",
-        &[
-            ("tombolo exec", &["Hello from the fleet"]),
-            ("kubectl --kubeconfig", &["2/2"]),
-            ("tombolo render", &["site: west"]),
-        ],
-    ),
-    (
-        "## 5. Break it, and roll it back",
-        &[
-            ("tombolo status hello", &["west", "east", "CrashLoopBackOff"]),
-            ("tombolo logs", &["/srv"]),
-            ("tombolo status", &["hello"]),
-        ],
-    ),
-    (
-        "## 6. Search all clusters",
-        &[
-            ("tombolo find", &["west", "east"]),
-            ("kubectl --kubeconfig", &["west", "east"]),
-        ],
-    ),
-    (
-        "## 7. Keep an edge node working offline",
-        &[
-            ("kubectl get nodepools", &["web-harbor", "web-airport"]),
-            ("kubectl --kubeconfig", &["kubernetes"]),
-            ("tombolo edge status", &["offline since"]),
-            ("kubectl --kubeconfig", &["kubernetes"]),
-            ("tombolo up", &["kubeconfig: "]),
-            ("tombolo edge status", &["online since"]),
-        ],
-    ),
-    ("## 8. Clean up", &[]),
+    ("## 3. Deliver from Git", &[]),
+    ("## 4. Go through staging first", &[]),
+    ("## 5. Watch a bad commit roll back", &[]),
+    ("## 6. Clean up", &[]),
 ];
 
 #[test]
@@ -87,6 +49,7 @@ fn every_command_works() {
         return;
     };
     let mut terminal = Terminal::open(&site);
+    terminal.run("git config --global user.name Tester; git config --global user.email tester@example.com");
     let members = clusters(
         &site,
         &mut terminal,
@@ -97,6 +60,14 @@ fn every_command_works() {
         terminal.follow(PAGE, heading, expectations);
         if heading.contains("Join") {
             agents_have_only_the_permissions_of_their_pods(&mut terminal);
+        }
+        if heading.contains("bad commit") {
+            let commands = terminal
+                .run("kubectl --kubeconfig .kube/east -n hello get replicasets -o jsonpath={..command}");
+            assert!(
+                commands.contains("/www") && !commands.contains("/srv"),
+                "{commands}"
+            );
         }
     }
     for member in &members {
