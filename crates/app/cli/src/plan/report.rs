@@ -108,6 +108,19 @@ impl Report {
         notes.any(|it| matches!(it, Note::Blocked { is_new: true, .. }))
     }
 
+    /// Returns one line for each reason that keeps an application from some of its clusters.
+    pub(super) fn holds(&self) -> Vec<String> {
+        let mut holds = Vec::new();
+        for plan in &self.plans {
+            for note in &plan.notes {
+                if let Note::Blocked { reason, count, .. } = note {
+                    holds.push(format!("{}: held in {count} cluster(s): {reason}", plan.name));
+                }
+            }
+        }
+        holds
+    }
+
     fn totals(&self) -> Totals {
         let mut totals = Totals::default();
         let mut clusters = BTreeSet::new();
@@ -144,7 +157,7 @@ impl Report {
     /// Returns a one-line summary.
     pub(super) fn conclusion(&self) -> String {
         let totals = self.totals();
-        if totals.clusters == 0 && self.blocks() {
+        if totals.clusters == 0 && !self.holds().is_empty() {
             return "No object would change now, but some clusters would be held.".to_owned();
         } else if totals.clusters == 0 {
             return "Nothing would change.".to_owned();
@@ -627,6 +640,24 @@ mod tests {
             text.contains("  - Deployment.apps web/a\n  + Deployment.x.io web/a\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_held_cluster_is_no_all_clear() {
+        for is_new in [false, true] {
+            let mut report = report(vec![cluster_change("a", Transition::Kept, Vec::new())]);
+            report.plans[0].notes.push(Note::Blocked {
+                reason: "its agent is too old".to_owned(),
+                count: 1,
+                is_new,
+            });
+            assert!(report.conclusion().ends_with("some clusters would be held."));
+            assert_eq!(
+                report.holds(),
+                ["app: held in 1 cluster(s): its agent is too old"]
+            );
+            assert_eq!(report.differs(), is_new);
+        }
     }
 
     #[test]

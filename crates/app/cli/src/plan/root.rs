@@ -206,9 +206,10 @@ pub(super) async fn dry_run(
         .problems
         .extend(survey::run(hub, root, all, &preview.plan).await?);
     let members = connect(hub, &preview.plan).await?;
-    Report::from(preview.plan)
-        .print_against(&members, Heading::Name, out)
-        .await?;
+    let report = Report::from(preview.plan);
+    // Once the old tool is stopped, nothing would deliver to these clusters.
+    preview.problems.extend(report.holds());
+    report.print_against(&members, Heading::Name, out).await?;
     failure(preview.problems)
 }
 
