@@ -88,7 +88,7 @@ pub async fn upgrade_agents(
     };
     print_table(
         out,
-        &["CLUSTER", "IMAGE", "ACTION"].map(str::to_owned),
+        &["CLUSTER", "CURRENT IMAGE", "ACTION"].map(str::to_owned),
         &Vec::from_iter(members.iter().map(row)),
     )?;
     if let Some(name) = started {

@@ -221,8 +221,8 @@ pub async fn status(hub: &Hub, now: Timestamp, out: &mut (dyn Write + Send)) -> 
     if recovery.candidates.is_empty() {
         return Ok(writeln!(
             out,
-            "No cluster has presented a record yet. An agent notices the new hub with its next report.\n\
-             If their logs show a certificate error, run `tombolo recovery open --parent-ca FILE`."
+            "No cluster has presented a record yet. An agent notices the new hub with its next report, by default within three minutes.\n\
+             If their logs show a certificate error after that, run `tombolo recovery open --parent-ca FILE`."
         )?);
     }
     let rows = Vec::from_iter(recovery.candidates.iter().map(|it| row(it, &recovery)));

@@ -63,10 +63,9 @@ pub(crate) async fn run(
         };
         let mut warnings = surprises
             .unwrap_or_else(|it| vec![format!("{title}'s definitions are not compared with Git: {it}")]);
-        warnings.extend(
-            tool.stop_command(&controllers)
-                .map(|it| format!("{title} is running; before the takeover, stop it with `{it}`")),
-        );
+        warnings.extend(tool.stop_command(&controllers).map(|it| {
+            format!("{title} is running; before the takeover, stop it in each of these clusters with `{it}`")
+        }));
         let flags = Some(missing_flags(root, tree, &controllers).join(" ")).filter(|it| !it.is_empty());
         let mut problems = Vec::from_iter(
             flags.map(|it| format!("Flux confines its tenants, and the root would not; add {it}")),

@@ -43,6 +43,7 @@ pub(super) fn start(site: &Site, tool: &str, names: &[&str], rights: &str) -> (T
         terminal.until(&format!("tombolo kubeconfig {name} > member && kubectl --kubeconfig member get ns"), &["default"]);
         plane
     }));
+    terminal.run("kubectl config view --flatten >merged && mv merged .kube/config");
     (terminal, planes)
 }
 
