@@ -222,30 +222,36 @@ fn causes(entries: &[Entry<'_>]) -> Vec<String> {
 
 /// Adds the next steps, with one cluster as the example.
 fn add_hints(problem: &mut Problem, reason: Reason, entry: &Entry<'_>) {
-    let ReportedProblem {
-        kind,
-        namespace,
-        name,
-        pools,
-        ..
-    } = &entry.problem;
-    // The member has chosen these, and somebody will paste them into a shell.
-    let [kind, namespace, name, pool] = [
-        (&*kind.to_lowercase(), "KIND"),
-        (namespace, "NAMESPACE"),
-        (name, "NAME"),
-        (pools.first().map_or("", String::as_str), "POOL"),
-    ]
-    .map(|(text, placeholder)| {
-        names::is_dns1123_subdomain(text)
-            .map_or(placeholder, |()| text)
-            .to_owned()
-    });
-    let (cluster, mut hints) = (entry.cluster_name(), Vec::new());
+    let cluster = entry.cluster_name();
     let kubectl = match entry.cluster {
         Some(_) => format!("kubectl --kubeconfig {cluster}.kubeconfig"),
         None => "kubectl".to_owned(),
     };
+    let steps = next_steps(reason, entry, &kubectl);
+    if entry.cluster.is_some() && steps.iter().any(|it| it.1.starts_with(&kubectl)) {
+        problem.hint(
+            "Connect",
+            format!("tombolo kubeconfig {cluster} > {cluster}.kubeconfig"),
+        );
+    }
+    for (purpose, command) in steps {
+        problem.hint(purpose, command);
+    }
+}
+
+/// `text` if it is a valid name. The member has chosen it, and somebody will paste it into a shell.
+fn name_or<'a>(text: &'a str, placeholder: &'a str) -> &'a str {
+    names::is_dns1123_subdomain(text).map_or(placeholder, |()| text)
+}
+
+/// The purpose and the command of each step. `kubectl` is the command that reaches the entry's cluster.
+fn next_steps(reason: Reason, entry: &Entry<'_>, kubectl: &str) -> Vec<(&'static str, String)> {
+    let (reported, cluster) = (&entry.problem, entry.cluster_name());
+    let kind = name_or(&reported.kind.to_lowercase(), "KIND").to_owned();
+    let namespace = name_or(&reported.namespace, "NAMESPACE");
+    let name = name_or(&reported.name, "NAME");
+    let pool = name_or(reported.pools.first().map_or("", String::as_str), "POOL");
+    let mut hints = Vec::new();
     let mut hint = |purpose, command: String| hints.push((purpose, command));
     let nodes = format!("{kubectl} get nodes -o wide -l {NODE_POOL_LABEL}={pool}");
     match reason {
@@ -270,7 +276,7 @@ fn add_hints(problem: &mut Problem, reason: Reason, entry: &Entry<'_>) {
             );
         }
         Reason::NotReadyInPool => {
-            if !pools.is_empty() {
+            if !reported.pools.is_empty() {
                 let selector = (kind != "yurtstaticset").then(|| format!(" -l {POOL_NAME_LABEL}={pool}"));
                 hint(
                     "List the pods",
@@ -331,15 +337,7 @@ fn add_hints(problem: &mut Problem, reason: Reason, entry: &Entry<'_>) {
         ),
         Reason::Other => {}
     }
-    if entry.cluster.is_some() && hints.iter().any(|it| it.1.starts_with(&kubectl)) {
-        problem.hint(
-            "Connect",
-            format!("tombolo kubeconfig {cluster} > {cluster}.kubeconfig"),
-        );
-    }
-    for (purpose, command) in hints {
-        problem.hint(purpose, command);
-    }
+    hints
 }
 
 #[cfg(test)]
