@@ -6,7 +6,7 @@ pub(crate) mod root;
 
 use std::io::Write;
 
-use application::plan::{Intent, Plan, PlanOptions, Rendered};
+use application::plan::{Intent, PlanOptions, Rendered};
 use application::source::{Application, Directory};
 use serde_json::Value;
 
@@ -50,11 +50,8 @@ pub async fn plan(
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
     let objects = read_selected(hub, sources)?;
-    print(
-        application::plan::plan(hub, objects, intent, options).await?,
-        format,
-        out,
-    )
+    let plan = application::plan::plan(hub, objects, intent, options).await?;
+    print(&plan.into(), format, out)
 }
 
 /// Prints what a revision of a Source, which has this directory, would change in the clusters.
@@ -82,15 +79,11 @@ pub async fn plan_source(
     let (hub, objects, mut subscribe) = Application::new(hub, source).prepare(directory).await?;
     subscribe.to = options.subscribe.and_then(|it| it.to).or(subscribe.to);
     options.subscribe = Some(subscribe);
-    print(
-        application::plan::plan(&hub, objects, Intent::Apply, &options).await?,
-        format,
-        out,
-    )
+    let plan = application::plan::plan(&hub, objects, Intent::Apply, &options).await?;
+    print(&plan.into(), format, out)
 }
 
-fn print(plan: Plan, format: &PlanFormat, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let report = Report::from(plan);
+fn print(report: &Report, format: &PlanFormat, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     match format {
         PlanFormat::Markdown => report.print_markdown(out)?,
         PlanFormat::Other(Format::Table | Format::Wide) => report.print(out)?,

@@ -26,6 +26,8 @@ pub(super) struct Report {
     /// Remarks that concern no single Subscription.
     notes: Vec<Note>,
     names: ClusterNames,
+    /// Whether errors follow the report. What they concern may be missing from it.
+    has_errors: bool,
 }
 
 impl From<Plan> for Report {
@@ -34,6 +36,7 @@ impl From<Plan> for Report {
             names: ClusterNames::new(plan.cluster_names.iter().map(String::as_str)),
             plans: plan.subscriptions,
             notes: plan.notes,
+            has_errors: false,
         }
     }
 }
@@ -91,7 +94,36 @@ struct Totals {
     has_ranges: bool,
 }
 
+impl Totals {
+    fn sentence(&self) -> String {
+        let mut moves = Vec::new();
+        for (count, word) in [(self.gained, "gained"), (self.lost, "lost")] {
+            if count > 0 {
+                moves.push(format!("{count} {word}"));
+            }
+        }
+        let moves = if moves.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", moves.join(", "))
+        };
+        let note = if self.has_ranges {
+            "; replicas depend on free capacity"
+        } else {
+            ""
+        };
+        format!(
+            "{} cluster(s) would change{moves}; objects: {} added, {} changed, {} removed{note}.",
+            self.clusters, self.added, self.changed, self.removed
+        )
+    }
+}
+
 impl Report {
+    pub(super) fn with_errors(self, has_errors: bool) -> Self {
+        Self { has_errors, ..self }
+    }
+
     fn changed(&self) -> impl Iterator<Item = &ClusterChange> {
         let all = self.plans.iter().flat_map(|plan| &plan.clusters);
         all.filter(|cluster| cluster.has_changes())
@@ -157,31 +189,20 @@ impl Report {
     /// Returns a one-line summary.
     pub(super) fn conclusion(&self) -> String {
         let totals = self.totals();
-        if totals.clusters == 0 && !self.holds().is_empty() {
-            return "No object would change now, but some clusters would be held.".to_owned();
-        } else if totals.clusters == 0 {
-            return "Nothing would change.".to_owned();
-        }
-        let mut moves = Vec::new();
-        for (count, word) in [(totals.gained, "gained"), (totals.lost, "lost")] {
-            if count > 0 {
-                moves.push(format!("{count} {word}"));
-            }
-        }
-        let moves = if moves.is_empty() {
-            String::new()
+        let changes = if totals.clusters > 0 {
+            totals.sentence()
+        } else if !self.holds().is_empty() {
+            "No object would change now, but some clusters would be held.".to_owned()
+        } else if self.has_errors {
+            "No change was found.".to_owned()
         } else {
-            format!(" ({})", moves.join(", "))
+            "Nothing would change.".to_owned()
         };
-        let note = if totals.has_ranges {
-            "; replicas depend on free capacity"
+        if self.has_errors {
+            format!("{changes} This preview has errors, and may be incomplete.")
         } else {
-            ""
-        };
-        format!(
-            "{} cluster(s) would change{moves}; objects: {} added, {} changed, {} removed{note}.",
-            totals.clusters, totals.added, totals.changed, totals.removed
-        )
+            changes
+        }
     }
 
     /// Returns the machine-readable form.
@@ -522,6 +543,7 @@ mod tests {
             plans: vec![plan],
             notes: Vec::new(),
             names: ClusterNames::default(),
+            has_errors: false,
         }
     }
 
@@ -640,6 +662,20 @@ mod tests {
             text.contains("  - Deployment.apps web/a\n  + Deployment.x.io web/a\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn every_form_of_a_preview_with_errors_says_so() {
+        for transition in [Transition::Kept, Transition::Gained] {
+            let report = report(vec![cluster_change("a", transition, Vec::new())]).with_errors(true);
+            let mut markdown = Vec::new();
+            report.print_markdown(&mut markdown).unwrap();
+            let markdown = String::from_utf8(markdown).unwrap();
+            for text in [printed(&report), markdown, report.document().to_string()] {
+                assert!(text.contains("has errors, and may be incomplete"), "{text}");
+                assert!(!text.contains("Nothing would change"), "{text}");
+            }
+        }
     }
 
     #[test]

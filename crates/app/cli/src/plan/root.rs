@@ -209,6 +209,7 @@ pub(super) async fn dry_run(
     let report = Report::from(preview.plan);
     // Once the old tool is stopped, nothing would deliver to these clusters.
     preview.problems.extend(report.holds());
+    let report = report.with_errors(!preview.problems.is_empty());
     report.print_against(&members, Heading::Name, out).await?;
     failure(preview.problems)
 }
@@ -243,5 +244,6 @@ pub async fn plan_checkout(
         preview.print_tree(&all, out)?;
         writeln!(out)?;
     }
-    failure(preview.problems).and(super::print(preview.plan, format, out))
+    let report = Report::from(preview.plan).with_errors(!preview.problems.is_empty());
+    failure(preview.problems).and(super::print(&report, format, out))
 }
