@@ -7,13 +7,21 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/perfo
 /// Replaces the tables of `bench {command}`. `runs` says how often it measured, and `tables` starts with an empty line.
 pub(crate) fn write(command: &str, runs: &str, tables: &str) -> anyhow::Result<()> {
     let section = format!(
-        "{runs} on {}, on {} cores that all processes share.\n{tables}",
+        "{runs} on {}, on {} cores{} that all processes share.\n{tables}",
         clock::Env::system().now().strftime("%F"),
         std::thread::available_parallelism()?,
+        processor().map_or_else(String::new, |model| format!(" ({model})")),
     );
     let page = replace(&std::fs::read_to_string(PAGE)?, command, &section)
         .with_context(|| format!("{PAGE} has no section for `bench {command}`"))?;
     Ok(std::fs::write(PAGE, page)?)
+}
+
+/// The processor's model, where Linux names one.
+fn processor() -> Option<String> {
+    let info = std::fs::read_to_string("/proc/cpuinfo").ok()?;
+    let line = info.lines().find(|it| it.starts_with("model name"))?;
+    Some(line.split_once(':')?.1.trim().to_owned())
 }
 
 fn replace(page: &str, command: &str, section: &str) -> Option<String> {
