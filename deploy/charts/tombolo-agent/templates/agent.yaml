@@ -305,6 +305,9 @@ subjects:
   - kind: "ServiceAccount"
     name: "clusternet-app-deployer"
     namespace: "clusternet-system"
+  - apiGroup: "rbac.authorization.k8s.io"
+    kind: "Group"
+    name: "tombolo:administrators"
 {{- end }}
 {{- if .Values.teams }}
 {{- if ne .Release.Namespace "tombolo-teams" }}

@@ -162,13 +162,15 @@ fn team_support(roles: &[String]) -> [Value; 5] {
         rule(&[""], &["users", "groups", "serviceaccounts"], &["impersonate"]),
     ];
     let administrators = || vec![group_subject(teams::ADMINISTRATORS_GROUP)];
+    let mut holders = Vec::from([AGENT, APP_DEPLOYER].map(account_subject));
+    holders.extend(administrators());
     let mut accounts = namespace(teams::ACCOUNTS_NAMESPACE);
     machinery::meta::set_annotation(&mut accounts, teams::ADMINISTRATORS_BOUND, "true");
     [
         cluster_binding("tombolo:administrators-deploy", DEPLOYER, administrators()),
         cluster_binding("tombolo:administrators-visit", PROXY_USER, administrators()),
         cluster_role(NAME, rules),
-        cluster_binding(NAME, NAME, [AGENT, APP_DEPLOYER].map(account_subject).into()),
+        cluster_binding(NAME, NAME, holders),
         // Last, because the agent announces support once this exists.
         accounts,
     ]
@@ -316,6 +318,24 @@ fn system_namespace_roles() -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn administrators_have_every_cluster_role_of_the_deployer() {
+        let manifests = member(&MemberOptions {
+            team_roles: Some(Vec::new()),
+            ..MemberOptions::default()
+        });
+        let roles_of = |subject: Value| {
+            let bindings = manifests.iter().filter(|it| {
+                it["kind"] == "ClusterRoleBinding"
+                    && machinery::json::list(&it["subjects"]).contains(&subject)
+            });
+            std::collections::BTreeSet::from_iter(bindings.map(|it| it["roleRef"]["name"].as_str()))
+        };
+        let deployer = roles_of(account_subject(APP_DEPLOYER));
+        assert!(deployer.contains(&Some(DEPLOYER)));
+        assert_eq!(roles_of(group_subject(teams::ADMINISTRATORS_GROUP)), deployer);
+    }
 
     #[test]
     fn grants_scale_for_writable_workloads() {
