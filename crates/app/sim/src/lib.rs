@@ -15,7 +15,7 @@
 //! Every eighth delivers from Git, with random commits (`git.rs`); [`SimConfig::git`] makes every seed do so.
 //! Every 32nd pauses clusters during waves, rollbacks and deletions (`pause.rs`).
 //! Every 64th kills the hub and the agents after each write of an edit whose objects are Payloads (`payloads.rs`).
-//! [`run_paired_edits`] runs another, with edits that belong together. The entry points are [`run`],
+//! [`run_paired_edits`] runs another, with edits that belong together. The entry points are [`run()`],
 //! [`run_with_progress`], [`run_paired_edits`], [`run_going_back`] and [`run_seeds`].
 
 mod applications;
@@ -209,7 +209,7 @@ pub fn run(config: &SimConfig) -> Result<SimReport, Box<SimFailure>> {
     record(config, Trace::default(), main_scenario)
 }
 
-/// Like [`run`], and calls `progress` with the virtual time and each milestone.
+/// Like [`run()`], and calls `progress` with the virtual time and each milestone.
 ///
 /// # Errors
 /// Returns the violation and the trace that led to it.

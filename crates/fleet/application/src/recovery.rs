@@ -1,4 +1,4 @@
-//! Opens, follows and closes the [recovery](fleet_api::recovery) of a lost hub.
+//! Opens, follows and closes the [recovery] of a lost hub.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Moves the references that clusters share into an [index](fleet_api::index), and back.
+//! Moves the references that clusters share into an [index], and back.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Reconciles one Source. The [plan](crate::plan) decides; `gather` gets the facts that it asks for, and `execute` carries
+//! Reconciles one Source. The [plan] decides; `gather` gets the facts that it asks for, and `execute` carries
 //! out its decision.
 
 mod definition;
