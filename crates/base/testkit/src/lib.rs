@@ -1,6 +1,7 @@
-//! Shared test helpers: reporting skips, and replaying fuzz targets over a committed corpus on a stable toolchain. It
-//! is a development dependency only, and depends on nothing.
+//! Shared test helpers: reporting skips, recording benchmarks, and replaying fuzz targets over a committed corpus on a
+//! stable toolchain. It is a development dependency only, and depends on nothing.
 
+pub mod performance;
 mod skip;
 
 use std::path::Path;

@@ -3,19 +3,18 @@
 
 #![allow(clippy::print_stdout, reason = "the result of a command line tool")]
 
-use std::path::Path;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use e2e::helm::{Charts, Member, chart, subscription};
 use e2e::{Bench, wait_for};
 use serde_json::json;
+use testkit::performance;
 
 const RELEASES: usize = 20;
 /// The default of `--helm-concurrency`.
 const CONCURRENCY: usize = 4;
 const ROUNDS: usize = 5;
-const MARKS: [&str; 2] = ["<!-- written by cargo xtask bench helm -->\n", "<!-- end -->"];
 
 #[test]
 fn helm_bench() -> anyhow::Result<()> {
@@ -66,25 +65,14 @@ fn helm_bench() -> anyhow::Result<()> {
         format!("| {title} | {median:.1} s | {least:.1} to {most:.1} s |\n")
     };
     let table = format!(
-        "| {RELEASES} releases, {CONCURRENCY} at a time, {} cores | median of {ROUNDS} | range |\n|---|---|---|\n{}{}| ratio | {:.2} | |\n",
-        std::thread::available_parallelism()?,
+        "| {RELEASES} releases, {CONCURRENCY} at a time, {} | median of {ROUNDS} | range |\n|---|---|---|\n{}{}| ratio | {:.2} | |\n",
+        performance::machine()?,
         row("`helm install --repo`", spread(&mut alone)),
         row("Tombolo, from `kubectl create` to `Applied`", spread(&mut ours)),
         fleet / direct,
     );
     print!("{table}");
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/performance.md");
-    let text = std::fs::read_to_string(&page)?;
-    let [begin, end] = MARKS;
-    let parts = text
-        .split_once(begin)
-        .and_then(|(before, rest)| Some((before, rest.split_once(end)?.1)));
-    let (before, after) =
-        parts.ok_or_else(|| anyhow::anyhow!("docs/reference/performance.md lacks {MARKS:?}"))?;
-    Ok(std::fs::write(
-        page,
-        format!("{before}{begin}\n{table}\n{end}{after}"),
-    )?)
+    Ok(performance::record("helm", &table)?)
 }
 
 fn direct(member: &Member, charts: &Charts, names: &[String], version: &str) {

@@ -7,13 +7,11 @@ mod member;
 mod node;
 mod regions;
 
-use std::io::{Read as _, Seek as _, Write as _};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/performance.md");
 /// Sets another window. Such a run only prints its tables.
 const WINDOW_VARIABLE: &str = "TOMBOLO_TRAFFIC_SECONDS";
 
@@ -128,26 +126,7 @@ fn record(part: &str, columns: &[&str], rows: &[(String, Vec<f64>)]) {
         table += &format!("| {title} | {} |\n", cells.join(" | "));
     }
     println!("\n{table}");
-    if std::env::var_os(WINDOW_VARIABLE).is_some() {
-        return;
+    if std::env::var_os(WINDOW_VARIABLE).is_none() {
+        testkit::performance::record(&format!("traffic {part}"), &table).unwrap();
     }
-    let (mut file, mut page) = (
-        std::fs::File::options()
-            .read(true)
-            .write(true)
-            .open(PAGE)
-            .unwrap(),
-        String::new(),
-    );
-    // The parts run in separate processes.
-    file.lock().unwrap();
-    file.read_to_string(&mut page).unwrap();
-    let (begin, end) = (
-        format!("<!-- written by cargo xtask bench traffic {part} -->\n"),
-        "<!-- end -->",
-    );
-    let (before, rest) = page.split_once(&begin).expect("the page has this section");
-    let after = rest.split_once(end).expect("the section ends").1;
-    file.rewind().and_then(|()| file.set_len(0)).unwrap();
-    write!(file, "{before}{begin}\n{table}\n{end}{after}").unwrap();
 }
