@@ -1,5 +1,11 @@
 //! Writes each benchmark's tables into its section of `docs/reference/performance.md`.
 
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "benchmarks write the real page"
+)]
+
 use std::io::{self, Read as _, Seek as _, Write as _};
 
 const PAGE: &str = concat!(
