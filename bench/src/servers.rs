@@ -67,7 +67,9 @@ impl Process {
             .append(true)
             .open(folder.join(LOG))?;
         // A benchmark puts the programs that the hub runs there.
-        let path = std::env::var_os("PATH").unwrap_or_default();
+        let own = command.get_envs().find(|(name, _)| *name == "PATH");
+        let path = own.and_then(|(_, path)| path.map(ToOwned::to_owned));
+        let path = path.or_else(|| std::env::var_os("PATH")).unwrap_or_default();
         command.env(
             "PATH",
             std::env::join_paths(
