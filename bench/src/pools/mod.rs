@@ -21,8 +21,8 @@ use crate::servers::{self, Kind, Process, Server};
 
 const EVENTS: &str = "resource=\"events\"";
 const WEBHOOK_PORT: &str = "17310";
-/// For both programs: the controllers that both have and run by default, and a limit that
-/// Yurt-Manager's clients do not reach.
+/// For both programs: the controllers that both run by default, and a limit that Yurt-Manager's clients do not reach.
+/// Tombolo also runs those that only it has.
 const FLAGS: [&str; 6] = [
     "--controllers=-nodelifecycle,-gatewaypickup,-gatewaydns,-gatewayinternalservice,-gatewaypublicservice,-platformadmin,*",
     "--leader-elect=false",
@@ -112,7 +112,7 @@ async fn measure(
         .await?
         .client;
     populate(&client, size).await?;
-    let goals = goals(&client, size).await;
+    let goals = goals(&client, size, peer.is_none()).await;
     let mut command = Command::new(peer.map_or_else(servers::tombolo, |peer| Ok(peer.to_owned()))?);
     if peer.is_none() {
         command.args(["pools", "--bind-address=127.0.0.1"]);
@@ -202,7 +202,7 @@ async fn populate(client: &Client, size: Size) -> anyhow::Result<()> {
 }
 
 /// For each resource: whether each object is as it should be, and how many must be.
-async fn goals(client: &Client, size: Size) -> [(Cache<bool>, usize); 6] {
+async fn goals(client: &Client, size: Size, has_node_records: bool) -> [(Cache<bool>, usize); 7] {
     let watch = |resource, holds: fn(&Value, Size) -> bool| {
         Cache::start_with_transform(client.clone(), resource, CacheOptions::default(), move |object| {
             holds(&object, size)
@@ -228,6 +228,13 @@ async fn goals(client: &Client, size: Size) -> [(Cache<bool>, usize); 6] {
                 map["data"]["leaders"].as_str().is_some_and(|it| !it.is_empty())
             }),
             size.pools,
+        ),
+        (
+            watch(CONFIG_MAPS, |record, _| {
+                let attributes = record["data"]["pool-attributes"].as_str();
+                attributes.is_some_and(|it| it.contains(SITE_LABEL))
+            }),
+            if has_node_records { size.nodes() } else { 0 },
         ),
         (
             watch(YURT_APP_SETS, |set, size| {
