@@ -17,7 +17,7 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
-const LONG_TESTS: [&str; 43] = [
+const LONG_TESTS: [&str; 44] = [
     "an_expired_password_is_renewed",
     // A real kubelet, and four leader elections.
     "first_hour::gitops::steps::",
@@ -60,6 +60,7 @@ const LONG_TESTS: [&str; 43] = [
     "first_hour::gitops::chart_objects::",
     "first_hour::gitops::from_argocd::",
     "first_hour::gitops::from_flux::",
+    "first_hour::gitops::install_hooks::",
     "first_hour::gitops::migration::",
     "first_hour::gitops::transports::",
     "first_hour::gitops::waiting::",

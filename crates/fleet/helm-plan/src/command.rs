@@ -112,13 +112,15 @@ pub enum Operation {
     Rollback(i64),
     /// `helm uninstall`.
     Uninstall,
+    /// `helm test` on a revision [whose tests are its `post-install` hooks](crate::stored::StoredRevision::with_post_install_as_tests).
+    PostInstall,
 }
 
 impl Operation {
     /// Returns the spec of a HelmRelease with the options for this operation.
     pub fn spec(self, release: &Value) -> Value {
         let name = match self {
-            Self::Install => "install",
+            Self::Install | Self::PostInstall => "install",
             Self::Upgrade | Self::Rollback(_) => "upgrade",
             Self::Uninstall => "uninstall",
         };
@@ -185,8 +187,10 @@ pub fn operation(
                 (is_set(options.disable_hooks()), "--no-hooks"),
             ],
         ),
+        Operation::PostInstall => ("test", false, Vec::new()),
     };
-    flags.extend([(is_set(options.wait()) || is_atomic, wait), (is_atomic, rollback)]);
+    let waits = is_set(options.wait()) && operation != Operation::PostInstall;
+    flags.extend([(waits || is_atomic, wait), (is_atomic, rollback)]);
     let has_chart = matches!(operation, Operation::Install | Operation::Upgrade);
     if has_chart {
         flags.extend([

@@ -19,6 +19,9 @@ pub const ADOPTED: &str = "adopted";
 /// The label that records `disableHooks` for an uninstall that outlives the HelmRelease.
 pub const NO_HOOKS: &str = "apps.tombolo.io/disable-hooks";
 
+/// The label of a release whose install has failed, until its `post-install` hooks have run. Helm copies it to each new revision.
+pub const POST_INSTALL: &str = "apps.tombolo.io/post-install";
+
 /// The label that records the ServiceAccount of a root's release, for the same purpose.
 const ACCOUNT: &str = "apps.tombolo.io/service-account";
 
@@ -104,6 +107,9 @@ pub fn marked(stored: &StoredRevision, origin: &str, release: &Value, all: &[Arc
         labels.extend(release.service_account.map(|it| (ACCOUNT.to_owned(), json!(it))));
     }
     meta::set_label(&mut secret, ORIGIN, origin);
+    if stored.is_failed_install() {
+        meta::set_label(&mut secret, POST_INSTALL, "pending");
+    }
     secret
 }
 

@@ -70,7 +70,7 @@ pub fn release(
     let info = stored.map(|it| it.info.clone()).unwrap_or_default();
     let (phase, description) = match state {
         State::Waiting(message) => (info.status.as_str(), message.as_str()),
-        State::Running(Operation::Install) => INSTALLING,
+        State::Running(Operation::Install | Operation::PostInstall) => INSTALLING,
         State::Running(Operation::Upgrade | Operation::Rollback(_)) => UPGRADING,
         State::Running(Operation::Uninstall) => ("uninstalling", "Uninstalling"),
         State::Deployed => {
@@ -232,7 +232,7 @@ fn cause_of(entry: &Entry) -> Option<Cause> {
         State::Deployed => return None,
         // The message is redacted, so nothing that is taken from it reveals a secret value.
         State::Waiting(message) | State::Failed(Failure { message, .. }) => Cause::from_text(message),
-        State::Running(Operation::Install) => being("installed"),
+        State::Running(Operation::Install | Operation::PostInstall) => being("installed"),
         State::Running(Operation::Upgrade) => being("upgraded"),
         State::Running(Operation::Rollback(revision)) => {
             being(&format!("rolled back to revision {revision}"))

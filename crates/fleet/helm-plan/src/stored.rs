@@ -19,6 +19,9 @@ use crate::workload::{self, Workload};
 /// The limit on a revision's unpacked size. Its Secret holds at most 1 MiB.
 const UNPACKED_LIMIT: u64 = 32 << 20;
 
+/// Part of the description of an install that failed in its pre-install hooks.
+pub const FAILED_PRE_INSTALL: &str = "failed pre-install: ";
+
 /// A Secret that does not contain a valid Helm release.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("Secret {0} does not contain a Helm release")]
@@ -243,10 +246,40 @@ impl StoredRevision {
             .any(|it| it == event)
     }
 
-    /// Whether this is an install that failed in its pre-install hooks, before any object was applied. Helm records that only in
-    /// the description.
+    /// Whether this is an install that failed or was interrupted. Helm records that only in the description.
+    pub fn is_failed_install(&self) -> bool {
+        let starts = ["Release \"", "Interrupted in pending-install"];
+        self.info.status == "failed" && starts.iter().any(|it| self.info.description.starts_with(it))
+    }
+
+    /// Whether this is an install that failed in its pre-install hooks, before any object was applied.
     pub fn has_failed_before_install(&self) -> bool {
-        self.info.status == "failed" && self.info.description.contains("failed pre-install: ")
+        self.info.status == "failed" && self.info.description.contains(FAILED_PRE_INSTALL)
+    }
+
+    /// Returns the Secret with the `post-install` hooks as its only hooks, which `helm test` then runs. Returns `None` if an
+    /// upgrade runs them all.
+    ///
+    /// # Errors
+    /// If the Secret cannot be decoded.
+    pub fn with_post_install_as_tests(&self) -> Result<Option<Value>, DecodeError> {
+        let mut record: Value = unpack(&self.secret)?;
+        let runs_at = |hook: &Value, event| items(&hook["events"]).any(|it| it == event);
+        let mut hooks = Vec::from_iter(
+            items(&record["hooks"])
+                .filter(|it| runs_at(it, "post-install"))
+                .cloned(),
+        );
+        if hooks.iter().all(|it| runs_at(it, "post-upgrade")) {
+            return Ok(None);
+        }
+        for hook in &mut hooks {
+            hook["events"] = json!(["test"]);
+        }
+        record["hooks"] = json!(hooks);
+        let mut secret = self.secret.clone();
+        secret["data"]["release"] = pack(&record);
+        Ok(Some(secret))
     }
 
     /// Whether Helm refuses to touch the release because an operation has not finished.
@@ -265,13 +298,18 @@ impl StoredRevision {
     /// # Errors
     /// If the Secret cannot be decoded.
     pub fn unlocked(&self) -> Result<Value, DecodeError> {
+        self.failed(&format!("Interrupted in {}", self.info.status))
+    }
+
+    /// Returns the Secret with the status `failed` and a description.
+    ///
+    /// # Errors
+    /// If the Secret cannot be decoded.
+    pub fn failed(&self, description: &str) -> Result<Value, DecodeError> {
         let mut record: Value = unpack(&self.secret)?;
         let info = meta::ensure_map(&mut record, "info");
         info.insert("status".to_owned(), json!("failed"));
-        info.insert(
-            "description".to_owned(),
-            json!(format!("Interrupted in {}", self.info.status)),
-        );
+        info.insert("description".to_owned(), json!(description));
         let mut secret = self.secret.clone();
         meta::set_label(&mut secret, "status", "failed");
         secret["data"]["release"] = pack(&record);

@@ -63,8 +63,15 @@ impl Gateway {
     }
 
     /// Never returns. Dropping the future closes every connection.
-    pub(crate) async fn serve(&self, cluster: &Client, admission: &Admission, labels: &[Label]) {
+    pub(crate) async fn serve(
+        &self,
+        cluster: &Client,
+        admission: &Admission,
+        labels: &[Label],
+        revision: Option<&Value>,
+    ) {
         let upstream = Arc::new(Upstream {
+            revision: revision.cloned(),
             labels: labels.to_vec(),
             cluster: cluster.clone(),
             admission: admission.clone(),
@@ -97,6 +104,8 @@ pub(crate) type Label = (&'static str, String);
 struct Upstream {
     /// Added to the objects of the release.
     labels: Vec<Label>,
+    /// Stands in for the release's revisions.
+    revision: Option<Value>,
     cluster: Client,
     admission: Admission,
     /// The paths whose deletion was skipped since the last revision. Helm may wait for them to be gone.
@@ -108,6 +117,17 @@ impl Upstream {
     async fn admit(&self, request: &mut Request<Bytes>) -> Result<Option<Response<Body>>, BoxError> {
         let path = request.uri().path().to_owned();
         let is_revision = path.contains("/secrets/sh.helm.release.v1.");
+        if let Some(revision) = &self.revision {
+            let query = request.uri().query().unwrap_or_default();
+            let mut secret = revision.clone();
+            (secret["apiVersion"], secret["kind"]) = (json!("v1"), json!("Secret"));
+            if path.ends_with("/secrets") && query.contains("owner%3Dhelm") {
+                let list = json!({"apiVersion": "v1", "kind": "SecretList", "items": [secret]});
+                return Ok(Some(respond(StatusCode::OK, &list)));
+            } else if is_revision {
+                return Ok(Some(respond(StatusCode::OK, &secret)));
+            }
+        }
         let write = match *request.method() {
             Method::GET if self.spared.locked().contains(&path) => {
                 return Ok(Some(failure(StatusCode::NOT_FOUND, "not found")));
@@ -303,7 +323,7 @@ mod tests {
         let admission = Admission::default();
         tokio::select! {
             () = requests => {}
-            () = gateway.serve(&cluster, &admission, &[]) => panic!("the gateway stopped"),
+            () = gateway.serve(&cluster, &admission, &[], None) => panic!("the gateway stopped"),
         }
     }
 
@@ -316,6 +336,7 @@ mod tests {
         let (admission, mut requests) = Admission::channel();
         let upstream = Upstream {
             labels: Vec::new(),
+            revision: None,
             cluster: Client::from_service(live),
             admission,
             spared: Mutex::default(),

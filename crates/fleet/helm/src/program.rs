@@ -326,7 +326,7 @@ impl Helm {
                 Err(Error::Failed(text)) => Err(Error::Failed(text.replace(&gateway.url, ""))),
                 other => other.map(drop),
             },
-            () = gateway.serve(cluster, &job.admission, &job.labels) => unreachable!("it serves until it is dropped"),
+            () = gateway.serve(cluster, &job.admission, &job.labels, job.revision) => unreachable!("it serves until it is dropped"),
         }
     }
 }
@@ -382,6 +382,8 @@ pub(crate) struct Job<'a> {
     pub(crate) takes_ownership: bool,
     /// Added to the objects of the release.
     pub(crate) labels: Vec<Label>,
+    /// The Secret that Helm sees in place of the release's revisions. Its changes to it are dropped.
+    pub(crate) revision: Option<&'a Value>,
 }
 
 #[cfg(test)]

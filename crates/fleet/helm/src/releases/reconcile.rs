@@ -452,7 +452,7 @@ impl Pass<'_> {
         target: &Target,
         pending: &StoredRevision,
     ) -> Result<Option<StoredRevision>, PassError> {
-        self.write(&pending.unlocked()?).await?;
+        self.write(&self.interrupted(pending).await?).await?;
         let note = format!(
             "revision {} of release {target} was left {}",
             pending.revision, pending.info.status
@@ -593,6 +593,7 @@ impl Pass<'_> {
                 Admission::default()
             },
             takes_ownership: run.takes_ownership,
+            revision: run.revision,
             labels: Release::of(&self.release)
                 .iter()
                 .flat_map(Release::labels)
@@ -632,6 +633,8 @@ impl Pass<'_> {
         if stored.inputs() != Some(&inputs) {
             self.unguard_data(stored).await?;
         }
+        let finished = Box::pin(self.finish_install(desired, stored)).await?;
+        let stored = finished.as_ref().unwrap_or(stored);
         let (mut drift, next_check) = self.check_drift(stored).await?;
         drift.skipped = Box::pin(self.check_skipped(desired, stored)).await?;
         if drift.has_recreated

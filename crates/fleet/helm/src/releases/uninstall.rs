@@ -58,6 +58,7 @@ impl Helm {
                     content: None,
                     admission: Admission::default(),
                     takes_ownership: false,
+                    revision: None,
                 };
                 helm.execute(&job, &cluster, &env, &stop).await.map_err(|error| {
                     // Without a HelmRelease, nothing says which values came from a Secret.

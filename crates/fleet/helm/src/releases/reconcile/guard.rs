@@ -27,6 +27,8 @@ pub(super) struct Run<'a> {
     pub(super) before: Option<&'a StoredRevision>,
     /// Whether Helm's own check of who owns existing objects is off.
     pub(super) takes_ownership: bool,
+    /// The Secret that Helm sees in place of the release's revisions.
+    pub(super) revision: Option<&'a Value>,
     /// Whether a revision was admitted.
     pub(super) has_revision: bool,
     /// Whether Helm was stopped because another tool has deployed the same content.
@@ -55,6 +57,7 @@ impl<'a> Run<'a> {
             target,
             before,
             takes_ownership: false,
+            revision: None,
             has_revision: false,
             is_unchanged: false,
             refusal: None,

@@ -1,18 +1,71 @@
-//! Decides on the hooks of a chart whose objects were delivered as manifests before its install.
+//! Makes sure that the hooks of an install run: also if it fails or is interrupted, and not if its objects were delivered as
+//! manifests before.
 
 use deployer::plan::{self, ObjectId};
+use fleet_api::apps::HelmOptions;
 use fleet_api::kubernetes::SECRETS;
 use fleet_api::run::Marks;
-use helm_plan::stored::StoredRevision;
+use helm_plan::command::Operation;
+use helm_plan::spec::DesiredRelease;
+use helm_plan::stored::{FAILED_PRE_INSTALL, StoredRevision};
 use helm_plan::{markers, ownership};
 use k8s_client::DeleteOptions;
 use machinery::{conditions, meta};
+use serde_json::Value;
 
 use super::guard::Run;
 use super::takeover::Claim;
 use super::{Pass, PassError};
 
 impl Pass<'_> {
+    /// Returns the Secret of an abandoned revision as a failed one. An install that has applied nothing may not have finished its
+    /// `pre-install` hooks, and is repeated.
+    pub(super) async fn interrupted(&self, pending: &StoredRevision) -> Result<Value, PassError> {
+        if pending.info.status != "pending-install" || !pending.has_hook("pre-install") {
+            return Ok(pending.unlocked()?);
+        }
+        let target = pending.target();
+        let member = self.identity(&target.namespace).await?.existing;
+        for object in pending.objects() {
+            let live = self.get(&member, &object).await?;
+            if live.is_some_and(|it| ownership::belongs_to(&it, &target)) {
+                return Ok(pending.unlocked()?);
+            }
+        }
+        Ok(pending.failed(&format!("{FAILED_PRE_INSTALL}interrupted"))?)
+    }
+
+    /// Runs the `post-install` hooks of a release whose install was completed by an upgrade, and returns its revision afterwards.
+    /// A second install would repeat the `pre-install` hooks and generate new passwords, although the release may have data.
+    pub(super) async fn finish_install(
+        &mut self,
+        desired: &DesiredRelease,
+        stored: &StoredRevision,
+    ) -> Result<Option<StoredRevision>, PassError> {
+        if meta::label(&stored.secret, markers::POST_INSTALL).is_none() {
+            return Ok(None);
+        }
+        let operation = Operation::PostInstall;
+        if HelmOptions::view(&operation.spec(&self.release)).disable_hooks() != Some(true)
+            && let Some(revision) = stored.with_post_install_as_tests()?
+        {
+            let mut run = Run::new(operation, &desired.target, Some(stored));
+            run.revision = Some(&revision);
+            if let Err(mut error) = self.execute(&mut run, None).await {
+                if let PassError::Failed(failure) = &mut error {
+                    failure.message.insert_str(0, "failed post-install: ");
+                    // The retry needs no upgrade.
+                    self.mark(stored, &self.origin, Some(&desired.inputs())).await?;
+                }
+                return Err(error);
+            }
+        }
+        let mut secret = stored.secret.clone();
+        meta::ensure_labels(&mut secret).remove(markers::POST_INSTALL);
+        self.write(&secret).await?;
+        self.read(&desired.target).await
+    }
+
     /// Leaves the delivered hooks as Helm would have, and turns the install of a running application into an upgrade.
     pub(super) async fn take_over_hooks(&self, run: &Run<'_>, new: &StoredRevision) -> Result<(), PassError> {
         let (target, deployer) = (run.target, &self.controller.config.deployer);
@@ -58,7 +111,7 @@ impl Pass<'_> {
             return Ok(());
         }
         // Helm upgrades a failed revision. `--no-hooks` would also skip the migrations of a chart that has changed.
-        let first = StoredRevision::from_secret(new.unlocked()?)?;
+        let first = StoredRevision::from_secret(new.failed("Its objects were delivered as manifests")?)?;
         let secret = markers::marked(
             &first,
             &self.origin,

@@ -6,6 +6,7 @@ mod charts;
 mod from_argocd;
 mod from_flux;
 mod going_back;
+mod install_hooks;
 mod migration;
 mod remotes;
 mod secrets;
