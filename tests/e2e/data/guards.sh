@@ -78,3 +78,12 @@ uninstall() {
     rm repo/cluster/uninstall.yaml && commit 'Remove a release' && tombolo source sync root
     kubectl --kubeconfig developer delete subscription uninstall --wait=false
 }
+
+# Writes the kubeconfig `thief` with a token of the only cluster, whose namespace becomes $OLD.
+steal_token() {
+    local account
+    OLD=$(kubectl get managedclusters -A -o 'jsonpath={.items[0].metadata.namespace}') &&
+        account=$(kubectl -n "$OLD" get rolebinding clusternet-managedcluster-role -o 'jsonpath={.subjects[0].name}') && cp "$KUBECONFIG" thief &&
+        kubectl --kubeconfig thief config set-credentials thief --token "$(kubectl -n "$OLD" create token "$account")" &&
+        kubectl --kubeconfig thief config set-context --current --user thief --namespace "$OLD"
+}

@@ -29,6 +29,14 @@ impl Shadow {
         let Some(team) = self.owning_team(namespace_of(ctx, object)).await? else {
             return Err(denied);
         };
+        // Helm 4 applies the Namespace, which RBAC allows within that namespace. It would become a feed.
+        if ctx.is_endpoint() && feeds::is_namespace(ctx.resource()) {
+            let reason = format!(
+                "Team {:?} already has it in its clusters; leave out the Namespace, or Helm's --create-namespace",
+                meta::name(&team)
+            );
+            return Err(forbidden(ctx, object, &reason));
+        }
         if ctx.resource().group == RBAC {
             check_member_role(&team, object).map_err(|reason| forbidden(ctx, object, &reason))?;
         }

@@ -190,3 +190,61 @@ fn nothing_is_written_for_a_team_or_tenant_whose_identity_is_not_confirmed() {
         );
     }
 }
+
+#[test]
+fn a_teams_helm_cannot_create_its_namespace() {
+    let Some(site) = Site::enter(
+        "first_hour::guards::a_teams_helm_cannot_create_its_namespace",
+        &[],
+    ) else {
+        return;
+    };
+    let terminal = &mut Terminal::with_charts(&site);
+    start_hub(terminal, "127.0.0.1:8443", "--members 1");
+    terminal.run("create_team && tombolo kubeconfig --templates --subscription web --to-all --kubeconfig developer >templates");
+    let install = "--kubeconfig templates install web repo/charts/lookup -n store";
+    terminal.run("chart lookup </dev/null");
+    for helm in ["helm3", "helm4"] {
+        let refusal = terminal.run(&format!("! {helm} {install} --create-namespace"));
+        contains(&refusal, &["namespaces", "forbidden"]);
+    }
+    terminal.run(&format!("helm4 {install}"));
+    terminal.run("kubectl -n store wait subscription web --for=condition=Available --timeout=2m");
+}
+
+/// Kubernetes does not end a watch when its token is revoked.
+#[test]
+fn an_open_watch_sees_nothing_of_a_cluster_that_is_expelled_and_joins_again() {
+    let test = "first_hour::guards::an_open_watch_sees_nothing_of_a_cluster_that_is_expelled_and_joins_again";
+    let Some(site) = Site::enter(test, &[]) else {
+        return;
+    };
+    let terminal = &mut Terminal::with_charts(&site);
+    start_hub(terminal, "127.0.0.1:8443", "");
+    terminal.until(
+        "tombolo up --data-dir west --listen 127.0.0.1:9001 --without scheduler,controllers,search,pools,console &",
+        &["kubeconfig:"],
+    );
+    terminal.run("cp west/kubeconfig .kube/west && join west >west.yaml");
+    let start = "tombolo agent --join-file west.yaml --kubeconfig .kube/west 2>>west.log & AGENT=$!";
+    terminal.run(start);
+    terminal.until("tombolo clusters", &["Connected"]);
+    terminal.run("steal_token");
+    for kind in ["secrets", "descriptions", "managedclusters", "helmreleases"] {
+        terminal.run(&format!(
+            "kubectl --kubeconfig thief get {kind} --watch -o yaml >>seen 2>&1 &"
+        ));
+    }
+    terminal.run("kubectl -n $OLD create secret generic canary");
+    terminal.until("cat seen", &["canary"]);
+
+    terminal.run("kubectl -n $OLD annotate managedcluster west clusters.tombolo.io/expel=true");
+    terminal.run("kubectl -n $OLD delete managedcluster west --timeout=2m && kill $AGENT; wait $AGENT; true");
+    terminal.run("join west >west.yaml");
+    terminal.run(start);
+    terminal.until("tombolo clusters", &["Connected"]);
+    terminal.run("NEW=$(kubectl get managedclusters -A -o 'jsonpath={.items[0].metadata.namespace}') && test $NEW != $OLD && ! grep $NEW seen");
+    for line in ["get secrets -n $NEW", "get clusterregistrationrequests"] {
+        terminal.run(&format!("! kubectl --kubeconfig thief {line}"));
+    }
+}
