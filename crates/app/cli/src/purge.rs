@@ -42,6 +42,15 @@ pub async fn purge(
                 .into(),
         ));
     }
+    for (cluster, all) in &found {
+        if let Some((feed, cause)) = all
+            .iter()
+            .find_map(|it| Some((&it.feed, it.blocked_by.as_ref()?)))
+        {
+            let message = format!("{feed} (in {}) cannot be deleted: {cause}", meta::name(cluster));
+            return Err(Error::Failed(sanitize(&message).to_string()));
+        }
+    }
     confirm.ask(HEADING, &Vec::from_iter(found.iter().flat_map(lines)))?;
     for selected in &found {
         request(hub, selected.0, &selected.1).await?;

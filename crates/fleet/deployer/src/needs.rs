@@ -251,6 +251,13 @@ fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<(Installing, String)> {
         .collect()
 }
 
+/// Returns the name of a Description's Subscription, without its namespace.
+pub(crate) fn subscription_name(description: &str) -> &str {
+    base_name(description)
+        .and_then(|it| it.rsplit_once('-'))
+        .map_or(description, |it| it.0)
+}
+
 /// Returns what the application of the removed objects, and their cluster, say about them.
 fn of_owner(state: &HubState<'_>) -> Needs {
     let (entry, description) = (state.demand.owner(&state.owner.name), state.description());
@@ -261,10 +268,7 @@ fn of_owner(state: &HubState<'_>) -> Needs {
     ) {
         (Some(entry), _) => format!("{}/{}", entry.namespace, entry.name),
         (None, Some((namespace, name))) => format!("{namespace}/{name}"),
-        (None, None) => base_name(&state.owner.name)
-            .and_then(|it| it.rsplit_once('-'))
-            .map_or(&*state.owner.name, |it| it.0)
-            .to_owned(),
+        (None, None) => subscription_name(&state.owner.name).to_owned(),
     };
     let kept = description
         .map(distribution::render::kept::listed)

@@ -17,6 +17,7 @@ enum Cause {
     Rollback,
     Retention,
     HeldFor(String),
+    Blocked(String),
 }
 
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
@@ -24,10 +25,11 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     let mut groups: BTreeMap<(String, Cause), BTreeMap<Feed, Copies>> = BTreeMap::new();
     for cluster in snapshot.clusters.iter().flatten() {
         for data in retention::reported(cluster) {
-            let cause = match data.held_for {
-                Some(other) => Cause::HeldFor(other),
-                None if data.until.is_some() => Cause::Retention,
-                None => Cause::Rollback,
+            let cause = match (data.blocked_by, data.held_for) {
+                (Some(cause), _) => Cause::Blocked(cause),
+                (None, Some(other)) => Cause::HeldFor(other),
+                (None, None) if data.until.is_some() => Cause::Retention,
+                (None, None) => Cause::Rollback,
             };
             let objects = groups.entry((data.subscription, cause)).or_default();
             let (until, clusters) = objects.entry(data.feed).or_default();
@@ -76,10 +78,15 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
             "DataHeld",
             format!("a release of {other} may take over {count} with data of Subscription {subscription}"),
         ),
+        Cause::Blocked(_) => (
+            "DeletionBlocked",
+            format!("{count} of Subscription {subscription} cannot be deleted"),
+        ),
     };
     let mut problem = Problem::new(Severity::Warning, reason, "Subscription", Vec::new(), summary);
     for (feed, (until, clusters)) in objects {
         let fate = match (until, cause) {
+            (_, Cause::Blocked(cause)) => format!("stays: {cause}"),
             (Some(until), _) => format!("is retained until {until}"),
             (None, Cause::HeldFor(other)) => format!("stays until {other} is rolled out"),
             (None, _) => "stays until a later revision drops it".to_owned(),
@@ -88,10 +95,12 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
             .causes
             .push(format!("{}: {feed} {fate}", examples(clusters)));
     }
-    problem.hint(
-        "Delete it now",
-        format!("tombolo clusters purge --subscription {subscription}"),
-    );
+    if !matches!(cause, Cause::Blocked(_)) {
+        problem.hint(
+            "Delete it now",
+            format!("tombolo clusters purge --subscription {subscription}"),
+        );
+    }
     problem
 }
 

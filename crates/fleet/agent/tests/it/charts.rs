@@ -423,6 +423,32 @@ async fn a_release_that_is_kept_after_a_failed_uninstall_has_its_data_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_orphaned_release_that_cannot_be_uninstalled_is_reported_with_its_data() {
+    let (fixture, agent) = start().await;
+    fail_an_uninstall(&fixture).await;
+    agent.stop().await;
+    let patch = json!({"metadata": {"finalizers": null}});
+    fixture
+        .patch(&fixture.hub, &HELM_RELEASES, Some(NAMESPACE), REMOVED, &patch)
+        .await;
+
+    let agent = fixture.agent();
+    let causes =
+        |it: &Value| Vec::from_iter(retention::reported(it).into_iter().filter_map(|it| it.blocked_by));
+    let causes = causes(&fixture.await_cluster(|it| causes(it).len() == 2).await);
+    assert!(
+        causes[0].contains("is not uninstalled") && causes[1].contains("the hook has failed"),
+        "{causes:?}"
+    );
+
+    deploy(&fixture, &[("a", &[claim()]), ("b", &[])]).await;
+    fixture
+        .await_cluster(|it| retention::reported(it).is_empty())
+        .await;
+    agent.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn data_does_not_expire_under_a_release_whose_uninstall_was_only_prepared() {
     let (fixture, agent) = start().await;
     fail_an_uninstall(&fixture).await;

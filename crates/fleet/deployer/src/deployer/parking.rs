@@ -39,6 +39,8 @@ struct State {
     parked: BTreeMap<ObjectId, Parked>,
     /// When each retained object must be decided again. Until then, it costs no request.
     resting: BTreeMap<ObjectId, Timestamp>,
+    /// The orphaned releases that cannot be uninstalled.
+    blocked: BTreeMap<ObjectId, RetainedData>,
     /// Counts the events that end all rests.
     wakes: u64,
     has_scanned: bool,
@@ -133,16 +135,41 @@ impl Deployer {
         new
     }
 
+    /// Lists a release of a Description whose uninstall has failed. It has no HelmRelease that could report that.
+    pub(super) fn report_blocked(&self, key: &ObjectKey, id: &ObjectId, cause: String) {
+        let data = RetainedData {
+            feed: id.to_feed(),
+            uid: String::new(),
+            subscription: crate::needs::subscription_name(&key.name).to_owned(),
+            until: None,
+            held_for: None,
+            blocked_by: Some(cause),
+        };
+        self.orphans.remember(key, std::slice::from_ref(id));
+        if self
+            .parking
+            .state
+            .locked()
+            .blocked
+            .insert(unversioned(id), data.clone())
+            != Some(data)
+        {
+            self.parking.changed.notify_one();
+        }
+    }
+
     /// Forgets the parked objects that are no longer orphans, because they are wanted again or gone.
     pub(super) fn unpark_forgotten(&self) {
         let mut state = self.parking.state.locked();
-        if state.parked.is_empty() {
+        let count = state.parked.len() + state.blocked.len();
+        if count == 0 {
             return;
         }
-        let (orphans, count) = (self.orphan_ids(), state.parked.len());
+        let orphans = self.orphan_ids();
         state.parked.retain(|id, _| orphans.contains(id));
         state.resting.retain(|id, _| orphans.contains(id));
-        if state.parked.len() != count {
+        state.blocked.retain(|id, _| orphans.contains(id));
+        if state.parked.len() + state.blocked.len() != count {
             self.parking.changed.notify_one();
         }
     }
@@ -203,12 +230,24 @@ impl Deployer {
         let mut all = retention::reported(cluster);
         all.retain(|it| {
             let id = unversioned(&ObjectId::from_feed(&it.feed));
-            !state.parked.contains_key(&id) && (!state.has_scanned || orphans.contains(&id))
+            !state.parked.contains_key(&id)
+                && !state.blocked.contains_key(&id)
+                && (!state.has_scanned || orphans.contains(&id))
         });
         all.extend(state.parked.values().filter_map(|it| match it {
             Parked::Data(data) => Some(data.clone()),
             Parked::Held | Parked::Deferred => None,
         }));
+        for release in state.blocked.values() {
+            // Its data waits for it.
+            for data in all
+                .iter_mut()
+                .filter(|it| it.subscription.rsplit('/').next() == Some(&release.subscription))
+            {
+                data.blocked_by = Some(format!("{} is not uninstalled", release.feed));
+            }
+        }
+        all.extend(state.blocked.values().cloned());
         all.sort_by(|a, b| {
             (a.until.is_none(), &a.until, &a.feed).cmp(&(b.until.is_none(), &b.until, &b.feed))
         });

@@ -71,6 +71,9 @@ impl Deployer {
             if result == RemovalResult::Uninstall
                 && let Err(problem) = Box::pin(self.uninstall_orphan(&id)).await
             {
+                if let Problem::Rejected { message, .. } = &problem {
+                    self.report_blocked(key, &id, message.clone());
+                }
                 result = RemovalResult::Failed(problem);
             }
             if !result.is_unfinished() {

@@ -191,6 +191,7 @@ impl Removal<'_> {
                 .to_owned(),
             until: meta::annotation(live, UNTIL).map(str::to_owned),
             held_for,
+            blocked_by: None,
         };
         self.kept.locked().push(Kept { data, is_settled });
     }

@@ -177,6 +177,9 @@ pub struct RetainedData {
     /// The Subscription that may take it over with a Helm release that is not deployed yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_for: Option<String>,
+    /// What prevents its deletion, even after its deadline or a purge.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked_by: Option<String>,
 }
 
 /// Node counts by readiness.
