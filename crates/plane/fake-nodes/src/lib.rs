@@ -2,7 +2,7 @@
 //! Each node's version and operating system identify it as simulated.
 //!
 //! Every controller is a pure function from a [`snapshot::Snapshot`] to [`action::Action`]s; [`run`] watches, plans
-//! and applies. There is no container runtime, network or storage.
+//! and applies. There is no container runtime, network or storage, so PersistentVolumeClaims stay Pending.
 //!
 //! The names of new pods derive from a random seed. The seed stays the same while created pods are missing from the
 //! snapshot, so planning again produces the same names instead of extra pods.
@@ -11,6 +11,7 @@ pub mod action;
 mod backend;
 pub mod behaviour;
 mod budgets;
+mod claims;
 mod commands;
 mod container_logs;
 mod daemonsets;

@@ -7,7 +7,8 @@ use jiff::{SignedDuration, Timestamp};
 use crate::action::Action;
 use crate::snapshot::Snapshot;
 use crate::{
-    NodeSpec, budgets, daemonsets, deployments, jobs, kubelet, nodes, replicasets, scheduling, statefulsets,
+    NodeSpec, budgets, claims, daemonsets, deployments, jobs, kubelet, nodes, replicasets, scheduling,
+    statefulsets,
 };
 
 /// The pod limit of a simulated cluster, which lives in its parent process's memory.
@@ -84,6 +85,7 @@ pub fn plan(specs: &[NodeSpec], snapshot: &Snapshot, now: Timestamp, name_seed: 
     statefulsets::plan(snapshot, &mut quota, &mut actions);
     daemonsets::plan(snapshot, name_seed, &mut actions);
     jobs::plan(snapshot, &now_text, name_seed, &mut quota, &mut actions);
+    claims::plan(snapshot, &mut actions);
     scheduling::plan(snapshot, &mut actions);
     kubelet::plan(snapshot, &mut timers, &mut actions);
     budgets::plan(snapshot, &mut timers, &mut actions);

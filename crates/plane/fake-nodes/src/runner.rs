@@ -15,7 +15,8 @@ use crate::NodeSpec;
 use crate::action::Action;
 use crate::plan::plan;
 use crate::snapshot::{
-    DAEMON_SETS, DEPLOYMENTS, DISRUPTION_BUDGETS, JOBS, NODES, PODS, REPLICA_SETS, STATEFUL_SETS, Snapshot,
+    CLAIMS, DAEMON_SETS, DEPLOYMENTS, DISRUPTION_BUDGETS, JOBS, NODES, PODS, REPLICA_SETS, STATEFUL_SETS,
+    Snapshot,
 };
 
 /// The maximum number of concurrent writes.
@@ -48,9 +49,10 @@ struct Caches {
 
 impl Caches {
     fn start(client: &Client) -> Self {
-        let resources: [&'static ApiResource; 8] = [
+        let resources: [&'static ApiResource; 9] = [
             &NODES,
             &PODS,
+            &CLAIMS,
             &DEPLOYMENTS,
             &REPLICA_SETS,
             &STATEFUL_SETS,
@@ -74,6 +76,7 @@ impl Caches {
         Snapshot {
             nodes: list(&NODES),
             pods: list(&PODS),
+            claims: list(&CLAIMS),
             deployments: list(&DEPLOYMENTS),
             replica_sets: list(&REPLICA_SETS),
             stateful_sets: list(&STATEFUL_SETS),

@@ -6,6 +6,7 @@ use machinery::quantity::Quantity;
 use serde_json::Value;
 
 use crate::action::Action;
+use crate::claims;
 use crate::snapshot::{Snapshot, containers, is_terminating, name, namespace, text};
 
 /// Amounts of resources: free on a node, or requested by a pod.
@@ -29,11 +30,18 @@ pub(crate) fn plan(snapshot: &Snapshot, actions: &mut Vec<Action>) {
             subtract(free, &requests(pod));
         }
     }
+    let deleted_claims: Vec<_> = snapshot
+        .claims
+        .iter()
+        .filter(|claim| is_terminating(claim))
+        .collect();
     for pod in snapshot
         .pods
         .iter()
         .filter(|pod| text(pod, "/spec/nodeName").is_empty() && !is_terminating(pod))
         .filter(|pod| pod["spec"]["schedulingGates"].is_null())
+        // A replacement pod must not keep a deleted claim in use.
+        .filter(|pod| !deleted_claims.iter().any(|claim| claims::mounts(pod, claim)))
     {
         let requested = requests(pod);
         let best = free_by_node

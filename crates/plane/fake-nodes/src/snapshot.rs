@@ -11,6 +11,8 @@ use serde_json::Value;
 
 pub static NODES: ApiResource = ApiResource::cluster("", "v1", "nodes", "Node");
 pub static PODS: ApiResource = ApiResource::namespaced("", "v1", "pods", "Pod");
+pub static CLAIMS: ApiResource =
+    ApiResource::namespaced("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim");
 pub static DEPLOYMENTS: ApiResource = ApiResource::namespaced("apps", "v1", "deployments", "Deployment");
 pub static REPLICA_SETS: ApiResource = ApiResource::namespaced("apps", "v1", "replicasets", "ReplicaSet");
 pub static STATEFUL_SETS: ApiResource = ApiResource::namespaced("apps", "v1", "statefulsets", "StatefulSet");
@@ -24,6 +26,7 @@ pub static DISRUPTION_BUDGETS: ApiResource =
 pub struct Snapshot {
     pub nodes: Vec<Arc<Value>>,
     pub pods: Vec<Arc<Value>>,
+    pub claims: Vec<Arc<Value>>,
     pub deployments: Vec<Arc<Value>>,
     pub replica_sets: Vec<Arc<Value>>,
     pub stateful_sets: Vec<Arc<Value>>,

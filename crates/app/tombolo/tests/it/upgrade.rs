@@ -147,7 +147,7 @@ fn a_released_root_opens_with_its_index_its_retained_data_and_the_hubs_identity(
             member,
             &PERSISTENT_VOLUME_CLAIMS,
             ("default", "data"),
-            Value::is_object,
+            |claim| meta::has_finalizer(claim, "kubernetes.io/pvc-protection"),
         )
     };
     let before = ["member-1", "member-2"].map(claim);

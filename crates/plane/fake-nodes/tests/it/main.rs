@@ -1,4 +1,5 @@
 //! The integration tests of `fake-nodes`.
 
+mod claims;
 mod fuzz_replay;
 mod workloads;

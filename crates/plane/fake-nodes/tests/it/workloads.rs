@@ -45,6 +45,7 @@ impl Cluster {
         Snapshot {
             nodes: list("nodes"),
             pods: list("pods"),
+            claims: list("persistentvolumeclaims"),
             deployments: list("deployments"),
             replica_sets: list("replicasets"),
             stateful_sets: list("statefulsets"),
