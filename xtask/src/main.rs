@@ -7,6 +7,7 @@ mod codegen;
 mod differential;
 mod dist;
 mod doctor;
+mod explore;
 mod glibc;
 mod image;
 mod lints;
@@ -31,6 +32,7 @@ const USAGE: &str = "cargo xtask COMMAND
   conformance [PART]  Kubernetes' own end-to-end tests: all chosen ones, and their page; the `short` ones; or those with
                       PART in their names
   differential [...]  10,000 random request sequences against kube-apiserver, and their page; `--help` for parts of it
+  explore [...]       random histories of edits against the built program, judged by the rule of deletion; `--help`
   bench [NAME]        measures against etcd + kube-apiserver and a null server in one run
   screenshots         the console's pages in target/screenshots, and the README's picture
   dist [--target T]   archives and SBOMs of both programs, the charts and checksums, in target/archives
@@ -56,6 +58,7 @@ fn main() -> ExitCode {
         ["conformance"] => test::conformance("all"),
         ["conformance", part] => test::conformance(part),
         ["differential", rest @ ..] => differential::run(rest),
+        ["explore", rest @ ..] => explore::run(rest),
         ["bench", rest @ ..] => bench::run(rest),
         ["screenshots"] => test::screenshots(),
         ["dist"] => dist::run(None),

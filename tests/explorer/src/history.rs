@@ -1,0 +1,337 @@
+//! A history: settings and edits. [`State::after`] says what an edit does to the repository, or that it does not apply,
+//! so that every subsequence of a history is a history too.
+
+use std::collections::BTreeSet;
+
+use crate::model::{APPS, App, Item, Key, Kind, Mark, Namespace, Place, Settings, Variant, has};
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct History {
+    pub(crate) settings: Settings,
+    pub(crate) edits: Vec<Edit>,
+}
+
+/// A change of the repository.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Change {
+    /// Adds new objects or earlier ones. Adding one that the other application has shares it.
+    Add(Vec<Item>),
+    Remove(Vec<(Key, Place)>),
+    Move(Vec<Key>, Place),
+    /// Also renames the references to the object.
+    Rename(Key, String),
+}
+
+/// Why a commit fails.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Defect {
+    /// A file does not parse.
+    Syntax(App),
+    /// The commit has this failing Job, failing hook or invalid object.
+    Item(Item),
+    /// The commit edits an immutable field, which replaces the object or is refused.
+    Immutable(Key),
+}
+
+/// An object that somebody else creates in the members.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Foreign {
+    pub(crate) item: Item,
+    pub(crate) owner: Option<Key>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Edit {
+    Commit(Change),
+    /// Somebody creates the object in the members, and then a commit adds it.
+    Adopt(Item),
+    /// A commit that fails. Only `Revert`, `Fix`, `Undo` and `Delete` apply after it.
+    Break(Option<Change>, Defect),
+    /// Commits the content before the last commit.
+    Revert,
+    /// Removes the defect, and keeps the rest of the failed commit.
+    Fix,
+    Undo {
+        is_confirmed: bool,
+    },
+    Delete(App),
+    SwitchChartMode(App),
+    MarkApplication(App),
+    MarkLive(Key, Mark),
+    Create(Foreign),
+    /// Other people delete their pods and custom objects.
+    Leave,
+    Purge,
+    /// Lets the retention period pass, and waits for everything that must go.
+    Expire,
+}
+
+/// The repository, the Sources and other people's objects after some edits.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct State {
+    pub(crate) items: Vec<Item>,
+    /// The content before the last commit, while that can be reverted or undone.
+    pub(crate) previous: Option<Vec<Item>>,
+    /// The content that Git still has after an undo.
+    pub(crate) undone: Option<Vec<Item>>,
+    pub(crate) defect: Option<Defect>,
+    /// Every object that the repository has had, as it last was.
+    pub(crate) known: Vec<Item>,
+    pub(crate) foreign: Vec<Foreign>,
+    pub(crate) apps: BTreeSet<App>,
+    pub(crate) deleted_apps: BTreeSet<App>,
+    pub(crate) marked_apps: BTreeSet<App>,
+    /// The applications with `chartMode: objects`.
+    pub(crate) objects_mode: BTreeSet<App>,
+}
+
+impl State {
+    /// The state after an edit, or `None` if the edit does not apply or the documentation promises nothing for it.
+    pub(crate) fn after(&self, edit: &Edit, settings: &Settings) -> Option<Self> {
+        let ends_defect = matches!(
+            edit,
+            Edit::Revert | Edit::Fix | Edit::Undo { .. } | Edit::Delete(_)
+        );
+        require(self.defect.is_none() || ends_defect)?;
+        let mut next = Self {
+            defect: None,
+            ..self.clone()
+        };
+        match edit {
+            Edit::Commit(change) => next.commit(self.changed(change)?)?,
+            Edit::Adopt(item) => {
+                let is_new =
+                    !has(&self.known, &item.key) && item.key.containers().all(|it| has(&self.items, &it));
+                require(is_new)?;
+                next.commit(self.changed(&Change::Add(vec![item.clone()]))?)?;
+            }
+            Edit::Break(change, defect) => next = self.broken(change.as_ref(), defect, settings)?,
+            Edit::Revert => {
+                next.commit(self.previous.clone()?)?;
+                next.previous = None;
+            }
+            Edit::Fix => {
+                let items = match self.defect.as_ref()? {
+                    Defect::Syntax(_) => self.items.clone(),
+                    Defect::Item(item) => {
+                        self.changed(&Change::Remove(vec![(item.key.clone(), item.place)]))?
+                    }
+                    Defect::Immutable(_) => return None,
+                };
+                next.commit(items)?;
+                next.previous = None;
+            }
+            Edit::Undo { .. } => {
+                let has_revision = matches!(self.defect, None | Some(Defect::Item(_)));
+                let app = self.changed_app()?;
+                require(has_revision && !settings.waves && has(self.previous.as_ref()?, &anchor(app).key))?;
+                next.commit(self.previous.clone()?)?;
+                (next.previous, next.undone) = (None, Some(self.items.clone()));
+            }
+            Edit::Delete(app) => {
+                require(self.defect.is_none() || self.defective_app() == Some(*app))?;
+                require(next.apps.remove(app))?;
+                next.deleted_apps.insert(*app);
+                next.items.retain(|it| it.place.app != *app);
+                next.previous = None;
+            }
+            Edit::SwitchChartMode(app) => {
+                let has_hook = self.known.iter().any(|it| it.place.app == *app && it.is_hook());
+                require(self.apps.contains(app) && !has_hook && self.undone.is_none())?;
+                if !next.objects_mode.remove(app) {
+                    next.objects_mode.insert(*app);
+                }
+                next.previous = None;
+            }
+            Edit::MarkApplication(app) => require(self.apps.contains(app) && next.marked_apps.insert(*app))?,
+            Edit::MarkLive(key, _) => require(has(&self.known, key) || key.kind == Kind::Claim)?,
+            Edit::Create(foreign) => {
+                require(foreign.item.key.containers().all(|it| has(&self.known, &it)))?;
+                require(foreign.owner.iter().all(|it| has(&self.items, it)))?;
+                next.foreign.push(foreign.clone());
+            }
+            Edit::Leave => {
+                next.foreign
+                    .retain(|it| !matches!(it.item.key.kind, Kind::Pod | Kind::Widget));
+                require(next.foreign.len() < self.foreign.len())?;
+            }
+            Edit::Purge | Edit::Expire => {}
+        }
+        Some(next)
+    }
+
+    /// The application that the last commit changed, if that is exactly one.
+    pub(crate) fn changed_app(&self) -> Option<App> {
+        let previous = self.previous.as_ref()?;
+        let mut changed = APPS.into_iter().filter(|app| differ(previous, &self.items, *app));
+        changed.next().filter(|_| changed.next().is_none())
+    }
+
+    pub(crate) fn defective_app(&self) -> Option<App> {
+        match self.defect.as_ref()? {
+            Defect::Syntax(app) => Some(*app),
+            Defect::Item(_) | Defect::Immutable(_) => self.changed_app(),
+        }
+    }
+
+    pub(crate) fn is_release(&self, place: Place) -> bool {
+        place.chart.is_some() && !self.objects_mode.contains(&place.app)
+    }
+
+    fn changed(&self, change: &Change) -> Option<Vec<Item>> {
+        let mut items = self.items.clone();
+        match change {
+            Change::Add(added) => {
+                for item in added {
+                    let is_shareable = |other: &Item| {
+                        other.place.chart.or(item.place.chart).is_none()
+                            && other.place != item.place
+                            && *other
+                                == Item {
+                                    place: other.place,
+                                    ..item.clone()
+                                }
+                    };
+                    require(items.iter().filter(|it| it.key == item.key).all(is_shareable))?;
+                    require(!item.is_hook() || self.is_release(item.place))?;
+                    if !has(&items, &anchor(item.place.app).key) {
+                        items.push(anchor(item.place.app));
+                    }
+                    items.push(item.clone());
+                }
+            }
+            Change::Remove(removed) => items.retain(|it| !removed.contains(&(it.key.clone(), it.place))),
+            Change::Move(keys, to) => {
+                require(self.apps.contains(&to.app))?;
+                for key in keys {
+                    let mut copies = items.iter_mut().filter(|it| it.key == *key);
+                    let item = copies.next()?;
+                    // Between applications, only data moves in place into or out of a chart.
+                    let is_promised = item.place.app == to.app
+                        || item.place.chart.or(to.chart).is_none()
+                        || key.kind == Kind::Claim;
+                    require(is_promised && !item.is_hook() && copies.next().is_none())?;
+                    item.place = *to;
+                }
+            }
+            Change::Rename(key, name) => {
+                require(!key.name.is_empty() && items.iter().filter(|it| it.key == *key).count() == 1)?;
+                for reference in items
+                    .iter_mut()
+                    .flat_map(|it| it.uses.iter_mut().chain([&mut it.key]))
+                {
+                    if reference == key {
+                        reference.name.clone_from(name);
+                    }
+                }
+            }
+        }
+        let charts: Vec<Place> = items
+            .iter()
+            .filter(|it| !it.is_hook())
+            .map(|it| it.place)
+            .collect();
+        items.retain(|it| charts.contains(&it.place));
+        (items != self.items).then_some(items)
+    }
+
+    fn broken(&self, change: Option<&Change>, defect: &Defect, settings: &Settings) -> Option<Self> {
+        require(self.undone.is_none())?;
+        let mut items = change.map_or(Some(self.items.clone()), |it| self.changed(it))?;
+        let app = match defect {
+            Defect::Syntax(app) => *app,
+            Defect::Item(item) => {
+                if item.place.chart.is_some() {
+                    // Only a failed Job fails a Rollout before its deadline, and only data waits for a failed chart.
+                    let moves_more_than_data = matches!(change, Some(Change::Move(keys, _)) if keys.iter().any(|it| it.kind != Kind::Claim));
+                    require(self.is_release(item.place) && !settings.waves && !moves_more_than_data)?;
+                    require(items.iter().any(|it| it.place == item.place))?;
+                }
+                items.push(item.clone());
+                item.place.app
+            }
+            Defect::Immutable(key) => {
+                let mut users = self.known.iter().chain(self.foreign.iter().map(|it| &it.item));
+                require(settings.recreate && !settings.waves && !users.any(|it| it.uses.contains(key)))?;
+                let item = items.iter_mut().find(|it| it.key == *key)?;
+                require(
+                    item.place.chart.is_none() && self.items.iter().filter(|it| it.key == *key).count() == 1,
+                )?;
+                item.is_edited = true;
+                item.place.app
+            }
+        };
+        let changes_others = APPS
+            .iter()
+            .any(|it| *it != app && differ(&self.items, &items, *it));
+        require(self.apps.contains(&app) && !changes_others && is_deliverable(&items, &self.items))?;
+        let mut next = Self {
+            defect: Some(defect.clone()),
+            ..self.clone()
+        };
+        next.commit(items)?;
+        Some(next)
+    }
+
+    fn commit(&mut self, items: Vec<Item>) -> Option<()> {
+        require(is_deliverable(&self.items, &items))?;
+        require(self.apps.iter().all(|app| has(&items, &anchor(*app).key)))?;
+        if let Some(undone) = self.undone.take() {
+            // A Source keeps an undo until a commit changes its objects.
+            require(
+                APPS.iter()
+                    .all(|app| differ(&undone, &items, *app) || !differ(&undone, &self.items, *app)),
+            )?;
+        }
+        for item in &items {
+            require(!self.deleted_apps.contains(&item.place.app))?;
+            self.apps.insert(item.place.app);
+            self.known.retain(|it| it.key != item.key);
+            self.known.push(item.clone());
+        }
+        self.previous = Some(std::mem::replace(&mut self.items, items));
+        Some(())
+    }
+}
+
+/// The ConfigMap that an application always has, because a Source refuses an empty directory.
+pub(crate) fn anchor(app: App) -> Item {
+    let place = Place::manifests(app);
+    Item::new(
+        Key::new(Kind::ConfigMap, Namespace::Existing, &format!("anchor-{place}")),
+        place,
+    )
+}
+
+/// Whether each new or changed object can become available at the first attempt.
+fn is_deliverable(before: &[Item], after: &[Item]) -> bool {
+    let changed_places = after.iter().filter(|it| !before.contains(it)).map(|it| it.place);
+    let changed_places: Vec<Place> = changed_places
+        .chain(before.iter().filter(|it| !after.contains(it)).map(|it| it.place))
+        .collect();
+    let reruns = |item: &Item| item.variant == Variant::Hook && changed_places.contains(&item.place);
+    after
+        .iter()
+        .filter(|it| !before.contains(it) || reruns(it))
+        .all(|item| {
+            let is_there = |container: Key| {
+                let arrives_first = |it: &Item| {
+                    it.place == item.place && (it.key.kind == Kind::Namespace || it.place.chart.is_none())
+                };
+                after
+                    .iter()
+                    .any(|it| it.key == container && (has(before, &container) || arrives_first(it)))
+            };
+            item.key.containers().all(is_there) && item.uses.iter().all(|it| has(after, it))
+        })
+}
+
+fn differ(left: &[Item], right: &[Item], app: App) -> bool {
+    let lacks =
+        |items: &[Item], others: &[Item]| items.iter().any(|it| it.place.app == app && !others.contains(it));
+    lacks(left, right) || lacks(right, left)
+}
+
+fn require(condition: bool) -> Option<()> {
+    condition.then_some(())
+}

@@ -1,0 +1,200 @@
+//! The objects that a history delivers, and where it keeps them. Knows neither their manifests nor any cluster.
+
+use std::fmt;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Namespace,
+    Crd,
+    ConfigMap,
+    Secret,
+    ServiceAccount,
+    RoleBinding,
+    Claim,
+    Deployment,
+    StatefulSet,
+    ReplicaSet,
+    Job,
+    Pod,
+    /// The custom kind of a history's CRD.
+    Widget,
+    /// A Secret in which Helm stores a revision, under the name of its release.
+    Release,
+}
+
+impl Kind {
+    /// The API group, kind and resource. The group of a widget depends on the history.
+    pub(crate) fn names(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::Namespace => ("", "Namespace", "namespaces"),
+            Self::Crd => (
+                "apiextensions.k8s.io",
+                "CustomResourceDefinition",
+                "customresourcedefinitions",
+            ),
+            Self::ConfigMap => ("", "ConfigMap", "configmaps"),
+            Self::Secret | Self::Release => ("", "Secret", "secrets"),
+            Self::ServiceAccount => ("", "ServiceAccount", "serviceaccounts"),
+            Self::RoleBinding => ("rbac.authorization.k8s.io", "RoleBinding", "rolebindings"),
+            Self::Claim => ("", "PersistentVolumeClaim", "persistentvolumeclaims"),
+            Self::Deployment => ("apps", "Deployment", "deployments"),
+            Self::StatefulSet => ("apps", "StatefulSet", "statefulsets"),
+            Self::ReplicaSet => ("apps", "ReplicaSet", "replicasets"),
+            Self::Job => ("batch", "Job", "jobs"),
+            Self::Pod => ("", "Pod", "pods"),
+            Self::Widget => ("", "Widget", "widgets"),
+        }
+    }
+}
+
+/// One of a history's two namespaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Namespace {
+    /// Somebody else created it. It holds the releases.
+    Existing,
+    /// An application delivers it.
+    Delivered,
+}
+
+/// Identifies an object within a history. A Namespace is in itself, and a CRD in [`Namespace::Existing`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    pub(crate) kind: Kind,
+    pub(crate) namespace: Namespace,
+    pub(crate) name: String,
+}
+
+impl Key {
+    pub(crate) fn new(kind: Kind, namespace: Namespace, name: &str) -> Self {
+        Self {
+            kind,
+            namespace,
+            name: name.to_owned(),
+        }
+    }
+
+    pub(crate) fn delivered_namespace() -> Self {
+        Self::new(Kind::Namespace, Namespace::Delivered, "")
+    }
+
+    pub(crate) fn crd() -> Self {
+        Self::new(Kind::Crd, Namespace::Existing, "")
+    }
+
+    /// The Namespace and the CRD whose deletion takes this object along.
+    pub(crate) fn containers(&self) -> impl Iterator<Item = Self> {
+        let is_inside = self.namespace == Namespace::Delivered && self.kind != Kind::Namespace;
+        let namespace = is_inside.then(Self::delivered_namespace);
+        namespace
+            .into_iter()
+            .chain((self.kind == Kind::Widget).then(Self::crd))
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(format!("{:?} {}", self.kind, self.name).trim_end())
+    }
+}
+
+/// An annotation that protects an object, and its value.
+pub(crate) type Mark = (&'static str, &'static str);
+
+pub(crate) const KEEP: Mark = ("apps.tombolo.io/keep", "true");
+
+pub(crate) const MARKS: [Mark; 5] = [
+    KEEP,
+    ("helm.sh/resource-policy", "keep"),
+    ("argocd.argoproj.io/sync-options", "Prune=false"),
+    ("argocd.argoproj.io/sync-options", "Delete=false"),
+    ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+];
+
+/// An application, which is a Source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum App {
+    A,
+    B,
+}
+
+pub(crate) const APPS: [App; 2] = [App::A, App::B];
+
+/// An application's manifests, or one of its charts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    pub(crate) app: App,
+    pub(crate) chart: Option<u8>,
+}
+
+impl Place {
+    pub(crate) fn manifests(app: App) -> Self {
+        Self { app, chart: None }
+    }
+}
+
+impl fmt::Display for Place {
+    /// `a` for manifests, and `a0` for a chart.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.app == App::A { "a" } else { "b" })?;
+        self.chart.map_or(Ok(()), |chart| write!(f, "{chart}"))
+    }
+}
+
+/// What is special about an object, beyond its kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Variant {
+    Plain,
+    /// A StatefulSet with `whenDeleted: Delete`.
+    DeletesClaims,
+    Hook,
+    /// A Job that fails, or a ConfigMap that the API server refuses.
+    Failing,
+    FailingHook,
+}
+
+/// An object in the repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Item {
+    pub(crate) key: Key,
+    pub(crate) place: Place,
+    pub(crate) variant: Variant,
+    pub(crate) mark: Option<Mark>,
+    /// What its pod template refers to.
+    pub(crate) uses: Vec<Key>,
+    /// Whether an immutable field has its second value.
+    pub(crate) is_edited: bool,
+}
+
+impl Item {
+    pub(crate) fn new(key: Key, place: Place) -> Self {
+        Self {
+            key,
+            place,
+            variant: Variant::Plain,
+            mark: None,
+            uses: Vec::new(),
+            is_edited: false,
+        }
+    }
+
+    pub(crate) fn is_hook(&self) -> bool {
+        matches!(self.variant, Variant::Hook | Variant::FailingHook)
+    }
+}
+
+pub(crate) fn has(items: &[Item], key: &Key) -> bool {
+    items.iter().any(|it| it.key == *key)
+}
+
+/// What stays the same throughout a history.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Settings {
+    pub(crate) retention: bool,
+    /// Each application has a Rollout, over all members.
+    pub(crate) waves: bool,
+    pub(crate) atomic: bool,
+    pub(crate) recreate: bool,
+    pub(crate) kustomize: bool,
+    /// The chart whose HelmChart is annotated `keep`.
+    pub(crate) marked_chart: Option<Place>,
+}

@@ -1,0 +1,183 @@
+//! Prints a failed history as a shell script that starts a hub of its own.
+
+use crate::Options;
+use crate::driver::{Failure, PATIENCE, Symptom};
+use crate::fleet::{CONTROL_PLANE, hub_arguments, kit_scripts};
+use crate::judge::Cause;
+use crate::model::{Key, Kind};
+use crate::plan::{Action, SOURCES, Step, Wait};
+use crate::render::{RETENTION, Renderer};
+
+pub(crate) fn script(options: &Options, renderer: &Renderer, steps: &[Step], failure: &Failure) -> String {
+    let members: Vec<String> = (1..=options.members()).map(|it| it.to_string()).collect();
+    let flag = |is_set: bool| if is_set { "1" } else { "" };
+    let mut lines = vec![
+        format!(
+            "#!/usr/bin/env bash\n# {}\n# {}\n# {:?}",
+            failure.signature,
+            failure.detail.replace('\n', " "),
+            renderer.settings
+        ),
+        format!(
+            "TOMBOLO=${{TOMBOLO:-{}}} KIT=${{KIT:-{}}} PORT=${{PORT:-{}}}",
+            options.binary.display(),
+            options.kit.display(),
+            options.port + 100
+        ),
+        format!(
+            "SCRIPTS={} HELM=helm{} REAL={} PUSH={}",
+            kit_scripts().display(),
+            options.helm,
+            flag(options.real),
+            flag(options.push)
+        ),
+        format!("MEMBERS='{}' UP='{}'", members.join(" "), hub_arguments(options)),
+    ];
+    lines.extend(
+        CONTROL_PLANE
+            .iter()
+            .filter(|_| options.real)
+            .map(|(name, value)| format!("export {name}='{value}'")),
+    );
+    lines.push(include_str!("prelude.sh").to_owned());
+    let (member, patience) = (failure.member + 1, PATIENCE.as_secs());
+    let targets = if renderer.settings.waves { "$MEMBERS" } else { "1" };
+    for (index, step) in steps.iter().enumerate().take(failure.step + 1) {
+        let is_last = index == failure.step;
+        lines.push(format!("\necho '{}. {}'", index + 1, step.title));
+        if let (true, Symptom::Deleted(key)) = (is_last, &failure.symptom) {
+            let watch = format!("{}&watch=true", selection(renderer, key));
+            lines.push(format!("kubectl --kubeconfig \"$D/member-{member}\" get --raw '{watch}' >\"$D/events\" &\nPIDS+=($!); sleep 2"));
+        }
+        let actions: Vec<String> = step
+            .actions
+            .iter()
+            .map(|it| action(renderer, targets, it))
+            .collect();
+        lines.extend(actions.iter().cloned());
+        let otherwise = match (is_last, &failure.symptom) {
+            (true, Symptom::Stuck) => "fault 'the step does not settle'",
+            (true, Symptom::Deleted(_)) => "echo 'the step does not settle'",
+            (false, _) | (true, Symptom::Left(_)) => "exit 2",
+        };
+        lines.extend(step.waits.iter().map(|it| wait(renderer, it, otherwise)));
+        lines.push("sleep 1".to_owned());
+        match &failure.symptom {
+            Symptom::Deleted(key) if is_last => {
+                let is_deleted = "grep -E '\"DELETED\"|\"deletionTimestamp\"' \"$D/events\"";
+                lines.push(format!(
+                    "if within 3 {is_deleted}; then fault '{key} was deleted'; fi"
+                ));
+            }
+            Symptom::Left(key) if is_last => {
+                let purge = if step.after.cause == Cause::Purge {
+                    actions.join("; ") + "; "
+                } else {
+                    String::new()
+                };
+                lines.push(format!(
+                    "collected() {{ {purge}gone {member} '{}'; }}",
+                    selection(renderer, key)
+                ));
+                lines.push(format!(
+                    "within {patience} collected || fault '{key} is still there'"
+                ));
+            }
+            Symptom::Deleted(_) | Symptom::Left(_) | Symptom::Stuck => {}
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The URL of a list that has only this object, or the revisions of this release.
+fn selection(renderer: &Renderer, key: &Key) -> String {
+    if key.kind == Kind::Release {
+        return format!(
+            "{}?labelSelector=name={}-{}",
+            renderer.collection(key),
+            renderer.id,
+            key.name
+        );
+    }
+    format!(
+        "{}?fieldSelector=metadata.name={}",
+        renderer.collection(key),
+        renderer.name(key)
+    )
+}
+
+fn action(renderer: &Renderer, members: &str, action: &Action) -> String {
+    let in_members = |command: String| format!("for n in {members}; do {command}; done");
+    match action {
+        Action::Commit(files) => {
+            let files = files
+                .iter()
+                .map(|(path, content)| format!("file {path} <<'EOF'\n{content}EOF\n"));
+            format!(
+                "git rm -qr --ignore-unmatch .\n{}commit",
+                files.collect::<String>()
+            )
+        }
+        Action::CreateSource(app) => format!(
+            "hub create -f - <<EOF || exit 2\n{}\nEOF",
+            renderer.source(*app, "$D/repository")
+        ),
+        Action::DeleteSource(app) => format!("hub delete source {} --wait=false", renderer.app(*app)),
+        Action::Patch(path, app, patch) => {
+            let kind = if *path == SOURCES {
+                "source"
+            } else {
+                "subscription"
+            };
+            format!(
+                "hub patch {kind} {} --type=merge -p '{patch}'",
+                renderer.app(*app)
+            )
+        }
+        Action::Run(arguments) => format!("\"$TOMBOLO\" {} </dev/null", arguments.join(" ")),
+        Action::Create(foreign) => {
+            let needed = foreign.item.uses.iter().chain(&foreign.owner);
+            let checks = needed.map(|it| {
+                format!(
+                    "uid=$(member $n get --raw {} | jq -er .metadata.uid) && ",
+                    renderer.path(it)
+                )
+            });
+            let object = renderer
+                .foreign(foreign)
+                .to_string()
+                .replace("OWNER_UID", "'$uid'");
+            in_members(format!(
+                "{}echo '{object}' | member $n create -f -",
+                checks.collect::<String>()
+            ))
+        }
+        Action::Mark(key, (annotation, value)) => in_members(format!(
+            "member $n get --raw {} | member $n annotate --overwrite -f - {annotation}={value}",
+            renderer.path(key)
+        )),
+        Action::Delete(key) => in_members(format!(
+            "member $n delete --raw {} >/dev/null",
+            renderer.path(key)
+        )),
+    }
+}
+
+fn wait(renderer: &Renderer, wait: &Wait, otherwise: &str) -> String {
+    let (function, app, argument) = match wait {
+        Wait::Ready(app) => ("ready", app, ""),
+        Wait::Restored(app) => ("restored", app, ""),
+        Wait::RenderFailed(app) => ("render_failed", app, ""),
+        Wait::Reported(app, name) => ("reported", app, name.as_str()),
+        Wait::RolledBack(app) => ("rolled_back", app, ""),
+        Wait::Deleted(app) => ("deleted", app, ""),
+        Wait::Retention => return format!("sleep {}", RETENTION.as_secs() + 2),
+        Wait::Collected => return "sleep 3".to_owned(),
+    };
+    let condition = format!("{function} {} {argument}", renderer.app(*app));
+    format!(
+        "within {} {} || {otherwise}",
+        PATIENCE.as_secs(),
+        condition.trim_end()
+    )
+}
