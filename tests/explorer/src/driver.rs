@@ -460,10 +460,19 @@ impl<'a> Driver<'a> {
     }
 }
 
-fn failure(member: usize, Fault { signature, key, step }: Fault, symptom: fn(Key) -> Symptom) -> Failure {
+fn failure(
+    member: usize,
+    Fault {
+        signature,
+        key,
+        step,
+        context,
+    }: Fault,
+    symptom: fn(Key) -> Symptom,
+) -> Failure {
     Failure {
         signature,
-        detail: format!("{key} in member-{}", member + 1),
+        detail: format!("{key} in member-{}{context}", member + 1),
         symptom: symptom(key),
         step,
         member,

@@ -46,7 +46,7 @@ pub(crate) fn hub_arguments(options: &Options) -> String {
         format!("--demo --members {} ", options.members())
     };
     format!(
-        "{members}--without search,pools,console --retain-data 0 --allow-local-sources --feature-gates AppPusher=true"
+        "{members}--without search,pools,console --helm-concurrency 16 --retain-data 0 --allow-local-sources --feature-gates AppPusher=true"
     )
 }
 

@@ -11,7 +11,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::holds::{Scope, family};
+use self::holds::{Hold, Scope, family};
 use crate::model::{App, Item, Key, Kind, Mark, Place, has};
 use crate::observed::{Event, Object};
 
@@ -89,6 +89,8 @@ pub(crate) struct Fault {
     pub(crate) signature: String,
     pub(crate) key: Key,
     pub(crate) step: usize,
+    /// The other dropped objects of that moment, each with its reason to stay.
+    pub(crate) context: String,
 }
 
 #[derive(Debug, Default)]
@@ -161,10 +163,15 @@ pub(crate) fn judge(phases: &[Phase], events: &[Event], retention: Duration) -> 
         retention,
     };
     let mut later = phases[1..].iter().peekable();
+    let mut previous_version = 0;
     for event in events {
         while let Some(phase) = later.next_if(|it| it.resource_version < event.resource_version) {
             member.begin(phase);
         }
+        if previous_version <= member.phase.resource_version {
+            member.note_arrival(event.time);
+        }
+        previous_version = event.resource_version;
         if let Some(fault) = member.observe(event) {
             return Verdict {
                 deletion: Some(fault),
@@ -200,6 +207,20 @@ impl<'a> Member<'a> {
         }
         self.phase = phase;
         self.update(phase.start);
+    }
+
+    /// A busy hub delivers late, so a drop's period begins no earlier than shortly before the step's first write.
+    fn note_arrival(&mut self, now: Duration) {
+        let phase = self.phase;
+        if !phase.is_settled && phase.intent.cause != Cause::Time {
+            for live in self
+                .objects
+                .iter_mut()
+                .filter(|it| it.past.free_since == Some(phase.start) && !it.past.had_deadline)
+            {
+                live.past.free_since = Some(phase.start.max(now.saturating_sub(RACE)));
+            }
+        }
     }
 
     fn observe(&mut self, event: &Event) -> Option<Fault> {
@@ -250,7 +271,11 @@ impl<'a> Member<'a> {
         if was_just_deletable && !self.is_retained(index, now) {
             return None;
         }
-        Some(self.fault(index, &format!("{hold}, deleted")))
+        Some(self.fault(
+            index,
+            &format!("{hold}, deleted"),
+            &self.holds(Scope::All { now }),
+        ))
     }
 
     fn leftovers(&mut self) -> Vec<Fault> {
@@ -264,12 +289,13 @@ impl<'a> Member<'a> {
             self.fault(
                 it,
                 &format!("leftover: {:?}, not deleted", self.objects[it].object.key.kind),
+                &holds,
             )
         })
         .collect()
     }
 
-    fn fault(&self, index: usize, what: &str) -> Fault {
+    fn fault(&self, index: usize, what: &str, holds: &[Option<Hold>]) -> Fault {
         let Live { object, past } = &self.objects[index];
         let form = match &past.item {
             Some((item, _)) if item.is_hook() => "a hook",
@@ -278,10 +304,23 @@ impl<'a> Member<'a> {
             None => "not delivered",
         };
         let signature = format!("{what} ({form}; {:?})", self.phase.intent.cause);
+        let others = self.objects.iter().zip(holds).filter(|(live, hold)| {
+            (live.past.item.is_some() || live.past.is_foreign && live.object.key.kind != Kind::Namespace)
+                && **hold != Some(Hold::Wanted)
+                && live.object.uid != object.uid
+        });
+        let context = others.map(|(live, hold)| {
+            format!(
+                "; {}: {}",
+                live.object.key,
+                hold.map_or("may go".to_owned(), |it| it.to_string())
+            )
+        });
         Fault {
             signature,
             key: object.key.clone(),
             step: self.phase.step,
+            context: context.collect(),
         }
     }
 
