@@ -249,6 +249,10 @@ impl Renderer {
                 template["spec"]["restartPolicy"] = "Never".into();
                 template["metadata"]["annotations"] = json!({"members.tombolo.io/exit-after": "200ms", "members.tombolo.io/exit-code": u8::from(fails).to_string()});
                 let mut job = json!({"spec": {"backoffLimit": 0, "template": template}});
+                if item.variant == Variant::Failing && self.settings.waves {
+                    // Only a Job that runs for each revision fails a Rollout before its deadline.
+                    job["metadata"] = json!({"annotations": {"apps.tombolo.io/run": "after"}});
+                }
                 if fails && self.is_real {
                     // kwok completes every pod that it gets.
                     job["spec"]["template"]["spec"]["nodeSelector"] = json!({"example.com/node": "none"});
