@@ -8,13 +8,16 @@ use anyhow::Context as _;
 
 use crate::background::Background;
 use crate::doctor::{self, Need};
-use crate::{check, codegen, differential, image, realkube, shell, skipped};
+use crate::{check, codegen, differential, explore, image, realkube, shell, skipped};
 
 /// How long fresh seeds are simulated.
 const FRESH_SEEDS_FOR: &str = "5m";
 
 /// The part of the committed seeds of the differential suite that is run.
 const DIFFERENTIAL_SEEDS: &str = "0..200";
+
+/// The explorer's histories that always run. Among them are a rollback, an undo, a failed release, hooks and marks.
+const EXPLORER_SEEDS: &str = "13,17,123,125,137,146";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
 const LONG_TESTS: [&str; 44] = [
@@ -107,7 +110,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     with_summary(|| steps(|| check::tests(&[])))
 }
 
-/// Runs the checks of style, the lints and the tests on real Kubernetes.
+/// Runs the checks of style, the lints, the tests on real Kubernetes and a few of the explorer's histories.
 pub(crate) fn rest() -> anyhow::Result<()> {
     with_summary(|| steps(|| Ok(())))
 }
@@ -194,7 +197,18 @@ fn steps(crate_tests: fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     };
     build()?;
     kubernetes.wait()?;
-    real_kubernetes_and_lints()
+    real_kubernetes_and_lints()?;
+    shell::step("the explorer", || {
+        let (binary, port) = (binary(), shell::free_ports()?.to_string());
+        explore::run(&[
+            "--seeds",
+            EXPLORER_SEEDS,
+            "--binary",
+            &binary.to_string_lossy(),
+            "--port",
+            &port,
+        ])
+    })
 }
 
 /// Runs the chosen end-to-end tests of Kubernetes that have `part` in their names, or `all`.
