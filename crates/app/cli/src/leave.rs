@@ -135,7 +135,7 @@ async fn objects_with_data(member_client: &Client) -> Result<Vec<String>, Error>
         .map_err(Error::hub("cannot list the delivered objects"))?;
     let ids = found.objects.into_iter().map(|(_, id)| id);
     let holds_data = |id: &deployer::plan::ObjectId| {
-        deployer::release::is_release(id)
+        id.is_release()
             || fleet_api::data::needs_confirmation(&fleet_api::feed::Feed::from_value(&id.to_json()))
     };
     Ok(ids.filter(holds_data).map(|id| id.to_string()).collect())

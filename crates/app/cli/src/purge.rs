@@ -29,6 +29,18 @@ pub async fn purge(
     let clusters = crate::clusters::select_or_all(hub, names, selector).await?;
     let namespace = hub.scope.context_namespace();
     let mut found = Vec::from_iter(clusters.iter().map(|it| (it, filter.select(it, namespace))));
+    let mut blocked = Vec::new();
+    for (cluster, all) in &mut found {
+        for data in all.extract_if(.., |it| it.blocked) {
+            let line = format!(
+                "{} (in {}) stays: {}",
+                data.feed,
+                meta::name(cluster),
+                data.reason.unwrap_or_default()
+            );
+            blocked.push(sanitize(&line).to_string());
+        }
+    }
     found.retain(|it| !it.1.is_empty());
     let lines = |(cluster, all): &(&serde_json::Value, Vec<fleet_api::clusters::RetainedData>)| {
         Vec::from_iter(
@@ -36,20 +48,13 @@ pub async fn purge(
                 .map(|it| format!("{} (in {})", it.feed, meta::name(cluster))),
         )
     };
-    if found.is_empty() {
-        return Err(Error::Missing(
-            "no retained data matches; what has left a chart that is still installed must be deleted by hand"
-                .into(),
-        ));
+    if found.is_empty() && blocked.is_empty() {
+        return Err(Error::Missing("no retained data matches".into()));
+    } else if found.is_empty() {
+        return Err(Error::Several(blocked.into_iter().map(Error::Failed).collect()));
     }
-    for (cluster, all) in &found {
-        if let Some((feed, cause)) = all
-            .iter()
-            .find_map(|it| Some((&it.feed, it.blocked_by.as_ref()?)))
-        {
-            let message = format!("{feed} (in {}) cannot be deleted: {cause}", meta::name(cluster));
-            return Err(Error::Failed(sanitize(&message).to_string()));
-        }
+    for line in blocked {
+        writeln!(out, "{line}")?;
     }
     confirm.ask(HEADING, &Vec::from_iter(found.iter().flat_map(lines)))?;
     for selected in &found {

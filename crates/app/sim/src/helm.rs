@@ -299,7 +299,7 @@ impl Release<'_> {
         };
         match self.admission.review(Write::Delete(live)).await {
             Verdict::Allow => self.delete(resource, name).await,
-            Verdict::Skip => Ok(()),
+            Verdict::Skip | Verdict::Update => Ok(()),
             Verdict::Refuse => Err("refused by the deployer".to_owned()),
         }
     }

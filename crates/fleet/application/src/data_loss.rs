@@ -178,7 +178,7 @@ impl<'a> DataLoss<'a> {
         for cluster in clusters {
             for data in retention::reported(cluster)
                 .into_iter()
-                .filter(|it| it.until.is_none() && it.held_for.is_none() && it.blocked_by.is_none())
+                .filter(|it| it.until.is_none() && it.held_for.is_none() && it.reason.is_none())
             {
                 let was_undone = self
                     .before

@@ -8,8 +8,7 @@ use fleet_api::kubernetes::{SECRETS, SELF_SUBJECT_ACCESS_REVIEWS, SERVICE_ACCOUN
 use fleet_api::releases::Release;
 use fleet_api::{secret, terms};
 use k8s_client::{Client, Error};
-use machinery::json::items;
-use machinery::{ApiResource, meta};
+use machinery::ApiResource;
 use serde_json::{Value, json};
 
 use crate::plan::ObjectId;
@@ -71,19 +70,6 @@ pub(crate) fn named_by(description: &Value) -> Vec<String> {
     of_charts
         .chain(terms::account(description).map(str::to_owned))
         .collect()
-}
-
-/// Returns whether an object is a ServiceAccount, or may give it permissions in its own namespace.
-pub(crate) fn depends_on(account: &str, live: &Value) -> bool {
-    let (namespace, name) = account.split_once('/').unwrap_or_default();
-    meta::namespace(live) == namespace
-        && match meta::kind(live) {
-            "ServiceAccount" => meta::name(live) == name,
-            "RoleBinding" => {
-                items(&live["subjects"]).any(|it| it["kind"] == "ServiceAccount" && it["name"] == name)
-            }
-            kind => kind == "Role",
-        }
 }
 
 /// Returns the tenant that can edit the records of a release. Helm runs the hooks in them, so a release that the hub no longer

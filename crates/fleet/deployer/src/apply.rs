@@ -16,7 +16,6 @@ use serde_json::Value;
 
 use crate::account;
 use crate::desired::{self, Desired};
-use crate::disposal;
 use crate::drift::{self, Record};
 use crate::fields::{argocd, foreign};
 use crate::finished::{self, History};
@@ -37,6 +36,14 @@ const WRITE_TRIES: u32 = 5;
 
 /// Returns whether a Description exists.
 pub(crate) type DescriptionExists<'a> = &'a (dyn Fn(&ObjectKey) -> bool + Sync);
+
+/// What an object's reconcile needs to know beyond its Description.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) exists: DescriptionExists<'a>,
+    /// Decides whether an object may be recreated.
+    pub(crate) deployer: &'a crate::Deployer,
+}
 
 /// The result of reconciling one object.
 pub(crate) struct Reconciled {
@@ -114,9 +121,9 @@ impl Applier {
         resource: &ApiResource,
         description: &Value,
         record: Option<Record>,
-        exists: DescriptionExists<'_>,
+        context: Context<'_>,
     ) -> Reconciled {
-        let id = &desired.id;
+        let (id, exists) = (&desired.id, context.exists);
         let mut result = Reconciled::new(record.filter(|record| record.hash == desired.hash));
         let member = match self.client(description).await {
             Ok(member) => member,
@@ -146,7 +153,7 @@ impl Applier {
         if !is_done {
             let mut tries = 1;
             while !self
-                .try_apply(&member, desired, resource, description, exists, &mut result)
+                .try_apply(&member, desired, resource, description, context, &mut result)
                 .await
             {
                 if tries == WRITE_TRIES {
@@ -206,7 +213,7 @@ impl Applier {
             }
             Step::Share => (result.state, result.record) = (ObjectState::Shared(view.clone()), None),
             Step::Wait => {
-                let waits_for = disposal::waits_for(view);
+                let waits_for = crate::problem::waits_for(view);
                 result.problem = Some(Problem::Terminating { id, waits_for });
             }
             Step::Conflict(other) => {
@@ -223,7 +230,7 @@ impl Applier {
         desired: &Desired,
         resource: &ApiResource,
         description: &Value,
-        exists: DescriptionExists<'_>,
+        Context { exists, deployer }: Context<'_>,
         result: &mut Reconciled,
     ) -> bool {
         let id = &desired.id;
@@ -307,7 +314,7 @@ impl Applier {
             desired.to_mut().kept_replicas = Some(pointer);
         }
         let desired = &*desired;
-        match write(member, resource, desired, live.as_ref()).await {
+        match write(member, resource, desired, live.as_ref(), deployer).await {
             Ok(mut written) => {
                 written.warnings.extend(warning);
                 self.record_write(desired, live.as_ref(), written, description, result);

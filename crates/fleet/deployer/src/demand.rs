@@ -11,6 +11,7 @@ mod reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use deletion::GoneBack;
 use distribution::directories::Loaded;
 use distribution::render::base::base_name;
 use fleet_api::annotations::KEEP;
@@ -28,7 +29,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::reader::Reader;
-use crate::disposal::GoneBack;
 use crate::plan::ObjectId;
 use crate::release;
 
@@ -178,6 +178,13 @@ impl Demand {
                 && entry.gone_back.is_none()
                 && !objects.any(|it| it.is_same_object(id))
         })
+    }
+
+    /// Whether the Subscription of a Helm Description has dropped one of its releases.
+    pub(crate) fn has_dropped_charts(&self, description: &Value) -> bool {
+        release::for_description(description)
+            .iter()
+            .any(|it| self.has_dropped(meta::name(description), it))
     }
 }
 

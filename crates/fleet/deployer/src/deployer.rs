@@ -261,6 +261,20 @@ impl Deployer {
             self.requeue_namespace_users(old, new);
             self.wake_parked();
         }
+        // What was applied may use an object that stays.
+        let progress = |it: &Value| {
+            (
+                Description::view(it).is_observed(),
+                Description::view(it).is_success(),
+            )
+        };
+        if old.map(progress) != new.map(progress) {
+            self.parking.recheck(self.config.env.now());
+            self.orphans
+                .keys()
+                .into_iter()
+                .for_each(|key| self.queue.add(key));
+        }
         if self.needs_stamps(&change.key, old, new) {
             self.queue.add(change.key.clone());
         }

@@ -1,5 +1,6 @@
 //! The desired state of an object in a member, and the marker annotations that the deployer adds to it. Pure.
 
+use deletion::marks::Origin;
 use distribution::render::base::base_name;
 use fleet_api::entry::Digest;
 use fleet_api::{annotations, labels, secret};
@@ -9,7 +10,6 @@ use machinery::meta;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::disposal::{KeepReason, Origin};
 use crate::fields;
 use crate::plan::{self, ObjectId};
 
@@ -48,8 +48,6 @@ pub(crate) struct Desired {
     pub(crate) owner: ObjectKey,
     /// A digest of `object`.
     pub(crate) hash: String,
-    /// Why the hub's state forbids deleting the live object in order to recreate it.
-    pub(crate) irreplaceable: Option<KeepReason>,
     /// Whether an autoscaler among the same Description's objects targets it.
     pub(crate) is_autoscaled: bool,
     /// The JSON pointer of a replica count that the template omits, and that keeps its live value.
@@ -86,7 +84,6 @@ impl Desired {
             object,
             owner: owner.clone(),
             hash,
-            irreplaceable: None,
             is_autoscaled: false,
             kept_replicas: None,
         }
@@ -183,7 +180,7 @@ pub(crate) fn set_owner(object: &mut Value, live: &Value, owner: &ObjectKey) {
     }
 }
 
-pub(crate) fn is_taken_over(live: &Value) -> bool {
+fn is_taken_over(live: &Value) -> bool {
     meta::annotation(live, annotations::TAKEN_OVER).is_some()
 }
 

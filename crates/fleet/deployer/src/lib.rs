@@ -2,9 +2,9 @@
 //! member (`Pull`), and the controllers run it on the hub (`Push`).
 //!
 //! - Pure modules: [`plan`] (which objects), `desired` (their content), `step` (the action for one object), `fields`
-//!   (field ownership), `drift`, `finished`, `order`, `run`, `schedule`, `disposal` (the only decision to delete an object or Helm
-//!   release), `needs` and [`demand`] (that decision's input from the hub) and [`outcome`].
-//! - Modules with a client: `apply` and `write` (one object), `claims` (what holds data), [`Removal`], `watches`, [`contents`] (referenced and
+//!   (field ownership), `drift`, `finished`, `run`, `schedule`, `markers`, `needs` and [`demand`] (what the hub tells the
+//!   [`deletion`] rule) and [`outcome`].
+//! - Modules with a client: `apply` and `write` (one object), [`Removal`] (asks that rule, and deletes), `watches`, [`contents`] (referenced and
 //!   sealed objects), [`find_applied`] (lists all applied objects) and [`Deployer`], the Description controller.
 //!
 //! This crate does not build clients, run Helm or decide who deploys. `distribution::sync` decides that, and the caller
@@ -12,22 +12,20 @@
 
 pub mod account;
 mod apply;
-mod claims;
 pub mod contents;
 pub mod demand;
 mod deployer;
 mod desired;
-mod disposal;
 mod drift;
 mod dropped;
 mod fields;
 mod finished;
 pub mod fuzz;
 mod job_record;
+mod markers;
 mod metrics;
 mod namespaces;
 mod needs;
-mod order;
 pub mod outcome;
 mod pacing;
 pub mod plan;
@@ -49,11 +47,10 @@ mod write;
 
 pub use crate::contents::Contents;
 pub use crate::deployer::{Deployer, DeployerConfig, Mode, RESYNC_PERIOD, Uninstall};
-pub use crate::disposal::{KeepReason, Needs};
 pub use crate::dropped::dropped_field;
 pub use crate::metrics::Metrics;
 pub use crate::problem::explain_identity;
 pub use crate::release_drift::{DriftPolicy, ReleaseDrift};
 pub use crate::release_moves::{Restore, is_same_application};
-pub use crate::removal::{Removal, RemovalResult};
+pub use crate::removal::{Dropped, Removal, RemovalResult, delete};
 pub use crate::scan::{AppliedObjects, find_applied};

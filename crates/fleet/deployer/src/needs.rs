@@ -1,13 +1,13 @@
-//! Collects the [`Needs`] of a member from the hub's objects, for the removal of one Description's objects. Pure.
+//! Collects what the [`Hub`] says about a member, for the removal of one Description's objects. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use deletion::{Application, Hub, Interest, KeepReason, Receiver, Stage, Verdict};
 use distribution::render::base::base_name;
 use fleet_api::annotations::{MOVED_OBJECTS, OVERRIDES, VERSION};
 use fleet_api::apps::{Description, DescriptionPhase};
-use fleet_api::clusters::RetainedData;
-use fleet_api::data::may_hold_data;
+use fleet_api::data::{is_annotated, may_hold_data};
 use fleet_api::reasons;
 use fleet_api::{labels, retention, teams, terms};
 use helm_plan::spec::Target;
@@ -17,21 +17,8 @@ use machinery::meta;
 use serde_json::Value;
 
 use crate::demand::{Demand, Entry, Placement};
-use crate::disposal::{self, Installing, KeepReason, Needs};
-use crate::order::Stage;
 use crate::plan::{self, ObjectId};
 use crate::release;
-
-/// Why an object that its Description no longer lists is not being deleted.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Parked {
-    /// A Subscription needs it.
-    Held,
-    /// Other objects depend on it.
-    Deferred,
-    /// It holds data, and the ManagedCluster's status lists it.
-    Data(RetainedData),
-}
 
 /// The hub's objects for one member, and the removal to decide.
 #[derive(Clone, Copy)]
@@ -47,8 +34,8 @@ pub(crate) struct HubState<'a> {
     pub(crate) clusters: &'a [Value],
     /// The objects that Descriptions have left behind in the member.
     pub(crate) orphans: &'a BTreeMap<ObjectKey, BTreeSet<ObjectId>>,
-    /// The last decision about an orphan.
-    pub(crate) parked: &'a (dyn Fn(&ObjectId) -> Option<Parked> + Sync),
+    /// The last verdict on an orphan, if it stays.
+    pub(crate) parked: &'a (dyn Fn(&ObjectId) -> Option<Verdict> + Sync),
     pub(crate) demand: &'a Demand,
 }
 
@@ -62,8 +49,8 @@ impl HubState<'_> {
     }
 }
 
-pub(crate) fn collect(state: &HubState<'_>) -> Needs {
-    let mut needs = of_owner(state);
+pub(crate) fn collect(state: &HubState<'_>) -> Hub {
+    let mut hub = of_owner(state);
     let subscription = state.demand.owner(&state.owner.name);
     let is_terminating = subscription.is_some_and(|it| it.base.as_ref().is_some_and(|it| it.terminating));
     let is_sibling =
@@ -73,15 +60,12 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
     for description in state.descriptions {
         let key = ObjectKey::from_object(description);
         if is_live(&key, description) {
-            needs.desired.extend(
-                permitted_ids(state, description)
-                    .into_iter()
-                    .map(|id| (id, key.clone())),
-            );
+            let listed = permitted_ids(state, description).into_iter();
+            hub.interests
+                .extend(listed.map(|id| (id, Interest::Listed(key.clone()))));
         }
         let account = terms::account(description).filter(|_| !is_sibling(&key) && key != *state.owner);
-        needs
-            .accounts
+        hub.accounts
             .extend(account.map(|it| (key.name.clone(), it.to_owned())));
         // The status also lists what the ServiceAccount was refused.
         let is_applied =
@@ -105,71 +89,62 @@ pub(crate) fn collect(state: &HubState<'_>) -> Needs {
         // Orphan removal skips a release that a HelmRelease still claims.
         let managed = claimed.clone().filter(|_| state.remover.is_none());
         let managed = desired.map(|it| release::id(&it)).into_iter().chain(managed);
-        needs.claimed.extend(managed.map(|id| (id, key.clone())));
+        hub.interests
+            .extend(managed.map(|id| (id, Interest::Managed(key.clone()))));
         applied.extend(claimed.map(|id| (key, id)));
     }
     for (key, ids) in state.orphans {
         applied.extend(ids.iter().map(|id| (key.clone(), id.clone())));
     }
     for entry in &state.demand.subscriptions {
-        add_demand(state, entry, &mut needs);
+        add_demand(state, entry, &mut hub);
     }
-    for (key, id) in applied {
-        if key == *state.owner && !release::is_release(&id) || state.ids.contains(&id) {
-            continue;
+    let is_wanted = |it: &&(ObjectId, Interest)| matches!(it.1, Interest::Listed(_) | Interest::Demanded(_));
+    let wanted = Vec::from_iter(hub.interests.iter().filter(is_wanted).map(|it| it.0.clone()));
+    let removed = BTreeSet::from_iter(state.ids);
+    for (key, id) in applied.into_iter().filter(|it| !removed.contains(&it.1)) {
+        let (is_own, parked) = (key == *state.owner && !id.is_release(), (state.parked)(&id));
+        // The hub stops holding it once its application is gone.
+        let is_leaving = parked.as_ref().is_none_or(|it| {
+            it.reason().is_some_and(|it| it.is_from_hub()) && (is_terminating || subscription.is_none())
+        });
+        let is_dropped = (is_own || is_sibling(&key)) && !wanted.iter().any(|it| it.is_same_object(&id));
+        if is_dropped {
+            hub.interests.push((id.clone(), Interest::Dropped));
         }
-        let retained = needs
-            .desired
-            .iter()
-            .map(|it| &it.0)
-            .chain(needs.demanded.iter().map(|it| &it.0));
-        let parked = (state.parked)(&id);
-        let is_leaving = match &parked {
-            None => true,
+        let interest = match parked {
+            _ if is_own => continue,
             // Its deadline is on the live object, where its Namespace and CRD find it.
-            Some(Parked::Data(data)) if data.until.is_some() => continue,
-            Some(Parked::Held | Parked::Data(_)) => is_terminating || subscription.is_none(),
-            Some(Parked::Deferred) => false,
+            Some(Verdict::Retain(_)) => continue,
+            _ if is_leaving && is_dropped => Interest::Removing,
+            Some(_) => Interest::Staying,
+            None => Interest::Present,
         };
-        needs.has_held_operand |= is_sibling(&key)
-            && matches!(
-                parked,
-                Some(
-                    Parked::Held
-                        | Parked::Data(RetainedData {
-                            held_for: Some(_),
-                            ..
-                        })
-                )
-            )
-            && Stage::for_object(&id) == Stage::CustomResources;
-        if is_leaving && is_sibling(&key) && !retained.into_iter().any(|it| it.is_same_object(&id)) {
-            needs.removing.push(id);
-        } else {
-            needs.present.push(id);
-        }
+        hub.interests.push((id, interest));
     }
     let mut siblings = state.descriptions.iter().filter(|it| {
         let key = ObjectKey::from_object(it);
         is_sibling(&key) && is_live(&key, it)
     });
-    needs.installing = siblings.find_map(|it| installing(it, state.ids));
+    hub.receivers
+        .extend(siblings.find_map(|it| installing(it, state.ids)));
     let peers = state.demand.peers(&state.owner.name).filter(|peer| {
-        let is_data = |id: &&ObjectId| release::is_release(id) || may_hold_data(&id.to_feed());
+        let is_data = |id: &&ObjectId| id.is_release() || may_hold_data(&id.to_feed());
         state
             .ids
             .iter()
             .filter(is_data)
             .any(|id| state.demand.may_reach(peer, id))
     });
-    needs.receivers = peers.flat_map(|it| receivers(state, it)).collect();
-    needs.dependent_operand = dependent_operand(state, &needs);
-    needs
+    hub.receivers.extend(peers.flat_map(|it| receivers(state, it)));
+    hub.interests
+        .extend(dependent_operand(state, &hub).map(|it| (it, Interest::Dependent)));
+    hub
 }
 
 /// Returns a custom object that an application which requires this one is about to delete. If this one is no longer defined,
 /// the other's next revision is certain to come, so all its objects count until then.
-fn dependent_operand(state: &HubState<'_>, needs: &Needs) -> Option<ObjectId> {
+fn dependent_operand(state: &HubState<'_>, hub: &Hub) -> Option<ObjectId> {
     let own = state.demand.owner(&state.owner.name)?;
     let is_undefined = state.descriptions.iter().any(|it| {
         base_name(meta::name(it)) == base_name(&state.owner.name)
@@ -181,7 +156,11 @@ fn dependent_operand(state: &HubState<'_>, needs: &Needs) -> Option<ObjectId> {
             .find(|it| *it == own.name)?;
         let dependent = state.demand.owner(meta::name(description))?;
         let is_dropped = |id: &ObjectId| {
-            dependent.gone_back.is_none() && !needs.demanded.iter().any(|it| it.0.is_same_object(id))
+            dependent.gone_back.is_none()
+                && !hub
+                    .interests
+                    .iter()
+                    .any(|it| matches!(it.1, Interest::Demanded(_)) && it.0.is_same_object(id))
         };
         plan::recorded(description).into_iter().find(|id| {
             dependent.namespace == own.namespace
@@ -222,7 +201,7 @@ fn leaving_accounts(state: &HubState<'_>) -> Vec<(String, String)> {
 }
 
 /// Returns the releases of a peer that may take over removed data, because their newest content is not deployed.
-fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<(Installing, String)> {
+fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<Receiver> {
     let base = peer.base.as_ref();
     let is_behind = peer.is_changing
         || peer.may_roll_back
@@ -245,9 +224,12 @@ fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<(Installing, String)> {
     peer.objects
         .iter()
         .filter_map(ObjectId::from_json)
-        .filter(|it| is_placed && release::is_release(it) && (is_behind || !is_deployed(it)))
-        .map(|release| Installing { release, has_failed })
-        .map(|it| (it, format!("{}/{}", peer.namespace, peer.name)))
+        .filter(|it| is_placed && it.is_release() && (is_behind || !is_deployed(it)))
+        .map(|release| Receiver {
+            release,
+            peer: Some(format!("{}/{}", peer.namespace, peer.name)),
+            has_failed,
+        })
         .collect()
 }
 
@@ -259,7 +241,7 @@ pub(crate) fn subscription_name(description: &str) -> &str {
 }
 
 /// Returns what the application of the removed objects, and their cluster, say about them.
-fn of_owner(state: &HubState<'_>) -> Needs {
+fn of_owner(state: &HubState<'_>) -> Hub {
     let (entry, description) = (state.demand.owner(&state.owner.name), state.description());
     let label = |key| meta::label(description?, key);
     let subscription = match (
@@ -273,14 +255,18 @@ fn of_owner(state: &HubState<'_>) -> Needs {
     let kept = description
         .map(distribution::render::kept::listed)
         .unwrap_or_default();
-    let keep = if state.clusters.iter().any(disposal::is_annotated) {
+    let remover = state
+        .releases
+        .iter()
+        .find(|it| Some(meta::name(it)) == state.remover);
+    let keep = if state.clusters.iter().any(is_annotated) {
         Some("its ManagedCluster")
+    } else if remover.is_some_and(is_annotated) {
+        Some("its HelmChart")
     } else {
         entry.filter(|it| it.keep).map(|_| "its Subscription")
     };
-    Needs {
-        leaving_accounts: leaving_accounts(state),
-        team_namespaces: state.demand.team_namespaces.clone(),
+    let application = Application {
         excluded_by: state.demand.excluding_team(&state.owner.name),
         kept: state
             .ids
@@ -293,14 +279,16 @@ fn of_owner(state: &HubState<'_>) -> Needs {
             .and_then(|it| it.period.as_deref())
             .or(description.and_then(retention::period))
             .map(str::to_owned),
-        purged: state
-            .clusters
-            .iter()
-            .flat_map(retention::purge_requests)
-            .map(str::to_owned)
-            .collect(),
-        subscription,
-        ..Needs::default()
+        name: subscription,
+        ..Application::default()
+    };
+    let purged = state.clusters.iter().flat_map(retention::purge_requests);
+    Hub {
+        application,
+        purged: purged.map(str::to_owned).collect(),
+        team_namespaces: state.demand.team_namespaces.clone(),
+        leaving_accounts: leaving_accounts(state),
+        ..Hub::default()
     }
 }
 
@@ -312,7 +300,7 @@ fn has_failed_to_deploy(description: &Value) -> bool {
 }
 
 /// Returns a release of a Helm Description that is not deployed yet. One that moves to another namespace does not wait for itself.
-fn installing(description: &Value, removed: &[ObjectId]) -> Option<Installing> {
+fn installing(description: &Value, removed: &[ObjectId]) -> Option<Receiver> {
     let view = Description::view(description);
     if !view.is_helm() || view.is_observed() && view.is_success() {
         return None;
@@ -321,7 +309,8 @@ fn installing(description: &Value, removed: &[ObjectId]) -> Option<Installing> {
     let chart = charts.find(|it| {
         !(view.is_observed() && view.status_of(it).is_some() || removed.iter().any(|id| id.is_from_feed(it)))
     })?;
-    Some(Installing {
+    Some(Receiver {
+        peer: None,
         release: release::for_description(description)
             .into_iter()
             .find(|it| it.is_from_feed(&chart))?,
@@ -330,28 +319,26 @@ fn installing(description: &Value, removed: &[ObjectId]) -> Option<Installing> {
 }
 
 /// Adds what the Subscription of the removed objects needs although its Description omits it on purpose.
-fn add_own_demand(entry: &Entry, description: Option<&Value>, needs: &mut Needs) {
+fn add_own_demand(entry: &Entry, description: Option<&Value>, hub: &mut Hub) {
     let version = entry.base.as_ref().and_then(|it| it.version.as_deref());
     let live = description.filter(|it| !meta::is_deleting(it));
     let is_outdated = version.is_some() && live.is_some_and(|it| meta::annotation(it, VERSION) != version);
     // The feeds do not have the names that overrides give to their objects.
     let has_moved = live.is_some_and(|it| meta::annotation(it, MOVED_OBJECTS).is_some());
-    if entry.gone_back.is_none() && (entry.may_roll_back || is_outdated || has_moved && entry.is_changing) {
-        needs.rollback = Some(needs.subscription.clone());
-    }
+    hub.application.may_roll_back =
+        entry.gone_back.is_none() && (entry.may_roll_back || is_outdated || has_moved && entry.is_changing);
     let releases = live
         .filter(|it| Description::view(it).is_helm())
         .map(release::for_description)
         .unwrap_or_default();
-    let is_moved = |id: &ObjectId| {
-        has_moved || release::is_release(id) && releases.iter().any(|it| it.key.name == id.key.name)
-    };
-    needs.newest = entry
+    let is_moved =
+        |id: &ObjectId| has_moved || id.is_release() && releases.iter().any(|it| it.key.name == id.key.name);
+    let newest = entry
         .objects
         .iter()
         .filter_map(ObjectId::from_json)
-        .filter(|it| !is_moved(it))
-        .collect();
+        .filter(|it| !is_moved(it));
+    hub.interests.extend(newest.map(|it| (it, Interest::Newest)));
 }
 
 /// Returns the objects that a Description specifies, without those outside the namespaces that its Team has in the
@@ -374,13 +361,13 @@ fn permitted_ids(state: &HubState<'_>, description: &Value) -> Vec<ObjectId> {
 }
 
 /// Adds what one Subscription needs beyond its Descriptions.
-fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
+fn add_demand(state: &HubState<'_>, entry: &Entry, hub: &mut Hub) {
     let owner_base = base_name(&state.owner.name).unwrap_or_default();
     let description = state.description();
     let has_overrides = description.is_some_and(|it| meta::annotation(it, OVERRIDES).is_some());
     let base = entry.base.as_ref().filter(|it| !it.terminating);
     if let Some(base) = base.filter(|it| it.name == owner_base) {
-        needs.gone_back.clone_from(&entry.gone_back);
+        hub.application.gone_back.clone_from(&entry.gone_back);
         // A division, a Rollout or an override that renames an object makes a Description differ from the feeds.
         let is_intended = match description {
             Some(it) if !meta::is_deleting(it) => entry.selective || base.version.is_some() || has_overrides,
@@ -388,7 +375,7 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
             None => base.version.is_some(),
         };
         if is_intended {
-            return add_own_demand(entry, description, needs);
+            return add_own_demand(entry, description, hub);
         }
     }
     let has_moved_away = owner_base
@@ -396,43 +383,44 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, needs: &mut Needs) {
         .is_some_and(|(name, _)| name == entry.name);
     let name = format!("{}/{}", entry.namespace, entry.name);
     let objects: Vec<ObjectId> = entry.objects.iter().filter_map(ObjectId::from_json).collect();
-    needs.accounts.extend(
+    hub.accounts.extend(
         entry
             .service_account
             .clone()
-            .filter(|_| name != needs.subscription)
+            .filter(|_| name != hub.application.name)
             .map(|it| (name.clone(), it)),
     );
-    let list = match entry.placement {
+    let interest = match entry.placement {
         Placement::No => return,
         Placement::Blocked | Placement::Possible if has_moved_away => return,
-        Placement::Certain | Placement::Blocked => &mut needs.demanded,
-        Placement::Possible => &mut needs.undecided,
+        Placement::Certain | Placement::Blocked => Interest::Demanded(name.clone()),
+        Placement::Possible => Interest::Undecided(name.clone()),
     };
-    list.extend(objects.iter().map(|id| (id.clone(), name.clone())));
+    hub.interests
+        .extend(objects.iter().map(|id| (id.clone(), interest.clone())));
     if entry
         .base
         .as_ref()
         .map_or(!has_moved_away, |it| it.name != owner_base)
     {
-        list.extend(
+        hub.interests.extend(
             entry
                 .undone
                 .iter()
                 .filter_map(ObjectId::from_json)
-                .map(|id| (id, name.clone())),
+                .map(|id| (id, interest.clone())),
         );
     }
     // Overrides may rename its objects, so their names are only known once it is rendered.
     let belongs_to_base = |it: &Arc<Value>| base_name(meta::name(it)) == base.map(|it| it.name.as_str());
     if has_overrides && !(base.is_some() && state.descriptions.iter().any(belongs_to_base)) {
         let is_same_kind = |id: &&ObjectId| objects.iter().any(|it| it.is(&id.kind.group, &id.kind.kind));
-        needs.undecided.extend(
+        hub.interests.extend(
             state
                 .ids
                 .iter()
                 .filter(is_same_kind)
-                .map(|id| (id.clone(), name.clone())),
+                .map(|id| (id.clone(), Interest::Undecided(name.clone()))),
         );
     }
 }

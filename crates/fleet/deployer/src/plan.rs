@@ -1,118 +1,19 @@
 //! Lists the objects that a Description specifies and those it has applied. Pure.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
+use deletion::Identity;
+pub use deletion::ObjectId;
+pub use deletion::marks::owner;
 use fleet_api::annotations;
 use fleet_api::apps::Description;
 use fleet_api::entry::{Entry, Reference};
-use fleet_api::feed::Feed;
 use fleet_api::index;
 use k8s_client::ObjectKey;
-use machinery::{Gvk, builtin, meta};
-use serde_json::{Value, json};
+use machinery::meta;
+use serde_json::Value;
 
 use crate::outcome::Problem;
-
-/// Identifies an object of any kind in a member.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ObjectId {
-    pub kind: Gvk,
-    pub key: ObjectKey,
-}
-
-/// An object's key, kind and API group.
-pub(crate) type Identity<'a> = (&'a ObjectKey, &'a str, &'a str);
-
-impl ObjectId {
-    pub fn from_object(object: &Value) -> Self {
-        Self {
-            kind: meta::gvk(object),
-            key: ObjectKey::from_object(object),
-        }
-    }
-
-    pub fn from_feed(feed: &Feed) -> Self {
-        Self {
-            kind: Gvk::new(&feed.api_version, &feed.kind),
-            key: ObjectKey::new(&*feed.namespace, &*feed.name),
-        }
-    }
-
-    pub(crate) fn to_feed(&self) -> Feed {
-        Feed::from_value(&self.to_json())
-    }
-
-    /// Returns whether it is a feed's object, or the release of a chart in any namespace.
-    pub(crate) fn is_from_feed(&self, feed: &Feed) -> bool {
-        if feed.is_chart() {
-            crate::release::is_release(self) && crate::release::target(self).may_be_of(&feed.name)
-        } else {
-            self.is_same_object(&Self::from_feed(feed))
-        }
-    }
-
-    /// Parses an entry of `manifestStatuses`.
-    pub fn from_json(feed: &Value) -> Option<Self> {
-        let text = |field: &str| feed[field].as_str().unwrap_or_default();
-        let id = Self {
-            kind: Gvk::new(text("apiVersion"), text("kind")),
-            key: ObjectKey::new(text("namespace"), text("name")),
-        };
-        (!id.kind.kind.is_empty() && !id.key.name.is_empty()).then_some(id)
-    }
-
-    /// Returns the ID as an entry of `manifestStatuses`.
-    pub fn to_json(&self) -> Value {
-        let mut feed = json!({
-            "apiVersion": self.kind.api_version(),
-            "kind": self.kind.kind,
-            "name": self.key.name,
-        });
-        if !self.key.namespace.is_empty() {
-            feed["namespace"] = json!(self.key.namespace);
-        }
-        feed
-    }
-
-    /// Whether it is of this group and kind.
-    pub fn is(&self, group: &str, kind: &str) -> bool {
-        self.kind.group == group && self.kind.kind == kind
-    }
-
-    /// Whether its group is one of Kubernetes' own.
-    pub fn is_built_in(&self) -> bool {
-        builtin::resources().iter().any(|it| it.group == self.kind.group)
-    }
-
-    /// Whether it has a namespace just if its kind is namespaced. The hub cannot know that of a kind without a CRD.
-    pub(crate) fn has_scope_of(&self, resource: &machinery::ApiResource) -> bool {
-        self.is_built_in() || resource.namespaced != self.key.namespace.is_empty()
-    }
-
-    /// Returns whether both IDs name the same object, ignoring the API version.
-    /// The hub may give a namespace to an object of a custom kind that has none in the member.
-    pub fn is_same_object(&self, other: &Self) -> bool {
-        let (own, theirs) = (&self.key.namespace, &other.key.namespace);
-        self.key.name == other.key.name
-            && self.is(&other.kind.group, &other.kind.kind)
-            && (own == theirs
-                || (own.is_empty() || theirs.is_empty())
-                    && !self.is_built_in()
-                    && !crate::release::is_release(self))
-    }
-
-    /// Returns what is equal in the IDs of one object.
-    pub(crate) fn identity(&self) -> Identity<'_> {
-        (&self.key, &self.kind.kind, &self.kind.group)
-    }
-}
-
-impl fmt::Display for ObjectId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind.kind, self.key)
-    }
-}
 
 /// One entry of a Description's `spec.raw`.
 #[derive(Debug, Clone, PartialEq)]
@@ -192,14 +93,6 @@ pub fn desired_ids(description: &Value) -> Vec<ObjectId> {
 /// Returns the value of the owned-by annotation.
 pub fn owner_annotation(description: &ObjectKey) -> String {
     format!("{}.{}", description.namespace, description.name)
-}
-
-/// Returns the Description in an object's owned-by annotation. The first dot ends the namespace, because only names can
-/// contain dots.
-pub fn owner(object: &Value) -> Option<ObjectKey> {
-    let text = meta::annotation(object, annotations::OWNED_BY_DESCRIPTION)?;
-    let (namespace, name) = text.split_once('.')?;
-    (!namespace.is_empty() && !name.is_empty()).then(|| ObjectKey::new(namespace, name))
 }
 
 /// Returns whether a change to a Description needs a reconcile. A change to its status does not.

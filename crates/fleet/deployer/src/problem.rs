@@ -2,15 +2,17 @@
 
 use std::fmt;
 
+use deletion::KeepReason;
 use fleet_api::cause::{self, Cause, Remedy};
 use fleet_api::feed::Feed;
 use k8s_client::ObjectKey;
+use machinery::json::{items, strings};
+use machinery::meta;
 use machinery::{ApiResource, Reason};
 use runtime::Chain;
 use serde_json::Value;
 
 use crate::contents::ContentError;
-use crate::disposal::{self, KeepReason};
 use crate::plan::ObjectId;
 
 /// The reason why an object is not in its desired state.
@@ -149,7 +151,7 @@ impl Problem {
     pub fn deletion_pending(live: &Value) -> Self {
         Self::DeletionPending {
             id: ObjectId::from_object(live),
-            waits_for: disposal::waits_for(live),
+            waits_for: waits_for(live),
         }
     }
 
@@ -311,6 +313,37 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Cause::from(self).fmt(f)
     }
+}
+
+/// Describes what an object's deletion is waiting for.
+pub(crate) fn waits_for(live: &Value) -> String {
+    let finalizers = meta::finalizers(live).chain(strings(&live["spec"]["finalizers"]));
+    let mut parts: Vec<String> = finalizers.map(|name| format!("finalizer {name}")).collect();
+    // The conditions of a namespace or CRD report which of its objects remain.
+    let conditions = items(&live["status"]["conditions"]).filter(|condition| {
+        let kind = condition["type"].as_str().unwrap_or_default();
+        condition["status"] == "True" && (kind.starts_with("Namespace") || kind == "Terminating")
+    });
+    parts.extend(conditions.filter_map(|it| it["message"].as_str().map(str::to_owned)));
+    if parts.is_empty() {
+        "its grace period".to_owned()
+    } else {
+        parts.join(", ")
+    }
+}
+
+#[test]
+fn a_pending_deletion_lists_its_finalizers() {
+    let mut namespace = serde_json::json!({});
+    namespace["spec"] = serde_json::json!({"finalizers": ["kubernetes"]});
+    namespace["status"] = serde_json::json!({"conditions": [
+        {"type": "NamespaceDeletionContentFailure", "status": "False", "message": "fine"},
+        {"type": "NamespaceFinalizersRemaining", "status": "True", "message": "x.io/drain in 1 resource instances"},
+    ]});
+    assert_eq!(
+        waits_for(&namespace),
+        "finalizer kubernetes, x.io/drain in 1 resource instances"
+    );
 }
 
 #[cfg(test)]

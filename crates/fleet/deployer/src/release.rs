@@ -1,33 +1,18 @@
-//! Represents a Helm release as an object of kind `Release`, so that releases and objects share one deletion decision
-//! and order. Pure.
+//! Represents a Helm release as an object of kind `Release`. Pure.
 
 use fleet_api::apps::{ChartReferenceView, Description, HelmChart};
 use fleet_api::data::defined_kind;
 use fleet_api::{annotations, secret};
 use helm_plan::spec::Target;
 use k8s_client::ObjectKey;
-use machinery::{Gvk, meta};
+use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::plan::{self, ObjectId};
 
-const GROUP: &str = "helm.sh";
-const KIND: &str = "Release";
-
 /// The id of a release.
 pub fn id(target: &Target) -> ObjectId {
-    named(&target.namespace, &target.name)
-}
-
-fn named(namespace: &str, name: &str) -> ObjectId {
-    ObjectId {
-        kind: Gvk::new(&format!("{GROUP}/v1"), KIND),
-        key: ObjectKey::new(namespace, name),
-    }
-}
-
-pub fn is_release(id: &ObjectId) -> bool {
-    id.is(GROUP, KIND)
+    ObjectId::release(&target.namespace, &target.name)
 }
 
 /// The release that an id names.
@@ -40,7 +25,7 @@ pub fn target(id: &ObjectId) -> Target {
 
 /// Returns the release of the HelmChart `name`.
 pub(crate) fn for_chart(name: &str, chart: &Value) -> ObjectId {
-    named(
+    ObjectId::release(
         HelmChart::view(chart).spec().target_namespace(),
         &fleet_api::releases::name_of(chart, name),
     )
@@ -60,18 +45,10 @@ pub(crate) fn for_description(description: &Value) -> Vec<ObjectId> {
         .collect()
 }
 
-/// Returns the release that installed a live object.
-pub(crate) fn installed_by(live: &Value) -> Option<ObjectId> {
-    Some(named(
-        meta::annotation(live, "meta.helm.sh/release-namespace")?,
-        meta::annotation(live, "meta.helm.sh/release-name")?,
-    ))
-}
-
 /// Returns the `Release` object for a revision's Secret, with that Secret's markers.
 pub(crate) fn object(secret: &Value) -> Value {
     let mut object = json!({
-        "apiVersion": format!("{GROUP}/v1"), "kind": KIND,
+        "apiVersion": "helm.sh/v1", "kind": "Release",
         "metadata": {
             "namespace": meta::namespace(secret), "name": meta::label(secret, "name"), "uid": meta::uid(secret),
             "annotations": secret["metadata"]["annotations"],
@@ -126,7 +103,7 @@ mod tests {
 
     /// Each release is in a namespace of its own. Its bits select its manifest: three Namespaces, and a custom resource.
     fn uninstall_order(bits: [usize; 3]) -> Vec<usize> {
-        let ids = ["0", "1", "2"].map(|it| named(it, it));
+        let ids = ["0", "1", "2"].map(|it| ObjectId::release(it, it));
         let namespace = |name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         let custom = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w"}});
         let all = [namespace("0"), namespace("1"), namespace("2"), custom];

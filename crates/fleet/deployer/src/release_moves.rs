@@ -30,7 +30,10 @@ pub(crate) async fn take(
     live: &mut Value,
     exists: DescriptionExists<'_>,
 ) -> Result<Option<ObjectKey>, k8s_client::Error> {
-    if plan::owner(live).is_some() || desired.id.is("", "Namespace") {
+    // An object that a release has dropped has an owner, and still has Helm's fields.
+    let is_applied = meta::annotation(live, fleet_api::annotations::APPLIED_HASH).is_some()
+        || ownership::release_of(live).is_none();
+    if plan::owner(live).is_some() && is_applied || desired.id.is("", "Namespace") {
         return Ok(None);
     }
     if let Some(stored) = release_with(member, live).await?

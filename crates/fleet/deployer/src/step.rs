@@ -1,5 +1,6 @@
 //! Chooses the action for one desired object. Pure.
 
+use deletion::marks::Origin;
 use fleet_api::annotations;
 use fleet_api::{argocd, flux};
 use jiff::Timestamp;
@@ -8,7 +9,6 @@ use machinery::{ApiError, builtin, meta, patch};
 use serde_json::Value;
 
 use crate::desired::{self, Desired};
-use crate::disposal::Origin;
 use crate::drift::{self, Record};
 use crate::{fields, finished, plan};
 

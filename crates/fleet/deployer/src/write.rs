@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
+use deletion::marks::Origin;
 use distribution::mask::Redactor;
 use fleet_api::run::When;
 use fleet_api::{annotations, names};
@@ -13,10 +14,9 @@ use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use crate::desired::Desired;
-use crate::disposal::KeepReason;
 use crate::fields::{self, foreign};
 use crate::outcome::Problem;
-use crate::{disposal, dropped_field, removal, step};
+use crate::{Deployer, dropped_field, removal, step};
 
 /// An object after a write, with the member's warnings.
 pub(crate) struct Written {
@@ -39,11 +39,12 @@ pub(crate) async fn write(
     resource: &ApiResource,
     desired: &Desired,
     live: Option<&Value>,
+    deployer: &Deployer,
 ) -> Result<Written, WriteError> {
     let writer = Writer::new(member, resource, desired);
     let result = match (writer.apply(live).await, live) {
         (Err(rejection), Some(live)) if rejection.is_invalid() => {
-            writer.handle_invalid(live, rejection).await
+            writer.handle_invalid(live, rejection, deployer).await
         }
         (Err(error), Some(_)) if error.is_not_found() => Err(WriteError::Stale),
         (response, None) => response.map_err(|error| writer.write_error("create", &error)),
@@ -240,7 +241,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Handles an update that the member rejected as invalid, by recreating the object where that is allowed.
-    async fn handle_invalid(&self, live: &Value, rejection: Error) -> Result<Value, WriteError> {
+    async fn handle_invalid(
+        &self,
+        live: &Value,
+        rejection: Error,
+        deployer: &Deployer,
+    ) -> Result<Value, WriteError> {
         let (desired, id) = (self.desired, &self.desired.id);
         let rejected = || self.write_error("patch", &rejection);
         if desired.was_applied_to(live) {
@@ -281,23 +287,32 @@ impl<'a> Writer<'a> {
         let Some(api) = rejection.api().filter(|_| is_valid) else {
             return Err(rejected());
         };
-        let kept = removal::recreate_blocker(&self.member, live)
-            .await
-            .map_err(|error| self.write_error("list", &error))?;
-        let kept = kept.or_else(|| desired.irreplaceable.clone());
-        let kept = kept.or_else(|| disposal::is_annotated(&desired.object).then_some(KeepReason::Annotated));
-        // A new `memberRole` must replace the old one everywhere.
-        let kept = kept.filter(|_| !disposal::is_team_binding(&desired.object));
-        // Argo CD and Helm leave the last run of a hook behind, and replace it as well.
-        let is_hook = When::of(&desired.object).is_some() || fields::argocd::is_sync_hook(&desired.object);
-        let kept = kept.filter(|it| *it != KeepReason::Adopted || !is_hook);
-        if kept.is_some() || !step::is_replaceable(desired, api) {
-            let (id, message) = (id.clone(), api.message.clone());
-            let immutable = WriteError::Failed(Problem::Immutable { id, message, kept });
-            return Err(self.blocked(live, &rejection).await.unwrap_or(immutable));
+        let mut subject = live.clone();
+        if fleet_api::data::is_annotated(&desired.object) {
+            meta::set_annotation(&mut subject, annotations::KEEP, "true");
         }
+        // Argo CD and Helm leave the last run of a hook behind, and replace it as well.
+        if When::of(&desired.object).is_some() || fields::argocd::is_sync_hook(&desired.object) {
+            meta::set_annotation(&mut subject, annotations::ORIGIN, Origin::Created.as_str());
+        }
+        let permit = match deployer
+            .recreate(&desired.owner, &subject)
+            .await
+            .map_err(WriteError::Failed)?
+        {
+            Ok(permit) if step::is_replaceable(desired, api) => permit,
+            verdict => {
+                let (id, message) = (id.clone(), api.message.clone());
+                let immutable = WriteError::Failed(Problem::Immutable {
+                    id,
+                    message,
+                    kept: verdict.err(),
+                });
+                return Err(self.blocked(live, &rejection).await.unwrap_or(immutable));
+            }
+        };
         tracing::info!(kind = %id.kind.kind, namespace = id.key.namespace, name = id.key.name, "replacing an immutable object");
-        let deleted = removal::delete(&self.member, self.resource, live).await;
+        let deleted = removal::delete(&self.member, self.resource, &permit).await;
         deleted.map_err(|error| self.write_error("delete", &error))?;
         Err(WriteError::Stale)
     }

@@ -11,7 +11,7 @@
 use machinery::{meta, resource};
 use serde_json::Value;
 
-use crate::annotations::IGNORE_FIELDS;
+use crate::annotations::{HELM_RESOURCE_POLICY, IGNORE_FIELDS, KEEP};
 use crate::feed::Feed;
 
 /// Returns whether a command asks before it deletes what a feed delivers. Only the kind is known at that point.
@@ -89,6 +89,18 @@ pub fn ignore_content(object: &mut Value) {
     meta::set_annotation(object, IGNORE_FIELDS, &pointers);
 }
 
+/// Returns whether an object has a mark against deletion: ours, Helm's, Flux's or Argo CD's.
+pub fn is_marked(object: &Value) -> bool {
+    is_annotated(object) || has_prune_guard(object)
+}
+
+/// Returns whether an object is annotated to be kept, which all releases of the agent honour.
+pub fn is_annotated(object: &Value) -> bool {
+    meta::annotation(object, KEEP) == Some("true")
+        || meta::annotation(object, HELM_RESOURCE_POLICY)
+            .is_some_and(|it| it.trim().eq_ignore_ascii_case("keep"))
+}
+
 /// Returns whether Flux or Argo CD would not delete an object.
 pub fn has_prune_guard(object: &Value) -> bool {
     let options = meta::annotation(object, "argocd.argoproj.io/sync-options").unwrap_or_default();
@@ -99,7 +111,7 @@ pub fn has_prune_guard(object: &Value) -> bool {
         )
     };
     has_flux_mark(object, "prune", "disabled")
-        || has_flux_mark(object, "reconcile", "disabled")
+        || is_skipped_by_flux(object)
         || options.split(',').any(is_guard)
 }
 

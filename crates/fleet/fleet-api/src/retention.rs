@@ -28,6 +28,10 @@ pub const UNTIL: &str = "apps.tombolo.io/retained-until";
 pub const FROM: &str = "apps.tombolo.io/retained-from";
 /// On a retained claim: the StatefulSet and the release that it belonged to, as a JSON list of feeds.
 pub const HOLDERS: &str = "apps.tombolo.io/retained-for";
+/// On a Secret: a workload has used it together with a claim, so it counts as data.
+pub const USED_WITH_CLAIM: &str = "apps.tombolo.io/used-with-claim";
+/// On data that has left an installed chart. Its resource policy is not the user's or the chart's.
+pub const GUARDED: &str = "apps.tombolo.io/guarded";
 /// On a ManagedCluster: the comma-separated [tokens](RetainedData::token) of the data to delete now.
 pub const PURGE: &str = "clusters.tombolo.io/purge";
 /// On a Subscription, from an undo until the next complete apply: no data is deleted, except that of the feeds in this

@@ -1,19 +1,17 @@
 //! Reads from a live object whom it belongs to, and builds the patches that give it another owner.
 
 use fleet_api::annotations::{HELM_RESOURCE_POLICY, KEEP, ORIGIN, OWNED_BY_DESCRIPTION};
-use fleet_api::data::has_prune_guard;
+use fleet_api::retention::GUARDED;
 use machinery::json::items;
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::markers::{ADOPTED, CREATED};
+use crate::markers::ADOPTED;
 use crate::spec::Target;
 
 const RELEASE_NAME: &str = "meta.helm.sh/release-name";
 const RELEASE_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// Marks an object that an upgrade left behind. Its resource policy is not the user's or the chart's.
-const GUARDED: &str = "apps.tombolo.io/guarded";
 /// Marks an object that an uninstall left behind.
 const RELEASED: &str = "apps.tombolo.io/released";
 
@@ -33,24 +31,6 @@ pub fn belongs_to(live: &Value, target: &Target) -> bool {
 /// Returns whether Helm created an object as a hook. The hook's policy decides when it is deleted.
 pub fn is_hook(live: &Value) -> bool {
     meta::annotation(live, "helm.sh/hook").is_some()
-}
-
-/// Returns whether a chart wants a hook deleted as soon as the hooks have run.
-pub fn is_scratch(live: &Value) -> bool {
-    let policy = meta::annotation(live, "helm.sh/hook-delete-policy").unwrap_or_default();
-    policy.contains("hook-succeeded") && !is_protected(live)
-}
-
-/// Returns whether such a hook is a claim.
-pub fn is_scratch_claim(live: &Value) -> bool {
-    meta::kind(live) == "PersistentVolumeClaim" && is_scratch(live)
-}
-
-/// Returns whether an object existed before, or has a mark against deletion of Tombolo, Flux or Argo CD.
-pub fn is_protected(live: &Value) -> bool {
-    meta::annotation(live, ORIGIN).is_some_and(|it| it != CREATED)
-        || meta::annotation(live, KEEP) == Some("true")
-        || has_prune_guard(live)
 }
 
 /// Returns whether an upgrade left an object behind.
@@ -125,6 +105,7 @@ mod tests {
     use machinery::patch::merge_patch;
 
     use super::*;
+    use crate::markers::CREATED;
 
     fn target(name: &str) -> Target {
         Target {
@@ -134,35 +115,32 @@ mod tests {
     }
 
     #[test]
-    fn tells_protected_and_released_objects_by_their_marks() {
+    fn tells_released_objects_by_their_marks() {
         let flux = json!({"helm.toolkit.fluxcd.io/name": "web"});
         for (metadata, expected) in [
-            (json!({}), [false, false]),
-            (json!({"annotations": {ORIGIN: CREATED}}), [false, true]),
-            (json!({"annotations": {ORIGIN: ADOPTED}}), [true, true]),
-            (json!({"annotations": {KEEP: "true"}}), [true, true]),
+            (json!({}), false),
+            (json!({"annotations": {ORIGIN: CREATED}}), true),
+            (json!({"annotations": {ORIGIN: ADOPTED}}), true),
+            (json!({"annotations": {KEEP: "true"}}), true),
             (
                 json!({"annotations": {KEEP: "true", OWNED_BY_DESCRIPTION: "a.b"}}),
-                [true, false],
+                false,
             ),
-            (
-                json!({"annotations": {KEEP: "true"}, "labels": flux}),
-                [true, false],
-            ),
+            (json!({"annotations": {KEEP: "true"}, "labels": flux}), false),
             (
                 json!({"annotations": {"argocd.argoproj.io/sync-options": "Prune=false"}}),
-                [true, false],
+                false,
             ),
             (
                 json!({"labels": {"kustomize.toolkit.fluxcd.io/prune": "disabled"}}),
-                [true, false],
+                false,
             ),
-            (guard_patch()["metadata"].clone(), [false, true]),
-            (json!({"managedFields": [{"manager": "tombolo"}]}), [false, true]),
-            (json!({"managedFields": [{"manager": "helm"}]}), [false, false]),
+            (guard_patch()["metadata"].clone(), true),
+            (json!({"managedFields": [{"manager": "tombolo"}]}), true),
+            (json!({"managedFields": [{"manager": "helm"}]}), false),
         ] {
             let live = json!({"metadata": metadata});
-            assert_eq!([is_protected(&live), is_released(&live)], expected, "{live}");
+            assert_eq!(is_released(&live), expected, "{live}");
         }
     }
 

@@ -1,5 +1,6 @@
-//! What an install or upgrade did not do: the CRDs of `crds/` that Helm never updates, and the data that was not deleted.
+//! What an install or upgrade did not do: the CRDs of `crds/` that Helm never updates, and the hooks that were not replaced.
 
+use fleet_api::annotations::OWNED_BY_DESCRIPTION;
 use fleet_api::feed::Feed;
 use machinery::json::{equal, items, list};
 use machinery::meta;
@@ -16,15 +17,26 @@ const LIMIT: usize = 100;
 /// The end of the warning about an outdated CRD.
 pub const CRD_REMEDY: &str = "set the HelmChart's replaceCRDs to true";
 
-/// Returns the entry for data that was left behind.
-pub fn left_behind(live: &Value) -> Value {
+fn named(live: &Value) -> Value {
     json!({"apiVersion": live["apiVersion"], "kind": live["kind"],
         "metadata": {"namespace": meta::namespace(live), "name": meta::name(live)}})
 }
 
+/// Returns the entry for a hook that was not replaced.
+pub fn kept_hook(live: &Value, cause: &str) -> Value {
+    let mut entry = named(live);
+    (entry["metadata"]["uid"], entry["cause"]) = (json!(meta::uid(live)), json!(cause));
+    entry
+}
+
+/// Returns whether an entry is for data that has left the chart, as agents up to 0.5.0 list it.
+pub fn is_left_behind(entry: &Value) -> bool {
+    !is_outdated(entry) && entry["cause"].is_null()
+}
+
 /// Returns the entry for a CRD that differs from the chart's.
 pub fn outdated(live: &Value) -> Value {
-    let mut entry = left_behind(live);
+    let mut entry = named(live);
     entry["metadata"]["generation"] = json!(meta::generation(live));
     entry
 }
@@ -54,17 +66,21 @@ pub fn record(secret: &mut Value, entries: &[Value]) {
 pub fn holds(entry: &Value, live: &Value, target: &Target) -> bool {
     if is_outdated(entry) {
         meta::generation(entry) == meta::generation(live)
+    } else if is_left_behind(entry) {
+        ownership::is_guarded(live)
+            && ownership::belongs_to(live, target)
+            && meta::annotation(live, OWNED_BY_DESCRIPTION).is_none()
     } else {
-        ownership::is_guarded(live) && ownership::belongs_to(live, target) && !meta::is_deleting(live)
+        meta::uid(entry) == meta::uid(live)
     }
 }
 
 /// Returns the warning for an entry.
 pub fn warning(entry: &Value, replaces_crds: bool) -> String {
     let object = Feed::from_object(entry);
-    if !is_outdated(entry) {
+    if let Some(cause) = entry["cause"].as_str() {
         format!(
-            "{object} has left the chart and stays, because it may hold data; delete it by hand if it is not needed"
+            "{object} is not replaced by the chart's hook of that name, because {cause}; delete it to have the next upgrade create it"
         )
     } else if replaces_crds {
         format!("{object} differs from the chart's crds/; run `tombolo sync` to replace it")
@@ -137,9 +153,15 @@ mod tests {
         let target = stored.target();
         let mut live = ownership::take_patch(&Value::Null, &target, "created");
         machinery::patch::merge_patch(&mut live, &ownership::guard_patch());
-        record(&mut stored.secret, &[left_behind(&live), outdated(&live)]);
+        record(
+            &mut stored.secret,
+            &[named(&live), outdated(&live), kept_hook(&live, "a")],
+        );
         let check = |live: &Value| Vec::from_iter(entries(&stored).iter().map(|it| holds(it, live, &target)));
-        assert_eq!(check(&live), [true, true]);
-        assert_eq!(check(&json!({"metadata": {"generation": 2}})), [false, false]);
+        assert_eq!(check(&live), [true; 3]);
+        assert_eq!(
+            check(&json!({"metadata": {"generation": 2, "uid": "b"}})),
+            [false; 3]
+        );
     }
 }

@@ -25,6 +25,8 @@ pub enum Verdict {
     Allow,
     /// The write is not made, and Helm sees it succeed.
     Skip,
+    /// Like [`Self::Skip`] for the deletion of a hook, whose creation then updates it.
+    Update,
     /// The write fails.
     Refuse,
 }

@@ -4,7 +4,7 @@
 //! cannot write once the process that started it is gone. client-go sends no token over plain HTTP, so a random path
 //! prefix keeps other local users out. New revisions, updates and deletions pass the [`Admission`] first.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::Ipv4Addr;
@@ -63,16 +63,9 @@ impl Gateway {
     }
 
     /// Never returns. Dropping the future closes every connection.
-    pub(crate) async fn serve(
-        &self,
-        cluster: &Client,
-        admission: &Admission,
-        labels: &[Label],
-        revision: Option<&Value>,
-    ) {
+    pub(crate) async fn serve(&self, cluster: &Client, admission: &Admission, edits: &Edits) {
         let upstream = Arc::new(Upstream {
-            revision: revision.cloned(),
-            labels: labels.to_vec(),
+            edits: edits.clone(),
             cluster: cluster.clone(),
             admission: admission.clone(),
             spared: Mutex::default(),
@@ -101,15 +94,23 @@ impl Gateway {
 /// A key and its value.
 pub(crate) type Label = (&'static str, String);
 
-struct Upstream {
+/// What the gateway changes in Helm's requests.
+#[derive(Clone, Default)]
+pub(crate) struct Edits {
     /// Added to the objects of the release.
-    labels: Vec<Label>,
-    /// Stands in for the release's revisions.
-    revision: Option<Value>,
+    pub(crate) labels: Vec<Label>,
+    /// Whether the objects that Helm creates record that, because the release's origin does not tell.
+    pub(crate) is_adopted: bool,
+    /// The Secret that Helm sees in place of the release's revisions. Its changes to it are dropped.
+    pub(crate) revision: Option<Value>,
+}
+
+struct Upstream {
+    edits: Edits,
     cluster: Client,
     admission: Admission,
-    /// The paths whose deletion was skipped since the last revision. Helm may wait for them to be gone.
-    spared: Mutex<BTreeSet<String>>,
+    /// The paths whose deletion was skipped. Helm may wait for them to be gone, and then create them again.
+    spared: Mutex<BTreeMap<String, Verdict>>,
 }
 
 impl Upstream {
@@ -117,7 +118,7 @@ impl Upstream {
     async fn admit(&self, request: &mut Request<Bytes>) -> Result<Option<Response<Body>>, BoxError> {
         let path = request.uri().path().to_owned();
         let is_revision = path.contains("/secrets/sh.helm.release.v1.");
-        if let Some(revision) = &self.revision {
+        if let Some(revision) = &self.edits.revision {
             let query = request.uri().query().unwrap_or_default();
             let mut secret = revision.clone();
             (secret["apiVersion"], secret["kind"]) = (json!("v1"), json!("Secret"));
@@ -129,15 +130,8 @@ impl Upstream {
             }
         }
         let write = match *request.method() {
-            Method::GET if self.spared.locked().contains(&path) => {
+            Method::GET if self.spared.locked().contains_key(&path) => {
                 return Ok(Some(failure(StatusCode::NOT_FOUND, "not found")));
-            }
-            // Helm creates a hook again after it has deleted the last one.
-            Method::POST if !path.ends_with("/secrets") && !self.spared.locked().is_empty() => {
-                let path = format!("{path}/{}", meta::name(&body_of(request)?));
-                let is_spared = self.spared.locked().remove(&path);
-                let live = if is_spared { self.get(&path).await? } else { None };
-                return Ok(live.map(|it| respond(StatusCode::CREATED, &it)));
             }
             Method::GET if !is_revision => Some(Write::Update(path.clone())),
             Method::PATCH => {
@@ -150,14 +144,12 @@ impl Upstream {
                 }
                 None
             }
-            Method::POST if path.starts_with("/api/v1/") && path.ends_with("/secrets") => {
-                let secret = body_of(request)?;
-                if secret["type"] != REVISION_TYPE {
-                    return Ok(None);
-                }
-                self.spared.locked().clear();
-                Some(Write::Revision(secret))
-            }
+            Method::POST => match body_of(request) {
+                Ok(secret) if secret["type"] == REVISION_TYPE => Some(Write::Revision(secret)),
+                Ok(object) => return self.admit_creation(request, &object).await,
+                Err(error) if path.ends_with("/secrets") => return Err(error),
+                Err(_) => None,
+            },
             Method::DELETE if !is_revision => self.get(&path).await?.map(Write::Delete),
             // `force` replaces an object, and would drop its origin.
             Method::PUT if !is_revision => {
@@ -178,14 +170,42 @@ impl Upstream {
         Ok(match self.admission.review(write).await {
             Verdict::Allow => None,
             Verdict::Refuse => Some(failure(StatusCode::FORBIDDEN, "refused by the deployer")),
-            Verdict::Skip => {
-                self.spared.locked().insert(path);
+            verdict @ (Verdict::Skip | Verdict::Update) => {
+                self.spared.locked().insert(path, verdict);
                 Some(respond(
                     StatusCode::OK,
                     &json!({"apiVersion": "v1", "kind": "Status", "status": "Success"}),
                 ))
             }
         })
+    }
+
+    /// Answers the creation of an object that was spared, by a hook or a rollback, with that object.
+    async fn admit_creation(
+        &self,
+        request: &mut Request<Bytes>,
+        object: &Value,
+    ) -> Result<Option<Response<Body>>, BoxError> {
+        let path = format!("{}/{}", request.uri().path(), meta::name(object));
+        let spared = self.spared.locked().remove(&path);
+        let may_exist =
+            spared.is_some() || helm_plan::ownership::is_hook(object) && !meta::name(object).is_empty();
+        let Some(live) = (if may_exist { self.get(&path).await? } else { None }) else {
+            return Ok(None);
+        };
+        // An earlier run may have spared a hook that is deleted only after it has run.
+        let verdict = match spared {
+            Some(verdict) => verdict,
+            None => self.admission.review(Write::Delete(live.clone())).await,
+        };
+        if verdict == Verdict::Update {
+            (*request.method_mut(), *request.uri_mut()) = (Method::PATCH, path.parse()?);
+            *request.body_mut() = object.to_string().into();
+            request
+                .headers_mut()
+                .insert(CONTENT_TYPE, "application/merge-patch+json".parse()?);
+        }
+        Ok((verdict == Verdict::Skip).then(|| respond(StatusCode::CREATED, &live)))
     }
 
     async fn get(&self, path: &str) -> Result<Option<Value>, k8s_client::Error> {
@@ -197,12 +217,16 @@ impl Upstream {
 }
 
 /// Labels a write of an object of the release. A post-renderer would have to be a plugin in Helm 4.
-fn add_labels(request: &mut Request<Bytes>, labels: &[Label]) {
-    if !labels.is_empty()
+fn add_labels(request: &mut Request<Bytes>, edits: &Edits) {
+    let records_origin = edits.is_adopted && request.method() == Method::POST;
+    if (records_origin || !edits.labels.is_empty())
         && let Ok(mut body @ Value::Object(_)) = serde_json::from_slice(request.body())
         && (request.method() == Method::PATCH || helm_plan::ownership::release_of(&body).is_some())
     {
-        for (key, value) in labels {
+        if records_origin {
+            meta::set_annotation(&mut body, ORIGIN, helm_plan::markers::CREATED);
+        }
+        for (key, value) in &edits.labels {
             meta::set_label(&mut body, key, value);
         }
         *request.body_mut() = body.to_string().into();
@@ -243,7 +267,7 @@ async fn forward(
     {
         return Ok(response);
     }
-    add_labels(&mut request, &upstream.labels);
+    add_labels(&mut request, &upstream.edits);
     let cluster = &upstream.cluster;
     let is_watch = parts
         .uri
@@ -320,10 +344,10 @@ mod tests {
                 assert!(get(path).await.starts_with("HTTP/1.1 403"), "{path}");
             }
         };
-        let admission = Admission::default();
+        let (admission, edits) = (Admission::default(), Edits::default());
         tokio::select! {
             () = requests => {}
-            () = gateway.serve(&cluster, &admission, &[], None) => panic!("the gateway stopped"),
+            () = gateway.serve(&cluster, &admission, &edits) => panic!("the gateway stopped"),
         }
     }
 
@@ -335,8 +359,7 @@ mod tests {
         });
         let (admission, mut requests) = Admission::channel();
         let upstream = Upstream {
-            labels: Vec::new(),
-            revision: None,
+            edits: Edits::default(),
             cluster: Client::from_service(live),
             admission,
             spared: Mutex::default(),
@@ -357,6 +380,13 @@ mod tests {
             (Method::GET, object, json!({}), None, Some(404)),
             (Method::POST, secrets, json!({"type": "Opaque"}), None, None),
             (Method::POST, secrets, revision, Some(Verdict::Refuse), Some(403)),
+            (
+                Method::POST,
+                "/api/v1/namespaces",
+                json!({"metadata": {"name": "a"}}),
+                None,
+                Some(201),
+            ),
             (Method::GET, object, json!({}), Some(Verdict::Allow), None),
             (Method::PUT, object, json!({}), None, None),
             (

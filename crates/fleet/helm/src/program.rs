@@ -17,7 +17,7 @@ use tokio::sync::{OnceCell, Semaphore};
 
 use crate::admission::Admission;
 use crate::error::Error;
-use crate::gateway::{Gateway, Label};
+use crate::gateway::{Edits, Gateway};
 use crate::pull::{Chart, PullCache};
 use crate::render::{MAX_OUTPUT_BYTES, Render, RenderCache};
 
@@ -326,7 +326,7 @@ impl Helm {
                 Err(Error::Failed(text)) => Err(Error::Failed(text.replace(&gateway.url, ""))),
                 other => other.map(drop),
             },
-            () = gateway.serve(cluster, &job.admission, &job.labels, job.revision) => unreachable!("it serves until it is dropped"),
+            () = gateway.serve(cluster, &job.admission, &job.edits) => unreachable!("it serves until it is dropped"),
         }
     }
 }
@@ -380,10 +380,7 @@ pub(crate) struct Job<'a> {
     pub(crate) admission: Admission,
     /// Whether the admission checks who owns existing objects, in place of Helm.
     pub(crate) takes_ownership: bool,
-    /// Added to the objects of the release.
-    pub(crate) labels: Vec<Label>,
-    /// The Secret that Helm sees in place of the release's revisions. Its changes to it are dropped.
-    pub(crate) revision: Option<&'a Value>,
+    pub(crate) edits: Edits,
 }
 
 #[cfg(test)]

@@ -31,8 +31,8 @@ use packed::Packer;
 pub use packed::StoredObject;
 use reflector::{MemoryUsage, Reflector};
 
+use crate::ObjectKey;
 use crate::client::Client;
-use crate::key::ObjectKey;
 
 /// How current a cache is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

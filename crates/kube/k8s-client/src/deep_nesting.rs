@@ -6,7 +6,7 @@ use machinery::meta;
 use machinery::raw::{self, Fields};
 use serde_json::{Value, json};
 
-use crate::key::ObjectKey;
+use crate::ObjectKey;
 use crate::watch::{DecodedEvent, WatchEvent};
 
 /// Parses a response, omitting list items that are too deep.

@@ -14,7 +14,6 @@ pub mod fuzz;
 mod headers;
 mod https;
 mod impersonation;
-mod key;
 mod kubeconfig;
 mod mapper;
 mod options;
@@ -37,8 +36,8 @@ pub use elect::{Elector, ElectorConfig, Leadership};
 pub use error::{BoxError, Error};
 pub use https::{BundleVerifier, Connection, CountingStream, Dialer, Trust, traffic_metrics};
 pub use impersonation::IdentityError;
-pub use key::ObjectKey;
 pub use kubeconfig::{ConfigOverrides, Kubeconfig, Target};
+pub use machinery::ObjectKey;
 pub use mapper::{AGGREGATED_DISCOVERY, DiscoveredResource, Discovery, Mapper};
 pub use options::{
     DeleteOptions, DryRun, ListOptions, Patch, Propagation, ResponseFormat, WatchOptions, query_string,

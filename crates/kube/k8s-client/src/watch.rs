@@ -10,8 +10,8 @@ use machinery::json::text;
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::ObjectKey;
 use crate::error::Error;
-use crate::key::ObjectKey;
 use crate::transport::Body;
 
 /// The longest accepted line, several times the size of the largest object that servers store.

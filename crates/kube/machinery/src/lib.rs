@@ -11,6 +11,7 @@ pub mod field;
 pub mod fuzz;
 pub mod json;
 pub mod jsonpath;
+mod key;
 pub mod managed;
 pub mod meta;
 pub mod names;
@@ -26,5 +27,6 @@ pub mod status;
 pub mod status_column;
 pub mod workload;
 
+pub use key::ObjectKey;
 pub use resource::{ApiResource, Gvk};
 pub use status::{ApiError, Cause, Reason};

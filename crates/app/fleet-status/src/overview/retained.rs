@@ -1,4 +1,4 @@
-//! Lists the data that clusters retain or that a rollback has left, and the retention periods that do not work as written.
+//! Lists the dropped objects that stay in the clusters, and the retention periods that do not work as written.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,17 @@ use machinery::meta;
 
 use super::{Problem, Scope, Severity, Snapshot, examples, pluralize, qualified_name};
 
-/// An object's earliest deadline, and the clusters that have it.
-type Copies = (Option<String>, Vec<String>);
+/// An object's earliest deadline, its reason in one cluster, and the clusters that have it.
+type Copies = (Option<String>, Option<String>, Vec<String>);
 
-/// Why data is still in a cluster.
+/// Why an object is still in a cluster.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     Rollback,
     Retention,
     HeldFor(String),
-    Blocked(String),
+    LeftChart,
+    Blocked,
 }
 
 pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
@@ -25,14 +26,16 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     let mut groups: BTreeMap<(String, Cause), BTreeMap<Feed, Copies>> = BTreeMap::new();
     for cluster in snapshot.clusters.iter().flatten() {
         for data in retention::reported(cluster) {
-            let cause = match (data.blocked_by, data.held_for) {
-                (Some(cause), _) => Cause::Blocked(cause),
-                (None, Some(other)) => Cause::HeldFor(other),
-                (None, None) if data.until.is_some() => Cause::Retention,
-                (None, None) => Cause::Rollback,
+            let cause = match data.held_for {
+                _ if data.blocked => Cause::Blocked,
+                Some(other) => Cause::HeldFor(other),
+                None if data.until.is_some() => Cause::Retention,
+                None if data.reason.is_some() => Cause::LeftChart,
+                None => Cause::Rollback,
             };
             let objects = groups.entry((data.subscription, cause)).or_default();
-            let (until, clusters) = objects.entry(data.feed).or_default();
+            let (until, reason, clusters) = objects.entry(data.feed).or_default();
+            *reason = reason.take().or(data.reason);
             *until = until.take().into_iter().chain(data.until).min();
             clusters.push(meta::name(cluster).to_owned());
         }
@@ -78,15 +81,21 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
             "DataHeld",
             format!("a release of {other} may take over {count} with data of Subscription {subscription}"),
         ),
-        Cause::Blocked(_) => (
+        Cause::LeftChart => (
+            "DataLeftChart",
+            format!("a chart of Subscription {subscription} has left {count} with data"),
+        ),
+        Cause::Blocked => (
             "DeletionBlocked",
-            format!("{count} of Subscription {subscription} cannot be deleted"),
+            format!("{count} that Subscription {subscription} has dropped cannot be deleted yet"),
         ),
     };
     let mut problem = Problem::new(Severity::Warning, reason, "Subscription", Vec::new(), summary);
-    for (feed, (until, clusters)) in objects {
+    for (feed, (until, reason, clusters)) in objects {
         let fate = match (until, cause) {
-            (_, Cause::Blocked(cause)) => format!("stays: {cause}"),
+            (_, Cause::Blocked | Cause::LeftChart) => {
+                format!("stays: {}", reason.as_deref().unwrap_or_default())
+            }
             (Some(until), _) => format!("is retained until {until}"),
             (None, Cause::HeldFor(other)) => format!("stays until {other} is rolled out"),
             (None, _) => "stays until a later revision drops it".to_owned(),
@@ -95,7 +104,7 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
             .causes
             .push(format!("{}: {feed} {fate}", examples(clusters)));
     }
-    if !matches!(cause, Cause::Blocked(_)) {
+    if *cause != Cause::Blocked {
         problem.hint(
             "Delete it now",
             format!("tombolo clusters purge --subscription {subscription}"),

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clock::Env;
+use deletion::{Hub, KeepReason};
 use deployer::outcome::Problem;
-use deployer::{KeepReason, Needs, Removal, RemovalResult, release};
+use deployer::{Removal, RemovalResult, release};
 use fleet_api::kubernetes::{NAMESPACES, SECRETS};
 use fleet_api::{apps, labels};
 use helm_plan::markers;
@@ -104,11 +105,11 @@ pub(super) async fn dispose(member: &Client, options: &LeaveOptions, report: &mu
         .remaining
         .extend(unlisted.map(|kind| format!("applied objects of {kind}: they cannot be listed")));
     let before = report.remaining.len();
-    let needs = if options.remove_objects {
-        Needs::default()
+    let hub = std::sync::Arc::new(if options.remove_objects {
+        Hub::default()
     } else {
-        Needs::keeping(KeepReason::Inherited("the cluster"))
-    };
+        Hub::keeping(KeepReason::Inherited("the cluster"))
+    });
     let uninstall = options
         .helm
         .uninstaller(member, &Env::system(), &CancellationToken::new());
@@ -116,7 +117,7 @@ pub(super) async fn dispose(member: &Client, options: &LeaveOptions, report: &mu
     let mut deadline = Instant::now() + REMOVAL_TIMEOUT;
     let mut requested = BTreeSet::new();
     while !ids.is_empty() {
-        let mut results = Removal::new(member, &ids, &needs).run().await;
+        let mut results = Removal::new(member, &ids, &hub).run().await;
         for (id, result) in results
             .iter_mut()
             .filter(|(_, result)| *result == RemovalResult::Uninstall)
@@ -159,6 +160,7 @@ pub(super) async fn dispose(member: &Client, options: &LeaveOptions, report: &mu
                 RemovalResult::HandedOver(_)
                 | RemovalResult::Held(_)
                 | RemovalResult::Deferred
+                | RemovalResult::WaitingForRelease(_)
                 | RemovalResult::Uninstall => {}
             }
         }

@@ -164,6 +164,7 @@ async fn run(invocation: Invocation<'_>) -> Result<(), &'static str> {
             .await
             .unwrap();
     }
+    cluster.create(&SECRETS, DEFAULT, &secret).await.unwrap();
     let options = DeleteOptions::background();
     for object in old.iter().filter(|it| !new.contains(it)) {
         if let Some(live) = live(cluster, object).await
@@ -175,7 +176,6 @@ async fn run(invocation: Invocation<'_>) -> Result<(), &'static str> {
                 .unwrap();
         }
     }
-    cluster.create(&SECRETS, DEFAULT, &secret).await.unwrap();
     if let Some(before) = &before {
         cluster
             .delete(&SECRETS, DEFAULT, meta::name(&before.secret), &options)
@@ -356,7 +356,12 @@ async fn an_upgrade_deletes_only_what_is_ours_unmarked_and_without_data() {
     expected[0] = None;
     deploy(&fixture, &[("a", &[])]).await;
     assert_eq!(uids(&fixture, &all).await, expected);
-    await_status(&fixture, "default/data has left the chart").await;
+    let has_left = |it: &Value| {
+        retention::reported(it)
+            .iter()
+            .any(|it| it.feed.name == "data" && !it.blocked)
+    };
+    fixture.await_cluster(has_left).await;
     agent.stop().await;
 }
 
@@ -433,8 +438,14 @@ async fn an_orphaned_release_that_cannot_be_uninstalled_is_reported_with_its_dat
         .await;
 
     let agent = fixture.agent();
-    let causes =
-        |it: &Value| Vec::from_iter(retention::reported(it).into_iter().filter_map(|it| it.blocked_by));
+    let causes = |it: &Value| {
+        Vec::from_iter(
+            retention::reported(it)
+                .into_iter()
+                .filter(|it| it.blocked)
+                .filter_map(|it| it.reason),
+        )
+    };
     let causes = causes(&fixture.await_cluster(|it| causes(it).len() == 2).await);
     assert!(
         causes[0].contains("is not uninstalled") && causes[1].contains("the hook has failed"),

@@ -163,7 +163,7 @@ async fn a_namespace_of_a_chart_stays_with_a_release_that_is_kept() {
         namespace: "shop".to_owned(),
         name: "kept".to_owned(),
     })];
-    deployer::Removal::new(member, &ids, &deployer::Needs::default())
+    deployer::Removal::new(member, &ids, &std::sync::Arc::default())
         .run()
         .await;
     let options = LeaveOptions {

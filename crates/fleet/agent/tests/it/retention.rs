@@ -57,15 +57,21 @@ impl Fixture {
 #[tokio::test(start_paused = true)]
 async fn data_and_what_holds_it_stay_until_the_deadline_also_across_a_restart() {
     let (fixture, agent) = Fixture::joined().await;
-    let staying = [pvc(), namespace("shop"), queue_crd(&[("v1", true)]), queue("db")];
-    let leaving = [deployment(), queue("stateless"), namespace("empty")];
+    let staying = [
+        pvc(),
+        namespace("shop"),
+        queue_crd(&[("v1", true)]),
+        queue("db"),
+        deployment(),
+    ];
+    let leaving = [queue("stateless"), namespace("empty")];
     fixture.deliver_retained(&[&staying[..], &leaving].concat()).await;
     let owned = fixture.create_owned_claim("db-1", &queue("db")).await;
     fixture.withdraw(APP).await;
     for object in &leaving {
         assert_eq!(fixture.live(object).await, None);
     }
-    let names = ["data", "db", "queues.x.io", "shop"];
+    let names = ["data", "db", "queues.x.io", "shop", "web"];
     let listed = retention::reported(&fixture.await_retained(&names).await);
     agent.stop().await;
     let agent = fixture.agent();

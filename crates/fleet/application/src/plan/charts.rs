@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use distribution::render::kept;
 use fleet_api::apps::HelmChart;
 use fleet_api::chart_archive;
 use fleet_api::clusters::ManagedCluster;
@@ -50,7 +49,7 @@ impl Renderer<'_> {
                     .objects
                     .iter()
                     .any(|it| it.object == feed && matches!(it.kind, ChangeKind::Moved(_)));
-                if is_moved || new.is_none() && kept::is_annotated(chart) {
+                if is_moved || new.is_none() && fleet_api::data::is_annotated(chart) {
                     continue;
                 }
                 if chart.get(super::compare::SECRET_VALUES).is_some() {
@@ -169,7 +168,7 @@ fn add_changes(cluster: &mut ClusterChange, mut before: Vec<Value>, after: &[Val
     };
     before.retain(|it| {
         !(is_dropped(it)
-            && (kept::is_annotated(it)
+            && (fleet_api::data::is_annotated(it)
                 || data::has_prune_guard(it)
                 || is_upgrade && data::is_kept_on_upgrade(it)))
     });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use distribution::Feed;
-use distribution::render::kept::is_marked;
+use fleet_api::data::is_marked;
 use fleet_api::apps::Description;
 use fleet_api::entry::{Digest, Entry, Reference};
 use fleet_api::labels;

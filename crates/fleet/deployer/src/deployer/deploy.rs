@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
+use deletion::Stage;
 use fleet_api::cause::Cause;
 use fleet_api::run::{Marks, RUN, When};
 use fleet_api::terms;
@@ -17,11 +18,10 @@ use tokio::time::Instant;
 
 use super::sequence::Work;
 use super::{Deployer, POLL_PERIOD};
-use crate::apply::{DescriptionExists, Reconciled};
+use crate::apply::{Context, DescriptionExists, Reconciled};
 use crate::contents::ContentError;
 use crate::desired::Desired;
 use crate::drift::Record;
-use crate::order::Stage;
 use crate::outcome::{self, Notices, ObjectState, Observed, Problem, Progress};
 use crate::plan::{self, DesiredEntry, ObjectId};
 use crate::{fields, finished, namespaces, run, scan, team};
@@ -256,8 +256,18 @@ impl Deployer {
                 .descriptions
                 .get_key(other)
                 .filter(|it| teams::set_up_by(it).is_none())?;
-            let [ours, theirs] =
-                [description, &owner].map(|it| (rank(it), demand.has_dropped(meta::name(it), id)));
+            // The feeds do not tell what a chart has, so its objects pass only once it has dropped them.
+            let is_in_chart = |it: &Value| {
+                fleet_api::apps::Description::view(it).is_helm()
+                    && self.parking.get(id).is_none()
+                    && !demand.has_dropped_charts(it)
+            };
+            let [ours, theirs] = [description, &owner].map(|it| {
+                (
+                    rank(it),
+                    !is_in_chart(it) && demand.has_dropped(meta::name(it), id),
+                )
+            });
             (other != key && !self.is_paused(other) && ours < theirs)
                 .then(|| (other.clone(), (ours.0 == theirs.0).then(|| id.clone())))
         };
@@ -302,9 +312,7 @@ impl Deployer {
                             meta::set_annotation(&mut object, annotations::SYNC, request);
                         }
                         team::keep_pod_security(&self.config.member, &mut object).await?;
-                        let mut desired = Desired::new(object, key);
-                        desired.irreplaceable = self.replacement_blocker(&desired, description).await?;
-                        desired_objects.push(Resolved::Desired(desired, fingerprint));
+                        desired_objects.push(Resolved::Desired(Desired::new(object, key), fingerprint));
                     }
                     Some(pointer) => {
                         let annotation = annotations::IGNORE_FIELDS;
@@ -559,7 +567,16 @@ impl Deployer {
         }
         if !self.is_paused(&owner) && !live.is_some_and(|it| merged.was_applied_to(&it)) {
             self.applier
-                .reconcile(&merged, resource, description, None, exists)
+                .reconcile(
+                    &merged,
+                    resource,
+                    description,
+                    None,
+                    Context {
+                        exists,
+                        deployer: self,
+                    },
+                )
                 .await;
         }
         None
@@ -633,7 +650,10 @@ impl Deployer {
                     &resource,
                     description,
                     record,
-                    &exists,
+                    Context {
+                        exists: &exists,
+                        deployer: self,
+                    },
                 )
                 .await;
             if let ObjectState::Owned(live) = &result.state {

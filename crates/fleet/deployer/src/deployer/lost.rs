@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use super::Deployer;
 use crate::outcome::ObjectState;
 use crate::plan::ObjectId;
-use crate::release;
 
 impl Deployer {
     /// Returns whether a Description may be the lost hub's. The first complete scan after a recovery lists them.
@@ -51,7 +50,7 @@ impl Deployer {
     pub(super) async fn report_lost(&self, cluster: &Value, key: &ObjectKey, ids: &[ObjectId]) {
         let mut left = Vec::new();
         for id in ids {
-            if release::is_release(id) || matches!(self.read_state(key, id).await, ObjectState::Owned(_)) {
+            if id.is_release() || matches!(self.read_state(key, id).await, ObjectState::Owned(_)) {
                 left.push(id.to_string());
             }
         }

@@ -22,7 +22,6 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use super::{Deployer, Mode, POLL_PERIOD, REMOVAL_PERIOD, RESYNC_PERIOD};
-use crate::disposal::Needs;
 use crate::plan::{self, ObjectId};
 use crate::removal::Removal;
 use crate::{release, scan, team};
@@ -263,7 +262,7 @@ impl Deployer {
         ids.extend(self.applier.watches.owned(key));
         ids.sort();
         ids.dedup();
-        self.skip_resting(key, &mut ids);
+        self.skip_resting(key, &mut ids).await;
         self.forget_uninstalled(key, &mut ids).await;
         if ids.is_empty() || key.namespace != self.config.namespace {
             return Ok(self.finish_prune(key, &ids));
@@ -306,11 +305,11 @@ impl Deployer {
 
     /// Forgets the releases that their HelmReleases have already uninstalled or given up.
     async fn forget_uninstalled(&self, key: &ObjectKey, ids: &mut Vec<ObjectId>) {
-        let needs = Needs::default();
-        let mut reader = Removal::new(&self.config.member, &[], &needs);
+        let hub = std::sync::Arc::default();
+        let mut reader = Removal::new(&self.config.member, &[], &hub);
         reader.was_applied = &|_| false;
         let mut gone = Vec::new();
-        for id in ids.iter().filter(|id| release::is_release(id)) {
+        for id in ids.iter().filter(|id| id.is_release()) {
             if reader
                 .read_release(id)
                 .await
@@ -334,7 +333,7 @@ impl Deployer {
     ) -> Result<RemovalCandidates, k8s_client::Error> {
         let mut ids = self.applier.watches.owned(key);
         ids.extend(self.orphans.get(key));
-        self.skip_resting(key, &mut ids);
+        self.skip_resting(key, &mut ids).await;
         // The status usually lists them all, which spares decoding the entries.
         let mut known = plan::recorded(description);
         if !plan::identities(&ids).is_subset(&plan::identities(&known)) {

@@ -1,4 +1,4 @@
-//! Remembers why orphans stay, and lists those that hold data in the ManagedCluster's status.
+//! Remembers why orphans stay, checks that again without the hub, and lists them in the ManagedCluster's status.
 //!
 //! All of it is a cache. After a restart, the scan finds the orphans, and each is decided again from its live state.
 
@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use clock::MutexExt as _;
+use deletion::Verdict;
 use fleet_api::clusters::{MANAGED_CLUSTERS, RetainedData};
 use fleet_api::retention::{self, PURGE};
 use jiff::Timestamp;
@@ -16,13 +17,14 @@ use runtime::Chain;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use super::{Deployer, Mode, RESYNC_PERIOD};
-use crate::needs::Parked;
+use super::{Deployer, Mode, POLL_PERIOD, REMOVAL_PERIOD, RESYNC_PERIOD};
 use crate::plan::{self, ObjectId};
 use crate::removal::{Kept, RemovalResult};
 
 /// The most entries of `status.retainedData`.
 const MAX_REPORTED: usize = 500;
+/// The longest interval between checks of an object that stays without a deadline.
+const MAX_CHECK_PERIOD: Duration = Duration::from_mins(5);
 /// The delay after a failed report.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
@@ -37,13 +39,41 @@ pub(super) struct Parking {
 struct State {
     /// By the [`unversioned`] ID.
     parked: BTreeMap<ObjectId, Parked>,
-    /// When each retained object must be decided again. Until then, it costs no request.
-    resting: BTreeMap<ObjectId, Timestamp>,
     /// The orphaned releases that cannot be uninstalled.
     blocked: BTreeMap<ObjectId, RetainedData>,
     /// Counts the events that end all rests.
     wakes: u64,
     has_scanned: bool,
+}
+
+#[derive(Debug)]
+struct Parked {
+    kept: Kept,
+    /// Since when it stays for the same cause. The interval between its checks grows with that age.
+    since: Timestamp,
+    /// When the member is checked next. Unset if the hub must be asked.
+    rests_until: Option<Timestamp>,
+}
+
+impl Parked {
+    /// Starts a rest, and returns its length.
+    fn rest(&mut self, now: Timestamp) -> Duration {
+        let between = |from, to: Timestamp| Duration::try_from(to.duration_since(from)).unwrap_or_default();
+        let longest = self
+            .kept
+            .verdict
+            .deadline()
+            .map_or(MAX_CHECK_PERIOD, |it| between(now, it).min(RESYNC_PERIOD));
+        let delay = (between(self.since, now) / 2).max(REMOVAL_PERIOD).min(longest);
+        self.rests_until = now.checked_add(delay).ok();
+        delay
+    }
+
+    /// Returns whether a verdict differs at most in the object that it names.
+    fn is_confirmed_by(&self, verdict: &Verdict) -> bool {
+        let cause = |it: &Verdict| (it.reason().map(std::mem::discriminant), it.deadline());
+        cause(&self.kept.verdict) == cause(verdict)
+    }
 }
 
 fn unversioned(id: &ObjectId) -> ObjectId {
@@ -53,8 +83,19 @@ fn unversioned(id: &ObjectId) -> ObjectId {
 }
 
 impl Parking {
-    pub(super) fn get(&self, id: &ObjectId) -> Option<Parked> {
-        self.state.locked().parked.get(&unversioned(id)).cloned()
+    pub(super) fn get(&self, id: &ObjectId) -> Option<Verdict> {
+        self.state
+            .locked()
+            .parked
+            .get(&unversioned(id))
+            .map(|it| it.kept.verdict.clone())
+    }
+
+    /// Makes the next check of each object due.
+    pub(super) fn recheck(&self, now: Timestamp) {
+        for parked in self.state.locked().parked.values_mut() {
+            parked.rests_until = parked.rests_until.and(Some(now));
+        }
     }
 
     pub(super) fn wakes(&self) -> u64 {
@@ -77,60 +118,52 @@ impl Deployer {
         kept: Vec<Kept>,
         wakes: u64,
     ) -> Vec<RetainedData> {
-        let (mut parked, mut new, now) = (BTreeMap::new(), Vec::new(), self.config.env.now());
+        let (mut new, now) = (Vec::new(), self.config.env.now());
         let mut state = self.parking.state.locked();
-        for (id, result) in results.iter().filter(|it| !it.1.is_unfinished()) {
-            let reason = matches!(result, RemovalResult::Held(_)).then_some(Parked::Held);
-            parked.insert(
-                id.clone(),
-                reason.or((*result == RemovalResult::Deferred).then_some(Parked::Deferred)),
-            );
-        }
-        for Kept { data, is_settled } in kept {
-            let id = ObjectId::from_feed(&data.feed);
-            let left = data
-                .until
-                .as_ref()
-                .and_then(|it| it.parse::<Timestamp>().ok())
-                .filter(|it| *it > now);
-            match left.filter(|_| is_settled && state.wakes == wakes) {
-                Some(until) => {
-                    let next = until.min(now.checked_add(RESYNC_PERIOD).unwrap_or(until));
-                    state.resting.insert(unversioned(&id), next);
-                }
-                None => self.queue.add_after(
-                    key.clone(),
-                    if results.iter().any(|it| it.0.is_same_object(&id)) {
-                        super::POLL_PERIOD
-                    } else {
-                        super::REMOVAL_PERIOD
-                    },
-                ),
-            }
-            if let Some(left) = left.and_then(|it| Duration::try_from(it.duration_since(now)).ok()) {
-                self.queue.add_after(key.clone(), left.min(RESYNC_PERIOD));
-            }
-            parked.retain(|it: &ObjectId, _| !it.is_same_object(&id));
-            parked.insert(id, Some(Parked::Data(data)));
-        }
-        for (id, reason) in parked {
-            let before = match reason.clone() {
-                Some(reason) => {
-                    self.orphans.remember(key, std::slice::from_ref(&id));
-                    state.parked.insert(unversioned(&id), reason)
-                }
-                None => state.parked.remove(&unversioned(&id)),
-            };
-            if before != reason
-                && [&before, &reason]
-                    .iter()
-                    .any(|it| matches!(it, Some(Parked::Data(_))))
-            {
+        let finished = results.iter().filter(|it| !it.1.is_unfinished());
+        let mut before =
+            BTreeMap::from_iter(finished.filter_map(|it| state.parked.remove_entry(&unversioned(&it.0))));
+        for kept in kept {
+            let id = ObjectId::from_feed(&kept.entry.feed);
+            let earlier = before.remove(&unversioned(&id));
+            if earlier.as_ref().is_none_or(|it| it.kept.entry != kept.entry) {
                 self.parking.changed.notify_one();
-                if let Some(Parked::Data(data)) = reason {
-                    new.push(data);
-                }
+                new.push(kept.entry.clone());
             }
+            let since = earlier
+                .filter(|it| it.is_confirmed_by(&kept.verdict))
+                .map_or(now, |it| it.since);
+            let needs_hub = kept.is_purged
+                || id.is_release()
+                || kept.verdict.reason().is_some_and(deletion::Reason::is_from_hub)
+                || kept.verdict.deadline().is_some_and(|it| it <= now);
+            let mut parked = Parked {
+                kept,
+                since,
+                rests_until: None,
+            };
+            let delay = parked.rest(now);
+            if needs_hub || state.wakes != wakes {
+                parked.rests_until = None;
+            }
+            let is_overdue = parked.kept.verdict.deadline().is_some_and(|it| it <= now);
+            let delay = if is_overdue {
+                POLL_PERIOD
+            } else if needs_hub {
+                delay.min(POLL_PERIOD)
+            } else {
+                delay
+            };
+            self.queue.add_after(key.clone(), delay);
+            self.orphans.remember(key, std::slice::from_ref(&id));
+            state.parked.insert(unversioned(&id), parked);
+        }
+        drop(state);
+        // What has gone may have kept others.
+        if !before.is_empty() {
+            self.parking.changed.notify_one();
+            self.requeue_waiting(key);
+            self.queue.add_after(key.clone(), REMOVAL_PERIOD);
         }
         new
     }
@@ -143,7 +176,8 @@ impl Deployer {
             subscription: crate::needs::subscription_name(&key.name).to_owned(),
             until: None,
             held_for: None,
-            blocked_by: Some(cause),
+            reason: Some(cause),
+            blocked: true,
         };
         self.orphans.remember(key, std::slice::from_ref(id));
         if self
@@ -167,7 +201,6 @@ impl Deployer {
         }
         let orphans = self.orphan_ids();
         state.parked.retain(|id, _| orphans.contains(id));
-        state.resting.retain(|id, _| orphans.contains(id));
         state.blocked.retain(|id, _| orphans.contains(id));
         if state.parked.len() + state.blocked.len() != count {
             self.parking.changed.notify_one();
@@ -181,9 +214,7 @@ impl Deployer {
         }
         let wanted = plan::identities(wanted);
         let mut ids = self.orphans.get(key);
-        ids.retain(|id| {
-            wanted.contains(&id.identity()) && matches!(self.parking.get(id), Some(Parked::Data(_)))
-        });
+        ids.retain(|id| wanted.contains(&id.identity()) && self.parking.get(id).is_some());
         if !ids.is_empty() {
             self.orphans.forget(key, &ids);
         }
@@ -193,30 +224,55 @@ impl Deployer {
         self.orphans.all().values().flatten().map(unversioned).collect()
     }
 
-    /// Takes the retained objects that are not due out of a Description's orphans, and requeues it for when they are.
-    pub(super) fn skip_resting(&self, key: &ObjectKey, ids: &mut Vec<ObjectId>) {
-        let (state, now) = (self.parking.state.locked(), self.config.env.now());
-        if state.resting.is_empty() {
-            return;
+    /// Takes those objects out of a Description's orphans that still stay for the same cause, which costs no request to the hub.
+    pub(super) async fn skip_resting(&self, key: &ObjectKey, ids: &mut Vec<ObjectId>) {
+        let (now, wakes) = (self.config.env.now(), self.parking.wakes());
+        let rests_until = |id: &ObjectId| {
+            self.parking
+                .state
+                .locked()
+                .parked
+                .get(&unversioned(id))?
+                .rests_until
+        };
+        let due = Vec::from_iter(
+            ids.iter()
+                .filter(|id| rests_until(id).is_some_and(|it| it <= now))
+                .cloned(),
+        );
+        let verdicts = if due.is_empty() {
+            Vec::new()
+        } else {
+            Box::pin(self.preview(key, &due)).await
+        };
+        let (now, mut state) = (self.config.env.now(), self.parking.state.locked());
+        let is_current = state.wakes == wakes;
+        for (id, verdict) in due.iter().zip(verdicts) {
+            if let Some(parked) = state.parked.get_mut(&unversioned(id)) {
+                parked.rests_until = None;
+                if is_current
+                    && verdict.is_some_and(|it| {
+                        parked.is_confirmed_by(&it) && it.deadline().is_none_or(|it| it > now)
+                    })
+                {
+                    parked.rest(now);
+                }
+            }
         }
         ids.retain(|id| {
-            let left = state.resting.get(&unversioned(id)).filter(|it| **it > now);
-            let left = left.and_then(|it| Duration::try_from(it.duration_since(now)).ok());
+            let until = state.parked.get(&unversioned(id)).and_then(|it| it.rests_until);
+            let left = until.map(|it| Duration::try_from(it.duration_since(now)).unwrap_or_default());
             left.inspect(|it| self.queue.add_after(key.clone(), *it))
                 .is_none()
         });
     }
 
-    /// Has all retained objects decided again, because one may be wanted or purged.
+    /// Has the hub asked about all parked objects, because one may be wanted or purged.
     pub(super) fn wake_parked(&self) {
         let mut state = self.parking.state.locked();
         state.wakes += 1;
-        state.resting.clear();
-        if state
-            .parked
-            .values()
-            .any(|it| matches!(it, Parked::Data(it) if it.until.is_some()))
-        {
+        state.parked.values_mut().for_each(|it| it.rests_until = None);
+        if !state.parked.is_empty() {
             self.orphans
                 .keys()
                 .into_iter()
@@ -234,17 +290,14 @@ impl Deployer {
                 && !state.blocked.contains_key(&id)
                 && (!state.has_scanned || orphans.contains(&id))
         });
-        all.extend(state.parked.values().filter_map(|it| match it {
-            Parked::Data(data) => Some(data.clone()),
-            Parked::Held | Parked::Deferred => None,
-        }));
+        all.extend(state.parked.values().map(|it| it.kept.entry.clone()));
         for release in state.blocked.values() {
             // Its data waits for it.
             for data in all
                 .iter_mut()
                 .filter(|it| it.subscription.rsplit('/').next() == Some(&release.subscription))
             {
-                data.blocked_by = Some(format!("{} is not uninstalled", release.feed));
+                (data.reason, data.blocked) = (Some(format!("{} is not uninstalled", release.feed)), true);
             }
         }
         all.extend(state.blocked.values().cloned());
@@ -282,10 +335,6 @@ impl Deployer {
                 let requests = meta::annotation(&cluster, PURGE).map(str::to_owned);
                 if requests.is_some() && requests != purged {
                     self.wake_parked();
-                    self.orphans
-                        .keys()
-                        .into_iter()
-                        .for_each(|key| self.queue.add(key));
                 }
                 purged = requests;
                 if let Err(error) = self.write_retained(&cluster).await {

@@ -93,24 +93,18 @@ impl Deployer {
                 // A newer state of this Description has it again, and may be replaced before it is reconciled.
                 RemovalResult::HandedOver(owner) if owner == *key => {
                     // A release may also still have its HelmRelease, whose deletion no event reports here.
-                    removed.polls_hub |= release::is_release(&id);
+                    removed.polls_hub |= id.is_release();
                     removed.deferred.push(id);
                 }
                 RemovalResult::HandedOver(_) => {}
-                RemovalResult::Held(subscription) => {
-                    record_kept(format!(
-                        "{id} is not deleted: Subscription {subscription} needs it in this cluster"
-                    ));
+                RemovalResult::Held(reason) => {
+                    record_kept(format!("{id} is not deleted: {reason}"));
                     removed.polls_hub = true;
                     removed.deferred.push(id);
                 }
-                RemovalResult::Waiting(waits_for) => {
-                    removed.polls_hub = true;
-                    removed.waits.push(Problem::DeletionPending {
-                        id: id.clone(),
-                        waits_for,
-                    });
-                    removed.remaining.push(Observed { id, state });
+                RemovalResult::Waiting(event) => removed.wait(id, event),
+                RemovalResult::WaitingForRelease(release) => {
+                    removed.wait(id, format!("{release} to be deployed, which may take it over"))
                 }
                 RemovalResult::Deferred => removed.deferred.push(id),
                 RemovalResult::Pending(live) => {
@@ -264,6 +258,18 @@ impl Deployer {
 }
 
 impl RemovalPass {
+    fn wait(&mut self, id: ObjectId, waits_for: String) {
+        self.polls_hub = true;
+        self.waits.push(Problem::DeletionPending {
+            id: id.clone(),
+            waits_for,
+        });
+        self.remaining.push(Observed {
+            id,
+            state: ObjectState::Unknown,
+        });
+    }
+
     /// Returns the objects that are to be deleted, and are not terminating yet. A root also waits for those that are.
     pub(super) fn unpruned(&self, description: &Value) -> impl Iterator<Item = &ObjectId> {
         let is_from_root = fleet_api::terms::is_from_root(description);

@@ -2,21 +2,18 @@
 //! the member sees its deletion.
 
 use clock::MutexExt as _;
-use fleet_api::annotations::{ORIGIN, RECREATE};
+use deletion::marks::Origin;
+use fleet_api::annotations::ORIGIN;
 use fleet_api::apps::{Description, DescriptionPhase};
 use fleet_api::data::may_hold_data;
 use fleet_api::retention;
-use futures::future::BoxFuture;
-use k8s_client::{Error, ObjectKey, Patch};
+use k8s_client::{ObjectKey, Patch};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
 use super::Deployer;
-use crate::claims::Claims;
-use crate::desired::Desired;
-use crate::disposal::data::wanted_patch;
-use crate::disposal::{KeepReason, Needs, Origin};
 use crate::drift::hash_of;
+use crate::markers::wanted_patch;
 use crate::outcome::Problem;
 use crate::plan::{self, ObjectId};
 use crate::release;
@@ -46,41 +43,6 @@ fn helm_state(description: &Value) -> Option<u64> {
 }
 
 impl Deployer {
-    /// Returns whether deleting a live object would delete a claim or volume.
-    ///
-    /// # Errors
-    /// If the member cannot be read.
-    pub fn holds_data<'a>(&'a self, live: &'a Value) -> BoxFuture<'a, Result<bool, Error>> {
-        Box::pin(async move {
-            let is_candidate = may_hold_data(&ObjectId::from_object(live).to_feed());
-            Ok(is_candidate && Claims::new(&self.config.member).data_of(live).await?.exists)
-        })
-    }
-
-    /// Returns why `recreate` must not replace an object: it holds data, and its application has gone back or retains data.
-    pub(super) async fn replacement_blocker(
-        &self,
-        desired: &Desired,
-        description: &Value,
-    ) -> Result<Option<KeepReason>, Error> {
-        if !desired.has_annotation(RECREATE, "true") || !self.holds_data(&desired.object).await? {
-            return Ok(None);
-        }
-        if retention::period(description)
-            .and_then(retention::duration)
-            .is_some()
-        {
-            return Ok(Some(KeepReason::Retained));
-        }
-        Ok(match self.demand().await {
-            Ok(demand) => demand
-                .owner(meta::name(description))
-                .and_then(|it| it.gone_back.as_ref())
-                .map(|_| KeepReason::RolledBack),
-            Err(error) => Some(KeepReason::Unconfirmed(error)),
-        })
-    }
-
     /// Returns whether a change of a Description can leave its objects with the wrong period.
     pub(super) fn needs_stamps(&self, key: &ObjectKey, old: Option<&Value>, new: Option<&Value>) -> bool {
         let mut stamped = self.stamped.locked();
@@ -132,8 +94,8 @@ impl Deployer {
         let Some(state) = helm_state(description).filter(|it| done.is_some_and(|done| done != *it)) else {
             return Ok(());
         };
-        let needs = Needs::default();
-        let mut reader = Removal::new(&self.config.member, &[], &needs);
+        let hub = std::sync::Arc::default();
+        let mut reader = Removal::new(&self.config.member, &[], &hub);
         reader.was_applied = &|_| false;
         for release in release::for_description(description) {
             let objects = reader
@@ -173,8 +135,9 @@ impl Deployer {
             .await;
         let live = live.map_err(|error| Problem::from_error(&id, "get", &resource, &error))?;
         // An object with the deployer's markers belongs to a Description, or is an orphan that the release gets back.
-        let is_own =
-            |it: &Value| release::installed_by(it).as_ref() == Some(release) && plan::owner(it).is_none();
+        let is_own = |it: &Value| {
+            deletion::marks::installed_by(it).as_ref() == Some(release) && plan::owner(it).is_none()
+        };
         let Some(mut live) = live.filter(is_own) else {
             return Ok(());
         };

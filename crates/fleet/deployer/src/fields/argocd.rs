@@ -1,5 +1,6 @@
 //! Passes an object between Argo CD and the deployer, as [`super::flux`] does for Flux. Pure.
 
+use deletion::marks::Origin;
 use fleet_api::annotations::{DRIFT, KEEP, KUBECTL_LAST_APPLIED, ORIGIN, SYNC};
 use fleet_api::argocd::{FIELD_MANAGER, HOOK, TRACKING_ID, TRACKING_LABELS, application_of};
 use fleet_api::labels::CREATED_BY;
@@ -9,7 +10,6 @@ use machinery::meta;
 use serde_json::{Value, json};
 
 use crate::desired::Desired;
-use crate::disposal::Origin;
 use crate::plan::ObjectId;
 use crate::{desired, drift, fields, finished};
 

@@ -1,12 +1,12 @@
 //! Passes an object between Flux and the deployer. Server-side apply removes only a field that has no other manager, so
 //! the two never share one. Pure.
 
+use deletion::marks::Origin;
 use fleet_api::annotations::ORIGIN;
 use fleet_api::flux::{FIELD_MANAGER, NAME_LABEL, kustomization_of};
 use machinery::meta;
 use serde_json::{Value, json};
 
-use crate::disposal::Origin;
 use crate::fields;
 
 /// Returns whether an entry of `managedFields` is that of Flux's apply.

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use deletion::marks::Origin;
 use fleet_api::annotations::{SYNC, SYNC_FORCE};
 use jiff::Timestamp;
 use machinery::json::{items, text};
@@ -11,7 +12,6 @@ use machinery::{ApiError, meta, patch};
 use serde_json::{Value, json};
 
 use crate::desired::{self, Desired};
-use crate::disposal::Origin;
 use crate::drift::format_paths;
 use crate::fields::{self, field_set, locate};
 

@@ -1,6 +1,7 @@
 //! Tests the decision to delete a PersistentVolumeClaim that Subscription `a` delivered, starting from the hub's
 //! objects.
 
+use deletion::{Cause, Facts, Holder, Member, Progress, Reason, Surroundings};
 use fleet_api::annotations::{KEEP, ORIGIN};
 use fleet_api::reasons::{TAINT_CORDONED, TAINT_UNSCHEDULABLE};
 use fleet_api::{labels, secret};
@@ -8,10 +9,8 @@ use machinery::patch::merge_patch;
 use serde_json::json;
 
 use super::*;
-use crate::claims::Data;
 use crate::demand::Snapshot;
-use crate::disposal::Disposal;
-use crate::disposal::data::Holder;
+use crate::markers;
 
 const OWNER: &str = "a-xxxxx-generic";
 
@@ -93,24 +92,29 @@ impl Hub {
             parked: &|_| None,
             demand: &self.demand(),
         });
-        let mut disposal = disposal::decide(live, &needs);
-        if disposal == Disposal::Delete {
-            let data = Data {
-                exists: fleet_api::data::deletes_claims(live),
-                contents: Vec::new(),
-            };
-            disposal =
-                disposal::data::decide(live, &data, &Holder::Gone, &needs, jiff::Timestamp::UNIX_EPOCH);
-        }
-        match disposal {
-            Disposal::Leave => "leave",
-            Disposal::Retain(_) => "retain",
-            Disposal::Delete => "delete",
-            Disposal::Release(_) => "release",
-            Disposal::HandOver(_) => "hand over",
-            Disposal::Hold(_) => "hold",
-            Disposal::Defer => "defer",
-            Disposal::Wait(_) => "wait",
+        let member = Member {
+            surroundings: &Surroundings::default(),
+            holder: &Holder::Gone,
+            progress: &Progress::default(),
+            release_has_claims: false,
+            predecessor: None,
+        };
+        let facts = Facts {
+            cause: Cause::Drop,
+            hub: &needs,
+            barred: &[],
+            member: Some(member),
+            now: jiff::Timestamp::UNIX_EPOCH,
+        };
+        match deletion::decide(live, &facts) {
+            Verdict::Stay(Reason::StepBack) => "leave",
+            Verdict::Retain(_) => "retain",
+            Verdict::Delete(_) | Verdict::Detach(..) => "delete",
+            Verdict::Release(_) => "release",
+            Verdict::HandOver(_) => "hand over",
+            Verdict::Stay(reason) if reason.is_from_hub() => "hold",
+            Verdict::Stay(_) => "defer",
+            Verdict::Wait(_) | Verdict::WaitForRelease(_) | Verdict::Unread => "wait",
         }
     }
 
@@ -278,7 +282,7 @@ fn a_rollback_keeps_what_the_failed_version_has_taken_over() {
         for owner in [earlier, OWNER, OWNER] {
             live = merged(
                 live.clone(),
-                &disposal::hand_over_patch(&live, &ObjectKey::new("ns", owner)),
+                &markers::hand_over_patch(&live, &ObjectKey::new("ns", owner)),
             );
         }
         hub.subscriptions[0]["spec"]["feeds"] =

@@ -2,6 +2,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use fleet_api::entry;
 
+use fleet_api::feed::Feed;
+use machinery::Gvk;
+use serde_json::json;
+
 use super::*;
 
 fn description(objects: &[Value]) -> Value {

@@ -1,27 +1,25 @@
 //! What the terms of a root's applications add to a removal: their ServiceAccounts, and the tool that it replaces.
 
-use std::borrow::Cow;
-
+use deletion::{KeepReason, Verdict};
 use fleet_api::sources::SourceFormat;
 use fleet_api::{argocd, flux, terms};
 use k8s_client::{Discovery, Error, ListOptions};
 use machinery::{ApiResource, meta};
 use serde_json::{Value, json};
 
-use super::{Removal, RemovalResult, served};
-use crate::disposal::{self, Disposal, KeepReason, Needs};
+use super::{Removal, RemovalResult};
 use crate::outcome::Problem;
 use crate::plan::ObjectId;
 use crate::{account, scan};
 
 impl Removal<'_> {
     pub(super) fn account(&self) -> Option<&str> {
-        terms::account(self.description?)
+        terms::account(self.description.as_ref()?)
     }
 
     /// Only its marks tell that of an orphan, such as retained data.
     pub(super) fn replaced_tool(&self, live: &Value) -> Option<SourceFormat> {
-        match self.description {
+        match &self.description {
             Some(description) => terms::replaces(description),
             None if flux::is_labelled(live) => Some(SourceFormat::Flux),
             None => argocd::application_of(&crate::desired::last_applied(live)).map(|_| SourceFormat::Argocd),
@@ -30,28 +28,33 @@ impl Removal<'_> {
 
     /// Returns the decision if an object goes back to the old tool, or that runs. A shared object is not handed over then, because the
     /// other application may be gone, and its `keep` with it, before it notices.
-    pub(super) async fn decide_for_predecessor(&self, live: &Value) -> Option<Disposal> {
+    pub(super) async fn decide_for_predecessor(&self, live: &Value) -> Option<Verdict> {
         let (watch, tool) = self.predecessor.zip(self.replaced_tool(live))?;
-        if self.description.is_some_and(meta::is_deleting)
-            && let Ok(needs) = self.confirmed.clone().await
-            && let Some(reason) = &needs.keep
+        if self.description.as_deref().is_some_and(meta::is_deleting)
+            && let Ok(hub) = self.confirmed.clone().await
+            && let Some(reason) = &hub.application.keep
         {
-            return Some(Disposal::Release(reason.clone()));
+            return Some(Verdict::Release(reason.clone()));
         }
-        watch.blocker(self.member, tool).await.map(Disposal::Wait)
+        watch.blocker(self.member, tool).await.map(Verdict::Wait)
     }
 
     /// Checks that the ServiceAccount may delete an object. A deferred deletion is checked now, because it may outlast the Description.
     pub(super) async fn authorize(
         &self,
-        disposal: Disposal,
+        verdict: Verdict,
         live: &Value,
         resource: &ApiResource,
-    ) -> Result<Disposal, Problem> {
-        let deletes = matches!(disposal, Disposal::Delete | Disposal::Retain(_) | Disposal::Defer)
+    ) -> Result<Verdict, Problem> {
+        let is_deferred = verdict.reason().is_some_and(|it| !it.is_from_hub());
+        let deletes = (is_deferred
+            || matches!(
+                verdict,
+                Verdict::Delete(_) | Verdict::Detach(..) | Verdict::Retain(_)
+            ))
             && !meta::is_deleting(live);
         let (Some(account), id) = (self.account().filter(|_| deletes), ObjectId::from_object(live)) else {
-            return Ok(disposal);
+            return Ok(verdict);
         };
         let is_allowed = account::may(self.member, account, "delete", resource, &id).await?;
         // A binding outlives its ServiceAccount. Flux looks for that before it deletes the objects of a removed Kustomization.
@@ -59,56 +62,16 @@ impl Removal<'_> {
         if (!is_allowed
             || self
                 .description
+                .as_ref()
                 .is_some_and(|it| terms::replaces_flux(it) && is_leaving(it)))
             && account::is_missing(self.member, account).await
         {
-            Ok(Disposal::Release(KeepReason::NoAccount(account.to_owned())))
+            Ok(Verdict::Release(KeepReason::NoAccount(account.to_owned())))
         } else if is_allowed {
-            Ok(disposal)
+            Ok(verdict)
         } else {
             Err(account::denial(account, "delete", resource, &id))
         }
-    }
-
-    /// Returns the needs without those for an object, or its contents, that an application's ServiceAccount may not write.
-    pub(super) async fn permitted<'n>(
-        &self,
-        live: &Value,
-        needs: &'n Needs,
-        discovery: &Discovery,
-    ) -> Result<Cow<'n, Needs>, Problem> {
-        let (own, mut permitted) = (ObjectId::from_object(live), Cow::Borrowed(needs));
-        let demanded = needs
-            .demanded
-            .iter()
-            .chain(&needs.undecided)
-            .map(|it| (&it.0, &it.1));
-        let all = needs.desired.iter().map(|it| (&it.0, &it.1.name)).chain(demanded);
-        let claims = Vec::from_iter(all.filter(|(id, holder)| {
-            needs.accounts.contains_key(*holder) && (id.is_same_object(&own) || disposal::contains(live, id))
-        }));
-        for (id, holder) in claims {
-            let is_allowed = match served(discovery, &id.kind) {
-                Some(resource) => {
-                    account::may(self.member, &needs.accounts[holder], "patch", resource, id).await?
-                }
-                // A release has a ServiceAccount of its own.
-                None => crate::release::is_release(id),
-            };
-            if !is_allowed {
-                let Needs {
-                    desired,
-                    demanded,
-                    undecided,
-                    ..
-                } = permitted.to_mut();
-                desired.retain(|it| (&it.0, &it.1.name) != (id, holder));
-                for list in [demanded, undecided] {
-                    list.retain(|it| (&it.0, &it.1) != (id, holder));
-                }
-            }
-        }
-        Ok(permitted)
     }
 
     /// Removes the finalizers of the old tool's stopped controllers from a terminating object, or from the contents of such a Namespace.

@@ -14,8 +14,8 @@ use machinery::conditions::condition;
 use machinery::{meta, names};
 use serde_json::Value;
 
+use crate::Feed;
 use crate::status::{self, Causes};
-use crate::{Feed, render::kept};
 
 /// The maximum number of a Subscription's direct and indirect dependencies.
 const MAX_DEPENDENCIES: usize = 100;
@@ -142,7 +142,7 @@ impl Graph<'_> {
 
     /// Returns whether a direct dependent must leave a cluster before its dependency. In a cycle neither ever could.
     pub fn delays_removal(&self, dependent: &Value, dependency: &Value) -> bool {
-        if kept::is_annotated(dependency) || self.is_foreign(dependent, dependency) {
+        if fleet_api::data::is_annotated(dependency) || self.is_foreign(dependent, dependency) {
             return false;
         }
         let lookup = |it: &Value| {

@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fleet_api::annotations::{HELM_RESOURCE_POLICY, KEEP};
+use fleet_api::annotations::KEEP;
 use fleet_api::apps::Manifest;
 use fleet_api::apps::{Deployer, Description, DescriptionSpec, DescriptionSpecView};
+use fleet_api::data::{is_annotated, is_marked};
 use fleet_api::entry::Entry;
 use machinery::json::items;
 use machinery::meta;
@@ -19,18 +20,6 @@ use crate::feed::Feed;
 
 /// On a Description: the removed objects and charts that must not be deleted, as a JSON list of feeds.
 pub const ANNOTATION: &str = "apps.tombolo.io/kept-objects";
-
-/// Returns whether an object has a mark against deletion: ours, Helm's, Flux's or Argo CD's.
-pub fn is_marked(object: &Value) -> bool {
-    is_annotated(object) || fleet_api::data::has_prune_guard(object)
-}
-
-/// Returns whether an object is annotated to be kept, which all releases of the agent honour.
-pub fn is_annotated(object: &Value) -> bool {
-    meta::annotation(object, KEEP) == Some("true")
-        || meta::annotation(object, HELM_RESOURCE_POLICY)
-            .is_some_and(|it| it.trim().eq_ignore_ascii_case("keep"))
-}
 
 /// Returns a stand-in for the Manifest or HelmChart of an object that must be kept.
 pub(crate) fn annotated_template() -> Arc<Value> {

@@ -69,7 +69,7 @@ impl RenderedObject {
             is_divisible: CustomKinds::default().paths(&feed, object).is_some(),
             guards_data: fleet_api::data::needs_confirmation(&feed)
                 || stateful::is_stateful_object(object)
-                || super::kept::is_marked(object),
+                || fleet_api::data::is_marked(object),
             marks: Marks::parse(object),
             reference: Value::Null,
             feed,

@@ -160,7 +160,7 @@ pub struct ManagedClusterStatus {
     pub retained_data: Vec<RetainedData>,
 }
 
-/// An object or Helm release that stays in a member cluster because it holds data.
+/// An object or Helm release that its application has dropped, and that stays in a member cluster for now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, View)]
 #[serde(rename_all = "camelCase")]
 pub struct RetainedData {
@@ -177,9 +177,12 @@ pub struct RetainedData {
     /// The Subscription that may take it over with a Helm release that is not deployed yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_for: Option<String>,
-    /// What prevents its deletion, even after its deadline or a purge.
+    /// Why it stays, unless that is its deadline, a rollback or `heldFor`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub blocked_by: Option<String>,
+    pub reason: Option<String>,
+    /// Whether that also prevents a purge.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocked: bool,
 }
 
 /// Node counts by readiness.

@@ -1,6 +1,7 @@
 //! Reconciles one HelmRelease: reads what Helm stored, runs the steps that `helm_plan::plan` returns and writes the
 //! status.
 
+mod deletions;
 mod dependencies;
 mod drift;
 mod guard;
@@ -43,6 +44,7 @@ use super::report::read_workload;
 use super::{Controller, Mode, Record, Retry, generation, retry_key};
 use crate::admission::Admission;
 use crate::error::Error;
+use crate::gateway::Edits;
 use crate::program::Job;
 use crate::pull::Chart;
 
@@ -593,11 +595,14 @@ impl Pass<'_> {
                 Admission::default()
             },
             takes_ownership: run.takes_ownership,
-            revision: run.revision,
-            labels: Release::of(&self.release)
-                .iter()
-                .flat_map(Release::labels)
-                .collect(),
+            edits: Edits {
+                labels: Release::of(&self.release)
+                    .iter()
+                    .flat_map(Release::labels)
+                    .collect(),
+                is_adopted: self.origin != markers::CREATED,
+                revision: run.revision.cloned(),
+            },
         };
         let result = tokio::select! {
             biased;

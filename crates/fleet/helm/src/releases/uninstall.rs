@@ -51,14 +51,13 @@ impl Helm {
                     .iter()
                     .any(|it| meta::label(it, markers::NO_HOOKS) == Some("true"));
                 let job = Job {
-                    labels: Vec::new(),
+                    edits: crate::gateway::Edits::default(),
                     operation: Operation::Uninstall,
                     target: &target,
                     spec: &json!({"disableHooks": has_no_hooks}),
                     content: None,
                     admission: Admission::default(),
                     takes_ownership: false,
-                    revision: None,
                 };
                 helm.execute(&job, &cluster, &env, &stop).await.map_err(|error| {
                     // Without a HelmRelease, nothing says which values came from a Secret.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use super::StoredObject;
-use crate::key::ObjectKey;
+use crate::ObjectKey;
 
 /// An object's change since its last notification. At least one of the two states is set.
 #[derive(Debug, PartialEq)]

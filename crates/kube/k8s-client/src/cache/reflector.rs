@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{CacheOptions, EntryBuilder, Freshness, Objects, Store, is_older, parse_revision};
+use crate::ObjectKey;
 use crate::client::Client;
 use crate::error::Error;
-use crate::key::ObjectKey;
 use crate::options::{ListOptions, WatchOptions};
 use crate::watch::WatchEvent;
 

@@ -1,20 +1,17 @@
-//! Decides on Helm's writes during a run, so that no upgrade, rollback or failed install deletes data, an object that
-//! existed before or one that moves within the application.
+//! Decides on Helm's writes during a run.
 
 use std::convert::Infallible;
 
-use deployer::RemovalResult;
-use deployer::plan::{self, ObjectId};
-use fleet_api::annotations::ORIGIN;
-use fleet_api::data::is_kept_on_upgrade;
+use deployer::plan::ObjectId;
 use helm_plan::command::Operation;
+use helm_plan::ownership;
 use helm_plan::spec::Target;
 use helm_plan::stored::{self, StoredRevision};
-use helm_plan::{markers, ownership, skipped};
 use k8s_client::{Client, Patch};
 use machinery::meta;
 use serde_json::Value;
 
+use super::deletions::Deletions;
 use super::leftovers::Leftovers;
 use super::{Pass, PassError};
 use crate::admission::{Requests, Verdict, Write};
@@ -35,19 +32,12 @@ pub(super) struct Run<'a> {
     pub(super) is_unchanged: bool,
     /// Why a write was refused.
     pub(super) refusal: Option<PassError>,
-    /// The [entries](skipped::left_behind) of the data that Helm was to delete.
-    pub(super) left_behind: Vec<Value>,
+    pub(super) deletions: Deletions,
     /// The objects that joined the release in this run, and existed before it.
     pub(super) existing: Vec<ObjectId>,
     /// Whether the objects of the release are already running as manifests.
     pub(super) is_running: bool,
     pub(super) leftovers: Leftovers,
-    /// The objects that the application's other charts render.
-    of_charts: Vec<ObjectId>,
-    /// The objects that its manifests list.
-    of_manifests: Vec<ObjectId>,
-    /// Whether the deployer has confirmed an uninstall after its hooks.
-    is_confirmed: Option<bool>,
 }
 
 impl<'a> Run<'a> {
@@ -61,19 +51,20 @@ impl<'a> Run<'a> {
             has_revision: false,
             is_unchanged: false,
             refusal: None,
-            left_behind: Vec::new(),
+            deletions: Deletions::new(operation, before),
             existing: Vec::new(),
             is_running: false,
             leftovers: Leftovers::default(),
-            of_charts: Vec::new(),
-            of_manifests: Vec::new(),
-            is_confirmed: None,
         }
     }
 
-    /// The deployer has just decided on an uninstall and each of its objects. Only a hook lets that become outdated.
+    /// The deployer has just decided on an uninstall and each of its objects. Only a hook lets that become outdated, and only
+    /// custom objects must go before Helm would delete them.
     pub(super) fn needs_admission(&self) -> bool {
-        self.operation != Operation::Uninstall || self.before.is_some_and(|it| it.has_hook("pre-delete"))
+        self.operation != Operation::Uninstall
+            || self
+                .before
+                .is_some_and(|it| !it.hooks().is_empty() || ids([it]).iter().any(ObjectId::is_custom))
     }
 }
 
@@ -113,13 +104,17 @@ impl Pass<'_> {
     }
 
     async fn admit_revision(&self, run: &mut Run<'_>, mut secret: Value) -> Result<Verdict, PassError> {
+        meta::set_text(&mut secret, "namespace", &run.target.namespace);
+        let new = StoredRevision::from_secret(secret);
         // This is the rollback of an atomic upgrade, or a Secret of the chart.
         if run.has_revision {
-            run.leftovers = Leftovers::default();
+            if let Some(new) = new.ok().filter(|it| it.target() == *run.target) {
+                run.leftovers = Leftovers::default();
+                run.deletions.roll_back(&new);
+            }
             return Ok(Verdict::Allow);
         }
-        meta::set_text(&mut secret, "namespace", &run.target.namespace);
-        let new = StoredRevision::from_secret(secret)?;
+        let new = new?;
         let foreign = run
             .before
             .filter(|it| it.info.status == "deployed" && it.inputs().is_none());
@@ -150,62 +145,15 @@ impl Pass<'_> {
         }
         run.leftovers = self.find_leftovers(&new, &history, &base).await?;
         if !run.leftovers.dropped.is_empty() || base.iter().any(|it| !lists(&rendered, it)) {
-            run.of_charts = self.rendered_by_siblings().await?;
+            run.deletions.of_charts = self.rendered_by_siblings().await?;
             if let Some(owner) = meta::controller(&self.release) {
                 let manifests = self.controller.config.deployer.manifests_of(&owner.name).await;
-                run.of_manifests = manifests.map_err(PassError::Waiting)?;
+                run.deletions.of_manifests = manifests.map_err(PassError::Waiting)?;
             }
         }
+        run.deletions.begin(&base, &new);
         run.has_revision = true;
         Ok(Verdict::Allow)
-    }
-
-    pub(super) async fn admit_deletion(&self, run: &mut Run<'_>, live: &Value) -> Result<Verdict, PassError> {
-        let (id, deployer) = (ObjectId::from_object(live), &self.controller.config.deployer);
-        if ownership::is_hook(live) {
-            // Helm replaces a hook at each run. The gateway answers its creation with the object that stays.
-            let stays = !ownership::is_scratch_claim(live)
-                && deployer.holds_data(live).await.map_err(PassError::Member)?;
-            return Ok(if stays { Verdict::Skip } else { Verdict::Allow });
-        }
-        if run.operation == Operation::Uninstall {
-            if run.is_confirmed.is_none() {
-                let result = deployer.remove_release(&self.release, run.target).await;
-                run.is_confirmed = Some(result == RemovalResult::Uninstall);
-            }
-            if run.is_confirmed == Some(false) {
-                return Err(PassError::Waiting(
-                    "its uninstall was stopped after its hooks".to_owned(),
-                ));
-            }
-        }
-        let member = self.identity(&run.target.namespace).await?.existing;
-        if ownership::release_of(live).is_some_and(|it| it != *run.target) || lists(&run.of_charts, &id) {
-            return Ok(Verdict::Skip);
-        }
-        if plan::owner(live).is_some() && !lists(&run.existing, &id) || lists(&run.of_manifests, &id) {
-            self.patch(&member, live, &ownership::hand_over_patch(live, &self.origin))
-                .await?;
-            return Ok(Verdict::Skip);
-        }
-        let is_protected = ownership::is_protected(live) || lists(&run.existing, &id);
-        if matches!(run.operation, Operation::Install | Operation::Uninstall) {
-            return Ok(if is_protected {
-                Verdict::Skip
-            } else {
-                Verdict::Allow
-            });
-        }
-        if !is_protected {
-            if !is_kept_on_upgrade(live) && !deployer.holds_data(live).await.map_err(PassError::Member)? {
-                return Ok(Verdict::Allow);
-            }
-            run.left_behind.push(skipped::left_behind(live));
-        }
-        if meta::annotation(live, ORIGIN) != Some(markers::ADOPTED) {
-            self.patch(&member, live, &ownership::guard_patch()).await?;
-        }
-        Ok(Verdict::Skip)
     }
 
     /// Makes the objects that an upgrade left behind, and that a revision has again, ordinary objects of the release.

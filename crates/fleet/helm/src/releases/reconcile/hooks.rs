@@ -9,7 +9,6 @@ use helm_plan::command::Operation;
 use helm_plan::spec::DesiredRelease;
 use helm_plan::stored::{FAILED_PRE_INSTALL, StoredRevision};
 use helm_plan::{markers, ownership};
-use k8s_client::DeleteOptions;
 use machinery::{conditions, meta};
 use serde_json::Value;
 
@@ -68,7 +67,7 @@ impl Pass<'_> {
 
     /// Leaves the delivered hooks as Helm would have, and turns the install of a running application into an upgrade.
     pub(super) async fn take_over_hooks(&self, run: &Run<'_>, new: &StoredRevision) -> Result<(), PassError> {
-        let (target, deployer) = (run.target, &self.controller.config.deployer);
+        let target = run.target;
         let member = self.identity(&target.namespace).await?.deploying;
         let mut has_completed = None;
         for hook in new.hooks().into_iter().filter(|it| !meta::name(it).is_empty()) {
@@ -90,18 +89,16 @@ impl Pass<'_> {
                     conditions::condition(&live, "Complete").is_some_and(|it| it["status"] == "True");
                 has_completed = Some(is_complete && has_completed != Some(false));
             }
-            if !ownership::is_scratch(&live) || deployer.holds_data(&live).await.map_err(PassError::Member)? {
-                self.patch(&member, &live, &ownership::take_patch(&live, target, &origin))
-                    .await?;
-            } else if let Some(resource) = deployer.resource_of(&live).await.map_err(PassError::Member)? {
-                let options = DeleteOptions::background();
-                let deleted = member
-                    .delete(&resource, id.key.namespace(), &id.key.name, &options)
-                    .await;
-                if let Err(error) = deleted
-                    && !error.is_not_found()
-                {
-                    return Err(PassError::Member(error));
+            let permit = if deletion::marks::is_scratch(&live) {
+                self.may_replace(target, &live).await?.ok()
+            } else {
+                None
+            };
+            match permit {
+                Some(permit) => self.delete(&member, &permit).await?,
+                None => {
+                    self.patch(&member, &live, &ownership::take_patch(&live, target, &origin))
+                        .await?
                 }
             }
         }

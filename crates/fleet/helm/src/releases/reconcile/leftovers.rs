@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 
 use deployer::Restore;
 use deployer::plan::ObjectId;
-use fleet_api::annotations::HELM_RESOURCE_POLICY;
 use helm_plan::command::Operation;
 use helm_plan::ownership;
 use helm_plan::stored::StoredRevision;
-use k8s_client::{DeleteOptions, EventType};
+use k8s_client::EventType;
 use machinery::meta;
 use runtime::Chain;
 use serde_json::Value;
@@ -108,27 +107,27 @@ impl Pass<'_> {
         if run.operation == Operation::Install {
             return Ok(());
         }
-        for object in std::mem::take(&mut run.leftovers.dropped) {
+        let dropped = std::mem::take(&mut run.leftovers.dropped);
+        run.deletions
+            .expect(dropped.iter().map(ObjectId::from_object).collect());
+        for object in dropped {
             let member = self.identity(&run.target.namespace).await?.existing;
-            let resource = self.controller.config.deployer.resource_of(&object).await;
-            if let Some(resource) = resource.map_err(PassError::Member)?
-                && let Some(live) = self.get(&member, &object).await?
+            if let Some(live) = self.get(&member, &object).await?
                 && ownership::belongs_to(&live, run.target)
-                && meta::annotation(&live, HELM_RESOURCE_POLICY) != Some("keep")
                 && self.admit_deletion(run, &live).await? == Verdict::Allow
+                && let Some(permit) = run.deletions.permit(&live)
+                && let Err(PassError::Member(error)) = self.delete(&member, permit).await
             {
-                let (id, options) = (ObjectId::from_object(&live), DeleteOptions::background());
-                let deleted = member
-                    .delete(&resource, id.key.namespace(), &id.key.name, &options)
-                    .await;
-                if let Some(error) = deleted.err().filter(|it| !it.is_not_found()) {
-                    let note = format!("{id} of a failed revision cannot be deleted: {}", Chain(&error));
-                    self.event(
-                        EventType::Warning,
-                        fleet_api::reasons::UNSUCCESSFULLY_PRUNING_FEED,
-                        &note,
-                    );
-                }
+                let note = format!(
+                    "{} of a failed revision cannot be deleted: {}",
+                    permit.id(),
+                    Chain(&error)
+                );
+                self.event(
+                    EventType::Warning,
+                    fleet_api::reasons::UNSUCCESSFULLY_PRUNING_FEED,
+                    &note,
+                );
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Removes a release that its HelmRelease has abandoned. The deployer decides whether it is uninstalled.
 
-use deployer::plan::ObjectId;
-use deployer::{KeepReason, RemovalResult, account};
+use deletion::{KeepReason, ObjectId};
+use deployer::{RemovalResult, account};
 use fleet_api::releases::Release;
 use fleet_api::{apps, finalizers, reasons};
 use futures::future::OptionFuture;
@@ -90,6 +90,11 @@ impl Pass<'_> {
                     "its uninstall is waiting for {blocker}"
                 )));
             }
+            RemovalResult::WaitingForRelease(release) => {
+                return Err(PassError::Waiting(format!(
+                    "its uninstall is waiting for {release} to be deployed, which may take it over"
+                )));
+            }
             RemovalResult::Failed(problem) => return Err(failed(problem.reason(), problem)),
             RemovalResult::Released(reason @ KeepReason::NoHelm(_)) => {
                 self.event(
@@ -101,9 +106,8 @@ impl Pass<'_> {
             RemovalResult::Released(reason) => {
                 self.event(EventType::Normal, reasons::OBJECT_KEPT, &kept_message(&reason))
             }
-            RemovalResult::Held(subscription) => {
-                let note = kept_message(&format_args!("Subscription {subscription} needs it"));
-                self.event(EventType::Normal, reasons::OBJECT_KEPT, &note);
+            RemovalResult::Held(reason) => {
+                self.event(EventType::Normal, reasons::OBJECT_KEPT, &kept_message(&reason))
             }
             RemovalResult::Absent
             | RemovalResult::Deleted

@@ -1,5 +1,6 @@
 //! Reports what Helm did not do, and replaces the CRDs in a chart's `crds/`, which Helm only creates.
 
+use deletion::{Cause, ObjectId};
 use fleet_api::apps::{HelmOptions, HelmRelease};
 use fleet_api::releases::Release;
 use fleet_api::{kubernetes, reasons};
@@ -32,7 +33,8 @@ impl Pass<'_> {
         deployed: Option<&Chart>,
     ) -> Result<(), PassError> {
         let member = self.identity(&run.target.namespace).await?.existing;
-        let mut all = run.left_behind.clone();
+        let mut all = run.deletions.kept_hooks.clone();
+        all.dedup();
         for entry in run.before.map(skipped::entries).unwrap_or_default() {
             let is_replaced = all.contains(&entry) || deployed.is_some() && skipped::is_outdated(&entry);
             let live = self.get(&member, &entry).await?;
@@ -74,6 +76,14 @@ impl Pass<'_> {
             {
                 remaining.push(entry);
             }
+        }
+        let left = Vec::from_iter(
+            remaining
+                .extract_if(.., |it| skipped::is_left_behind(it))
+                .map(|it| ObjectId::from_object(&it)),
+        );
+        if !left.is_empty() {
+            self.drop_objects(target, Cause::Upgrade, &left, &[]).await?;
         }
         for crd in stored.crds() {
             let resource = &kubernetes::CUSTOM_RESOURCE_DEFINITIONS;

@@ -1,10 +1,10 @@
-//! The order in which kinds are applied; they are deleted in the reverse order. Pure.
+//! The order in which kinds are applied; they are deleted in the reverse order.
 
-use crate::plan::ObjectId;
+use crate::ObjectId;
 
 /// Objects of one stage depend on those of earlier stages only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stage {
+pub enum Stage {
     Namespaces,
     Crds,
     /// Objects that workloads refer to, such as ServiceAccounts, Roles, ConfigMaps, PVCs, Services and quotas.
@@ -22,7 +22,7 @@ pub(crate) enum Stage {
 
 impl Stage {
     /// All stages in apply order.
-    pub(crate) const ALL: [Self; 8] = [
+    pub const ALL: [Self; 8] = [
         Self::Namespaces,
         Self::Crds,
         Self::Dependencies,
@@ -33,7 +33,7 @@ impl Stage {
         Self::CustomResources,
     ];
 
-    pub(crate) fn for_object(id: &ObjectId) -> Self {
+    pub fn for_object(id: &ObjectId) -> Self {
         match (id.kind.group.as_str(), id.kind.kind.as_str()) {
             ("", "Namespace") => Self::Namespaces,
             ("apiextensions.k8s.io", _) => Self::Crds,
@@ -41,7 +41,7 @@ impl Stage {
             ("apps" | "batch" | "autoscaling", _) | ("", "Pod" | "ReplicationController") => Self::Workloads,
             ("admissionregistration.k8s.io" | "apiregistration.k8s.io", _) => Self::Extensions,
             ("networking.k8s.io", "Ingress") => Self::CustomResources,
-            _ if crate::release::is_release(id) => Self::Releases,
+            _ if id.is_release() => Self::Releases,
             _ if id.is_built_in() => Self::Dependencies,
             _ => Self::CustomResources,
         }

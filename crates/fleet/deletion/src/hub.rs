@@ -1,0 +1,119 @@
+//! What the hub says about a member, for the objects that one application drops there.
+
+use std::collections::BTreeMap;
+
+use fleet_api::feed::Feed;
+use machinery::ObjectKey;
+
+use crate::{KeepReason, ObjectId};
+
+/// What the hub says about a member. The default wants nothing.
+#[derive(Debug, Default)]
+pub struct Hub {
+    pub application: Application,
+    pub interests: Vec<(ObjectId, Interest)>,
+    /// The releases that are not deployed yet, and may take objects over.
+    pub receivers: Vec<Receiver>,
+    /// The tokens of the data that a user wants deleted now.
+    pub purged: Vec<String>,
+    /// The namespaces that Teams have in the member.
+    pub team_namespaces: Vec<String>,
+    /// The ServiceAccounts of other applications, by the names of their Descriptions and Subscriptions in the interests.
+    pub accounts: BTreeMap<String, String>,
+    /// The ServiceAccounts in dropped Namespaces that other applications need to remove their objects, each with one of those.
+    pub leaving_accounts: Vec<(String, String)>,
+}
+
+/// The application that drops the objects.
+#[derive(Debug, Default)]
+pub struct Application {
+    /// Its Subscription, as far as that is known.
+    pub name: String,
+    /// The mark of its chart, its Subscription or its cluster.
+    pub keep: Option<KeepReason>,
+    /// Its objects that are marked on the hub. The mark may not have reached the member.
+    pub kept: Vec<ObjectId>,
+    /// The Team whose bounds cause the drop. It may never have been set up in the member.
+    pub excluded_by: Option<String>,
+    /// Its retention period.
+    pub period: Option<String>,
+    /// Whether its Rollout may yet take the member back to another version.
+    pub may_roll_back: bool,
+    /// Set while the member runs an earlier revision than the newest.
+    pub gone_back: Option<GoneBack>,
+}
+
+/// A rollback or undo that is in effect.
+#[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct GoneBack {
+    /// The feeds whose deletion the user has confirmed.
+    pub confirmed: Vec<Feed>,
+}
+
+/// Why an object or release matters to somebody.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Interest {
+    /// This Description lists it.
+    Listed(ObjectKey),
+    /// A HelmRelease of this Description manages it.
+    Managed(ObjectKey),
+    /// This Subscription needs it, rendered or not.
+    Demanded(String),
+    /// This Subscription may need it once it is scheduled.
+    Undecided(String),
+    /// The application's newest revision has it, which its Descriptions may lack.
+    Newest,
+    /// The application has dropped it, and it is not known to be gone.
+    Dropped,
+    /// The application is removing it through its other Description or a HelmRelease.
+    Removing,
+    /// An application that depends on this one has yet to delete this custom object.
+    Dependent,
+    /// Another application has it in the member, and may be removing it.
+    Present,
+    /// It was dropped, and stays.
+    Staying,
+}
+
+/// A release that is about to be installed or upgraded.
+#[derive(Debug, Clone)]
+pub struct Receiver {
+    pub release: ObjectId,
+    /// Its Subscription, unless that is the application itself.
+    pub peer: Option<String>,
+    /// Whether an attempt has failed, perhaps because of what it replaces.
+    pub has_failed: bool,
+}
+
+impl Hub {
+    /// Returns facts that forbid every deletion.
+    pub fn keeping(reason: KeepReason) -> Self {
+        let application = Application {
+            keep: Some(reason),
+            ..Application::default()
+        };
+        Self {
+            application,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether a Description or Subscription wants an object or release.
+    pub fn wants(&self, id: &ObjectId) -> bool {
+        self.interests.iter().any(|(other, interest)| {
+            matches!(
+                interest,
+                Interest::Listed(_) | Interest::Demanded(_) | Interest::Newest
+            ) && other.is_same_object(id)
+        })
+    }
+
+    /// Returns the objects of one kind of interest.
+    pub fn all<'a>(&'a self, interest: &'a Interest) -> impl Iterator<Item = &'a ObjectId> {
+        self.interests
+            .iter()
+            .filter(move |it| it.1 == *interest)
+            .map(|it| &it.0)
+    }
+}
