@@ -1,4 +1,4 @@
-//! Boundaries within crates, which the layers cannot enforce: who knows how content is stored, and where I/O is banned.
+//! Boundaries within crates, which the layers cannot enforce: who knows how content is stored, where I/O is banned, and who deletes.
 
 const FLEET: &str = "crates/fleet/";
 
@@ -52,6 +52,20 @@ const IMPURE_TEXTS: [&str; 6] = [
     "fleet_client::Hub",
 ];
 
+/// The crates that write delivered objects to members.
+const DELIVERING: [&str; 2] = ["crates/fleet/deployer/", "crates/fleet/helm/"];
+/// The files there that may send a DELETE.
+const DELETING: [&str; 4] = [
+    // With a permit, or after an admission that needs one.
+    "crates/fleet/deployer/src/removal.rs",
+    "crates/fleet/helm/src/gateway.rs",
+    // Our own and Helm's records.
+    "crates/fleet/deployer/src/deployer/job_records.rs",
+    "crates/fleet/helm/src/history.rs",
+];
+/// Every DELETE has one of these.
+const DELETE_TEXTS: [&str; 2] = ["DeleteOptions", "DELETE"];
+
 pub(super) fn problems(path: &str, source: &str) -> Vec<String> {
     let is_format = FORMATS
         .iter()
@@ -63,12 +77,18 @@ pub(super) fn problems(path: &str, source: &str) -> Vec<String> {
         !FORMAT_USERS.contains(&path),
         PURE.iter().any(|it| path.starts_with(it)),
     );
+    let needs_permit = DELIVERING.iter().any(|it| path.starts_with(it)) && !DELETING.contains(&path);
     let problem = |(index, line): (usize, &str)| {
         if line.trim_start().starts_with("//") {
             return None;
         }
         let (found, advice) = if is_reader && let Some(found) = find(line, &FORMATS, &FORMAT_TEXTS) {
             (found, "ask `fleet_api::resolver` instead")
+        } else if needs_permit && let Some(found) = find(line, &[], &DELETE_TEXTS) {
+            (
+                found,
+                "get a permit from `deletion::decide`, and call `removal::delete`",
+            )
         } else if is_pure {
             let word = words(line).find(|it| IMPURE_WORDS.contains(it));
             (
@@ -103,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_stored_formats_in_readers_and_io_in_plans() {
+    fn finds_stored_formats_in_readers_io_in_plans_and_unpermitted_deletions() {
         let (shell, plan) = ("gitops/src/reconcile.rs", "gitops/src/plan/mod.rs");
         for (path, source, expected) in [
             (shell, "fleet_api::copies::owner(it)", 1),
@@ -112,6 +132,12 @@ mod tests {
             (shell, "let copies = 2;\n/// [`copies::OWNER`]", 0),
             ("hub/src/shadow/template.rs", "copies::owner(it)", 0),
             (shell, "client.get().await", 0),
+            (
+                "helm/src/releases.rs",
+                "member.delete(resource, None, name, &DeleteOptions::default())\nMethod::DELETE",
+                2,
+            ),
+            ("deployer/src/removal.rs", "DeleteOptions::default()", 0),
             (plan, "async fn f() {\ng().await\ntokio::spawn(h)", 3),
             (plan, "use std::{fmt, fs};\nstd::process::id()", 2),
             (plan, "client: &Client,\nInstant::now()\nall.locked()", 3),

@@ -17,7 +17,7 @@ const OTHER_JSON: [(&str, &str); 10] = [
         "the annotation that keeps v1beta1's fields",
     ),
     (
-        "crates/fleet/controllers/src/deployer/checks.rs",
+        "crates/fleet/controllers/src/delivery/checks.rs",
         "the kinds of search, which the fleet may not import",
     ),
     (

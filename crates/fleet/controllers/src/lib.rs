@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `crrapprover` | ClusterRegistrationRequest → namespace, ManagedCluster, credential, RBAC ([`registration`]) |
 //! | `clusterlifecycle` | heartbeats → condition and taints; deregisters deleted ManagedClusters ([`lifecycle`]) |
-//! | `deployer` | Subscription → Base → Description, status aggregation, template protection ([`deployer`]) |
+//! | `deployer` | Subscription → Base → Description, status aggregation, template protection ([`delivery`]) |
 //! | | Description → member, for clusters that the hub pushes to ([`push`]) |
 //! | | HelmChart → its status; pull secrets → cluster namespaces |
 //! | | Team → namespaces, RBAC and admission policies; its setup in each cluster ([`teams`]) |
@@ -16,7 +16,7 @@
 //! functions and execute the plans. [`Controller::registration`] has their watches and RBAC. The entry point is [`run`].
 
 mod config;
-pub mod deployer;
+pub mod delivery;
 pub mod discovery;
 mod extension;
 pub mod fuzz;
@@ -138,7 +138,7 @@ async fn run_controller(controller: Controller, config: &Config, clients: &Clien
                 extensions.spawn(stop.clone().run_until_cancelled_owned(running));
             }
             tokio::join!(
-                deployer::run(shared, config, &sealer, stop),
+                delivery::run(shared, config, &sealer, stop),
                 push::run(shared, config, &sealer.ring, stop),
                 helm_charts::run(shared, stop),
                 teams::run(shared, config)

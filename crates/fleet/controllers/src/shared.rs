@@ -149,7 +149,7 @@ fn informer_options(resource: &ApiResource, config: &Config) -> CacheOptions {
         _ => CacheOptions::default(),
     };
     let project = match &*resource.plural {
-        "payloads" => crate::deployer::payloads::project,
+        "payloads" => crate::delivery::payloads::project,
         "subscriptions" => project_subscription,
         _ => project,
     };

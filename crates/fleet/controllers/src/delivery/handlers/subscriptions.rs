@@ -14,8 +14,8 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::{DELETION, FINALIZERS, annotated, changed, differs, template_job};
-use crate::deployer::template_status;
-use crate::deployer::{Deployer, Job};
+use crate::delivery::template_status;
+use crate::delivery::{Delivery, Job};
 use crate::index::IndexKey;
 
 /// The Subscription fields that aggregate what its clusters report.
@@ -28,7 +28,7 @@ const AGGREGATED_STATUS: [&str; 6] = [
     "/status/conditions",
 ];
 
-impl Deployer {
+impl Delivery {
     pub(super) fn on_subscription(&self, change: &Change) {
         // A new spec or overrides revision releases the `ApplyLater` overrides that are waiting.
         let is_edit = changed(change, &["/spec"])

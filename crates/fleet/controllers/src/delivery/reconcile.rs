@@ -23,13 +23,13 @@ use serde_json::Value;
 use tracing::Instrument as _;
 
 use super::indexes::lookup;
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::index::IndexKey;
 
 /// The number of a Subscription's Bases that are written at a time.
 const BASE_CONCURRENCY: usize = 32;
 
-impl Deployer {
+impl Delivery {
     pub(super) async fn reconcile(&self, job: Job) -> Outcome {
         match job {
             Job::Subscription(key) => self.sync_subscription(&key).await,

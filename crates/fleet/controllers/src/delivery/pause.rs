@@ -10,10 +10,10 @@ use machinery::{ApiResource, meta};
 use serde_json::Value;
 
 use super::indexes::subscription_key;
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::index::IndexKey;
 
-impl Deployer {
+impl Delivery {
     /// Returns the pauses that concern a Base or Description.
     pub(super) fn pauses_of(&self, object: &Value) -> Pauses {
         let (subscription, cluster) = (

@@ -7,13 +7,13 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::{annotated, changed, differs, is_deleting};
-use crate::deployer::{Deployer, Job};
+use crate::delivery::{Delivery, Job};
 use crate::index::IndexKey;
 
-impl Deployer {
+impl Delivery {
     pub(super) fn on_cluster(&self, change: &Change) {
         self.on_cluster_pause(change);
-        if change.old.is_some() && differs(change, crate::deployer::inputs::of_cluster) {
+        if change.old.is_some() && differs(change, crate::delivery::inputs::of_cluster) {
             for key in self
                 .shared
                 .cache(&apps::BASES)

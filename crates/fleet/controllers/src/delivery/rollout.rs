@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use super::checks::Searches;
 use super::indexes::{feed_key, lookup, subscription_key};
 use super::tunnels::Disconnected;
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::index::IndexKey;
 
 /// The number of versions cached in memory.
@@ -83,7 +83,7 @@ struct RolloutInputs<'a> {
     disconnected: Disconnected,
 }
 
-impl Deployer {
+impl Delivery {
     pub(super) async fn sync_revisions_and_rollouts(&self, key: &ObjectKey) -> Outcome {
         let has_rollout = self
             .indexes()

@@ -15,7 +15,7 @@ use machinery::meta;
 use machinery::patch::merge_patch;
 use serde_json::Value;
 
-use super::Deployer;
+use super::Delivery;
 use super::rendering::compared_fields;
 use crate::index::IndexKey;
 
@@ -62,7 +62,7 @@ impl Hasher for Transcript {
     }
 }
 
-impl Deployer {
+impl Delivery {
     /// It is keyed, because overrides may hold secrets that the readers of a Base could otherwise guess.
     fn inputs_digest(&self, inputs: &Inputs<'_>, base: &Value, description: &Value) -> String {
         let Inputs {

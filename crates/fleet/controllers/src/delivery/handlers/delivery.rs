@@ -13,12 +13,12 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::{DELETION, FINALIZERS, annotated, changed, differs, template_job, uid_key};
-use crate::deployer::indexes::needs_reconcile;
-use crate::deployer::payloads::SWEEP_DELAY;
-use crate::deployer::{Deployer, Job};
+use crate::delivery::indexes::needs_reconcile;
+use crate::delivery::payloads::SWEEP_DELAY;
+use crate::delivery::{Delivery, Job};
 use crate::index::IndexKey;
 
-impl Deployer {
+impl Delivery {
     pub(super) fn on_base(&self, change: &Change) {
         fn view(base: &Value) -> impl PartialEq + use<'_> {
             let metadata = machinery::json::entries(&base["metadata"])
@@ -104,7 +104,7 @@ impl Deployer {
         }
     }
 
-    pub(in crate::deployer) fn enqueue_all_templates(&self, subscription: &ObjectKey) {
+    pub(in crate::delivery) fn enqueue_all_templates(&self, subscription: &ObjectKey) {
         let subscription = self.shared.cache(&SUBSCRIPTIONS).get_key(subscription);
         let templates = subscription.map(|it| self.indexes().templates_of(&it));
         for template in templates.into_iter().flatten().filter_map(|it| it.1) {

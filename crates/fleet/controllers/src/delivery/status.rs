@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::indexes::lookup;
 use super::rendering::Rendered;
-use super::{Deployer, Job, template_status};
+use super::{Delivery, Job, template_status};
 
 /// Identifies what a Base is rendered from: a Rollout's version, or else these generations of the templates.
 pub(super) fn content_id(version: Option<&Version>, templates: &[(Feed, Option<Arc<Value>>)]) -> u64 {
@@ -26,7 +26,7 @@ pub(super) fn version_id(version: &str) -> u64 {
     clock::fnv1a(version.bytes())
 }
 
-impl Deployer {
+impl Delivery {
     pub(super) fn with_status_view<T>(
         &self,
         subscription: &Value,

@@ -24,7 +24,7 @@ use serde_json::Value;
 
 use super::indexes::{lookup, subscription_key};
 use super::rollout::BaseSource;
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::index::IndexKey;
 
 /// Batches the wake-ups of a job that waits in many clusters.
@@ -34,7 +34,7 @@ fn wait_key(subscription_uid: &str, cluster_namespace: &str) -> String {
     format!("{subscription_uid}/{cluster_namespace}")
 }
 
-impl Deployer {
+impl Delivery {
     pub(super) fn with_graph<T>(&self, read: impl FnOnce(Graph<'_>) -> T) -> T {
         let all = self.shared.cache(&apps::SUBSCRIPTIONS);
         read(Graph {

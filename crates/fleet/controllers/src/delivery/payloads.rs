@@ -19,7 +19,7 @@ use machinery::meta;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::index::IndexKey;
 
 /// How long changes are batched before unused Payloads are looked for.
@@ -61,7 +61,7 @@ pub(crate) fn project(mut chunk: Value) -> Value {
     chunk
 }
 
-impl Deployer {
+impl Delivery {
     fn payload_cache(&self) -> &Cache {
         self.shared.cache(&PAYLOADS)
     }

@@ -12,7 +12,7 @@ use k8s_client::Cache;
 use machinery::meta;
 use serde_json::Value;
 
-use super::Deployer;
+use super::Delivery;
 
 /// The indexes in use. Each is known before its Payload's watch event, and after that Payload is deleted by mistake.
 pub(super) struct PayloadIndexes {
@@ -57,7 +57,7 @@ impl PayloadIndexes {
     }
 }
 
-impl Deployer {
+impl Delivery {
     /// Plans the return to the plain form, if indexes are disabled or the cluster's agent was downgraded.
     pub(super) fn plan_expansion(&self, stored: &Value) -> Option<distribution::Plan> {
         let index = self.payload_indexes.of(stored)?;

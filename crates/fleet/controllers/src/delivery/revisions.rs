@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::indexes::lookup;
 use super::indexes::{feed_key, subscription_key};
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::index::IndexKey;
 
 /// Edits that no command has announced become one revision when they pause for this long.
@@ -112,7 +112,7 @@ impl Inputs {
     }
 }
 
-impl Deployer {
+impl Delivery {
     pub(super) fn records_revisions(&self) -> bool {
         self.shared.cache(&REVISIONS).has_synced()
     }

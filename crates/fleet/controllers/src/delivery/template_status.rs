@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::indexes::{feed_key, subscription_key};
 use super::status::content_id;
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 
 /// The shortest time between two writes of a template's status.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -94,7 +94,7 @@ impl Queued {
     }
 }
 
-impl Deployer {
+impl Delivery {
     pub(super) fn enqueue_template_status(&self, manifest: &Value, delay: Duration) {
         if manifest.get("template").is_some_and(kstatus::has_fleet_status) {
             self.queue

@@ -8,7 +8,7 @@ use fleet_api::apps;
 use fleet_api::teams::{TEAMS, Tenancy};
 use k8s_client::ObjectKey;
 
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::shared::Shared;
 
 pub(super) fn read(shared: &Shared) -> Arc<Tenancy> {
@@ -18,7 +18,7 @@ pub(super) fn read(shared: &Shared) -> Arc<Tenancy> {
     ))
 }
 
-impl Deployer {
+impl Delivery {
     pub(super) fn tenancy(&self) -> Arc<Tenancy> {
         self.tenancy.locked().clone()
     }

@@ -19,7 +19,7 @@ use machinery::meta;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::index::IndexKey;
 
 /// The delay per bound cluster for batching cluster reports, since each reconcile of a Subscription visits all its
@@ -30,7 +30,7 @@ const DELETION: &str = "/metadata/deletionTimestamp";
 
 const FINALIZERS: &str = "/metadata/finalizers";
 
-impl Deployer {
+impl Delivery {
     /// Returns the controller with its handlers, in order of priority.
     pub(super) fn controller(&self, workers: usize) -> Controller<'_, Job, ()> {
         let cache = |resource| self.shared.cache(&resource);

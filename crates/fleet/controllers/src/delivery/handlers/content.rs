@@ -10,12 +10,12 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::{DELETION, FINALIZERS, annotated, changed, differs, is_deleting};
-use crate::deployer::indexes::feed_key;
-use crate::deployer::template_status;
-use crate::deployer::{Deployer, Job};
+use crate::delivery::indexes::feed_key;
+use crate::delivery::template_status;
+use crate::delivery::{Delivery, Job};
 use crate::index::IndexKey;
 
-impl Deployer {
+impl Delivery {
     pub(super) fn on_template(&self, change: &Change, job: fn(ObjectKey) -> Job) {
         // Both jobs visit every cluster, and each of their own writes queues them again.
         let feed = Feed::from_template(change.object()).map(|it| feed_key(&it));

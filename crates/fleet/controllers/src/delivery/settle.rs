@@ -20,7 +20,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::indexes::feed_key;
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::index::IndexKey;
 
 /// The recent edits of Subscriptions, by UID.
@@ -83,7 +83,7 @@ pub(super) struct BaseInputs<'a> {
     pub(super) template: &'a Lookup<'a>,
 }
 
-impl Deployer {
+impl Delivery {
     /// Records an edit for every Subscription with one of these index keys.
     pub(super) fn edited(&self, index_keys: &[IndexKey]) {
         let keys = self.indexes().subscriptions.keys(index_keys);

@@ -41,12 +41,12 @@ use k8s_client::{ObjectKey, Queue, QueueOptions};
 use runtime::CancellationToken;
 
 use crate::config::Config;
-use crate::deployer::indexes::Indexes;
-use crate::deployer::payload_indexes::PayloadIndexes;
-use crate::deployer::rendering::Rendering;
-use crate::deployer::settle::Settle;
-use crate::deployer::summaries::Summaries;
-use crate::deployer::waits::Waits;
+use crate::delivery::indexes::Indexes;
+use crate::delivery::payload_indexes::PayloadIndexes;
+use crate::delivery::rendering::Rendering;
+use crate::delivery::settle::Settle;
+use crate::delivery::summaries::Summaries;
+use crate::delivery::waits::Waits;
 use crate::object_watches::ObjectWatches;
 use crate::seal::Sealer;
 use crate::shared::Shared;
@@ -91,7 +91,7 @@ pub(crate) enum Job {
     EarlierApplications,
 }
 
-pub(crate) struct Deployer {
+pub(crate) struct Delivery {
     shared: Arc<Shared>,
     sealer: Arc<Sealer>,
     indexes: Mutex<Indexes>,
@@ -129,7 +129,7 @@ pub(crate) struct Deployer {
     histories: Mutex<BTreeMap<ObjectKey, revisions::Progress>>,
 }
 
-impl Deployer {
+impl Delivery {
     fn indexes(&self) -> MutexGuard<'_, Indexes> {
         self.indexes.locked()
     }
@@ -149,7 +149,7 @@ pub(crate) async fn run(
     let queue = shared.context.queue("deployer", options);
     let payload_indexes = PayloadIndexes::new(shared.cache(&fleet_api::payloads::PAYLOADS));
     let indexes = Indexes::new(shared, Arc::clone(&payload_indexes)).await;
-    let deployer = Deployer {
+    let delivery = Delivery {
         shared: Arc::clone(shared),
         sealer: Arc::clone(sealer),
         indexes: Mutex::new(indexes),
@@ -180,6 +180,6 @@ pub(crate) async fn run(
         tunnels: tokio::sync::Mutex::default(),
         histories: Mutex::default(),
     };
-    let controller = deployer.controller(config.workers);
-    controller.serve(stop, |job| deployer.reconcile(job)).await;
+    let controller = delivery.controller(config.workers);
+    controller.serve(stop, |job| delivery.reconcile(job)).await;
 }

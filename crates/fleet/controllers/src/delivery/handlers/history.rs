@@ -10,10 +10,10 @@ use machinery::meta;
 use serde_json::Value;
 
 use super::{differs, is_deleting};
-use crate::deployer::indexes::{is_deferred_override, subscription_key};
-use crate::deployer::{Deployer, Job};
+use crate::delivery::indexes::{is_deferred_override, subscription_key};
+use crate::delivery::{Delivery, Job};
 
-impl Deployer {
+impl Delivery {
     pub(super) fn on_rollout(&self, change: &Change) {
         let view = |it: &Value| {
             let view = [annotations::RETRY, annotations::UNDO, annotations::APPROVE]

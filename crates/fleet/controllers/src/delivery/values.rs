@@ -8,7 +8,7 @@ use fleet_api::apps;
 use k8s_client::{ObjectKey, Outcome};
 use serde_json::Value;
 
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 use crate::object_watches::Reference;
 
 fn reference(source: &Source<'_>) -> Reference {
@@ -18,7 +18,7 @@ fn reference(source: &Source<'_>) -> Reference {
     )
 }
 
-impl Deployer {
+impl Delivery {
     pub(super) async fn sync_values(&self, key: ObjectKey) -> Outcome {
         let Some(subscription) = self.shared.cache(&apps::SUBSCRIPTIONS).get_key(&key) else {
             self.values_sources.retain(&Job::Values(key), &[]);

@@ -21,7 +21,7 @@ use serde_json::Value;
 use super::indexes::lookup;
 use super::inputs::Inputs;
 use super::settle::BaseInputs;
-use super::{Deployer, Job};
+use super::{Delivery, Job};
 
 /// Whether a rendering needed its Subscription's revision, as one with Jobs does.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ fn division_of(base: &Value, subscription: Option<&Value>, inventory: Option<&Va
     }
 }
 
-impl Deployer {
+impl Delivery {
     pub(super) async fn sync_base(&self, key: &ObjectKey) -> Outcome {
         let live = self
             .shared

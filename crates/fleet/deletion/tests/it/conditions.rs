@@ -1,0 +1,338 @@
+//! What keeps an object in the member: its users, its contents, and reads that fail.
+
+use deletion::{Cause, Gap, Holder, Interest, KeepReason, ObjectId, Reason, Verdict};
+use fleet_api::annotations::{APPLIED_HASH, HELM_RESOURCE_POLICY, KEEP};
+use fleet_api::retention::{self, GUARDED, UNTIL};
+use jiff::Timestamp;
+use machinery::meta;
+use serde_json::{Value, json};
+
+use crate::world::{World, annotated, claim, foreign, ours, owned, with};
+
+const DROPS: [Cause; 4] = [
+    Cause::Drop,
+    Cause::Uninstall,
+    Cause::Upgrade,
+    Cause::FailedInstall,
+];
+
+fn id(object: &Value) -> ObjectId {
+    ObjectId::from_object(object)
+}
+
+fn user(kind: &str, spec: &Value) -> Value {
+    let template = json!({"template": {"spec": spec}});
+    let spec = match kind {
+        "Pod" => spec.clone(),
+        "CronJob" => json!({"jobTemplate": {"spec": template}}),
+        _ => template,
+    };
+    with(foreign(kind, "user"), &json!({"spec": spec}))
+}
+
+fn mounting(kind: &str) -> Value {
+    user(
+        kind,
+        &json!({"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}, {"secret": {"secretName": "key"}}]}),
+    )
+}
+
+fn retained(object: Value, second: i64) -> Value {
+    annotated(
+        object,
+        json!({UNTIL: Timestamp::from_second(second).unwrap().to_string()}),
+    )
+}
+
+#[test]
+fn no_drop_deletes_what_a_pod_or_workload_uses() {
+    let uses = [
+        ("ServiceAccount", json!({"serviceAccountName": "a"})),
+        ("ConfigMap", json!({"volumes": [{"configMap": {"name": "a"}}]})),
+        (
+            "ConfigMap",
+            json!({"initContainers": [{"envFrom": [{"configMapRef": {"name": "a"}}]}]}),
+        ),
+        (
+            "ConfigMap",
+            json!({"containers": [{"env": [{"valueFrom": {"configMapKeyRef": {"name": "a"}}}]}]}),
+        ),
+        (
+            "Secret",
+            json!({"containers": [{"env": [{"valueFrom": {"secretKeyRef": {"name": "a"}}}]}]}),
+        ),
+        (
+            "Secret",
+            json!({"volumes": [{"projected": {"sources": [{"secret": {"name": "a"}}]}}]}),
+        ),
+        ("Secret", json!({"imagePullSecrets": [{"name": "a"}]})),
+        (
+            "PersistentVolumeClaim",
+            json!({"volumes": [{"persistentVolumeClaim": {"claimName": "a"}}]}),
+        ),
+    ];
+    for (kind, spec) in &uses {
+        for by in [
+            "Pod",
+            "Job",
+            "CronJob",
+            "ReplicaSet",
+            "Deployment",
+            "StatefulSet",
+            "DaemonSet",
+        ] {
+            let world = World::new([&user(by, spec)]);
+            assert!(
+                DROPS.iter().all(|it| !world.deletes(*it, &ours(kind, "a"))),
+                "{by} {spec}"
+            );
+            assert!(
+                world.deletes(Cause::Drop, &ours(kind, "b"))
+                    && world.deletes(Cause::Drop, &ours("Service", "a"))
+            );
+        }
+    }
+    let set = with(
+        foreign("StatefulSet", "db"),
+        &json!({"spec": {"template": {"spec": {}}, "volumeClaimTemplates": [claim()]}}),
+    );
+    let world = World::new([&set, &with(claim(), &json!({"spec": {"volumeName": "disk"}}))]);
+    let objects = [
+        ("PersistentVolumeClaim", "data-db-12"),
+        ("PersistentVolumeClaim", "data-db-old"),
+        ("PersistentVolume", "disk"),
+    ];
+    assert_eq!(
+        objects.map(|it| world.deletes(Cause::Drop, &ours(it.0, it.1))),
+        [false, true, false]
+    );
+}
+
+#[test]
+fn what_has_finished_or_is_going_uses_nothing() {
+    let (live, deployment) = (
+        ours("PersistentVolumeClaim", "data"),
+        foreign("Deployment", "web"),
+    );
+    let old = |replicas| {
+        with(
+            owned(mounting("ReplicaSet"), &deployment),
+            &json!({"spec": {"replicas": 0}, "status": {"replicas": replicas}}),
+        )
+    };
+    for (user, is_free) in [
+        (
+            with(mounting("Pod"), &json!({"status": {"phase": "Succeeded"}})),
+            true,
+        ),
+        (
+            with(
+                mounting("Pod"),
+                &json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+            ),
+            true,
+        ),
+        (
+            with(
+                mounting("Job"),
+                &json!({"status": {"conditions": [{"type": "Failed", "status": "True"}]}}),
+            ),
+            true,
+        ),
+        (owned(mounting("Pod"), &foreign("Job", "gone")), true),
+        (owned(mounting("Pod"), &foreign("Database", "unlisted")), false),
+        (
+            with(mounting("Deployment"), &json!({"spec": {"replicas": 0}})),
+            false,
+        ),
+        (old(0), true),
+        (old(1), false),
+    ] {
+        let mut world = World::new([&user, &deployment]);
+        world.surroundings.add_gap("example.com", "", Gap::Skipped);
+        assert_eq!(world.deletes(Cause::Drop, &live), is_free, "{user}");
+    }
+    let mut world = World::new([&old(1), &deployment]);
+    assert_eq!(
+        world.decide(Cause::Drop, &live),
+        Verdict::Stay(Reason::UsedBy(id(&deployment)))
+    );
+    world.progress.going.insert(meta::uid(&deployment).to_owned());
+    assert!(world.deletes(Cause::Drop, &live));
+}
+
+#[test]
+fn neither_a_deadline_nor_a_purge_deletes_what_is_used_or_wanted() {
+    let live = retained(ours("PersistentVolumeClaim", "data"), 0);
+    let token = retention::token(meta::uid(&live), meta::annotation(&live, UNTIL));
+    let [used, mut wanted, mut held, free] = [vec![mounting("Pod")], vec![], vec![], vec![]].map(|it| {
+        let mut world = World::new(&it);
+        world.hub.purged.push(token.clone());
+        world
+    });
+    wanted
+        .hub
+        .interests
+        .push((id(&live), Interest::Demanded("default/other".to_owned())));
+    held.holder = Holder::Wanted(ObjectId::release("shop", "db"));
+    let stays = [used, wanted, held, free].map(|it| {
+        it.decide(Cause::Drop, &live)
+            .reason()
+            .map(Reason::yields_to_purge)
+    });
+    assert_eq!(stays, [Some(false), Some(false), Some(false), None]);
+}
+
+#[test]
+fn only_a_purge_deletes_what_has_left_a_chart() {
+    let live = annotated(
+        ours("PersistentVolumeClaim", "data"),
+        json!({GUARDED: "true", HELM_RESOURCE_POLICY: "keep", APPLIED_HASH: null}),
+    );
+    let mut world = World::new([&live]);
+    assert_eq!(world.decide(Cause::Drop, &live), Verdict::Stay(Reason::LeftChart));
+    assert_eq!(
+        world.decide(Cause::Drop, &ours("Namespace", "shop")),
+        Verdict::Stay(Reason::Takes(id(&live)))
+    );
+    world.hub.purged.push(retention::token(meta::uid(&live), None));
+    assert!(world.deletes(Cause::Drop, &live));
+    assert!(!world.deletes(Cause::Drop, &annotated(live, json!({KEEP: "true"}))));
+}
+
+#[test]
+fn a_secret_that_was_used_with_a_claim_is_retained() {
+    let finished = with(mounting("Pod"), &json!({"status": {"phase": "Succeeded"}}));
+    let mut world = World::new([&finished]);
+    world.hub.application.period = Some("10s".to_owned());
+    let deadlines = ["key", "other"].map(|it| {
+        world
+            .decide(Cause::Drop, &ours("Secret", it))
+            .deadline()
+            .map(Timestamp::as_second)
+    });
+    assert_eq!(deadlines, [Some(1010), None]);
+}
+
+#[test]
+fn an_owner_waits_for_what_must_stay_at_any_depth() {
+    let live = ours("Database", "db");
+    let set = owned(foreign("StatefulSet", "db"), &live);
+    let (plain, marked) = (
+        owned(claim(), &set),
+        annotated(owned(foreign("Secret", "key"), &set), json!({KEEP: "true"})),
+    );
+    for (others, expected) in [
+        (vec![marked.clone()], Some(&marked)),
+        (vec![plain.clone(), mounting("Pod")], Some(&plain)),
+        (vec![plain.clone(), owned(mounting("Pod"), &set)], None),
+        (
+            vec![annotated(
+                owned(foreign("Pod", "db-0"), &set),
+                json!({KEEP: "true"}),
+            )],
+            None,
+        ),
+    ] {
+        let verdict = World::new(others.iter().chain([&live, &set])).decide(Cause::Drop, &live);
+        assert_eq!(
+            verdict.reason(),
+            expected.map(|it| Reason::Takes(id(it))).as_ref(),
+            "{others:?}"
+        );
+    }
+}
+
+#[test]
+fn other_peoples_objects_protect_their_crd_and_not_their_namespace() {
+    let (namespace, crd) = (
+        ours("Namespace", "shop"),
+        ours("CustomResourceDefinition", "databases"),
+    );
+    let world = World::new([&foreign("Database", "db")]);
+    assert!(world.deletes(Cause::Drop, &namespace));
+    assert!(matches!(
+        world.decide(Cause::Drop, &crd),
+        Verdict::Release(KeepReason::Instance(_))
+    ));
+    let of_release = annotated(
+        foreign("Database", "db"),
+        json!({"meta.helm.sh/release-namespace": "ops", "meta.helm.sh/release-name": "db"}),
+    );
+    for delivered in [ours("Database", "db"), of_release] {
+        let mut world = World::new([&delivered]);
+        world
+            .hub
+            .interests
+            .push((ObjectId::release("ops", "db"), Interest::Present));
+        for container in [&namespace, &crd] {
+            assert_eq!(
+                world.decide(Cause::Drop, container),
+                Verdict::Stay(Reason::Takes(id(&delivered)))
+            );
+        }
+    }
+}
+
+#[test]
+fn the_period_of_a_namespace_starts_after_that_of_its_contents() {
+    let own = retained(ours("PersistentVolumeClaim", "own"), 2000);
+    for (contents, expected) in [
+        (vec![claim()], 1010),
+        (vec![own.clone()], 2000),
+        (vec![own, claim()], 2010),
+    ] {
+        let mut world = World::new(&contents);
+        world.hub.application.period = Some("10s".to_owned());
+        let deadline = world.decide(Cause::Drop, &ours("Namespace", "shop")).deadline();
+        assert_eq!(deadline.map(Timestamp::as_second), Some(expected));
+    }
+}
+
+#[test]
+fn workloads_and_rbac_outlive_a_dropped_custom_object() {
+    let mut world = World::default();
+    world
+        .hub
+        .interests
+        .push((id(&ours("Database", "db")), Interest::Dropped));
+    for cause in DROPS {
+        assert_eq!(
+            ["Deployment", "Role", "Service"].map(|it| world.deletes(cause, &ours(it, "a"))),
+            [false, false, true]
+        );
+    }
+}
+
+#[test]
+fn a_failed_read_means_waiting() {
+    let kinds = ["ConfigMap", "Database", "Namespace"];
+    for (group, kind, gap, expected) in [
+        ("", "Pod", Gap::Failed("timeout".to_owned()), [false; 3]),
+        (
+            "other.io",
+            "Queue",
+            Gap::Broken("no conversion webhook".to_owned()),
+            [true, false, false],
+        ),
+        ("", "Pod", Gap::Forbidden("no".to_owned()), [true; 3]),
+        // Whatever could have a claim is retained.
+        (
+            "",
+            "PersistentVolumeClaim",
+            Gap::Forbidden("no".to_owned()),
+            [true, false, false],
+        ),
+    ] {
+        let mut world = World::default();
+        world.hub.application.period = Some("1d".to_owned());
+        world.surroundings.add_gap(group, kind, gap.clone());
+        for cause in [Cause::Drop, Cause::Uninstall, Cause::Recreate] {
+            assert_eq!(
+                kinds.map(|it| world.deletes(cause, &ours(it, "shop"))),
+                expected,
+                "{cause:?} {gap:?}"
+            );
+        }
+    }
+}
