@@ -114,6 +114,8 @@ impl Session {
             }),
             uninstall: config.helm.uninstaller(&member, &env, &session_stop),
             mode: mode_rx,
+            cluster: Some(own_cluster.clone()),
+            metered: metered.clone(),
             recovery: config.gates.recovery,
             resync_period: config.resync_period,
             workers: config.workers,

@@ -14,6 +14,8 @@ pub struct Hub {
     pub interests: Vec<(ObjectId, Interest)>,
     /// The releases that are not deployed yet, and may take objects over.
     pub receivers: Vec<Receiver>,
+    /// The applications whose Sources cannot be synced, so that what they want is unknown.
+    pub unsynced: Vec<String>,
     /// The tokens of the data that a user wants deleted now.
     pub purged: Vec<String>,
     /// The namespaces that Teams have in the member.

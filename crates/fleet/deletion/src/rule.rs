@@ -257,7 +257,8 @@ impl Case<'_> {
         })
     }
 
-    /// Condition 1. An object with its own protection waits for a Subscription that needs it, to keep its origin.
+    /// Condition 1. An object with its own protection waits for a Subscription that needs it, and for its application's charts, so that it can
+    /// move.
     fn not_ours(&self) -> Option<Verdict> {
         // Access is revoked even in a cluster that keeps its objects.
         if marks::is_team_binding(self.live) && !is_annotated(self.live) {
@@ -274,7 +275,20 @@ impl Case<'_> {
             .or_else(|| marks::protection(self.live))
             .or(team.map(KeepReason::TeamData));
         let own = own.filter(|_| self.demanded_by(|it| it.is_same_object(&self.id)).is_none());
-        application.keep.clone().or(own).map(Verdict::Release)
+        let mut own_charts = self
+            .hub
+            .receivers
+            .iter()
+            .filter(|it| it.peer.is_none() && !it.has_failed);
+        let may_move =
+            self.row.follows_application && own.is_some() && own == marks::protection(self.live) && !is_kept;
+        match own_charts
+            .next()
+            .filter(|_| may_move && application.keep.is_none())
+        {
+            Some(receiver) => Some(Verdict::WaitForRelease(receiver.release.clone())),
+            None => application.keep.clone().or(own).map(Verdict::Release),
+        }
     }
 
     fn left_chart(&self) -> Option<Verdict> {
@@ -371,14 +385,14 @@ impl Case<'_> {
             .filter(|_| self.row.follows_application);
         let is_unconfirmed =
             gone_back.is_some_and(|it| !it.confirmed.iter().any(|feed| self.id.is_from_feed(feed)));
-        if is_data && is_unconfirmed && !self.has_deadline() {
-            return Some(Verdict::Stay(Reason::StepBack));
-        }
         // It ran before the version that failed, and its earlier application has given it up.
         let has_moved = gone_back.is_some() && meta::annotation(self.live, TAKEN_OVER).is_some();
-        let may_return = (is_data || has_moved || application.may_roll_back) && !self.is_purged();
+        let is_left = is_data && is_unconfirmed && !self.has_deadline();
+        let may_return = has_moved || is_data && !is_left || application.may_roll_back && !self.is_purged();
         if may_return && self.hub.all(&Interest::Newest).any(|it| self.covers(it)) {
             return Some(Verdict::Stay(Reason::Wanted(application.name.clone())));
+        } else if is_left {
+            return Some(Verdict::Stay(Reason::StepBack));
         }
         let may_operate =
             Stage::for_object(&self.id) < Stage::CustomResources && self.operand(member).is_some();
@@ -592,7 +606,9 @@ impl Case<'_> {
             );
         }
         let is_behind = application.may_roll_back || application.gone_back.is_some();
+        let from = meta::annotation(self.live, retention::FROM).unwrap_or(&application.name);
         let may_return = !self.hub.receivers.is_empty()
+            || self.hub.unsynced.iter().any(|it| it == from)
             || is_behind && self.hub.all(&Interest::Newest).any(ObjectId::is_release);
         match until {
             _ if is_step_back => Verdict::Stay(Reason::StepBack),

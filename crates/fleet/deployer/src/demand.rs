@@ -47,6 +47,9 @@ pub struct Demand {
     /// The namespaces of the Teams that select the member.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) team_namespaces: Vec<String>,
+    /// The Sources that cannot be synced, among those whose data the member retains.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unsynced: Vec<String>,
 }
 
 /// One Subscription in one member.
@@ -416,6 +419,7 @@ impl Snapshot {
             .owners()
             .filter(|(_, owner)| is_outside(owner) == Some(false));
         Some(Demand {
+            unsynced: Vec::new(),
             team_namespaces: granted.map(|(namespace, _)| namespace.to_owned()).collect(),
             subscriptions: self.subscriptions.iter().filter_map(entry).collect(),
         })

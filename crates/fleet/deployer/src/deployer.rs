@@ -90,6 +90,10 @@ pub struct DeployerConfig {
     pub uninstall: Uninstall,
     /// The current mode. The deployer is idle while it is `None`.
     pub mode: watch::Receiver<Option<Mode>>,
+    /// The member's ManagedCluster, if the caller watches it anyway.
+    pub cluster: Option<Cache>,
+    /// Whether the link to the hub is metered.
+    pub metered: watch::Receiver<bool>,
     /// Whether to watch applied objects, so that drift is repaired and status is reported immediately.
     pub recovery: bool,
     /// The interval between full resyncs of a Description, regardless of watch events.

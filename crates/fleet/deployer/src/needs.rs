@@ -286,6 +286,7 @@ fn of_owner(state: &HubState<'_>) -> Hub {
     Hub {
         application,
         purged: purged.map(str::to_owned).collect(),
+        unsynced: state.demand.unsynced.clone(),
         team_namespaces: state.demand.team_namespaces.clone(),
         leaving_accounts: leaving_accounts(state),
         ..Hub::default()

@@ -146,6 +146,19 @@ impl RetainedData {
         token(&self.uid, self.until.as_deref())
     }
 
+    /// Says how long or why it stays, as the end of a sentence about it.
+    pub fn fate(&self) -> String {
+        match (&self.until, &self.reason, &self.held_for) {
+            (Some(until), Some(reason), _) if !self.blocked => {
+                format!("was due at {until}, and stays: {reason}")
+            }
+            (_, Some(reason), _) => format!("stays: {reason}"),
+            (Some(until), None, _) => format!("is retained until {until}"),
+            (None, None, Some(other)) => format!("stays until {other} is rolled out"),
+            (None, None, None) => "stays until a later revision drops it".to_owned(),
+        }
+    }
+
     /// Returns whether it came from a Subscription.
     pub fn is_from(&self, subscription: &Value) -> bool {
         self.subscription == meta::namespaced_name(subscription)

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use fleet_api::clusters::RetainedData;
 use fleet_api::feed::Feed;
 use fleet_api::retention;
 use machinery::meta;
 
 use super::{Problem, Scope, Severity, Snapshot, examples, pluralize, qualified_name};
 
-/// An object's earliest deadline, its reason in one cluster, and the clusters that have it.
-type Copies = (Option<String>, Option<String>, Vec<String>);
+/// An object's entry with the earliest deadline, and the clusters that have it.
+type Copies = (RetainedData, Vec<String>);
 
 /// Why an object is still in a cluster.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -26,17 +27,20 @@ pub(super) fn check(snapshot: &Snapshot, problems: &mut Vec<Problem>) {
     let mut groups: BTreeMap<(String, Cause), BTreeMap<Feed, Copies>> = BTreeMap::new();
     for cluster in snapshot.clusters.iter().flatten() {
         for data in retention::reported(cluster) {
-            let cause = match data.held_for {
+            let cause = match data.held_for.clone() {
                 _ if data.blocked => Cause::Blocked,
                 Some(other) => Cause::HeldFor(other),
                 None if data.until.is_some() => Cause::Retention,
                 None if data.reason.is_some() => Cause::LeftChart,
                 None => Cause::Rollback,
             };
-            let objects = groups.entry((data.subscription, cause)).or_default();
-            let (until, reason, clusters) = objects.entry(data.feed).or_default();
-            *reason = reason.take().or(data.reason);
-            *until = until.take().into_iter().chain(data.until).min();
+            let objects = groups.entry((data.subscription.clone(), cause)).or_default();
+            let (first, clusters) = objects
+                .entry(data.feed.clone())
+                .or_insert_with(|| (data.clone(), Vec::new()));
+            if data.until < first.until {
+                *first = data;
+            }
             clusters.push(meta::name(cluster).to_owned());
         }
     }
@@ -91,18 +95,10 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
         ),
     };
     let mut problem = Problem::new(Severity::Warning, reason, "Subscription", Vec::new(), summary);
-    for (feed, (until, reason, clusters)) in objects {
-        let fate = match (until, cause) {
-            (_, Cause::Blocked | Cause::LeftChart) => {
-                format!("stays: {}", reason.as_deref().unwrap_or_default())
-            }
-            (Some(until), _) => format!("is retained until {until}"),
-            (None, Cause::HeldFor(other)) => format!("stays until {other} is rolled out"),
-            (None, _) => "stays until a later revision drops it".to_owned(),
-        };
+    for (feed, (data, clusters)) in objects {
         problem
             .causes
-            .push(format!("{}: {feed} {fate}", examples(clusters)));
+            .push(format!("{}: {feed} {}", examples(clusters), data.fate()));
     }
     if *cause != Cause::Blocked {
         problem.hint(

@@ -156,3 +156,25 @@ fn the_period_of_a_source_needs_no_commit() {
         expect(&up, &format!("source {next} web"), 0, &[]);
     }
 }
+
+#[test]
+fn status_and_plan_name_the_user_of_a_dropped_claim_and_a_purge_leaves_it() {
+    let up = Up::start(&bench(), &["--members", "1"]);
+    let pod = json!({"containers": [{"name": "a", "image": "a"}], "volumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "data"}}]});
+    let user = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db"}, "spec": pod});
+    apply(&up, &[claim(), user.clone()]);
+    let uid = await_claim(&up, Value::is_object);
+    apply(&up, std::slice::from_ref(&user));
+    let reason = "stays: Pod default/db uses it";
+    eventually(&up, "status web", 0, &[reason]);
+    expect(&up, "clusters purge --subscription web --yes", 1, &[reason]);
+    write(&up, "next.yaml", &[user, settings("app", "1")]);
+    expect(&up, "plan -f next.yaml --subscription web", 0, &[reason]);
+    assert_eq!(
+        await_claim(&up, |it| it.is_object() && !meta::is_deleting(it)),
+        uid
+    );
+    apply(&up, &[settings("app", "1")]);
+    await_claim(&up, Value::is_null);
+    eventually(&up, "status web", 0, &["No problems"]);
+}

@@ -170,3 +170,50 @@ async fn a_stateful_set_goes_without_its_claims_and_gets_them_back() {
     );
     agent.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_period_runs_only_while_nothing_uses_the_claim_and_the_wait_needs_no_hub() {
+    let (fixture, agent) = Fixture::joined().await;
+    let volumes = json!([{"name": "a", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let user = with(
+        deployment(),
+        json!({"spec": {"template": {"spec": {"volumes": volumes}}}}),
+    );
+    fixture.deliver_retained(&[pvc(), namespace("shop")]).await;
+    fixture.deliver(APP, &[namespace("shop")]).await;
+    fixture.await_retained(&["data"]).await;
+    fixture.create_as("somebody", &user).await;
+    fixture
+        .await_live(&pvc(), |it| retention::deadline(it).is_none())
+        .await;
+    let reasons = |it: &Value| Vec::from_iter(retention::reported(it).into_iter().filter_map(|it| it.reason));
+    fixture
+        .await_cluster(|it| reasons(it) == ["Deployment shop/web uses it"])
+        .await;
+
+    // A pass that needs the hub would fail, and say so in the Description.
+    fixture
+        .unavailable
+        .lock()
+        .unwrap()
+        .push("helmreleases".to_owned());
+    tokio::time::sleep(PERIOD * 4).await;
+    let description = fixture.await_description(APP, |_| true).await;
+    assert!(
+        !description["status"].to_string().contains("hub to confirm"),
+        "{description}"
+    );
+    fixture.unavailable.lock().unwrap().clear();
+
+    fixture.remove(&user).await;
+    tokio::time::sleep(PERIOD.checked_sub(Duration::from_secs(1)).unwrap()).await;
+    assert!(
+        fixture
+            .live(&pvc())
+            .await
+            .is_some_and(|it| retention::deadline(&it).is_some())
+    );
+    tokio::time::sleep(PERIOD).await;
+    fixture.await_deleted(&pvc()).await;
+    agent.stop().await;
+}

@@ -56,6 +56,22 @@ pub(super) struct HubObjects {
     pub(super) subscriptions: Vec<Arc<Value>>,
 }
 
+/// Returns a note for each object that a Subscription has dropped before, and that its clusters still have.
+fn still_dropped(subscription: &Value, hub_objects: &HubObjects) -> Vec<Note> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let all = hub_objects
+        .clusters
+        .iter()
+        .flat_map(|it| fleet_api::retention::reported(it));
+    for data in all.filter(|it| it.is_from(subscription)) {
+        *counts
+            .entry(format!("{} {}", data.feed, data.fate()))
+            .or_default() += 1;
+    }
+    let note = |(text, count)| Note::Remark(format!("Dropped earlier, in {count} cluster(s): {text}."));
+    counts.into_iter().map(note).collect()
+}
+
 pub(super) fn source_key(source: &Source<'_>) -> [String; 3] {
     [&source.resource.plural, source.namespace, source.name].map(str::to_owned)
 }
@@ -231,6 +247,7 @@ pub(super) fn simulate(
             "A Rollout delivers this in waves; the plan shows the final state.".to_owned(),
         ));
     }
+    notes.extend(still_dropped(&after, hub_objects));
     let mut clusters = Comparison {
         before: &parsed,
         after: &after,

@@ -242,6 +242,8 @@ async fn push(member: &Member<'_>, mode: Mode, metrics: &Metrics, stop: &Cancell
             demand: demand.clone(),
             uninstall: shared.helm.uninstaller(&client, &shared.env, &session),
             mode: watch::channel(Some(mode)).1,
+            cluster: None,
+            metered: watch::channel(false).1,
             recovery: true,
             resync_period: deployer::RESYNC_PERIOD,
             workers: WORKERS,

@@ -336,3 +336,50 @@ fn a_failed_read_means_waiting() {
         }
     }
 }
+
+#[test]
+fn data_does_not_expire_while_its_source_is_not_synced() {
+    let live = annotated(
+        retained(ours("PersistentVolumeClaim", "data"), 0),
+        json!({retention::FROM: "default/shop"}),
+    );
+    for (source, expires) in [("default/shop", false), ("default/other", true)] {
+        let mut world = World::default();
+        world.hub.unsynced.push(source.to_owned());
+        assert_eq!(world.deletes(Cause::Drop, &live), expires, "{source}");
+    }
+}
+
+#[test]
+fn a_rollback_offers_to_purge_only_the_data_that_it_has_created() {
+    for (taken_over, can_purge) in [(json!("true"), false), (Value::Null, true)] {
+        let live = annotated(
+            ours("PersistentVolumeClaim", "data"),
+            json!({fleet_api::annotations::TAKEN_OVER: taken_over}),
+        );
+        let mut world = World::default();
+        world.hub.application.gone_back = Some(deletion::GoneBack::default());
+        world.hub.interests.push((id(&live), Interest::Newest));
+        assert_eq!(
+            world
+                .decide(Cause::Drop, &live)
+                .reason()
+                .map(Reason::yields_to_purge),
+            Some(can_purge)
+        );
+        world.hub.purged.push(retention::token(meta::uid(&live), None));
+        assert_eq!(world.deletes(Cause::Drop, &live), can_purge);
+    }
+}
+
+#[test]
+fn a_roots_namespace_waits_for_the_workloads_that_the_old_tool_has_delivered() {
+    let labels = json!({"kustomize.toolkit.fluxcd.io/namespace": "flux-system", "kustomize.toolkit.fluxcd.io/name": "held"});
+    let mut world = World::new([&with(
+        foreign("Deployment", "web"),
+        &json!({"metadata": {"labels": labels}}),
+    )]);
+    assert!(world.deletes(Cause::Drop, &ours("Namespace", "shop")));
+    world.predecessor = Some(fleet_api::sources::SourceFormat::Flux);
+    assert!(!world.deletes(Cause::Drop, &ours("Namespace", "shop")));
+}

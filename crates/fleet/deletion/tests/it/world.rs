@@ -64,6 +64,7 @@ pub(crate) struct World {
     pub(crate) surroundings: Surroundings,
     pub(crate) progress: Progress,
     pub(crate) holder: Holder,
+    pub(crate) predecessor: Option<fleet_api::sources::SourceFormat>,
 }
 
 impl World {
@@ -83,7 +84,7 @@ impl World {
             holder: &self.holder,
             progress: &self.progress,
             release_has_claims: false,
-            predecessor: None,
+            predecessor: self.predecessor,
         };
         let now = Timestamp::from_second(1000).unwrap();
         deletion::decide(

@@ -1,15 +1,17 @@
 //! Reads the demand from the hub's API server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use distribution::directories::Loaded;
 use fleet_api::rollouts::ROLLOUTS;
+use fleet_api::sources::{SOURCES, SYNCED};
 use fleet_api::teams::{self, Tenancy};
-use fleet_api::{apps, clusters, kubernetes};
+use fleet_api::{apps, clusters, kubernetes, retention};
 use futures::future::BoxFuture;
 use k8s_client::{Client, ListOptions};
+use machinery::conditions::condition;
 use machinery::{ApiResource, meta};
 use runtime::Chain;
 use serde_json::Value;
@@ -67,8 +69,11 @@ impl Reader {
         };
         match self.client.list_all(resource, namespace, &options).await {
             Ok(listed) => Ok(listed.items),
-            // A hub that was installed by an earlier version has no Rollouts, or may not list them.
-            Err(error) if *resource == ROLLOUTS && (error.is_not_found() || error.is_forbidden()) => {
+            // A hub that was installed by an earlier version has no Rollouts or Sources, or may not list them.
+            Err(error)
+                if [ROLLOUTS, SOURCES].contains(resource)
+                    && (error.is_not_found() || error.is_forbidden()) =>
+            {
                 Ok(Vec::new())
             }
             Err(error) => Err(format!("cannot list {}: {}", resource.plural, Chain(&error))),
@@ -120,6 +125,26 @@ impl Reader {
         Ok(all)
     }
 
+    /// Returns the Sources that a ManagedCluster retains data of, and whose newest commit may want it again.
+    async fn unsynced(&self, member: &Value) -> Result<Vec<String>, String> {
+        let retained = retention::reported(member)
+            .into_iter()
+            .filter(|it| it.until.is_some());
+        let names = BTreeSet::from_iter(retained.map(|it| it.subscription));
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut all = self.list(&SOURCES, None).await?;
+        all.retain(|it| {
+            condition(it, SYNCED).is_some_and(|it| it["status"] == "False") && !meta::is_deleting(it)
+        });
+        Ok(all
+            .iter()
+            .map(meta::namespaced_name)
+            .filter(|it| names.contains(it))
+            .collect())
+    }
+
     /// Returns a snapshot from a list request that started after this call. Concurrent callers share one request.
     async fn snapshot(&self) -> Result<Arc<Snapshot>, String> {
         let before = self.lists_started.load(Ordering::SeqCst);
@@ -146,9 +171,11 @@ impl Source for Reader {
             let bases = self.list(&apps::BASES, Some(namespace)).await?;
             let member = members.iter().min_by_key(|it| meta::is_deleting(it));
             let demand = member.and_then(|it| snapshot.demand(it, &bases));
-            demand
-                .map(Some)
-                .ok_or_else(|| format!("namespace {namespace} has no ManagedCluster"))
+            let (member, mut demand) = member
+                .zip(demand)
+                .ok_or_else(|| format!("namespace {namespace} has no ManagedCluster"))?;
+            demand.unsynced = self.unsynced(member).await?;
+            Ok(Some(demand))
         })
     }
 }

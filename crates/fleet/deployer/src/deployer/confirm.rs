@@ -171,6 +171,9 @@ impl Deployer {
 
     /// Returns the verdicts on dropped objects without asking the hub, and without carrying them out.
     pub(super) async fn preview(&self, key: &ObjectKey, ids: &[ObjectId]) -> Vec<Option<Verdict>> {
+        if ids.is_empty() {
+            return Vec::new();
+        }
         let Ok(discovery) = self.config.member.discover().await else {
             return vec![None; ids.len()];
         };

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use clock::MutexExt as _;
-use deletion::Verdict;
+use deletion::{Reason, Verdict};
 use fleet_api::clusters::{MANAGED_CLUSTERS, RetainedData};
 use fleet_api::retention::{self, PURGE};
 use jiff::Timestamp;
@@ -25,6 +25,8 @@ use crate::removal::{Kept, RemovalResult};
 const MAX_REPORTED: usize = 500;
 /// The longest interval between checks of an object that stays without a deadline.
 const MAX_CHECK_PERIOD: Duration = Duration::from_mins(5);
+/// How often a metered cluster asks the hub about an object that stays, while no Description changes.
+const METERED_PERIOD: Duration = Duration::from_hours(24);
 /// The delay after a failed report.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
@@ -133,27 +135,28 @@ impl Deployer {
             let since = earlier
                 .filter(|it| it.is_confirmed_by(&kept.verdict))
                 .map_or(now, |it| it.since);
-            let needs_hub = kept.is_purged
-                || id.is_release()
-                || kept.verdict.reason().is_some_and(deletion::Reason::is_from_hub)
-                || kept.verdict.deadline().is_some_and(|it| it <= now);
+            let is_overdue = kept.verdict.deadline().is_some_and(|it| it <= now);
+            let needs_hub =
+                is_overdue || id.is_release() || kept.verdict.reason().is_some_and(Reason::is_from_hub);
             let mut parked = Parked {
                 kept,
                 since,
                 rests_until: None,
             };
-            let delay = parked.rest(now);
-            if needs_hub || state.wakes != wakes {
+            let mut delay = parked.rest(now);
+            if needs_hub && *self.config.metered.borrow() && !parked.kept.is_purged {
+                (delay, parked.rests_until) = (METERED_PERIOD, now.checked_add(METERED_PERIOD).ok());
+            } else if needs_hub || parked.kept.is_purged {
+                delay = if is_overdue {
+                    POLL_PERIOD
+                } else {
+                    delay.min(POLL_PERIOD)
+                };
                 parked.rests_until = None;
             }
-            let is_overdue = parked.kept.verdict.deadline().is_some_and(|it| it <= now);
-            let delay = if is_overdue {
-                POLL_PERIOD
-            } else if needs_hub {
-                delay.min(POLL_PERIOD)
-            } else {
-                delay
-            };
+            if state.wakes != wakes {
+                (delay, parked.rests_until) = (delay.min(REMOVAL_PERIOD), None);
+            }
             self.queue.add_after(key.clone(), delay);
             self.orphans.remember(key, std::slice::from_ref(&id));
             state.parked.insert(unversioned(&id), parked);
@@ -240,11 +243,7 @@ impl Deployer {
                 .filter(|id| rests_until(id).is_some_and(|it| it <= now))
                 .cloned(),
         );
-        let verdicts = if due.is_empty() {
-            Vec::new()
-        } else {
-            Box::pin(self.preview(key, &due)).await
-        };
+        let verdicts = Box::pin(self.preview(key, &due)).await;
         let (now, mut state) = (self.config.env.now(), self.parking.state.locked());
         let is_current = state.wakes == wakes;
         for (id, verdict) in due.iter().zip(verdicts) {
@@ -318,13 +317,17 @@ impl Deployer {
         };
         loop {
             self.parking.changed.notified().await;
-            let listed = hub
-                .list_all(&MANAGED_CLUSTERS, Some(namespace), &ListOptions::default())
-                .await;
-            if listed.is_ok_and(|it| !it.items.iter().any(has_data)) {
-                continue;
-            }
-            let clusters = Cache::start(hub.clone(), MANAGED_CLUSTERS, CacheOptions::namespace(namespace));
+            let clusters = if let Some(clusters) = &self.config.cluster {
+                clusters.clone()
+            } else {
+                let listed = hub
+                    .list_all(&MANAGED_CLUSTERS, Some(namespace), &ListOptions::default())
+                    .await;
+                if listed.is_ok_and(|it| !it.items.iter().any(has_data)) {
+                    continue;
+                }
+                Cache::start(hub.clone(), MANAGED_CLUSTERS, CacheOptions::namespace(namespace))
+            };
             clusters.ready().await;
             let (mut changes, mut purged) = (clusters.subscribe(), None);
             while let Some(cluster) = clusters

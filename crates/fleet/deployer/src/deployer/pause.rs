@@ -1,5 +1,6 @@
 //! Reconciles a paused Description: reports its objects and what a resume would change, and writes nothing to the member.
 
+use deletion::Verdict;
 use distribution::status::jobs;
 use fleet_api::apps::Description;
 use fleet_api::pause::{self, Confirmation};
@@ -78,15 +79,20 @@ impl Deployer {
         };
         others.retain(|it| !meta::is_deleting(it));
         let needed = Vec::from_iter(others.iter().flat_map(|it| plan::desired_ids(it)));
-        let existing = leftovers
-            .iter()
-            .filter(|it| outcome::last_seen(description, it).is_some());
-        let mut changes = Vec::from_iter(existing.map(|id| {
-            if needed.iter().any(|it| it.is_same_object(id)) {
+        let existing = Vec::from_iter(
+            leftovers
+                .into_iter()
+                .filter(|it| outcome::last_seen(description, it).is_some()),
+        );
+        let verdicts = Box::pin(self.preview(key, &existing)).await;
+        let mut changes = Vec::from_iter(existing.iter().zip(verdicts).map(|(id, verdict)| match verdict {
+            _ if needed.iter().any(|it| it.is_same_object(id)) => {
                 format!("hand {id} over to another application, which applies its own template")
-            } else {
-                format!("remove {id}")
             }
+            Some(Verdict::Release(reason)) => format!("stop managing {id}, which stays: {reason}"),
+            Some(Verdict::Retain(_)) => format!("remove {id} after its retention period"),
+            Some(Verdict::Stay(_)) => format!("remove {id} once nothing needs it"),
+            _ => format!("remove {id}"),
         }));
         let objects = self
             .resolve_entries(key, description, entries, &mut problems)

@@ -53,6 +53,9 @@ impl Removal<'_> {
     ) -> Result<(), Problem> {
         let (reason, until) = (verdict.reason(), verdict.deadline());
         let live = &self.record(request, resource, until).await?;
+        let is_overdue = until
+            .zip(self.retainer)
+            .is_some_and(|(until, it)| until <= it.now);
         let entry = RetainedData {
             feed: ObjectId::from_object(live).to_feed(),
             uid: meta::uid(live).to_owned(),
@@ -67,7 +70,11 @@ impl Removal<'_> {
             },
             reason: reason
                 .filter(|it| !matches!(it, Reason::StepBack | Reason::MayMove(_)))
-                .map(ToString::to_string),
+                .map(ToString::to_string)
+                .or(is_overdue.then(|| {
+                    "a chart or commit that is not delivered yet may need it, or something in it stays"
+                        .to_owned()
+                })),
             blocked: reason.is_some_and(|it| !it.yields_to_purge()),
         };
         let is_purged = request.hub.purged.contains(&entry.token());

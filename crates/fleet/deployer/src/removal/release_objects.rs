@@ -29,6 +29,8 @@ pub struct Dropped<'a> {
     pub existing: &'a [ObjectId],
     /// The origin of the release, and so of its objects that record none.
     pub origin: &'a str,
+    /// Whether they are all left for a later pass, because Helm would not delete them.
+    pub is_postponed: bool,
 }
 
 /// For each object that exists, by its ID in the manifest, the permit if it may be deleted.
@@ -123,6 +125,7 @@ impl Removal<'_> {
         let verdict = self.settle(self.decide(request).await?);
         tracing::debug!(release = %dropped.release.key, object = %id, ?verdict, "decided on an object of a release");
         let permit = match &verdict {
+            Verdict::Delete(_) | Verdict::Detach(..) if dropped.is_postponed => None,
             // Helm would delete its operator without waiting for it.
             Verdict::Delete(_)
                 if id.is_custom() && meta::finalizers(live).next().is_some() && self.retainer.is_some() =>

@@ -43,7 +43,18 @@ impl Removal<'_> {
                 RemovalResult::HandedOver(new_owner),
             ),
             Verdict::Release(reason) => {
-                self.protect_namespace_of(id, &reason).await?;
+                let mut contents = Vec::from_iter(
+                    [stored.objects(), stored.omitted()]
+                        .iter()
+                        .flatten()
+                        .map(ObjectId::from_object)
+                        .chain([id.clone()]),
+                );
+                contents.sort_by(|a, b| a.key.namespace.cmp(&b.key.namespace));
+                contents.dedup_by(|a, b| a.key.namespace == b.key.namespace);
+                for kept in &contents {
+                    self.protect_namespace_of(kept, &reason).await?;
+                }
                 let mut patch = markers::unmark_patch();
                 // An uninstall was prepared. Data that the manifest does not list again would be deleted at its deadline.
                 if !stored.omitted().is_empty() {
@@ -94,6 +105,7 @@ impl Removal<'_> {
         let is_moved = |id: &ObjectId| of_siblings.iter().any(|it| it.is_same_object(id));
         let ids = &Vec::from_iter(all.iter().filter(|it| !is_moved(it)).cloned());
         let dropped = Dropped {
+            is_postponed: false,
             release: id,
             cause: Cause::Uninstall,
             ids,
@@ -104,6 +116,21 @@ impl Removal<'_> {
             Ok(outcome) => outcome,
             Err(result) => return Ok(result),
         };
+        // Helm knows only the newest revision, which may have failed before it deleted what it lacks.
+        let known = [
+            all.clone(),
+            Vec::from_iter(stored.omitted().iter().map(ObjectId::from_object)),
+        ]
+        .concat();
+        let mut earlier = self.objects_of_earlier_revisions(id, stored).await?;
+        earlier.retain(|it| !known.iter().any(|known| known.is_same_object(it)) && !is_moved(it));
+        let earlier = Dropped {
+            cause: Cause::Upgrade,
+            ids: &earlier,
+            is_postponed: true,
+            ..dropped
+        };
+        self.drop_from_release(earlier, hub, discovery).await.map(drop)?;
         let mut kept = Vec::new();
         for id in all {
             // Helm uninstalls nothing if the member no longer serves the API version of one object.
@@ -128,6 +155,40 @@ impl Removal<'_> {
             .patch(&SECRETS, &stored.secret, patch, RemovalResult::Uninstall)
             .await;
         patched.map_err(|error| Problem::from_error(id, "patch", &SECRETS, &error))
+    }
+
+    /// Returns the objects of the last deployed revision and of the failed ones since, if the newest is not deployed.
+    async fn objects_of_earlier_revisions(
+        &self,
+        id: &ObjectId,
+        newest: &StoredRevision,
+    ) -> Result<Vec<ObjectId>, Problem> {
+        if newest.info.status == "deployed" {
+            return Ok(Vec::new());
+        }
+        let selector = ListOptions::labels(stored::selector(&release::target(id)));
+        let listed = self
+            .member
+            .list_all(&SECRETS, id.key.namespace(), &selector)
+            .await;
+        let secrets = listed
+            .map_err(|error| Problem::from_error(id, "list", &SECRETS, &error))?
+            .items;
+        let all = Vec::from_iter(secrets.into_iter().flat_map(StoredRevision::from_secret));
+        let deployed = all
+            .iter()
+            .filter(|it| it.info.status == "deployed")
+            .map(|it| it.revision)
+            .max();
+        let objects = all
+            .iter()
+            .filter(|it| Some(it.revision) >= deployed)
+            .flat_map(StoredRevision::objects);
+        Ok(
+            std::collections::BTreeSet::from_iter(objects.map(|it| ObjectId::from_object(&it)))
+                .into_iter()
+                .collect(),
+        )
     }
 
     /// Returns the objects of the releases that the same Description keeps.

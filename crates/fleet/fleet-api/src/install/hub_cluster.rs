@@ -119,6 +119,8 @@ fn source_account() -> [Value; 4] {
         rule(&[RBAC_GROUP], &["roles", "clusterroles"], &["bind", "escalate"]),
         rule(&[APPS], &["subscriptions", "helmcharts"], WRITE),
         rule(&[TOMBOLO], &["rollouts", "overrides"], WRITE),
+        // Retained data does not expire while its Source cannot be synced.
+        rule(&[TOMBOLO], &["sources"], &["list"]),
         // Admission requires it for an Override's `valuesFrom`.
         rule(&[""], &["secrets"], &["get"]),
         rule(&[APPS], &["globalizations", "localizations"], READ),

@@ -150,6 +150,7 @@ impl Pass<'_> {
             ids,
             existing,
             origin: &self.origin,
+            is_postponed: false,
         };
         let decided = self
             .controller
