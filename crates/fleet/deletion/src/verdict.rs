@@ -167,7 +167,7 @@ pub enum KeepReason {
     /// A hook that holds data, or a Namespace that is one.
     Hook,
     /// It must stay for now, and no deployer remains to delete it later.
-    Abandoned(Reason),
+    Abandoned(Box<Reason>),
     /// The ServiceAccount that would delete it no longer exists.
     NoAccount(String),
 }

@@ -328,7 +328,7 @@ impl Removal<'_> {
     fn settle(&self, verdict: Verdict) -> Verdict {
         match (verdict, self.retainer) {
             (Verdict::Retain(_) | Verdict::Detach(..), None) => Verdict::Release(KeepReason::Retained),
-            (Verdict::Stay(reason), None) => Verdict::Release(KeepReason::Abandoned(reason)),
+            (Verdict::Stay(reason), None) => Verdict::Release(KeepReason::Abandoned(Box::new(reason))),
             (verdict, _) => verdict,
         }
     }
@@ -345,7 +345,10 @@ impl Removal<'_> {
     }
 
     /// Decides whether an object may be deleted in order to create it again.
-    pub(crate) async fn replacement(
+    ///
+    /// # Errors
+    /// If the hub or the member cannot be read.
+    pub async fn replacement(
         &self,
         live: &Value,
         cause: Cause,

@@ -169,7 +169,7 @@ fn status_and_plan_name_the_user_of_a_dropped_claim_and_a_purge_leaves_it() {
     eventually(&up, "status web", 0, &[reason]);
     expect(&up, "clusters purge --subscription web --yes", 1, &[reason]);
     write(&up, "next.yaml", &[user, settings("app", "1")]);
-    expect(&up, "plan -f next.yaml --subscription web", 0, &[reason]);
+    expect(&up, "plan -f next.yaml --subscription web", 1, &[reason]);
     assert_eq!(
         await_claim(&up, |it| it.is_object() && !meta::is_deleting(it)),
         uid

@@ -1,4 +1,5 @@
 //! Tests of the rule through the crate's API.
+#![cfg(test)]
 
 mod conditions;
 mod table;

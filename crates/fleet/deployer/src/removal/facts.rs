@@ -34,7 +34,7 @@ impl Removal<'_> {
             Scope::Namespace(namespace) if self.is_preview && id.is_built_in() && !id.is("", "Namespace") => {
                 Scope::Users(namespace)
             }
-            scope => scope,
+            scope @ (Scope::Users(_) | Scope::Namespace(_) | Scope::Cluster | Scope::Everything) => scope,
         };
         self.survey.get(self.member, discovery, scope).await
     }
