@@ -89,6 +89,7 @@ impl<'a> Driver<'a> {
             self.run_step(step)
                 .unwrap_or_else(|error| Some(self.stuck("cannot run a step", format!("{error:#}"))))
         });
+        *lock(&self.fleet.last_step) = self.watcher.now();
         let cleaned = self.clean_up();
         self.watcher.forget(&self.renderer.id);
         failure.or(cleaned
@@ -97,6 +98,7 @@ impl<'a> Driver<'a> {
     }
 
     fn run_step(&mut self, step: &Step) -> anyhow::Result<Option<Failure>> {
+        *lock(&self.fleet.last_step) = self.watcher.now();
         self.begin(&step.during, false)?;
         self.revisions = APPS
             .iter()
@@ -280,7 +282,14 @@ impl<'a> Driver<'a> {
             {
                 return Ok(None);
             }
-            if now > start + PATIENCE {
+            // By condition 2, a deletion waits for the charts of all other Sources, and so for the other histories.
+            let is_deletion = matches!(wait, Wait::Collected | Wait::Deleted(_));
+            let since = if is_deletion {
+                start.max(*lock(&self.fleet.last_step))
+            } else {
+                start
+            };
+            if now > since + PATIENCE {
                 let failure = match leftover.filter(|_| *wait == Wait::Collected) {
                     Some((member, fault)) => failure(member, fault, Symptom::Left),
                     None => self.unsettled(step, wait),

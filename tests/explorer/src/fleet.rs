@@ -35,6 +35,8 @@ pub(crate) struct Fleet {
     pub(crate) hub: Api,
     pub(crate) members: Vec<Api>,
     pub(crate) directory: TempDir,
+    /// When any history has last begun or ended a step.
+    pub(crate) last_step: std::sync::Mutex<Duration>,
 }
 
 /// The arguments of `tombolo up`, except its directory and address.
@@ -98,6 +100,7 @@ impl Fleet {
             socket: directory.path().join("hub.socket"),
         };
         let mut fleet = Self {
+            last_step: std::sync::Mutex::default(),
             options: options.clone(),
             processes: Vec::new(),
             control_planes: Vec::new(),

@@ -410,6 +410,19 @@ impl<'a> Member<'a> {
         let (phase, intent) = (self.phase, &self.phase.intent);
         let Live { object, past } = &self.objects[index];
         let Some((item, is_in_release)) = past.item.clone() else {
+            // A mark also protects what is still waiting to go.
+            let is_marked = |app: &App| {
+                object.key.name.starts_with(
+                    &Place {
+                        app: *app,
+                        chart: None,
+                    }
+                    .to_string(),
+                )
+            };
+            if object.key.kind == Kind::Release && intent.marked_apps.iter().any(is_marked) {
+                self.allow(index, MayStay::Forever);
+            }
             return;
         };
         let (key, is_abandoned) = (object.key.clone(), has(&intent.abandoned, &object.key));
@@ -440,6 +453,7 @@ impl<'a> Member<'a> {
             .objects
             .iter()
             .any(|it| it.object.key.containers().any(|it| it == key) && is_not_ours(it))
+            || intent.protects(item.place)
         {
             self.allow(index, MayStay::Forever);
         } else if is_taken_over {
@@ -447,7 +461,12 @@ impl<'a> Member<'a> {
         } else if leaves_release || may_be_data && (is_abandoned || may_leave_chart) {
             self.allow(index, MayStay::UntilPurged);
         }
-        self.objects[index].past.is_taken_over |= is_taken_over && !is_waived;
+        let past = &mut self.objects[index].past;
+        past.is_taken_over |= is_taken_over && !is_waived;
+        // It has left with its release. A later one of that name has never had it.
+        past.installed_in = past
+            .installed_in
+            .filter(|it| is_moving || intent.has_release(*it));
         for index in family(&self.objects, index) {
             let past = &mut self.objects[index].past;
             past.is_purged |= is_waived;

@@ -37,6 +37,8 @@ pub(crate) struct Row {
     pub(crate) is_drop: bool,
     /// Whether it waits for the rest of its application: the order of deletion, charts that may take it over, and a rollback.
     pub(crate) follows_application: bool,
+    /// Whether a Namespace or CRD holds the operation up while another application removes its objects from it.
+    pub(crate) waits_for_contents: bool,
     pub(crate) data: Data,
 }
 
@@ -51,17 +53,18 @@ impl Cause {
     ];
 
     pub(crate) fn row(self) -> Row {
-        let (is_drop, follows_application, data) = match self {
-            Self::Drop => (true, true, Data::Expires),
-            Self::Uninstall => (true, false, Data::Expires),
-            Self::Upgrade => (true, false, Data::Guarded),
-            Self::FailedInstall => (true, false, Data::Stays),
-            Self::Recreate => (false, false, Data::Replaced),
-            Self::Hook => (false, false, Data::CreatedOnce),
+        let (is_drop, follows_application, waits_for_contents, data) = match self {
+            Self::Drop => (true, true, false, Data::Expires),
+            Self::Uninstall => (true, false, true, Data::Expires),
+            Self::Upgrade => (true, false, false, Data::Guarded),
+            Self::FailedInstall => (true, false, false, Data::Stays),
+            Self::Recreate => (false, false, false, Data::Replaced),
+            Self::Hook => (false, false, false, Data::CreatedOnce),
         };
         Row {
             is_drop,
             follows_application,
+            waits_for_contents,
             data,
         }
     }

@@ -8,72 +8,22 @@
 //!
 //! What the hub alone can answer comes first, because the member's facts cost requests.
 
-use std::collections::BTreeSet;
+mod contents;
 
 use fleet_api::annotations::TAKEN_OVER;
-use fleet_api::data::{defined_kind, deletes_claims, is_annotated, is_kept_for_rollback, is_kept_on_upgrade};
-use fleet_api::flux::is_flux_group;
+use fleet_api::data::{deletes_claims, is_annotated, is_kept_for_rollback, is_kept_on_upgrade};
 use fleet_api::retention;
-use fleet_api::sources::SourceFormat;
 use jiff::Timestamp;
 use machinery::json::items;
 use machinery::meta;
 use serde_json::Value;
 
+use self::contents::Contents;
 use crate::cause::{Data, Row};
 use crate::{
-    Cause, Gap, Hub, Interest, KeepReason, Neighbor, ObjectId, Permit, Reason, Receiver, Stage, Surroundings,
-    Verdict, marks,
+    Facts, Holder, Hub, Interest, KeepReason, Member, ObjectId, Permit, Reason, Receiver, Stage,
+    Surroundings, Verdict, marks,
 };
-
-/// All that a decision depends on, apart from the object.
-#[derive(Debug, Clone, Copy)]
-pub struct Facts<'a> {
-    pub cause: Cause,
-    pub hub: &'a Hub,
-    /// The indexes of the hub's interests that do not count, because their ServiceAccounts may not write the objects.
-    pub barred: &'a [usize],
-    /// `None` until it is read.
-    pub member: Option<Member<'a>>,
-    pub now: Timestamp,
-}
-
-/// What the member shows about an object.
-#[derive(Debug, Clone, Copy)]
-pub struct Member<'a> {
-    pub surroundings: &'a Surroundings,
-    pub holder: &'a Holder,
-    pub progress: &'a Progress,
-    /// Whether it is a release that has claims, or is leaving with one.
-    pub release_has_claims: bool,
-    /// The tool that its application replaces.
-    pub predecessor: Option<SourceFormat>,
-}
-
-/// What was decided about the objects that are dropped with an object, and precede it in the order of deletion.
-#[derive(Debug, Clone, Default)]
-pub struct Progress {
-    /// The UIDs of those that go.
-    pub going: BTreeSet<String>,
-    /// A custom object that does not.
-    pub operand: Option<ObjectId>,
-    /// The Namespaces that follow.
-    pub namespaces: Vec<ObjectId>,
-}
-
-/// The state of the release or StatefulSet that an object belongs or belonged to.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Holder {
-    /// There is none, or it does not have the object any more.
-    #[default]
-    Gone,
-    /// It is being removed, and that may be given up.
-    Leaving(ObjectId),
-    /// It is wanted and not deployed, so it may have the object again.
-    Wanted(ObjectId),
-    /// It exists and has the object.
-    Present(ObjectId),
-}
 
 /// Decides on a request to delete a live object, or a release.
 pub fn decide(live: &Value, facts: &Facts<'_>) -> Verdict {
@@ -111,15 +61,6 @@ struct Case<'a> {
     row: Row,
     hub: &'a Hub,
     facts: &'a Facts<'a>,
-}
-
-/// What would go with an object, and does not keep it for now.
-#[derive(Default)]
-struct Contents {
-    /// The last deadline of what is retained.
-    retained_until: Option<Timestamp>,
-    /// Whether it has data apart from that.
-    has_other_data: bool,
 }
 
 impl Case<'_> {
@@ -309,6 +250,8 @@ impl Case<'_> {
             all.find(|it| is_hit(it.1) && it.0.is_within(self.live))
                 .map(|it| it.0)
         };
+        // After a restart, retained contents look like any others until they are decided on. The member tells them apart.
+        let running = |is_hit| within(is_hit).filter(|_| !self.has_deadline());
         let takes = |id: &ObjectId| Verdict::Stay(Reason::Takes(id.clone()));
         let is_revocable =
             self.hub.application.may_roll_back && is_kept_for_rollback(self.live) && !self.has_deadline();
@@ -319,15 +262,15 @@ impl Case<'_> {
             .or_else(|| self.demanded_by(|it| it.is_within(self.live)).map(wanted))
             .or_else(|| is_revocable.then_some(Verdict::Stay(Reason::Revocable)))
             .or_else(|| {
-                let leaving = within(|it| *it == Interest::Present)?;
+                let leaving = running(|it| *it == Interest::Present)?;
                 // The release may be its operator.
-                Some(if self.facts.cause == Cause::Uninstall {
+                Some(if self.row.waits_for_contents {
                     Verdict::Wait(format!("{leaving} to be deleted"))
                 } else {
                     takes(leaving)
                 })
             })
-            .or_else(|| within(|it| *it == Interest::Staying).map(takes))
+            .or_else(|| running(|it| *it == Interest::Staying).map(takes))
             .or_else(|| {
                 accounts
                     .find(|it| empowers(self.live, &it.0))
@@ -468,121 +411,6 @@ impl Case<'_> {
             .filter(|it| !surroundings.is_going(it, &progress.going));
         let user = users.map(|it| &surroundings.top(it).id).min()?;
         Some(Verdict::Stay(Reason::UsedBy(user.clone())))
-    }
-
-    /// Condition 4, as far as the member knows.
-    fn contents(&self, member: &Member<'_>) -> Result<Contents, Verdict> {
-        let Member {
-            surroundings,
-            progress,
-            ..
-        } = member;
-        if let Some((group, kind)) = defined_kind(self.live)
-            && let Some(Gap::Forbidden(cause) | Gap::Broken(cause)) = surroundings.gap(group, kind)
-        {
-            return Err(Verdict::Release(KeepReason::Unlisted(cause.clone())));
-        }
-        let mut all = surroundings.casualties(self.live);
-        let retained = Vec::from_iter(
-            all.values()
-                .filter(|it| it.deadline.is_some() && !progress.going.contains(&it.uid))
-                .copied(),
-        );
-        let with_retained = surroundings.owned_by(retained.iter().map(|it| it.uid.as_str()));
-        let mut contents = Contents {
-            retained_until: retained.iter().filter_map(|it| it.deadline).max(),
-            has_other_data: false,
-        };
-        all.retain(|_, it| !surroundings.is_going(it, &progress.going));
-        let mut waiting = None;
-        for other in all.values().filter(|it| it.deadline.is_none()) {
-            let is_covered = with_retained.contains_key(other.uid.as_str());
-            contents.has_other_data |= other.is_storage && !is_covered;
-            // A workload that waits for this object as its operator does not keep its claims in turn.
-            let is_outside = |user: &Neighbor| {
-                let top = surroundings.top(user);
-                !all.contains_key(user.uid.as_str())
-                    && !surroundings.is_going(user, &progress.going)
-                    && top.uid != meta::uid(self.live)
-                    && (top.description.is_none() || self.hub.wants(&top.id))
-            };
-            if other.id.is_release() && !other.is_marked {
-                match self.release_within(other) {
-                    Some(verdict) => return Err(verdict),
-                    None => continue,
-                }
-            } else if self.is_kept_for_good(member, other, is_covered) {
-                return Err(Verdict::Release(KeepReason::Instance(other.id.to_string())));
-            } else if self.stays(member, other)
-                || other.is_storage && surroundings.users(&other.id).any(is_outside)
-            {
-                // A StatefulSet goes without such a claim.
-                if other.is_storage && self.id.is("apps", "StatefulSet") && self.row.is_drop {
-                    contents.retained_until.get_or_insert(self.facts.now);
-                } else {
-                    waiting = waiting.into_iter().chain([&other.id]).min();
-                }
-            }
-        }
-        waiting.map_or(Ok(contents), |it| Err(Verdict::Stay(Reason::Takes(it.clone()))))
-    }
-
-    /// A Namespace waits for the other releases of its hub. Deleting their records would skip their hooks.
-    fn release_within(&self, release: &Neighbor) -> Option<Verdict> {
-        let hubs = marks::owner(self.live).zip(release.description.as_ref());
-        if hubs.is_some_and(|(own, other)| own.namespace != other.namespace)
-            || self.own_release().as_ref() == Some(&release.id)
-        {
-            return None;
-        }
-        Some(if self.row.follows_application {
-            Verdict::Wait(format!("{} to be deleted", release.id))
-        } else {
-            Verdict::Stay(Reason::Takes(release.id.clone()))
-        })
-    }
-
-    /// Returns the release that asks.
-    fn own_release(&self) -> Option<ObjectId> {
-        marks::installed_by(self.live).filter(|_| !self.row.follows_application)
-    }
-
-    /// Returns whether a Namespace or CRD is given up for an object in it. What Flux has left behind does not count, but the old
-    /// tool's stopped controllers do.
-    fn is_kept_for_good(&self, member: &Member<'_>, other: &Neighbor, is_with_retained: bool) -> bool {
-        let is_left_by_flux =
-            member.predecessor == Some(SourceFormat::Flux) && is_flux_group(&other.id.kind.group);
-        if self.id.is("", "Namespace") {
-            other.is_marked && !is_left_by_flux || other.runs.is_some() && other.runs == member.predecessor
-        } else {
-            other.id.is_within(self.live)
-                && !is_with_retained
-                && (other.is_marked || !self.stays(member, other))
-        }
-    }
-
-    /// Returns whether an object that would go with this one stays, as long as nothing changes.
-    fn stays(&self, member: &Member<'_>, other: &Neighbor) -> bool {
-        let own_release = self.own_release();
-        let is_known = |id: &ObjectId| {
-            Some(id) != own_release.as_ref()
-                && self
-                    .interests()
-                    .any(|it| it.0.is_same_object(id) && *it.1 != Interest::Newest)
-        };
-        let is_in_dropped_namespace = || {
-            let mut dropped = self
-                .hub
-                .all(&Interest::Dropped)
-                .chain(&member.progress.namespaces);
-            defined_kind(self.live).is_some()
-                && dropped.any(|it| it.is("", "Namespace") && it.key.name == other.id.key.namespace)
-        };
-        other.is_marked && !self.id.is("", "Namespace")
-            || other.description.is_some()
-            || other.release.as_ref().is_some_and(is_known)
-            || other.is_from_predecessor && member.predecessor.is_some()
-            || is_in_dropped_namespace()
     }
 
     /// Condition 5. The period starts once nothing else keeps the object, and so after that of its retained contents.

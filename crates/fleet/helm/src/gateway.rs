@@ -180,7 +180,7 @@ impl Upstream {
         })
     }
 
-    /// Answers the creation of an object that was spared, by a hook or a rollback, with that object.
+    /// Answers the creation of an object that was spared with that object, or turns it into an update.
     async fn admit_creation(
         &self,
         request: &mut Request<Bytes>,
@@ -195,6 +195,8 @@ impl Upstream {
         };
         // An earlier run may have spared a hook that is deleted only after it has run.
         let verdict = match spared {
+            // A rollback gives the object back to its release.
+            Some(_) if !helm_plan::ownership::is_hook(object) => Verdict::Update,
             Some(verdict) => verdict,
             None => self.admission.review(Write::Delete(live.clone())).await,
         };
@@ -383,7 +385,7 @@ mod tests {
             (
                 Method::POST,
                 "/api/v1/namespaces",
-                json!({"metadata": {"name": "a"}}),
+                json!({"metadata": {"name": "a", "annotations": {"helm.sh/hook": "pre-upgrade"}}}),
                 None,
                 Some(201),
             ),

@@ -383,3 +383,14 @@ fn a_roots_namespace_waits_for_the_workloads_that_the_old_tool_has_delivered() {
     world.predecessor = Some(fleet_api::sources::SourceFormat::Flux);
     assert!(!world.deletes(Cause::Drop, &ours("Namespace", "shop")));
 }
+
+#[test]
+fn a_namespace_keeps_its_deadline_while_its_retained_contents_are_not_decided_on() {
+    let claim = retained(ours("PersistentVolumeClaim", "data"), 1500);
+    let mut world = World::new([&claim]);
+    world.hub.interests.push((id(&claim), Interest::Present));
+    let verdict = world.decide(Cause::Drop, &retained(ours("Namespace", "shop"), 2000));
+    assert_eq!(verdict.deadline().map(Timestamp::as_second), Some(2000));
+    let verdict = world.decide(Cause::Uninstall, &ours("Namespace", "shop"));
+    assert!(matches!(verdict, Verdict::Wait(_)), "{verdict:?}");
+}

@@ -126,9 +126,11 @@ impl Removal<'_> {
         tracing::debug!(release = %dropped.release.key, object = %id, ?verdict, "decided on an object of a release");
         let permit = match &verdict {
             Verdict::Delete(_) | Verdict::Detach(..) if dropped.is_postponed => None,
-            // Helm would delete its operator without waiting for it.
+            // Helm would delete its operator first, and only a HelmRelease can correct that order.
             Verdict::Delete(_)
-                if id.is_custom() && meta::finalizers(live).next().is_some() && self.retainer.is_some() =>
+                if id.is_custom()
+                    && (meta::finalizers(live).next().is_some() || self.owner.is_some())
+                    && self.retainer.is_some() =>
             {
                 None
             }

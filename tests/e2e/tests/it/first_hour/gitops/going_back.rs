@@ -114,3 +114,57 @@ fn the_claims_of_charts_survive_going_back() {
     terminal.run("rm direct/templates/b.yaml && helm --kubeconfig templates upgrade direct ./direct");
     terminal.until("! member 1 get pvc second", &["not found"]);
 }
+
+/// The upgrade spares the ConfigMap of the old pods, and its rollback then finds one that it expects to create.
+#[test]
+fn an_atomic_rollback_gets_back_what_the_old_pods_mount() {
+    let test = "first_hour::gitops::going_back::an_atomic_rollback_gets_back_what_the_old_pods_mount";
+    let Some(site) = Site::enter(test, &[]) else {
+        return;
+    };
+    let terminal = &mut super::open(&site);
+    terminal.run("ln -sf $TOMBOLO_REALKUBE/bin/helm3 bin/helm && git init -qb main deploy");
+    terminal.until(
+        "tombolo up --members 1 --without search,pools,console --allow-local-sources 2>hub.log &",
+        &["1 clusters, all ready"],
+    );
+    terminal.run("export KUBECONFIG=.tombolo/kubeconfig");
+    let chart = helm_chart(
+        "web",
+        "chart: ../chart, targetNamespace: default, upgradeAtomic: true, timeoutSeconds: 5",
+    );
+    write(
+        terminal,
+        &[
+            (
+                "deploy/chart/Chart.yaml",
+                "{apiVersion: v2, name: chart, version: 1.0.0}",
+            ),
+            ("deploy/app/chart.yaml", &chart),
+        ],
+    );
+    let commit = |terminal: &mut Terminal, map: &str, annotations: &str| {
+        let objects = format!(
+            "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {map} }} }}\n---\n\
+             {{apiVersion: apps/v1, kind: Deployment, metadata: {{name: web}}, spec: {{selector: {{matchLabels: {{app: web}} }}, template: {{\n\
+             metadata: {{labels: {{app: web}}, annotations: {{ {annotations} }} }},\n\
+             spec: {{containers: [{{name: a, image: a}}], volumes: [{{name: a, configMap: {{name: {map} }} }}] }} }} }} }}"
+        );
+        write(terminal, &[("deploy/chart/templates/all.yaml", &objects)]);
+        terminal.run(&format!("commit {map}"));
+    };
+    commit(terminal, "first", "");
+    terminal.run("tombolo source add app --url $PWD/deploy --path app --to-all && kubectl wait source app --for=condition=Ready --timeout=2m");
+    let uid = "member 1 get configmap first -o jsonpath={.metadata.uid}";
+    let before = terminal.run(uid);
+
+    commit(terminal, "broken", "members.tombolo.io/fail: ImagePullBackOff");
+    terminal.run("tombolo source sync app");
+    terminal.until("! tombolo status app", &["has been rolled back"]);
+    assert_eq!(terminal.run(uid), before);
+
+    commit(terminal, "second", "");
+    terminal.run("tombolo source sync app");
+    terminal.until("member 1 get configmap second && test -z \"$(member 1 get configmap first broken --ignore-not-found -o name)\"", &[]);
+    terminal.until("tombolo status app", &["No problems"]);
+}
