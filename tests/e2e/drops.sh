@@ -43,7 +43,7 @@ for program in "$@"; do
   pids+=("$agent")
   await kubectl --kubeconfig "$data/kubeconfig" wait managedclusters -A --all --for=condition=Ready --timeout=1s
   for namespace in busy quiet; do
-    apply() { maps $namespace "$1" | "$program" apply --data-dir "$data" -f - --subscription $namespace --to-all >/dev/null; }
+    apply() { maps $namespace "$1" | "$program" apply --data-dir "$data" -f - --subscription $namespace --to-all >>"$data.log" 2>&1; }
     apply 1001
     kubectl --kubeconfig "$data/kubeconfig" wait subscription $namespace --for=condition=Available --timeout=5m >/dev/null
     # This resets the peak.

@@ -87,6 +87,8 @@ pub struct Surroundings {
     by_uid: BTreeMap<String, Neighbor>,
     /// The UIDs of the dependents, by that of the owner.
     dependents: BTreeMap<String, Vec<String>>,
+    /// The UIDs of the users, by [what they name](Uses::names).
+    users: BTreeMap<String, BTreeSet<String>>,
     /// By group and kind. An empty kind stands for the whole group.
     gaps: BTreeMap<(String, String), Gap>,
     /// The Team that the namespace belongs or belonged to.
@@ -100,6 +102,12 @@ impl Surroundings {
                 .entry(owner.uid.clone())
                 .or_default()
                 .push(neighbor.uid.clone());
+        }
+        for name in neighbor.uses.names() {
+            self.users
+                .entry(name.to_owned())
+                .or_default()
+                .insert(neighbor.uid.clone());
         }
         self.by_uid.insert(neighbor.uid.clone(), neighbor);
     }
@@ -154,9 +162,19 @@ impl Surroundings {
     }
 
     pub(crate) fn users<'a>(&'a self, id: &'a ObjectId) -> impl Iterator<Item = &'a Neighbor> {
-        self.by_uid
-            .values()
-            .filter(|it| !it.uses.is_idle && it.uses.has(id))
+        self.referrers(id).filter(|it| !it.uses.is_idle)
+    }
+
+    fn referrers<'a>(&'a self, id: &'a ObjectId) -> impl Iterator<Item = &'a Neighbor> {
+        let name = id.key.name.as_str();
+        let names = name
+            .rsplit_once('-')
+            .map(|it| it.0)
+            .filter(|_| id.is("", CLAIM))
+            .into_iter()
+            .chain([name]);
+        let uids = names.filter_map(|it| self.users.get(it)).flatten();
+        uids.map(|it| &self.by_uid[it]).filter(|it| it.uses.has(id))
     }
 
     /// Returns, by UID, what these objects own at any depth.
@@ -206,10 +224,7 @@ impl Surroundings {
         let id = ObjectId::from_object(live);
         id.is("", SECRET)
             && (meta::annotation(live, USED_WITH_CLAIM).is_some()
-                || self
-                    .by_uid
-                    .values()
-                    .any(|it| it.uses.has(&id) && it.uses.has_claims()))
+                || self.referrers(&id).any(|it| it.uses.has_claims()))
     }
 
     /// Returns the delivered Secrets that a workload uses together with a claim.

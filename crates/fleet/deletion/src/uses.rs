@@ -66,14 +66,7 @@ impl Uses {
         };
         let mut names = Vec::new();
         for (kind, path) in REFERENCES {
-            let found = path.split('.').fold(vec![spec], |values, step| {
-                let children = values.into_iter().flat_map(|value| match step {
-                    "*" => Vec::from_iter(items(value).chain(entries(value).map(|it| it.1))),
-                    field => Vec::from_iter(value.get(field)),
-                });
-                children.collect()
-            });
-            names.extend(found.into_iter().map(|it| (kind, text(it).to_owned())));
+            visit(spec, path, &mut |name| names.push((kind, name.to_owned())));
         }
         let status = &object["status"];
         let is_idle = match kind.kind.as_str() {
@@ -98,6 +91,15 @@ impl Uses {
         }
     }
 
+    /// Returns the names of the objects, and those of a StatefulSet's claims without the ordinal.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.names
+            .iter()
+            .map(|it| &it.1)
+            .chain(&self.claim_prefixes)
+            .map(String::as_str)
+    }
+
     pub(crate) fn has(&self, id: &ObjectId) -> bool {
         let (kind, name) = (id.kind.kind.as_str(), &id.key.name);
         let is_from_template = |(prefix, ordinal): (&str, &str)| {
@@ -111,5 +113,16 @@ impl Uses {
 
     pub(crate) fn has_claims(&self) -> bool {
         !self.claim_prefixes.is_empty() || self.names.iter().any(|it| it.0 == CLAIM)
+    }
+}
+
+/// Calls `found` with each text at a path.
+fn visit(value: &Value, path: &str, found: &mut impl FnMut(&str)) {
+    match path.split_once('.') {
+        None => value[path].as_str().into_iter().for_each(found),
+        Some(("*", rest)) => items(value)
+            .chain(entries(value).map(|it| it.1))
+            .for_each(|it| visit(it, rest, found)),
+        Some((field, rest)) => value.get(field).into_iter().for_each(|it| visit(it, rest, found)),
     }
 }

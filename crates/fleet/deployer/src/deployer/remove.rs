@@ -67,6 +67,7 @@ impl Deployer {
                     .record(description, EventType::Normal, reasons::OBJECT_KEPT, &text);
             }
         };
+        let mut settled = Vec::new();
         for (id, mut result) in self.run_removal(key, ids, None, &was_applied).await {
             if result == RemovalResult::Uninstall
                 && let Err(problem) = Box::pin(self.uninstall_orphan(&id)).await
@@ -78,6 +79,12 @@ impl Deployer {
             }
             if !result.is_unfinished() {
                 self.applier.watches.forget_status(&id);
+            }
+            if matches!(
+                result,
+                RemovalResult::Absent | RemovalResult::Deleted | RemovalResult::Released(_)
+            ) {
+                settled.push(id.clone());
             }
             let state = ObjectState::Unknown;
             match result {
@@ -120,6 +127,10 @@ impl Deployer {
                     removed.remaining.push(Observed { id, state });
                 }
             }
+        }
+        // The application's other Description may wait for these, and the rest may wait for its objects.
+        if !settled.is_empty() && !removed.remaining.is_empty() {
+            self.orphans.forget(key, &settled);
         }
         removed
     }
