@@ -86,6 +86,11 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// Whether condition 2 fails for the other Sources: the charts of one that is undone may still take their objects over.
+    pub(crate) fn holds_drops(&self) -> bool {
+        self.undone.is_some() && self.items.iter().any(|it| it.place.chart.is_some())
+    }
+
     /// The state after an edit, or `None` if the edit does not apply or the documentation promises nothing for it.
     pub(crate) fn after(&self, edit: &Edit, settings: &Settings) -> Option<Self> {
         let ends_defect = matches!(
@@ -93,6 +98,7 @@ impl State {
             Edit::Revert | Edit::Fix | Edit::Undo { .. } | Edit::Delete(_)
         );
         require(self.defect.is_none() || ends_defect)?;
+        require(!self.holds_drops() || !matches!(edit, Edit::Expire | Edit::Delete(_)))?;
         let mut next = Self {
             defect: None,
             ..self.clone()

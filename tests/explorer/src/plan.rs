@@ -80,7 +80,7 @@ pub(crate) fn plan(edits: &[Edit], renderer: &Renderer) -> Vec<Step> {
     }
     ending.iter().for_each(|edit| planner.add(edit));
     planner.add(&Edit::Purge);
-    if let Some(last) = planner.steps.last_mut() {
+    if let Some(last) = planner.steps.last_mut().filter(|_| !planner.state.holds_drops()) {
         last.waits.push(Wait::Collected);
     }
     planner.steps
