@@ -410,7 +410,7 @@ impl<'a> Member<'a> {
         let (phase, intent) = (self.phase, &self.phase.intent);
         let Live { object, past } = &self.objects[index];
         let Some((item, is_in_release)) = past.item.clone() else {
-            // A mark also protects what is still waiting to go.
+            // A mark protects a release also after its objects have moved out, or while it is waiting to go.
             let is_marked = |app: &App| {
                 object.key.name.starts_with(
                     &Place {
@@ -420,7 +420,12 @@ impl<'a> Member<'a> {
                     .to_string(),
                 )
             };
-            if object.key.kind == Kind::Release && intent.marked_apps.iter().any(is_marked) {
+            let is_marked_chart = intent
+                .marked_chart
+                .is_some_and(|it| it.to_string() == object.key.name);
+            if object.key.kind == Kind::Release
+                && (is_marked_chart || intent.marked_apps.iter().any(is_marked))
+            {
                 self.allow(index, MayStay::Forever);
             }
             return;

@@ -66,7 +66,9 @@ pub fn plan(view: &View<'_>) -> Plan {
             return plan;
         }
         // Without the Description, the returning member would delete the objects as orphans.
-        if view.subscription.is_some_and(fleet_api::data::is_annotated) || !kept::listed(description).is_empty() {
+        if view.subscription.is_some_and(fleet_api::data::is_annotated)
+            || !kept::listed(description).is_empty()
+        {
             plan.next = Next::Blocked(format!(
                 "waiting for ManagedCluster \"{name}\", which is not ready, to release the objects"
             ));
