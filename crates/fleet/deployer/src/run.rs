@@ -1,8 +1,12 @@
-//! Which objects go before a [Job that runs for each revision](fleet_api::run). Pure.
+//! Which objects go before a [Job that runs for each revision](fleet_api::run), and which stay for old pods. Pure.
 
 use std::collections::BTreeSet;
 
+use distribution::render::kept;
+use distribution::status;
+use fleet_api::apps::Description;
 use fleet_api::kubernetes::{CONTROLLER_REVISIONS, REPLICA_SETS};
+use fleet_api::outline::covers_workload;
 use fleet_api::recovery::RECOVERED;
 use fleet_api::run::{Marks, RUN_ID, When};
 use machinery::json::{entries, items, text};
@@ -150,6 +154,38 @@ pub(crate) fn needs<'a>(job: &Desired, all: &[&'a Desired]) -> Vec<&'a ObjectId>
             || bindings.iter().any(is_bound)
     };
     all.iter().map(|it| &it.id).filter(|it| is_needed(it)).collect()
+}
+
+/// Returns whether an object that a Description has dropped may be mounted by the pods of an earlier revision.
+pub(crate) fn may_be_mounted(id: &ObjectId, description: &Value) -> bool {
+    // The hub lists an object as kept only until the Description is applied.
+    (id.is("", "ConfigMap") || id.is("", "Secret"))
+        && !kept::listed(description)
+            .iter()
+            .any(|it| ObjectId::from_feed(it).is_same_object(id))
+}
+
+/// Returns the namespaces in which a Description, with its new status, has a workload whose old pods may still run: it is
+/// unavailable, or `is_outdated`.
+pub(crate) fn namespaces_with_old_pods(
+    description: &Value,
+    is_outdated: impl Fn(&ObjectId) -> bool,
+) -> BTreeSet<String> {
+    let unavailable = status::unavailable_objects(description);
+    let workloads = Description::view(description)
+        .status()
+        .manifest_statuses()
+        .iter()
+        .filter(|entry| {
+            let (feed, status) = (entry.feed(), entry.observed_status());
+            let has_pods = ["replicas", "currentNumberScheduled"]
+                .iter()
+                .any(|it| status[it].as_i64() > Some(0));
+            covers_workload(&feed)
+                && has_pods
+                && (unavailable.iter().any(|it| it.feed == feed) || is_outdated(&ObjectId::from_feed(&feed)))
+        });
+    workloads.map(|it| it.feed().namespace.to_string()).collect()
 }
 
 #[cfg(test)]

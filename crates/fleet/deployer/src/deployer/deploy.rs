@@ -146,7 +146,8 @@ impl Deployer {
         }
         // What replaces a leftover may be among the objects that could not be fetched.
         let is_incomplete = problems.iter().any(is_payload_missing) || pass.is_blocked;
-        let is_kept = |id: &ObjectId| is_incomplete || pass.lacks_successor(id);
+        let mounted = self.mounted_leftovers(work, &pass, &leftovers);
+        let is_kept = |id: &ObjectId| is_incomplete || mounted.contains(id) || pass.lacks_successor(id);
         desired_ids.extend(leftovers.into_iter().filter(is_kept));
         let mut removed = self
             .prune_leftovers(key, description, &desired_ids, candidates)
@@ -158,7 +159,7 @@ impl Deployer {
             .extend(removed.waits.iter().map(ToString::to_string));
         let notices = Notices {
             warnings: std::mem::take(&mut pass.warnings),
-            unpruned: removed.unpruned(description).cloned().collect(),
+            unpruned: removed.unpruned(description).chain(&mounted).cloned().collect(),
         };
         let has_unwatched = pass
             .states
@@ -191,7 +192,8 @@ impl Deployer {
         if !problems.is_empty() || removal == Outcome::Retry {
             return Ok(Outcome::Retry);
         }
-        Ok(self.next_pass(key, &pass, held || has_unwatched))
+        pass.is_waiting |= !mounted.is_empty();
+        Ok(self.next_pass(key, &pass, held || has_unwatched || !mounted.is_empty()))
     }
 
     /// Returns when to repeat a pass that had no problems. `needs_polling` is whether it depends on what no watch shows.

@@ -1,4 +1,4 @@
-//! Takes a pass through the turns of its [`Schedule`].
+//! Takes a pass through the turns of its [`Schedule`], and keeps what old pods still mount.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,7 @@ use super::deploy::{Pass, Resolved, Yielding};
 use crate::desired::Desired;
 use crate::outcome::{self, ObjectState, Observed, Problem};
 use crate::plan::{self, ObjectId};
+use crate::run;
 use crate::schedule::{Schedule, Turn};
 
 /// What a pass applies.
@@ -207,5 +208,36 @@ impl Deployer {
             }
             return pass;
         }
+    }
+
+    /// Returns the leftovers that the pods of an earlier revision may still mount, and that no other Description needs.
+    pub(super) fn mounted_leftovers(
+        &self,
+        work: Work<'_>,
+        pass: &Pass,
+        leftovers: &[ObjectId],
+    ) -> Vec<ObjectId> {
+        let mut mounted = Vec::from_iter(
+            leftovers
+                .iter()
+                .filter(|it| run::may_be_mounted(it, work.description))
+                .cloned(),
+        );
+        if mounted.is_empty() {
+            return mounted;
+        }
+        let namespaces =
+            run::namespaces_with_old_pods(&pass.preview(work.description), |it| pass.has_problem(it));
+        mounted.retain(|it| namespaces.contains(&*it.key.namespace));
+        for key in self.descriptions.keys() {
+            if !mounted.is_empty()
+                && key != *work.key
+                && let Some(other) = self.descriptions.get_key(&key)
+            {
+                let listed = plan::recorded(&other);
+                mounted.retain(|id| !listed.iter().any(|it| it.is_same_object(id)));
+            }
+        }
+        mounted
     }
 }
