@@ -290,6 +290,14 @@ impl State {
             )?;
         }
         for item in &items {
+            // A marked release stays for good, and another may not take its objects.
+            let is_in_kept_release = |it: &Item| {
+                it.key == item.key
+                    && it.place != item.place
+                    && it.place.chart.is_some()
+                    && self.marked_apps.contains(&it.place.app)
+            };
+            require(item.place.chart.is_none() || !self.known.iter().any(is_in_kept_release))?;
             require(!self.deleted_apps.contains(&item.place.app))?;
             self.apps.insert(item.place.app);
             self.known.retain(|it| it.key != item.key);

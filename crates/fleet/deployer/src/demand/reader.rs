@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use distribution::directories::Loaded;
 use fleet_api::rollouts::ROLLOUTS;
-use fleet_api::sources::{SOURCES, SYNCED};
+use fleet_api::sources::{MODIFIED, SOURCES, SYNCED};
 use fleet_api::teams::{self, Tenancy};
 use fleet_api::{apps, clusters, kubernetes, retention};
 use futures::future::BoxFuture;
@@ -136,7 +136,8 @@ impl Reader {
         }
         let mut all = self.list(&SOURCES, None).await?;
         all.retain(|it| {
-            condition(it, SYNCED).is_some_and(|it| it["status"] == "False") && !meta::is_deleting(it)
+            condition(it, SYNCED).is_some_and(|it| it["status"] == "False" && it["reason"] != MODIFIED)
+                && !meta::is_deleting(it)
         });
         Ok(all
             .iter()
