@@ -445,7 +445,9 @@ impl<'a> Member<'a> {
             && past.installed_in.is_some_and(|it| intent.has_release(it));
         let leaves_chart_in_undo = is_undo && past.installed_in.is_some_and(|it| intent.has_release(it));
         let may_leave_chart = is_in_release && intent.has_release(item.place) || leaves_chart;
-        let leaves_release = is_abandoned && is_in_release && self.has_stateful_set(item.place);
+        let leaves_release = is_abandoned
+            && is_in_release
+            && (self.has_stateful_set(item.place) || self.has_claim(item.place));
         let may_be_data = self.may_be_data(index) || matches!(key.kind, Kind::Crd | Kind::Namespace);
         // A Namespace or CRD may be released for good, instead of waiting for what is not ours.
         let is_not_ours = |Live { object, past }: &Live| {

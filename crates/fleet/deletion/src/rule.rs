@@ -228,7 +228,13 @@ impl Case<'_> {
             .filter(|_| may_move && application.keep.is_none())
         {
             Some(receiver) => Some(Verdict::WaitForRelease(receiver.release.clone())),
-            None => application.keep.clone().or(own).map(Verdict::Release),
+            // The release must learn that the object existed before.
+            None => {
+                let release = marks::installed_by(self.live).filter(|it| self.hub.wants(it));
+                let taken = release.filter(|_| may_move && own == Some(KeepReason::Adopted));
+                let taken = taken.map(|it| KeepReason::TakenOver(it.to_string()));
+                taken.or(application.keep.clone()).or(own).map(Verdict::Release)
+            }
         }
     }
 

@@ -352,6 +352,13 @@ impl Member<'_> {
             || family(&self.objects, index).len() > 1
     }
 
+    /// Whether a chart has a live claim.
+    pub(super) fn has_claim(&self, place: Place) -> bool {
+        self.objects.iter().any(|Live { object, past }| {
+            object.key.kind == Kind::Claim && past.item.as_ref().is_some_and(|(item, _)| item.place == place)
+        })
+    }
+
     /// Whether a chart has a live StatefulSet whose claim exists.
     pub(super) fn has_stateful_set(&self, place: Place) -> bool {
         let exists =

@@ -394,3 +394,26 @@ fn a_namespace_keeps_its_deadline_while_its_retained_contents_are_not_decided_on
     let verdict = world.decide(Cause::Uninstall, &ours("Namespace", "shop"));
     assert!(matches!(verdict, Verdict::Wait(_)), "{verdict:?}");
 }
+
+#[test]
+fn an_adopted_object_that_moves_into_a_chart_passes_to_its_release() {
+    let release = ObjectId::release("shop", "db");
+    let moved = json!({
+        fleet_api::annotations::ORIGIN: "adopted",
+        "meta.helm.sh/release-name": "db", "meta.helm.sh/release-namespace": "shop",
+    });
+    for kind in ["ConfigMap", "PersistentVolumeClaim", "Deployment"] {
+        let (mut world, live) = (World::default(), annotated(ours(kind, "a"), moved.clone()));
+        assert_eq!(
+            world.decide(Cause::Drop, &live),
+            Verdict::Release(KeepReason::Adopted)
+        );
+        world.hub.interests.push((release.clone(), Interest::Newest));
+        let taken = KeepReason::TakenOver(release.to_string());
+        assert_eq!(
+            world.decide(Cause::Drop, &live),
+            Verdict::Release(taken),
+            "{kind}"
+        );
+    }
+}
