@@ -200,9 +200,9 @@ impl<'a> Member<'a> {
                 live.past.deletable_at = Some((phase.step, phase.start));
             }
             if phase.intent.cause != Cause::Time {
-                self.objects
-                    .iter_mut()
-                    .for_each(|it| it.past.is_stepped_back = false);
+                for Live { past, .. } in &mut self.objects {
+                    (past.is_stepped_back, past.is_taken_over) = (false, false);
+                }
             }
         }
         self.phase = phase;

@@ -36,13 +36,14 @@ pub(crate) async fn take(
     if plan::owner(live).is_some() && is_applied || desired.id.is("", "Namespace") {
         return Ok(None);
     }
-    if let Some(stored) = release_with(member, live).await?
+    // An upgrade stores its revision before it deletes what that lacks.
+    if let Some(stored) = named_release(member, live).await?
         && let Some(owner) = plan::owner(&stored.secret).filter(|it| it.namespace == desired.owner.namespace)
     {
         let origin = meta::label(&stored.secret, ORIGIN).unwrap_or(markers::ADOPTED);
         let patch = ownership::origin_patch(live, origin);
         machinery::patch::merge_patch(live, &patch);
-        if !is_same_application(&owner.name, &desired.owner.name) {
+        if !is_same_application(&owner.name, &desired.owner.name) && has_object(&stored, live) {
             return Ok((exists(&owner) && !step::matches_content(desired, live)).then_some(owner));
         }
     }
@@ -89,8 +90,7 @@ pub(crate) async fn has_run_hook(
     })
 }
 
-/// Like [`named_release`], if that has the object.
-async fn release_with(member: &Client, live: &Value) -> Result<Option<StoredRevision>, k8s_client::Error> {
+fn has_object(stored: &StoredRevision, live: &Value) -> bool {
     let id = ObjectId::from_object(live);
     let is_same = |it: &Value| {
         (meta::kind(it), meta::name(it)) == (meta::kind(live), meta::name(live))
@@ -99,8 +99,7 @@ async fn release_with(member: &Client, live: &Value) -> Result<Option<StoredRevi
                 .namespace()
                 .is_none_or(|namespace| meta::namespace(it) == namespace)
     };
-    let stored = named_release(member, live).await?;
-    Ok(stored.filter(|it| it.objects().iter().any(is_same)))
+    stored.objects().iter().any(is_same)
 }
 
 /// Whether a manifest has had an object of a release, and has left it to the release with its own content.

@@ -46,11 +46,12 @@ impl Removal<'_> {
     ) -> Result<Result<Outcome<'a>, RemovalResult>, Problem> {
         let (mut outcome, mut objects) = (Outcome::new(), self.get_all(dropped.ids, discovery).await?);
         outcome.extend(objects.iter().map(|it| (it.0.clone(), None)));
-        // One that a Description has is not the release's to decide on, unless this uninstall has recorded it before.
+        // One that a Description has is not the release's to decide on, unless the release has dropped it before.
         let is_own = |live: &Value| marks::installed_by(live).as_ref() == Some(dropped.release);
         let is_free = |live: &Value| {
-            plan::owner(live).is_none()
-                || dropped.cause == Cause::Uninstall && meta::annotation(live, APPLIED_HASH).is_none()
+            let is_undone = dropped.cause == Cause::FailedInstall
+                || dropped.existing.contains(&ObjectId::from_object(live));
+            plan::owner(live).is_none() || !is_undone && meta::annotation(live, APPLIED_HASH).is_none()
         };
         objects.retain(|it| is_own(&it.1) && is_free(&it.1));
         let mut cause = dropped.cause;
@@ -153,7 +154,13 @@ impl Removal<'_> {
                 }
                 return Ok(Ok(None));
             }
-            Verdict::HandOver(_) if is_uninstall => return Ok(Ok(None)),
+            // The manifest may be applied when the release, which records the origin, is gone.
+            Verdict::HandOver(_) if is_uninstall => {
+                let origin = Origin::from_object(live).as_str();
+                self.write(live, resource, ownership::origin_patch(stored, origin))
+                    .await?;
+                return Ok(Ok(None));
+            }
             Verdict::Detach(..)
             | Verdict::HandOver(_)
             | Verdict::Stay(_)
