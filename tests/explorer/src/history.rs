@@ -163,6 +163,12 @@ impl State {
             }
             Edit::Purge | Edit::Expire => {}
         }
+        // The release of a marked chart stays for good with its objects, and another may not take them.
+        let is_marked = |it: &Item| Some(it.place) == settings.marked_chart;
+        let is_taken = |it: &Item| {
+            it.place.chart.is_some() && self.known.iter().any(|old| old.key == it.key && is_marked(old))
+        };
+        require(next.items.iter().any(is_marked) || !next.items.iter().any(is_taken))?;
         Some(next)
     }
 
