@@ -10,7 +10,7 @@
 
 mod contents;
 
-use fleet_api::annotations::TAKEN_OVER;
+use fleet_api::annotations::{APPLIED_HASH, TAKEN_OVER};
 use fleet_api::data::{deletes_claims, is_annotated, is_kept_for_rollback, is_kept_on_upgrade};
 use fleet_api::retention;
 use jiff::Timestamp;
@@ -286,7 +286,9 @@ impl Case<'_> {
 
     /// Waits for the scheduler, and for the order of deletion.
     fn out_of_turn(&self) -> Option<Verdict> {
-        let (stage, holders) = (Stage::for_object(&self.id), marks::holders(self.live));
+        let (stage, mut holders) = (Stage::for_object(&self.id), marks::holders(self.live));
+        // A manifest keeps the annotations of a release that it has left.
+        holders.retain(|it| !it.is_release() || meta::annotation(self.live, APPLIED_HASH).is_none());
         let is_due = retention::deadline(self.live).is_none_or(|it| it <= self.facts.now) || self.is_purged();
         self.interests().find_map(|(other, interest)| {
             if let Interest::Undecided(subscription) = interest

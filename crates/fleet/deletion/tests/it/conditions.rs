@@ -305,6 +305,22 @@ fn workloads_and_rbac_outlive_a_dropped_custom_object() {
 }
 
 #[test]
+fn a_manifest_outlives_the_release_that_it_has_left() {
+    let mut world = World::default();
+    world
+        .hub
+        .interests
+        .push((ObjectId::release("shop", "web"), Interest::Removing));
+    let marks = json!({
+        "apps.tombolo.io/applied-hash": "1", "meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop",
+    });
+    for kind in ["Deployment", "Role", "ConfigMap"] {
+        let verdict = world.decide(DROPS[0], &annotated(ours(kind, "a"), marks.clone()));
+        assert!(matches!(verdict, Verdict::Wait(_)), "{kind}: {verdict:?}");
+    }
+}
+
+#[test]
 fn a_failed_read_means_waiting() {
     let kinds = ["ConfigMap", "Database", "Namespace"];
     for (group, kind, gap, expected) in [
