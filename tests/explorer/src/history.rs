@@ -169,6 +169,10 @@ impl State {
             it.place.chart.is_some() && self.known.iter().any(|old| old.key == it.key && is_marked(old))
         };
         require(next.items.iter().any(is_marked) || !next.items.iter().any(is_taken))?;
+        // A hook's finished pod outlives its release, and Kubernetes keeps a deleted claim for as long as that pod.
+        let is_mounted = |key: &Key| self.known.iter().any(|it| it.is_hook() && it.uses.contains(key));
+        let mut added = next.items.iter().filter(|it| !has(&self.items, &it.key));
+        require(!added.any(|it| it.key.kind == Kind::Claim && is_mounted(&it.key)))?;
         Some(next)
     }
 

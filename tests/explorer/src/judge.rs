@@ -148,6 +148,8 @@ struct Live {
 
 struct Member<'a> {
     objects: Vec<Live>,
+    /// The objects that were deleted in this phase. Helm creates them again if its upgrade fails.
+    gone: Vec<Live>,
     phase: &'a Phase,
     retention: Duration,
 }
@@ -159,6 +161,7 @@ pub(crate) fn judge(phases: &[Phase], events: &[Event], retention: Duration) -> 
     };
     let mut member = Member {
         objects: Vec::new(),
+        gone: Vec::new(),
         phase,
         retention,
     };
@@ -206,6 +209,7 @@ impl<'a> Member<'a> {
             }
         }
         self.phase = phase;
+        self.gone.clear();
         self.update(phase.start);
     }
 
@@ -244,6 +248,11 @@ impl<'a> Member<'a> {
             None => Past {
                 created_in_step: self.phase.step,
                 is_foreign: object.is_foreign,
+                item: self
+                    .gone
+                    .iter()
+                    .find(|it| it.object.key == object.key && !object.is_foreign)
+                    .and_then(|it| it.past.item.clone()),
                 ..Past::default()
             },
         };
@@ -252,12 +261,15 @@ impl<'a> Member<'a> {
             .has_deadline
             .then(|| past.deadline_seen.unwrap_or(event.time));
         past.had_deadline |= object.has_deadline;
-        if !event.is_gone {
-            self.objects.push(Live {
-                object: object.clone(),
-                past,
-            });
-        }
+        let all = if event.is_gone {
+            &mut self.gone
+        } else {
+            &mut self.objects
+        };
+        all.push(Live {
+            object: object.clone(),
+            past,
+        });
         None
     }
 
