@@ -55,9 +55,16 @@ pub fn is_released(live: &Value) -> bool {
 }
 
 /// Returns the origin that an object keeps when it gets another owner, or `default` if it records none.
-fn origin<'a>(live: &'a Value, default: &'a str) -> &'a str {
+pub fn origin<'a>(live: &'a Value, default: &'a str) -> &'a str {
+    // Somebody may have given it to the release with kubectl.
+    let is_given = items(&live["metadata"]["managedFields"]).any(|it| {
+        let annotations = &it["fieldsV1"]["f:metadata"]["f:annotations"];
+        machinery::json::text(&it["manager"]).starts_with("kubectl")
+            && annotations.get(format!("f:{RELEASE_NAME}")).is_some()
+    });
     match meta::annotation(live, ORIGIN) {
         Some("unknown") => ADOPTED,
+        None if is_given => ADOPTED,
         recorded => recorded.unwrap_or(default),
     }
 }
@@ -141,6 +148,25 @@ mod tests {
         ] {
             let live = json!({"metadata": metadata});
             assert_eq!(is_released(&live), expected, "{live}");
+        }
+    }
+
+    #[test]
+    fn an_object_that_somebody_gave_to_a_release_does_not_get_its_origin() {
+        for (manager, expected) in [
+            ("helm", CREATED),
+            ("kubectl-create", ADOPTED),
+            ("kubectl-annotate", ADOPTED),
+        ] {
+            let fields = json!({"f:metadata": {"f:annotations": {"f:meta.helm.sh/release-name": {}}}});
+            let live = json!({"metadata": {"managedFields": [{"manager": manager, "fieldsV1": fields}]}});
+            for patch in [
+                take_patch(&live, &target("a"), CREATED),
+                hand_over_patch(&live, CREATED),
+                origin_patch(&live, CREATED),
+            ] {
+                assert_eq!(meta::annotation(&patch, ORIGIN), Some(expected), "{manager}");
+            }
         }
     }
 

@@ -3,7 +3,6 @@
 
 use clock::MutexExt as _;
 use deletion::marks::Origin;
-use fleet_api::annotations::ORIGIN;
 use fleet_api::apps::{Description, DescriptionPhase};
 use fleet_api::data::may_hold_data;
 use fleet_api::retention;
@@ -141,8 +140,8 @@ impl Deployer {
         let Some(mut live) = live.filter(is_own) else {
             return Ok(());
         };
-        let origin = meta::ensure_annotations(&mut live).entry(ORIGIN);
-        origin.or_insert_with(|| Origin::Created.as_str().into());
+        let patch = helm_plan::ownership::origin_patch(&live, Origin::Created.as_str());
+        machinery::patch::merge_patch(&mut live, &patch);
         self.stamp(&id, &resource, &live, description).await
     }
 }

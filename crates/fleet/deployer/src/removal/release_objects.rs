@@ -216,17 +216,11 @@ impl Removal<'_> {
 /// Returns an object of a release with its origin. A deadline is from an earlier uninstall, and starts over.
 fn as_part_of_release(mut live: Value, dropped: Dropped<'_>) -> Value {
     let id = ObjectId::from_object(&live);
-    // Somebody may have given it to the release with kubectl.
-    let is_given = machinery::json::items(&live["metadata"]["managedFields"]).any(|it| {
-        let annotations = &it["fieldsV1"]["f:metadata"]["f:annotations"];
-        machinery::json::text(&it["manager"]).starts_with("kubectl")
-            && annotations.get("f:meta.helm.sh/release-name").is_some()
-    });
     let origin = match meta::annotation(&live, ORIGIN) {
         _ if dropped.existing.contains(&id) => Origin::Adopted,
         Some("pinned") => Origin::Pinned,
         Some("adopted") => Origin::Adopted,
-        None if is_given || dropped.origin != Origin::Created.as_str() => Origin::Adopted,
+        None if ownership::origin(&live, dropped.origin) != Origin::Created.as_str() => Origin::Adopted,
         Some(_) | None => Origin::Created,
     };
     meta::set_annotation(&mut live, ORIGIN, origin.as_str());
