@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleet_api::drops::Wait;
 use fleet_api::feed::Feed;
 use machinery::ObjectKey;
 
@@ -12,6 +13,8 @@ use crate::{KeepReason, ObjectId};
 pub struct Hub {
     pub application: Application,
     pub interests: Vec<(ObjectId, Interest)>,
+    /// The application's drops that wait for the rest of their commits.
+    pub awaited: Vec<Awaited>,
     /// The releases that are not deployed yet, and may take objects over.
     pub receivers: Vec<Receiver>,
     /// The applications whose Sources cannot be synced, so that what they want is unknown.
@@ -39,6 +42,8 @@ pub struct Application {
     pub excluded_by: Option<String>,
     /// Its retention period.
     pub period: Option<String>,
+    /// Whether [`Hub::awaited`] is complete, because its Source records that and it is not leaving the member.
+    pub records_drops: bool,
     /// Whether its Rollout may yet take the member back to another version.
     pub may_roll_back: bool,
     /// Set while the member runs an earlier revision than the newest.
@@ -76,6 +81,25 @@ pub enum Interest {
     Present,
     /// It was dropped, and stays.
     Staying,
+}
+
+/// Dropped objects that wait for another application.
+#[derive(Debug, Clone)]
+pub struct Awaited {
+    pub objects: Objects,
+    pub wait: Wait,
+    /// Whether that is merely about to read the commit.
+    pub is_unread: bool,
+    /// Why that application has failed in the member, if it has.
+    pub failure: String,
+}
+
+#[derive(Debug, Clone)]
+pub enum Objects {
+    All,
+    Listed(Vec<Feed>),
+    /// Those that leave an installed chart.
+    OfCharts,
 }
 
 /// A release that is about to be installed or upgraded.

@@ -1,7 +1,7 @@
 //! The rule. A dropped object is deleted when five conditions hold:
 //!
 //! 1. It is ours.
-//! 2. The drop was meant, so no chart is about to take it over.
+//! 2. The drop was meant: the rest of its commit has arrived, and no chart is about to take it over.
 //! 3. Nothing that stays wants or uses it.
 //! 4. Nothing that would go with it must stay.
 //! 5. If it is data, the change was no step back, and the retention period has passed.
@@ -9,6 +9,7 @@
 //! What the hub alone can answer comes first, because the member's facts cost requests.
 
 mod contents;
+mod receivers;
 
 use fleet_api::annotations::{APPLIED_HASH, TAKEN_OVER};
 use fleet_api::data::{deletes_claims, is_annotated, is_kept_for_rollback, is_kept_on_upgrade};
@@ -21,8 +22,8 @@ use serde_json::Value;
 use self::contents::Contents;
 use crate::cause::{Data, Row};
 use crate::{
-    Facts, Holder, Hub, Interest, KeepReason, Member, ObjectId, Permit, Reason, Receiver, Stage,
-    Surroundings, Verdict, marks,
+    Facts, Holder, Hub, Interest, KeepReason, Member, ObjectId, Permit, Reason, Stage, Surroundings, Verdict,
+    marks,
 };
 
 /// Decides on a request to delete a live object, or a release.
@@ -349,41 +350,6 @@ impl Case<'_> {
             Stage::for_object(&self.id) < Stage::CustomResources && self.operand(member).is_some();
         (application.may_roll_back && !self.has_deadline() && (is_data || may_operate))
             .then_some(Verdict::Stay(Reason::Revocable))
-    }
-
-    /// Condition 2. What a chart renders is unknown until it is deployed. Retained data can be taken over until it expires.
-    fn not_meant(&self, member: &Member<'_>, is_data: bool) -> Option<Verdict> {
-        if !self.row.follows_application || self.has_deadline() || self.is_purged() {
-            return None;
-        }
-        // A release may have failed on any other object, such as a Service with its port.
-        let is_from_chart =
-            meta::label(self.live, "app.kubernetes.io/managed-by") == Some("Helm") && !self.id.is_release();
-        let may_take = |receiver: &&Receiver| {
-            let is_near = !self.id.is("", "Namespace")
-                && self
-                    .id
-                    .key
-                    .namespace()
-                    .is_none_or(|it| it == receiver.release.key.namespace);
-            match (&receiver.peer, is_data) {
-                (None, _) => is_data || is_from_chart || !receiver.has_failed,
-                (Some(_), true) => is_near || self.duration(member).is_none(),
-                (Some(_), false) => {
-                    is_near && !self.id.is_release() && (is_from_chart || !receiver.has_failed)
-                }
-            }
-        };
-        let receiver = self.hub.receivers.iter().find(may_take)?;
-        // The peer may depend on this application being ready.
-        Some(match (&receiver.peer, member.holder) {
-            (Some(peer), _) if is_data => Verdict::Stay(Reason::MayMove(peer.clone())),
-            (Some(peer), _) => Verdict::Stay(Reason::Wanted(peer.clone())),
-            (None, Holder::Wanted(holder)) => Verdict::Stay(Reason::Holder(holder.clone())),
-            (None, Holder::Gone | Holder::Leaving(_) | Holder::Present(_)) => {
-                Verdict::WaitForRelease(receiver.release.clone())
-            }
-        })
     }
 
     /// Returns a dropped custom object of the application that is not gone.

@@ -87,7 +87,7 @@ impl Permit {
 pub enum Reason {
     /// This Subscription needs it or something in it, and has not delivered that.
     Wanted(String),
-    /// A release of this Subscription may take it over.
+    /// This Subscription may take it over or replace it, and has yet to be delivered.
     MayMove(String),
     /// A rollback may need it again.
     Revocable,
@@ -124,7 +124,10 @@ impl fmt::Display for Reason {
         match self {
             Self::Wanted(subscription) => write!(f, "Subscription {subscription} needs it in this cluster"),
             Self::MayMove(subscription) => {
-                write!(f, "a release of Subscription {subscription} may take it over")
+                write!(
+                    f,
+                    "it waits for Subscription {subscription}, which may take it over or replace it"
+                )
             }
             Self::Revocable => f.write_str("a rollback may need it until the new version is stable"),
             Self::StepBack => KeepReason::RolledBack.fmt(f),

@@ -20,7 +20,7 @@ use fleet_api::feed::Feed;
 use fleet_api::resolver::Resolver;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::teams::{Owner, Tenancy};
-use fleet_api::{change_set, labels, retention, revisions, sources};
+use fleet_api::{change_set, drops, labels, retention, revisions, sources};
 use futures::future::BoxFuture;
 use k8s_client::ObjectKey;
 use machinery::meta;
@@ -91,6 +91,26 @@ pub(crate) struct Entry {
     /// Likewise, the data that an undo must not delete. It may still be on its way from another Subscription.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) undone: Vec<Value>,
+    /// Set if its Source records drops: the last commits that added to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gains: Option<Vec<String>>,
+    /// Its drops that wait, by their keys.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) drops: BTreeMap<String, drops::Drop>,
+}
+
+impl Entry {
+    pub(crate) fn namespaced_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Returns whether its Descriptions lack its newest revision, or may lose it again.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_changing
+            || self.may_roll_back
+            || self.gone_back.is_some()
+            || self.base.as_ref().is_some_and(|it| it.blocked)
+    }
 }
 
 /// Whether a Subscription belongs in a member.
@@ -273,6 +293,8 @@ impl Snapshot {
                     period: retention::period(object).map(str::to_owned),
                     objects: permitted(Feed::all_from_spec(object)),
                     undone: permitted(retention::undone_data(object)),
+                    gains: drops::Gains::of(object).map(|it| it.commits),
+                    drops: drops::of(object).into_iter().map(|it| (it.key(), it)).collect(),
                     ..Entry::default()
                 },
                 deleting: meta::is_deleting(object),
@@ -401,6 +423,8 @@ impl Snapshot {
                     version: BaseState::of(it).version().map(str::to_owned),
                 });
                 self.add_rollout(&mut entry);
+                entry.drops.retain(|_, it| it.applies_to(&cluster.key.namespace));
+                entry.drops.values_mut().for_each(|it| it.clusters.clear());
                 entry.service_account = info
                     .directories
                     .as_ref()

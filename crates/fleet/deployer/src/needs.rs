@@ -1,5 +1,7 @@
 //! Collects what the [`Hub`] says about a member, for the removal of one Description's objects. Pure.
 
+mod drops;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -99,6 +101,7 @@ pub(crate) fn collect(state: &HubState<'_>) -> Hub {
     for entry in &state.demand.subscriptions {
         add_demand(state, entry, &mut hub);
     }
+    drops::add(state, &mut hub);
     let is_wanted = |it: &&(ObjectId, Interest)| matches!(it.1, Interest::Listed(_) | Interest::Demanded(_));
     let wanted = Vec::from_iter(hub.interests.iter().filter(is_wanted).map(|it| it.0.clone()));
     let removed = BTreeSet::from_iter(state.ids);
@@ -203,10 +206,6 @@ fn leaving_accounts(state: &HubState<'_>) -> Vec<(String, String)> {
 /// Returns the releases of a peer that may take over removed data, because their newest content is not deployed.
 fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<Receiver> {
     let base = peer.base.as_ref();
-    let is_behind = peer.is_changing
-        || peer.may_roll_back
-        || peer.gone_back.is_some()
-        || base.is_some_and(|it| it.blocked);
     let reported = state
         .descriptions
         .iter()
@@ -224,10 +223,10 @@ fn receivers(state: &HubState<'_>, peer: &Entry) -> Vec<Receiver> {
     peer.objects
         .iter()
         .filter_map(ObjectId::from_json)
-        .filter(|it| is_placed && it.is_release() && (is_behind || !is_deployed(it)))
+        .filter(|it| is_placed && it.is_release() && (peer.is_behind() || !is_deployed(it)))
         .map(|release| Receiver {
             release,
-            peer: Some(format!("{}/{}", peer.namespace, peer.name)),
+            peer: Some(peer.namespaced_name()),
             has_failed,
         })
         .collect()
@@ -248,7 +247,7 @@ fn of_owner(state: &HubState<'_>) -> Hub {
         entry,
         label(labels::SUBSCRIPTION_NAMESPACE).zip(label(labels::SUBSCRIPTION_NAME)),
     ) {
-        (Some(entry), _) => format!("{}/{}", entry.namespace, entry.name),
+        (Some(entry), _) => entry.namespaced_name(),
         (None, Some((namespace, name))) => format!("{namespace}/{name}"),
         (None, None) => subscription_name(&state.owner.name).to_owned(),
     };
@@ -382,7 +381,7 @@ fn add_demand(state: &HubState<'_>, entry: &Entry, hub: &mut Hub) {
     let has_moved_away = owner_base
         .rsplit_once('-')
         .is_some_and(|(name, _)| name == entry.name);
-    let name = format!("{}/{}", entry.namespace, entry.name);
+    let name = entry.namespaced_name();
     let objects: Vec<ObjectId> = entry.objects.iter().filter_map(ObjectId::from_json).collect();
     hub.accounts.extend(
         entry

@@ -109,7 +109,10 @@ pub fn needs_reconcile(old: Option<&Value>, new: Option<&Value>) -> bool {
             != meta::annotation(new, annotations::HEALTH_CHECKS)
         || fleet_api::terms::ANNOTATIONS
             .iter()
-            .chain([&distribution::rollout::sync_windows::ANNOTATION])
+            .chain([
+                &distribution::rollout::sync_windows::ANNOTATION,
+                &fleet_api::drops::PROGRESS,
+            ])
             .any(|it| meta::annotation(old, it) != meta::annotation(new, it))
         || fleet_api::teams::of(old) != fleet_api::teams::of(new)
 }

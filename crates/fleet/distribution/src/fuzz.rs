@@ -66,6 +66,7 @@ pub fn fuzz_plans(bytes: &[u8]) {
             change_sets: &crate::ordering::change_set::ChangeSetState::default(),
         }),
         base::plan(&base::View {
+            drops: crate::render::drops::Drops::default(),
             tenancy: &fleet_api::teams::Tenancy::default(),
             base: &a_base,
             content: base::Content::Current,

@@ -21,6 +21,7 @@ pub mod copies;
 mod crd_spec;
 pub mod data;
 pub mod descriptions;
+pub mod drops;
 pub mod entry;
 pub mod exported;
 pub mod feed;

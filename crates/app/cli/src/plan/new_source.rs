@@ -98,7 +98,7 @@ pub async fn dry_run(
     } else {
         let (scoped, objects, subscribe) = application.prepare(directory.clone()).await.map_err(refused)?;
         let mut counts = BTreeMap::new();
-        for feed in application.feeds(&directory).await?.anywhere {
+        for feed in application.feeds(&directory).await? {
             *counts.entry(feed.kind).or_insert(0) += 1;
         }
         let counts = Vec::from_iter(counts.iter().map(|(kind, count)| format!("{count} {kind}")));

@@ -128,10 +128,9 @@ impl<'a> Preview<'a> {
                 .problems
                 .extend(planned.holds.iter().map(|it| format!("{name}: {it}")));
             if ["new", "changed", "removed"].contains(&state) {
-                options.siblings.push((
-                    source.clone(),
-                    application.feeds(&build.directory).await?.anywhere,
-                ));
+                options
+                    .siblings
+                    .push((source.clone(), application.feeds(&build.directory).await?));
                 changed.push((name, source, build));
             }
         }

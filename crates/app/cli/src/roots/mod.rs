@@ -269,6 +269,7 @@ pub(crate) async fn report(
             SUSPENDED,
             MODIFIED,
             "WaitingForDependency",
+            // Of an earlier hub.
             "WaitingForHandover",
         ]
         .contains(&reason)

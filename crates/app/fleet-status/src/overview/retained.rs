@@ -83,7 +83,7 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
         ),
         Cause::HeldFor(other) => (
             "DataHeld",
-            format!("a release of {other} may take over {count} with data of Subscription {subscription}"),
+            format!("the deletion of {count} of Subscription {subscription} waits for {other}"),
         ),
         Cause::LeftChart => (
             "DataLeftChart",
@@ -100,7 +100,15 @@ fn listing(subscription: &str, cause: &Cause, objects: &BTreeMap<Feed, Copies>) 
             .causes
             .push(format!("{}: {feed} {}", examples(clusters), data.fate()));
     }
-    if *cause != Cause::Blocked {
+    let grants_access = |it: &Feed| it.kind.ends_with("RoleBinding") || it.kind == "Ingress";
+    if matches!(cause, Cause::HeldFor(_)) && objects.keys().any(grants_access) {
+        let (namespace, name) = subscription.split_once('/').unwrap_or(("default", subscription));
+        problem.severity = Severity::Error;
+        problem.hint(
+            "Access is still open. Delete all that this Source has dropped, in all clusters",
+            format!("tombolo source sync {name} -n {namespace} --force"),
+        );
+    } else if *cause != Cause::Blocked {
         problem.hint(
             "Delete it now",
             format!("tombolo clusters purge --subscription {subscription}"),

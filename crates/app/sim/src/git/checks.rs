@@ -75,6 +75,19 @@ impl Round {
             .collect()
     }
 
+    /// Returns whether the commits differ in any Source but this one.
+    fn changes_other(&self, source: &str) -> bool {
+        let others = |commit: &Commit| {
+            let Layout {
+                mut apps, mut items, ..
+            } = commit.layout.clone();
+            apps.remove(source);
+            items.retain(|_, it| it.source != source);
+            (apps, items)
+        };
+        self.commits.windows(2).any(|it| others(&it[0]) != others(&it[1]))
+    }
+
     /// Returns whether a Source can build every commit that has it, with any `spec.path` that it has had.
     fn always_builds(&self, source: &str) -> bool {
         let apps = Vec::from_iter(self.commits.iter().filter_map(|it| it.layout.apps.get(source)));
@@ -181,7 +194,7 @@ fn is_retained(layout: &Layout, key: &Key, object: &Value) -> bool {
 }
 
 /// Returns whether a Source may be Ready while it still owns an object that its commit lacks: the object is terminating,
-/// is retained, or waits for another Source that has had it in this round. A Rollout deletes data only after it is complete.
+/// is retained, or waits for another Source that this round has changed. A Rollout deletes data only after it is complete.
 /// What is removed with a claim waits for the charts of other Sources.
 fn may_stay(
     round: &Round,
@@ -205,9 +218,8 @@ fn may_stay(
         || drops_claim && has_other_chart
         || is_retained(layout, key, object)
         || is_data && layout.has_rollout(source)
-        || owners
-            .iter()
-            .any(|it| it.get(key).is_some_and(|other| *other != source))
+        || sides.len() > 1
+        || round.changes_other(source)
 }
 
 /// Returns how a cluster differs from a fresh build of a Source.

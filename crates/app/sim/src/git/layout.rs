@@ -30,7 +30,7 @@ pub(super) enum Kind {
 }
 
 /// An object that commits add, edit, move and remove.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Item {
     pub(super) kind: Kind,
     pub(super) source: String,
@@ -60,7 +60,7 @@ pub(super) enum Clusters {
 }
 
 /// A Source and its directory.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct App {
     pub(super) directory: String,
     pub(super) clusters: Clusters,

@@ -176,14 +176,14 @@ fn a_source_is_not_ready_while_a_deletion_waits_for_its_chart() {
 #[test]
 fn a_source_is_not_ready_while_a_deletion_waits_for_an_uninstall() {
     run_git(
-        100_432,
-        &["rename item-3 to item-6; remove item-5", "Ready=False Pruning"],
+        900_016,
+        &["Ready=False NotAvailable: 1 of 3 cluster(s): release item-4 is being uninstalled"],
     );
 }
 
 #[test]
 fn a_swap_is_reverted_while_half_of_it_is_applied() {
-    run_git(100_528, &[": revert", "WaitingForHandover", "force-push: swap"]);
+    run_git(100_528, &[": revert", "force-push: swap"]);
 }
 
 #[test]

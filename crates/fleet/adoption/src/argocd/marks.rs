@@ -12,7 +12,7 @@ use machinery::json::{items, strings, text};
 use machinery::{builtin, meta, names};
 use serde_json::{Value, json};
 
-use super::{given, instance, is_definition, matches, source};
+use super::{given, instance, intended_kind, is_definition, matches, source};
 use crate::{Built, Part};
 
 const HELM_HOOK: &str = "helm.sh/hook";
@@ -258,6 +258,11 @@ impl Marker<'_> {
                 self.warn(&object, "an edit of it takes effect without an approval");
             }
             self.part.definitions.push((object.into(), position.to_owned()));
+        } else if let Some(intended) = intended_kind(&object) {
+            return Err(format!(
+                "kind: {:?} is not a kind of {}; use {intended}",
+                kind.kind, kind.group
+            ));
         } else if ["apps.tombolo.io", "apps.clusternet.io"].contains(&&*kind.group) {
             return Err(
                 "a root does not deliver the hub's kinds; use a Source without format, or the root's rollout"

@@ -34,6 +34,17 @@ fn is_definition(object: &Value) -> bool {
     meta::gvk(object).group == fleet_api::argocd::GROUP && KINDS.contains(&meta::kind(object))
 }
 
+/// Returns the definition that an object of another kind looks like. Argo's other projects share the API group.
+fn intended_kind(object: &Value) -> Option<&'static str> {
+    let fields = [
+        ("destination", APPLICATION),
+        ("generators", SET),
+        ("sourceRepos", PROJECT),
+    ];
+    let found = fields.into_iter().find(|it| object["spec"].get(it.0).is_some())?;
+    (meta::gvk(object).group == fleet_api::argocd::GROUP).then_some(found.1)
+}
+
 /// Argo CD takes an empty string for an unset field.
 fn given(field: &Value) -> Option<&str> {
     field.as_str().filter(|it| !it.is_empty())

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::inventory::{self, Entry};
 use super::kustomization::RootKeys;
-use super::{group, installation, is_definition, is_flux_kind, kustomization};
+use super::{HELM_RELEASE, KUSTOMIZATION, group, installation, is_definition, is_flux_kind, kustomization};
 use crate::scope::{Scope, Stop};
 use crate::{Interner, Part};
 
@@ -36,6 +36,15 @@ fn check_identity(object: &Value) -> Result<(), String> {
     let (namespace, name) = (meta::namespace(object), meta::name(object));
     names::is_dns1123_label(namespace).map_err(|it| format!("metadata.namespace: {namespace:?}: {it}"))?;
     names::is_dns1123_subdomain(name).map_err(|it| format!("metadata.name: {name:?}: {it}"))
+}
+
+/// Returns the definition that an object must be, because its API group has no other kind.
+fn intended_kind(object: &Value) -> Option<&'static str> {
+    match group(object) {
+        "kustomize.toolkit.fluxcd.io" => Some(KUSTOMIZATION),
+        "helm.toolkit.fluxcd.io" => Some(HELM_RELEASE),
+        _ => None,
+    }
 }
 
 /// Returns whether an object is delivered.
@@ -78,6 +87,13 @@ pub(super) fn translate(
         let result = if is_definition(&object) {
             let checked = check_identity(&object).inspect_err(|_| is_incomplete = true);
             checked.map(|()| part.definitions.push((object.into(), position.clone())))
+        } else if let Some(kind) = intended_kind(&object) {
+            is_incomplete = true;
+            Err(format!(
+                "kind: {:?} is not a kind of {}; use {kind}",
+                meta::kind(&object),
+                group(&object)
+            ))
         } else if installation::starts_flux(&object) {
             part.warnings.push(installation::warning(&object));
             part.skipped.push(object.into());

@@ -647,6 +647,7 @@ fn descriptions_after(
             overrides.localizations = &effective.localizations;
         }
         let plan = base::plan(&base::View {
+            drops: distribution::render::drops::Drops::default(),
             base: object,
             // Show the final state, whichever wave a cluster waits for.
             content: base::Content::Current,

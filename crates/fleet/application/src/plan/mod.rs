@@ -464,6 +464,8 @@ impl Edits {
                 }
                 remaining::mark_namespaces(&mut plan.clusters, &others, &hub_objects.templates);
                 plan.notes.extend(charts::data_notes(&plan.clusters));
+                plan.notes
+                    .extend(remaining::receivers_note(&plan.clusters, &others));
                 plans.push(plan);
             }
         }

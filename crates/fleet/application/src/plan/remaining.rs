@@ -11,6 +11,7 @@ use machinery::meta;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
+use super::Note;
 use super::compare::{ChangeKind, ClusterChange, ObjectChange};
 use super::dry_run::HubObjects;
 
@@ -21,6 +22,8 @@ pub(super) struct Other {
     /// The namespaces of its clusters.
     clusters: BTreeSet<String>,
     feeds: Vec<Feed>,
+    /// Whether the same commit adds objects to it.
+    gains: bool,
 }
 
 /// Returns the Subscriptions other than `own`, and those that the `siblings` will create.
@@ -38,11 +41,13 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[(Value, 
                 .map(str::to_owned)
                 .collect(),
             feeds: Resolver::new(it).objects(),
+            gains: false,
         }
     }));
     for (source, feeds) in siblings {
         let (name, feeds) = (meta::namespaced_name(source), feeds.clone());
         if let Some(other) = all.iter_mut().find(|it| it.name == name) {
+            other.gains = !fleet_api::feed::obsolete(&feeds, &other.feeds).is_empty();
             other.feeds = feeds;
         } else if let Ok(selector) = LabelSelector::from_value(Source::view(source).spec().cluster_selector())
         {
@@ -54,6 +59,7 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[(Value, 
             all.push(Other {
                 name,
                 clusters,
+                gains: !feeds.is_empty(),
                 feeds,
             });
         }
@@ -78,6 +84,22 @@ pub(super) fn mark_moves(clusters: &mut [ClusterChange], others: &[Other]) {
             }
         }
     }
+}
+
+/// Names the Subscriptions that the removals wait for.
+pub(super) fn receivers_note(clusters: &[ClusterChange], others: &[Other]) -> Option<Note> {
+    let removing = clusters
+        .iter()
+        .filter(|it| it.objects.iter().any(|it| it.kind == ChangeKind::Removed));
+    let receivers = removing
+        .flat_map(|it| delivering_to(others, &it.cluster.namespace))
+        .filter(|it| it.gains);
+    let names = Vec::from_iter(BTreeSet::from_iter(receivers.map(|it| &*it.name)));
+    let text = format!(
+        "Each cluster deletes the removed objects only after it runs this commit of {}.",
+        names.join(", ")
+    );
+    (!names.is_empty()).then_some(Note::Remark(text))
 }
 
 /// Marks the removed Namespaces in which another Subscription has objects.
@@ -171,6 +193,13 @@ mod tests {
         });
         mark_moves(&mut clusters, &others);
         mark_namespaces(&mut clusters, &others, &hub_objects.templates);
+        assert!(
+            receivers_note(&clusters, &others)
+                .unwrap()
+                .to_string()
+                .ends_with("commit of default/db.")
+        );
+        assert_eq!(receivers_note(&clusters[1..], &others), None);
         assert_eq!(
             clusters.map(|it| Vec::from_iter(it.objects.into_iter().map(|it| it.kind))),
             [

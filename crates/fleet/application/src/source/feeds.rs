@@ -1,81 +1,166 @@
-//! The feeds of a build, by which a Source finds the objects that may move to another.
+//! The feeds of a build, and how they differ from those on the hub.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use distribution::directories::Directories;
+use distribution::variants;
+use fleet_api::entry::Digest;
 use fleet_api::feed::Feed;
+use fleet_api::resolver::{self, Resolver};
+use fleet_api::{change_set, overrides, retention};
+use serde_json::{Value, json};
 
 use super::{Application, Directory};
-use crate::Error;
+use crate::{Error, applied};
 
-/// The feeds of a build. The lists differ only if it has variants.
-#[derive(Debug)]
-pub struct Feeds {
-    /// Those of any variant.
-    pub anywhere: Vec<Feed>,
-    /// Those that all variants have.
-    pub everywhere: Vec<Feed>,
-    /// Those that no variant on the hub loses.
-    pub remaining: Vec<Feed>,
+/// How a build changes the objects of an application.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Difference {
+    /// Those that some cluster loses.
+    pub dropped: Vec<Feed>,
+    /// Whether some cluster gains one.
+    pub adds_objects: bool,
 }
 
-/// The identities of each variant's objects.
-type Identities<'a> = BTreeMap<&'a str, BTreeSet<String>>;
+/// The objects of each variant by their identities, or `None` if it is held. Without variants, the one name is empty.
+type Variants = BTreeMap<String, Option<BTreeMap<String, Feed>>>;
 
-/// Returns what the stored variants lose. One that is gone loses everything.
-fn lost(stored: &Directories, built: &Identities<'_>) -> BTreeSet<String> {
-    let lost = stored.directories.iter().flat_map(|(name, listing)| {
-        let had = listing
-            .objects
+fn by_identity<'a>(feeds: impl Iterator<Item = &'a Feed>) -> BTreeMap<String, Feed> {
+    let objects = feeds.filter(|it| !applied::is_rollout(it) && !applied::is_override(it));
+    objects.map(|it| (it.identity_text(), it.clone())).collect()
+}
+
+/// Returns what the clusters of a variant in `from` may lack in `to`. A directory that `to` lacks may have become any.
+fn missing<'a>(from: &'a Variants, to: &Variants) -> BTreeSet<&'a Feed> {
+    let mut by_directory = BTreeMap::<_, Vec<_>>::new();
+    for (name, objects) in to {
+        by_directory
+            .entry(variants::directory(name))
+            .or_default()
+            .extend(objects);
+    }
+    let (any, mut missing) = (Vec::from_iter(to.values().flatten()), BTreeSet::new());
+    for (name, objects) in from {
+        let others = by_directory.get(variants::directory(name)).unwrap_or(&any);
+        let lacking = objects
             .iter()
-            .filter_map(|it| Some(stored.objects.get(*it)?.feed.identity_text()));
-        had.filter(|it| built.get(name.as_str()).is_none_or(|now| !now.contains(it)))
-    });
-    lost.collect()
+            .flatten()
+            .filter(|(identity, _)| others.iter().any(|it| !it.contains_key(*identity)));
+        missing.extend(lacking.map(|it| it.1));
+    }
+    missing
+}
+
+impl Directory {
+    /// Returns a digest of its charts and their values, which is empty without a chart.
+    pub fn charts_digest(&self) -> String {
+        let is_chart = |it: &Value| Feed::from_object(it).is_chart();
+        let inputs = Vec::from_iter(
+            self.objects
+                .iter()
+                .filter(|it| is_chart(it) || overrides::is_override(it)),
+        );
+        let digest = || Digest::from_bytes(json!(inputs).to_string().as_bytes()).hex()[..12].to_owned();
+        inputs
+            .iter()
+            .any(|it| is_chart(it))
+            .then(digest)
+            .unwrap_or_default()
+    }
 }
 
 impl Application<'_> {
-    /// # Errors
-    /// If the hub does not respond, or the kind or name of an object of the only directory is invalid.
-    pub async fn feeds(&self, directory: &Directory) -> Result<Feeds, Error> {
+    async fn variants(&self, directory: &Directory) -> Result<Variants, Error> {
         let resolved = self.resolve(self.place(directory).await?).await?;
         let feeds = resolved.into_iter().map(|it| Ok(Feed::from_object(&it?.object)));
         let Some(all) = &directory.per_cluster else {
             let feeds: Vec<Feed> = feeds.collect::<Result<_, Error>>()?;
-            return Ok(Feeds {
-                anywhere: feeds.clone(),
-                everywhere: feeds.clone(),
-                remaining: feeds,
-            });
+            return Ok([(String::new(), Some(by_identity(feeds.iter())))].into());
         };
-        let (feeds, mut distinct, mut built) = (Vec::from_iter(feeds), BTreeMap::new(), Identities::new());
-        for (name, members) in all.iter().filter_map(|it| Some((it.0, it.1.as_ref().ok()?))) {
-            let own = built.entry(name).or_default();
-            for feed in members.objects.iter().flat_map(|it| &feeds[*it]) {
-                own.insert(feed.identity_text());
-                distinct.entry(feed.identity_text()).or_insert(feed);
+        let feeds = Vec::from_iter(feeds);
+        let objects = |it: &super::Members| by_identity(it.objects.iter().flat_map(|it| &feeds[*it]));
+        Ok(all
+            .iter()
+            .map(|(name, it)| (name.clone(), it.as_ref().ok().map(objects)))
+            .collect())
+    }
+
+    /// Returns the objects of all variants of a build.
+    ///
+    /// # Errors
+    /// If the hub does not respond, or the kind or name of an object of the only directory is invalid.
+    pub async fn feeds(&self, directory: &Directory) -> Result<Vec<Feed>, Error> {
+        let all = BTreeMap::from_iter(self.variants(directory).await?.into_values().flatten().flatten());
+        Ok(all.into_values().collect())
+    }
+
+    /// Compares a build with the `live` Subscription. What an undo has left counts as delivered.
+    ///
+    /// # Errors
+    /// As [`Self::feeds`].
+    pub async fn difference(&self, directory: &Directory, live: &Value) -> Result<Difference, Error> {
+        let (built, mut stored) = (self.variants(directory).await?, Variants::new());
+        if resolver::varies_by_cluster(&Feed::all_from_spec(live)) {
+            let all = self.directories().await?;
+            for (name, listing) in all.directories.iter().filter(|it| it.1.error.is_none()) {
+                let objects = listing
+                    .objects
+                    .iter()
+                    .filter_map(|it| Some(&all.objects.get(*it)?.feed));
+                stored.insert(name.clone(), Some(by_identity(objects)));
             }
         }
-        let is_everywhere = |identity: &String| built.values().all(|it| it.contains(identity));
-        let stored = if distinct.keys().all(is_everywhere) {
-            Directories::default()
-        } else {
-            self.directories().await?
-        };
-        let lost = lost(&stored, &built);
-        let select = |is_wanted: &dyn Fn(&String) -> bool| {
-            distinct
-                .iter()
-                .filter(|it| is_wanted(it.0))
-                .map(|it| Feed::clone(it.1))
-                .collect()
-        };
-        Ok(Feeds {
-            anywhere: select(&|_| true),
-            everywhere: select(&is_everywhere),
-            remaining: select(&|it| {
-                is_everywhere(it) || !(stored.directories.is_empty() || lost.contains(it))
-            }),
+        // An interrupted apply may have stored its directories, but not its feeds.
+        let is_interrupted = change_set::held_by(live).is_some();
+        if stored.is_empty() || is_interrupted {
+            stored.insert(
+                String::new(),
+                Some(by_identity(Resolver::new(live).objects().iter())),
+            );
+        }
+        let undone = [(
+            String::new(),
+            Some(by_identity(retention::undone_data(live).iter())),
+        )]
+        .into();
+        Ok(Difference {
+            dropped: missing(&stored, &built)
+                .union(&missing(&undone, &built))
+                .map(|it| Feed::clone(it))
+                .collect(),
+            adds_objects: is_interrupted || !missing(&built, &stored).is_empty(),
         })
+    }
+}
+
+#[test]
+fn a_variant_is_compared_with_those_that_its_clusters_may_get() {
+    // `DIRECTORY=OBJECTS`, with one object for each letter, and `!` for a variant that is held.
+    let parse = |text: &str| {
+        Variants::from_iter(
+            text.split(' ')
+                .filter_map(|it| it.split_once('='))
+                .map(|(name, objects)| {
+                    let feeds =
+                        Vec::from_iter(objects.chars().map(|it| {
+                            Feed::from_value(&json!({"apiVersion": "v1", "kind": "Pod", "name": it}))
+                        }));
+                    (
+                        name.to_owned(),
+                        (objects != "!").then(|| by_identity(feeds.iter())),
+                    )
+                }),
+        )
+    };
+    for (from, to, expected) in [
+        ("=ab", "=ac", "b"),
+        ("x=ab y=a", "x=ab y=a", ""),
+        ("x=ab y=a", "x=a y=ab", "b"),
+        ("x=ab y=a", "x=! y=a", ""),
+        ("=ab", "x=ab y=a", "b"),
+        ("x=ab y=c", "=a", "bc"),
+        ("old=ab", "new=ab", ""),
+    ] {
+        let found = String::from_iter(missing(&parse(from), &parse(to)).iter().map(|it| &*it.name));
+        assert_eq!(found, expected, "{from} to {to}");
     }
 }

@@ -10,12 +10,12 @@ pub mod roots;
 
 use std::collections::BTreeSet;
 
-use distribution::directories::keep_dropped;
 use fleet_api::annotations::{HEALTH_CHECKS, KEEP};
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
 use fleet_api::change_set::{Verb, held_by};
+use fleet_api::drops::{GAINS, Gains};
 use fleet_api::feed::{Feed, obsolete};
-use fleet_api::resolver::{self, Resolver};
+use fleet_api::resolver::Resolver;
 use fleet_api::retention::{self, SOURCE_PERIOD};
 use fleet_api::revisions::Origin;
 use fleet_api::rollouts::{ROLLOUTS, Rollout, RolloutPhase};
@@ -40,7 +40,7 @@ use fleet_client::{Hub, Namespaces, SubscriptionName};
 
 pub use self::clusters::{list_clusters, selected_clusters};
 pub use self::directory::{Directory, Members, is_transient};
-pub use self::feeds::Feeds;
+pub use self::feeds::Difference;
 pub use self::locks::ObjectLocks;
 pub use self::operation::{Operation, change, of_same_team, of_subscription};
 
@@ -79,8 +79,8 @@ pub struct Application<'a> {
     hub: Hub,
     source: &'a Value,
     name: SubscriptionName,
-    /// The digest of the build that is being applied.
-    rendered_digest: Option<String>,
+    /// The digest of the build that is being applied, and the gains with it.
+    applying: Option<(String, Gains)>,
 }
 
 impl<'a> Application<'a> {
@@ -106,7 +106,7 @@ impl<'a> Application<'a> {
             hub: hub.for_application(&name),
             source,
             name,
-            rendered_digest: None,
+            applying: None,
         }
     }
 
@@ -122,7 +122,8 @@ impl<'a> Application<'a> {
         let mut metadata =
             json!({"ownerReferences": [owner], "annotations": {MANAGED: "true", HEALTH_CHECKS: rules}});
         metadata["annotations"][SOURCE_PERIOD] = json!(retention::period(self.source));
-        if let Some(digest) = &self.rendered_digest {
+        if let Some((digest, gains)) = &self.applying {
+            metadata["annotations"][GAINS] = json!(json!(gains).to_string());
             metadata["annotations"][RENDERED_DIGEST] = json!(digest);
         }
         if let Some(commit) = commit {
@@ -253,8 +254,7 @@ impl<'a> Application<'a> {
         Ok(resolved.into_iter().flatten().filter(is_released).collect())
     }
 
-    /// Applies a build, whole or not at all. With [`Prune::No`], the objects that it drops stay. If new directories
-    /// for each cluster cannot keep them, nothing is written.
+    /// Applies a build, whole or not at all. `adds_objects` is from its [`Difference`].
     ///
     /// # Errors
     /// Returns an [`Error`] for every object that is refused.
@@ -262,48 +262,35 @@ impl<'a> Application<'a> {
         mut self,
         directory: Directory,
         origin: Origin,
-        prune: Prune,
+        adds_objects: bool,
         locks: &ObjectLocks,
     ) -> Result<(), Error> {
         let live = self.subscription().await?.unwrap_or_default();
-        let (mut objects, feeds) = self.admit(&directory, &live).await?;
-        if prune == Prune::No
-            && (directory.per_cluster.is_some() || resolver::varies_by_cluster(&Feed::all_from_spec(&live)))
-        {
-            let content = history::read_content(&self.hub, &self.hub.discover().await?, &live).await?;
-            let (mut own, delivered) = (feeds.clone(), Resolver::new(&live).objects());
-            own.retain(|it| resolver::is_object(it) && !applied::is_rollout(it) && !applied::is_override(it));
-            let Some(kept) = keep_dropped(
-                (&objects, &own),
-                (&content.templates, &delivered),
-                &self.name.namespace,
-                &self.name.name,
-            ) else {
-                return Ok(());
-            };
-            objects = kept;
-        }
+        let (objects, feeds) = self.admit(&directory, &live).await?;
         let _locked = locks.lock(&[feeds.clone(), objects_of(&live)].concat()).await;
-        self.rendered_digest = Some(match prune {
-            Prune::Yes => directory.digest().to_string(),
-            // With the objects that stay, this is no commit's build.
-            Prune::No => "partial".to_owned(),
-        });
+        let (gains, commit) = (
+            Gains::of(&live).unwrap_or_default(),
+            origin.commit_id.as_deref().unwrap_or_default(),
+        );
+        self.applying = Some((
+            directory.digest().to_string(),
+            gains.after(commit, adds_objects, directory.charts_digest()),
+        ));
         if let Some(cached) = &mut self.hub.cached {
             cached.objects = feeds.clone().into();
         }
         // The variants of a root list what each keeps. A mark on the template would keep it in all clusters.
-        if prune == Prune::Yes && fleet_api::sources::Source::view(self.source).root().is_none() {
+        if fleet_api::sources::Source::view(self.source).root().is_none() {
             self.keep_skipped(directory.skipped, &objects, &feeds).await?;
         }
-        self.write(objects, origin, prune, DryRunMode::No).await?;
+        self.write(objects, origin, Prune::Yes, DryRunMode::No).await?;
         let live = self.subscription().await?.unwrap_or_default();
         if let Some(informers) = self.hub.informers() {
             // The next holder of the locks reads this Subscription from the informer.
             informers.observe(&live).await;
         }
         let mut rollouts = applied::objects_of(&live);
-        rollouts.retain(|it| prune == Prune::Yes && applied::is_rollout(it) && !contains_feed(&feeds, it));
+        rollouts.retain(|it| applied::is_rollout(it) && !contains_feed(&feeds, it));
         self.prune(&live, &rollouts).await
     }
 

@@ -7,9 +7,11 @@ use std::sync::atomic::Ordering;
 use distribution::dividing::division::{self, Division};
 use distribution::dividing::moves::MoveContext;
 use distribution::dividing::{min_available, stateful, undivided};
+use distribution::ordering::receivers;
 use distribution::overrides::Overrides;
 use distribution::overrides::deferred::EffectiveOverrides;
 use distribution::render::base;
+use distribution::render::drops::{Drops, Returned};
 use distribution::render::pack::Packing;
 use distribution::{EventKind, Feed, Next};
 use fleet_api::entry::Digest;
@@ -18,6 +20,7 @@ use k8s_client::{ObjectKey, Outcome};
 use machinery::meta;
 use serde_json::Value;
 
+use super::drops::Waiting;
 use super::indexes::lookup;
 use super::inputs::Inputs;
 use super::settle::BaseInputs;
@@ -47,12 +50,14 @@ impl Delivery {
             .cache(&apps::BASES)
             .get_key(key)
             .filter(|it| !meta::is_deleting(it));
+        let mut waiting = Waiting::default();
         if let Some(base) = &live {
             let subscription = self.subscription_of(base);
             if let Some(subscription) = &subscription {
                 self.load_values(subscription).await;
                 // Reverting an edit makes a dependency current without any write.
                 self.wake_waiting(base);
+                waiting = self.waiting_drops(base, subscription);
             }
             let stored = self.stored_descriptions_of(base);
             if !self.shared.cache(&payloads::PAYLOADS).has_synced()
@@ -62,6 +67,7 @@ impl Delivery {
             }
             let expansions = stored.iter().filter_map(|it| self.plan_expansion(it));
             let plans = expansions.chain(subscription.map(|it| base::plan_sync(&it, &stored)));
+            let plans = plans.chain([receivers::plan(&waiting.progress, &stored)]);
             let plan = distribution::Plan::from_iter(plans.flat_map(|it| it.actions));
             if plan.has_writes()
                 && self
@@ -72,10 +78,10 @@ impl Delivery {
                 return Outcome::Retry;
             }
         }
-        self.render_base(key).await
+        self.render_base(key, &waiting.returned).await
     }
 
-    async fn render_base(&self, key: &ObjectKey) -> Outcome {
+    async fn render_base(&self, key: &ObjectKey, returned: &[Returned]) -> Outcome {
         self.rendering.begin(key);
         let Some(object) = self.shared.cache(&apps::BASES).get_key(key) else {
             self.rendering.forget(key);
@@ -125,6 +131,7 @@ impl Delivery {
         let is_comparable = matches!(division, Division::Undivided)
             && matches!(content, base::Content::Current | base::Content::Version(_))
             && withheld.is_empty()
+            && returned.is_empty()
             && !meta::is_deleting(&object);
         let inputs = reader.filter(|_| is_comparable).map(|subscription| Inputs {
             subscription,
@@ -142,6 +149,10 @@ impl Delivery {
         }
         let (mut plan, revision) = self.plan_descriptions(
             &base::View {
+                drops: Drops {
+                    subscription: reader,
+                    returned,
+                },
                 tenancy: &self.tenancy(),
                 base: &object,
                 content,

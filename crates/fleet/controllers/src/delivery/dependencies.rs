@@ -28,9 +28,9 @@ use super::{Delivery, Job};
 use crate::index::IndexKey;
 
 /// Batches the wake-ups of a job that waits in many clusters.
-const WAKE_DELAY: Duration = Duration::from_millis(200);
+pub(super) const WAKE_DELAY: Duration = Duration::from_millis(200);
 
-fn wait_key(subscription_uid: &str, cluster_namespace: &str) -> String {
+pub(super) fn wait_key(subscription_uid: &str, cluster_namespace: &str) -> String {
     format!("{subscription_uid}/{cluster_namespace}")
 }
 
@@ -222,7 +222,7 @@ impl Delivery {
         })
     }
 
-    fn base_in(&self, subscription: &Value, namespace: &str) -> Option<Arc<Value>> {
+    pub(super) fn base_in(&self, subscription: &Value, namespace: &str) -> Option<Arc<Value>> {
         let bases = self.shared.cache(&apps::BASES);
         let (name, uid) = (meta::name(subscription), meta::uid(subscription));
         let is_own = |it: &Arc<Value>| meta::label(it, labels::SUBSCRIPTION_UID) == Some(uid);
@@ -252,7 +252,13 @@ impl Delivery {
             }
             BaseSource::Held(_) => false,
         };
-        is_assigned && !self.change_set_state(subscription).is_frozen() && {
+        is_assigned && self.is_rendered(base, subscription, &source)
+    }
+
+    /// Returns whether the Descriptions of a Base hold the content that it is to be rendered from.
+    pub(super) fn is_rendered(&self, base: &Value, subscription: &Value, source: &BaseSource) -> bool {
+        let templates = self.indexes().templates_of(subscription);
+        !self.change_set_state(subscription).is_frozen() && {
             let rendered = source.templates(&templates);
             let effective = self.effective_overrides(base, subscription, &rendered, source.version());
             self.changed_feeds(base, subscription, &rendered, &effective)

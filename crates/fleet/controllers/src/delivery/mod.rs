@@ -6,6 +6,7 @@
 mod bases;
 mod checks;
 mod dependencies;
+mod drops;
 mod handlers;
 mod indexes;
 mod inputs;
@@ -107,6 +108,8 @@ pub(crate) struct Delivery {
     waits: Waits,
     /// The jobs that wait for another Subscription in one cluster.
     dependency_waits: Waits,
+    /// The Bases whose drops wait for another Subscription.
+    drop_waits: Waits,
     values_sources: ObjectWatches<Job>,
     rendering: Rendering,
     renderings: Arc<AtomicU64>,
@@ -157,6 +160,7 @@ pub(crate) async fn run(
         queue,
         is_replaying: AtomicBool::new(true),
         dependency_waits: Waits::default(),
+        drop_waits: Waits::default(),
         feed_inventory: config.feed_inventory,
         custom_kinds: config.custom_kinds.clone(),
         in_use: config.in_use,

@@ -165,6 +165,16 @@ impl Delivery {
         Stored { secrets, records }
     }
 
+    /// Returns a Subscription's revisions, oldest first.
+    pub(super) fn history_of(&self, subscription: &Value) -> Vec<Entry> {
+        revision::history(
+            &self
+                .stored(&ObjectKey::from_object(subscription), Some(subscription))
+                .records,
+            &[],
+        )
+    }
+
     fn records_of(&self, subscription: &Value) -> Vec<Arc<Value>> {
         let mut records = self
             .indexes()
@@ -504,7 +514,7 @@ impl Delivery {
         version: Option<&Version>,
     ) -> Option<run::Revision> {
         let key = ObjectKey::from_object(subscription);
-        let history = revision::history(&self.stored(&key, Some(subscription)).records, &[]);
+        let history = self.history_of(subscription);
         let is_recorded = || {
             let inputs = self.inputs(subscription).filter(|_| self.records_revisions());
             inputs.is_none_or(|it| {

@@ -13,6 +13,7 @@ use distribution::dividing::moves::MoveContext;
 use distribution::overrides::Overrides;
 use distribution::overrides::deferred::{self, EffectiveOverrides};
 use distribution::render::base::{self, Content};
+use distribution::render::drops::Drops;
 use distribution::revision::version::Version;
 use distribution::rollout::{self, Assignment};
 use distribution::{Feed, dividing::undivided, ordering::dependencies};
@@ -381,6 +382,10 @@ impl Delivery {
         let undivided = Division::Shares(Vec::new());
         let division = undivided::fill_missing_shares(&move_context, rendered, &self.custom_kinds, undivided);
         let view = base::View {
+            drops: Drops {
+                subscription: Some(subscription),
+                returned: &[],
+            },
             tenancy: &self.tenancy(),
             base,
             content: Content::Current,
@@ -427,7 +432,7 @@ impl Delivery {
         self.version(stable, subscription).ok()
     }
 
-    fn version(&self, name: &str, subscription: &Value) -> Result<Arc<Version>, String> {
+    pub(super) fn version(&self, name: &str, subscription: &Value) -> Result<Arc<Version>, String> {
         let key = (meta::uid(subscription).to_owned(), name.to_owned());
         let lock_cache = || self.versions.locked();
         if let Some(version) = lock_cache().get(&key) {

@@ -206,6 +206,11 @@ fn availability(description: &Value) -> impl Fn(Feed) -> bool {
     }
 }
 
+/// Returns whether all that a Description lists is available.
+pub(super) fn is_available(description: &Value) -> bool {
+    listed(description).all(availability(description))
+}
+
 /// A dependency in one cluster.
 #[derive(Clone, Copy)]
 pub struct InCluster<'a> {
@@ -275,7 +280,7 @@ impl InCluster<'_> {
     fn has_reached(&self, state: &RequiredState) -> bool {
         match state {
             RequiredState::Applied => self.live().any(has_applied_manifests),
-            RequiredState::Available => self.live().all(|it| listed(it).all(availability(it))),
+            RequiredState::Available => self.live().all(is_available),
             RequiredState::Object(feed) => {
                 let found = self.live().find_map(|it| {
                     listed(it)

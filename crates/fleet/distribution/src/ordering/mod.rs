@@ -2,3 +2,4 @@
 
 pub mod change_set;
 pub mod dependencies;
+pub mod receivers;

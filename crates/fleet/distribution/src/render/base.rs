@@ -19,6 +19,7 @@ use crate::dividing::division::{self, Division};
 use crate::feed::{self, Feed};
 use crate::overrides::Overrides;
 use crate::render::description::{RenderError, Rendered, render};
+use crate::render::drops::{self, Drops};
 use crate::render::pack::Packing;
 use crate::render::{kept, release, run, team};
 use crate::revision::version::Version;
@@ -72,6 +73,7 @@ pub struct View<'a> {
     pub overrides: &'a Overrides<'a>,
     pub packing: &'a Packing<'a>,
     pub tenancy: &'a Tenancy,
+    pub drops: Drops<'a>,
 }
 
 /// The two kinds of Descriptions.
@@ -395,6 +397,7 @@ fn render_and_sync(
         template: &template,
         ..view.clone()
     };
+    plan.actions.extend(drops::relabel_request(view, &desired));
     for object in &desired {
         let is_generic = !Description::view(object).is_helm();
         let indexed = indexed.as_deref().filter(|_| is_generic);
@@ -507,14 +510,18 @@ fn sync_description(
     }
 }
 
-/// Returns the feeds that would be added, changed or removed if the Descriptions were rendered from `templates`.
+/// Returns the feeds that would be added, changed or removed if the Descriptions were rendered from `templates`. A drop that
+/// waits is no change.
 pub fn changed_feeds(view: &View<'_>, templates: &[(&Feed, &Value)]) -> BTreeSet<Feed> {
     let current = entries(view.descriptions.iter().map(|it| &**it));
     let Ok(rendered) = render(view, templates) else {
         return current.into_keys().collect();
     };
     let desired = entries(rendered.descriptions.iter());
-    let differs = |feed: &&Feed| current.get(feed) != desired.get(feed);
+    let may_return = view.drops.may_return();
+    let differs = |feed: &&Feed| {
+        current.get(feed) != desired.get(feed) && (desired.contains_key(feed) || !may_return(feed))
+    };
     current
         .keys()
         .chain(desired.keys())
@@ -525,7 +532,7 @@ pub fn changed_feeds(view: &View<'_>, templates: &[(&Feed, &Value)]) -> BTreeSet
 
 /// What a Description has for one feed.
 #[derive(PartialEq)]
-enum Delivered<'a> {
+pub(super) enum Delivered<'a> {
     /// The digest of an object's JSON, whether it is inline or a reference.
     Object(Digest),
     Sealed(&'a Value),
@@ -533,7 +540,7 @@ enum Delivered<'a> {
     Chart(&'a Value, &'a Value),
 }
 
-fn entries<'a>(descriptions: impl Iterator<Item = &'a Value>) -> BTreeMap<Feed, Delivered<'a>> {
+pub(super) fn entries<'a>(descriptions: impl Iterator<Item = &'a Value>) -> BTreeMap<Feed, Delivered<'a>> {
     let mut entries = BTreeMap::new();
     for description in descriptions {
         let spec = Description::view(description).spec();

@@ -64,6 +64,7 @@ fn reconcile_divided(world: &World, division: &Division) -> Plan {
     }
     let base = world.get(&apps::BASES, NAMESPACE, BASE).unwrap();
     plan(&View {
+        drops: Drops::default(),
         tenancy: &Tenancy::new(
             &world.list(&teams::TEAMS),
             &world.list(&fleet_api::kubernetes::NAMESPACES),

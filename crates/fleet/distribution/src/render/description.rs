@@ -76,6 +76,14 @@ pub(super) struct Rendered {
     pub(super) skipped: Vec<Feed>,
 }
 
+/// The templates that a cluster gets from one version.
+struct Part<'a> {
+    templates: Vec<(&'a Feed, &'a Value)>,
+    attached: &'a Attached<'a>,
+    globalizations: &'a [Arc<Value>],
+    version: Option<&'a Version>,
+}
+
 pub(super) fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<Rendered, RenderError> {
     // A Rollout's version may have other feeds than the Base.
     let feeds = templates.iter().map(|(feed, _)| *feed);
@@ -92,32 +100,59 @@ pub(super) fn render(view: &View<'_>, templates: &[(&Feed, &Value)]) -> Result<R
         .select(cluster(view), &is_going_back)
         .map_err(RenderError::NoDirectory)?;
     let terms = super::terms::annotations(view, &owner, &selection).map_err(RenderError::Terms)?;
-    let (charts, manifests): (Vec<_>, Vec<_>) =
-        selection.templates.into_iter().partition(|it| it.0.is_chart());
+    let versions = Vec::from_iter(
+        view.drops
+            .returned
+            .iter()
+            .map(|it| Vec::from_iter(it.version.templates())),
+    );
+    let earlier = view.drops.returned.iter().zip(&versions);
+    let earlier = Vec::from_iter(
+        earlier.filter_map(|(it, all)| Some((it, Attached::new(all, view.packing.cache).ok()?))),
+    );
+    let mut parts = vec![Part {
+        templates: selection.templates.clone(),
+        attached: &attached,
+        globalizations: view.overrides.globalizations,
+        version: view.content.version(),
+    }];
+    if !earlier.is_empty() {
+        let feeds = selection.templates.iter().map(|it| it.0).chain(selection.skipped);
+        let mut present = feeds.map(Feed::identity_text).collect();
+        for (returned, attached) in earlier.iter().rev() {
+            let templates = returned.select(view, attached, &selection, &mut present);
+            team::admit(
+                view.tenancy,
+                view.base,
+                templates.iter().map(|it| it.0),
+                view.overrides.clusters,
+            )
+            .map_err(RenderError::Team)?;
+            let (globalizations, version) = (returned.version.globalizations(), Some(&*returned.version));
+            parts.push(Part {
+                templates,
+                attached,
+                globalizations,
+                version,
+            });
+        }
+    }
+    let has = |is_chart| {
+        parts
+            .iter()
+            .flat_map(|it| &it.templates)
+            .any(|it| it.0.is_chart() == is_chart)
+    };
     let mut rendered = Rendered {
         skipped: selection.skipped.to_vec(),
         ..Rendered::default()
     };
-    if !charts.is_empty() {
-        let policies = attached.with_values_files(view.overrides.globalizations, cluster(view));
-        let overrides = &Overrides {
-            globalizations: policies.as_deref().unwrap_or(view.overrides.globalizations),
-            ..*view.overrides
-        };
-        rendered.add_charts(
-            &View {
-                overrides,
-                content: view.content.clone(),
-                ..*view
-            },
-            &owner,
-            &charts,
-            &attached,
-        )?;
+    if has(true) {
+        rendered.add_charts(view, &owner, &parts)?;
     }
     // With directories, only this Description, which is written last, tells a Rollout that the cluster has all of its own.
-    if !manifests.is_empty() || selection.directory.is_some() || rendered.order.has_steps {
-        rendered.add_objects(view, &owner, &manifests)?;
+    if has(false) || selection.directory.is_some() || rendered.order.has_steps {
+        rendered.add_objects(view, &owner, &parts)?;
     }
     for description in &mut rendered.descriptions {
         for (key, value) in &terms {
@@ -141,16 +176,28 @@ pub(super) fn cluster<'a>(view: &View<'a>) -> Option<&'a Value> {
 }
 
 impl Rendered {
-    fn add_charts(
-        &mut self,
-        view: &View<'_>,
-        owner: &Owner,
-        charts: &[(&Feed, &Value)],
-        attached: &Attached<'_>,
-    ) -> Result<(), RenderError> {
+    fn add_charts(&mut self, view: &View<'_>, owner: &Owner, parts: &[Part<'_>]) -> Result<(), RenderError> {
         let (mut names, mut raw, mut chart_raw) = (Vec::new(), Vec::new(), Vec::new());
         let (mut applied, mut archives) = (Applied::default(), Vec::<Arc<RenderedObject>>::new());
-        for (feed, template) in charts {
+        let policies = Vec::from_iter(
+            parts
+                .iter()
+                .map(|it| it.attached.with_values_files(it.globalizations, cluster(view))),
+        );
+        let all = parts
+            .iter()
+            .zip(&policies)
+            .flat_map(|part| part.0.templates.iter().map(move |it| (it, part)));
+        for ((feed, template), (part, policies)) in all.filter(|it| it.0.0.is_chart()) {
+            let (attached, globalizations) =
+                (part.attached, policies.as_deref().unwrap_or(part.globalizations));
+            let view = &View {
+                overrides: &Overrides {
+                    globalizations,
+                    ..*view.overrides
+                },
+                ..view.clone()
+            };
             names.push(json!({"namespace": feed.namespace, "name": feed.name}));
             let complete = template.get(SEALED_VALUES).map(|it| {
                 let mut complete = Value::clone(template);
@@ -199,19 +246,20 @@ impl Rendered {
         Ok(())
     }
 
-    fn add_objects(
-        &mut self,
-        view: &View<'_>,
-        owner: &Owner,
-        manifests: &[(&Feed, &Value)],
-    ) -> Result<(), RenderError> {
+    fn add_objects(&mut self, view: &View<'_>, owner: &Owner, parts: &[Part<'_>]) -> Result<(), RenderError> {
         let (mut items, mut applied, mut moved) = (Vec::new(), Applied::default(), Vec::new());
-        for (feed, manifest) in manifests {
+        let all = parts
+            .iter()
+            .flat_map(|part| part.templates.iter().map(move |it| (it, part)));
+        for ((feed, manifest), part) in all.filter(|it| !it.0.0.is_chart()) {
             let input = Input {
                 feed,
                 manifest,
-                version: view.content.version().map(Version::name),
-                overrides: view.overrides,
+                version: part.version.map(Version::name),
+                overrides: &Overrides {
+                    globalizations: part.globalizations,
+                    ..*view.overrides
+                },
             };
             let mut object = input.render(view.packing.cache)?;
             applied.extend(&object.applied);

@@ -4,6 +4,7 @@ mod attached;
 pub mod base;
 pub mod chart;
 mod description;
+pub mod drops;
 pub mod index;
 pub mod kept;
 pub mod object;

@@ -127,11 +127,15 @@ fn answer(subscription: &Value, annotations: &[(&str, Option<&str>)]) -> Option<
     ))
 }
 
-/// Deletes the revisions beyond the limit, except the newest one of each version that the Rollout refers to.
+/// Deletes the revisions beyond the limit, except the newest one of each version that the Rollout refers to, and those
+/// from which a drop may return.
 fn expired(view: &View<'_>, history: &BTreeMap<u64, Entry>) -> Vec<Action> {
     let mut in_use = BTreeSet::from_iter(view.rollout_versions.unwrap_or_default());
+    let drops = fleet_api::drops::of(view.subscription);
     let is_expired = |(age, entry): &(usize, &Entry)| {
-        !entry.spec.version.as_ref().is_some_and(|it| in_use.remove(it)) && *age >= MAX_REVISIONS
+        !entry.spec.version.as_ref().is_some_and(|it| in_use.remove(it))
+            && *age >= MAX_REVISIONS
+            && drops.iter().all(|it| it.revision != Some(entry.spec.number))
     };
     let delete = |(_, it): (usize, &Entry)| {
         Action::delete(&if it.is_standalone() { SECRETS } else { REVISIONS }, &it.object)

@@ -208,6 +208,7 @@ impl Fleet {
                 let mut descriptions = self.world.list(&apps::DESCRIPTIONS);
                 descriptions.retain(|it| meta::namespace(it) == meta::namespace(base));
                 let view = base::View {
+                    drops: Default::default(),
                     tenancy: &fleet_api::teams::Tenancy::default(),
                     base,
                     content: base::Content::Current,
@@ -272,6 +273,7 @@ impl Fleet {
             let mut descriptions = self.world.list(&apps::DESCRIPTIONS);
             descriptions.retain(|it| meta::namespace(it) == meta::namespace(&base));
             let plan = base::plan(&base::View {
+                drops: Default::default(),
                 tenancy: &fleet_api::teams::Tenancy::default(),
                 base: &base,
                 content,

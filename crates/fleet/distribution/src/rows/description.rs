@@ -185,7 +185,7 @@ impl DescriptionRow {
     }
 
     /// Returns whether it is not terminating and contains a feed, in any form.
-    pub(crate) fn contains_feed(&self, feed: &Feed) -> bool {
+    pub fn contains_feed(&self, feed: &Feed) -> bool {
         !self.state.is_deleting && self.state.content.find(feed).is_some()
     }
 

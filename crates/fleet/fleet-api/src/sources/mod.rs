@@ -22,7 +22,7 @@ pub const MANAGED: &str = "apps.tombolo.io/source";
 /// The annotation on a Subscription and on the revisions in its history that [describes](describe) their commit.
 pub const COMMIT: &str = "apps.tombolo.io/commit";
 /// On a Subscription: the digest of the build that its Source applied last. It is ahead of the Source's
-/// `status.revision.renderedDigest` during a handover, and after a crash.
+/// `status.revision.renderedDigest` after a crash.
 pub const RENDERED_DIGEST: &str = "apps.tombolo.io/rendered-digest";
 /// On a Source: a new value checks the repository now, and retries a failure.
 pub const FETCH: &str = "apps.tombolo.io/fetch";

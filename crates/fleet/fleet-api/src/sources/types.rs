@@ -351,7 +351,7 @@ pub struct Pending {
     pub id: String,
     /// The Source that it waits for, as `NAMESPACE/NAME`.
     pub source: String,
-    /// The object that may move to that Source. Unset if that Source is a dependency.
+    /// Set by earlier releases: the object that may move to that Source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<Feed>,
 }

@@ -14,6 +14,7 @@ mod problems;
 mod read_set;
 pub(crate) mod requests;
 mod settings;
+mod skipped;
 pub(crate) mod sops;
 pub(crate) mod working_copy;
 
@@ -260,8 +261,13 @@ async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Pr
         }
         let is_skipped = !repo.is_dir(&input)
             && application::decode_text(&bytes).is_ok_and(|it| it.contains(ARGO_SKIP_FILE));
+        if is_skipped {
+            directory
+                .skipped
+                .extend(tool::blocking(move || Ok::<_, String>(skipped::objects(&bytes))).await?);
+            continue;
+        }
         match tool::blocking(move || parse(&name, &bytes)).await {
-            parsed if is_skipped => directory.skipped.extend(parsed.unwrap_or_default()),
             Ok(parsed) => objects.extend(parsed.into_iter().map(|it| (it, input.clone()))),
             Err(error) => invalid.push((input, error)),
         }
@@ -280,18 +286,15 @@ async fn build_directory(reader: &Reader<'_>, path: PathBuf) -> Result<Build, Pr
         problems.add(error);
     }
     directory.objects.extend(objects.into_iter().map(|it| it.0));
-    // These need not be valid. They are read to tell an object that is skipped from one that was removed.
     for input in std::mem::take(&mut inputs.skipped) {
         let bytes = load(reader, &mut inputs, &input).await.unwrap_or_default();
         size += bytes.len();
         if size > MAX_BYTES {
             break;
         }
-        directory.skipped.extend(
-            tool::blocking(move || parse("", &bytes))
-                .await
-                .unwrap_or_default(),
-        );
+        directory
+            .skipped
+            .extend(tool::blocking(move || Ok::<_, String>(skipped::objects(&bytes))).await?);
     }
     directory
         .warnings

@@ -40,6 +40,13 @@ impl ReadSet {
         }
     }
 
+    /// Returns whether the build has read a file, or has listed its directory.
+    pub(crate) fn has(&self, file: &Path) -> bool {
+        self.accesses.iter().any(|(path, extent)| {
+            **path == *file || *extent == Extent::Content && Some(&**path) == file.parent()
+        })
+    }
+
     /// Returns whether the build would read the same from another commit.
     pub(crate) fn is_unchanged_in(&self, tree: &Tree) -> bool {
         digest(&self.accesses, tree) == self.digest

@@ -8,7 +8,7 @@ use application::source::{Application, Directory, selected_clusters};
 use clock::Env;
 use distribution::cluster_path::ClusterPath;
 use fleet_api::feed::Feed;
-use fleet_api::sources::{Source, Spec};
+use fleet_api::sources::{SOURCES, Source, Spec};
 use fleet_client::Hub;
 use helm::Helm;
 use machinery::meta;
@@ -18,7 +18,7 @@ use super::files::Files;
 use super::{Context, Settings, TIMEOUT, build_from, with_downloads};
 use crate::fetch::credentials::Credentials;
 use crate::fetch::github::Tokens;
-use crate::plan::siblings::{SourceInfo, new_children};
+use crate::plan::siblings::SourceInfo;
 use crate::remotes::{Attempt, Remotes};
 use crate::{Keys, secrets, tool};
 
@@ -203,8 +203,51 @@ pub async fn sibling_feeds(
             && let Ok(read) = render(&other, selected_clusters(&other, &owner, clusters.clone())).await
             && let Ok(feeds) = Application::new(hub, &other).feeds(&read).await
         {
-            found.push((Value::clone(&other), feeds.anywhere));
+            found.push((Value::clone(&other), feeds));
         }
     }
     Ok(found)
+}
+
+/// Returns the Sources that a Source with `target: hub` creates when it applies these objects.
+fn new_children(parent: &Value, mut objects: Vec<Value>, exists: impl Fn(&Value) -> bool) -> Vec<Arc<Value>> {
+    let namespace = Source::view(parent)
+        .spec()
+        .default_namespace()
+        .unwrap_or(meta::namespace(parent));
+    objects.retain(|it| meta::kind(it) == SOURCES.kind);
+    for child in objects.iter_mut().filter(|it| meta::namespace(it).is_empty()) {
+        meta::set_text(child, "namespace", namespace);
+    }
+    objects
+        .into_iter()
+        .filter(|it| !exists(it))
+        .map(Arc::new)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_parent_creates_the_sources_that_do_not_exist() {
+        let object =
+            |kind, namespace, name| json!({"kind": kind, "metadata": {"namespace": namespace, "name": name}});
+        let objects = vec![
+            object("Source", "", "old"),
+            object("Source", "", "new"),
+            object("Source", "b", "old"),
+            object("Team", "", "new"),
+        ];
+        let created = new_children(&object("Source", "a", "all"), objects, |it| {
+            meta::namespaced_name(it) == "a/old"
+        });
+        assert_eq!(
+            Vec::from_iter(created.iter().map(|it| meta::namespaced_name(it))),
+            ["a/new", "b/old"]
+        );
+    }
 }

@@ -1,10 +1,9 @@
 //! Runs builds, and caches what each has read, so that a commit starts a build only for the Sources that it touches.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use clock::MutexExt as _;
-use fleet_api::feed::Feed;
 use k8s_client::ObjectKey;
 use machinery::meta;
 use serde_json::Value;
@@ -28,8 +27,6 @@ pub(crate) struct CachedBuild {
     /// They may have moved, which [`BuildCache::get`] does not check.
     pub(crate) remotes: Resolved,
     pub(crate) summary: BuildSummary,
-    /// Set when a sibling first needs them.
-    pub(crate) feeds: OnceLock<Arc<[Feed]>>,
 }
 
 /// The last successful build of each Source.
@@ -47,6 +44,15 @@ impl BuildCache {
         let cached = self.0.locked().get(source).cloned()?;
         (cached.settings_digest == settings_digest && cached.read_set.as_ref()?.is_unchanged_in(tree))
             .then_some(cached)
+    }
+
+    /// Returns whether a Source's last successful build depends on a file.
+    pub(crate) fn has_read(&self, source: &ObjectKey, file: &std::path::Path) -> bool {
+        self.0
+            .locked()
+            .get(source)
+            .and_then(|it| it.read_set.as_ref())
+            .is_some_and(|it| it.has(file))
     }
 
     fn plaintexts(&self, source: &ObjectKey) -> Plaintexts {
@@ -75,7 +81,7 @@ impl Reconciler {
 
     pub(crate) async fn remotes_of(&self, source: &Value, attempt: &Attempt) -> Result<Remotes, Unsynced> {
         let team = self.team(meta::namespace(source));
-        // A sibling is built without being reconciled.
+        // The remotes of a sibling are checked without reconciling it.
         plan::admit_urls(source, &self.local, team.as_deref())?;
         let helpers = self.credential_helpers(source);
         let credentials =
@@ -138,7 +144,6 @@ impl Reconciler {
                 remotes: remotes.describe(),
             },
             remotes,
-            feeds: OnceLock::new(),
         });
         self.builds
             .0

@@ -21,7 +21,7 @@ use super::{Job, Reconciler, SourceKey, subscription_of};
 /// Edits of an application count as one change until they pause for this long.
 const QUIET: Duration = Duration::from_secs(2);
 /// Batches the reports of a Source's clusters.
-const STATUS_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const STATUS_DELAY: Duration = Duration::from_secs(1);
 
 /// What the handlers and the reconciles of Sources tell each other about a Source.
 #[derive(Default)]
@@ -34,6 +34,8 @@ pub(crate) struct Signals {
     pub(crate) has_other_clusters: bool,
     /// The commit that a running reconcile may apply.
     pub(crate) in_flight: Option<String>,
+    /// That of the last reconcile, if that got so far.
+    pub(crate) attempted: Option<String>,
     /// A hash of the spec and the annotations with which a user last asked for a sync.
     request: u64,
     /// The commit of another Source for which it last asked for a new listing.
@@ -85,16 +87,11 @@ impl Reconciler {
         {
             self.update_status_soon(root);
         }
+        if differs(change, progress) {
+            self.wake_droppers();
+        }
         if change.old.is_some() && differs(change, progress) {
             self.wake_applications(change.object());
-            for waiting in self
-                .source_index
-                .keys(&[SourceKey::WaitsFor(change.key.to_string())])
-            {
-                // This ends its backoff.
-                self.with_signals(&waiting, |it| it.requested = Some(Instant::now()));
-                self.queue.add(Job::Reconcile(waiting));
-            }
             for dependent in self
                 .source_index
                 .keys(&[SourceKey::DependsOn(change.key.clone())])
@@ -148,11 +145,26 @@ impl Reconciler {
 
     pub(super) fn on_subscription(&self, change: &Change) {
         self.informers.catch_up();
+        self.gains.catch_up();
         if is_edit(change) || differs(change, |it| &it["metadata"]["annotations"]) {
             self.on_edit(change.key.clone());
         }
         if changes_health(change) {
             self.update_status_soon(change.key.clone());
+        }
+        if changes_health(change)
+            || differs(change, |it| {
+                conditions::condition(it, fleet_api::reasons::APPLIED)
+            })
+        {
+            self.wake_droppers();
+        }
+    }
+
+    /// Queues the Sources whose drops wait, because a receiver may have moved on.
+    fn wake_droppers(&self) {
+        for key in self.droppers.locked().iter() {
+            self.queue.add_after(Job::Reconcile(key.clone()), STATUS_DELAY);
         }
     }
 
@@ -160,6 +172,7 @@ impl Reconciler {
         self.rollouts.catch_up();
         if changes_health(change) {
             self.update_status_soon(subscription_of(change.object()));
+            self.wake_droppers();
         }
     }
 

@@ -5,12 +5,13 @@ mod handlers;
 pub(crate) mod repositories;
 pub(crate) mod roots;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use application::source::{Application, ObjectLocks};
 use clock::MutexExt as _;
+use fleet_api::drops::Gains;
 use fleet_api::overrides::OVERRIDES;
 use fleet_api::rollouts::{ROLLOUTS, Rollout};
 use fleet_api::sources::{self, SOURCES, Source};
@@ -27,6 +28,7 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use self::builds::BuildCache;
+pub(crate) use self::handlers::STATUS_DELAY;
 use self::handlers::Signals;
 use self::repositories::SharedRepository;
 use crate::backend::Backend;
@@ -59,8 +61,6 @@ pub(crate) enum Job {
 pub(crate) enum SourceKey {
     Repository(String),
     DependsOn(ObjectKey),
-    /// `status.pending.source`.
-    WaitsFor(String),
     /// Its variants or applications depend on its clusters.
     ReadsClusters,
     /// It is an application of this root.
@@ -97,6 +97,10 @@ pub(crate) struct Reconciler {
     pub(crate) source_index: Index<SourceKey, Arc<SourceInfo>>,
     /// A Source's Subscription has the Source's name.
     pub(crate) subscriptions: Cache,
+    /// The Subscriptions, by the commits of their [`Gains`].
+    pub(crate) gains: Index<String, ()>,
+    /// The Sources whose drops wait.
+    pub(crate) droppers: Mutex<BTreeSet<ObjectKey>>,
     /// By their Subscription.
     pub(crate) rollouts: Index<ObjectKey>,
     pub(crate) teams: Cache,
@@ -175,7 +179,6 @@ impl Reconciler {
             },
         );
         let keys = |source: &Value| {
-            let pending = Source::view(source).status().pending();
             let repository = SourceKey::Repository(repository_of(source).to_owned());
             dependencies(source)
                 .map(SourceKey::DependsOn)
@@ -184,11 +187,6 @@ impl Reconciler {
                 .chain(
                     (Settings::of(source).charts_as_objects || Source::view(source).is_root())
                         .then_some(SourceKey::ReadsClusters),
-                )
-                .chain(
-                    pending
-                        .object()
-                        .map(|_| SourceKey::WaitsFor(pending.source().to_owned())),
                 )
                 .collect()
         };
@@ -207,6 +205,12 @@ impl Reconciler {
             informers: Arc::new(Informers::new(sources.clone(), informer)),
             sources,
             subscriptions: informer(&apps::SUBSCRIPTIONS),
+            gains: Index::with_values(
+                &informer(&apps::SUBSCRIPTIONS),
+                |it| Gains::of(it).unwrap_or_default().commits,
+                |_| (),
+            ),
+            droppers: Mutex::default(),
             rollouts: Index::new(&informer(&ROLLOUTS), |it| vec![subscription_of(it)]),
             teams: informer(&teams::TEAMS),
             team_namespaces: context.informer(kubernetes::NAMESPACES, CacheOptions::labels(teams::LABEL)),

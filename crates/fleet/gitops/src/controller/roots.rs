@@ -1,12 +1,12 @@
 //! What a root and its applications know of each other.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use adoption::Fingerprint;
 use clock::MutexExt as _;
-use distribution::directories::Directories;
 use fleet_api::clusters::ManagedCluster;
-use fleet_api::feed::Feed;
+use fleet_api::drops::short_id;
 use fleet_api::sources::Source;
 use k8s_client::ObjectKey;
 use machinery::meta;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{Job, Reconciler, SourceKey};
 use crate::fetch::credentials::Credentials;
 use crate::fetch::repository::Download;
-use crate::plan::siblings::{Sibling, SourceInfo};
+use crate::plan::siblings::SourceInfo;
 use crate::roots::{Applications, Live, Planned};
 
 /// What a root has decided, once it has written the Sources of its applications.
@@ -27,8 +27,10 @@ pub(crate) struct Published {
     pub(crate) applications: Applications,
     /// When the last sync that it serves was requested.
     pub(crate) requested: Option<Instant>,
-    /// Of the applications that were needed as siblings.
-    pub(crate) feeds: Mutex<BTreeMap<String, Arc<[Feed]>>>,
+    /// The [`labels_of`] the clusters that it was made for.
+    pub(crate) labels: Fingerprint,
+    /// For each application, a fingerprint of all that defines it, and the [short ID](short_id) of the first commit with that.
+    pub(crate) changes: BTreeMap<String, (Fingerprint, String)>,
 }
 
 impl Published {
@@ -49,6 +51,12 @@ impl Published {
         });
         new == old
     }
+}
+
+pub(crate) fn labels_of(clusters: &[Arc<Value>]) -> Fingerprint {
+    Fingerprint::of(&Vec::from_iter(
+        clusters.iter().map(|it| &it["metadata"]["labels"]),
+    ))
 }
 
 /// Returns what a build can read of a ManagedCluster.
@@ -100,9 +108,26 @@ impl Reconciler {
     }
 
     /// Queues the applications that a decision concerns, and first those that get a new revision.
-    pub(crate) fn publish(&self, published: Published) {
-        let (root, published) = (ObjectKey::from_object(&published.root), Arc::new(published));
-        let earlier = self.roots.locked().insert(root.clone(), Arc::clone(&published));
+    pub(crate) fn publish(&self, mut published: Published) {
+        let (root, checkout) = (
+            ObjectKey::from_object(&published.root),
+            &published.download.checkout,
+        );
+        let earlier = self.published(&root);
+        for name in published.applications.planned.keys() {
+            let new = published.applications.inputs(name, &checkout.tree);
+            let same = earlier
+                .as_ref()
+                .and_then(|it| it.changes.get(name))
+                .filter(|it| it.0 == new);
+            published.changes.insert(
+                name.clone(),
+                same.cloned()
+                    .unwrap_or_else(|| (new, short_id(&checkout.target.id))),
+            );
+        }
+        let published = Arc::new(published);
+        self.roots.locked().insert(root.clone(), Arc::clone(&published));
         for (name, planned) in &published.applications.planned {
             if earlier.as_ref().is_some_and(|it| published.agrees(it, name)) {
                 continue;
@@ -134,85 +159,5 @@ impl Reconciler {
                 self.queue.add_to_backlog(Job::Reconcile(application));
             }
         }
-    }
-
-    /// Returns the applications of a root that could take over an object from a Source.
-    pub(crate) async fn application_siblings(
-        &self,
-        published: &Published,
-        own: &ObjectKey,
-    ) -> Result<Vec<Sibling>, application::Error> {
-        let (all, mut siblings, delivered) = (&published.applications, Vec::new(), self.delivered(own));
-        for (name, planned) in &all.planned {
-            let key = ObjectKey::from_object(&planned.source);
-            let may_drop = self.with_signals(&key, |it| {
-                it.in_flight
-                    .as_ref()
-                    .is_some_and(|it| *it != published.download.checkout.target.id)
-            });
-            let info = self.outdated(planned);
-            if key == *own || info.is_none() && !may_drop {
-                continue;
-            }
-            let awaits_handover =
-                info.is_some_and(|it| it.awaits_handover(&published.download.checkout.target));
-            let mut sibling = Sibling {
-                name: key.to_string(),
-                delivered: self.delivered(&key),
-                awaits_handover,
-                ..Sibling::default()
-            };
-            if planned.holds.is_empty() && planned.suspended_by.is_none() {
-                // It may have the object already, but for other clusters.
-                (sibling.built, sibling.applies_other_commit) =
-                    (self.planned_feeds(published, name).await?, !awaits_handover);
-            } else {
-                // One that is held delays only what it is known to get.
-                sibling.written = all.written(name);
-                let is_written = |it: &&Feed| {
-                    sibling
-                        .written
-                        .iter()
-                        .any(|own| (&own.kind, &own.name) == (&it.kind, &it.name))
-                };
-                // The Namespace of an Application is mostly that of `CreateNamespace`, which is never deleted.
-                let may_move = |it: &&Feed| {
-                    is_written(it)
-                        || !planned.is_built
-                            && it.kind != "Namespace"
-                            && fleet_api::data::needs_confirmation(it)
-                };
-                sibling.built = (planned.is_built || all.is_argocd())
-                    .then(|| delivered.iter().filter(may_move).cloned().collect());
-            }
-            siblings.push(sibling);
-        }
-        Ok(siblings)
-    }
-
-    async fn planned_feeds(
-        &self,
-        published: &Published,
-        name: &str,
-    ) -> Result<Option<Arc<[Feed]>>, application::Error> {
-        let (all, known) = (
-            &published.applications,
-            published.feeds.locked().get(name).cloned(),
-        );
-        let (None, Ok(application)) = (&known, self.application(&all.planned[name].source)) else {
-            return Ok(known);
-        };
-        let feeds = match application
-            .feeds(&all.build(name, &Directories::default()).directory)
-            .await
-        {
-            Err(error) if application::source::is_transient(&error) => return Err(error),
-            feeds => feeds.ok().map(|it| Arc::<[Feed]>::from(it.anywhere)),
-        };
-        published
-            .feeds
-            .locked()
-            .extend(feeds.clone().map(|it| (name.to_owned(), it)));
-        Ok(feeds)
     }
 }

@@ -28,6 +28,24 @@ pub struct Logged {
     deleted: Vec<PathBuf>,
 }
 
+impl Logged {
+    pub(crate) fn id(&self) -> &str {
+        &self.commit.id
+    }
+
+    pub(crate) fn files(&self) -> impl Iterator<Item = &Path> {
+        self.written.iter().chain(&self.deleted).map(PathBuf::as_path)
+    }
+}
+
+/// Returns the part of a Source's path that is the same for all clusters.
+pub(crate) fn literal_path(path: &str) -> PathBuf {
+    let literal = Path::new(path)
+        .iter()
+        .take_while(|it| !it.to_string_lossy().contains("{{"));
+    literal.filter(|it| *it != "." && *it != "/").collect()
+}
+
 pub(crate) fn commit(id: &str, author: &str, subject: &str) -> Commit {
     Commit {
         id: id.to_owned(),
@@ -60,10 +78,7 @@ pub(crate) fn parse_log(log: &str) -> Vec<Logged> {
 
 /// Returns the commits that wrote one of the `files` that were read, or deleted a manifest below the Source's `path`.
 pub(crate) fn touching(log: &[Logged], path: &str, files: &BTreeSet<PathBuf>) -> Vec<Commit> {
-    let literal = Path::new(path)
-        .iter()
-        .take_while(|it| !it.to_string_lossy().contains("{{"));
-    let path = PathBuf::from_iter(literal.filter(|it| *it != "."));
+    let path = literal_path(path);
     let touches = |it: &&Logged| {
         it.written.iter().any(|it| files.contains(it))
             || it

@@ -51,8 +51,6 @@ pub(crate) struct Download {
     verified_by: tokio::sync::Mutex<Vec<Signers>>,
     /// The commits since an earlier one, by its ID.
     logs: tokio::sync::Mutex<BTreeMap<String, Arc<[Logged]>>>,
-    /// Held by a Source while it builds its siblings, so that the next one finds them in the cache.
-    pub(crate) sibling_builds: tokio::sync::Mutex<()>,
 }
 
 impl Download {
@@ -173,7 +171,6 @@ impl Repository {
                     fetched_at: Instant::now(),
                     verified_by: tokio::sync::Mutex::default(),
                     logs: tokio::sync::Mutex::default(),
-                    sibling_builds: tokio::sync::Mutex::default(),
                 })
             });
         // The ref may have moved since it was listed.

@@ -157,6 +157,24 @@ impl Tree {
         self.entries.keys().map(PathBuf::as_path)
     }
 
+    /// Returns the files below a directory, with their digests.
+    pub(crate) fn digests_below<'a>(
+        &'a self,
+        directory: &'a Path,
+    ) -> impl Iterator<Item = (&'a Path, &'a [u8; 32])> {
+        let below = self
+            .entries
+            .range(directory.to_owned()..)
+            .take_while(move |it| it.0.starts_with(directory));
+        below.filter_map(|(path, entry)| {
+            if let Entry::File { digest, .. } = entry {
+                Some((&**path, digest))
+            } else {
+                None
+            }
+        })
+    }
+
     /// Returns the first `limit` bytes of a file, without following links.
     pub(crate) fn read(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
         let Some(Entry::File { bytes, .. }) = self.get(path) else {

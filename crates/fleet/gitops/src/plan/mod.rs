@@ -3,6 +3,7 @@
 //! Facts are expensive here, so a snapshot starts with few of them. The plan asks for the one that it needs
 //! ([`Step::Gather`]), and is called again with it, until it has a [`Decision`].
 
+pub(crate) mod drops;
 pub(crate) mod siblings;
 pub(crate) mod status;
 #[cfg(test)]
@@ -10,14 +11,13 @@ mod tests;
 
 use std::sync::Arc;
 
-use application::source::Feeds;
-use fleet_api::feed::{Feed, obsolete as difference};
+use application::source::Difference;
 use fleet_api::revisions::Commit;
 use fleet_api::sources::{FORCE, Source, Spec};
 use machinery::meta;
 use serde_json::Value;
 
-use self::siblings::{Sibling, SourceInfo};
+use self::siblings::SourceInfo;
 use self::status::{Reason, Unsynced};
 use crate::LocalRepositories;
 use crate::Settings;
@@ -35,11 +35,8 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) target: Target,
     /// The Sources in `spec.dependsOn`.
     pub(crate) dependencies: Vec<Arc<SourceInfo>>,
-    pub(crate) has_dependents: bool,
-    /// The objects that its Subscription delivers now.
-    pub(crate) delivered: Vec<Feed>,
-    /// The data that an undo has left in the clusters, and that an apply deletes unless it has it.
-    pub(crate) undone: Vec<Feed>,
+    /// Whether its Subscription delivers any object.
+    pub(crate) has_delivered: bool,
     /// Whether its Rollout has failed, and would take any new content for another attempt.
     pub(crate) has_failed_rollout: bool,
     /// [`Fact::Variants`].
@@ -62,10 +59,8 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) build: Option<BuildSummary>,
     /// [`Fact::Build`]. The build cache does not hold the objects.
     pub(crate) has_objects: bool,
-    /// [`Fact::Feeds`].
-    pub(crate) feeds: Option<Feeds>,
-    /// [`Fact::Siblings`].
-    pub(crate) siblings: Option<Vec<Sibling>>,
+    /// [`Fact::Difference`].
+    pub(crate) difference: Option<Difference>,
 }
 
 /// What the hub has of a Source's application.
@@ -107,10 +102,8 @@ pub(crate) enum Fact {
     Ancestry,
     /// The objects of the Source's directory.
     Build,
-    /// Their identities, with the namespaces resolved.
-    Feeds,
-    /// The other Sources that the commit changes, and that have yet to apply it.
-    Siblings,
+    /// What they add to the application, and take from it.
+    Difference,
 }
 
 #[derive(Debug)]
@@ -121,13 +114,11 @@ pub(crate) enum Decision {
     /// SubscriptionRevision, and a rollback stays in effect.
     Advance(AppliedCommit),
     /// Apply the objects as an application.
-    Apply(AppliedCommit),
+    Apply(AppliedCommit, Difference),
     /// Apply the Sources and Teams of a Source with `target: hub`.
     ApplyToHub(AppliedCommit),
     /// Translate the definitions of a root, and apply their Sources.
     Expand(AppliedCommit),
-    /// A sibling must first take over an object. With a commit, its objects are applied meanwhile, and none is removed.
-    AwaitHandover(Option<Box<AppliedCommit>>, Unsynced),
     /// This Source must apply the commit first. While it is only busy, there is nothing to report.
     AwaitDependency(Arc<SourceInfo>, Option<Unsynced>),
     /// Write nothing, and try again later.
@@ -174,11 +165,16 @@ pub(crate) fn admit_urls<'a>(
     Ok(spec)
 }
 
+/// Returns whether `source sync --force` has yet to be handled.
+pub(crate) fn is_forced(source: &Value) -> bool {
+    meta::annotation(source, FORCE)
+        .is_some_and(|it| Source::view(source).status().last_handled_force() != Some(it))
+}
+
 pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
     let Snapshot { source, target, .. } = snapshot;
     let (view, settings) = (Source::view(source), settings_digest(source));
-    let is_forced =
-        meta::annotation(source, FORCE).is_some_and(|it| view.status().last_handled_force() != Some(it));
+    let is_forced = is_forced(source);
     // `source sync --force` disregards what was applied, and waits for no other Source.
     let applied = snapshot.applied.as_ref().filter(|_| !is_forced);
     let on_same_ref = applied.filter(|it| it.url == view.spec().url() && it.resolved_ref == target.reference);
@@ -241,10 +237,18 @@ pub(crate) fn next(snapshot: &Snapshot<'_>) -> Step {
         Step::Gather(Fact::Build)
     } else if view.targets_hub() {
         Decision::ApplyToHub(revision).into()
-    } else if is_forced || snapshot.delivered.is_empty() {
-        Decision::Apply(revision).into()
+    } else if is_forced || !snapshot.has_delivered {
+        let difference = Difference {
+            dropped: Vec::new(),
+            adds_objects: true,
+        };
+        Decision::Apply(revision, difference).into()
     } else {
-        snapshot.apply_after_handover(revision)
+        let apply = |it| Decision::Apply(revision, it).into();
+        snapshot
+            .difference
+            .clone()
+            .map_or(Step::Gather(Fact::Difference), apply)
     }
 }
 
@@ -256,9 +260,7 @@ impl<'a> Snapshot<'a> {
             applied: None,
             target,
             dependencies: Vec::new(),
-            has_dependents: false,
-            delivered: Vec::new(),
-            undone: Vec::new(),
+            has_delivered: false,
             has_failed_rollout: false,
             has_variants: Some(true),
             content: None,
@@ -270,8 +272,7 @@ impl<'a> Snapshot<'a> {
             is_fast_forward: None,
             build: None,
             has_objects: false,
-            feeds: None,
-            siblings: None,
+            difference: None,
         }
     }
 
@@ -309,38 +310,6 @@ impl<'a> Snapshot<'a> {
                 Some(Decision::Refuse(Reason::ForcePushed.with(message)).into())
             }
         }
-    }
-
-    /// Lets an object move between two Sources in one commit. The Source that loses it waits for the one that gains it,
-    /// because the clusters would delete it in between.
-    fn apply_after_handover(&self, revision: AppliedCommit) -> Step {
-        let Some(feeds) = &self.feeds else {
-            return Step::Gather(Fact::Feeds);
-        };
-        let present = [&self.delivered[..], &self.undone].concat();
-        let (dropped, gained) = (
-            difference(&present, &feeds.everywhere),
-            difference(&feeds.anywhere, &self.delivered),
-        );
-        if dropped.is_empty() {
-            return Decision::Apply(revision).into();
-        }
-        let Some(siblings) = &self.siblings else {
-            return Step::Gather(Fact::Siblings);
-        };
-        let Some(cause) = siblings::pending_handover(siblings, &dropped, &feeds.remaining, &self.target)
-        else {
-            return Decision::Apply(revision).into();
-        };
-        // Others may be waiting for this Source in turn, as in a swap.
-        let is_awaited = self.has_dependents
-            || siblings.iter().any(|it| {
-                feeds
-                    .anywhere
-                    .iter()
-                    .any(|feed| it.may_await(feed, gained.contains(&feed)))
-            });
-        Decision::AwaitHandover(is_awaited.then(|| Box::new(revision)), cause).into()
     }
 }
 

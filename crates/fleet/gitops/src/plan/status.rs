@@ -37,7 +37,6 @@ pub(crate) enum Reason {
     Held,
     WaitingForRoot,
     WaitingForDependency,
-    WaitingForHandover,
     ApplyFailed,
     Modified,
     Deleting,
@@ -289,9 +288,7 @@ impl Report<'_> {
             (None | Some(Reason::Suspended), Some((health, cause))) => {
                 (health, cause.unwrap_or(&progressing))
             }
-            (Some(Reason::Suspended | Reason::WaitingForHandover | Reason::WaitingForDependency), _) => {
-                (Health::Reconciling, synced)
-            }
+            (Some(Reason::Suspended | Reason::WaitingForDependency), _) => (Health::Reconciling, synced),
             (Some(_), _) => (Health::Stalled, synced),
         };
         (health, cause.clone())

@@ -21,23 +21,6 @@ fn applied() -> AppliedCommit {
     }
 }
 
-/// One for each letter. Upper case holds data, and a digit is a chart.
-fn feeds(names: &str) -> Vec<Feed> {
-    let kind = |name: char| {
-        if name.is_numeric() {
-            ("apps.clusternet.io/v1alpha1", "HelmChart")
-        } else if name.is_uppercase() {
-            ("v1", "PersistentVolumeClaim")
-        } else {
-            ("v1", "ConfigMap")
-        }
-    };
-    names
-        .chars()
-        .map(|it| Feed::from_value(&json!({"apiVersion": kind(it).0, "kind": kind(it).1, "name": it})))
-        .collect()
-}
-
 /// Runs the plan for a Source that has applied the objects `a` and `b` of the commit `old`. `world` has what differs from
 /// a next commit with the same objects. Returns the facts that were asked for, and the decision.
 fn trace(world: &Value) -> String {
@@ -46,7 +29,7 @@ fn trace(world: &Value) -> String {
     let mut snapshot = Snapshot {
         applied: Some(applied()),
         has_new_keys: world["newKeys"] == true,
-        delivered: feeds(&text("delivered", "ab")),
+        has_delivered: true,
         has_variants: world["variants"].is_null().then_some(true),
         has_failed_rollout: world["failed"] == true,
         dependencies: Vec::from_iter(
@@ -83,31 +66,16 @@ fn trace(world: &Value) -> String {
             }
             Fact::Ancestry => snapshot.is_fast_forward = Some(world["parent"] != "rewritten"),
             Fact::Build => (snapshot.build, snapshot.has_objects) = (Some(build.clone()), true),
-            Fact::Feeds => {
-                snapshot.feeds = Some(Feeds {
-                    anywhere: feeds(&build.digest),
-                    remaining: feeds(&build.digest),
-                    everywhere: feeds(world["everywhere"].as_str().unwrap_or(&build.digest)),
+            Fact::Difference => {
+                snapshot.difference = Some(Difference {
+                    dropped: Vec::new(),
+                    adds_objects: false,
                 })
-            }
-            Fact::Siblings => {
-                let sibling = world.get("sibling").map(|it| Sibling {
-                    name: "shop/other".into(),
-                    applies_other_commit: it[2] == "in flight",
-                    awaits_handover: it[2] == "waiting",
-                    delivered: feeds(it[0].as_str().unwrap()),
-                    written: feeds(world["written"].as_str().unwrap_or_default()),
-                    built: it[1].as_str().map(|it| feeds(it).into()),
-                });
-                snapshot.siblings = Some(Vec::from_iter(sibling));
             }
         }
     };
     steps.push(
-        if let Decision::Refuse(cause)
-        | Decision::AwaitHandover(None, cause)
-        | Decision::AwaitDependency(_, Some(cause)) = &decision
-        {
+        if let Decision::Refuse(cause) | Decision::AwaitDependency(_, Some(cause)) = &decision {
             format!("{:?}", cause.reason)
         } else {
             format!("{decision:?}").split('(').next().unwrap().to_owned()
@@ -127,7 +95,7 @@ fn asks_only_for_the_facts_that_its_decision_needs() {
         ),
         (
             json!({"commit": "old", "variants": false}),
-            "Content Variants Commit Build Feeds Apply",
+            "Content Variants Commit Build Difference Apply",
         ),
         (
             json!({"commit": "old", "variants": false, "content": "undone"}),
@@ -159,20 +127,19 @@ fn asks_only_for_the_facts_that_its_decision_needs() {
         ),
         (
             json!({"commit": "old", "interrupted": true}),
-            "Content Commit Build Feeds Apply",
+            "Content Commit Build Difference Apply",
         ),
         (
             json!({"commit": "old", "source": {"spec": {"path": "x"}}}),
-            "Commit Build Feeds Apply",
+            "Commit Build Difference Apply",
         ),
         (json!({"cached": true}), "Commit Content Advance"),
         (
             json!({"cached": true, "interrupted": true}),
-            "Commit Content Build Feeds Apply",
+            "Commit Content Build Difference Apply",
         ),
         (json!({}), "Commit Build Content Advance"),
-        (json!({"objects": "abc"}), "Commit Build Feeds Apply"),
-        (json!({"objects": "a"}), "Commit Build Feeds Siblings Apply"),
+        (json!({"objects": "abc"}), "Commit Build Difference Apply"),
         (
             json!({"objects": "a", "source": {"spec": {"target": "hub"}}}),
             "Commit Build ApplyToHub",
@@ -195,61 +162,6 @@ fn asks_only_for_the_facts_that_its_decision_needs() {
         ),
     ] {
         assert_eq!(trace(&world), expected, "{world}");
-    }
-}
-
-#[test]
-fn waits_for_the_sibling_that_takes_over_an_object() {
-    // A sibling is what it delivers, and what it has in the commit. `AwaitHandover` applies the additions meanwhile.
-    for (world, expected) in [
-        (
-            json!({"objects": "a", "sibling": ["x", "xb"]}),
-            " WaitingForHandover",
-        ),
-        (json!({"objects": "a", "sibling": ["xb", "xb"]}), " Apply"),
-        (
-            json!({"objects": "a", "sibling": ["xb", "xb", "in flight"]}),
-            " WaitingForHandover",
-        ),
-        (json!({"objects": "a", "sibling": ["x", "y"]}), " Apply"),
-        (json!({"objects": "a", "sibling": ["x", null]}), " Apply"),
-        (
-            json!({"objects": "a", "sibling": ["x", null], "written": "xb"}),
-            " WaitingForHandover",
-        ),
-        (
-            json!({"objects": "a", "delivered": "aB", "sibling": ["x", null]}),
-            " WaitingForHandover",
-        ),
-        (json!({"objects": "ax", "sibling": ["x", "b"]}), " AwaitHandover"),
-        (
-            json!({"objects": "ax", "sibling": ["x", "b"], "everywhere": "a"}),
-            " AwaitHandover",
-        ),
-    ] {
-        assert!(trace(&world).ends_with(expected), "{world}: {}", trace(&world));
-    }
-}
-
-#[test]
-fn data_waits_to_move_into_or_out_of_a_chart() {
-    for (delivered, objects, sibling, expected) in [
-        ("aB", "a", json!(["x", "x1"]), " WaitingForHandover"),
-        ("aB", "a", json!(["1", "1"]), " WaitingForHandover"),
-        ("aB", "aB", json!(["1", "1"]), " Apply"),
-        ("ab", "a", json!(["x", "x1"]), " Apply"),
-        ("a1", "a", json!(["x", "xB"]), " WaitingForHandover"),
-        ("a1", "a", json!(["B", "xB"]), " Apply"),
-        ("a1", "a", json!(["2", "2"]), " WaitingForHandover"),
-        // Swaps.
-        ("a1", "aC", json!(["2", "B"]), " AwaitHandover"),
-        ("aB1", "a1", json!(["C2", "2"]), " AwaitHandover"),
-        ("aB1", "a1", json!(["C2", "2", "waiting"]), " Apply"),
-    ] {
-        let everywhere = objects.replace('B', "");
-        let world =
-            json!({"delivered": delivered, "objects": objects, "everywhere": everywhere, "sibling": sibling});
-        assert!(trace(&world).ends_with(expected), "{world}: {}", trace(&world));
     }
 }
 
@@ -278,18 +190,6 @@ fn report(source: &mut Value, applied: &AppliedCommit, unsynced: Option<&Unsynce
     actions.len() - 1
 }
 
-fn handover(id: &str) -> Option<Unsynced> {
-    let sibling = Sibling {
-        name: "shop/web".into(),
-        delivered: Vec::new(),
-        built: None,
-        written: Vec::new(),
-        applies_other_commit: false,
-        awaits_handover: false,
-    };
-    siblings::pending_handover(&[sibling], &[&feeds("B")[0]], &[], &Target::new(MAIN, id))
-}
-
 #[test]
 fn waits_for_a_dependency_that_will_apply_the_same_commit() {
     for (spec, id, unsynced, expected) in [
@@ -310,8 +210,6 @@ fn waits_for_a_dependency_that_will_apply_the_same_commit() {
             Some(Reason::RenderFailed.with("")),
             " WaitingForDependency",
         ),
-        (json!({}), "old", handover("new"), " Apply"),
-        (json!({}), "old", handover("between"), " WaitingForDependency"),
     ] {
         let mut dependency = source("db", &json!({"spec": spec}));
         report(
@@ -333,7 +231,7 @@ fn a_status_replaces_the_last_and_only_an_unrelated_commit_has_no_event() {
     for (name, applied_at, warning, unsynced, events) in [
         ("a", "1", Some("w"), None, 1),
         ("b", "1", None, None, 0),
-        ("b", "1", None, handover("c"), 1),
+        ("b", "1", None, Some(Reason::RenderFailed.with("")), 1),
         ("d", "1", None, None, 1),
         ("e", "2", None, None, 1),
     ] {

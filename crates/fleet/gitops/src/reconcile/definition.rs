@@ -75,10 +75,6 @@ impl Pass<'_> {
                 .prerequisites(name)
                 .filter_map(|it| self.reconciler.outdated(all.planned.get(it)?));
             snapshot.dependencies.extend(dependencies.map(Arc::new));
-            snapshot.has_dependents |= all
-                .planned
-                .values()
-                .any(|it| it.dependencies.contains(name) && self.reconciler.outdated(it).is_some());
         }
     }
 
@@ -89,7 +85,7 @@ impl Pass<'_> {
             self.build.insert(all.build(name, &stored)),
             all.summary(name).warnings.len(),
         );
-        // An attempt that has waited for a handover has already changed what is stored.
+        // A failed attempt may already have changed what is stored.
         if self.state.failure.is_none() || build.directory.warnings.len() > known {
             self.state.orphan_warnings = build.directory.warnings[known..].to_vec();
         }

@@ -1,7 +1,6 @@
 //! Executes a [`Decision`].
 
 use application::DryRunMode;
-use application::apply::Prune;
 use fleet_api::feed::Feed;
 use fleet_api::revisions::Origin;
 use fleet_api::sources::{COMMIT, PARENT};
@@ -12,7 +11,6 @@ use crate::backend::Remote;
 use crate::build::Build;
 use crate::controller::key_of;
 use crate::fetch::commits;
-use crate::plan::siblings::SourceInfo;
 use crate::plan::{AppliedCommit, Content, Decision, status};
 
 impl Pass<'_> {
@@ -29,15 +27,9 @@ impl Pass<'_> {
                 self.reconciler.expire_listing(self.key, &dependency.applied.id);
                 return Err(cause.map_or(Stop::Busy, Stop::Blocked));
             }
-            Decision::AwaitHandover(revision, cause) => {
-                self.request_remotes(&cause);
-                if let Some(revision) = revision {
-                    self.apply(remote, &revision, Prune::No).await?;
-                }
-                return Err(Stop::Failed(cause));
-            }
-            Decision::Apply(revision) => {
-                self.apply(remote, &revision, Prune::Yes).await?;
+            Decision::Apply(revision, difference) => {
+                self.record_drop(difference.dropped, remote).await?;
+                self.apply(remote, &revision, difference.adds_objects).await?;
                 self.read_back(revision).await?
             }
             Decision::ApplyToHub(revision) => self.apply_to_hub(revision).await?,
@@ -46,24 +38,6 @@ impl Pass<'_> {
         revision.warnings = status::warnings(&[&revision.warnings[..], &self.state.orphan_warnings].concat());
         self.state.applied = Some(revision);
         Ok(())
-    }
-
-    /// Has the sibling that this Source waits for read its remotes, which may have moved without a commit.
-    fn request_remotes(&self, cause: &status::Unsynced) {
-        if let Some((namespace, name)) = cause.pending.as_ref().and_then(|it| it.source.split_once('/'))
-            && let Some(sibling) = self
-                .reconciler
-                .sources
-                .get(Some(namespace), name)
-                .map(|it| SourceInfo::new(&it))
-                .filter(|it| it.has_remotes)
-            && let Some(build) = &self.build
-        {
-            self.reconciler.expire_listing(
-                &key_of(&sibling),
-                &format!("{} {}", build.directory.digest(), sibling.rendered_digest),
-            );
-        }
     }
 
     fn take_build(&mut self) -> Build {
@@ -80,7 +54,7 @@ impl Pass<'_> {
         &mut self,
         remote: &Remote<'_>,
         revision: &AppliedCommit,
-        prune: Prune,
+        adds_objects: bool,
     ) -> Result<(), Stop> {
         let mut build = self.take_build();
         let origin = Origin {
@@ -92,7 +66,7 @@ impl Pass<'_> {
             .apply(
                 std::mem::take(&mut build.directory),
                 origin,
-                prune,
+                adds_objects,
                 &self.reconciler.locks,
             )
             .await

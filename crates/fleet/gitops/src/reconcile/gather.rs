@@ -1,29 +1,24 @@
 //! Reads the facts of a [`Snapshot`].
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use application::source::Feeds;
-use clock::MutexExt as _;
-use fleet_api::feed::Feed;
 use fleet_api::resolver::Resolver;
+use fleet_api::retention;
 use fleet_api::rollouts::{Rollout, RolloutPhase};
 use fleet_api::sources::Source;
 use fleet_api::teams::Owner;
 use helm::Helm;
-use k8s_client::ObjectKey;
-use machinery::meta;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{Pass, Stop, newest_revision};
 use crate::backend::{Checkout, Remote};
 use crate::build::Settings;
-use crate::controller::{Job, Reconciler, SourceKey, dependencies, key_of};
+use crate::controller::{Job, Reconciler, dependencies};
 use crate::fetch::credentials::Credentials;
 use crate::fetch::refs::Target;
 use crate::fetch::repository::{Download, Repository};
-use crate::plan::siblings::{Sibling, SourceInfo, new_children};
+use crate::plan::siblings::SourceInfo;
 use crate::plan::status::{Reason, Unsynced};
 use crate::plan::{Content, Fact, Snapshot, settings_digest};
 use crate::remotes::Attempt;
@@ -124,9 +119,9 @@ impl<'a> Pass<'a> {
                 .filter_map(|it| reconciler.sources.get_key(&it))
                 .map(|it| Arc::new(SourceInfo::new(&it)))
                 .collect(),
-            has_dependents: reconciler.source_index.has(&SourceKey::DependsOn(key.clone())),
-            delivered: reconciler.delivered(key),
-            undone: fleet_api::retention::undone_data(&subscription.unwrap_or_default()),
+            has_delivered: subscription.is_some_and(|it| {
+                !Resolver::new(&it).objects().is_empty() || retention::undone(&it).is_some()
+            }),
             ..Snapshot::new(source, target)
         }
     }
@@ -208,65 +203,22 @@ impl<'a> Pass<'a> {
                 self.state.has_variants = !stored.lacks_variant(&reconciler.clusters_of(source)?);
                 snapshot.has_variants = Some(self.state.has_variants);
             }
-            Fact::Feeds => {
+            Fact::Difference => {
                 let build = self.build.as_ref().expect("the plan asks for the build first");
-                let application = self.application()?;
-                match application.feeds(&build.directory).await {
-                    // The application of a root is empty in the directories that do not define it.
-                    Ok(feeds) if self.published.is_some() => {
-                        snapshot.feeds = Some(Feeds {
-                            everywhere: feeds.remaining.clone(),
-                            ..feeds
-                        })
-                    }
-                    Ok(feeds) => snapshot.feeds = Some(feeds),
+                let (application, live) = (
+                    self.application()?,
+                    self.cached_subscription().unwrap_or_default(),
+                );
+                match application.difference(&build.directory, &live).await {
+                    Ok(difference) => snapshot.difference = Some(difference),
                     Err(first) => {
                         let all = application.prepare(build.directory.clone()).await.err();
                         return Err(Stop::refused(build, all.unwrap_or(first)));
                     }
                 }
             }
-            Fact::Siblings => snapshot.siblings = Some(self.gather_siblings().await?),
         }
         Ok(())
-    }
-
-    async fn gather_siblings(&mut self) -> Result<Vec<Sibling>, Stop> {
-        let (attempt, reconciler) = (self.attempt().without_retries(), self.reconciler);
-        let (source, checkout) = (
-            self.published.as_ref().map_or(self.source, |it| &it.root),
-            &self.download().checkout,
-        );
-        let (own, mut siblings) = (
-            SourceInfo::new(source),
-            reconciler.siblings(source, self.download(), &attempt).await?,
-        );
-        self.yield_to_downloads(&attempt)?;
-        let mut roots = Vec::from_iter(self.published.clone());
-        for other in reconciler
-            .source_index
-            .find(&SourceKey::Repository(own.repository.clone()))
-        {
-            if other.is_root
-                && other.is_sibling_of(&own, &checkout.target.reference)
-                && reconciler.team(&other.namespace) == reconciler.team(&own.namespace)
-            {
-                match reconciler
-                    .published(&key_of(&other))
-                    .filter(|it| it.download.checkout.target == checkout.target)
-                {
-                    Some(published) => roots.push(published),
-                    None => siblings.push(Sibling {
-                        name: other.namespaced_name(),
-                        ..Sibling::default()
-                    }),
-                }
-            }
-        }
-        for published in roots {
-            siblings.extend(reconciler.application_siblings(&published, self.key).await?);
-        }
-        Ok(siblings)
     }
 
     async fn gather_build(&mut self, snapshot: &mut Snapshot<'_>) -> Result<(), Stop> {
@@ -302,7 +254,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Remotes are read after the commit, and after the last request for a sync.
-    fn attempt(&mut self) -> Attempt {
+    pub(super) fn attempt(&mut self) -> Attempt {
         let (fetched, requested) = (
             self.download().fetched_at,
             self.reconciler.with_signals(self.key, |it| it.requested),
@@ -376,120 +328,5 @@ impl Reconciler {
     /// The helpers act as the controllers, so only Sources outside Teams get them.
     pub(crate) fn credential_helpers(&self, source: &Value) -> Option<Helm> {
         matches!(self.owner(source), Ok(Owner::Admin)).then(|| self.backend.helm())
-    }
-
-    pub(crate) fn delivered(&self, source: &ObjectKey) -> Vec<Feed> {
-        Resolver::new(&self.subscriptions.get_key(source).unwrap_or_default()).objects()
-    }
-
-    /// Builds the Sources that could take over an object from `source`, including those that the commit creates.
-    async fn siblings(
-        &self,
-        source: &Value,
-        download: &Download,
-        attempt: &Attempt,
-    ) -> Result<Vec<Sibling>, application::Error> {
-        let (_building, checkout) = (download.sibling_builds.lock().await, &download.checkout);
-        let (own, mut candidates, mut siblings) = (SourceInfo::new(source), Vec::new(), Vec::new());
-        let all = self
-            .source_index
-            .find(&SourceKey::Repository(own.repository.clone()));
-        // A child that is created during these builds is not in `all`, and so must count as new.
-        let known = BTreeSet::from_iter(all.iter().map(|it| (&*it.namespace, &*it.name)));
-        let applies_other_commit = |it: &SourceInfo| {
-            self.signals
-                .locked()
-                .get(&key_of(it))
-                .and_then(|it| it.in_flight.as_ref())
-                .is_some_and(|id| *id != checkout.target.id)
-        };
-        for other in &all {
-            if other.has_remotes && other.may_change(&own, &checkout.target) {
-                self.forget_outdated_build(other, checkout, attempt).await;
-            }
-        }
-        if attempt.is_pending() {
-            return Ok(siblings);
-        }
-        let changed = all.iter().filter(|it| {
-            !it.is_root
-                && it.may_change(&own, &checkout.target)
-                && (self.is_changed_by(it, checkout) || applies_other_commit(it))
-        });
-        for other in Vec::from_iter(changed.filter_map(|it| self.sources.get_key(&key_of(it)))) {
-            if !Source::view(&other).targets_hub() {
-                candidates.push(other);
-            } else if let Ok((build, _)) = self.build(&other, checkout, attempt).await {
-                let exists = |it: &Value| known.contains(&(meta::namespace(it), meta::name(it)));
-                candidates.extend(new_children(&other, build.directory.objects, exists));
-            } else if [None, self.team(&own.namespace)].contains(&self.team(meta::namespace(&other))) {
-                // It may be about to create any Source.
-                siblings.push(Sibling {
-                    name: meta::namespaced_name(&other),
-                    ..Sibling::default()
-                });
-            }
-        }
-        for other in candidates {
-            let info = SourceInfo::new(&other);
-            if info.may_change(&own, &checkout.target)
-                && !info.targets_hub
-                && !info.is_root
-                && self.team(&info.namespace) == self.team(&own.namespace)
-            {
-                let built = self.feeds_in(&other, checkout, attempt).await?;
-                let (tree, settings) = (Arc::clone(&checkout.tree), crate::Settings::of(&other));
-                let written = crate::tool::blocking(move || {
-                    let repo =
-                        crate::build::files::Files::of_commit(&tree, "", &crate::remotes::Remotes::default());
-                    Ok(crate::build::written_objects(&repo, settings.path())
-                        .iter()
-                        .map(Feed::from_object)
-                        .collect())
-                });
-                siblings.push(Sibling {
-                    name: meta::namespaced_name(&other),
-                    written: if built.is_none() {
-                        written.await.unwrap_or_default()
-                    } else {
-                        Vec::new()
-                    },
-                    built,
-                    delivered: self.delivered(&key_of(&info)),
-                    applies_other_commit: applies_other_commit(&info),
-                    awaits_handover: info.awaits_handover(&checkout.target),
-                });
-            }
-        }
-        Ok(siblings)
-    }
-
-    /// Returns the feeds that a Source has in a commit, unless it cannot be built.
-    async fn feeds_in(
-        &self,
-        source: &Value,
-        checkout: &Checkout,
-        attempt: &Attempt,
-    ) -> Result<Option<Arc<[Feed]>>, application::Error> {
-        let cached = self.builds.get(
-            &ObjectKey::from_object(source),
-            &settings_digest(source),
-            &checkout.tree,
-        );
-        if let Some(feeds) = cached.as_ref().and_then(|it| it.feeds.get()) {
-            return Ok(Some(Arc::clone(feeds)));
-        }
-        let (Ok((build, cached)), Ok(application)) = (
-            self.build(source, checkout, attempt).await,
-            self.application(source),
-        ) else {
-            return Ok(None);
-        };
-        match application.feeds(&build.directory).await {
-            Err(error) if application::source::is_transient(&error) => Err(error),
-            feeds => Ok(feeds
-                .ok()
-                .map(|it| Arc::clone(cached.feeds.get_or_init(|| it.anywhere.into())))),
-        }
     }
 }

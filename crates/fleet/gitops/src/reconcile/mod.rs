@@ -2,9 +2,11 @@
 //! out its decision.
 
 mod definition;
+mod drops;
 mod execute;
 mod gather;
 mod root;
+mod siblings;
 
 use std::sync::Arc;
 
@@ -29,6 +31,7 @@ use crate::controller::roots::{Published, root_of};
 use crate::controller::{Job, Reconciler};
 use crate::fetch::refs::Target;
 use crate::fetch::repository::{Download, backoff};
+use crate::plan::siblings::SourceInfo;
 use crate::plan::status::{Reason, Report, Unsynced};
 use crate::plan::{self, AppliedCommit, Content, Snapshot, Step};
 use crate::{Keys, Signers};
@@ -66,6 +69,8 @@ pub(crate) struct State {
     /// The commit whose remotes are being downloaded, and since when.
     attempt: Option<(Target, Instant)>,
     root: Option<Box<root::RootState>>,
+    /// The commit, and the unreadable receivers, for which its drops last got their receivers.
+    scanned: Option<(String, Vec<Option<SourceInfo>>)>,
 }
 
 /// A commit that could not be applied. It is retried with backoff, since the cause may be on the hub.
@@ -126,6 +131,7 @@ impl Reconciler {
             self.signals.locked().remove(&key);
             self.builds.forget(&key);
             self.roots.locked().remove(&key);
+            self.droppers.locked().remove(&key);
             return Outcome::Done;
         };
         // The handler may not have seen this state of the Source yet.
@@ -200,7 +206,12 @@ impl<'a> Pass<'a> {
             .await?;
 
         let synced = self.sync().await;
-        reconciler.with_signals(key, |it| it.in_flight = None);
+        reconciler.with_signals(key, |it| {
+            let target = it.in_flight.take();
+            if !matches!(synced, Err(Stop::Busy)) {
+                it.attempted = target;
+            }
+        });
         self.repository = None;
         let unsynced = match synced {
             Ok(()) => None,
@@ -257,6 +268,21 @@ impl<'a> Pass<'a> {
         remote: &Remote<'_>,
         requested: Option<Instant>,
     ) -> Result<(), Stop> {
+        self.reconciler
+            .with_signals(self.key, |it| it.in_flight = Some(target.id.clone()));
+        let result = self.apply_commit(target.clone(), remote, requested).await;
+        if !matches!(result, Err(Stop::Busy)) {
+            Box::pin(self.update_drops(target, remote)).await;
+        }
+        result
+    }
+
+    async fn apply_commit(
+        &mut self,
+        target: Target,
+        remote: &Remote<'_>,
+        requested: Option<Instant>,
+    ) -> Result<(), Stop> {
         let reconciler = self.reconciler;
         let has_other_clusters =
             reconciler.with_signals(self.key, |it| std::mem::take(&mut it.has_other_clusters));
@@ -269,7 +295,6 @@ impl<'a> Pass<'a> {
         {
             return Err(failure.cause.clone().into());
         }
-        reconciler.with_signals(self.key, |it| it.in_flight = Some(target.id.clone()));
         let mut snapshot = self.snapshot(target);
         if let Some(published) = &self.published {
             self.add_root_facts(published, &mut snapshot);

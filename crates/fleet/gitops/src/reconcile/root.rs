@@ -1,7 +1,7 @@
 //! The part of a reconcile that only a root has: it expands its commit, and writes the Sources of its applications.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use adoption::Fingerprint;
 use application::DryRunMode;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::{Pass, Stop};
 use crate::backend::Remote;
 use crate::build::files::Files;
-use crate::controller::roots::{Published, cluster_inputs};
+use crate::controller::roots::{Published, cluster_inputs, labels_of};
 use crate::fetch::refs::Target;
 use crate::plan::AppliedCommit;
 use crate::plan::status::{self, Reason};
@@ -188,7 +188,8 @@ impl Pass<'_> {
             download: self.download.clone().expect("the plan asks for the commit first"),
             applications,
             requested: round.requested,
-            feeds: Mutex::default(),
+            labels: labels_of(&clusters),
+            changes: BTreeMap::new(),
         });
         Ok(self
             .delete_sources(&finished)

@@ -19,12 +19,7 @@ use crate::plan::status::delivery;
 /// The reason while nothing is known of a commit, which is also the case just after a restart.
 pub(super) const APPLYING: &str = "Applying";
 /// The reasons of `Synced` that are not the commit's fault.
-const DELAYS: [&str; 4] = [
-    "FetchFailed",
-    "InvalidSecret",
-    "WaitingForHandover",
-    reasons::WAITING_FOR_DEPENDENCY,
-];
+const DELAYS: [&str; 3] = ["FetchFailed", "InvalidSecret", reasons::WAITING_FOR_DEPENDENCY];
 
 #[derive(Debug, Clone)]
 pub(super) struct Progress {

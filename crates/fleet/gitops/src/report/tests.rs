@@ -138,7 +138,7 @@ fn a_root_describes_its_worst_application() {
         (Application::default(), Pending, "applying"),
         (refused("a", "Held"), Pending, "applying"),
         (refused("b", "Held"), Failure, blocked),
-        (refused("b", "WaitingForHandover"), Pending, blocked),
+        (refused("b", "WaitingForDependency"), Pending, blocked),
     ] {
         let root = Application {
             children: vec![applied("web", "b"), other],

@@ -1,7 +1,7 @@
 //! Decides which applications a root has, which clusters each selects, and which are held or removed. Pure.
 //!
-//! An application that leaves a directory first delivers an empty variant there, which takes part in waves and handovers like
-//! any revision. Only when that is done does it lose those clusters, and with the last of them its Source.
+//! An application that leaves a directory first delivers an empty variant there, which takes part in waves like any revision.
+//! Only when that is done, and its drops no longer wait, does it lose those clusters, and with the last of them its Source.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use distribution::cluster_path::ClusterPath;
 use fleet_api::apps::Subscription;
 use fleet_api::entry::Digest;
 use fleet_api::kstatus::Health;
-use fleet_api::retention;
 use fleet_api::rollouts::ClusterGate;
 use fleet_api::roots::{RETENTION, ROOT, variant_path};
-use fleet_api::sources::{Definition, SOURCES, Source, SourceFormat};
-use machinery::meta;
+use fleet_api::sources::{Definition, SOURCES, SYNCED, Source, SourceFormat};
+use fleet_api::{drops, retention};
 use machinery::selector::LabelSelector;
+use machinery::{conditions, meta};
 use serde_json::{Value, json};
 
 use super::selector::narrow;
@@ -51,8 +51,6 @@ pub struct Planned {
     pub directories: BTreeSet<String>,
     /// The applications that it requires in any of them.
     pub(crate) dependencies: BTreeSet<String>,
-    /// Whether all its objects are known.
-    pub(crate) is_built: bool,
     /// Whether the plan changes with its status, because it is leaving a cluster or keeps something for now.
     pub(crate) is_transitional: bool,
 }
@@ -131,9 +129,19 @@ impl Applications {
             definers: default_project::definers(&expansion, live),
             problems,
         };
+        // A relabel may give a cluster applications that did not exist.
+        let has_new = names.iter().any(|it| {
+            live.get(*it)
+                .is_none_or(|it| conditions::condition(&it.source, SYNCED).is_none())
+        });
         // Like the scheduler, it takes a selector that matches nothing for a mistake.
         for name in names.into_iter().filter(|_| !clusters.is_empty()) {
-            match all.plan(name, live.get(name).unwrap_or(&Live::default()), &by_directory) {
+            match all.plan(
+                name,
+                live.get(name).unwrap_or(&Live::default()),
+                &by_directory,
+                has_new,
+            ) {
                 Some(planned) => drop(all.planned.insert(name.clone(), planned)),
                 None => all
                     .finished
@@ -259,7 +267,7 @@ impl Applications {
     }
 
     /// Returns `None` if no cluster needs the application.
-    fn plan(&self, name: &str, live: &Live, clusters: &Clusters<'_>) -> Option<Planned> {
+    fn plan(&self, name: &str, live: &Live, clusters: &Clusters<'_>, has_new: bool) -> Option<Planned> {
         let view = Source::view(&live.source);
         let stored: Definition =
             serde_json::from_value(view.spec().definition().json().clone()).unwrap_or_default();
@@ -290,7 +298,11 @@ impl Applications {
             is_leaving |= !is_defined && !own.is_empty();
             match presence {
                 Some(Presence::Defined(application)) => defined.push(application),
-                Some(Presence::Absent) if is_settled => own.clear(),
+                Some(Presence::Absent)
+                    if is_settled && !has_new && drops::of(&live.subscription).is_empty() =>
+                {
+                    own.clear()
+                }
                 Some(Presence::Unknown(reason)) if !own.is_empty() => add_new(&mut unknown, &[reason]),
                 Some(Presence::Absent | Presence::Unknown(_)) | None => {}
             }
@@ -307,10 +319,7 @@ impl Applications {
         );
         let definition = record::update(meta::name(&self.root), stored, &own, is_settled, &self.expansion);
         let active = Vec::from_iter(defined.iter().filter(|it| it.suspended_by.is_none()));
-        let (is_built, mut holds) = (
-            unknown.is_empty() && defined.iter().all(|it| it.is_built()),
-            unknown,
-        );
+        let mut holds = unknown;
         active.iter().for_each(|it| add_new(&mut holds, &it.holds));
         let requirements = active
             .iter()
@@ -347,7 +356,6 @@ impl Applications {
                 .and_then(|it| it.suspended_by.clone()),
             directories,
             dependencies: requirements.map(|it| it.subscription.clone()).collect(),
-            is_built,
         })
     }
 

@@ -106,7 +106,7 @@ impl Hub {
         for (name, planned) in all.planned.iter().filter(|it| it.1.holds.is_empty()) {
             let mut source = planned.source.clone();
             source["status"] = json!({"observedGeneration": 0, "revision": {"renderedDigest": planned.digest.to_string()},
-                "conditions": [{"type": "Ready", "status": "True"}]});
+                "conditions": [{"type": "Ready", "status": "True"}, {"type": "Synced", "status": "True"}]});
             let bound = Vec::from_iter(
                 planned
                     .directories
@@ -313,6 +313,21 @@ async fn a_definition_that_leaves_is_deleted_only_if_flux_would() {
         ("", "deletionPolicy: Orphan", (ks("z", ""), ""), "kept"),
         ("", "", (ks("z", ""), ""), "deleted"),
         ("", "", (parent(""), "kind: ["), "held"),
+        (
+            "",
+            "",
+            (parent(""), &ks("x", "").replace("Kustomization", "Kustomisation")),
+            "held",
+        ),
+        (
+            "",
+            "",
+            (
+                parent(""),
+                "{apiVersion: helm.toolkit.fluxcd.io/v2, kind: Helmrelease, metadata: {name: x}}",
+            ),
+            "held",
+        ),
         ("", "", (parent("suspend: true"), ""), "held"),
         ("", "", ("kind: [".to_owned(), ""), "held"),
         ("", "", (map("z", ""), ""), "held"),
@@ -404,21 +419,6 @@ async fn a_mark_that_no_cluster_has_seen_keeps_only_what_it_was_for() {
             "{spec} {last}"
         );
     }
-}
-
-#[tokio::test]
-async fn the_objects_of_an_application_that_is_not_built_are_read_from_its_files() {
-    let all = Hub::default()
-        .plan(&[(
-            "c/a",
-            ks(
-                "x",
-                "path: ./map, postBuild: {substituteFrom: [{kind: Secret, name: s}]}",
-            ),
-        )])
-        .await;
-    let written = all.written("r.x");
-    assert_eq!(Vec::from_iter(written.iter().map(|it| &it.name)), ["map"]);
 }
 
 #[tokio::test]

@@ -15,6 +15,8 @@ use super::Expansion;
 use super::applications::{Applications, Presence, add_new};
 use super::record::{self, entries, resolve};
 use crate::Build;
+use crate::fetch::commits::literal_path;
+use crate::fetch::tree::Tree;
 use crate::plan::BuildSummary;
 
 /// Objects, each once.
@@ -82,19 +84,26 @@ impl Applications {
             .collect()
     }
 
-    /// Returns the objects of a held application. Where it is not built, they are those in the files under its path.
-    pub(crate) fn written(&self, name: &str) -> Vec<Feed> {
-        let own = self
+    /// Returns a fingerprint that changes with an application, even while it is held or suspended.
+    pub(crate) fn inputs(&self, name: &str, tree: &Tree) -> Fingerprint {
+        let planned = &self.planned[name];
+        let stopped = self
             .variants(name)
-            .filter(|it| self.planned[name].directories.contains(it.0));
-        let written =
-            own.flat_map(|it| Vec::from_iter(self.expansion.written(it.1).iter().map(Feed::from_object)));
-        let built = self
-            .parts(name)
-            .into_iter()
-            .flat_map(|it| &it.objects)
-            .map(|it| Feed::from_object(it));
-        built.chain(BTreeSet::from_iter(written)).collect()
+            .filter(|_| !planned.holds.is_empty() || planned.suspended_by.is_some());
+        let inputs = Vec::from_iter(stopped.map(|(_, it)| {
+            let path = it.path().filter(|_| !it.is_built()).map(literal_path);
+            let files = Vec::from_iter(
+                path.iter()
+                    .flat_map(|it| tree.digests_below(it))
+                    .map(|it| (it.0.to_string_lossy(), it.1)),
+            );
+            (
+                it.definition.fingerprint,
+                it.content.fingerprint,
+                Fingerprint::of(&files),
+            )
+        }));
+        Fingerprint::of(&(planned.digest.to_string(), inputs))
     }
 
     pub(crate) fn summary(&self, name: &str) -> BuildSummary {

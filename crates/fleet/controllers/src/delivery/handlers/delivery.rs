@@ -43,6 +43,7 @@ impl Delivery {
         let lacks_own_label = meta::label(change.object(), meta::uid(change.object())).is_none();
         if lacks_own_label || differs(change, view) {
             self.wake_waiting(change.object());
+            self.wake_drops_in_cluster(change.object());
             self.queue.add(Job::Base(change.key.clone()));
             self.enqueue_subscription(change.object(), Job::Subscription);
             self.enqueue_rollouts_of(change.object());
@@ -116,6 +117,7 @@ impl Delivery {
         // The index reads the trees that this change has decoded.
         self.indexes().descriptions.catch_up();
         self.wake_waiting(change.object());
+        self.wake_drops_in_cluster(change.object());
         let is_changed = changed(change, &["/metadata", "/spec"]);
         let has_other_pauses = annotated(change, &[IN_EFFECT]);
         let is_due = |it: &Value| {

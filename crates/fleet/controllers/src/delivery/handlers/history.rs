@@ -30,6 +30,13 @@ impl Delivery {
         for name in names {
             let key = ObjectKey::new(&*change.key.namespace, name);
             self.queue.add(Job::Revisions(key.clone()));
+            let stage = |it: &Value| {
+                let status = Rollout::view(it).status();
+                (status.phase().known(), status.stable_version().map(str::to_owned))
+            };
+            if differs(change, stage) {
+                self.wake_drops(&key.to_string());
+            }
             if differs(change, |it| {
                 Rollout::view(it).status().phase() == fleet_api::rollouts::RolloutPhase::RolledBack
             }) {

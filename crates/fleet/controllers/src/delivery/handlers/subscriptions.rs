@@ -101,6 +101,15 @@ impl Delivery {
             self.queue.add(Job::Subscription(change.key.clone()));
             self.enqueue_bases(change.object());
         }
+        if differs(change, fleet_api::drops::of) {
+            self.enqueue_bases(change.object());
+        }
+        if is_urgent
+            || annotated(change, &[revisions::CURRENT])
+            || differs(change, fleet_api::change_set::is_frozen)
+        {
+            self.wake_drops(&change.key.to_string());
+        }
         self.on_subscription_pauses(change);
         self.on_history(change);
         self.on_feeds(change);

@@ -182,6 +182,13 @@ async fn a_removed_application_is_deleted_only_with_its_finalizer_and_a_parent_t
         ("", NO_FINALIZER, String::new(), "", "b keeps"),
         ("", "", String::new(), "", "b deletes"),
         ("", "", parent(""), BROKEN, "held"),
+        (
+            "",
+            "",
+            parent(""),
+            &app("x", "map", "b", "").replace("Application", "Aplication"),
+            "held",
+        ),
         ("", "", parent("spec: {project: missing}"), "", "held"),
         ("", "", parent("spec: {destination: {name: missing}}"), "", "held"),
         (

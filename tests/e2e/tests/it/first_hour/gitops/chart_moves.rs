@@ -156,8 +156,8 @@ fn a_claim_moves_into_the_release_of_another_source() {
             "tombolo source suspend b && (cd deploy; {change}) && commit move"
         ));
         terminal.until(
-            "tombolo source sync a 2>&1; true",
-            &["may have moved to Source default/b"],
+            "tombolo source sync a 2>&1; tombolo status; true",
+            &["waits for default/b"],
         );
         terminal.run("tombolo source resume b");
         has(terminal, 1, &format!("pvc {name}"), "release-name: new");

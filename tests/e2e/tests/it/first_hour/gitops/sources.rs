@@ -215,10 +215,9 @@ setting db one && commit Claim && tombolo source add db --url ~/deploy --path db
         "data moves to default/db",
     );
     terminal.run("echo [ > deploy/db/broken.yaml && commit Move");
-    expect(
-        terminal,
-        "! tombolo source sync web",
-        "may have moved to Source default/db",
+    terminal.until(
+        "tombolo source sync web && tombolo status; true",
+        &["waits for default/db"],
     );
     terminal.run("rm deploy/db/broken.yaml && commit Repair");
     terminal.until("tombolo source sync web", &["Repair"]);

@@ -1,0 +1,159 @@
+//! Follows the receivers of a Subscription's [drops](fleet_api::drops) in each cluster.
+
+use std::sync::Arc;
+
+use distribution::ordering::receivers::{self, InCluster, Stage};
+use distribution::render::drops::Returned;
+use distribution::sync::{Deployer, deployer_of};
+use distribution::{Feed, rollout};
+use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::clusters::ManagedCluster;
+use fleet_api::data::may_hold_data;
+use fleet_api::drops::{self, Drop, Progress, Receiver};
+use fleet_api::labels;
+use k8s_client::ObjectKey;
+use machinery::meta;
+use serde_json::Value;
+
+use super::dependencies::{WAKE_DELAY, wait_key};
+use super::indexes::{feed_key, subscription_key};
+use super::rollout::BaseSource;
+use super::{Delivery, Job};
+
+/// The drops of one Base.
+#[derive(Default)]
+pub(super) struct Waiting {
+    pub(super) progress: Progress,
+    pub(super) returned: Vec<Returned>,
+}
+
+impl Delivery {
+    /// Also has the Base requeued when a receiver changes.
+    pub(super) fn waiting_drops(&self, base: &Value, subscription: &Value) -> Waiting {
+        let (mut waiting, mut all) = (Waiting::default(), drops::of(subscription));
+        all.retain(|it| it.applies_to(meta::namespace(base)));
+        let Some(cluster) = all
+            .first()
+            .and_then(|_| self.clusters_of(meta::namespace(base)).pop())
+        else {
+            return waiting;
+        };
+        let is_supported = deployer_of(&cluster) == Deployer::Hub
+            || ManagedCluster::view(&cluster).has_feature(drops::FEATURE);
+        for drop in &all {
+            let stages = Vec::from_iter(
+                drop.receivers
+                    .iter()
+                    .map(|it| self.stage_of(it, base, subscription, &cluster)),
+            );
+            let wait = receivers::wait(drop, &stages);
+            // An earlier agent keeps only what its Descriptions list.
+            if let Some(wait) = wait
+                .as_ref()
+                .filter(|_| !is_supported || stages.contains(&Stage::GoneBack))
+            {
+                let gone_back = drop
+                    .receivers
+                    .iter()
+                    .zip(&stages)
+                    .filter(|it| *it.1 == Stage::GoneBack);
+                let former = Vec::from_iter(
+                    gone_back
+                        .map(|it| it.0.name.clone())
+                        .chain([meta::namespaced_name(subscription)]),
+                );
+                let returns = |feed: &Feed| {
+                    (!wait.is_data_only || may_hold_data(feed)) && !self.has_other_owner(feed, base, &former)
+                };
+                waiting
+                    .returned
+                    .extend(self.returned(drop, subscription, returns));
+            }
+            waiting.progress.insert(drop.key(), wait);
+        }
+        waiting
+    }
+
+    fn returned(
+        &self,
+        drop: &Drop,
+        subscription: &Value,
+        returns: impl Fn(&Feed) -> bool,
+    ) -> Option<Returned> {
+        let entry = self
+            .history_of(subscription)
+            .into_iter()
+            .find(|it| Some(it.spec.number) == drop.revision)?;
+        let version = self.version(&entry.spec.version?, subscription).ok()?;
+        let feeds = version.index().feeds.iter();
+        let objects = feeds.filter(|it| drop.has(it) && returns(it)).cloned().collect();
+        Some(Returned { version, objects })
+    }
+
+    /// Returns whether a Subscription other than the `former` owners delivers an object to the cluster of a Base.
+    fn has_other_owner(&self, feed: &Feed, base: &Value, former: &[String]) -> bool {
+        let mut all = self.indexes().subscriptions.find(&feed_key(feed));
+        all.retain(|it| !former.contains(&meta::namespaced_name(it)));
+        all.iter()
+            .any(|it| self.delivers(it, feed, meta::namespace(base)))
+    }
+
+    fn delivers(&self, subscription: &Value, feed: &Feed, namespace: &str) -> bool {
+        let descriptions = self
+            .base_in(subscription, namespace)
+            .map(|it| self.descriptions_of(&it));
+        descriptions
+            .iter()
+            .flatten()
+            .any(|it| distribution::rows::DescriptionRow::new(it).contains_feed(feed))
+    }
+
+    fn stage_of(&self, receiver: &Receiver, base: &Value, own: &Value, cluster: &Value) -> Stage {
+        let (job, namespace) = (Job::Base(ObjectKey::from_object(base)), meta::namespace(base));
+        self.drop_waits.begin(&receiver.name, &job);
+        // A Team learns nothing about the Subscriptions of others.
+        let team = |it: &Value| self.tenancy().owner(meta::namespace(it)).team().cloned();
+        let found = receiver
+            .name
+            .split_once('/')
+            .and_then(|it| self.shared.cache(&SUBSCRIPTIONS).get(Some(it.0), it.1));
+        let Some(subscription) = found.filter(|it| !meta::is_deleting(it) && team(it) == team(own)) else {
+            return receivers::stage(receiver, cluster, None);
+        };
+        self.drop_waits
+            .begin(&wait_key(meta::uid(&subscription), namespace), &job);
+        let rollouts = self.indexes().rollouts.find(&subscription_key(
+            meta::namespace(&subscription),
+            meta::name(&subscription),
+        ));
+        let base = self.base_in(&subscription, namespace);
+        let found = InCluster {
+            subscription: &subscription,
+            rollout: rollout::active(&rollouts).map(Arc::as_ref),
+            history: &self.history_of(&subscription),
+            base: base.as_deref(),
+            descriptions: &base
+                .as_ref()
+                .map(|it| self.descriptions_of(it))
+                .unwrap_or_default(),
+            is_rendered: &|base| {
+                let source = self.base_source(base, Some(&subscription));
+                !matches!(source, BaseSource::Held(_)) && self.is_rendered(base, &subscription, &source)
+            },
+        };
+        receivers::stage(receiver, cluster, Some(found))
+    }
+
+    /// Requeues the Bases whose drops wait for the Subscription of a Base or Description in that cluster.
+    pub(super) fn wake_drops_in_cluster(&self, object: &Value) {
+        let uid = meta::label(object, labels::SUBSCRIPTION_UID).unwrap_or_default();
+        self.wake_drops(&wait_key(uid, meta::namespace(object)));
+    }
+
+    /// Requeues those that wait for a Subscription, given as `NAMESPACE/NAME`, in any cluster.
+    pub(super) fn wake_drops(&self, key: &str) {
+        for job in self.drop_waits.take(key) {
+            self.queue.add_after(job, WAKE_DELAY);
+        }
+    }
+}

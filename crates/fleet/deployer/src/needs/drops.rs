@@ -1,0 +1,119 @@
+//! Adds to the [`Hub`] the drops that wait for the rest of their commits, and those that return. Pure.
+
+use deletion::{Awaited, Hub, Interest, ObjectId, Objects};
+use distribution::render::base::base_name;
+use fleet_api::annotations::{MOVED_OBJECTS, OVERRIDES};
+use fleet_api::apps::{Description, DescriptionPhase};
+use fleet_api::drops::{self, Wait};
+use machinery::meta;
+use serde_json::Value;
+
+use super::HubState;
+use crate::demand::{Entry, Placement};
+
+pub(super) fn add(state: &HubState<'_>, hub: &mut Hub) {
+    let Some(own) = state.demand.owner(&state.owner.name) else {
+        return;
+    };
+    hub.application.records_drops = own.gains.is_some() && own.placement != Placement::No;
+    // A deleted Description is no longer updated.
+    let description = descriptions(state, own).min_by_key(|it| meta::is_deleting(it));
+    let progress = description.map(drops::progress).unwrap_or_default();
+    // The feeds do not have the names that overrides give to their objects.
+    let is_renamed = descriptions(state, own).any(|it| {
+        [OVERRIDES, MOVED_OBJECTS]
+            .iter()
+            .any(|key| meta::annotation(it, key).is_some())
+    });
+    for (key, drop) in &own.drops {
+        let objects = drop
+            .objects
+            .clone()
+            .filter(|_| !is_renamed)
+            .map_or(Objects::All, Objects::Listed);
+        let wait = progress.get(key).cloned().unwrap_or_else(|| drop.initial_wait());
+        hub.awaited.extend(wait.map(|wait| Awaited {
+            is_unread: drop.reader.is_some() && drop.receivers.is_empty(),
+            failure: failures(state, |name| drop.receivers.iter().any(|it| it.name == name)),
+            objects,
+            wait,
+        }));
+    }
+    hub.awaited.extend(of_charts(state, own));
+    if own.gone_back.is_some() {
+        add_returning(state, own, hub);
+    }
+}
+
+fn descriptions<'a>(state: &HubState<'a>, entry: &'a Entry) -> impl Iterator<Item = &'a Value> {
+    let base = entry.base.as_ref().map(|it| it.name.as_str());
+    let all = state.descriptions.iter().map(|it| &**it);
+    all.filter(move |it| base.is_some() && base_name(meta::name(it)) == base)
+}
+
+/// Returns why some Subscriptions have failed in the member.
+fn failures(state: &HubState<'_>, is_named: impl Fn(&str) -> bool) -> String {
+    let named = state
+        .demand
+        .subscriptions
+        .iter()
+        .filter(|it| is_named(&it.namespaced_name()));
+    let statuses = named
+        .flat_map(|it| descriptions(state, it))
+        .map(|it| Description::view(it).status());
+    statuses
+        .filter(|it| it.phase() == DescriptionPhase::Failure)
+        .filter_map(|it| it.reason())
+        .collect()
+}
+
+/// No Source knows what a changed chart drops, nor can it bring that back. So it waits until the applications that the same commit
+/// has added to are stable.
+fn of_charts<'a>(state: &'a HubState<'a>, own: &'a Entry) -> impl Iterator<Item = Awaited> {
+    // Its first commit has dropped nothing.
+    let commit = own.gains.iter().flatten().skip(1).last();
+    let is_applied = |it: &Value| Description::view(it).is_observed() && Description::view(it).is_success();
+    let receivers = state.demand.peers(&state.owner.name).filter(move |peer| {
+        peer.placement == Placement::Certain
+            && peer.gains.iter().flatten().any(|it| Some(it) == commit)
+            && (peer.is_behind() || peer.base.is_none() || !descriptions(state, peer).all(is_applied))
+    });
+    receivers.map(|peer| Awaited {
+        objects: Objects::OfCharts,
+        wait: Wait {
+            receiver: peer.namespaced_name(),
+            is_data_only: false,
+        },
+        is_unread: false,
+        failure: failures(state, |it| it == peer.namespaced_name()),
+    })
+}
+
+/// A receiver that goes back leaves what it has taken over, because its earlier application is about to deliver that again.
+fn add_returning(state: &HubState<'_>, own: &Entry, hub: &mut Hub) {
+    for giver in state
+        .demand
+        .peers(&state.owner.name)
+        .filter(|it| it.placement != Placement::No)
+    {
+        let is_receiver =
+            |drop: &&drops::Drop| drop.receivers.iter().any(|it| it.name == own.namespaced_name());
+        for drop in giver
+            .drops
+            .values()
+            .filter(is_receiver)
+            .filter(|it| it.revision.is_some())
+        {
+            let feeds = || drop.objects.iter().flatten();
+            let removed = state.ids.iter().filter(|id| {
+                drop.objects.is_none() || feeds().any(|it| it.is_chart() && id.is_from_feed(it))
+            });
+            let ids = feeds()
+                .filter(|it| !it.is_chart())
+                .map(ObjectId::from_feed)
+                .chain(removed.cloned());
+            hub.interests
+                .extend(ids.map(|id| (id, Interest::Demanded(giver.namespaced_name()))));
+        }
+    }
+}
