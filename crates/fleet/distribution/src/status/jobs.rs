@@ -186,6 +186,14 @@ mod tests {
                 has_passed_before(&description),
             ];
             assert_eq!(actual, expected, "{description}");
+            let next = json!({"metadata": {"generation": 3}, "status": description["status"]});
+            assert!(
+                !crate::rows::DescriptionRow::new(&next)
+                    .state
+                    .notices
+                    .has_failed_step,
+                "{next}"
+            );
         }
     }
 

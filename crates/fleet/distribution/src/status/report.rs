@@ -118,7 +118,10 @@ impl Notices {
                 .map(|it| it.observed_status())
         };
         Self {
-            has_failed_step: statuses().any(|it| jobs::failure(it).is_some())
+            // Without a run, an outdated status is about the Jobs of an earlier version.
+            has_failed_step: (!is_outdated(description)
+                || meta::annotation(description, fleet_api::run::RUN_ID).is_some())
+                && statuses().any(|it| jobs::failure(it).is_some())
                 || !is_outdated(description)
                     && conditions
                         .iter()
