@@ -125,7 +125,7 @@ impl Application<'_> {
         Ok(Difference {
             dropped: missing(&stored, &built)
                 .union(&missing(&undone, &built))
-                .map(|it| Feed::clone(it))
+                .map(|it| (*it).clone())
                 .collect(),
             adds_objects: is_interrupted || !missing(&built, &stored).is_empty(),
         })

@@ -90,12 +90,10 @@ impl Delivery {
 
         let descriptions = self.descriptions_of(&object);
         let subscription = self.subscription_of(&object);
-        if !meta::is_deleting(&object)
-            && self.lags_behind_request(subscription.as_deref().unwrap_or_default())
-        {
+        let (reader, feeds) = (subscription.as_deref(), Feed::all_from_spec(&object));
+        if !meta::is_deleting(&object) && self.lags_behind_request(reader.unwrap_or_default()) {
             return Outcome::Retry;
         }
-        let (reader, feeds) = (subscription.as_deref(), Feed::all_from_spec(&object));
         let templates = self.indexes().templates_for(reader.unwrap_or_default(), feeds);
         let inventory = subscription.as_deref().and_then(|it| self.inventory_of(it));
         if let Some(subscription) = subscription.as_deref().filter(|_| !meta::is_deleting(&object))
@@ -149,10 +147,7 @@ impl Delivery {
         }
         let (mut plan, revision) = self.plan_descriptions(
             &base::View {
-                drops: Drops {
-                    subscription: reader,
-                    returned,
-                },
+                drops: Drops::new(reader, returned),
                 tenancy: &self.tenancy(),
                 base: &object,
                 content,

@@ -55,7 +55,14 @@ impl Returned {
     }
 }
 
-impl Drops<'_> {
+impl<'a> Drops<'a> {
+    pub fn new(subscription: Option<&'a Value>, returned: &'a [Returned]) -> Self {
+        Self {
+            subscription,
+            returned,
+        }
+    }
+
     /// Returns the test of whether a feed that the Subscription lacks may have returned.
     pub(super) fn may_return(self) -> impl Fn(&Feed) -> bool {
         let all = self.subscription.map(drops::of).unwrap_or_default();

@@ -15,10 +15,10 @@ use serde_json::Value;
 use super::{Pass, Stop};
 use crate::backend::Remote;
 use crate::controller::roots::root_of;
-use crate::controller::{Job, STATUS_DELAY};
+use crate::controller::{Job, STATUS_DELAY, SourceKey};
 use crate::fetch::refs::Target;
 use crate::plan::drops::is_stable;
-use crate::plan::siblings::SourceInfo;
+use crate::plan::siblings::{SourceInfo, repository_of};
 use crate::plan::status::Reason;
 use crate::plan::{self, Fact, Snapshot};
 
@@ -53,6 +53,24 @@ impl Pass<'_> {
         all.retain(|it| (&it.since, it.revision, &it.objects) != (&new.since, new.revision, &new.objects));
         all.extend(Some(new).filter(|it| it.initial_wait().is_some()));
         self.write_drops(&subscription, all).await
+    }
+
+    /// The only Source of a repository has no receivers, so its relabel does not need the repository.
+    pub(super) async fn end_drops_without_siblings(&self) -> Result<(), Stop> {
+        let Some(subscription) = self.cached_subscription().filter(|it| !drops::of(it).is_empty()) else {
+            return Ok(());
+        };
+        let repository = SourceKey::Repository(repository_of(self.source).to_owned());
+        if self
+            .reconciler
+            .source_index
+            .keys(&[repository])
+            .iter()
+            .all(|it| it == self.key)
+        {
+            self.write_drops(&subscription, Vec::new()).await?;
+        }
+        Ok(())
     }
 
     async fn write_drops(&self, subscription: &Value, all: Vec<Drop>) -> Result<(), Stop> {

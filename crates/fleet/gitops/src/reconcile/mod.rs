@@ -252,6 +252,7 @@ impl<'a> Pass<'a> {
         if let Some(root) = root_of(self.source) {
             return Box::pin(self.sync_with_root(&root)).await;
         }
+        self.end_drops_without_siblings().await?;
         let remote = Remote {
             spec,
             credentials: &reconciler.credentials(self.source).await?,
