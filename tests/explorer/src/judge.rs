@@ -296,7 +296,11 @@ impl<'a> Member<'a> {
         let is_ours = |Live { object, past }: &Live| {
             past.item.is_some() || past.had_deadline || object.key.kind == Kind::Release
         };
-        let left = (0..holds.len()).filter(|it| holds[*it].is_none() && is_ours(&self.objects[*it]));
+        // Kubernetes keeps a deleted claim while the finished pod of a hook mounts it.
+        let is_deleted = |Live { object, .. }: &Live| object.is_terminating && object.key.kind == Kind::Claim;
+        let left = (0..holds.len()).filter(|it| {
+            holds[*it].is_none() && is_ours(&self.objects[*it]) && !is_deleted(&self.objects[*it])
+        });
         left.map(|it| {
             self.fault(
                 it,
