@@ -33,9 +33,11 @@ pub(crate) async fn take(
     // An object that a release has dropped has an owner, and still has Helm's fields.
     let is_applied = meta::annotation(live, fleet_api::annotations::APPLIED_HASH).is_some()
         || ownership::release_of(live).is_none();
-    if plan::owner(live).is_some() && is_applied || desired.id.is("", "Namespace") {
+    if plan::owner(live).is_some() && is_applied {
         return Ok(None);
     }
+    // Several applications may share a Namespace, so it gets only its origin.
+    let is_shared = desired.id.is("", "Namespace");
     // An upgrade stores its revision before it deletes what that lacks.
     if let Some(stored) = named_release(member, live).await?
         && let Some(owner) = plan::owner(&stored.secret).filter(|it| it.namespace == desired.owner.namespace)
@@ -43,11 +45,11 @@ pub(crate) async fn take(
         let origin = meta::label(&stored.secret, ORIGIN).unwrap_or(markers::ADOPTED);
         let patch = ownership::origin_patch(live, origin);
         machinery::patch::merge_patch(live, &patch);
-        if !is_same_application(&owner.name, &desired.owner.name) && has_object(&stored, live) {
+        if !is_shared && !is_same_application(&owner.name, &desired.owner.name) && has_object(&stored, live) {
             return Ok((exists(&owner) && !step::matches_content(desired, live)).then_some(owner));
         }
     }
-    if meta::annotation(live, ORIGIN).is_some() {
+    if !is_shared && meta::annotation(live, ORIGIN).is_some() {
         fields::helm::inherit(live);
     }
     Ok(None)
