@@ -17,7 +17,7 @@ const FRESH_SEEDS_FOR: &str = "5m";
 const DIFFERENTIAL_SEEDS: &str = "0..200";
 
 /// The explorer's histories that always run. Among them are a rollback, an undo, a failed release, hooks and marks.
-const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228";
+const EXPLORER_SEEDS: &str = "13,123,125,137,149,154,165,228,32723746,734723878";
 
 /// Parts of the names of the end-to-end tests that only [`long`] runs, so that [`run`] takes less than an hour on two cores.
 const LONG_TESTS: [&str; 44] = [

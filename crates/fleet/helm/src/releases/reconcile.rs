@@ -543,6 +543,10 @@ impl Pass<'_> {
                     .filter(|it| !it.is_pending() && it.info.status != "uninstalled")
                 {
                     self.mark(after, &self.origin, None).await?;
+                    // The rollback of an atomic upgrade has brought back what that had left behind.
+                    if run.has_revision && after.info.status == "deployed" {
+                        Box::pin(self.unguard_data(after)).await?;
+                    }
                 }
                 self.publish(&State::Failed(failure.clone()), Some((target, after.as_ref())))
                     .await?;
