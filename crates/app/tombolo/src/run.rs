@@ -533,7 +533,7 @@ async fn plan(args: PlanArgs, out: &mut (dyn Write + Send)) -> Result<(), Failur
             let read = gitops::render_checkout(&source, directory, &context)
                 .await
                 .map_err(cli::Error::Failed)?;
-            options.siblings = gitops::sibling_feeds(&hub, &source, directory, &helm).await?;
+            options.siblings = gitops::siblings(&hub, &source, directory, &helm).await?;
             return cli::plan_source(&hub, &source, read, options, &args.output, out).await;
         }
         sources.extend(args.source.sources(&mut hub, subscription).await?);

@@ -83,7 +83,7 @@ pub(crate) fn step(
 }
 
 /// Whether an object matches a template, apart from what their Kustomizations or Applications add to all their objects.
-fn matches_other_definition(desired: &Desired, view: &Value) -> bool {
+pub(crate) fn matches_other_definition(desired: &Desired, view: &Value) -> bool {
     (flux::kustomization_of(&desired.object).is_some() || argocd::application_of(&desired.object).is_some())
         && {
             let mut desired = desired.clone();

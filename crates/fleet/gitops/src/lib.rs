@@ -31,7 +31,7 @@ use tokio::net::TcpListener;
 pub use crate::backend::{Backend, Checkout, Remote, Response, Tools};
 pub use crate::build::pack::{Chart, Packed};
 pub use crate::build::sops::Keys;
-pub use crate::build::working_copy::{checkout_context, expand_checkout, render_checkout, sibling_feeds};
+pub use crate::build::working_copy::{checkout_context, expand_checkout, render_checkout, siblings};
 pub use crate::build::{Build, Context, Problems, Settings, build, check_charts};
 pub use crate::dry_run::{BuiltCommit, Fetched, fetch_newest};
 pub use crate::fetch::commits::Logged;

@@ -168,7 +168,7 @@ impl Report {
             for change in &cluster.objects {
                 match &change.kind {
                     ChangeKind::Added => totals.added += 1,
-                    ChangeKind::Removed => totals.removed += 1,
+                    ChangeKind::Removed | ChangeKind::RemovedAfter(_) => totals.removed += 1,
                     ChangeKind::Changed(_) | ChangeKind::Moved(_) | ChangeKind::Stays(_) => {
                         totals.changed += 1
                     }
@@ -430,6 +430,9 @@ fn print_object(change: &ObjectChange, title: &str, out: &mut (dyn Write + Send)
     let (sign, fields) = match &change.kind {
         ChangeKind::Added => ('+', &[] as &[Field]),
         ChangeKind::Removed => ('-', &[] as &[Field]),
+        ChangeKind::RemovedAfter(receivers) => {
+            return Ok(writeln!(out, "  - {title}, after {}", receivers.join(", "))?);
+        }
         ChangeKind::Moved(owner) => return Ok(writeln!(out, "  > {title} moves to {owner}")?),
         ChangeKind::Stays(content) => {
             return Ok(writeln!(out, "  > {title} stays while it holds {content}")?);
@@ -488,6 +491,10 @@ fn changes_to_value(changes: &[ObjectChange]) -> Value {
         match &change.kind {
             ChangeKind::Added => value["change"] = json!("added"),
             ChangeKind::Removed => value["change"] = json!("removed"),
+            ChangeKind::RemovedAfter(receivers) => {
+                value["change"] = json!("removed");
+                value["after"] = json!(receivers);
+            }
             ChangeKind::Moved(owner) => {
                 value["change"] = json!("moved");
                 value["to"] = json!(owner);

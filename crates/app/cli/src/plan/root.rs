@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 
 use adoption::Object;
-use application::plan::{Intent, Plan, PlanOptions, masked, plan};
+use application::plan::{Intent, Plan, PlanOptions, Sibling, masked, plan};
 use application::source::{Application, roots};
 use fleet_api::sources::{RENDERED_DIGEST, SYNCED, Source};
 use fleet_client::Hub;
@@ -130,7 +130,7 @@ impl<'a> Preview<'a> {
             if ["new", "changed", "removed"].contains(&state) {
                 options
                     .siblings
-                    .push((source.clone(), application.feeds(&build.directory).await?));
+                    .push(Sibling::new(hub, &source, build.directory.clone()).await?);
                 changed.push((name, source, build));
             }
         }

@@ -110,6 +110,8 @@ pub struct ObjectChange {
 pub enum ChangeKind {
     Added,
     Removed,
+    /// It is deleted once these other Subscriptions run the same commit in the cluster.
+    RemovedAfter(Vec<String>),
     /// It stays in the cluster, for this other Subscription.
     Moved(String),
     /// A Namespace that leaves the Subscription, but is not deleted while it holds this object.
@@ -126,7 +128,7 @@ impl ClusterChange {
 }
 
 /// A cluster's objects, by group, kind, namespace and name.
-type Objects = BTreeMap<(String, Feed), Content>;
+pub(super) type Objects = BTreeMap<(String, Feed), Content>;
 
 /// The objects that references stand for.
 pub(super) type Payloads = BTreeMap<Digest, Value>;
@@ -377,7 +379,7 @@ fn object_changes(old: &Objects, new: &Objects) -> Vec<ObjectChange> {
 }
 
 /// Returns the identity of an object, which ignores its API version.
-fn identity(feed: &Feed) -> (String, Feed) {
+pub(super) fn identity(feed: &Feed) -> (String, Feed) {
     let group = resource::split_api_version(&feed.api_version).0.to_owned();
     let feed = Feed {
         api_version: String::new(),
@@ -387,7 +389,7 @@ fn identity(feed: &Feed) -> (String, Feed) {
 }
 
 /// Returns the objects of the Descriptions that are not being deleted, by namespace.
-fn by_namespace(descriptions: &[Arc<Value>]) -> Result<BTreeMap<String, Objects>, Error> {
+pub(super) fn by_namespace(descriptions: &[Arc<Value>]) -> Result<BTreeMap<String, Objects>, Error> {
     let mut all: BTreeMap<String, Objects> = BTreeMap::new();
     for description in descriptions.iter().filter(|it| !meta::is_deleting(it)) {
         let objects = all.entry(meta::namespace(description).to_owned()).or_default();

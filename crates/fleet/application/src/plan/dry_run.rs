@@ -192,7 +192,7 @@ pub struct SubscriptionPlan {
     pub clusters: Vec<ClusterChange>,
 }
 
-/// Simulates the Subscription `object`, which has the edited spec and the current status.
+/// Simulates the Subscription `object`, which has the edited spec and the current status. Also returns its planned Descriptions.
 ///
 /// # Errors
 /// Returns an [`Error`] if the Subscription is invalid or a Description cannot be read.
@@ -201,7 +201,7 @@ pub(super) fn simulate(
     live: &LiveState,
     hub_objects: &HubObjects,
     config: &SimulationConfig<'_>,
-) -> Result<SubscriptionPlan, Error> {
+) -> Result<(SubscriptionPlan, Vec<Arc<Value>>), Error> {
     let mut after = object.clone();
     if meta::uid(&after).is_empty() {
         after["metadata"]["uid"] = json!(PLACEHOLDER_UID);
@@ -270,13 +270,14 @@ pub(super) fn simulate(
             .objects
             .retain(|it| it.kind != ChangeKind::Removed || !is_provided(&it.object));
     }
-    Ok(SubscriptionPlan {
+    let plan = SubscriptionPlan {
         namespace: parsed.namespace.clone(),
         name: parsed.name.clone(),
         strategy: crate::explain::strategy(parsed.strategy),
         notes,
         clusters,
-    })
+    };
+    Ok((plan, descriptions))
 }
 
 /// Returns a note for each change set that the Subscription would wait for.

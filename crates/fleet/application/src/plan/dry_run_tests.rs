@@ -110,7 +110,9 @@ impl Fleet {
             custom_kinds: &[],
             now: None,
         };
-        simulate(&self.subscription, &self.live, &self.hub_objects, &config).unwrap()
+        simulate(&self.subscription, &self.live, &self.hub_objects, &config)
+            .unwrap()
+            .0
     }
 
     /// Applies the planned changes.
@@ -188,7 +190,9 @@ fn lines_of_changes(plan: &SubscriptionPlan) -> Vec<String> {
                 ChangeKind::Added => words.push(format!("+{}", change.object.kind)),
                 ChangeKind::Moved(_) => unreachable!("a simulation has no moves"),
                 ChangeKind::Stays(_) => words.push(format!("={}", change.object.kind)),
-                ChangeKind::Removed => words.push(format!("-{}", change.object.kind)),
+                ChangeKind::Removed | ChangeKind::RemovedAfter(_) => {
+                    words.push(format!("-{}", change.object.kind))
+                }
                 ChangeKind::Changed(fields) => words.extend(fields.iter().map(Field::to_line)),
             }
         }

@@ -84,9 +84,10 @@ impl Access {
         for object in std::mem::take(&mut cluster.added) {
             let feed = Feed::from_object(&object);
             // It moves out of a release.
-            cluster
-                .objects
-                .retain(|it| it.kind != ChangeKind::Removed || !it.object.is_same(&feed));
+            cluster.objects.retain(|it| {
+                !matches!(it.kind, ChangeKind::Removed | ChangeKind::RemovedAfter(_))
+                    || !it.object.is_same(&feed)
+            });
             // A chart's hook is no state to compare, and often deletes itself.
             let is_hook = meta::annotation(&object, "helm.sh/hook").is_some()
                 && meta::label(&object, CREATED_BY).is_none();

@@ -5,6 +5,7 @@
 
 mod charts;
 mod compare;
+mod conflicts;
 mod dry_run;
 mod error;
 pub mod fields;
@@ -18,6 +19,7 @@ pub use self::dry_run::{SubscriptionPlan, read_payload};
 pub use self::error::PlanError;
 pub use self::fields::changed_fields;
 pub use self::note::Note;
+pub use self::remaining::Sibling;
 pub use self::render::{Rendered, masked, render};
 pub use deployer::contents::expand_all;
 
@@ -69,8 +71,8 @@ pub struct PlanOptions {
     pub now: Option<jiff::Timestamp>,
     /// The Subscription that is applied or deleted with the objects.
     pub subscribe: Option<SubscriptionArgs>,
-    /// The other Sources of the same commit, each with the feeds that it gets from that. The commit may create some.
-    pub siblings: Vec<(Value, Vec<Feed>)>,
+    /// The other Sources of the same commit. The commit may create some.
+    pub siblings: Vec<Sibling>,
     /// Renders the charts that change. Without it, a plan shows only their HelmCharts and values.
     pub helm: Option<helm::Helm>,
 }
@@ -83,7 +85,11 @@ pub struct Plan {
     pub notes: Vec<Note>,
     /// The name of each of the hub's clusters, if a Subscription is affected. Clusters can share a name.
     pub cluster_names: Vec<String>,
+    descriptions: Descriptions,
 }
+
+/// The planned Descriptions of each Subscription, by `NAMESPACE/NAME`.
+type Descriptions = std::collections::BTreeMap<String, Vec<Arc<Value>>>;
 
 /// Returns what an edit would change for each affected Subscription: its clusters, replica counts and object fields.
 ///
@@ -414,7 +420,7 @@ impl Edits {
     async fn plan(&self, hub: &Hub, options: &PlanOptions) -> Result<Plan, Error> {
         let mut notes = Vec::new();
         let subscriptions = self.subscriptions(hub, options, &mut notes).await?;
-        let (mut plans, mut cluster_names) = (Vec::new(), Vec::new());
+        let (mut plans, mut cluster_names, mut descriptions) = (Vec::new(), Vec::new(), Descriptions::new());
         if !subscriptions.is_empty() {
             let (hub_objects, mut unedited) = (self.hub_objects(hub).await?, None);
             cluster_names.extend(hub_objects.clusters.iter().map(|it| meta::name(it).to_owned()));
@@ -449,9 +455,18 @@ impl Edits {
                 {
                     meta::set_annotation(&mut subscription, annotations::OVERRIDES_REVISION, "planned");
                 }
-                let mut plan = simulate(&subscription, &live, &hub_objects, &config)?;
+                let (mut plan, planned) = simulate(&subscription, &live, &hub_objects, &config)?;
                 let others = remaining::others(&subscription, &hub_objects, &options.siblings);
                 remaining::mark_moves(&mut plan.clusters, &others);
+                let finder = conflicts::Finder {
+                    hub,
+                    hub_objects: &hub_objects,
+                    options,
+                    config: &config,
+                };
+                plan.notes
+                    .extend(finder.notes(&plan.clusters, &planned, &others).await);
+                descriptions.insert(meta::namespaced_name(&subscription), planned);
                 if let Some(helm) = &options.helm {
                     let mut renderer = charts::Renderer {
                         hub,
@@ -464,8 +479,7 @@ impl Edits {
                 }
                 remaining::mark_namespaces(&mut plan.clusters, &others, &hub_objects.templates);
                 plan.notes.extend(charts::data_notes(&plan.clusters));
-                plan.notes
-                    .extend(remaining::receivers_note(&plan.clusters, &others));
+                remaining::mark_waits(&mut plan.clusters, &others, &hub_objects.templates);
                 plans.push(plan);
             }
         }
@@ -473,6 +487,7 @@ impl Edits {
             subscriptions: plans,
             notes,
             cluster_names,
+            descriptions,
         })
     }
 

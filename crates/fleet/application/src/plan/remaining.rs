@@ -1,33 +1,65 @@
-//! Finds what leaves a Subscription and yet remains in the cluster. Pure.
+//! Finds what leaves a Subscription and yet remains in the cluster, for good or until the rest of its commit has arrived.
 
 use std::collections::BTreeSet;
 
 use distribution::{Feed, FeedIndex};
-use fleet_api::apps::{HelmChart, Subscription};
+use fleet_api::apps::{HelmChart, Manifest, Subscription};
 use fleet_api::clusters;
+use fleet_api::drops::{Gains, is_revocation};
 use fleet_api::resolver::Resolver;
 use fleet_api::sources::Source;
 use machinery::meta;
 use machinery::selector::LabelSelector;
 use serde_json::Value;
 
-use super::Note;
 use super::compare::{ChangeKind, ClusterChange, ObjectChange};
 use super::dry_run::HubObjects;
+use crate::Error;
+use crate::source::{Application, Directory};
+
+/// Another Source of the same commit, with what it builds from that.
+#[derive(Debug, Clone)]
+pub struct Sibling {
+    pub(super) source: Value,
+    pub(super) directory: Directory,
+    feeds: Vec<Feed>,
+    /// The digest of its charts.
+    charts: String,
+}
+
+impl Sibling {
+    /// # Errors
+    /// As [`Application::feeds`].
+    pub async fn new(hub: &fleet_client::Hub, source: &Value, directory: Directory) -> Result<Self, Error> {
+        Ok(Self {
+            source: source.clone(),
+            feeds: Application::new(hub, source).feeds(&directory).await?,
+            charts: directory.charts_digest(),
+            // Only its own plan shows its warnings.
+            directory: Directory {
+                warnings: Vec::new(),
+                skipped: Vec::new(),
+                ..directory
+            },
+        })
+    }
+}
 
 /// What another Subscription will deliver.
 pub(super) struct Other {
     /// `NAMESPACE/NAME`.
-    name: String,
+    pub(super) name: String,
     /// The namespaces of its clusters.
-    clusters: BTreeSet<String>,
-    feeds: Vec<Feed>,
-    /// Whether the same commit adds objects to it.
+    pub(super) clusters: BTreeSet<String>,
+    pub(super) feeds: Vec<Feed>,
+    /// The digest of its charts.
+    charts: String,
+    /// Whether the same commit adds objects to it, or changes its charts.
     gains: bool,
 }
 
 /// Returns the Subscriptions other than `own`, and those that the `siblings` will create.
-pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[(Value, Vec<Feed>)]) -> Vec<Other> {
+pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[Sibling]) -> Vec<Other> {
     let live = hub_objects
         .subscriptions
         .iter()
@@ -41,13 +73,21 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[(Value, 
                 .map(str::to_owned)
                 .collect(),
             feeds: Resolver::new(it).objects(),
+            charts: Gains::of(it).unwrap_or_default().charts,
             gains: false,
         }
     }));
-    for (source, feeds) in siblings {
+    for Sibling {
+        source,
+        feeds,
+        charts,
+        ..
+    } in siblings
+    {
         let (name, feeds) = (meta::namespaced_name(source), feeds.clone());
         if let Some(other) = all.iter_mut().find(|it| it.name == name) {
-            other.gains = !fleet_api::feed::obsolete(&feeds, &other.feeds).is_empty();
+            other.gains = !fleet_api::feed::obsolete(&feeds, &other.feeds).is_empty()
+                || !charts.is_empty() && *charts != other.charts;
             other.feeds = feeds;
         } else if let Ok(selector) = LabelSelector::from_value(Source::view(source).spec().cluster_selector())
         {
@@ -59,6 +99,7 @@ pub(super) fn others(own: &Value, hub_objects: &HubObjects, siblings: &[(Value, 
             all.push(Other {
                 name,
                 clusters,
+                charts: charts.clone(),
                 gains: !feeds.is_empty(),
                 feeds,
             });
@@ -86,20 +127,22 @@ pub(super) fn mark_moves(clusters: &mut [ClusterChange], others: &[Other]) {
     }
 }
 
-/// Names the Subscriptions that the removals wait for.
-pub(super) fn receivers_note(clusters: &[ClusterChange], others: &[Other]) -> Option<Note> {
-    let removing = clusters
-        .iter()
-        .filter(|it| it.objects.iter().any(|it| it.kind == ChangeKind::Removed));
-    let receivers = removing
-        .flat_map(|it| delivering_to(others, &it.cluster.namespace))
-        .filter(|it| it.gains);
-    let names = Vec::from_iter(BTreeSet::from_iter(receivers.map(|it| &*it.name)));
-    let text = format!(
-        "Each cluster deletes the removed objects only after it runs this commit of {}.",
-        names.join(", ")
-    );
-    (!names.is_empty()).then_some(Note::Remark(text))
+/// Gives each removal the Subscriptions that it waits for in its cluster.
+pub(super) fn mark_waits(clusters: &mut [ClusterChange], others: &[Other], templates: &FeedIndex) {
+    let is_urgent = |feed: &Feed| {
+        templates
+            .all(feed)
+            .any(|it| is_revocation(Manifest::view(it).template()))
+    };
+    for ClusterChange { cluster, objects, .. } in clusters {
+        let receivers = delivering_to(others, &cluster.namespace).filter(|it| it.gains);
+        let names = Vec::from_iter(receivers.map(|it| it.name.clone()));
+        for change in objects.iter_mut().filter(|it| it.kind == ChangeKind::Removed) {
+            if !names.is_empty() && !is_urgent(&change.object) {
+                change.kind = ChangeKind::RemovedAfter(names.clone());
+            }
+        }
+    }
 }
 
 /// Marks the removed Namespaces in which another Subscription has objects.
@@ -174,7 +217,12 @@ mod tests {
         let others = others(
             &json!({"metadata": metadata("app")}),
             &hub_objects,
-            &[(created, removed[..1].to_vec())],
+            &[Sibling {
+                source: created,
+                directory: Directory::default(),
+                feeds: removed[..1].to_vec(),
+                charts: String::new(),
+            }],
         );
         let mut clusters = ["a", "b"].map(|it| ClusterChange {
             added: Vec::new(),
@@ -193,17 +241,14 @@ mod tests {
         });
         mark_moves(&mut clusters, &others);
         mark_namespaces(&mut clusters, &others, &hub_objects.templates);
-        assert!(
-            receivers_note(&clusters, &others)
-                .unwrap()
-                .to_string()
-                .ends_with("commit of default/db.")
-        );
-        assert_eq!(receivers_note(&clusters[1..], &others), None);
+        mark_waits(&mut clusters, &others, &hub_objects.templates);
         assert_eq!(
             clusters.map(|it| Vec::from_iter(it.objects.into_iter().map(|it| it.kind))),
             [
-                [ChangeKind::Moved("default/db".to_owned()), ChangeKind::Removed],
+                [
+                    ChangeKind::Moved("default/db".to_owned()),
+                    ChangeKind::RemovedAfter(vec!["default/db".to_owned()])
+                ],
                 [
                     ChangeKind::Removed,
                     ChangeKind::Stays(Feed::from_value(&settings))

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use application::Error;
-use application::source::{Application, Directory, selected_clusters};
+use application::plan::Sibling;
+use application::source::{Directory, selected_clusters};
 use clock::Env;
 use distribution::cluster_path::ClusterPath;
-use fleet_api::feed::Feed;
 use fleet_api::sources::{SOURCES, Source, Spec};
 use fleet_client::Hub;
 use helm::Helm;
@@ -148,17 +148,17 @@ fn checkout_root(source: &Value, directory: &Path) -> Result<PathBuf, String> {
     Ok(root.unwrap_or(&directory).to_owned())
 }
 
-/// Returns the Sources that can take over objects from `source`, with the feeds that a checkout gives them. That includes
+/// Returns the Sources that can take over objects from `source`, with what a checkout gives them. That includes
 /// those that the checkout creates. A Source that cannot be rendered from it is left out.
 ///
 /// # Errors
 /// If the hub cannot be read.
-pub async fn sibling_feeds(
+pub async fn siblings(
     hub: &Hub,
     source: &Value,
     directory: &Path,
     helm: &Helm,
-) -> Result<Vec<(Value, Vec<Feed>)>, Error> {
+) -> Result<Vec<Sibling>, Error> {
     let Ok(root) = checkout_root(source, directory) else {
         return Ok(Vec::new());
     };
@@ -201,9 +201,9 @@ pub async fn sibling_feeds(
             && Source::view(&other).root().is_none()
             && team(&other) == team(source)
             && let Ok(read) = render(&other, selected_clusters(&other, &owner, clusters.clone())).await
-            && let Ok(feeds) = Application::new(hub, &other).feeds(&read).await
+            && let Ok(sibling) = Sibling::new(hub, &other, read).await
         {
-            found.push((Value::clone(&other), feeds));
+            found.push(sibling);
         }
     }
     Ok(found)
