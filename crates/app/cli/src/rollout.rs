@@ -1,5 +1,6 @@
 //! The `rollout` command: shows the progress of a Rollout, and approves, pauses, resumes, undoes or retries it.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use application::rollout::{
@@ -60,6 +61,11 @@ pub async fn rollout_status(
             writeln!(out, "{title}")?;
         }
         print_waves(&rollout, out)?;
+        match fleet_client::clusters::list(hub, "").await {
+            Ok(clusters) => print_waiting_drops(&rollout, &clusters, out)?,
+            Err(fleet_client::Error::Hub { source, .. }) if source.is_forbidden() => {}
+            Err(error) => return Err(error.into()),
+        }
     } else {
         print_objects(out, format, vec![rollout], true)?;
     }
@@ -242,7 +248,10 @@ fn failure(rollout: &Value) -> Option<String> {
             "Rollout {name} failed; retry with `tombolo rollout retry {name}`, or roll back with `tombolo rollout \
              undo {name}`"
         )),
-        RolloutPhase::RollingBack | RolloutPhase::RolledBack => Some(format!(
+        RolloutPhase::RollingBack => Some(format!(
+            "Rollout {name} is rolling back; `tombolo status {name}` shows what it waits for, and a new revision ends the wait"
+        )),
+        RolloutPhase::RolledBack => Some(format!(
             "Rollout {name} was rolled back; fix the templates, or retry with `tombolo rollout retry {name}`"
         )),
         RolloutPhase::Progressing | RolloutPhase::Paused | RolloutPhase::Complete => blocked_reason(rollout)
@@ -339,6 +348,34 @@ fn print_waves(rollout: &Value, out: &mut (dyn Write + Send)) -> Result<(), Erro
     Ok(())
 }
 
+/// Prints the dropped objects that wait for a Rollout's application, and those of its own that wait for another.
+fn print_waiting_drops(
+    rollout: &Value,
+    clusters: &[Value],
+    out: &mut (dyn Write + Send),
+) -> Result<(), Error> {
+    let own = format!(
+        "{}/{}",
+        meta::namespace(rollout),
+        Rollout::view(rollout).spec().subscription()
+    );
+    let mut counts = BTreeMap::<_, usize>::new();
+    for data in clusters.iter().flat_map(fleet_api::retention::reported) {
+        if data
+            .held_for
+            .as_ref()
+            .is_some_and(|it| *it == own || data.subscription == own)
+        {
+            let line = format!("{} of {} {}", data.feed, data.subscription, data.fate());
+            *counts.entry(line).or_default() += 1;
+        }
+    }
+    for (line, count) in counts {
+        writeln!(out, "in {count} cluster(s): {}", sanitize(&line))?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -377,6 +414,26 @@ mod tests {
             "RolledBack: wave 1/2, 0/3 cluster(s) updated: all are back..."
         );
         assert!(failure(&rollout).unwrap().contains("tombolo rollout retry web"));
+    }
+
+    #[test]
+    fn names_the_drops_that_wait_for_it_and_its_own() {
+        let entry = |name: &str, subscription: &str, held_for: Option<&str>| {
+            json!({"apiVersion": "v1", "kind": "Service", "namespace": "shop", "name": name, "uid": name,
+                "subscription": subscription, "heldFor": held_for})
+        };
+        let cluster = json!({"status": {"retainedData": [
+            entry("given", "team/old", Some("team/web")), entry("own", "team/web", Some("team/db")),
+            entry("unrelated", "team/old", Some("team/db")), entry("left", "team/web", None),
+        ]}});
+        let rollout = json!({"metadata": {"namespace": "team"}, "spec": {"subscription": "web"}});
+        let mut out = Vec::new();
+        print_waiting_drops(&rollout, &[cluster.clone(), cluster], &mut out).unwrap();
+        assert_eq!(
+            String::from_utf8(out).unwrap(),
+            "in 2 cluster(s): Service shop/given of team/old stays until team/web is rolled out\n\
+             in 2 cluster(s): Service shop/own of team/web stays until team/db is rolled out\n"
+        );
     }
 
     #[test]

@@ -61,6 +61,8 @@ pub enum Problem {
         message: String,
         /// The reason why it may not be recreated either, if any.
         kept: Option<KeepReason>,
+        /// Whether it comes from an earlier revision, which nobody can edit.
+        is_step_back: bool,
     },
     /// The object is valid, but not together with fields of other managers.
     Blocked {
@@ -210,7 +212,12 @@ fn scope_remedy(id: &ObjectId) -> &'static str {
 }
 
 /// Explains why an object cannot be updated.
-fn immutable(id: &ObjectId, message: &str, kept: Option<&KeepReason>) -> (String, Option<Remedy>) {
+fn immutable(
+    id: &ObjectId,
+    message: &str,
+    kept: Option<&KeepReason>,
+    is_step_back: bool,
+) -> (String, Option<Remedy>) {
     let kept = kept.map(|cause| format!("it is not recreated: {cause}"));
     let is_crd = id.is("apiextensions.k8s.io", "CustomResourceDefinition");
     if is_crd && (kept.is_some() || message.contains("storedVersions")) {
@@ -222,7 +229,15 @@ fn immutable(id: &ObjectId, message: &str, kept: Option<&KeepReason>) -> (String
         return (text, None);
     }
     match kept {
+        Some(kept) if is_step_back => (
+            format!("{message} ({kept}; deliver a new revision that keeps this field)"),
+            None,
+        ),
         Some(kept) => (format!("{message} ({kept})"), None),
+        None if is_step_back => (
+            format!("{message} (to go back, delete it in the cluster; it is then created again)"),
+            None,
+        ),
         None => (message.to_owned(), Some(Remedy::Recreate)),
     }
 }
@@ -255,8 +270,13 @@ impl From<&Problem> for Cause {
                 return cause::Reason::Other(cause.clone()).into();
             }
             Problem::Forbidden { id, verb, resource } => return about(id, forbidden(id, verb, resource)),
-            Problem::Immutable { id, message, kept } => {
-                return about(id, immutable(id, message, kept.as_ref()));
+            Problem::Immutable {
+                id,
+                message,
+                kept,
+                is_step_back,
+            } => {
+                return about(id, immutable(id, message, kept.as_ref(), *is_step_back));
             }
             Problem::Contested { id, summary } => {
                 return about(

@@ -303,10 +303,14 @@ impl<'a> Writer<'a> {
             Ok(permit) if step::is_replaceable(desired, api) => permit,
             verdict => {
                 let (id, message) = (id.clone(), api.message.clone());
+                let demand = deployer.demand().await.unwrap_or_default();
                 let immutable = WriteError::Failed(Problem::Immutable {
                     id,
                     message,
                     kept: verdict.err(),
+                    is_step_back: demand
+                        .owner(&desired.owner.name)
+                        .is_some_and(|it| it.gone_back.is_some()),
                 });
                 return Err(self.blocked(live, &rejection).await.unwrap_or(immutable));
             }
