@@ -93,6 +93,10 @@ pub struct Receiver {
     /// Until then, the selector of the clusters that could get it. `None` selects all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<Value>,
+    /// Its newest revision whose commit the application that drops has read too. A later one may be from a revert, which gives the
+    /// objects back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checked: Option<u64>,
 }
 
 fn relabeled(subscription: &Value) -> impl Iterator<Item = &str> {

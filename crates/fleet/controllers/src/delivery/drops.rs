@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use distribution::ordering::receivers::{self, InCluster, Stage};
 use distribution::render::drops::Returned;
+use distribution::rows::DescriptionRow;
 use distribution::sync::{Deployer, deployer_of};
 use distribution::{Feed, rollout};
-use fleet_api::apps::SUBSCRIPTIONS;
+use fleet_api::apps::{Description, SUBSCRIPTIONS};
 use fleet_api::clusters::ManagedCluster;
 use fleet_api::data::may_hold_data;
 use fleet_api::drops::{self, Drop, Progress, Receiver};
@@ -90,22 +91,23 @@ impl Delivery {
         Some(Returned { version, objects })
     }
 
-    /// Returns whether a Subscription other than the `former` owners delivers an object to the cluster of a Base.
+    /// Returns whether a Subscription other than the `former` owners delivers an object to the cluster of a Base, and has the Base
+    /// requeued when that may change.
     fn has_other_owner(&self, feed: &Feed, base: &Value, former: &[String]) -> bool {
+        let (job, namespace) = (Job::Base(ObjectKey::from_object(base)), meta::namespace(base));
+        self.drop_waits.begin(&feed.identity_text(), &job);
         let mut all = self.indexes().subscriptions.find(&feed_key(feed));
         all.retain(|it| !former.contains(&meta::namespaced_name(it)));
-        all.iter()
-            .any(|it| self.delivers(it, feed, meta::namespace(base)))
-    }
-
-    fn delivers(&self, subscription: &Value, feed: &Feed, namespace: &str) -> bool {
-        let descriptions = self
-            .base_in(subscription, namespace)
-            .map(|it| self.descriptions_of(&it));
-        descriptions
-            .iter()
-            .flatten()
-            .any(|it| distribution::rows::DescriptionRow::new(it).contains_feed(feed))
+        let has_feed = |description: &Arc<Value>| {
+            let mut charts = Description::view(description).spec().charts().iter();
+            charts.any(|it| it.feed().is_same(feed)) || DescriptionRow::new(description).contains_feed(feed)
+        };
+        all.iter().any(|other| {
+            self.drop_waits
+                .begin(&wait_key(meta::uid(other), namespace), &job);
+            let base = self.base_in(other, namespace);
+            base.is_some_and(|it| self.descriptions_of(&it).iter().any(has_feed))
+        })
     }
 
     fn stage_of(&self, receiver: &Receiver, base: &Value, own: &Value, cluster: &Value) -> Stage {
@@ -150,7 +152,7 @@ impl Delivery {
         self.wake_drops(&wait_key(uid, meta::namespace(object)));
     }
 
-    /// Requeues those that wait for a Subscription, given as `NAMESPACE/NAME`, in any cluster.
+    /// Requeues those that wait for a Subscription, given as `NAMESPACE/NAME`, or for the identity of a feed, in any cluster.
     pub(super) fn wake_drops(&self, key: &str) {
         for job in self.drop_waits.take(key) {
             self.queue.add_after(job, WAKE_DELAY);

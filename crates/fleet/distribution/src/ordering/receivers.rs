@@ -45,6 +45,12 @@ fn selects(selector: &Value, cluster: &Value) -> bool {
 
 /// `found` is `None` if the receiver has no Subscription.
 pub fn stage(receiver: &Receiver, cluster: &Value, found: Option<InCluster<'_>>) -> Stage {
+    let newest = found.map(|it| it.entry(None).map_or(0, |it| it.spec.number));
+    let is_checked = receiver.revision.is_none() || found.is_some() && newest <= receiver.checked;
+    progress(receiver, cluster, found).min(if is_checked { Stage::Done } else { Stage::Behind })
+}
+
+fn progress(receiver: &Receiver, cluster: &Value, found: Option<InCluster<'_>>) -> Stage {
     let is_due = match (receiver.revision, found) {
         (None, _) => receiver.selector.as_ref().is_none_or(|it| selects(it, cluster)),
         (Some(revision), Some(found)) => match found.base.filter(|it| !meta::is_deleting(it)) {
@@ -176,6 +182,16 @@ mod tests {
                 "{stages:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_receiver_that_is_gone_counts_until_the_source_has_read_that_commit() {
+        let receiver = Receiver {
+            revision: Some(2),
+            checked: Some(2),
+            ..Receiver::default()
+        };
+        assert_eq!(stage(&receiver, &Value::Null, None), Behind);
     }
 
     #[test]

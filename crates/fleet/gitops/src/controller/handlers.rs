@@ -156,6 +156,7 @@ impl Reconciler {
             || differs(change, |it| {
                 conditions::condition(it, fleet_api::reasons::APPLIED)
             })
+            || differs(change, crate::plan::drops::newest_revision)
         {
             self.wake_droppers();
         }

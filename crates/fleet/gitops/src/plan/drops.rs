@@ -82,6 +82,10 @@ pub(crate) fn new(
     }
 }
 
+pub(crate) fn newest_revision(subscription: &Value) -> u64 {
+    Name::current(subscription).map_or(0, |it| it.number)
+}
+
 /// Gives a drop the receivers among its application's siblings, which come with their names.
 pub(crate) fn set_receivers(drop: &mut Drop, siblings: impl Iterator<Item = (String, Sibling)>) {
     drop.reader = None;
@@ -95,7 +99,8 @@ pub(crate) fn set_receivers(drop: &mut Drop, siblings: impl Iterator<Item = (Str
             Sibling::Gained(_) if drop.receivers.iter().any(|it| it.name == name) => continue,
             Sibling::Gained(it) if !Request::is_pending(&it) && change_set::held_by(&it).is_none() => {
                 Receiver {
-                    revision: Some(Name::current(&it).map_or(0, |it| it.number)),
+                    revision: Some(newest_revision(&it)),
+                    checked: Some(newest_revision(&it)),
                     selector: None,
                     name,
                 }
@@ -109,6 +114,7 @@ pub(crate) fn set_receivers(drop: &mut Drop, siblings: impl Iterator<Item = (Str
                 let is_short = selector.is_object() && selector.to_string().len() <= MAX_SELECTOR_BYTES;
                 Receiver {
                     revision: None,
+                    checked: None,
                     selector: is_short.then(|| selector.clone()),
                     name,
                 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clock::MutexExt as _;
 use fleet_api::apps::{SUBSCRIPTIONS, Subscription};
-use fleet_api::drops::{self, Drop};
+use fleet_api::drops::{self, Drop, Receiver};
 use fleet_api::feed::Feed;
 use k8s_client::ObjectKey;
 use k8s_client::controller::{Action, Plan};
@@ -17,7 +17,7 @@ use crate::backend::Remote;
 use crate::controller::roots::root_of;
 use crate::controller::{Job, STATUS_DELAY, SourceKey};
 use crate::fetch::refs::Target;
-use crate::plan::drops::is_stable;
+use crate::plan::drops::{is_stable, newest_revision};
 use crate::plan::siblings::{SourceInfo, repository_of};
 use crate::plan::status::Reason;
 use crate::plan::{self, Fact, Snapshot};
@@ -88,7 +88,7 @@ impl Pass<'_> {
     }
 
     /// Its failure says nothing about the commit, so it is only retried.
-    pub(super) async fn update_drops(&mut self, target: Target, remote: &Remote<'_>) {
+    pub(super) async fn update_drops(&mut self, target: Target, remote: &Remote<'_>, has_applied: bool) {
         let (reconciler, subscription) = (self.reconciler, self.cached_subscription().unwrap_or_default());
         let all = drops::of(&subscription);
         if all.is_empty() {
@@ -96,7 +96,10 @@ impl Pass<'_> {
             return;
         }
         reconciler.droppers.locked().insert(self.key.clone());
-        let delay = match self.advance_drops(all, &subscription, target, remote).await {
+        let delay = match self
+            .advance_drops(all, &subscription, target, remote, has_applied)
+            .await
+        {
             Ok(all) if all.iter().all(|it| it.reader.is_none()) => None,
             Ok(_) | Err(Stop::Busy) => Some(STATUS_DELAY),
             Err(Stop::Failed(cause) | Stop::Blocked(cause)) => {
@@ -113,6 +116,7 @@ impl Pass<'_> {
         subscription: &Value,
         target: Target,
         remote: &Remote<'_>,
+        has_applied: bool,
     ) -> Result<Vec<Drop>, Stop> {
         let reconciler = self.reconciler;
         // An unreadable receiver may stay so for days, and finding the receivers needs the commit's files.
@@ -127,8 +131,25 @@ impl Pass<'_> {
                 .map(|it| SourceInfo::new(&it))
         });
         let inputs = Some((target.id.clone(), Vec::from_iter(infos)));
+        let newest = |receiver: &Receiver| {
+            let found = reconciler.subscriptions.get_key(&key_of(&receiver.name));
+            found
+                .filter(|it| !meta::is_deleting(it))
+                .map(|it| newest_revision(&it))
+        };
         for drop in &mut all {
-            if drop.reader.is_some()
+            // Finding the receivers again shows whether one is at a later commit than this Source.
+            let mut has_moved = false;
+            for receiver in drop
+                .receivers
+                .iter_mut()
+                .filter(|it| it.revision.is_some() && has_applied)
+            {
+                let checked = newest(receiver);
+                has_moved |= std::mem::replace(&mut receiver.checked, checked) != checked;
+            }
+            if has_moved
+                || drop.reader.is_some()
                 || drop.receivers.iter().any(|it| it.revision.is_none()) && self.state.scanned != inputs
             {
                 if self.download.is_none() {
@@ -143,7 +164,9 @@ impl Pass<'_> {
                 self.find_receivers(drop, subscription, remote).await?;
             }
             drop.receivers.retain(|it| {
-                it.revision.is_none() || self.unstable(&key_of(&it.name), subscription).is_some()
+                it.revision.is_none()
+                    || it.checked != newest(it)
+                    || self.unstable(&key_of(&it.name), subscription).is_some()
             });
         }
         let count = all.len();

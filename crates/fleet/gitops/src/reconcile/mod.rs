@@ -273,7 +273,7 @@ impl<'a> Pass<'a> {
             .with_signals(self.key, |it| it.in_flight = Some(target.id.clone()));
         let result = self.apply_commit(target.clone(), remote, requested).await;
         if !matches!(result, Err(Stop::Busy)) {
-            Box::pin(self.update_drops(target, remote)).await;
+            Box::pin(self.update_drops(target, remote, result.is_ok())).await;
         }
         result
     }

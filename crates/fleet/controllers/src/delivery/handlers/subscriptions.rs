@@ -152,6 +152,11 @@ impl Delivery {
         let is_deleted = change.new.as_deref().is_none_or(meta::is_deleting);
         let kept = if is_deleted { &[] } else { &*new };
         let mut affected = [obsolete(&old, kept), obsolete(kept, &old)].concat();
+        if !self.drop_waits.is_empty() {
+            affected
+                .iter()
+                .for_each(|it| self.wake_drops(&it.identity_text()));
+        }
         if let Some(before) = change.old.as_deref().filter(|_| has_other_slots && !is_deleted) {
             affected.extend(
                 new.iter()
