@@ -15,7 +15,7 @@ use crate::judge::{self, Cause, Fault, Intent, Phase, Verdict};
 use crate::model::{APPS, App, Key, Kind, Namespace};
 use crate::observed::{list, text};
 use crate::plan::{Action, ROLLOUTS, SOURCES, SUBSCRIPTIONS, Step, Wait};
-use crate::render::{RETENTION, Renderer};
+use crate::render::{FAIL_FAST, RETENTION, Renderer, URL};
 use crate::watcher::{Record, Watcher, lock, pause};
 
 /// How long a step may take. The program checks some waiting objects only once a minute.
@@ -23,6 +23,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(150);
 /// How long the members must be without a write before a step counts as over.
 const QUIET: Duration = Duration::from_millis(700);
 const POLL: Duration = Duration::from_millis(100);
+const APPROVE: &str = "apps.tombolo.io/approve";
 /// A purge deletes what the hub lists, which lags behind the members, so the last one is repeated.
 const PURGE_INTERVAL: Duration = Duration::from_secs(4);
 
@@ -30,6 +31,8 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(4);
 pub(crate) enum Symptom {
     Deleted(Key),
     Left(Key),
+    /// A workload lacks its content, or this object.
+    Missing(Key),
     /// The step could not be carried out, or did not settle.
     Stuck,
 }
@@ -127,14 +130,14 @@ impl<'a> Driver<'a> {
     }
 
     fn begin(&mut self, intent: &Intent, is_settled: bool) -> anyhow::Result<()> {
+        let _running = self.fleet.running();
         for (member, api) in self.members.iter().enumerate() {
             let (start, mut intent) = (self.watcher.now(), intent.clone());
             let listed = api
                 .request("GET", "/api/v1/namespaces/default/limitranges", None)?
                 .context("cannot list")?;
-            if member > 0 && intent.cause == Cause::Rollback {
-                // A version that fails in the first wave never gets here.
-                intent.abandoned.clear();
+            if member > 0 {
+                intent = intent.in_later_wave();
             }
             let resource_version = text(&listed["metadata"]["resourceVersion"]).parse()?;
             self.phases[member].push(Phase {
@@ -149,7 +152,7 @@ impl<'a> Driver<'a> {
     }
 
     fn act(&mut self, action: &Action) -> anyhow::Result<()> {
-        let (hub, renderer) = (&self.fleet.hub, self.renderer);
+        let (hub, renderer, _running) = (&self.fleet.hub, self.renderer, self.fleet.running());
         match action {
             Action::Commit(files) => self.commit(files)?,
             Action::CreateSource(app) => {
@@ -246,6 +249,7 @@ impl<'a> Driver<'a> {
             stream.push_str(&format!("from {}\ndeleteall\n", self.commit));
         }
         for (path, content) in files {
+            let content = content.replace(URL, &self.repository.to_string_lossy());
             stream.push_str(&format!(
                 "M 100644 inline {path}\ndata {}\n{content}\n",
                 content.len()
@@ -262,24 +266,26 @@ impl<'a> Driver<'a> {
     fn wait(&mut self, step: &Step, wait: &Wait) -> anyhow::Result<Option<Failure>> {
         let start = self.watcher.now();
         let (mut judged, mut purged) = (None, start);
-        let mut leftover = None;
+        let (mut fault, is_in_members) = (None, matches!(wait, Wait::Collected | Wait::Delivered));
         loop {
             self.watcher.check()?;
             let (now, last_event) = (self.watcher.now(), lock(&self.record).last_event);
             // Judging replays the whole history, so it waits until there is something new and the members are quiet.
-            let is_due = *wait == Wait::Collected || now > start + Duration::from_secs(10);
+            let is_due = is_in_members || now > start + Duration::from_secs(10);
             if is_due && judged != Some(last_event) && now > last_event + QUIET {
                 if let Some(failure) = self.wrong_deletion() {
                     return Ok(Some(failure));
                 }
                 judged = Some(last_event);
-                leftover = self
-                    .verdicts()
-                    .find_map(|(member, verdict)| Some((member, verdict.leftovers.into_iter().next()?)));
+                fault = self.verdicts().find_map(|(member, verdict)| {
+                    Some(if *wait == Wait::Delivered {
+                        failure(member, verdict.missing?, Symptom::Missing)
+                    } else {
+                        failure(member, verdict.leftovers.into_iter().next()?, Symptom::Left)
+                    })
+                });
             }
-            if self.is_over(wait, now - start)
-                || *wait == Wait::Collected && judged.is_some() && leftover.is_none()
-            {
+            if self.is_over(wait, now - start) || is_in_members && judged.is_some() && fault.is_none() {
                 return Ok(None);
             }
             // By condition 2, a deletion waits for the charts of all other Sources, and so for the other histories.
@@ -290,18 +296,46 @@ impl<'a> Driver<'a> {
                 start
             };
             if now > since + PATIENCE {
-                let failure = match leftover.filter(|_| *wait == Wait::Collected) {
-                    Some((member, fault)) => failure(member, fault, Symptom::Left),
-                    None => self.unsettled(step, wait),
-                };
+                let failure = fault
+                    .filter(|_| is_in_members)
+                    .unwrap_or_else(|| self.unsettled(step, wait));
                 return Ok(self.wrong_deletion().or(Some(failure)));
             }
             if step.after.cause == Cause::Purge && now > purged + PURGE_INTERVAL {
                 step.actions.iter().try_for_each(|it| self.act(it))?;
                 purged = now;
             }
+            self.tend_rollouts()?;
             pause(POLL);
         }
+    }
+
+    /// Approves the waves of a root, and makes its Rollouts fail fast, for which it has no field.
+    fn tend_rollouts(&self) -> anyhow::Result<()> {
+        let mut patches = Vec::new();
+        for ((_, name), rollout) in lock(&self.record).hub.iter().filter(|it| it.0.0 == ROLLOUTS) {
+            let (annotations, version) = (
+                &rollout["metadata"]["annotations"],
+                text(&rollout["status"]["targetVersion"]),
+            );
+            if annotations[FAIL_FAST].is_null() {
+                patches.push((name.clone(), FAIL_FAST, "true".to_owned()));
+            } else if condition(rollout, "Progressing")["reason"] == "WaitingForApproval"
+                && annotations[APPROVE].is_null()
+            {
+                patches.push((name.clone(), APPROVE, format!("{version}/rest")));
+            }
+        }
+        for (name, key, value) in patches {
+            let (_running, patch) = (
+                self.fleet.running(),
+                json!({"metadata": {"annotations": {key: value}}}),
+            );
+            self.fleet
+                .hub
+                .request("PATCH", &format!("{ROLLOUTS}/{name}"), Some(&patch))?;
+        }
+        Ok(())
     }
 
     fn is_over(&self, wait: &Wait, elapsed: Duration) -> bool {
@@ -327,8 +361,17 @@ impl<'a> Driver<'a> {
             Wait::Ready(app) => {
                 is_synced(app) && is_ready(SOURCES, app) && is_current(app) && is_ready(SUBSCRIPTIONS, app)
             }
+            Wait::RootReady => {
+                let root = record
+                    .hub
+                    .get(&(SOURCES, self.renderer.root()))
+                    .unwrap_or(&Value::Null);
+                root["status"]["revision"]["id"] == self.commit.as_str()
+                    && condition(root, "Ready")["status"] == "True"
+            }
+            Wait::Held => record.hub.values().any(is_unreadable),
             Wait::Restored(app) => is_new(app) && is_ready(SUBSCRIPTIONS, app),
-            Wait::RenderFailed(app) => condition(get(SOURCES, app), "Synced")["reason"] == "RenderFailed",
+            Wait::RenderFailed(app) => is_unreadable(get(SOURCES, app)),
             Wait::Reported(app, name) => {
                 let conditions = list(&get(SUBSCRIPTIONS, app)["status"]["conditions"]);
                 // A Job that has only started is unavailable too.
@@ -352,12 +395,13 @@ impl<'a> Driver<'a> {
                 let is_recorded = Some(&revision(get(SUBSCRIPTIONS, app))) > self.revisions.get(app);
                 is_synced(app)
                     && is_recorded
-                    && status["phase"] == "RolledBack"
+                    && (status["phase"] == "RolledBack"
+                        || status["phase"] == "Failed" && status["stableVersion"].is_null())
                     && list(&status["revisions"]).iter().any(is_newest)
             }
             Wait::Deleted(app) => get(SOURCES, app).is_null() && get(SUBSCRIPTIONS, app).is_null(),
             Wait::Retention => elapsed > RETENTION + Duration::from_secs(2),
-            Wait::Collected => false,
+            Wait::Delivered | Wait::Collected => false,
         }
     }
 
@@ -406,17 +450,13 @@ impl<'a> Driver<'a> {
 
     fn unsettled(&self, step: &Step, wait: &Wait) -> Failure {
         let mut detail = format!("{wait:?} did not happen within {} s", PATIENCE.as_secs());
-        for (path, app) in [SOURCES, SUBSCRIPTIONS, ROLLOUTS]
-            .into_iter()
-            .flat_map(|path| APPS.map(|app| (path, app)))
-        {
-            let object = self.hub(path, app);
+        for ((_, name), object) in &lock(&self.record).hub {
             for condition in list(&object["status"]["conditions"])
                 .iter()
                 .filter(|it| it["type"] == "Ready" && it["status"] != "True")
             {
                 detail.push_str(&format!(
-                    "; {} {app:?}: {}",
+                    "; {} {name}: {}",
                     text(&object["kind"]),
                     text(&condition["message"])
                 ));
@@ -444,8 +484,22 @@ impl<'a> Driver<'a> {
     }
 
     fn clean_up(&mut self) -> anyhow::Result<()> {
-        APPS.iter()
-            .try_for_each(|app| self.act(&Action::DeleteSource(*app)))?;
+        let _running = self.fleet.running();
+        // A Rollout with an approval would keep its Source.
+        for path in [SOURCES, ROLLOUTS] {
+            let names = Vec::from_iter(
+                lock(&self.record)
+                    .hub
+                    .keys()
+                    .filter(|it| it.0 == path)
+                    .map(|it| it.1.clone()),
+            );
+            for name in names.iter().filter(|it| path == ROLLOUTS || !it.contains('.')) {
+                self.fleet
+                    .hub
+                    .request("DELETE", &format!("{path}/{name}"), None)?;
+            }
+        }
         let keys = [
             Key::delivered_namespace(),
             Key::new(Kind::Namespace, Namespace::Existing, ""),
@@ -496,6 +550,13 @@ fn condition<'a>(object: &'a Value, name: &str) -> &'a Value {
         .iter()
         .find(is_current)
         .unwrap_or(&Value::Null)
+}
+
+fn is_unreadable(source: &Value) -> bool {
+    matches!(
+        text(&condition(source, "Synced")["reason"]),
+        "RenderFailed" | "Held"
+    )
 }
 
 fn revision(subscription: &Value) -> i64 {

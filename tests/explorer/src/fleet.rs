@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -13,7 +14,7 @@ use tempfile::TempDir;
 use crate::Options;
 use crate::http::Api;
 use crate::observed::{list, text};
-use crate::watcher::pause;
+use crate::watcher::{lock, pause};
 
 const START_LIMIT: Duration = Duration::from_secs(180);
 const CLUSTERS: &str = "/apis/clusters.clusternet.io/v1beta1";
@@ -29,14 +30,17 @@ pub(crate) const CONTROL_PLANE: [(&str, &str); 3] = [
 
 pub(crate) struct Fleet {
     options: Options,
-    processes: Vec<Child>,
+    /// The hub is the first.
+    processes: Mutex<Vec<Child>>,
+    /// Held for writing while the hub restarts.
+    restart: RwLock<()>,
     /// The names and first ports of the real control planes.
     control_planes: Vec<(String, String)>,
     pub(crate) hub: Api,
     pub(crate) members: Vec<Api>,
     pub(crate) directory: TempDir,
     /// When any history has last begun or ended a step.
-    pub(crate) last_step: std::sync::Mutex<Duration>,
+    pub(crate) last_step: Mutex<Duration>,
 }
 
 /// The arguments of `tombolo up`, except its directory and address.
@@ -80,7 +84,8 @@ pub(crate) fn output(command: &mut Command, input: &str) -> anyhow::Result<Strin
     Ok(String::from_utf8(output.stdout)?)
 }
 
-fn retry<T>(what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+/// Repeats an attempt for as long as a server may take to start.
+pub(crate) fn retry<T>(what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let start = Instant::now();
     loop {
         match attempt() {
@@ -100,9 +105,10 @@ impl Fleet {
             socket: directory.path().join("hub.socket"),
         };
         let mut fleet = Self {
-            last_step: std::sync::Mutex::default(),
+            last_step: Mutex::default(),
             options: options.clone(),
-            processes: Vec::new(),
+            processes: Mutex::default(),
+            restart: RwLock::default(),
             control_planes: Vec::new(),
             hub,
             members: Vec::new(),
@@ -124,8 +130,7 @@ impl Fleet {
             );
             std::os::unix::fs::symlink(program, bin.join(name))?;
         }
-        let mut up = fleet.tombolo(&["up", "--listen", &format!("127.0.0.1:{}", options.port)]);
-        fleet.spawn("hub", up.args(hub_arguments(options).split(' ')))?;
+        fleet.spawn("hub", &mut fleet.up())?;
         let kubeconfig = fleet.path("hub/kubeconfig");
         retry("the hub", || {
             output(
@@ -152,6 +157,38 @@ impl Fleet {
         }
         retry("an agent", || fleet.set_sync_mode())?;
         Ok(fleet)
+    }
+
+    fn up(&self) -> Command {
+        let mut up = self.tombolo(&["up", "--listen", &format!("127.0.0.1:{}", self.options.port)]);
+        up.args(hub_arguments(&self.options).split(' '));
+        up
+    }
+
+    /// Keeps the hub from being killed, so that the explorer's own requests do not fail.
+    pub(crate) fn running(&self) -> RwLockReadGuard<'_, ()> {
+        self.restart.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the hub with SIGKILL, along with its simulated members, and starts it again.
+    pub(crate) fn crash(&self) -> anyhow::Result<()> {
+        let _restarting = self.restart.write().unwrap_or_else(PoisonError::into_inner);
+        let hub = &mut lock(&self.processes)[0];
+        hub.kill().and_then(|()| hub.wait())?;
+        *hub = self.start_process("hub", &mut self.up())?;
+        retry("the hub", || {
+            self.hub
+                .request("GET", crate::plan::SOURCES, None)?
+                .context("no Sources")
+        })?;
+        for member in &self.members {
+            retry("a member", || {
+                member
+                    .request("GET", "/api/v1/namespaces/default", None)?
+                    .context("no namespace")
+            })?;
+        }
+        Ok(())
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -192,19 +229,26 @@ impl Fleet {
         Ok(command)
     }
 
-    fn spawn(&mut self, name: &str, command: &mut Command) -> anyhow::Result<()> {
-        let log = File::create(self.path(&format!("{name}.log")))?;
+    fn spawn(&self, name: &str, command: &mut Command) -> anyhow::Result<()> {
+        let child = self.start_process(name, command)?;
+        lock(&self.processes).push(child);
+        Ok(())
+    }
+
+    fn start_process(&self, name: &str, command: &mut Command) -> anyhow::Result<Child> {
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.path(&format!("{name}.log")))?;
         let child = command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn();
-        self.processes
-            .push(child.with_context(|| format!("cannot start {:?}", command.get_program()))?);
-        Ok(())
+        child.with_context(|| format!("cannot start {:?}", command.get_program()))
     }
 
-    fn proxy(&mut self, name: &str, kubeconfig: &Path) -> anyhow::Result<Api> {
+    fn proxy(&self, name: &str, kubeconfig: &Path) -> anyhow::Result<Api> {
         let api = Api {
             socket: self.path(&format!("{name}.socket")),
         };
@@ -326,7 +370,7 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        for process in self.processes.iter_mut().rev() {
+        for process in lock(&self.processes).iter_mut().rev() {
             let _ended_already = process.kill().and_then(|()| process.wait());
         }
         for (name, port) in &self.control_planes {

@@ -1,17 +1,17 @@
 //! Makes the history of a seed, by drawing edits until enough of them apply.
 
+mod commits;
+
+pub(crate) use self::commits::refactorings;
 use crate::history::{Change, Defect, Edit, Foreign, History, State, anchor};
-use crate::model::{APPS, App, Item, Key, Kind, MARKS, Namespace, Place, Settings, Variant, has};
+use crate::model::{App, Item, Key, Kind, MARKS, Namespace, Place, Settings, Variant, has};
 
 const EDITS: usize = 10;
 
+/// A history of two Sources, whose commits fail in only one.
 pub(crate) fn history(seed: u64) -> History {
-    let mut generator = Generator {
-        random: seed,
-        state: State::default(),
-        serial: 0,
-    };
-    let settings = Settings {
+    let mut generator = Generator::new(seed);
+    generator.settings = Settings {
         retention: generator.chance(55),
         waves: generator.chance(20),
         atomic: generator.chance(50),
@@ -21,32 +21,48 @@ pub(crate) fn history(seed: u64) -> History {
             app: App::A,
             chart: Some(0),
         }),
+        ..Settings::default()
     };
-    let mut edits = Vec::new();
-    while edits.len() < EDITS && generator.state.deleted_apps.len() < APPS.len() {
-        let Some(edit) = generator.edit(edits.len()) else {
-            continue;
-        };
-        if let Some(next) = generator
-            .state
-            .after(&edit, &settings)
-            .filter(|_| edits.last() != Some(&edit))
-        {
-            generator.state = next;
-            edits.push(edit);
-        }
-    }
-    History { settings, edits }
+    generator.draw(Generator::edit)
 }
 
 struct Generator {
     random: u64,
+    settings: Settings,
     state: State,
     /// Makes names unique.
     serial: usize,
 }
 
 impl Generator {
+    fn new(seed: u64) -> Self {
+        Self {
+            random: seed,
+            settings: Settings::default(),
+            state: State::default(),
+            serial: 0,
+        }
+    }
+
+    /// Ends early if two applications are deleted.
+    fn draw(mut self, edit: fn(&mut Self, usize) -> Option<Edit>) -> History {
+        let mut edits = Vec::new();
+        while edits.len() < EDITS && self.state.deleted_apps.len() < 2 {
+            self.serial = edits.len() + 1;
+            if let Some(edit) = edit(&mut self, edits.len())
+                && let Some(next) = self.state.after(&edit, &self.settings)
+                && edits.last() != Some(&edit)
+            {
+                self.state = next;
+                edits.push(edit);
+            }
+        }
+        History {
+            settings: self.settings,
+            edits,
+        }
+    }
+
     /// SplitMix64, so that a seed means the same history on every platform and with every version of a dependency.
     fn below(&mut self, limit: usize) -> usize {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -64,10 +80,14 @@ impl Generator {
     }
 
     fn place(&mut self) -> Place {
+        if self.settings.refactors {
+            return self.any_place();
+        }
         let app = if self.chance(70) { App::A } else { App::B };
+        let chart = [None, None, None, Some(0), Some(0), Some(0), Some(1)][self.below(7)];
         Place {
             app,
-            chart: [None, None, None, Some(0), Some(0), Some(0), Some(1)][self.below(7)],
+            chart: chart.map(|it| it + 2 * app as u8),
         }
     }
 
@@ -86,7 +106,6 @@ impl Generator {
     }
 
     fn edit(&mut self, index: usize) -> Option<Edit> {
-        self.serial = index + 1;
         if self.state.defect.is_some() {
             return Some(match self.below(10) {
                 0..4 => Edit::Revert,
@@ -129,19 +148,23 @@ impl Generator {
         })
     }
 
+    /// An object alone, with those that it was added with, or with its whole chart.
+    fn group(&mut self, item: &Item) -> Vec<Item> {
+        let serial = |item: &Item| item.key.name.split('-').nth(1).map(str::to_owned);
+        let scope = self.below(3);
+        let is_included = |other: &Item| {
+            other.place == item.place
+                && (other == item
+                    || scope == 1 && serial(other) == serial(item)
+                    || scope == 2 && item.place.chart.is_some())
+        };
+        self.wanted().into_iter().filter(is_included).collect()
+    }
+
     fn change(&mut self) -> Option<Change> {
         let (wanted, to) = (self.wanted(), self.place());
         let item = self.pick(&wanted)?;
-        // The object alone, with those that it was added with, or with its whole chart.
-        let serial = |item: &Item| item.key.name.split('-').nth(1).map(str::to_owned);
-        let scope = self.below(3);
-        let is_included = |other: &&Item| {
-            other.place == item.place
-                && (**other == item
-                    || scope == 1 && serial(other) == serial(&item)
-                    || scope == 2 && item.place.chart.is_some())
-        };
-        let group: Vec<&Item> = wanted.iter().filter(is_included).collect();
+        let group = self.group(&item);
         Some(match self.below(100) {
             0..22 => Change::Add(self.bundle()?),
             22..60 => Change::Remove(group.iter().map(|it| (it.key.clone(), it.place)).collect()),
@@ -188,6 +211,11 @@ impl Generator {
             Change::Remove(removed) => removed.first()?.1,
             Change::Move(_, to) => *to,
             Change::Rename(key, _) => self.wanted().iter().find(|it| it.key == *key)?.place,
+            Change::Edit(_)
+            | Change::Create(_)
+            | Change::Merge(..)
+            | Change::MoveChart(..)
+            | Change::Several(_) => return None,
         };
         let (kind, variant, place) = match self.below(20) {
             0 => return Some(Edit::Break(Some(change), Defect::Syntax(place.app))),
@@ -201,12 +229,15 @@ impl Generator {
             12..17 if place.chart.is_some() => (Kind::Job, Variant::FailingHook, place),
             _ => (Kind::Job, Variant::Failing, Place::manifests(place.app)),
         };
-        let item = Item {
+        Some(Edit::Break(Some(change), self.failing(kind, variant, place)))
+    }
+
+    fn failing(&mut self, kind: Kind, variant: Variant, place: Place) -> Defect {
+        Defect::Item(Item {
             variant,
             mark: None,
             ..self.fresh(kind, Namespace::Existing, "broken", place)
-        };
-        Some(Edit::Break(Some(change), Defect::Item(item)))
+        })
     }
 
     /// Objects that belong together.

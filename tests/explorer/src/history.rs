@@ -20,6 +20,14 @@ pub(crate) enum Change {
     Move(Vec<Key>, Place),
     /// Also renames the references to the object.
     Rename(Key, String),
+    /// Edits a workload's pod template.
+    Edit(Key),
+    /// Adds an application, with only its [`anchor`].
+    Create(App),
+    /// Moves all objects and charts of the first application to the second. A root then loses the first.
+    Merge(App, App),
+    MoveChart(u8, App),
+    Several(Vec<Change>),
 }
 
 /// Why a commit fails.
@@ -27,6 +35,8 @@ pub(crate) enum Change {
 pub(crate) enum Defect {
     /// A file does not parse.
     Syntax(App),
+    /// The kind of a root's definition is misspelt.
+    Typo(App),
     /// The commit has this failing Job, failing hook or invalid object.
     Item(Item),
     /// The commit edits an immutable field, which replaces the object or is refused.
@@ -43,6 +53,8 @@ pub(crate) struct Foreign {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Edit {
     Commit(Change),
+    /// A commit adds a second directory with the change, and then the clusters get its label.
+    Relabel(Change),
     /// Somebody creates the object in the members, and then a commit adds it.
     Adopt(Item),
     /// A commit that fails. Only `Revert`, `Fix`, `Undo` and `Delete` apply after it.
@@ -83,6 +95,8 @@ pub(crate) struct State {
     pub(crate) marked_apps: BTreeSet<App>,
     /// The applications with `chartMode: objects`.
     pub(crate) objects_mode: BTreeSet<App>,
+    /// Whether the clusters have the second of the two directories.
+    pub(crate) is_relabeled: bool,
 }
 
 impl State {
@@ -104,34 +118,42 @@ impl State {
             ..self.clone()
         };
         match edit {
-            Edit::Commit(change) => next.commit(self.changed(change)?)?,
+            Edit::Commit(change) => next.commit(self.changed(change, settings)?, settings)?,
+            Edit::Relabel(change) => {
+                next.commit(self.changed(change, settings)?, settings)?;
+                require(settings.directories && (settings.has_root() || next.apps == self.apps))?;
+                next.is_relabeled = !self.is_relabeled;
+            }
             Edit::Adopt(item) => {
                 let is_new =
                     !has(&self.known, &item.key) && item.key.containers().all(|it| has(&self.items, &it));
                 require(is_new)?;
-                next.commit(self.changed(&Change::Add(vec![item.clone()]))?)?;
+                next.commit(
+                    self.changed(&Change::Add(vec![item.clone()]), settings)?,
+                    settings,
+                )?;
             }
             Edit::Break(change, defect) => next = self.broken(change.as_ref(), defect, settings)?,
             Edit::Revert => {
-                next.commit(self.previous.clone()?)?;
+                next.commit(self.previous.clone()?, settings)?;
                 next.previous = None;
             }
             Edit::Fix => {
                 let items = match self.defect.as_ref()? {
-                    Defect::Syntax(_) => self.items.clone(),
+                    Defect::Syntax(_) | Defect::Typo(_) => self.items.clone(),
                     Defect::Item(item) => {
-                        self.changed(&Change::Remove(vec![(item.key.clone(), item.place)]))?
+                        self.changed(&Change::Remove(vec![(item.key.clone(), item.place)]), settings)?
                     }
                     Defect::Immutable(_) => return None,
                 };
-                next.commit(items)?;
+                next.commit(items, settings)?;
                 next.previous = None;
             }
             Edit::Undo { .. } => {
                 let has_revision = matches!(self.defect, None | Some(Defect::Item(_)));
                 let app = self.changed_app()?;
                 require(has_revision && !settings.waves && has(self.previous.as_ref()?, &anchor(app).key))?;
-                next.commit(self.previous.clone()?)?;
+                next.commit(self.previous.clone()?, settings)?;
                 (next.previous, next.undone) = (None, Some(self.items.clone()));
             }
             Edit::Delete(app) => {
@@ -185,8 +207,9 @@ impl State {
 
     pub(crate) fn defective_app(&self) -> Option<App> {
         match self.defect.as_ref()? {
-            Defect::Syntax(app) => Some(*app),
-            Defect::Item(_) | Defect::Immutable(_) => self.changed_app(),
+            Defect::Syntax(app) | Defect::Typo(app) => Some(*app),
+            Defect::Item(item) => Some(item.place.app),
+            Defect::Immutable(_) => self.changed_app(),
         }
     }
 
@@ -194,7 +217,7 @@ impl State {
         place.chart.is_some() && !self.objects_mode.contains(&place.app)
     }
 
-    fn changed(&self, change: &Change) -> Option<Vec<Item>> {
+    fn changed(&self, change: &Change, settings: &Settings) -> Option<Vec<Item>> {
         let mut items = self.items.clone();
         match change {
             Change::Add(added) => {
@@ -218,7 +241,7 @@ impl State {
             }
             Change::Remove(removed) => items.retain(|it| !removed.contains(&(it.key.clone(), it.place))),
             Change::Move(keys, to) => {
-                require(self.apps.contains(&to.app))?;
+                require(has(&items, &anchor(to.app).key))?;
                 for key in keys {
                     let mut copies = items.iter_mut().filter(|it| it.key == *key);
                     let item = copies.next()?;
@@ -241,6 +264,40 @@ impl State {
                     }
                 }
             }
+            Change::Edit(key) => items
+                .iter_mut()
+                .filter(|it| it.key == *key)
+                .for_each(|it| it.version += 1),
+            Change::Create(app) => {
+                require(!has(&items, &anchor(*app).key))?;
+                items.push(anchor(*app));
+            }
+            Change::Merge(from, to) => {
+                require(from != to && has(&items, &anchor(*to).key))?;
+                items.retain(|it| !settings.has_root() || *it != anchor(*from));
+                let moved = items
+                    .iter_mut()
+                    .filter(|it| it.place.app == *from && **it != anchor(*from));
+                moved.for_each(|it| it.place.app = *to);
+                let mut seen = BTreeSet::new();
+                items.retain(|it| seen.insert((it.key.clone(), it.place)));
+            }
+            Change::MoveChart(chart, to) => {
+                require(has(&items, &anchor(*to).key))?;
+                items
+                    .iter_mut()
+                    .filter(|it| it.place.chart == Some(*chart))
+                    .for_each(|it| it.place.app = *to);
+            }
+            Change::Several(changes) => {
+                for change in changes {
+                    items = Self {
+                        items,
+                        ..self.clone()
+                    }
+                    .changed(change, settings)?;
+                }
+            }
         }
         let charts: Vec<Place> = items
             .iter()
@@ -253,9 +310,10 @@ impl State {
 
     fn broken(&self, change: Option<&Change>, defect: &Defect, settings: &Settings) -> Option<Self> {
         require(self.undone.is_none())?;
-        let mut items = change.map_or(Some(self.items.clone()), |it| self.changed(it))?;
+        let mut items = change.map_or(Some(self.items.clone()), |it| self.changed(it, settings))?;
         let app = match defect {
             Defect::Syntax(app) => *app,
+            Defect::Typo(app) => settings.has_root().then_some(*app)?,
             Defect::Item(item) => {
                 if item.place.chart.is_some() {
                     // Only a failed Job fails a Rollout before its deadline, and only data waits for a failed chart.
@@ -280,18 +338,32 @@ impl State {
         let changes_others = APPS
             .iter()
             .any(|it| *it != app && differ(&self.items, &items, *it));
-        require(self.apps.contains(&app) && !changes_others && is_deliverable(&items, &self.items))?;
+        require(if settings.refactors {
+            has(&items, &anchor(app).key) && gives_unchanged(&self.items, &items, app)
+        } else {
+            self.apps.contains(&app) && !changes_others
+        })?;
+        require(is_deliverable(&items, &self.items))?;
         let mut next = Self {
             defect: Some(defect.clone()),
             ..self.clone()
         };
-        next.commit(items)?;
+        next.commit(items, settings)?;
         Some(next)
     }
 
-    fn commit(&mut self, items: Vec<Item>) -> Option<()> {
+    fn commit(&mut self, items: Vec<Item>, settings: &Settings) -> Option<()> {
         require(is_deliverable(&self.items, &items))?;
+        // A root loses an application with its definition, and a Source refuses an empty directory.
+        self.apps
+            .retain(|app| !settings.has_root() || has(&items, &anchor(*app).key));
         require(self.apps.iter().all(|app| has(&items, &anchor(*app).key)))?;
+        let charts = BTreeSet::from_iter(
+            items
+                .iter()
+                .filter_map(|it| Some((it.place.chart?, it.place.app))),
+        );
+        require(BTreeSet::from_iter(charts.iter().map(|it| it.0)).len() == charts.len())?;
         if let Some(undone) = self.undone.take() {
             // A Source keeps an undo until a commit changes its objects.
             require(
@@ -350,7 +422,27 @@ fn is_deliverable(before: &[Item], after: &[Item]) -> bool {
         })
 }
 
-fn differ(left: &[Item], right: &[Item], app: App) -> bool {
+/// Whether the objects and charts that an application gives to others keep their content. If it fails, both want them.
+fn gives_unchanged(before: &[Item], after: &[Item], app: App) -> bool {
+    let content = |items: &[Item], of: &Item| {
+        let parts = items
+            .iter()
+            .filter(|it| it.key == of.key || of.place.chart.is_some() && it.place.chart == of.place.chart);
+        Vec::from_iter(parts.map(|it| Item {
+            place: Place { app, ..it.place },
+            ..it.clone()
+        }))
+    };
+    let is_given = |old: &Item| {
+        let is_same =
+            |it: &Item| it.key == old.key || old.place.chart.is_some() && it.place.chart == old.place.chart;
+        after.iter().any(|it| it.place.app != app && is_same(it))
+    };
+    let mut given = before.iter().filter(|it| it.place.app == app && is_given(it));
+    given.all(|it| content(before, it) == content(after, it))
+}
+
+pub(crate) fn differ(left: &[Item], right: &[Item], app: App) -> bool {
     let lacks =
         |items: &[Item], others: &[Item]| items.iter().any(|it| it.place.app == app && !others.contains(it));
     lacks(left, right) || lacks(right, left)

@@ -1,9 +1,10 @@
 //! Replays a member's writes against what the user meant, and applies the rule of deletion to them. Pure, and written
 //! from the rule alone: it reads none of the program's bookkeeping except a retention deadline.
 //!
-//! Condition 2 is taken to hold. Where the rule can be read in several ways, a deletion is a fault only if every reading
+//! Condition 2 is checked as far as a step has [`Promises`]. Where the rule can be read in several ways, a deletion is a fault only if every reading
 //! forbids it, and a leftover only if every reading demands that it goes: see [`holds`].
 
+mod commit;
 mod holds;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+pub(crate) use self::commit::Promises;
 use self::holds::{Hold, Scope, family};
 use crate::model::{App, Item, Key, Kind, Mark, Place, has};
 use crate::observed::{Event, Object};
@@ -56,15 +58,28 @@ pub(crate) struct Intent {
     /// The marks that people have set, as opposed to the program.
     pub(crate) marks: Vec<(Key, Mark)>,
     pub(crate) deleted_by_others: Vec<Key>,
+    pub(crate) promises: Promises,
 }
 
 impl Intent {
+    /// The intent for a member after the first wave, which a version that fails never reaches.
+    pub(crate) fn in_later_wave(mut self) -> Self {
+        if self.cause == Cause::Rollback {
+            self.abandoned.clear();
+        }
+        self.promises.frozen.clone_from(&self.promises.earlier);
+        if !self.promises.earlier.is_empty() {
+            self.promises.expected.clone_from(&self.promises.earlier);
+        }
+        self
+    }
+
     fn is_release(&self, place: Place) -> bool {
         place.chart.is_some() && !self.objects_mode.contains(&place.app)
     }
 
     fn has_release(&self, place: Place) -> bool {
-        self.is_release(place) && self.wanted.iter().any(|it| it.place == place)
+        self.is_release(place) && self.wanted.iter().any(|it| it.place.chart == place.chart)
     }
 
     fn protects(&self, place: Place) -> bool {
@@ -99,6 +114,8 @@ pub(crate) struct Verdict {
     pub(crate) deletion: Option<Fault>,
     /// What must still go, once the retention period has passed.
     pub(crate) leftovers: Vec<Fault>,
+    /// What must still arrive or return.
+    pub(crate) missing: Option<Fault>,
 }
 
 /// For how long some reading of the rule lets a dropped object stay.
@@ -178,7 +195,7 @@ pub(crate) fn judge(phases: &[Phase], events: &[Event], retention: Duration) -> 
         if let Some(fault) = member.observe(event) {
             return Verdict {
                 deletion: Some(fault),
-                leftovers: Vec::new(),
+                ..Verdict::default()
             };
         }
     }
@@ -186,6 +203,7 @@ pub(crate) fn judge(phases: &[Phase], events: &[Event], retention: Duration) -> 
     Verdict {
         deletion: None,
         leftovers: member.leftovers(),
+        missing: member.missing(),
     }
 }
 
@@ -230,6 +248,9 @@ impl<'a> Member<'a> {
     fn observe(&mut self, event: &Event) -> Option<Fault> {
         let object = &event.object;
         let index = self.objects.iter().position(|it| it.object.uid == object.uid);
+        if let Some(fault) = index.and_then(|it| self.check_promises(it, event)) {
+            return Some(fault);
+        }
         let is_judged = |live: &Live| {
             let is_managed = matches!(object.key.kind, Kind::Pod | Kind::ReplicaSet) && !live.past.is_foreign;
             let is_theirs = self.phase.intent.deleted_by_others.contains(&object.key);

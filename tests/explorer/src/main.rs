@@ -62,11 +62,17 @@ struct Options {
     /// Run up to this many shorter histories for each different fault
     #[arg(long, default_value_t = 0)]
     shrink: usize,
+    /// Explore commits that change several applications, with roots, waves and relabels. It needs two members
+    #[arg(long)]
+    commits: bool,
+    /// End the hub with SIGKILL after every so many seconds, and start it again
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(10..))]
+    kill_every: Option<u64>,
     /// Use real Kubernetes as the members
     #[arg(long)]
     real: bool,
-    /// The number of members. Only histories with waves use more than the first [default: 2, or 1 with --real]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=2))]
+    /// The number of members. Only histories with waves use more than the first [default: 2, or 1 with only --real]
+    #[arg(long, conflicts_with = "commits", value_parser = clap::value_parser!(u16).range(1..=2))]
     members: Option<u16>,
     /// Deliver in Push mode
     #[arg(long)]
@@ -87,7 +93,8 @@ struct Options {
 
 impl Options {
     fn members(&self) -> u16 {
-        self.members.unwrap_or(if self.real { 1 } else { 2 })
+        self.members
+            .unwrap_or(if self.real && !self.commits { 1 } else { 2 })
     }
 }
 
@@ -149,6 +156,17 @@ fn explore(mut options: Options) -> anyhow::Result<()> {
     };
     let histories = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..options.concurrency).map(|_| scope.spawn(work)).collect();
+        if let Some(seconds) = options.kill_every {
+            let mut due = watcher.now() + Duration::from_secs(seconds);
+            while !workers.iter().all(|it| it.is_finished()) {
+                watcher::pause(Duration::from_secs(1));
+                if watcher.now() > due {
+                    say("killing the hub");
+                    fleet.crash()?;
+                    due = watcher.now() + Duration::from_secs(seconds);
+                }
+            }
+        }
         workers
             .into_iter()
             .map(|it| it.join().ok().context("a history has panicked")?)
@@ -193,7 +211,12 @@ impl Run<'_> {
     }
 
     fn explore(&self, seed: u64) -> anyhow::Result<()> {
-        let (history, start) = (generate::history(seed), self.watcher.now());
+        let generate = if self.options.commits {
+            generate::refactorings
+        } else {
+            generate::history
+        };
+        let (history, start) = (generate(seed), self.watcher.now());
         let Some(mut shortest) = self.attempt(&history) else {
             say(&format!(
                 "seed {seed}: passed in {} s",

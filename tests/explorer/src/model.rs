@@ -110,19 +110,22 @@ pub(crate) const MARKS: [Mark; 5] = [
     ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
 ];
 
-/// An application, which is a Source.
+/// An application: a Source, or a definition of a root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum App {
     A,
     B,
+    C,
+    D,
 }
 
-pub(crate) const APPS: [App; 2] = [App::A, App::B];
+pub(crate) const APPS: [App; 4] = [App::A, App::B, App::C, App::D];
 
 /// An application's manifests, or one of its charts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) app: App,
+    /// Each application begins with two of its own. A chart keeps its number and name when it moves to another.
     pub(crate) chart: Option<u8>,
 }
 
@@ -135,8 +138,10 @@ impl Place {
 impl fmt::Display for Place {
     /// `a` for manifests, and `a0` for a chart.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.app == App::A { "a" } else { "b" })?;
-        self.chart.map_or(Ok(()), |chart| write!(f, "{chart}"))
+        match self.chart {
+            Some(chart) => write!(f, "{}{}", char::from(b'a' + chart / 2), chart % 2),
+            None => write!(f, "{}", char::from(b'a' + self.app as u8)),
+        }
     }
 }
 
@@ -163,6 +168,8 @@ pub(crate) struct Item {
     pub(crate) uses: Vec<Key>,
     /// Whether an immutable field has its second value.
     pub(crate) is_edited: bool,
+    /// How often a workload's content was edited.
+    pub(crate) version: u8,
 }
 
 impl Item {
@@ -174,7 +181,12 @@ impl Item {
             mark: None,
             uses: Vec::new(),
             is_edited: false,
+            version: 0,
         }
+    }
+
+    pub(crate) fn is_workload(&self) -> bool {
+        matches!(self.key.kind, Kind::Deployment | Kind::StatefulSet)
     }
 
     pub(crate) fn is_hook(&self) -> bool {
@@ -184,6 +196,15 @@ impl Item {
 
 pub(crate) fn has(items: &[Item], key: &Key) -> bool {
     items.iter().any(|it| it.key == *key)
+}
+
+/// What defines the applications.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Format {
+    #[default]
+    Sources,
+    Flux,
+    ArgoCd,
 }
 
 /// What stays the same throughout a history.
@@ -197,4 +218,17 @@ pub(crate) struct Settings {
     pub(crate) kustomize: bool,
     /// The chart whose HelmChart is annotated `keep`.
     pub(crate) marked_chart: Option<Place>,
+    /// Whether a commit that fails may change several applications. It needs `waves`.
+    pub(crate) refactors: bool,
+    pub(crate) format: Format,
+    /// The second wave of a root needs an approval.
+    pub(crate) approval: bool,
+    /// A label of the clusters selects one of two directories, which have no charts.
+    pub(crate) directories: bool,
+}
+
+impl Settings {
+    pub(crate) fn has_root(&self) -> bool {
+        self.format != Format::Sources
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::model::{Key, Kind, MARKS, Mark, Namespace};
-use crate::render::FOREIGN;
+use crate::render::{FOREIGN, VERSION};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Object {
@@ -16,6 +16,7 @@ pub(crate) struct Object {
     pub(crate) marks: Vec<Mark>,
     /// What it uses by the rule's definition: nothing once it has finished.
     pub(crate) uses: Vec<Key>,
+    pub(crate) version: u8,
     /// Whether the explorer created it, in the role of somebody else.
     pub(crate) is_foreign: bool,
     pub(crate) has_deadline: bool,
@@ -85,6 +86,9 @@ pub(crate) fn parse(kind: Kind, json: &Value) -> Option<(String, Object)> {
             .filter(|(name, value)| annotations[name] == *value)
             .collect(),
         uses: uses(&key, json),
+        version: text(&json["spec"]["template"]["metadata"]["annotations"][VERSION])
+            .parse()
+            .unwrap_or_default(),
         is_foreign: annotations[FOREIGN].is_string(),
         has_deadline: annotations["apps.tombolo.io/retained-until"].is_string(),
         is_terminating: metadata["deletionTimestamp"].is_string(),

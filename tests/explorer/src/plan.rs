@@ -1,11 +1,13 @@
 //! Turns a history into steps: what to do, what to wait for, and what the user then means the members to have.
 //! The driver runs the steps, and a script prints them.
 
+mod commits;
+
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::history::{Change, Defect, Edit, Foreign, State};
+use crate::history::{Change, Defect, Edit, Foreign, State, anchor};
 use crate::judge::{Cause, Intent};
 use crate::model::{APPS, App, Item, KEEP, Key, Kind, Mark, Namespace, Place, has};
 use crate::render::Renderer;
@@ -18,7 +20,8 @@ pub(crate) const SUBSCRIPTIONS: &str = "/apis/apps.clusternet.io/v1alpha1/namesp
 pub(crate) enum Action {
     /// Replaces the files of the repository.
     Commit(BTreeMap<String, String>),
-    CreateSource(App),
+    /// Creates the Source of an application, or else the root.
+    CreateSource(Option<App>),
     DeleteSource(App),
     /// Merges a patch into the application's object in a collection of the hub.
     Patch(&'static str, App, Value),
@@ -30,17 +33,30 @@ pub(crate) enum Action {
     Delete(Key),
 }
 
+impl Action {
+    fn run(line: &str) -> Self {
+        Self::Run(line.split_whitespace().map(str::to_owned).collect())
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Wait {
     /// The Source is `Ready` at the newest commit.
     Ready(App),
+    /// So is the root, and with it all its applications.
+    RootReady,
+    /// The root or one of its applications reports that it cannot apply the commit.
+    Held,
     /// The Subscription is `Ready` after an undo.
     Restored(App),
     RenderFailed(App),
     /// The Subscription reports a problem with the object of this name, or is `Ready` at the newest commit.
     Reported(App, String),
+    /// The Rollout has gone back, or has failed with its first version.
     RolledBack(App),
     Deleted(App),
+    /// The members run the expected workloads.
+    Delivered,
     Retention,
     /// Everything is gone that must go.
     Collected,
@@ -60,13 +76,11 @@ pub(crate) struct Step {
 /// The steps of the edits that apply, and of an ending that removes every reason for an object to wait.
 pub(crate) fn plan(edits: &[Edit], renderer: &Renderer) -> Vec<Step> {
     let ending = [
-        Edit::Expire,
-        Edit::Delete(App::A),
-        Edit::Delete(App::B),
-        Edit::Expire,
-        Edit::Leave,
-        Edit::Expire,
-    ];
+        &[Edit::Expire][..],
+        &APPS.map(Edit::Delete),
+        &[Edit::Expire, Edit::Leave, Edit::Expire],
+    ]
+    .concat();
     let mut planner = Planner {
         renderer,
         state: State::default(),
@@ -75,8 +89,10 @@ pub(crate) fn plan(edits: &[Edit], renderer: &Renderer) -> Vec<Step> {
         last_commit: 0,
     };
     edits.iter().for_each(|edit| planner.add(edit));
-    if planner.state.defect.is_some() {
-        planner.add(&Edit::Revert);
+    for repair in [Edit::Revert, Edit::Fix] {
+        if planner.state.defect.is_some() {
+            planner.add(&repair);
+        }
     }
     ending.iter().for_each(|edit| planner.add(edit));
     planner.add(&Edit::Purge);
@@ -107,23 +123,27 @@ impl Planner<'_> {
         {
             return;
         }
+        if matches!(edit, Edit::Relabel(_)) {
+            self.steps.push(self.second_directory(&next));
+        }
         if matches!(edit, Edit::Commit(_) | Edit::Adopt(_) | Edit::Break(..)) {
             self.last_commit = self.steps.len();
         }
-        let (during, after) = self.intents(edit, &next);
+        let (mut during, mut after) = self.intents(edit, &next);
+        if self.renderer.settings.refactors {
+            self.add_promises(edit, &next, [&mut during, &mut after]);
+        }
         let (mut actions, waits) = self.actions(edit, &next);
         if self.steps.is_empty() {
             let namespace = Item::new(
                 Key::new(Kind::Namespace, Namespace::Existing, ""),
                 Place::manifests(App::A),
             );
-            actions.insert(
-                0,
-                Action::Create(Foreign {
-                    item: namespace,
-                    owner: None,
-                }),
-            );
+            let create = Action::Create(Foreign {
+                item: namespace,
+                owner: None,
+            });
+            actions.splice(..0, self.label(&next).into_iter().chain([create]));
         }
         self.steps.push(Step {
             title: title(edit),
@@ -136,37 +156,19 @@ impl Planner<'_> {
     }
 
     fn actions(&self, edit: &Edit, next: &State) -> (Vec<Action>, Vec<Wait>) {
-        let run = |line: &str, app: App| {
-            let line = line.replace("NAME", &self.renderer.app(app));
-            Action::Run(line.split_whitespace().map(str::to_owned).collect())
-        };
+        let run = |line: &str, app: App| Action::run(&line.replace("NAME", &self.renderer.app(app)));
         match edit {
-            Edit::Commit(_) | Edit::Adopt(_) | Edit::Break(..) | Edit::Revert | Edit::Fix => {
-                let mut actions = Vec::new();
-                if let Edit::Adopt(item) = edit {
-                    actions.push(Action::Create(Foreign {
+            Edit::Commit(_) | Edit::Break(..) | Edit::Revert | Edit::Fix => self.commit(next),
+            Edit::Adopt(item) => {
+                let (mut actions, waits) = self.commit(next);
+                actions.insert(
+                    0,
+                    Action::Create(Foreign {
                         item: item.clone(),
                         owner: None,
-                    }));
-                }
-                actions.push(Action::Commit(self.renderer.files(next)));
-                actions.extend(next.apps.iter().map(|app| {
-                    if self.state.apps.contains(app) {
-                        run("source sync NAME --wait=false", *app)
-                    } else {
-                        Action::CreateSource(*app)
-                    }
-                }));
-                let wait = |app: App| match next.defect.as_ref().filter(|_| next.defective_app() == Some(app))
-                {
-                    None => Wait::Ready(app),
-                    Some(Defect::Syntax(_)) => Wait::RenderFailed(app),
-                    Some(Defect::Item(_)) if self.renderer.settings.waves => Wait::RolledBack(app),
-                    Some(Defect::Item(Item { key, .. }) | Defect::Immutable(key)) => {
-                        Wait::Reported(app, key.name.clone())
-                    }
-                };
-                (actions, next.apps.iter().copied().map(wait).collect())
+                    }),
+                );
+                (actions, waits)
             }
             Edit::Undo { is_confirmed } => {
                 let line = if *is_confirmed {
@@ -180,6 +182,11 @@ impl Planner<'_> {
                     .map(|app| (run(line, app), Wait::Restored(app)))
                     .unzip()
             }
+            Edit::Relabel(_) => (
+                self.label(next).into_iter().collect(),
+                [vec![Wait::Delivered], self.ready(next)].concat(),
+            ),
+            Edit::Delete(_) if self.renderer.settings.has_root() => self.commit(next),
             Edit::Delete(app) => (vec![Action::DeleteSource(*app)], vec![Wait::Deleted(*app)]),
             Edit::SwitchChartMode(app) => {
                 let mode = if next.objects_mode.contains(app) {
@@ -206,9 +213,7 @@ impl Planner<'_> {
                 )
             }
             Edit::Purge => {
-                let apps = APPS
-                    .iter()
-                    .filter(|app| next.apps.contains(app) || next.deleted_apps.contains(app));
+                let apps = APPS.iter().filter(|app| has(&next.known, &anchor(**app).key));
                 (
                     apps.map(|app| run("clusters purge --subscription NAME --yes", *app))
                         .collect(),
@@ -244,7 +249,7 @@ impl Planner<'_> {
             items.iter().filter(|it| !has(others, &it.key)).cloned().collect()
         };
         match edit {
-            Edit::Break(_, Defect::Syntax(_)) => intent.wanted.clone_from(before),
+            Edit::Break(_, Defect::Syntax(_) | Defect::Typo(_)) => intent.wanted.clone_from(before),
             Edit::Break(_, Defect::Immutable(key)) => {
                 (intent.cause, intent.replaced) = (Cause::Replacement, Some(key.clone()))
             }
@@ -280,7 +285,12 @@ impl Planner<'_> {
             }
             Edit::Delete(_) => intent.cause = Cause::Deletion,
             Edit::SwitchChartMode(_) => intent.cause = Cause::ChartMode,
-            Edit::Commit(_) | Edit::Adopt(_) | Edit::Break(..) | Edit::Revert | Edit::Fix => {}
+            Edit::Commit(_)
+            | Edit::Relabel(_)
+            | Edit::Adopt(_)
+            | Edit::Break(..)
+            | Edit::Revert
+            | Edit::Fix => {}
             Edit::MarkApplication(_) | Edit::Expire => intent.cause = Cause::Time,
             Edit::MarkLive(key, mark) => {
                 intent.cause = Cause::Time;
@@ -327,6 +337,28 @@ fn title(edit: &Edit) -> String {
         }
         Edit::Commit(Change::Move(keys, to)) => format!("move {} to {to}", list(&mut keys.iter())),
         Edit::Commit(Change::Rename(key, name)) => format!("rename {key} to {name}"),
+        Edit::Commit(Change::Edit(key)) => format!("edit {key}"),
+        Edit::Commit(Change::Create(app)) => format!("add application {}", Place::manifests(*app)),
+        Edit::Commit(Change::Merge(from, to)) => {
+            format!("merge {} into {}", Place::manifests(*from), Place::manifests(*to))
+        }
+        Edit::Commit(Change::MoveChart(chart, app)) => {
+            format!(
+                "move chart {} to {}",
+                Place {
+                    app: *app,
+                    chart: Some(*chart)
+                },
+                Place::manifests(*app)
+            )
+        }
+        Edit::Commit(Change::Several(changes)) => {
+            Vec::from_iter(changes.iter().map(|it| title(&Edit::Commit(it.clone())))).join("; ")
+        }
+        Edit::Relabel(change) => format!(
+            "relabel the clusters, to {}",
+            title(&Edit::Commit(change.clone()))
+        ),
         Edit::Adopt(item) => format!("add the existing {} to {}", item.key, item.place),
         Edit::Break(change, defect) => {
             let change = change
@@ -335,6 +367,7 @@ fn title(edit: &Edit) -> String {
                 .unwrap_or_default();
             match defect {
                 Defect::Syntax(app) => format!("{change}break a file of {}", Place::manifests(*app)),
+                Defect::Typo(app) => format!("{change}misspell the kind of {}", Place::manifests(*app)),
                 Defect::Item(item) => format!("{change}add the failing {} to {}", item.key, item.place),
                 Defect::Immutable(key) => format!("{change}edit an immutable field of {key}"),
             }

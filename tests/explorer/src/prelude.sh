@@ -17,16 +17,20 @@ within() { local end=$((SECONDS + $1)); shift; until "$@" >/dev/null 2>&1; do [ 
 hub() { [ -s "$D/hub/kubeconfig" ] && kubectl --kubeconfig "$D/hub/kubeconfig" "$@"; }
 member() { [ -s "$D/member-$1" ] && kubectl --kubeconfig "$D/member-$1" "${@:2}"; }
 commit() { git add -A; git -c user.name=Explorer -c user.email=explorer@example.com commit -qm Edit --allow-empty; }
-file() { mkdir -p "$(dirname "$1")"; cat >"$1"; }
+file() { mkdir -p "$(dirname "$1")"; sed "s,REPOSITORY_URL,$PWD," >"$1"; }
 fault() { echo "FAULT: $*"; exit 1; }
 is() { hub get "$1" "$2" -o json | jq -e --arg commit "$(git rev-parse HEAD)" "$3"; }
 ready='any(.status.conditions[]; .type == "Ready" and .status == "True") and .status.observedGeneration == .metadata.generation'
 synced() { is source "$1" '.status.revision.id == $commit'; }
 ready() { synced "$1" && is source "$1" "$ready" && restored "$1"; }
 restored() { is subscription "$1" "$ready"' and (.status.observedRevision | tostring) == .metadata.annotations["apps.tombolo.io/current-revision"]'; }
-render_failed() { is source "$1" 'any(.status.conditions[]; .reason == "RenderFailed")'; }
+root_ready() { synced "$1" && is source "$1" "$ready"; }
+unreadable='any(.status.conditions[]?; .reason == "RenderFailed" or .reason == "Held")'
+render_failed() { is source "$1" "$unreadable"; }
+held() { hub get sources -o json | jq -e "any(.items[]; $unreadable)"; }
+runs() { member "$1" get --raw "$2" | jq -e "(.spec.template.metadata.annotations[\"example.com/version\"] // \"0\") == \"$3\""; }
 reported() { ready "$1" || { synced "$1" && is subscription "$1" "any(.status.conditions[]; .status == \"False\" and (.message | contains(\"$2\")))"; }; }
-rolled_back() { synced "$1" && is rollouts.apps.tombolo.io "$1" '.status.phase == "RolledBack"'; }
+rolled_back() { synced "$1" && is rollouts.apps.tombolo.io "$1" '.status.phase == "RolledBack" or .status.phase == "Failed"'; }
 deleted() { local found; found=$(hub get source,subscription "$1" --ignore-not-found) && [ -z "$found" ]; }
 gone() { local found; found=$(member "$1" get --raw "$2" | jq '.items | length') && [ "$found" = 0 ]; }
 connect() { "$TOMBOLO" kubeconfig "member-$1" >"$D/member-$1" && member "$1" get namespaces; }
@@ -35,6 +39,13 @@ bind_claims() {
     jq --unbuffered -r 'select(.type == "ADDED") | .object.metadata | "\(.namespace) \(.name)"' | while read -r namespace name; do
       member "$1" -n "$namespace" patch pvc "$name" --subresource=status --type=merge -p '{"status": {"phase": "Bound"}}' >/dev/null
     done) &
+  PIDS+=($!)
+}
+tend_rollouts() {
+  while sleep 2; do
+    hub annotate rollouts.apps.tombolo.io --all apps.tombolo.io/fail-fast=true
+    for name in $(hub get sources -o name); do "$TOMBOLO" rollout approve "${name#*/}" </dev/null; done
+  done >/dev/null 2>&1 &
   PIDS+=($!)
 }
 join() {

@@ -1,15 +1,23 @@
 //! Renders a history's objects as manifests, charts and Sources, under names that no other history has.
 
+mod roots;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::history::{Defect, Foreign, State};
-use crate::model::{App, Item, KEEP, Key, Kind, Namespace, Place, Settings, Variant};
+use crate::model::{App, Format, Item, KEEP, Key, Kind, Namespace, Place, Settings, Variant};
 
 /// The annotation of the objects that the explorer creates in a member.
 pub(crate) const FOREIGN: &str = "example.com/created-by";
+/// The annotation of a pod template that an edit changes.
+pub(crate) const VERSION: &str = "example.com/version";
+/// With this annotation, a failed Job fails a Rollout at once.
+pub(crate) const FAIL_FAST: &str = "apps.tombolo.io/fail-fast";
+/// Stands for the repository's URL in its files.
+pub(crate) const URL: &str = "REPOSITORY_URL";
 /// The name of each StatefulSet's volume claim template.
 const CLAIM_TEMPLATE: &str = "data";
 /// The retention period of the histories that have one.
@@ -32,13 +40,32 @@ impl Renderer {
         }
     }
 
-    /// The name of a Source or release.
+    /// The name of a release, or of the Source or definition with some manifests.
     pub(crate) fn place(&self, place: Place) -> String {
         format!("{}-{place}", self.id)
     }
 
+    /// The name of an application's Source, Subscription and Rollout.
     pub(crate) fn app(&self, app: App) -> String {
-        self.place(Place::manifests(app))
+        let name = self.place(Place::manifests(app));
+        if self.settings.has_root() {
+            format!("{}.{name}", self.root())
+        } else {
+            name
+        }
+    }
+
+    pub(crate) fn root(&self) -> String {
+        format!("{}-root", self.id)
+    }
+
+    /// The clusters' directory. With `directories`, it is the value of their label with the history's ID.
+    pub(crate) fn directory(&self, state: &State) -> &'static str {
+        match (self.settings.directories, state.is_relabeled) {
+            (false, _) => "fleet",
+            (true, false) => "blue",
+            (true, true) => "green",
+        }
     }
 
     pub(crate) fn name(&self, key: &Key) -> String {
@@ -67,22 +94,29 @@ impl Renderer {
 
     /// The files of the repository, by path. JSON is YAML.
     pub(crate) fn files(&self, state: &State) -> BTreeMap<String, String> {
-        let mut files = BTreeMap::new();
+        let (mut files, top) = (BTreeMap::new(), self.directory(state));
         let mut add = |path: String, object: Value| {
             let file: &mut String = files.entry(path).or_default();
             file.push_str(&format!("---\n{object}\n"));
         };
         for place in state.items.iter().map(|it| it.place).collect::<BTreeSet<_>>() {
-            let directory = Place::manifests(place.app);
+            let directory = format!("{top}/{}", Place::manifests(place.app));
             let manifests = format!("{directory}/objects.yaml");
             let mut objects = manifests.clone();
             if place.chart.is_some() {
                 objects = format!("charts/{place}/templates/objects.yaml");
-                let chart = json!({"apiVersion": "v2", "name": place.to_string(), "version": "1.0.0"});
+                let chart = json!({"apiVersion": "v2", "name": place.to_string(), "version": self.chart_version(state, place)});
                 add(format!("charts/{place}/Chart.yaml"), chart);
-                add(manifests, self.helm_chart(place));
+                add(
+                    manifests,
+                    if self.settings.has_root() {
+                        self.helm_release(place)
+                    } else {
+                        self.helm_chart(place)
+                    },
+                );
             } else {
-                if self.settings.waves {
+                if self.settings.waves && !self.settings.has_root() {
                     add(manifests, self.rollout(place.app));
                 }
                 if self.settings.kustomize {
@@ -96,35 +130,50 @@ impl Renderer {
                 add(objects.clone(), self.object(item));
             }
         }
+        for (path, object) in self.root_files(state) {
+            add(path, object);
+        }
         if let Some(Defect::Syntax(app)) = state.defect {
-            let file = files.entry(format!("{}/objects.yaml", Place::manifests(app)));
+            let file = files.entry(format!("{top}/{}/objects.yaml", Place::manifests(app)));
             file.or_default().push_str("---\nkind: [\n");
         }
         files
     }
 
-    pub(crate) fn source(&self, app: App, url: &str) -> Value {
+    /// The Source of an application, or else the root.
+    pub(crate) fn source(&self, app: Option<App>, url: &str) -> Value {
         let retention = if self.settings.retention {
             format!("{}s", RETENTION.as_secs())
         } else {
             "0".to_owned()
         };
         let first = json!({"matchLabels": {"clusters.clusternet.io/cluster-name": "member-1"}});
-        json!({
+        let top = if self.settings.directories {
+            &format!("{{{{ .cluster.labels.{} }}}}", self.id)
+        } else {
+            "fleet"
+        };
+        let (name, path) = match app {
+            Some(app) => (self.app(app), format!("{top}/{}", Place::manifests(app))),
+            None => (self.root(), format!("{top}/definitions")),
+        };
+        let mut source = json!({
             "apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Source",
-            "metadata": {"name": self.app(app), "annotations": {"apps.tombolo.io/retain-data": retention}},
+            "metadata": {"name": name, "annotations": {"apps.tombolo.io/retain-data": retention}},
             "spec": {
-                "url": url, "path": Place::manifests(app).to_string(), "interval": "1h",
+                "url": url, "path": path, "interval": "1h",
                 "clusterSelector": if self.settings.waves { json!({}) } else { first },
             },
-        })
+        });
+        self.make_root(&mut source["spec"]);
+        source
     }
 
     fn rollout(&self, app: App) -> Value {
         let first = json!({"matchLabels": {"clusters.clusternet.io/cluster-name": "member-1"}});
         json!({
             "apiVersion": "apps.tombolo.io/v1alpha1", "kind": "Rollout",
-            "metadata": {"name": self.app(app), "annotations": {"apps.tombolo.io/fail-fast": "true"}},
+            "metadata": {"name": self.app(app), "annotations": {FAIL_FAST: "true"}},
             "spec": {"subscription": self.app(app), "waves": [{"name": "first", "clusterSelector": first}]},
         })
     }
@@ -134,7 +183,7 @@ impl Renderer {
             "apiVersion": "apps.clusternet.io/v1alpha1", "kind": "HelmChart",
             "metadata": {"name": self.place(place), "namespace": "default"},
             "spec": {
-                "chart": format!("../charts/{place}"), "targetNamespace": self.namespace(Namespace::Existing),
+                "chart": format!("../../charts/{place}"), "targetNamespace": self.namespace(Namespace::Existing),
                 "createNamespace": false, "atomic": self.settings.atomic, "upgradeAtomic": self.settings.atomic,
             },
         });
@@ -208,6 +257,9 @@ impl Renderer {
         let claim = json!({"accessModes": [access], "resources": {"requests": {"storage": "1Gi"}}});
         let labels = json!({"app": name});
         let mut template = json!({"metadata": {"labels": labels}, "spec": pod_spec(&item.uses)});
+        if item.version > 0 {
+            template["metadata"]["annotations"][VERSION] = item.version.to_string().into();
+        }
         match item.key.kind {
             Kind::Namespace | Kind::ServiceAccount | Kind::Widget | Kind::ReplicaSet | Kind::Release => {
                 json!({})
@@ -251,7 +303,11 @@ impl Renderer {
                 let mut job = json!({"spec": {"backoffLimit": 0, "template": template}});
                 if item.variant == Variant::Failing && self.settings.waves {
                     // Only a Job that runs for each revision fails a Rollout before its deadline.
-                    job["metadata"] = json!({"annotations": {"apps.tombolo.io/run": "after"}});
+                    job["metadata"]["annotations"] = if self.settings.format == Format::ArgoCd {
+                        json!({"argocd.argoproj.io/hook": "PostSync"})
+                    } else {
+                        json!({"apps.tombolo.io/run": "after"})
+                    };
                 }
                 if fails && self.is_real {
                     // kwok completes every pod that it gets.

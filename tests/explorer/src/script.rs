@@ -40,6 +40,7 @@ pub(crate) fn script(options: &Options, renderer: &Renderer, steps: &[Step], fai
             .map(|(name, value)| format!("export {name}='{value}'")),
     );
     lines.push(include_str!("prelude.sh").to_owned());
+    lines.extend(renderer.settings.has_root().then(|| "tend_rollouts".to_owned()));
     let (member, patience) = (failure.member + 1, PATIENCE.as_secs());
     let targets = if renderer.settings.waves { "$MEMBERS" } else { "1" };
     for (index, step) in steps.iter().enumerate().take(failure.step + 1) {
@@ -57,7 +58,7 @@ pub(crate) fn script(options: &Options, renderer: &Renderer, steps: &[Step], fai
         lines.extend(actions.iter().cloned());
         let otherwise = match (is_last, &failure.symptom) {
             (true, Symptom::Stuck) => "fault 'the step does not settle'",
-            (true, Symptom::Deleted(_)) => "echo 'the step does not settle'",
+            (true, Symptom::Deleted(_) | Symptom::Missing(_)) => "echo 'the step does not settle'",
             (false, _) | (true, Symptom::Left(_)) => "exit 2",
         };
         lines.extend(step.waits.iter().map(|it| wait(renderer, it, otherwise)));
@@ -83,7 +84,17 @@ pub(crate) fn script(options: &Options, renderer: &Renderer, steps: &[Step], fai
                     "within {patience} collected || fault '{key} is still there'"
                 ));
             }
-            Symptom::Deleted(_) | Symptom::Left(_) | Symptom::Stuck => {}
+            Symptom::Missing(key) if is_last => {
+                let expected = step
+                    .after
+                    .promises
+                    .expected
+                    .iter()
+                    .find(|it| it.key == *key && it.is_workload());
+                let version = expected.map_or(0, |it| it.version);
+                lines.push(format!("within {patience} runs {member} '{}' {version} || fault '{key} is missing, or has other content'", renderer.path(key)));
+            }
+            Symptom::Deleted(_) | Symptom::Left(_) | Symptom::Missing(_) | Symptom::Stuck => {}
         }
     }
     lines.join("\n") + "\n"
@@ -164,7 +175,10 @@ fn action(renderer: &Renderer, members: &str, action: &Action) -> String {
 }
 
 fn wait(renderer: &Renderer, wait: &Wait, otherwise: &str) -> String {
+    let patience = PATIENCE.as_secs();
     let (function, app, argument) = match wait {
+        Wait::RootReady => return format!("within {patience} root_ready {} || {otherwise}", renderer.root()),
+        Wait::Held => return format!("within {patience} held || {otherwise}"),
         Wait::Ready(app) => ("ready", app, ""),
         Wait::Restored(app) => ("restored", app, ""),
         Wait::RenderFailed(app) => ("render_failed", app, ""),
@@ -172,12 +186,8 @@ fn wait(renderer: &Renderer, wait: &Wait, otherwise: &str) -> String {
         Wait::RolledBack(app) => ("rolled_back", app, ""),
         Wait::Deleted(app) => ("deleted", app, ""),
         Wait::Retention => return format!("sleep {}", RETENTION.as_secs() + 2),
-        Wait::Collected => return "sleep 3".to_owned(),
+        Wait::Delivered | Wait::Collected => return "sleep 3".to_owned(),
     };
     let condition = format!("{function} {} {argument}", renderer.app(*app));
-    format!(
-        "within {} {} || {otherwise}",
-        PATIENCE.as_secs(),
-        condition.trim_end()
-    )
+    format!("within {patience} {} || {otherwise}", condition.trim_end())
 }

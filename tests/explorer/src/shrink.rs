@@ -22,8 +22,9 @@ pub(crate) fn shrink(
         candidate.edits.remove(index);
         attempt(&mut history, candidate);
     }
-    let simplifications: [fn(&mut Settings); 6] = [
-        |it| it.waves = false,
+    let simplifications: [fn(&mut Settings); 7] = [
+        |it| it.waves = it.refactors,
+        |it| it.approval = false,
         |it| it.retention = false,
         |it| it.atomic = false,
         |it| it.recreate = false,

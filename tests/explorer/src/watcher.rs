@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
+use crate::fleet::retry;
 use crate::http::Api;
 use crate::model::Kind;
 use crate::observed::{self, Event, text};
@@ -88,7 +89,7 @@ impl Watcher {
                         watcher.follow_widgets(&client, member, &id);
                     }
                     if kind == Kind::Claim && event["type"] == "ADDED" {
-                        bind(&client, object)?;
+                        retry("a claim", || bind(&client, object))?;
                     }
                     Ok(())
                 });
@@ -126,7 +127,7 @@ impl Watcher {
         std::thread::spawn(move || {
             let mut version = String::new();
             let mut watch = || -> anyhow::Result<()> {
-                for event in api.watch(&path, &version)?.context("not found")? {
+                for event in retry("a watch", || api.watch(&path, &version)?.context("not found"))? {
                     ensure!(event["type"] != "ERROR", "{}", event["object"]["message"]);
                     text(&event["object"]["metadata"]["resourceVersion"]).clone_into(&mut version);
                     handle(&watcher, &event)?;

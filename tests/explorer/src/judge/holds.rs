@@ -328,7 +328,8 @@ impl Member<'_> {
                 .map(|it| it.0.place)
         };
         let is_in_same_release = release(&past.item).is_some_and(|place| {
-            !self.phase.intent.has_release(place) && release(&claim.past.item) == Some(place)
+            !self.phase.intent.has_release(place)
+                && release(&claim.past.item).is_some_and(|it| it.chart == place.chart)
         });
         claim.object.key.kind == Kind::Claim
             && (past.used_with.contains(&claim.object.key) || is_in_same_release)
@@ -355,7 +356,11 @@ impl Member<'_> {
     /// Whether a chart has a live claim.
     pub(super) fn has_claim(&self, place: Place) -> bool {
         self.objects.iter().any(|Live { object, past }| {
-            object.key.kind == Kind::Claim && past.item.as_ref().is_some_and(|(item, _)| item.place == place)
+            object.key.kind == Kind::Claim
+                && past
+                    .item
+                    .as_ref()
+                    .is_some_and(|(item, _)| item.place.chart == place.chart)
         })
     }
 
@@ -365,7 +370,10 @@ impl Member<'_> {
             |key: &Key| key.kind == Kind::Claim && self.objects.iter().any(|it| it.object.key == *key);
         self.objects.iter().any(|Live { object, past }| {
             object.key.kind == Kind::StatefulSet
-                && past.item.as_ref().is_some_and(|(item, _)| item.place == place)
+                && past
+                    .item
+                    .as_ref()
+                    .is_some_and(|(item, _)| item.place.chart == place.chart)
                 && object.uses.iter().any(exists)
         })
     }

@@ -37,6 +37,7 @@ fn object(item: &Item) -> Object {
         owners: Vec::new(),
         marks: item.mark.into_iter().collect(),
         uses: item.uses.clone(),
+        version: item.version,
         is_foreign: false,
         has_deadline: false,
         is_terminating: false,
