@@ -61,14 +61,30 @@ impl Fleet {
         version: usize,
         clusters: usize,
     ) -> anyhow::Result<(String, f64)> {
-        let name = super::repository::name(application);
-        self.repository.write_config_map(application, &name, version)?;
+        self.deliver(
+            application,
+            &super::repository::name(application),
+            version,
+            clusters,
+        )
+        .await
+    }
+
+    /// Like [`Self::edit`], for any ConfigMap of the application.
+    pub(super) async fn deliver(
+        &self,
+        application: usize,
+        name: &str,
+        version: usize,
+        clusters: usize,
+    ) -> anyhow::Result<(String, f64)> {
+        self.repository.write_config_map(application, name, version)?;
         let (commit, start) = (self.repository.push()?, agents::now());
         self.repository.call_webhook()?;
         self.syncs.await_ready([application], &commit).await?;
         let times = self
             .agents
-            .await_version(&name, &version.to_string(), clusters, start)?;
+            .await_version(name, &version.to_string(), clusters, start)?;
         Ok((commit, quantile(&times, 1.0)))
     }
 }

@@ -93,6 +93,14 @@ impl Repository {
         self.write(&directory(application), &format!("{name}.yaml"), &text)
     }
 
+    pub(super) fn remove_config_map(&self, application: usize, name: &str) -> anyhow::Result<()> {
+        Ok(std::fs::remove_file(
+            self.work_tree
+                .join(directory(application))
+                .join(format!("{name}.yaml")),
+        )?)
+    }
+
     /// Writes a kustomization of a ConfigMap and a Deployment, which both have the application's name.
     /// Its pods name their node, because the simulated member schedules only a few hundred.
     pub(super) fn write_kustomization(&self, application: usize, replicas: usize) -> anyhow::Result<()> {

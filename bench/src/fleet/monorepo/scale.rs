@@ -22,6 +22,7 @@ pub(super) async fn run(
     realkube: &Path,
     folder: &Path,
 ) -> anyhow::Result<Figures> {
+    anyhow::ensure!(count > clusters, "--sources must be more than --clusters");
     let (fleet, mut figures) = (
         Fleet::start(clusters, realkube, folder).await?,
         Figures::default(),
@@ -82,12 +83,30 @@ pub(super) async fn run(
 
     let (_, seconds) = fleet.edit(count / 2, 3, CLUSTERS_PER_SOURCE).await?;
     figures.add("a commit to another Source reaches its clusters, s", seconds);
-    let (_, seconds) = fleet.edit(count * 3 / 4, 4, CLUSTERS_PER_SOURCE).await?;
+    let (commit, seconds) = fleet.edit(count * 3 / 4, 4, CLUSTERS_PER_SOURCE).await?;
     figures.add("… and one that follows it at once, s", seconds);
     figures.add(
         "other objects rewritten in the clusters",
         agents.drain().len() as f64,
     );
+
+    // The Source that follows after as many as there are clusters has the same ones.
+    syncs.await_ready(0..count, &commit).await?;
+    await_quiet(hub).await?;
+    let (moved, before, start) = (name(0) + "-more", cpu()?, Instant::now());
+    repository.remove_config_map(0, &moved)?;
+    let (commit, seconds) = fleet.deliver(clusters, &moved, 5, CLUSTERS_PER_SOURCE).await?;
+    figures.add(
+        "a commit that moves an object to another Source and edits it, s",
+        seconds,
+    );
+    syncs.await_ready(0..count, &commit).await?;
+    figures.add(
+        "… until all Sources report the commit, s",
+        start.elapsed().as_secs_f64(),
+    );
+    await_quiet(hub).await?;
+    figures.add("… the hub's CPU ms for each Source", cpu()? - before);
     figures.add("the hub's peak memory after all that, MB", peak_mb(&hub.process)?);
     Ok(figures)
 }
